@@ -47,6 +47,8 @@ class JobAsset:
     levels_read: Mapping[str, Sequence[str]] = field(default_factory=dict)
     """For an unpartitioned asset that reads tokens: the levels it reads, by input."""
     checks: tuple[Check, ...] = ()
+    only_decides: bool = False
+    """Whether it reads nothing but stored measures, so that other settings are cheap to try out."""
     tokens: str = ""
     """The name for the tokens of its documents; empty if it publishes no curated documents."""
     has_images: bool = True

@@ -52,7 +52,7 @@ def assets(recipe: Recipe, stage: str, tokens: Sequence[JobAsset]) -> list[JobAs
             drops=recipe.stages[stage].drops,
             checks=(NOTHING_LOST, HELD_OUT_APART, LIMITS, MIXTURE, BALANCE),
             thresholds={"packs_per_step": True, "packing": {"min_balance"}},
-            version="6",
+            version="7",
         )
     ]
 

@@ -65,6 +65,7 @@ def assets(recipe: Recipe) -> list[JobAsset]:
             "Clips that satisfy every threshold, without duplicates and with fewer of some classes.",
             (UNIQUE_IDS, thresholds_hold(RULES, "filters"), CLASS_SHARES),
             version="2",
+            only_decides=True,
         ),
         stage(
             "video/tracked",
@@ -84,6 +85,7 @@ def assets(recipe: Recipe) -> list[JobAsset]:
             SelectSettings(motion=curation.motion, max_frames=curation.max_frames),
             "Clips in which more than the camera moves, with the times of the frames that show it.",
             (UNIQUE_IDS, thresholds_hold(MOTION_RULES[curation.motion.mode], "motion")),
+            only_decides=True,
         ),
         stage(
             "video/interleaved",
@@ -94,6 +96,7 @@ def assets(recipe: Recipe) -> list[JobAsset]:
             (UNIQUE_IDS, SOMETHING_KEPT, ANSWERED, DOCUMENTS, FRAMES, DECODABLE),
             thresholds={"vlm": SPEED_ONLY},
             tokens="video",
+            version="2",
         ),
     ]
 

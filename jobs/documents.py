@@ -3,15 +3,16 @@
     <user> What is this? <assistant> A red circle. <end> <user> And how many? <assistant> One. <end>
 
 Of a dialogue, only answers are learnt, each with its end. Whatever a document only shows is a question. If it
-learns everything, its texts ask for its pictures. Texts alone are no dialogue. In plain documents, questions
-and answers are on lines of their own.
+learns everything, its first text asks for the rest: a picture, or a whole story. Texts alone are no dialogue.
+In plain documents, questions and answers are on lines of their own.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
-from itertools import pairwise
+from itertools import accumulate, pairwise
+from operator import or_
 
 import numpy as np
 
@@ -80,7 +81,7 @@ def _answers(segments: Segments) -> list[bool]:
         is_same = drawn.kind == read.kind == "image" and np.array_equal(drawn.targets, read.targets)
         if drawn.loss and is_same:  # a picture that is read again belongs to the answer that drew it
             learnt[number] = True
-    return [segment.kind == "image" for segment in segments] if all(learnt) else learnt
+    return list(accumulate((segment.kind == "image" for segment in segments), or_)) if all(learnt) else learnt
 
 
 def _text(ids: Sequence[int], loss: bool = False) -> SegmentTokens:

@@ -25,6 +25,8 @@ _MIDDLE_TOLD_SHARE = 0.2
 """How often a caption says that a shape is in the middle; any other place is always mentioned."""
 _RELATION_TOLD_SHARE = 0.4
 """How often it says that the first of two is left of the second; any other relation is always mentioned."""
+_GROUPS_TOLD_SHARE = 0.7
+"""The same for two groups."""
 
 
 def caption(scene: Scene, seed: int, index: int) -> str:
@@ -61,7 +63,12 @@ def _describe(rng: random.Random, scene: Scene) -> str:
         phrase(shape.kind, count, shape.color if with_color else "", shape.size if with_size else "")
         for shape, count in groups
     ]
-    if len(scene.shapes) == 1:
+    if scene.grouped:
+        (first, one), (second, other) = rng.sample(list(enumerate(shape for shape, _ in groups)), 2)
+        relation = relation_between(one, other)
+        if (first, relation) != (0, "left of") or rng.random() < _GROUPS_TOLD_SHARE:
+            return f"{phrases[first]} {rng.choice(RELATION_WORDS[relation])} {phrases[second]}"
+    elif len(scene.shapes) == 1:
         (shape,) = scene.shapes
         place = place_name(shape.x, shape.y)
         if place != "center" or rng.random() < _MIDDLE_TOLD_SHARE:

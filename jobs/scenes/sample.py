@@ -19,7 +19,7 @@ class Sample:
     truth: str
 
 
-def make_sample(seed: int, index: int, size: int) -> Sample:
+def make_sample(seed: int, index: int, size: int, groups: float = 0.0) -> Sample:
     """Record number `index` of the world `seed`, size x size pixels. Equal arguments give equal bytes."""
-    scene = sample_scene(seed, index)
+    scene = sample_scene(seed, index, groups)
     return Sample(png_bytes(draw(scene, size)), caption(scene, seed, index), truth_of(scene).to_json())

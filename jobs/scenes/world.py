@@ -71,6 +71,8 @@ class Scene:
 
     shapes: tuple[Shape, ...]
     background: str
+    grouped: bool = False
+    """Whether its shapes are arranged as two groups, one on each side."""
 
 
 def place_name(x: float, y: float) -> str:
@@ -101,14 +103,16 @@ def random_for(purpose: str, seed: int, index: int) -> random.Random:
     return random.Random(f"scenes {purpose} {seed} {index}")
 
 
-def sample_scene(seed: int, index: int) -> Scene:
+def sample_scene(seed: int, index: int, groups: float = 0.0) -> Scene:
     """Scene number `index` of the world `seed`.
 
     Two fifths of the scenes have a single shape, one fifth have identical shapes to count, and two fifths
-    have different shapes.
+    have different shapes. A share of them, `groups`, has two groups side by side or stacked instead.
     """
     rng = random_for("scene", seed, index)
     background = rng.choice(list(BACKGROUNDS))
+    if groups and rng.random() < groups:
+        return Scene(_two_groups(rng), background, grouped=True)
     plan = rng.choice(("single", "single", "equal", "different", "different"))
     if plan == "different":
         looks = [_look(rng) for _ in range(rng.choice((2, 2, 2, 3, MAX_SHAPES)))]
@@ -118,6 +122,17 @@ def sample_scene(seed: int, index: int) -> Scene:
     while (shapes := _place(rng, looks, arranged)) is None:
         pass
     return Scene(shapes, background)
+
+
+def _two_groups(rng: random.Random) -> tuple[Shape, ...]:
+    looks = rng.sample([(kind, color) for kind in KINDS for color in COLORS], 2)
+    counts, stacked = rng.choice(((2, 1), (1, 2), (2, 2))), rng.random() < _STACKED_SHARE
+    shapes = []
+    for look, count, side in zip(looks, counts, CENTRES[::2], strict=True):
+        for along in CENTRES[::2] if count == 2 else CENTRES[1:2]:
+            x, y = (at + rng.uniform(-_CENTRE_JITTER, _CENTRE_JITTER) for at in (side, along))
+            shapes.append(Shape(*look, "medium", *((y, x) if stacked else (x, y)), SIZES["medium"]))
+    return tuple(shapes)
 
 
 def _look(rng: random.Random) -> tuple[str, str]:

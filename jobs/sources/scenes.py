@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import replace
 from itertools import count
 
 from nextscale.infra.manifest import digest
@@ -80,7 +81,7 @@ def read(
             group = f"{_world(source)}/{index // source.album_pictures:08d}"
             yield Record(place, sample.png, sample.caption, truth=sample.truth, group=group)
         else:
-            sample = make_sample(_seed(source, index), index, source.size)
+            sample = make_sample(_seed(source, index), index, source.size, source.groups or 0)
             yield Record(place, sample.png, sample.caption, truth=sample.truth)
 
 
@@ -116,7 +117,8 @@ def _draw_video(place: str, index: int, source: SceneVideosSource) -> VideoRecor
     from nextscale.jobs.videos import encode
 
     seed = _seed(source, index)
-    video = sample_video(seed, index)
+    video = sample_video(seed, index, source.only)
+    video = replace(video, textured=video.textured and not source.only)
     truth = canonical({"seed": seed, "index": index, "motion": video.motion, "keep": video.keep})
     return VideoRecord(place, encode(frames(video, source.size), FPS), truth=truth)
 
@@ -129,11 +131,11 @@ def _seed(source: ScenesSource | SceneEditsSource | SceneVideosSource, index: in
 
     def shown(seed: int) -> Iterable[Iterable[Shape]]:
         if isinstance(source, ScenesSource):
-            return [sample_scene(seed, index).shapes]
+            return [sample_scene(seed, index, source.groups or 0).shapes]
         if isinstance(source, SceneEditsSource):
             edit = sample_edit(seed, index, source.tasks)
             return [scene.shapes for scene in (edit.before, edit.after, *edit.mistakes.values())]
-        video = sample_video(seed, index)
+        video = sample_video(seed, index, source.only)
         return (video.in_view(number / FPS) for number in range(round(video.seconds * FPS)))
 
     def shows_nothing_held_out(seed: int) -> bool:
@@ -150,4 +152,7 @@ def _world(source: AnyScenes) -> str:
     album = f"/{source.album_pictures}" if isinstance(source, SceneAlbumsSource) else ""
     held_out = "/held-out" if isinstance(source, DrawnForTests) and source.hold_out else ""
     tasks = f"/{digest(source.tasks)[:8]}" if isinstance(source, SceneEditsSource) and source.tasks else ""
-    return f"{source.kind}:{source.seed}/{source.size}{album}{held_out}{tasks}"
+    more = "".join(
+        f"/{name}-{value}" for name, value in source.model_dump(include={"groups", "only"}).items()
+    )
+    return f"{source.kind}:{source.seed}/{source.size}{album}{held_out}{tasks}{more}"

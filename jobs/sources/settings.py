@@ -147,6 +147,8 @@ class ScenesSource(DrawnForTests):
     """The embedded world: pictures of 1 to 4 coloured shapes with captions, generated from a seed."""
 
     kind: Literal["scenes"] = "scenes"
+    groups: float | None = Field(default=None, gt=0, le=1, exclude_if=is_none)
+    """Share of scenes with two groups, such as two red circles left of a blue star; null: none."""
 
 
 class SceneEditsSource(DrawnForTests):
@@ -171,6 +173,8 @@ class SceneVideosSource(DrawnForTests):
 
     kind: Literal["scene_videos"] = "scene_videos"
     shard_records: int = Field(default=50, ge=1)
+    only: Literal["object"] | None = Field(default=None, exclude_if=is_none)
+    """`object`: in each, one shape moves on a plain background, before a still camera; null: every motion."""
 
 
 class SceneTextsSource(Section):

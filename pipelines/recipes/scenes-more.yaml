@@ -3,7 +3,7 @@
 #     nextscale run --recipe scenes-more --home ./more
 #     nextscale export --home ./more -o my-model
 #
-# This was its last training. For scenes that it has not seen, change the seeds of the sources.
+# scenes-stories.yaml came after it. For scenes that it has not seen, change the seeds of the sources.
 
 name: scenes-more
 seed: 0

@@ -69,7 +69,7 @@ def read(segments: tuple[SegmentTokens, ...]) -> str:
         ),
         (
             [text("one", True), image(True, 1), text("two", True), image(True, 2)],
-            "<user> one <assistant> [image] [<end>] <user> two <assistant> [image]",
+            "<user> one <assistant> [image] [two] [image]",
         ),
         (
             [text("one", False), image(True, 1), image(False, 1), text("two", False), image(True, 2)],
@@ -77,7 +77,7 @@ def read(segments: tuple[SegmentTokens, ...]) -> str:
         ),
         (
             [text("one", True), image(True, 1), image(False, 1), text("two", True), image(True, 2)],
-            "<user> one <assistant> [image] image [<end>] <user> two <assistant> [image]",
+            "<user> one <assistant> [image] image [two] [image]",
         ),
         ([text("only a text", True)], "[only a text]"),
     ],

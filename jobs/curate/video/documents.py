@@ -105,8 +105,8 @@ def interleave(clip: Row, stills: Sequence[Still], texts: Sequence[str | None]) 
 
 def _texts_of_scene(truth: Mapping[str, Any], times: Sequence[float]) -> list[str]:
     """What a drawn scene shows at the first time, and how it changes until each of the others."""
-    video = sample_video(truth["seed"], truth["index"])
+    video = sample_video(truth["seed"], truth["index"], truth["motion"])
     scene = video.scene(times[0])
     shown = listed([phrase(shape.kind, count, shape.color) for shape, count in groups_of(scene)])
     changes = (transition(video, *pair) for pair in pairwise(times))
-    return [f"{shown} on a {scene.background} background", *changes]
+    return [f"a story about {shown} on a {scene.background} background", *changes]

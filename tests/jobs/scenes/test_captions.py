@@ -106,3 +106,25 @@ def test_captions_vary() -> None:
 )
 def test_phrases_are_english(arguments: tuple[str], text: str) -> None:
     assert phrase(*arguments) == text
+
+
+def test_the_relation_of_two_groups_holds_for_all_their_shapes() -> None:
+    ways = {
+        "left of": ("x", 1),
+        "right of": ("x", -1),
+        "above": ("y", 1),
+        "below": ("y", -1),
+        "and": ("x", 1),
+    }
+    seen = set()
+    for index in range(300):
+        scene = sample_scene(0, index, groups=1)
+        text = caption(scene, 0, index)
+        kinds = sorted({shape.kind for shape in scene.shapes}, key=text.index)
+        (way,) = (way for way in ways if f" {way} " in text)
+        if len(kinds) == 2:
+            axis, sign = ways[way]
+            first, second = ([sign * getattr(s, axis) for s in scene.shapes if s.kind == k] for k in kinds)
+            assert max(first) + 0.4 < min(second), text
+            seen.add(way)
+    assert seen == set(ways)

@@ -163,7 +163,7 @@ def test_drawn_videos_say_truly_what_changes(curate: Curate, tmp_path: Path) -> 
     texts = [segment.text for segment in document.segments if isinstance(segment, TextSegment)]
     frames = [segment for segment in document.segments if isinstance(segment, ImageSegment)]
     assert len(texts) == len(frames) >= 2
-    assert texts[0] == "a pink star on a black background"
+    assert texts[0] == "a story about a pink star on a black background"
     assert all(text.startswith("The pink star moves ") for text in texts[1:])
 
 
