@@ -14,7 +14,7 @@ from nextscale.assets.checks import Check, Published, Verdict
 from nextscale.assets.graph import job_assets
 from nextscale.assets.job_asset import JobAsset
 from nextscale.assets.locate import Place, current_drops, describe, input_partitioning, locate
-from nextscale.assets.metadata import output_metadata
+from nextscale.assets.metadata import output_metadata, page_description
 from nextscale.assets.partitions import dagster_mapping, partitions_of
 from nextscale.assets.pools import pool_of
 from nextscale.assets.project import Project
@@ -53,7 +53,7 @@ def _build_asset(asset: JobAsset, assets: Mapping[str, JobAsset], project: Proje
         key=asset_key(asset.key),
         deps=deps,
         group_name=asset.group,
-        description=asset.description,
+        description=page_description(asset.key, asset.description),
         partitions_def=partitions_of(asset.partitioning, asset.family, asset.levels),
         check_specs=[
             dg.AssetCheckSpec(
@@ -96,7 +96,7 @@ def _materialize(
     manifest, reused = (place.manifest, True) if place.manifest else _run(place, project, context)
     verdicts = run_checks(place, manifest, project)
     return dg.MaterializeResult(
-        metadata=output_metadata(place.folder, manifest) | {REUSED: reused},
+        metadata=output_metadata(asset.key, place.folder, manifest, {REUSED: reused}),
         data_version=dg.DataVersion(manifest.hash),
         tags={CHECKS_TAG: "passed" if all(verdict.passed for _, verdict in verdicts) else "failed"},
         check_results=[

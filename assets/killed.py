@@ -17,9 +17,6 @@ from dagster._core.executor.in_process import InProcessExecutor
 
 from nextscale.infra.alive import find_dead, show_life
 
-WALK_TAG = "nextscale/walk"
-"""Tag of the runs that `materialize_stale` executes in its own process."""
-
 _UNFINISHED = [
     dg.DagsterRunStatus.NOT_STARTED,
     dg.DagsterRunStatus.STARTING,
@@ -31,9 +28,9 @@ _process = ExitStack()
 """Contexts that last as long as this process."""
 
 
-def living(instance: dg.DagsterInstance, name: str) -> AbstractContextManager[int]:
-    """Show that the run with this id, or with this value of `WALK_TAG`, has a live process."""
-    return show_life(_signs(instance) / name)
+def living(instance: dg.DagsterInstance, run_id: str) -> AbstractContextManager[int]:
+    """Show that the run with this id has a live process."""
+    return show_life(_signs(instance) / run_id)
 
 
 def end_killed_runs(instance: dg.DagsterInstance) -> list[str]:
@@ -42,7 +39,7 @@ def end_killed_runs(instance: dg.DagsterInstance) -> list[str]:
     for sign in find_dead(_signs(instance)):
         # Queried only now that the process is dead, so that runs it did finish are not included.
         for run in instance.get_runs(dg.RunsFilter(statuses=_UNFINISHED)):
-            if sign.name in (run.run_id, run.tags.get(WALK_TAG)):
+            if sign.name == run.run_id:
                 instance.report_run_failed(run, "Its process was killed. Run the same command again.")
                 instance.event_log_storage.free_concurrency_slots_for_run(run.run_id)
                 ended.append(run.run_id)

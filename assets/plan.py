@@ -13,21 +13,22 @@ from itertools import groupby
 from typing import Literal
 
 import dagster as dg
+from dagster._core.definitions.assets.graph.asset_graph import AssetGraph
 
 from nextscale.assets.build import CHECKS_TAG, REUSED, asset_key, build_assets, run_checks
 from nextscale.assets.graph import families_read, job_assets, select
+from nextscale.assets.grouping import grouped
 from nextscale.assets.job_asset import JobAsset
-from nextscale.assets.killed import WALK_TAG, end_killed_runs, living
+from nextscale.assets.killed import end_killed_runs
 from nextscale.assets.locate import Locator, Place, current_drops, describe, latest
 from nextscale.assets.partitions import Drops, partition_keys
 from nextscale.assets.project import Project
+from nextscale.assets.runs import execute
 from nextscale.assets.sources import report_drops
 from nextscale.infra.catalogue import Counts
 from nextscale.infra.errors import UserError
 
 State = Literal["fresh", "stale", "missing", "failed"]
-
-_QUIET = {"loggers": {"console": {"config": {"log_level": "CRITICAL"}}}}
 
 
 @dataclass(frozen=True)
@@ -72,10 +73,11 @@ def materialize_stale(
     """
     everything = job_assets(project.recipe)
     assets = select(everything, selection)
-    definitions = build_assets(project)
+    graph = dg.Definitions(build_assets(project)).resolve_asset_graph()
+    jobs = {asset.key: name for name, members in grouped(everything).items() for asset in members}
     end_killed_runs(instance)
     drops = drops or report_drops(project, instance, families_read(everything, assets))
-    # Neighbouring assets with the same partitioning are made in one run for each partition.
+    # Neighbouring assets with the same partitioning are made in one run for each partition and Dagster job.
     groups = groupby(assets, key=lambda asset: (asset.partitioning, asset.family, asset.levels))
     for (kind, family, levels), neighbours in groups:
         members = list(neighbours)
@@ -89,9 +91,9 @@ def materialize_stale(
                     assert place.manifest is not None
                     counts = place.manifest.counts
                     yield StageResult(asset.key, partition, counts, 0.0, True, place.folder)
-            if stale:
-                _refuse_failed_inputs(stale, partition, instance, locator)
-                yield from _materialize(stale, partition, project, instance, definitions)
+            _refuse_failed_inputs(stale, partition, instance, locator)
+            for job, together in groupby(stale, key=lambda asset: jobs[asset.key]):
+                yield from _materialize(job, list(together), partition, project, instance, graph)
 
 
 def statuses(project: Project, instance: dg.DagsterInstance) -> list[StageStatus]:
@@ -122,28 +124,21 @@ def _status(
 
 
 def _materialize(
+    job: str,
     assets: list[JobAsset],
     partition: str | None,
     project: Project,
     instance: dg.DagsterInstance,
-    definitions: list[dg.AssetsDefinition | dg.AssetSpec],
+    graph: AssetGraph,
 ) -> Iterator[StageResult]:
     """One Dagster run. If it fails, the outputs it made are yielded before the failure is raised."""
-    walk = uuid.uuid4().hex
+    run_id = str(uuid.uuid4())
     failure: BaseException | None = None
     try:
-        with living(instance, walk):
-            dg.materialize(
-                definitions,
-                selection=[asset_key(asset.key) for asset in assets],
-                partition_key=partition,
-                instance=instance,
-                run_config=_QUIET,
-                tags={WALK_TAG: walk},
-            )
+        execute(graph, job, [asset_key(asset.key) for asset in assets], partition, instance, run_id)
     except Exception as error:
         failure = error
-    yield from _made(assets, partition, project, instance, walk)
+    yield from _made(assets, partition, project, instance, run_id)
     if failure is not None:
         raise _explain(failure, assets, partition, project, instance) from failure
 
@@ -166,15 +161,14 @@ def _refuse_failed_inputs(
 
 
 def _made(
-    assets: list[JobAsset], partition: str | None, project: Project, instance: dg.DagsterInstance, walk: str
+    assets: list[JobAsset], partition: str | None, project: Project, instance: dg.DagsterInstance, run_id: str
 ) -> Iterator[StageResult]:
     """The outputs that a run materialized with passing checks, in order."""
-    runs = instance.get_runs(dg.RunsFilter(tags={WALK_TAG: walk}), limit=1)
-    if not runs:
+    if not instance.has_run(run_id):
         return
-    steps = {stats.step_key: stats for stats in instance.get_run_step_stats(runs[0].run_id)}
+    steps = {stats.step_key: stats for stats in instance.get_run_step_stats(run_id)}
     # Not the asset's latest materialization: another run may have found the output fresh in the meantime.
-    logs = instance.all_logs(runs[0].run_id, of_type=dg.DagsterEventType.ASSET_MATERIALIZATION)
+    logs = instance.all_logs(run_id, of_type=dg.DagsterEventType.ASSET_MATERIALIZATION)
     events = {event.asset_key: event for entry in logs if (event := entry.asset_materialization)}
     locator = Locator(project, current_drops(instance))
     for asset in assets:

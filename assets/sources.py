@@ -7,7 +7,7 @@ from collections.abc import Collection
 import dagster as dg
 
 from nextscale.assets.locate import current_drops, data_version
-from nextscale.assets.metadata import manifest_metadata
+from nextscale.assets.metadata import output_metadata, page_description
 from nextscale.assets.partitions import DROPS, Drops
 from nextscale.assets.project import Project
 from nextscale.infra.document import Family
@@ -33,7 +33,10 @@ def raw_assets(recipe: Recipe) -> list[dg.AssetSpec]:
             raw_key(family),
             group_name="sources",
             partitions_def=DROPS[family],
-            description=f"{_WORDS[family]}, as they are in the source, listed in drops. Nothing is copied.",
+            description=page_description(
+                raw_asset(family),
+                f"{_WORDS[family]}, as they are in the source, listed in drops. Nothing is copied.",
+            ),
             kinds={"source"},
         )
         for family in recipe.sources.given()
@@ -70,7 +73,7 @@ def report_drops(
                     dg.AssetMaterialization(
                         raw_key(family),
                         partition=drop,
-                        metadata=manifest_metadata(folder, manifest),
+                        metadata=output_metadata(raw_asset(family), folder, manifest),
                         tags={"dagster/data_version": manifest.hash},
                     )
                 )

@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import sys
 import time
+import uuid
 
 import dagster as dg
 
-from nextscale.assets.killed import WALK_TAG, living, living_executor
+from nextscale.assets.killed import living_executor
+from nextscale.assets.runs import execute
 
 
 @dg.asset(pool="cores")
@@ -27,7 +29,7 @@ def served_job() -> dg.JobDefinition:
 if __name__ == "__main__":
     with dg.DagsterInstance.from_config(sys.argv[1]) as instance:
         if sys.argv[2] == "walk":
-            with living(instance, "a-walk"):
-                dg.materialize([endless], instance=instance, tags={WALK_TAG: "a-walk"})
+            graph = dg.Definitions([endless]).resolve_asset_graph()
+            execute(graph, "walked", [endless.key], None, instance, str(uuid.uuid4()))
         else:
             dg.execute_job(dg.reconstructable(served_job), instance)

@@ -15,7 +15,7 @@ import pyarrow.parquet as pq
 import pytest
 from small_project import small_recipe
 
-from nextscale.assets.build import asset_key
+from nextscale.assets.build import asset_key, build_assets
 from nextscale.assets.locate import NotReadyError, all_places, current_drops, locate
 from nextscale.assets.plan import StageResult, materialize_stale, statuses
 from nextscale.assets.project import Project
@@ -53,6 +53,32 @@ def test_assets_of_one_drop_share_a_run(curated: Curated) -> None:
     _, instance, _ = curated
     runs = Counter(run.tags["dagster/partition"] for run in instance.get_runs())
     assert runs == {"t2i-0000": 1, "t2i-0001": 1}
+
+
+def test_runs_belong_to_their_dagster_job_in_the_code_location(curated: Curated) -> None:
+    _, instance, _ = curated
+    # What the page of a Dagster job asks for.
+    location = {".dagster/repository": "__repository__@nextscale.pipelines.definitions"}
+    runs = instance.get_runs(dg.RunsFilter(job_name="curate_t2i", tags=location))
+    assert len(runs) == instance.get_runs_count()
+    assert runs[-1].asset_selection == {asset_key(f"t2i/{stage}") for stage in STAGES}
+    assert all(tag.startswith("dagster/") for tag in runs[-1].tags)
+
+
+def test_a_description_has_words_for_the_card_then_a_link_and_the_cover(tmp_path: Path) -> None:
+    for asset in build_assets(Project(small_recipe(), str(tmp_path))):
+        spec = asset if isinstance(asset, dg.AssetSpec) else asset.get_asset_spec()
+        words, link, cover = str(spec.description).split("\n\n")
+        assert "](" not in words
+        assert f"](/assets/{spec.key.to_user_string()})" in link
+        assert f"![](/cover/{spec.key.to_user_string()})" in cover
+
+
+def test_pictures_come_first_and_json_last(curated: Curated) -> None:
+    _, instance, _ = curated
+    first, *_, last = latest(instance, asset_key("t2i/scored"), "t2i-0000").metadata.items()
+    assert str(first[1].value).startswith("![](/cover/t2i/scored?drop=t2i-0000&name=")
+    assert isinstance(last[1], dg.JsonMetadataValue)
 
 
 def test_a_second_walk_does_nothing(curated: Curated) -> None:

@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 
 from nextscale.assets.graph import job_assets
+from nextscale.assets.grouping import grouped
 from nextscale.assets.job_asset import JobAsset
 from nextscale.jobs.recipe import Recipe
-from nextscale.pipelines.jobs import grouped
 from nextscale.pipelines.project import DEMO_RECIPE, load_recipe
 
 RECIPES = {
