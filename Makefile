@@ -15,7 +15,7 @@ $(STAMP): requirements.lock pyproject.toml
 demo: setup  ## run the whole pipeline, from captioned pictures to a trained model and its samples
 	$(BIN)/nextscale demo --home $(HOME_DIR)
 
-ui: setup  ## show the asset graph in a browser, on localhost only
+ui: setup  ## show data, thresholds, trainings and the asset graph in a browser, on localhost only
 	$(BIN)/nextscale up --home $(HOME_DIR)
 
 test: setup

@@ -119,6 +119,14 @@ class Check:
     run: Callable[[Published], Verdict]
 
 
+@dataclass(frozen=True)
+class ThresholdCheck(Check):
+    """The check of a stage's rules. Their limits are at `curation.<family>.<section>` in the recipe."""
+
+    rules: tuple[Rule, ...]
+    section: str
+
+
 def no_problems(problems: list[str], fine: str, **figures: float | int | str) -> Verdict:
     """The verdict of a check that collects problems: it passes if there are none."""
     more = f" (and {len(problems) - 1} more)" if len(problems) > 1 else ""
@@ -192,7 +200,8 @@ def thresholds_hold(rules: Sequence[Rule], section: str = "") -> Check:
         fine = f"{len(records)} kept records satisfy {len(rules)} thresholds"
         return no_problems(problems, fine, kept=len(records))
 
-    return Check("thresholds_hold", "Every kept record satisfies every threshold.", run)
+    description = "Every kept record satisfies every threshold."
+    return ThresholdCheck("thresholds_hold", description, run, tuple(rules), section)
 
 
 def _answered(output: Published) -> Verdict:

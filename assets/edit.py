@@ -117,6 +117,7 @@ def _found(curation: EditCuration, source: Source, vlm: VlmSettings) -> list[Job
             "Pairs of the same size that differ and have an instruction, without duplicates.",
             (UNIQUE_IDS, thresholds_hold(RULES, "filters")),
             version="3",
+            only_decides=True,
         ),
         stage(
             "edit/judged",

@@ -7,7 +7,7 @@ as soon as the inputs are finished.
 from __future__ import annotations
 
 import difflib
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, field
 from functools import cached_property
 
@@ -21,6 +21,8 @@ from nextscale.infra.document import Family
 from nextscale.infra.errors import UserError
 from nextscale.infra.manifest import Manifest, find_manifest
 from nextscale.jobs.sources.discover import raw_asset, raw_outputs
+
+_AT_ONCE = 32
 
 
 class NotReadyError(UserError):
@@ -201,6 +203,16 @@ def latest(
     wanted = dg.AssetRecordsFilter(asset_key=key, asset_partitions=partitions)
     records = instance.fetch_materializations(wanted, limit=1).records
     return records[0].asset_materialization if records else None
+
+
+def latest_by_partition(instance: dg.DagsterInstance, key: dg.AssetKey) -> Iterator[dg.AssetMaterialization]:
+    """The latest materialization of each partition, in few queries; they are large, with their pictures."""
+    kind = dg.DagsterEventType.ASSET_MATERIALIZATION
+    ids = list(instance.get_latest_storage_id_by_partition(key, kind).values())
+    for start in range(0, len(ids), _AT_ONCE):
+        wanted = dg.AssetRecordsFilter(asset_key=key, storage_ids=ids[start : start + _AT_ONCE])
+        records = instance.fetch_materializations(wanted, limit=_AT_ONCE).records
+        yield from filter(None, (record.asset_materialization for record in records))
 
 
 def data_version(instance: dg.DagsterInstance, key: dg.AssetKey, partition: str | None = None) -> str | None:

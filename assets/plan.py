@@ -20,7 +20,7 @@ from nextscale.assets.graph import families_read, job_assets, select
 from nextscale.assets.grouping import grouped
 from nextscale.assets.job_asset import JobAsset
 from nextscale.assets.killed import end_killed_runs
-from nextscale.assets.locate import Locator, Place, current_drops, describe, latest
+from nextscale.assets.locate import Locator, Place, current_drops, describe, latest, latest_by_partition
 from nextscale.assets.partitions import Drops, partition_keys
 from nextscale.assets.project import Project
 from nextscale.assets.runs import execute
@@ -55,6 +55,8 @@ class StageStatus:
     state: State
     counts: Counts | None
     folder: str | None
+    earlier: str | None = None
+    """While `folder` is not finished: the one that was made last."""
 
 
 def materialize_stale(
@@ -100,21 +102,35 @@ def statuses(project: Project, instance: dg.DagsterInstance) -> list[StageStatus
     """The state of every output, inputs first. Read-only."""
     drops = current_drops(instance)
     locator = Locator(project, drops)
-    return [
-        _status(instance, locator, asset, partition)
-        for asset in job_assets(project.recipe)
-        for partition in partition_keys(asset.partitioning, asset.levels, drops[asset.family])
-    ]
+    found = []
+    for asset in job_assets(project.recipe):
+        if asset.partitioning == "none":
+            found.append(_status(instance, locator, asset, None))
+            continue
+        wanted = dict.fromkeys(partition_keys(asset.partitioning, asset.levels, drops[asset.family]))
+        events = (
+            one for one in latest_by_partition(instance, asset_key(asset.key)) if one.partition in wanted
+        )
+        made = {event.partition: _status_after(event, locator, asset, event.partition) for event in events}
+        found += [made.get(one) or _status_after(None, locator, asset, one) for one in wanted]
+    return found
 
 
 def _status(
     instance: dg.DagsterInstance, locator: Locator, asset: JobAsset, partition: str | None
 ) -> StageStatus:
-    event = latest(instance, asset_key(asset.key), partition)
+    return _status_after(latest(instance, asset_key(asset.key), partition), locator, asset, partition)
+
+
+def _status_after(
+    event: dg.AssetMaterialization | None, locator: Locator, asset: JobAsset, partition: str | None
+) -> StageStatus:
     place = locator.find(asset.key, partition)
     if event is None or place is None or place.manifest is None:
         folder = place.folder if place else None
-        return StageStatus(asset.key, partition, "stale" if event else "missing", None, folder)
+        name = event.metadata.get("fingerprint") if event else None
+        earlier = asset.folder(locator.project.home, partition, str(name.value)) if name else None
+        return StageStatus(asset.key, partition, "stale" if event else "missing", None, folder, earlier)
     tags = event.tags or {}
     made = (tags.get("dagster/data_version"), tags.get("dagster/code_version"))
     state: State = "stale"

@@ -73,6 +73,7 @@ def assets(recipe: Recipe, listed: str) -> list[JobAsset]:
             "Pictures that satisfy every threshold, without duplicates in a group and without groups of one.",
             (thresholds_hold(PICTURE_RULES, "filters"), GROUPS),
             version="2",
+            only_decides=True,
         ),
         stage(
             "subject/candidates",
@@ -88,6 +89,7 @@ def assets(recipe: Recipe, listed: str) -> list[JobAsset]:
             (UNIQUE_IDS, thresholds_hold(RULES), PAIRS_PER_PICTURE, EVERY_PAIR, NO_PAIR_TWICE, SAME_GROUP),
             records_from=(),
             version="2",
+            only_decides=True,
         ),
         stage(
             "subject/confirmed",

@@ -84,6 +84,7 @@ def assets(recipe: Recipe, listed: str) -> list[JobAsset]:
             "Pictures that satisfy every threshold and are not duplicates, according to their measures.",
             (UNIQUE_IDS, thresholds_hold(RULES, "filters"), DUPLICATES),
             version="2",
+            only_decides=True,
         ),
         *semantic,
     ]
@@ -111,6 +112,7 @@ def assets(recipe: Recipe, listed: str) -> list[JobAsset]:
                 "Pictures selected by aesthetic score and by meaning.",
                 (UNIQUE_IDS, thresholds_hold(SELECTION, "selection"), MEANINGS, DUPLICATES),
                 version="3",
+                only_decides=True,
             ),
         ]
     by_picture = curation.topics.by == "picture"
@@ -132,6 +134,7 @@ def assets(recipe: Recipe, listed: str) -> list[JobAsset]:
             "A topic for each picture.",
             (UNIQUE_IDS, TOPICS),
             version="3",
+            only_decides=True,
         ),
         stage(
             "t2i/balanced",
@@ -140,6 +143,7 @@ def assets(recipe: Recipe, listed: str) -> list[JobAsset]:
             BalanceSettings(balance=curation.balance),
             "Resampled to a flatter distribution of topics, or to quotas.",
             (UNIQUE_IDS, TOPIC_SHARE, QUOTAS),
+            only_decides=True,
         ),
         stage(
             "t2i/deduplicated",
@@ -149,6 +153,7 @@ def assets(recipe: Recipe, listed: str) -> list[JobAsset]:
             "Pictures that are in no earlier drop.",
             (UNIQUE_IDS, EARLIER_COPIES),
             earlier_drops=True,
+            only_decides=True,
         ),
         stage(
             "t2i/captioned",

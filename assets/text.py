@@ -41,6 +41,7 @@ def assets(recipe: Recipe) -> list[JobAsset]:
             "Texts that satisfy every threshold and are not duplicates.",
             (UNIQUE_IDS, thresholds_hold(RULES, "filters")),
             version="4",
+            only_decides=True,
         ),
         stage(
             "text/mixed",

@@ -1,4 +1,4 @@
-"""How well an exported model reconstructs, edits and describes unseen scenes, judged from pixels.
+"""How well an exported model reconstructs, edits and describes unseen scenes and tells stories, by pixels.
 
     python bench/scenes.py [--model builtin] [--scenes 200]
 
@@ -18,9 +18,19 @@ from scipy.stats import binomtest
 
 from nextscale.jobs.generate import Ask, Generator
 from nextscale.jobs.models.exported import Exported, find_exported, read_exported
+from nextscale.jobs.scenes.captions import phrase
 from nextscale.jobs.scenes.draw import draw
 from nextscale.jobs.scenes.edits import draw_edit
-from nextscale.jobs.scenes.truth import Clause, truth_of
+from nextscale.jobs.scenes.find import find_shapes
+from nextscale.jobs.scenes.truth import (
+    Clause,
+    Relation,
+    Truth,
+    groups_of,
+    offsets,
+    relation_between,
+    truth_of,
+)
 from nextscale.jobs.scenes.verify import verify
 from nextscale.jobs.scenes.world import BACKGROUNDS, COLORS, KINDS, SIZES, Scene, random_for, sample_scene
 from nextscale.jobs.sources.settings import EditTask
@@ -34,6 +44,7 @@ SEED = 1_000_000
 SIZE = 64
 RECONSTRUCTED = 1000
 
+WAYS: dict[str, Relation] = {"left": "left of", "right": "right of", "up": "above", "down": "below"}
 NUMBERS = {"a": 1, "an": 1, "two": 2, "three": 3, "four": 4}
 ONE_OF = {name: "|".join(words) for name, words in (("number", NUMBERS), ("size", SIZES), ("color", COLORS))}
 PHRASE = re.compile(
@@ -57,8 +68,11 @@ def main() -> None:
     print(edits, flush=True)
     scenes = [sample_scene(SEED, number) for number in range(options.scenes)]
     told = [describe(generator, settings, scene, seed) for seed, scene in enumerate(scenes)]
+    stories = [story(generator, settings, seed) for seed in range(options.scenes)]
     figures = {
         "edits": edits,
+        "two_groups": share(drew_groups(generator, settings, seed) for seed in range(options.scenes)),
+        "stories": {name: share(story[name] for story in stories) for name in stories[0]},
         "claims": share(itertools.chain(*map(claims, told, scenes))),
         "claims_held_against_other_scenes": share(itertools.chain(*map(claims, told, scenes[1:]))),
         "reconstructions": share(
@@ -101,6 +115,44 @@ def edited(generator: Generator, settings: Exported, task: EditTask, count: int)
         ask = Ask(edit.instruction, (edit.picture_before(SIZE),))
         (written,) = generator.write(ask, [seed], settings.sampling)
         yield verify(images(written)[0], edit.truth).passed
+
+
+def drew_groups(generator: Generator, settings: Exported, seed: int) -> bool:
+    """Whether a picture of, say, two red circles left of a blue star has these, there, and nothing else."""
+    scene = sample_scene(SEED, seed, groups=1)
+    (one, count), (other, others) = groups_of(scene)[:: 1 if seed % 2 else -1]
+    relation = relation_between(one, other)
+    prompt = f"{phrase(one.kind, count, one.color)} {relation} {phrase(other.kind, others, other.color)}"
+    include = (
+        Clause(kind=one.kind, color=one.color, count=count, position=(relation, 1)),
+        Clause(kind=other.kind, color=other.color, count=others),
+    )
+    truth = Truth(tag="position", include=include, exclude=(Clause(count=count + others + 1),))
+    return verify(generator.sample(prompt, [seed], settings.sampling)[0], truth).passed
+
+
+def story(generator: Generator, settings: Exported, seed: int) -> dict[str, bool]:
+    """What holds of the first two pictures of a story about one shape, and of the text between them."""
+    scene = sample_scene(SEED, seed)
+    kind, color = scene.shapes[0].kind, scene.shapes[0].color
+    prompt = f"a story about {phrase(kind, 1, color)} on a {scene.background} background"
+    (written,) = generator.write(Ask(prompt, (), "interleaved", 40, 2), [seed], settings.sampling)
+    found = [find_shapes(image).regions for image in images(written)]
+    kept = [[(region.kind, region.color) for region in regions] for regions in found] == [[(kind, color)]] * 2
+    told = re.fullmatch(
+        rf"The {color} {kind} moves (?:to the )?({'|'.join(WAYS)})\.", "".join(texts(written)[:1])
+    )
+    moved = False
+    if kept and told:
+        ((before,), (after,)) = found
+        along, across = offsets(WAYS[told[1]], after.x - before.x, after.y - before.y)
+        moved = along > max(abs(across), 2 / SIZE)
+    return {
+        "goes_on": len(found) == 2,
+        "names_its_shape": bool(told),
+        "keeps_its_shape": kept,
+        "moves_as_told": moved,
+    }
 
 
 def describe(generator: Generator, settings: Exported, scene: Scene, seed: int) -> str:

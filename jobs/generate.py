@@ -6,9 +6,10 @@ import hashlib
 from collections import Counter
 from collections.abc import Sequence
 from dataclasses import dataclass, field
-from typing import Literal, Self
+from typing import Any, Self
 
 import numpy as np
+import numpy.typing as npt
 import torch
 from PIL import Image
 
@@ -25,7 +26,7 @@ from nextscale.jobs.models.load import (
 )
 from nextscale.jobs.tensors import to_images, to_tensor
 from nextscale.jobs.tokenizer.settings import Level
-from nextscale.jobs.written import Generation, Written, images
+from nextscale.jobs.written import Generation, Mode, Written, images, with_pictures
 from nextscale.model.scales import ScaleSchedule, nearest
 from nextscale.model.text import Markers, TextTokenizer
 from nextscale.model.tokenizer import ImageTokenizer
@@ -36,14 +37,8 @@ from nextscale.model.transformer.model import NextScaleTransformer
 from nextscale.model.transformer.sampling import SamplingOptions, TextSampling
 from nextscale.model.transformer.writer import Request
 
-Mode = Literal["picture", "text", "think", "interleaved"]
-"""What to generate: only a picture; only text; text, then a picture; or both until the model ends."""
-
 PIXELS_AT_ONCE = 2**20
 """How many pixels are decoded together; a picture of 1024x1024 takes about 5 GiB."""
-
-IMAGE_MARK = "<image>"
-"""Marks the place of a picture in a prompt."""
 
 
 @dataclass(frozen=True)
@@ -127,23 +122,8 @@ class Generator:
             UserError: the prompt is too long or has more marks than pictures, or the model has diverged.
         """
         context = self.context(ask)
-        requests = [
-            Request(
-                seed=seed,
-                context=context,
-                schedule=None if ask.mode == "text" else self.schedule,
-                images={"text": 0, "interleaved": ask.max_images}.get(ask.mode, 1),
-                text_first=ask.mode != "picture",
-                until_end=ask.mode == "interleaved",
-                max_text=ask.max_text,
-            )
-            for seed in seeds
-        ]
-        text = TextSampling(
-            temperature=sampling.text_temperature or 1.0,
-            ids=self.text.size,
-            end_id=self._markers.end[-1] if self._markers else None,
-        )
+        requests = [self.request(context, seed, ask.mode, ask.max_text, ask.max_images) for seed in seeds]
+        text = self.of_texts(sampling)
         try:
             documents = write_documents(self.transformer, requests, of_images(sampling), text, progress)
         except FloatingPointError as error:
@@ -151,6 +131,28 @@ class Generator:
         except ValueError as error:
             raise UserError(str(error), "generate", "Change the prompt or the options") from error
         return self.decode(documents)
+
+    def request(
+        self, context: Sequence[Part], seed: int, mode: Mode, max_text: int, max_images: int
+    ) -> Request:
+        """What the transformer is asked for; the limits are those of `Ask`."""
+        return Request(
+            seed=seed,
+            context=context,
+            schedule=None if mode == "text" else self.schedule,
+            images={"text": 0, "interleaved": max_images}.get(mode, 1),
+            text_first=mode != "picture",
+            until_end=mode == "interleaved",
+            max_text=max_text,
+        )
+
+    def of_texts(self, sampling: Sampling) -> TextSampling:
+        """How the ids of texts are sampled."""
+        return TextSampling(
+            temperature=sampling.text_temperature or 1.0,
+            ids=self.text.size,
+            end_id=self._markers.end[-1] if self._markers else None,
+        )
 
     @property
     def _markers(self) -> Markers | None:
@@ -163,22 +165,23 @@ class Generator:
         Raises:
             UserError: the prompt has more marks than pictures.
         """
-        pieces = ask.prompt.split(IMAGE_MARK)
-        unmarked = len(ask.images) - (len(pieces) - 1)
-        if unmarked < 0:
-            what = f"more {IMAGE_MARK} marks ({len(pieces) - 1}) than pictures ({len(ask.images)})"
-            raise UserError(what, "generate", "Pass one --image for each mark")
-        parts: list[Part] = [self._read(image) for image in ask.images[:unmarked]]
-        for number, piece in enumerate(pieces):
-            if number:
-                parts.append(self._read(ask.images[unmarked + number - 1]))
-            if text := piece.strip():
-                parts.append(TextPart(self.text.encode(text), loss=False))
-        if self._markers:
-            begin, answer = (TextPart(ids, loss=False) for ids in (self._markers.begin, self._markers.answer))
-            return begin, *parts, answer
-        if ask.mode in ("text", "think") and parts and isinstance(parts[-1], TextPart):
-            parts.append(TextPart(self.text.encode(LINE_BREAK), loss=False))
+        return self.read([with_pictures(ask.prompt, ask.images)], ask.mode)
+
+    def read(self, turns: Sequence[Written], mode: Mode) -> tuple[Part, ...]:
+        """The context for a dialogue: questions and answers in turn, from a question to a question."""
+        markers = self._markers
+        parts: list[Part] = [TextPart(markers.begin, loss=False)] if markers else []
+        for number, turn in enumerate(turns):
+            parts += [
+                TextPart(self.text.encode(part), loss=False) if isinstance(part, str) else self._read(part)
+                for part in turn
+            ]
+            text_follows = number + 1 < len(turns) or mode in ("text", "think")
+            if markers:
+                ids = (*markers.end, *markers.go_on) if number % 2 else markers.answer
+                parts.append(TextPart(ids, loss=False))
+            elif text_follows and parts and isinstance(parts[-1], TextPart):
+                parts.append(TextPart(self.text.encode(LINE_BREAK), loss=False))
         return tuple(parts)
 
     def _read(self, image: Image.Image) -> ImagePart:
@@ -192,17 +195,9 @@ class Generator:
     def decode(self, documents: Sequence[Sequence[Part]]) -> list[Written]:
         """Decode codes to pictures, and ids to text."""
         codes = [part.targets for parts in documents for part in parts if isinstance(part, ImagePart)]
-        at_once = max(1, PIXELS_AT_ONCE // (self.schedule.width * self.schedule.height))
-        pictures: list[tuple[Image.Image, ...]] = []
-        for start in range(0, len(codes), at_once):
-            codes_BN = torch.from_numpy(np.stack(codes[start : start + at_once]))
-            with torch.no_grad():
-                codes_BN = codes_BN.to(self.transformer.lm_head.weight.device)
-                last = len(self.schedule.grids)
-                shown = range(1, last + 1) if self.show_scales else [last]
-                scales = [to_images(self.tokenizer.decode(codes_BN, self.schedule, s)) for s in shown]
-                pictures += zip(*scales, strict=True)
-        left = iter(pictures)
+        last = len(self.schedule.grids)
+        shown = range(1, last + 1) if self.show_scales else [last]
+        left = zip(*(self.pictures(codes, scales) for scales in shown), strict=True)
         written: list[Written] = []
         for parts in documents:
             found: list[str | Image.Image] = []
@@ -213,6 +208,18 @@ class Generator:
                     found.append(self.text.decode(list(map(int, part.ids))))
             written.append(found)
         return written
+
+    def pictures(self, codes: Sequence[npt.NDArray[Any]], scales: int) -> list[Image.Image]:
+        """Pictures after some scales, from their codes [N]; those of finer scales may be missing."""
+        at_once = max(1, PIXELS_AT_ONCE // (self.schedule.width * self.schedule.height))
+        whole = [np.pad(codes_N, (0, self.schedule.tokens - len(codes_N))) for codes_N in codes]
+        pictures: list[Image.Image] = []
+        for start in range(0, len(whole), at_once):
+            codes_BN = torch.from_numpy(np.stack(whole[start : start + at_once]))
+            with torch.no_grad():
+                codes_BN = codes_BN.to(self.transformer.lm_head.weight.device)
+                pictures += to_images(self.tokenizer.decode(codes_BN, self.schedule, scales))
+        return pictures
 
 
 def of_images(sampling: Sampling) -> SamplingOptions:

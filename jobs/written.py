@@ -7,14 +7,22 @@ import json
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
+from typing import Literal
 
 from PIL import Image
 from PIL.PngImagePlugin import PngInfo
 
+from nextscale.infra.errors import UserError
 from nextscale.jobs.charts.sheets import SampleRow, sample_sheet
 
 Written = Sequence[str | Image.Image]
 """Texts and pictures, in order."""
+
+Mode = Literal["picture", "text", "think", "interleaved"]
+"""What to generate: only a picture; only text; text, then a picture; or both until the model ends."""
+
+IMAGE_MARK = "<image>"
+"""Marks the place of a picture in a prompt."""
 
 PNG_KEY = "nextscale"
 """PNG text chunk that states how a picture was made, as JSON."""
@@ -27,6 +35,23 @@ class Generation:
     prompts: Sequence[str]
     written: Sequence[Sequence[Written]]
     made_by: Mapping[str, object]
+
+
+def with_pictures(prompt: str, pictures: Sequence[Image.Image]) -> Written:
+    """A prompt with pictures in the places of its marks; those without a mark come first.
+
+    Raises:
+        UserError: it has more marks than pictures.
+    """
+    first, *pieces = (piece.strip() for piece in prompt.split(IMAGE_MARK))
+    unmarked = len(pictures) - len(pieces)
+    if unmarked < 0:
+        what = f"more {IMAGE_MARK} marks ({len(pieces)}) than pictures ({len(pictures)})"
+        raise UserError(what, "generate", "Give one picture for each mark")
+    parts: list[str | Image.Image] = [*pictures[:unmarked], first]
+    for picture, piece in zip(pictures[unmarked:], pieces, strict=True):
+        parts += [picture, piece]
+    return [part for part in parts if part != ""]
 
 
 def texts(written: Written) -> list[str]:

@@ -13,13 +13,13 @@ import dagster as dg
 
 from nextscale.assets.backlog import Backlog, find_backlog
 from nextscale.assets.graph import job_assets
+from nextscale.assets.grouping import grouped
 from nextscale.assets.killed import end_killed_runs
 from nextscale.assets.pools import ensure_limits
 from nextscale.assets.project import Project
 from nextscale.assets.sources import report_drops
 from nextscale.infra.errors import UserError
 from nextscale.pipelines.bring_up_to_date import NAME, run_config
-from nextscale.pipelines.jobs import grouped
 
 Load = Callable[[], Project]
 """Loads the project as it is now."""
@@ -32,7 +32,7 @@ NIGHT = "0 2 * * *"
 
 ASKED = {"nextscale/asked_by": "pack_new_drops"}
 
-STATE_TAG = "nextscale/state"
+STATE_TAG = ".dagster/nextscale_state"  # the UI hides tags that begin so
 """Tag of a requested run: the state of the recipe, drops and trained weights that it is for."""
 
 WHY_TAG = "nextscale/why"

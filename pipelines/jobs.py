@@ -12,8 +12,6 @@ from nextscale.assets.grouping import grouped, stage_of
 from nextscale.assets.job_asset import JobAsset
 from nextscale.assets.project import Project
 
-__all__ = ["asset_jobs", "grouped"]
-
 _WORDS = {
     "mix_curated": "Combine all drops.",
     "find_faces": "Find the pictures with faces in one drop.",

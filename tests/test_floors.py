@@ -35,6 +35,9 @@ MAY_IMPORT: dict[str, set[str]] = {
 LATE_ALLOWED = {"pipelines/cli"}
 """Folders whose functions may import jobs when they run: commands that need a model or a drawing."""
 
+SERVER = "pipelines/pages"
+"""It may import any job: neither `--help` nor Dagster's definitions load it."""
+
 
 def imported(path: Path, late: bool = True) -> set[str]:
     """Names of the modules a file imports; without `late`, only what importing the file loads."""
@@ -67,11 +70,12 @@ def climbs(root: Path) -> list[str]:
         for path in sorted((root / floor).rglob("*.py")):
             name = path.relative_to(root).as_posix()
             late = not any(name.startswith(folder) for folder in LATE_ALLOWED)
+            more = {"jobs"} if name.startswith(SERVER) else set()
             for module in sorted(imported(path, late)):
                 ours = module.removeprefix("nextscale.")
                 if ours == module and module.split(".")[0] in MAY_IMPORT:
                     problems.append(f"{name} imports {module}: write nextscale.{module}")
-                elif ours != module and not _within(ours, {floor, *allowed}):
+                elif ours != module and not _within(ours, {floor, *allowed, *more}):
                     problems.append(f"{name} imports {module}")
     return problems
 
@@ -114,6 +118,7 @@ def test_imports_going_down_are_fine(tmp_path: Path) -> None:
     "module",
     [
         "nextscale.pipelines.definitions",
+        "nextscale.pipelines.pages.server",
         "nextscale.jobs.recipe",
         "nextscale.jobs.semantic.settings",
         "nextscale.infra.launch",

@@ -38,17 +38,19 @@ class Rule:
         found = records[self.measure] if isinstance(self.measure, str) else self.measure(records)
         return np.asarray(found, np.float64)
 
+    def beyond(self, values: npt.NDArray[np.float64], limit: float) -> npt.NDArray[np.bool_]:
+        """Which values are rejected. NaN is never within a limit."""
+        return ~(values >= limit) if self.setting.startswith("min_") else ~(values <= limit)
+
     def broken_by(self, records: pa.Table, limits: Section) -> dict[int, str]:
         """The positions of the records to reject, each with its detail: `3.1, the limit is 5`."""
         limit = getattr(limits, self.setting)
         if limit is None:
             return {}
         values = self.values(records)
-        # NaN is never within a limit.
-        beyond = ~(values >= limit) if self.setting.startswith("min_") else ~(values <= limit)
         return {
             int(row): f"{_number(values[row], 4)}, the limit is {_number(limit)}"
-            for row in np.flatnonzero(beyond)
+            for row in np.flatnonzero(self.beyond(values, limit))
         }
 
     def describe(self, defaults: Section) -> str:

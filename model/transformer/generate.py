@@ -99,11 +99,14 @@ def generate(
     sampling: SamplingOptions | None = None,
     text: TextSampling | None = None,
     progress: Progress | None = None,
+    watch: Callable[[Sequence[Writer]], None] | None = None,
 ) -> list[tuple[Part, ...]]:
     """Continue documents.
 
     Args:
         progress: called after every scale of images and every text id, with the totals over all requests.
+        watch: called with the documents in progress, one for each request, whenever all have taken a step.
+            It may abandon one by setting `finished`.
 
     Returns:
         The continuation of each request's document: text and images in order.
@@ -143,6 +146,8 @@ def generate(
                 done = (sum(writer.scales_done for writer in writers), most_scales, "scales")
             if progress:
                 progress(*done)
+        if watch:
+            watch(writers)
     return [tuple(writer.parts) for writer in writers]
 
 

@@ -72,9 +72,11 @@ def forget(
     - `nextscale forget ./holiday/beach.jpg --yes`: one of your files, without confirmation
     - `nextscale forget 4f0c2a19b5d0e7c3 91e2...`: several at once; if one is unknown, none is forgotten
     """
+    from nextscale.assets.graph import job_assets
     from nextscale.assets.lineage.forget import find_copies, plan_forgetting, to_forget
     from nextscale.assets.lineage.home import finished
     from nextscale.assets.locate import all_places, current_drops
+    from nextscale.assets.plan import statuses
     from nextscale.pipelines.cli.workspace import resume
 
     workspace = resume(home)
@@ -85,6 +87,11 @@ def forget(
         project = workspace.project()
         published = finished(all_places(project, current_drops(instance)), project.recipe)
         plan = plan_forgetting(published, project, ids)
+        documents = {asset.key for asset in job_assets(project.recipe) if asset.tokens}
+        stale = {one.asset for one in statuses(project, instance) if one.state == "stale" and not one.counts}
+        if unseen := ", ".join(sorted(documents & stale)):
+            fix = "After `nextscale run` has made them again, repeat this command"
+            print(f"warning: documents of {unseen} are stale, and were not searched. {fix}", file=sys.stderr)
         entries = to_forget(workspace.home, plan)
         forgotten = {*project.recipe.forgotten, *(entry.sample_id for entry in entries)}
         copies = find_copies(published, plan, forgotten)

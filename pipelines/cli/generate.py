@@ -14,16 +14,16 @@ import typer
 
 from nextscale.infra.errors import UserError
 from nextscale.infra.text import decode_text
-from nextscale.pipelines.cli.options import HomeOption
+from nextscale.pipelines.cli.options import HomeOption, ModelOption, StageOption
 from nextscale.pipelines.cli.output_file import require_writable
 
 if TYPE_CHECKING:
     from nextscale.jobs.generate import Ask
+    from nextscale.jobs.serve.settings import Trained
     from nextscale.jobs.tokenizer.settings import Level
     from nextscale.jobs.written import Generation
     from nextscale.model.transformer.generate import Progress
     from nextscale.pipelines.cli.console import View
-    from nextscale.pipelines.cli.trained import Trained
 
 RECIPES = "Default: as in the recipe."
 MAX_IMAGE_BYTES = 50_000_000
@@ -84,17 +84,8 @@ def generate(
     level: Annotated[
         str | None, typer.Option(help="Resolution level in the recipe. Default: the stage's.")
     ] = None,
-    model: Annotated[
-        str | None,
-        typer.Option(
-            metavar="FOLDER",
-            help="A model that `nextscale export` wrote, instead of the home's, "
-            "or `builtin`, which comes with nextscale.",
-        ),
-    ] = None,
-    stage: Annotated[
-        str | None, typer.Option(help="Training stage whose model to use. Default: the last trained one.")
-    ] = None,
+    model: ModelOption = None,
+    stage: StageOption = None,
     step: Annotated[
         str | None,
         typer.Option(
@@ -137,12 +128,12 @@ def generate(
     - `nextscale generate "a red circle" -o circle.png`
     - `nextscale generate "a red circle" "two blue stars" --n 8 --seed 7 --guidance 3 --aspect 16:9`
     - `nextscale generate "a red circle" --show-scales`: how the picture comes into being, scale by scale
-    - `nextscale generate "make it blue" --image circle.png -o blue.png`: an edit
+    - `nextscale generate "Change the background to black." --image circle.png -o dark.png`: an edit
     - `nextscale generate "a red circle" --stage pretrain_256 --step 500`: how training is getting on
     - `nextscale generate --text --image circle.png`: describe a picture
     - `nextscale generate "<image> is to <image> as <image> is to" -i a.png -i b.png -i c.png`: by example
     - `nextscale generate --think "draw a shape with three sides in the colour of grass"`: text first
-    - `nextscale generate --interleaved "a story in pictures" -o story.md`
+    - `nextscale generate --interleaved "a story about a red circle on a white background" -o story.md`
     - `nextscale generate --interleaved "<image> It rises. <image>" -i 1.png -i 2.png`: what happens next
     """
     from nextscale.pipelines.cli.console import make_view
@@ -255,8 +246,8 @@ def _asks(texts: list[str], images: list[Path], mode: Mode, max_text: int, max_i
 
 def _name_unknown_words(texts: list[str], trained: Trained) -> None:
     """Say which words the model has never read; it draws anyway."""
-    from nextscale.jobs.generate import IMAGE_MARK
     from nextscale.jobs.models.exported import unknown_words
+    from nextscale.jobs.written import IMAGE_MARK
 
     if found := unknown_words(" ".join(texts).replace(IMAGE_MARK, " "), trained.words):
         known = (

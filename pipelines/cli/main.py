@@ -28,6 +28,7 @@ from nextscale.pipelines.cli import (
     generate,
     import_tokenizer,
     run,
+    serve,
     status,
     trace,
     up,
@@ -51,6 +52,7 @@ Examples:
 - `nextscale demo`: the whole pipeline on a laptop, from pictures to a trained model, without downloads
 - `nextscale up`: view the results in a browser
 - `nextscale generate "a red circle" -o circle.png`: pictures from the trained model
+- `nextscale serve`: the same for programs, behind OpenAI's protocol
 - `nextscale export -o my-model`: the trained model as a folder to share, with its model card
 - `nextscale run --recipe folder --set sources.t2i.uri=./holiday`: train on your own captioned pictures
 - `nextscale run --recipe demo --select t2i/captioned`: stop after curation; `--select` takes asset keys
@@ -78,6 +80,7 @@ app.command()(status.status)
 app.command()(trace.trace)
 app.command()(forget.forget)
 app.command()(generate.generate)
+app.command()(serve.serve)
 app.command()(export.export)
 app.command()(import_tokenizer.import_tokenizer)
 app.command()(evaluate_tokenizer.evaluate_tokenizer)

@@ -26,3 +26,18 @@ SetOption = Annotated[
 ]
 
 JsonOption = Annotated[bool, typer.Option("--json", help="Print one JSON object instead of a table.")]
+
+ModelOption = Annotated[
+    str | None,
+    typer.Option(
+        "--model",
+        metavar="FOLDER",
+        help="A model that `nextscale export` wrote, instead of the home's, "
+        "or `builtin`, which comes with nextscale.",
+    ),
+]
+
+StageOption = Annotated[
+    str | None,
+    typer.Option("--stage", help="Training stage whose model to use. Default: the last trained one."),
+]

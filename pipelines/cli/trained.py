@@ -3,18 +3,16 @@
 from __future__ import annotations
 
 import sys
-from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from nextscale.infra import storage
 from nextscale.infra.errors import UserError
 from nextscale.infra.manifest import MANIFEST
+from nextscale.jobs.serve.settings import Trained
 from nextscale.pipelines.cli.workspace import Workspace, resume, was_begun
 
 if TYPE_CHECKING:
     from nextscale.assets.locate import Place
-    from nextscale.jobs.evaluate.settings import Sampling
-    from nextscale.jobs.extract.settings import FrameLevel
     from nextscale.jobs.recipe import Recipe
 
 BUILTIN = "builtin"
@@ -24,21 +22,6 @@ INDICES = "tokenizer/joint"
 """What the transformer was trained on."""
 PICTURES = "tokenizer/decoder"
 """The same indices, with a better decoder."""
-
-
-@dataclass(frozen=True)
-class Trained:
-    """A model, and how to sample from it."""
-
-    name: str
-    transformer: str
-    tokenizer: str
-    level: str
-    levels: dict[str, FrameLevel]
-    text_tokenizer: str
-    sampling: Sampling
-    words: list[str] | None = None
-    """Those that it was trained on, if they are few."""
 
 
 def find_trained(home: str | None, model: str | None, stage: str | None, step: str | None) -> Trained:
@@ -92,10 +75,15 @@ def _in_home(workspace: Workspace, stage: str | None, step: str | None) -> Train
     else:
         training, checkpoint = _checkpoint(workspace, _trainings(recipe, stage), step)
     stage = training.asset.key.removeprefix(TRAINING)
+    return of_stage(recipe, stage, checkpoint, best_decoder(workspace, training))
+
+
+def of_stage(recipe: Recipe, stage: str, transformer: str, tokenizer: str) -> Trained:
+    """The models in two folders, to sample from as the recipe says for a stage."""
     return Trained(
         name=stage,
-        transformer=checkpoint,
-        tokenizer=best_decoder(workspace, training),
+        transformer=transformer,
+        tokenizer=tokenizer,
         level=recipe.training(stage).level,
         levels=recipe.levels,
         text_tokenizer=recipe.model.text_tokenizer,

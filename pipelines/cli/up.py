@@ -1,8 +1,10 @@
-"""`nextscale up`: run Dagster's web server and daemon, on loopback only."""
+"""`nextscale up`: serve our pages and Dagster's, and run Dagster's daemon."""
 
 from __future__ import annotations
 
 import os
+import re
+import secrets
 import select
 import signal
 import socket
@@ -24,8 +26,7 @@ LOOPBACK = "127.0.0.1"
 START_SECONDS = 120
 """How long the server may take to answer; on two busy cores it takes about 20 s."""
 
-GRAPH = "/asset-groups"
-"""Dagster's page with the asset graph; its start page lists the latest runs, and there may be none."""
+TOKEN_VARIABLE = "NEXTSCALE_TOKEN"
 
 LOG_LINES = 5
 """Log lines shown in an error."""
@@ -42,8 +43,16 @@ def up(
     ] = None,
     settings: SetOption = None,
     port: Annotated[int, typer.Option(min=1, max=65535, help="Port on 127.0.0.1.")] = 3000,
+    share: Annotated[
+        bool,
+        typer.Option(
+            "--share",
+            help="Also serve the pages read-only to other machines, on the next port, to those who have the "
+            "token: `$NEXTSCALE_TOKEN`, or a new one.",
+        ),
+    ] = False,
 ) -> None:
-    """Show the assets in a browser, with lineage, counts, pictures and checks, and build them from there.
+    """Look at the data in a browser, tune thresholds, follow trainings and draw; Dagster is at /dagster.
 
     Listens on 127.0.0.1 only, because anyone who can reach it can run code on this machine. Stop it with
     Ctrl-C.
@@ -55,15 +64,16 @@ def up(
     folder = Path(prepare_dagster_home(place))
     address = f"http://{LOOPBACK}:{port}"
     with _only_one(place, folder, address) as lock:
-        if not is_free(port):
-            # A second web server would start, and the two would conflict.
-            raise UserError(f"port {port} is in use", "--port", f"Try --port {next_free(port)}")
-        environment = _environment(place, folder, recipe, settings)
+        require_free(port, 1 + share)
+        token = share_token() if share else ""
+        environment = _environment(place, folder, recipe, settings) | {TOKEN_VARIABLE: token}
         log = folder / "up.log"
         print(f"starting (log: {log})", flush=True)
         with _server(environment, folder, log, port, end, lock) as server:
             if _answers(server, port, log, end):
-                print(f"nextscale is at {address}{GRAPH} (Ctrl-C to stop)", flush=True)
+                if token:
+                    print(f"to share, read-only: http://{socket.gethostname()}:{port + 1}/?token={token}")
+                print(f"nextscale is at {address} (Ctrl-C to stop)", flush=True)
             server.wait()
             if not end.is_asked():
                 raise UserError("the web server stopped", str(log), _tail(log))
@@ -77,21 +87,43 @@ def is_free(port: int) -> bool:
         probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         try:
             probe.bind((LOOPBACK, port))
-        except OSError:
+        except (OSError, OverflowError):
             return False
     return True
 
 
-def next_free(port: int) -> int:
-    """The first free port above this one.
+def require_free(port: int, number: int = 1) -> None:
+    """Check that some ports in a row are free.
+
+    Raises:
+        UserError: one is in use; suggests others.
+    """
+    if taken := [one for one in range(port, port + number) if not is_free(one)]:
+        raise UserError(f"port {taken[0]} is in use", "--port", f"Try --port {next_free(port, number)}")
+
+
+def next_free(port: int, number: int = 1) -> int:
+    """The first of some free ports in a row, above this one.
 
     Raises:
         UserError: there is none.
     """
     for candidate in range(port + 1, 65536):
-        if is_free(candidate):
+        if all(map(is_free, range(candidate, candidate + number))):
             return candidate
     raise UserError(f"no port above {port} is free", "--port", "Choose a lower one")
+
+
+def share_token() -> str:
+    """The token that other machines must know: that of the environment, or a new one.
+
+    Raises:
+        UserError: it could be guessed, or does not fit into a link.
+    """
+    token = os.environ.get(TOKEN_VARIABLE) or secrets.token_urlsafe(24)
+    if not re.fullmatch(r"[\w-]{16,}", token, re.ASCII):
+        raise UserError("is no good token", TOKEN_VARIABLE, "Use 16 or more letters, digits, - and _")
+    return token
 
 
 class _End:
@@ -148,11 +180,10 @@ def _environment(home: str, folder: Path, recipe: str | None, settings: list[str
 def _server(
     environment: dict[str, str], folder: Path, log: Path, port: int, end: _End, lock: int
 ) -> Iterator[subprocess.Popen[bytes]]:
-    """Run Dagster under a supervisor that ends it with this block, or when this process dies."""
+    """Run the web server under a supervisor that ends it with this block, or when this process dies."""
     from nextscale.pipelines.cli.supervisor import adopt_orphans, end_descendants
 
-    command = [sys.executable, "-m", "dagster", "dev", "--module-name", "nextscale.pipelines.definitions"]
-    command += ["--host", LOOPBACK, "--port", str(port)]
+    command = [sys.executable, "-P", "-m", "nextscale.pipelines.pages.server", str(port)]
     supervisor = [sys.executable, "-P", "-m", "nextscale.pipelines.cli.supervisor", str(end.pipe)]
     end.raises = False  # from here on, wait for the supervisor to end
     adopt_orphans()

@@ -195,7 +195,7 @@ stages:
     level: demo
     steps: 30
     packs_per_step: 2
-    workers: 2
+    workers: 1          # trains in the run's own process; starting workers would take longer than these steps
     select:
       t2i: {min_aesthetic: 5}
     learning_rate: 1e-4
@@ -206,12 +206,13 @@ stages:
     level: demo
     steps: 50
     packs_per_step: 2
-    workers: 2
+    workers: 1
     mixture:
       t2i: 0.9
       understanding: 0.05
       thinking: 0.05    # riddles, solved before the picture is drawn
     dialogue: true
+    keep_every: 20      # the fixed prompts are also drawn after so many steps
     learning_rate: 2e-4
     warmup_steps: 0
     scale_reweight: 0.5

@@ -73,7 +73,7 @@ def test_the_job_makes_what_is_stale_and_a_second_run_nothing(made: Made) -> Non
     assert first.success
     assert (figures(first)["made"], figures(first)["reused"]) == (2 * len(CURATION), 0)
     assert "t2i/captioned [t2i-0001]: " in figures(first)["outputs"]
-    inner = instance.get_runs(dg.RunsFilter(job_name="__ephemeral_asset_job__"))
+    inner = instance.get_runs(dg.RunsFilter(job_name="curate_t2i"))
     assert {run.tags["dagster/partition"] for run in inner} == {"t2i-0000", "t2i-0001"}
     assert {run.status for run in inner} == {dg.DagsterRunStatus.SUCCESS}
     again = figures(bring_up_to_date(project, instance, "t2i/*"))
@@ -261,7 +261,7 @@ def test_of_a_run_that_succeeded_nothing_is_to_be_mended(made: Made, tmp_path: P
         more, words = ask(project, instance)
         assert more is not None, "more is to be done than that run was for"
         assert "t2i/captioned: 2 stale" in words
-        assert more.tags["nextscale/state"] == request.tags["nextscale/state"]
+        assert more.tags[".dagster/nextscale_state"] == request.tags[".dagster/nextscale_state"]
         away.rename(second)
         again, words = ask(project, instance)
         assert again is None

@@ -72,7 +72,7 @@ class Served:
         """The answer of one GraphQL request."""
         body = json.dumps({"query": query, "variables": variables}).encode()
         headers = {"Content-Type": "application/json"}
-        request = urllib.request.Request(f"http://127.0.0.1:{self.port}/graphql", body, headers)
+        request = urllib.request.Request(f"http://127.0.0.1:{self.port}/dagster/graphql", body, headers)
         with urllib.request.urlopen(request, timeout=120) as answer:
             found = json.load(answer)
         assert "errors" not in found, found
@@ -287,7 +287,7 @@ def test_runs_of_a_server_that_was_killed_hold_nothing_after_the_next_start(unto
 
 def made_by_a_walk(served: Served) -> str | None:
     """A run that a walk has begun."""
-    started = dg.RunsFilter(job_name="__ephemeral_asset_job__", statuses=[dg.DagsterRunStatus.STARTED])
+    started = dg.RunsFilter(job_name="curate_t2i", statuses=[dg.DagsterRunStatus.STARTED])
     return next((run.run_id for run in served.instance.get_runs(started)), None)
 
 

@@ -1,7 +1,8 @@
-"""The asset graph in a real browser: lineage, a page with its picture, and an asset made by a click."""
+"""`nextscale up` in a real browser: our pages, and Dagster's."""
 
 from __future__ import annotations
 
+import io
 import os
 import signal
 import socket
@@ -13,83 +14,79 @@ from pathlib import Path
 from urllib.parse import quote
 
 import dagster as dg
+import httpx
 import pytest
-import yaml
+from PIL import Image, ImageFilter
 from tests.pipelines.browser import click, needs_browser, open_browser, sees, text_of, until, webdriver
 
 from nextscale.assets.build import asset_key
 from nextscale.assets.graph import job_assets
 from nextscale.assets.plan import materialize_stale
 from nextscale.assets.project import Project
-from nextscale.infra.settings import prepare_dagster_home
-from nextscale.pipelines.project import DEMO_RECIPE, load_recipe
+from nextscale.jobs.scenes.sample import make_sample
+from nextscale.pipelines.cli.up import next_free
+from nextscale.pipelines.cli.workspace import begin, resume
 
 pytestmark = needs_browser
 
 DROP = "t2i-0000"
+MARKUP = '"><img src=x onerror=alert(1)> & #50%'
+TOKEN = "a-token-that-is-long"
 
 
 @pytest.fixture(scope="module")
 def project(ray_session: None, tmp_path_factory: pytest.TempPathFactory) -> Project:
-    """A home in which the first assets are made and the rest is not."""
-    home = tmp_path_factory.mktemp("home")
-    small = ["sources.t2i.count=40", "sources.t2i.shard_records=40"]
-    small += ["curation.t2i.topics.by=caption", "stages.continued.select={}"]
-    recipe = load_recipe(DEMO_RECIPE, small)
-    (home / "recipe.yaml").write_text(yaml.safe_dump(recipe.model_dump(mode="json"), sort_keys=False))
-    project = Project(recipe, str(home))
-    with dg.DagsterInstance.from_config(prepare_dagster_home(str(home))) as instance:
-        list(materialize_stale(project, instance, "t2i/scored,t2i/filtered"))
-    return project
+    """A home in which only the first assets are made. One picture is blurred, and has a copy."""
+    root = tmp_path_factory.mktemp("ui")
+    (root / "pictures").mkdir()
+    for number in range(40):
+        scene = make_sample(0, number, 64)
+        (root / f"pictures/{number}.png").write_bytes(scene.png)
+        (root / f"pictures/{number}.txt").write_text(scene.caption)
+    blurred = Image.open(io.BytesIO(make_sample(1, 3, 64).png)).filter(ImageFilter.GaussianBlur(4))
+    for name in (MARKUP, "copy"):
+        blurred.save(root / f"pictures/{name}.png")
+        (root / f"pictures/{name}.txt").write_text(f"<script>document.title='run'</script> {MARKUP}")
+    small = [
+        f"sources.t2i={{kind: folder, uri: {root}/pictures}}",
+        "curation.t2i.topics.by=caption",
+        "stages.continued.select={}",
+    ]
+    workspace = begin(str(root / "home"), "demo", [*small, "curation.t2i.balance.max_share=0.22"])
+    with workspace.open_instance() as instance:
+        list(materialize_stale(workspace.project(), instance, "t2i/scored,t2i/filtered"))
+    return workspace.project()
 
 
 @pytest.fixture(scope="module")
 def server(project: Project) -> Iterator[str]:
-    """The address of `dagster dev` on that home."""
-    with socket.socket() as free:
-        free.bind(("127.0.0.1", 0))
-        port = free.getsockname()[1]
-    home = Path(project.home)
-    environment = os.environ | {
-        "DAGSTER_HOME": str(home / "dagster"),
-        "NEXTSCALE_HOME": str(home),
-        "NEXTSCALE_RECIPE": str(home / "recipe.yaml"),
-    }
-    command = [sys.executable, "-m", "dagster", "dev", "-m", "nextscale.pipelines.definitions"]
-    command += ["-h", "127.0.0.1", "-p", str(port)]
-    log = home / "server.log"
-    with log.open("wb") as stream:
-        process = subprocess.Popen(
-            command, cwd=home, env=environment, stdout=stream, stderr=stream, start_new_session=True
-        )
-    try:
-        until(lambda: process.poll() is None and _answers(port), lambda: log.read_text()[-3000:])
-        yield f"http://127.0.0.1:{port}"
-    finally:
-        os.killpg(process.pid, signal.SIGINT)
+    """The address of `nextscale up --share` on that home."""
+    with socket.create_server(("127.0.0.1", 0)) as free:
+        port = next_free(free.getsockname()[1], 2)
+    command = [str(Path(sys.executable).with_name("nextscale")), "up", "--share", "--port", str(port)]
+    environment = os.environ | {"NEXTSCALE_HOME": project.home, "NEXTSCALE_TOKEN": TOKEN}
+    with subprocess.Popen(command, env=environment, stdout=subprocess.PIPE, text=True) as process:
         try:
-            process.wait(20)
-        except subprocess.TimeoutExpired:
-            os.killpg(process.pid, signal.SIGKILL)
+            assert any(line.startswith("nextscale is at") for line in process.stdout or ())
+            yield f"http://127.0.0.1:{port}"
+        finally:
+            process.send_signal(signal.SIGINT)
+        assert process.wait() == 130
 
 
-@pytest.fixture
-def browser(tmp_path: Path) -> Iterator[webdriver.Chrome]:
-    with open_browser(tmp_path) as chrome:
+@pytest.fixture(scope="module")
+def browser(tmp_path_factory: pytest.TempPathFactory) -> Iterator[webdriver.Chrome]:
+    with open_browser(tmp_path_factory.mktemp("browser")) as chrome:
         yield chrome
 
 
-def _answers(port: int) -> bool:
-    with socket.socket() as client:
-        return client.connect_ex(("127.0.0.1", port)) == 0
-
-
+@pytest.mark.chaos
 def test_the_whole_lineage_is_drawn(browser: webdriver.Chrome, server: str, project: Project) -> None:
     assets = job_assets(project.recipe)
     groups = dict.fromkeys(["sources", *(asset.group for asset in assets)])
     expanded = ",".join(f"global@global:{group}" for group in groups)
     browser.set_window_size(3600, 6000)  # what lies outside of the window is not drawn
-    browser.get(f"{server}/asset-groups?expanded={quote(expanded)}")
+    browser.get(f"{server}/dagster/asset-groups?expanded={quote(expanded)}")
     drawn = "return [...document.querySelectorAll('foreignObject')].map(node => node.textContent)"
     names = Counter(["t2i", *(asset.key.rsplit("/", 1)[-1] for asset in assets)])
 
@@ -102,21 +99,23 @@ def test_the_whole_lineage_is_drawn(browser: webdriver.Chrome, server: str, proj
     browser.set_window_size(1800, 1200)
 
 
-def test_an_assets_page_shows_its_picture(browser: webdriver.Chrome, server: str, project: Project) -> None:
-    browser.get(f"{server}/assets/t2i/filtered?view=partitions&partition={DROP}")
-    sees(browser, ["kept", "fingerprint", "picture: kept"])
-    browser.execute_script("""
-        const rows = [...document.querySelectorAll('tr')];
-        rows.find(row => row.innerText.startsWith('picture: kept')).querySelector('a').click();
-    """)
-    widths = "return [...document.querySelectorAll('img[src^=\"data:image/\"]')].map(i => i.naturalWidth)"
-    until(lambda: any(browser.execute_script(widths)), lambda: f"no picture in: {text_of(browser)[:3000]}")
-    browser.save_screenshot(f"{project.home}/picture.png")
+def test_dagster_shows_a_picture_at_once_and_leads_to_our_page(
+    browser: webdriver.Chrome, server: str
+) -> None:
+    browser.get(f"{server}/dagster/overview")
+    sees(browser, ["curate_t2i"])
+    browser.get(f"{server}/dagster/assets/t2i/filtered")
+    wide = "return [...document.images].some(image => image.naturalWidth > 300)"
+    until(lambda: browser.execute_script(wide), lambda: f"no picture in: {text_of(browser)[:3000]}")
+    sees(browser, ["64-bit hash"])
+    browser.get(browser.find_element("css selector", "a[href='/assets/t2i/filtered']").get_attribute("href"))
+    sees(browser, ["Its records", "Its thresholds"])
 
 
+@pytest.mark.chaos
 def test_an_asset_is_made_by_a_click(browser: webdriver.Chrome, server: str, project: Project) -> None:
     wanted = dg.AssetRecordsFilter(asset_key=asset_key("t2i/topics"), asset_partitions=[DROP])
-    browser.get(f"{server}/assets/t2i/topics?view=partitions&partition={DROP}")
+    browser.get(f"{server}/dagster/assets/t2i/topics?view=partitions&partition={DROP}")
     click(browser, "Materialize")
     click(browser, "Launch 1 run")
     with dg.DagsterInstance.from_config(str(Path(project.home) / "dagster")) as instance:
@@ -130,3 +129,89 @@ def test_an_asset_is_made_by_a_click(browser: webdriver.Chrome, server: str, pro
     browser.refresh()
     sees(browser, ["fingerprint"])
     browser.save_screenshot(f"{project.home}/made.png")
+
+
+def test_a_rejected_picture_is_found_and_kept_by_moving_a_slider(
+    browser: webdriver.Chrome, server: str, project: Project
+) -> None:
+    browser.get(f"{server}/data")
+    browser.find_element("id", "reason").send_keys("blurred")
+    until(lambda: "\n2 records" in text_of(browser), lambda: text_of(browser))
+    assert browser.switch_to.active_element.get_attribute("id") == "reason", "the keyboard keeps its place"
+    browser.find_element("css selector", ".wall a").click()
+    sees(browser, [f"{MARKUP}.png rejected", "<script>document.title", "t2i/scored"])
+    assert browser.execute_script("return [...document.images].every(image => image.naturalWidth)")
+    record = browser.current_url
+    click(browser, "Move this threshold", "a")
+    sees(browser, ["0 would come back"])
+    browser.find_element("css selector", "[aria-label=min_sharpness]").send_keys(webdriver.Keys.HOME)
+    sees(browser, ["2 would come back", MARKUP, "recounted"])
+    shown = browser.execute_script("""
+        return [...document.querySelectorAll('[data-count]')].map(row =>
+            [row.closest('table').dataset.stage ?? 't2i/filtered', row.dataset.count,
+             +row.cells[2].innerText]);
+    """)
+    click(browser, "Save and curate again")
+    sees(browser, ["nextscale run --select"])
+    until(lambda: "is running." not in text_of(browser), lambda: text_of(browser))
+    assert "has finished." in text_of(browser)
+    browser.get(record)
+    assert f"{MARKUP}.png kept" in text_of(browser)
+    made = {
+        place.asset.key: place.manifest.counts for place in resume(project.home).places() if place.manifest
+    }
+    stages = ("t2i/filtered", "t2i/topics", "t2i/balanced", "t2i/deduplicated")
+    real = {(key, *pair) for key in stages for pair in {**made[key].rejected, "kept": made[key].kept}.items()}
+    assert {tuple(row) for row in shown if row[2]} == real
+    assert {"exact_duplicate", "over_quota"} <= {reason for _, reason, _ in real}
+
+
+def test_a_picture_is_drawn_and_edited(browser: webdriver.Chrome, server: str) -> None:
+    corner = """
+        const image = document.querySelector('.result');
+        const canvas = new OffscreenCanvas(64, 64).getContext('2d');
+        return image.decode().then(() => canvas.drawImage(image, 0, 0))
+            .then(() => canvas.getImageData(3, 3, 1, 1).data[1]);
+    """
+    browser.get(f"{server}/draw")
+    browser.find_element("name", "seed").send_keys("3")
+    browser.find_element("name", "prompt").send_keys("a red circle on a white background\n")
+    sees(browser, ["Finished.", "builtin, seed 3"])
+    assert len(browser.find_elements("css selector", ".scales img")) == 6
+    assert browser.execute_script(corner) > 200
+    click(browser, "Edit this")
+    browser.switch_to.active_element.send_keys("Change the background to black.\n")
+    sees(browser, ["Change the background", "Finished."])
+    assert browser.execute_script(corner) < 60
+
+
+def test_pages_fit_a_phone_and_load_nothing_from_elsewhere(browser: webdriver.Chrome, server: str) -> None:
+    size = {"width": 360, "height": 700, "deviceScaleFactor": 1, "mobile": False}
+    browser.execute_cdp_cmd("Emulation.setDeviceMetricsOverride", size)
+    browser.get_log("browser")
+    for path in ("", "data", "thresholds", "training", "draw", "assets/t2i/filtered"):
+        browser.get(f"{server}/{path}")
+        assert browser.execute_script("return document.documentElement.scrollWidth") <= 360, path
+        assert browser.get_log("browser") == [], "where the content security policy reports what it blocks"
+    browser.execute_cdp_cmd("Emulation.clearDeviceMetricsOverride", {})
+
+
+@pytest.mark.parametrize("path", ["/stop", "/dagster/graphql?query={version}"])
+def test_another_site_is_refused(browser: webdriver.Chrome, server: str, path: str) -> None:
+    assert httpx.post(server + path, follow_redirects=True).is_success
+    browser.get("data:text/html," + quote(f'<form method="post" action="{server}{path}"><button>Win'))
+    click(browser, "Win")
+    sees(browser, ["other sites are refused"])
+
+
+def test_the_shared_port_needs_the_token_and_only_reads(server: str) -> None:
+    port = int(server.rpartition(":")[2])
+    with pytest.raises(httpx.TransportError):
+        httpx.get(f"http://127.0.0.2:{port}", trust_env=False)
+    with httpx.Client(
+        base_url=f"http://127.0.0.2:{port + 1}", follow_redirects=True, trust_env=False, timeout=None
+    ) as guest:
+        assert guest.get("/data").status_code == 401
+        assert "read-only" in guest.get("/data", params={"token": TOKEN}).text
+        assert guest.post("/stop").status_code == 403
+        assert guest.get("/dagster/server_info").status_code == 404

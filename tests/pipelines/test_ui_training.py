@@ -70,11 +70,11 @@ def published(home: Path) -> dict[str, bytes]:
 def launch(browser: webdriver.Chrome, served: Served, change: tuple[str, str], job: str = JOB) -> str:
     """Launch the stage from its form after a change there, which opens the run's page; the id of the run."""
     place = f"{REPOSITORY['repositoryLocationName']}/jobs/{job}"
-    browser.get(f"http://127.0.0.1:{served.port}/locations/{place}")
-    sees(browser, ["Materialize all"])
+    browser.get(f"http://127.0.0.1:{served.port}/dagster/locations/{place}")
+    sees(browser, ["Materialize"])
     browser.execute_script("""
         const all = [...document.querySelectorAll('button')];
-        all[all.findIndex(button => button.innerText.startsWith('Materialize all')) + 1].click();
+        all[all.findIndex(button => button.innerText.startsWith('Materialize')) + 1].click();
     """)
     click(browser, "Open launchpad", "[role=menuitem]")
     edit = """
@@ -153,5 +153,5 @@ def test_reinforcement_is_launched_with_actors_and_draws_its_curves(
     with serve(Path(project.home)) as served, open_browser(tmp_path) as browser:
         run = launch(browser, served, ("rollout_actors: 0", "rollout_actors: 1"), "train_rl")
         assert served.wait(run, *ENDS) == dg.DagsterRunStatus.SUCCESS
-        browser.get(f"http://127.0.0.1:{served.port}/assets/training/rl?view=plots")
+        browser.get(f"http://127.0.0.1:{served.port}/dagster/assets/training/rl?view=plots")
         sees(browser, ["reward/claims", "diversity"])

@@ -49,15 +49,16 @@ def up(home: Path, port: int) -> Iterator[subprocess.Popen[str]]:
             process.terminate()  # a failed assertion must not leave it, and the test, waiting
 
 
+@pytest.mark.chaos
 def test_up_serves_and_ends(tmp_path: Path) -> None:
     port, home = free_port(), tmp_path / "home"
     with up(home, port) as process:
         assert process.stdout is not None
         assert process.stderr is not None
         assert process.stdout.readline().startswith("starting (log: ")
-        address = f"http://127.0.0.1:{port}/asset-groups"
+        address = f"http://127.0.0.1:{port}"
         assert process.stdout.readline() == f"nextscale is at {address} (Ctrl-C to stop)\n"
-        with urllib.request.urlopen(f"http://127.0.0.1:{port}/server_info") as answer:
+        with urllib.request.urlopen(f"http://127.0.0.1:{port}/dagster/server_info") as answer:
             assert b"dagster" in answer.read()
         with up(home, free_port()) as second:
             _, told = second.communicate()

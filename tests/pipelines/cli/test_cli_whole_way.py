@@ -18,11 +18,14 @@ from subprocess import CompletedProcess
 from typing import Any
 
 import pytest
+from fastapi.testclient import TestClient
 from PIL import Image
 
 from nextscale.jobs.scenes.sample import make_sample
 from nextscale.jobs.train.progress import shown_progress
 from nextscale.pipelines.cli.main import main
+from nextscale.pipelines.cli.workspace import begin
+from nextscale.pipelines.pages.app import create_app, open_site
 
 RECIPE = str(Path(__file__).with_name("tiny.yaml"))
 RunIn = Callable[..., CompletedProcess[str]]
@@ -232,7 +235,7 @@ def test_an_exported_model_draws_and_other_trainings_continue_from_it(
             ["a", "--model", "no-model"],
             "no-model: there is no such folder. Use a folder that",
         ),
-        (["a <image>"], "generate: more <image> marks (1) than pictures (0). Pass one --image for each mark"),
+        (["a <image>"], "generate: more <image> marks (1) than pictures (0). Give one picture for each mark"),
     ],
 )
 def test_what_cannot_be_generated_is_one_line(
@@ -325,3 +328,17 @@ def test_reinforcement_continues_the_last_stage(first: CompletedProcess[str], ho
     assert picture.exists()
     assert call_in(home, "export", "--stage", "rl", "-o", str(model)).returncode == 0
     assert re.search(r"\| pretrain_256 \|.*\n\| rl \| 2 \| 4 \|", (model / "README.md").read_text())
+
+
+def test_the_pages_follow_its_training_and_draw_with_it_also_when_it_is_stale(
+    first: CompletedProcess[str], home: Path, tmp_path: Path
+) -> None:
+    workspace = begin(
+        str(shutil.copytree(home, tmp_path / "home")), None, ["curation.t2i.filters.min_side=31"]
+    )
+    with workspace.open_instance() as instance, open_site(workspace.home, instance) as site:
+        visitor = TestClient(create_app(site))
+        picture = re.findall(r'src="(/file/[^"]*)"', visitor.get("/training").text)[0].replace("&amp;", "&")
+        assert Image.open(io.BytesIO(visitor.get(picture).content)).size == (32, 32)
+        assert "<option>pretrain_256</option><option>alignment" in visitor.get("/draw").text
+        assert visitor.post("/v1/images/generations", json={"prompt": "a star"}).json()["size"] == "32x32"

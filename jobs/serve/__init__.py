@@ -1,0 +1,1 @@
+"""Generation behind OpenAI's protocol: `api` takes orders, `engine` writes them, `deployment` runs both."""

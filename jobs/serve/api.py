@@ -1,0 +1,252 @@
+"""OpenAI's protocol for images and chat, over any `Models`. Loads no torch."""
+
+from __future__ import annotations
+
+import base64
+import io
+import json
+import logging
+import time
+import uuid
+from asyncio import create_task, to_thread
+from collections import defaultdict
+from collections.abc import AsyncIterator
+from typing import Annotated, Any
+
+from fastapi import APIRouter, FastAPI, Form, Request
+from fastapi.exceptions import RequestValidationError
+from fastapi.responses import JSONResponse, Response, StreamingResponse
+from starlette.exceptions import HTTPException
+from starlette.types import Receive, Scope, Send
+
+from nextscale.infra.errors import UserError
+from nextscale.jobs.serve.bodies import Chat, Drawing, Editing
+from nextscale.jobs.serve.order import Accepted, Ended, Event, Models, Order, Picture, Text
+from nextscale.jobs.written import png_bytes, with_pictures
+
+Json = dict[str, Any]
+
+_LOG = logging.getLogger(__name__)
+_routes = APIRouter()
+
+
+def create_api(models: Models) -> FastAPI:
+    """The application to mount at /v1."""
+    api = FastAPI(title="nextscale", docs_url=None, redoc_url=None)  # both would load scripts from elsewhere
+    api.state.models = models
+    api.include_router(_routes)
+    for kind in (UserError, RequestValidationError, HTTPException, RuntimeError):
+        api.add_exception_handler(kind, lambda _, error: JSONResponse(*_explain(error)))
+    return api
+
+
+@_routes.get("/models")
+def list_models(request: Request) -> Json:
+    """The names that `model` accepts."""
+    names = request.app.state.models.names()
+    models = [{"id": name, "object": "model", "created": 0, "owned_by": "nextscale"} for name in names]
+    return {"object": "list", "data": models}
+
+
+@_routes.get("/models/{name:path}")
+def find_model(request: Request, name: str) -> Json:
+    """One of them."""
+    models: dict[str, Json] = {model["id"]: model for model in list_models(request)["data"]}
+    if name not in models:
+        raise HTTPException(404, f"model: there is none called {name!r}. Models: {', '.join(models)}")
+    return models[name]
+
+
+@_routes.post("/images/generations")
+async def draw(request: Request, body: Drawing) -> Response:
+    """Draw pictures of a prompt."""
+    return await _draw(request, body, body.order(with_pictures(body.prompt, [])), "image_generation")
+
+
+@_routes.post("/images/edits")
+async def edit(request: Request, body: Annotated[Editing, Form()]) -> Response:
+    """Draw pictures from a prompt and other pictures."""
+    prompt = with_pictures(body.prompt, await to_thread(body.pictures))
+    return await _draw(request, body, body.order(prompt), "image_edit")
+
+
+@_routes.post("/chat/completions")
+async def chat(request: Request, body: Chat) -> Response:
+    """Answer with text, pictures or both, as `modalities` says."""
+    order = body.order(await to_thread(body.turns))
+    accepted, events = await _place(request, order)
+    head = {"id": f"chatcmpl-{uuid.uuid4().hex}", "created": int(time.time()), "model": accepted.model}
+    head |= {"system_fingerprint": accepted.made_by["model"], "seed": body.seed}
+    chunks = _chat_chunks(body, accepted, events)
+    if body.stream:
+        head["object"] = "chat.completion.chunk"
+        with_usage = body.stream_options.get("include_usage")
+        return _Events(order, (head | chunk async for chunk in chunks if chunk["choices"] or with_usage))
+    *deltas, last = await _whole(request, order, chunks)
+    choices: list[Json] = [
+        {"index": n, "message": {"role": "assistant", "content": ""}} for n in range(body.n)
+    ]
+    for (new,) in (chunk["choices"] for chunk in deltas):
+        choice = choices[new["index"]]
+        choice["finish_reason"] = new["finish_reason"]
+        choice["message"]["content"] += new["delta"].get("content", "")
+        if "images" in new["delta"]:
+            choice["message"].setdefault("images", []).extend(new["delta"]["images"])
+    return JSONResponse(head | last | {"object": "chat.completion", "choices": choices})
+
+
+async def _place(request: Request, order: Order) -> tuple[Accepted, AsyncIterator[Event]]:
+    if order.model:
+        await to_thread(find_model, request, order.model)
+    return await order.place(request.app.state.models)
+
+
+async def _whole(request: Request, order: Order, chunks: AsyncIterator[Json]) -> list[Json]:
+    """All chunks of an answer, unless the client leaves before."""
+
+    async def watch() -> None:
+        if (await request.receive())["type"] == "http.disconnect":
+            order.tell(HTTPException(499, "the client has gone"))
+
+    watching = create_task(watch())
+    try:
+        return [chunk async for chunk in chunks]
+    finally:
+        watching.cancel()
+        order.abandoned = True
+
+
+async def _draw(request: Request, body: Drawing, order: Order, kind: str) -> Response:
+    accepted, events = await _place(request, order)
+    chunks = _image_chunks(body, accepted, events, kind)
+    if body.stream:
+        return _Events(order, chunks)
+    finished = sorted(await _whole(request, order, chunks), key=lambda chunk: chunk["index"])
+    data = [{name: chunk[name] for name in ("b64_json", "revised_prompt")} for chunk in finished]
+    if body.response_format == "url":  # nothing is stored, so the URL holds the picture
+        for one in data:
+            one["url"] = f"data:image/{body.output_format};base64,{one.pop('b64_json')}"
+    usage = _image_usage(accepted, sum(chunk["usage"]["output_tokens"] for chunk in finished))
+    common = {name: finished[0][name] for name in ("size", "output_format", "seed", "unknown_words")}
+    return JSONResponse({"created": int(time.time()), "data": data, "usage": usage, **common})
+
+
+async def _image_chunks(
+    body: Drawing, accepted: Accepted, events: AsyncIterator[Event], kind: str
+) -> AsyncIterator[Json]:
+    """OpenAI's events for unfinished and finished pictures."""
+    common: Json = {"background": "opaque", "quality": "auto", "output_format": body.output_format}
+    common |= {"created_at": int(time.time()), "seed": body.seed, "unknown_words": accepted.unknown_words}
+    thoughts: dict[int, str] = defaultdict(str)
+    previews: dict[int, int] = defaultdict(int)
+    latest: dict[int, Json] = {}
+    async for event in events:
+        match event:
+            case Text(sample, text):
+                thoughts[sample] += text
+            case Picture(sample, image, finished):
+                latest[sample] = common | {
+                    "index": sample,
+                    "size": f"{image.width}x{image.height}",
+                    "b64_json": await to_thread(_encode, event, accepted, body.output_format),
+                    "revised_prompt": thoughts.get(sample),
+                }
+                if not finished:
+                    yield latest[sample] | {
+                        "type": f"{kind}.partial_image",
+                        "partial_image_index": previews[sample],
+                    }
+                    previews[sample] += 1
+            case Ended(sample, tokens):
+                yield latest.pop(sample) | {
+                    "type": f"{kind}.completed",
+                    "usage": _image_usage(accepted, tokens),
+                }
+
+
+def _image_usage(accepted: Accepted, written: int) -> Json:
+    details = {"text_tokens": accepted.text_tokens, "image_tokens": accepted.image_tokens}
+    read = sum(details.values())
+    return {
+        "input_tokens": read,
+        "input_tokens_details": details,
+        "output_tokens": written,
+        "total_tokens": read + written,
+    }
+
+
+async def _chat_chunks(body: Chat, accepted: Accepted, events: AsyncIterator[Event]) -> AsyncIterator[Json]:
+    """OpenAI's chunks of an answer, and last its usage. Pictures come under `images`, as at OpenRouter."""
+
+    def chunk(sample: int, delta: Json, reason: str | None = None) -> Json:
+        return {"choices": [{"index": sample, "delta": delta, "finish_reason": reason}]}
+
+    read, written, pictures = accepted.text_tokens + accepted.image_tokens, 0, [0] * body.n
+    for sample in range(body.n):
+        yield chunk(sample, {"role": "assistant", "content": ""})
+    async for event in events:
+        match event:
+            case Text(sample, text):
+                yield chunk(sample, {"content": text})
+            case Picture(sample):
+                url = f"data:image/png;base64,{await to_thread(_encode, event, accepted, 'png')}"
+                picture = {"index": pictures[sample], "type": "image_url", "image_url": {"url": url}}
+                pictures[sample] += 1
+                yield chunk(sample, {"images": [picture]})
+            case Ended(sample, tokens, cut_off):
+                written += tokens
+                yield chunk(sample, {}, "length" if cut_off else "stop")
+    usage = {"prompt_tokens": read, "completion_tokens": written, "total_tokens": read + written}
+    yield {"choices": [], "usage": usage}
+
+
+def _encode(picture: Picture, accepted: Accepted, output_format: str) -> str:
+    """A picture's file in base64. A PNG states how it was made."""
+    if output_format == "png":
+        return base64.b64encode(
+            png_bytes(picture.image, {**accepted.made_by, "sample": picture.sample})
+        ).decode()
+    buffer = io.BytesIO()
+    picture.image.save(buffer, output_format, quality=95)
+    return base64.b64encode(buffer.getvalue()).decode()
+
+
+class _Events(StreamingResponse):
+    """Server-sent events. However the response ends, so does its order."""
+
+    def __init__(self, order: Order, chunks: AsyncIterator[Json]) -> None:
+        headers = {"Cache-Control": "no-cache", "X-Accel-Buffering": "no"}  # or nginx holds them back
+        super().__init__(self._lines(chunks), headers=headers, media_type="text/event-stream")
+        self._order = order
+
+    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        try:
+            await super().__call__(scope, receive, send)
+        finally:
+            self._order.abandoned = True
+
+    async def _lines(self, chunks: AsyncIterator[Json]) -> AsyncIterator[str]:
+        try:
+            async for chunk in chunks:
+                name = f"event: {chunk['type']}\n" if "type" in chunk else ""
+                yield f"{name}data: {json.dumps(chunk)}\n\n"
+        except Exception as error:  # the status has been sent
+            yield f"data: {json.dumps(_explain(error)[0])}\n\n"
+        yield "data: [DONE]\n\n"
+
+
+def _explain(error: Exception) -> tuple[Json, int]:
+    """An error in OpenAI's form, and its status."""
+    message, status = str(error), 400
+    if isinstance(error, RequestValidationError):
+        deepest = max(error.errors(), key=lambda found: len(found["loc"]))
+        path = [str(key) for key in deepest["loc"][1:] if "[" not in str(key)]  # without the names of types
+        message = f"{'.'.join(path) or 'body'}: {deepest['msg']}"
+    elif isinstance(error, HTTPException):
+        message, status = error.detail, error.status_code
+    elif not isinstance(error, UserError):
+        _LOG.error("a request failed", exc_info=error)
+        status = 500
+    kind = "server_error" if status == 500 else "invalid_request_error"
+    message = message.encode(errors="replace").decode()  # it may quote half a surrogate pair
+    return {"error": {"message": message, "type": kind, "param": None, "code": None}}, status

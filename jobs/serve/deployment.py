@@ -1,0 +1,107 @@
+"""A model on Ray Serve, which batches requests, limits their queue, replaces dead replicas and counts."""
+
+from __future__ import annotations
+
+import asyncio
+from concurrent.futures import ThreadPoolExecutor
+
+import ray
+import torch
+from fastapi import FastAPI
+from ray import serve
+from starlette.types import ASGIApp
+
+from nextscale.infra.errors import UserError
+from nextscale.infra.local_ray import ensure_ray
+from nextscale.infra.web import Guard
+from nextscale.jobs.serve.api import create_api
+from nextscale.jobs.serve.engine import Engine
+from nextscale.jobs.serve.order import Order
+from nextscale.jobs.serve.settings import Serving, Trained
+
+NAME = "nextscale"
+
+WAIT_SECONDS = 0.01
+"""How long a request waits for others to share a batch with."""
+
+
+class Replica:
+    """One copy of the model, with the protocol before it."""
+
+    def __init__(self, trained: Trained, serving: Serving) -> None:
+        self._engine, self._token = Engine(trained, serving.batch), serving.token
+        self._orders = 0
+        # Always the same thread: each one that runs the model keeps memory of its own.
+        thread = ThreadPoolExecutor(1)
+
+        async def write(orders: list[Order]) -> list[None]:
+            await asyncio.wrap_future(thread.submit(self._engine.write, orders))
+            return [None] * len(orders)
+
+        self._batched = serve.batch(max_batch_size=serving.batch, batch_wait_timeout_s=WAIT_SECONDS)(write)
+
+    def names(self) -> list[str]:
+        """The model's name."""
+        return [self._engine.trained.name]
+
+    async def write(self, order: Order) -> None:
+        """Write an order with the next batch."""
+        self._orders += 1
+        try:
+            await self._batched(order)
+        finally:
+            self._orders -= 1
+
+    async def check_health(self) -> None:
+        """Fail, and so be replaced, after an error that has made the GPU useless to this process."""
+        if torch.cuda.is_available():
+            await asyncio.to_thread(torch.cuda.synchronize)
+
+    def __serve_build_asgi_app__(self) -> ASGIApp:
+        app = FastAPI(openapi_url=None)
+        app.get("/health")(lambda: {"requests": self._orders, "steps": self._engine.steps})
+        app.mount("/v1", create_api(self))
+        app.add_middleware(Guard, token=self._token)
+        return app
+
+
+def deploy(trained: Trained, serving: Serving) -> str:
+    """Start serving, and wait until the model is loaded; return the address of Prometheus' metrics.
+
+    Raises:
+        UserError: there are more replicas than GPUs or cores, or the model cannot be loaded.
+    """
+    ensure_ray()
+    if serve.status().proxies:
+        # It would keep its own address, which may be open to the whole network.
+        raise UserError(
+            "Ray Serve already runs on this cluster", "RAY_ADDRESS", "End it first: serve shutdown"
+        )
+    gpus = int(ray.cluster_resources().get("GPU", 0))
+    room = gpus or int(ray.cluster_resources()["CPU"])
+    if serving.replicas > room:
+        raise UserError(f"there are only {room} {'GPUs' if gpus else 'cores'}", "--replicas", "Start fewer")
+    largest = max(int(node["Resources"].get("CPU", 0)) for node in ray.nodes())
+    deployment = serve.deployment(
+        serve.ingress()(Replica),
+        num_replicas=serving.replicas,
+        ray_actor_options={"num_gpus": 1} if gpus else {"num_cpus": max(1, largest // serving.replicas)},
+        max_ongoing_requests=2 * serving.batch,  # the next batch gathers while one is written
+        max_queued_requests=serving.queue,
+    )
+    serve.start(http_options={"host": "0.0.0.0" if serving.token else "127.0.0.1", "port": serving.port})
+    try:
+        serve.run(deployment.bind(trained, serving), name=NAME)
+    except RuntimeError as error:
+        withdraw()
+        raise UserError(f"cannot be served: {str(error).strip().splitlines()[-1]}", trained.name) from error
+    node = ray.nodes()[0]
+    return f"http://{node['NodeManagerAddress']}:{node['MetricsExportPort']}/metrics"
+
+
+def withdraw() -> None:
+    """Stop serving. On a cluster, the replicas would outlive the process that deployed them."""
+    if serve.status().applications.keys() <= {NAME}:
+        serve.shutdown()
+    else:
+        serve.delete(NAME)

@@ -1,0 +1,69 @@
+"""`nextscale serve`: generation behind OpenAI's protocol."""
+
+from __future__ import annotations
+
+import logging
+import os
+import signal
+import socket
+from typing import Annotated
+
+import typer
+
+from nextscale.pipelines.cli.options import HomeOption, ModelOption, StageOption
+from nextscale.pipelines.cli.up import LOOPBACK, require_free, share_token
+
+
+def serve(
+    home: HomeOption = None,
+    model: ModelOption = None,
+    stage: StageOption = None,
+    port: Annotated[int, typer.Option(min=1, max=65535, help="Port on 127.0.0.1.")] = 8000,
+    replicas: Annotated[int, typer.Option(min=1, help="Copies of the model, one for each GPU.")] = 1,
+    batch: Annotated[
+        int, typer.Option(min=1, help="Pictures or texts that a copy writes at once. Fewer need less memory.")
+    ] = 16,
+    queue: Annotated[
+        int, typer.Option(min=1, help="Requests that may wait; more are refused with 503.")
+    ] = 64,
+    share: Annotated[
+        bool,
+        typer.Option(
+            "--share",
+            help="Listen beyond localhost, and require an API key: `$NEXTSCALE_TOKEN`, or a new one.",
+        ),
+    ] = False,
+) -> None:
+    """Draw, edit and chat for any client of OpenAI's protocol, with the model that `generate` would use.
+
+    ```python
+    client = openai.OpenAI(base_url="http://127.0.0.1:8000/v1", api_key="none")
+    client.images.generate(prompt="a red circle", n=4, extra_body={"seed": 7})
+    client.images.edit(prompt="Change the background to black.", image=open("in.png", "rb"))
+    ```
+
+    Runs on Ray Serve: on this machine, or on the cluster at `$RAY_ADDRESS`. Stop it with Ctrl-C.
+    """
+    from nextscale.jobs.serve.settings import Serving
+    from nextscale.pipelines.cli.trained import find_trained
+
+    require_free(port)
+    token = share_token() if share else None
+    trained = find_trained(home, model, stage, None)
+    print("starting", flush=True)
+
+    from nextscale.jobs.serve.deployment import deploy, withdraw  # loads torch and Ray
+
+    logging.getLogger("ray.serve").disabled = True
+    on_term = signal.getsignal(signal.SIGTERM)
+    metrics = deploy(trained, Serving(port, replicas, batch, queue, token))
+    signal.signal(signal.SIGTERM, on_term)  # Ray has installed its own
+    try:
+        print(f"metrics: {metrics}" + (f"\nAPI key: {token}" if token else ""))
+        host = socket.gethostname() if share else LOOPBACK
+        print(f"model {trained.name!r} is at http://{host}:{port}/v1 (Ctrl-C to stop)", flush=True)
+        while True:
+            signal.pause()
+    finally:
+        if os.environ.get("RAY_ADDRESS"):  # our own Ray ends with us
+            withdraw()

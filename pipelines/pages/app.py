@@ -1,0 +1,93 @@
+"""The pages as one application."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from contextlib import closing, contextmanager
+from pathlib import Path
+from tempfile import TemporaryDirectory
+
+import dagster as dg
+from fastapi import Depends, FastAPI, Request, Response
+from fastapi.exceptions import RequestValidationError
+from fastapi.staticfiles import StaticFiles
+from starlette.datastructures import MutableHeaders
+from starlette.exceptions import HTTPException
+from starlette.types import ASGIApp, Message, Receive, Scope, Send
+
+from nextscale.infra.errors import UserError
+from nextscale.jobs.serve.api import create_api
+from nextscale.pipelines.pages import data, draw, overview, pictures, thresholds, training
+from nextscale.pipelines.pages.catalogues import Catalogues
+from nextscale.pipelines.pages.commands import Commands
+from nextscale.pipelines.pages.home import Home
+from nextscale.pipelines.pages.recounts import Recounts
+from nextscale.pipelines.pages.site import Here, Site
+
+_HEADERS = {
+    # Even if markup from a caption got into a page, it could neither run nor load anything.
+    "Content-Security-Policy": "default-src 'self'; img-src 'self' blob:; "
+    "base-uri 'none'; frame-ancestors 'none'",
+    "X-Content-Type-Options": "nosniff",
+    "Referrer-Policy": "same-origin",
+    "Cache-Control": "no-cache",
+}
+
+
+@contextmanager
+def open_site(
+    home: str, instance: dg.DagsterInstance, reload: Callable[[], None] = lambda: None
+) -> Iterator[Site]:
+    """The pages of a home. Their temporary files, and the processes that they start, end with the block."""
+    with (
+        TemporaryDirectory(prefix="nextscale-pages-") as folder,
+        closing(Recounts(Path(folder))) as recounts,
+        closing(Commands(home, Path(folder))) as commands,
+    ):
+        yield Site(Home(home, instance), Catalogues(Path(folder)), recounts, commands, reload)
+
+
+def create_app(site: Site) -> ASGIApp:
+    """The application; put a `Guard` before it."""
+    app = FastAPI(openapi_url=None, dependencies=[Depends(_refuse_changes)])
+    app.state.site = site
+    for module in (overview, data, thresholds, training, pictures):
+        app.include_router(module.routes)
+    if not site.read_only:
+        app.include_router(draw.routes)
+        app.mount("/v1", create_api(draw.HomeModels(site.home)))
+    app.mount("/static", StaticFiles(directory=Path(__file__).parent / "static"))
+    for kind in (UserError, HTTPException, RequestValidationError, Exception):
+        app.add_exception_handler(kind, _explain)
+
+    async def with_headers(scope: Scope, receive: Receive, send: Send) -> None:
+        async def add(message: Message) -> None:
+            if message["type"] == "http.response.start":
+                for name, value in _HEADERS.items():
+                    MutableHeaders(scope=message).setdefault(name, value)
+            await send(message)
+
+        await app(scope, receive, add)
+
+    return with_headers
+
+
+async def _refuse_changes(request: Request, site: Here) -> None:
+    if site.read_only and request.method != "GET":
+        raise HTTPException(403, "These pages are shared read-only.")
+
+
+def _explain(request: Request, error: Exception) -> Response:
+    """An error as a page, or as the part of one that was asked for."""
+    site: Site = request.app.state.site
+    if isinstance(error, HTTPException):
+        status, message = error.status_code, error.detail
+    elif isinstance(error, RequestValidationError):
+        status, message = 400, "; ".join(f"{one['loc'][-1]}: {one['msg']}" for one in error.errors())
+    elif isinstance(error, UserError):
+        status, message = 400, str(error)
+    else:
+        status, message = 500, f"{type(error).__name__}: {error}. The log of `nextscale up` has the details."
+    if status == 500 or (isinstance(error, UserError) and error.where.startswith(site.home.uri)):
+        site.home.distrust()  # a file may have been removed since the last look
+    return site.page("error", status, message=message, whole="hx-request" not in request.headers)

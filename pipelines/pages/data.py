@@ -1,0 +1,194 @@
+"""Data: walls of records, and the page of each.
+
+Shapes: N pictures of a shard, D width of a vector.
+"""
+
+from __future__ import annotations
+
+import heapq
+from functools import lru_cache
+from typing import Annotated
+
+import numpy as np
+import numpy.typing as npt
+from fastapi import APIRouter, Form, HTTPException, Path, Query, Request, Response
+from fastapi.responses import RedirectResponse
+
+from nextscale.assets.columns import describe_column
+from nextscale.assets.lineage.ancestry import ascend
+from nextscale.assets.lineage.home import finished
+from nextscale.assets.lineage.trace import trace_records
+from nextscale.infra import storage
+from nextscale.infra.document import format_id, parse_id
+from nextscale.infra.errors import UserError
+from nextscale.infra.manifest import read_table
+from nextscale.pipelines.pages.catalogues import FACETS, TEXTS, Record, Search
+from nextscale.pipelines.pages.home import Made, Snapshot, Stage
+from nextscale.pipelines.pages.pictures import address, cards, segments
+from nextscale.pipelines.pages.site import Here, Site, link
+from nextscale.pipelines.pages.thresholds import limits_of
+
+PAGE = 60
+"""Records on a page; "looks like this" finds two pages of them."""
+
+TRACED_AT_ONCE = 1_000_000
+"""If the catalogues of a home have more rows, the way of a record is looked up only on a click."""
+
+_ID = "^[0-9a-f]{16}$"
+_HASHES = ("sample_id", "duplicate_of", "perceptual_hash")
+
+Typed = Annotated[str, Query(max_length=200)]
+
+routes = APIRouter()
+
+
+@routes.get("/data")
+def last_stage(site: Here, family: str = "") -> Response:
+    """Go to the last stage of a family that knows the words of its records."""
+    stages = [stage for stage in site.home.look().stages.values() if stage.has_records]
+    own = [stage for stage in stages if stage.family == (family or stages[0].family)]
+    if not own:
+        return site.page(
+            "empty", title="Data", missing="Nothing has been curated yet.", select="t2i/captioned"
+        )
+    best = max(reversed(own), key=lambda stage: _has_words(site, stage))
+    return RedirectResponse(link(f"/data/{best.key}"))
+
+
+@routes.get("/data/{key:path}")
+def wall(
+    request: Request,
+    site: Here,
+    key: str,
+    drop: str = "",
+    words: Typed = "",
+    source: Typed = "",
+    like: str = "",
+    page: Annotated[int, Query(ge=1, le=10**9)] = 1,
+) -> Response:
+    """The records of a stage that match a search."""
+    home = site.home.look()
+    stage = home.stage(key)
+    if not stage.has_records:
+        return site.page("empty", title="Data", missing=f"{key} has no records to show yet.", select=key)
+    outputs = stage.chosen(drop)
+    facets = {name: value for name in FACETS if (value := request.query_params.get(name))}
+    search = Search(words, source, _alike(site, home, stage, outputs, like) if like else None)
+    found = site.catalogues.search(outputs, search, facets, (page - 1) * PAGE, PAGE)
+    return site.page(
+        "data",
+        stages=[one for one in home.stages.values() if one.has_records],
+        stage=stage,
+        outputs=outputs,
+        query={"drop": drop, "words": words, "source": source, "like": like, **facets},
+        facets=facets,
+        has_words=_has_words(site, stage),
+        found=found,
+        cards=cards(home, site.catalogues, found.records),
+        page=page,
+        pages=-(-found.total // PAGE),
+    )
+
+
+@routes.get("/record/{key:path}")
+def record(site: Here, key: str, source: str, drop: str = "") -> Response:
+    """A record: what it looks like, its scores, and what was decided."""
+    home = site.home.look()
+    stage = home.stage(key)
+    found = site.catalogues.named([stage.output(drop)] if stage.has_records else [], [source]).get(source)
+    if found is None:
+        raise HTTPException(404, f"{key} has no record of this name; it may have been rejected earlier.")
+    (card,) = cards(home, site.catalogues, [found])
+    pictures, scored = card.pictures, home.find(f"{stage.family}/scored", drop)
+    if len(pictures) == 1 and scored and stage.family in ("t2i", "subject"):
+        pictures = [address("original", scored, name=source)]
+    shown = [*(("picture", picture) for picture in pictures), *(("text", text) for text in card.texts)]
+    values = {
+        name: value for name, value in found.row.items() if value is not None and not isinstance(value, bytes)
+    }
+    return site.page(
+        "record",
+        stage=stage,
+        card=card,
+        segments=[] if card.forgotten else segments(home, found) or shown,
+        columns=[
+            (name, format_id(value) if name in _HASHES else value, describe_column(key, name))
+            for name, value in ({} if card.forgotten else values).items()
+        ],
+        is_large=sum(one.counts.total for one in home.stages.values()) > TRACED_AT_ONCE,
+        tuned_at=_rejected_by(home, stage, found),
+    )
+
+
+@routes.get("/way/{sample}")
+def way(site: Here, sample: Annotated[str, Path(pattern=_ID)]) -> Response:
+    """A sample's way through the stages, as `nextscale trace` tells it. This reads every catalogue."""
+    home = site.home.look()
+    published = finished(home.places, home.project.recipe)
+    found = trace_records(published, home.project.recipe, ascend(published, [parse_id(sample)]))
+    return site.page("way", trace=found, superseded=_superseded(home))
+
+
+@routes.post("/forget")
+def forget(site: Here, sample: Annotated[str, Form(pattern=_ID)]) -> Response:
+    """Remove everything made from a record from all packs."""
+    if old := _superseded(site.home.look()):
+        fix = f"First run: nextscale run --select {','.join(old)}"
+        raise UserError(
+            "curation is stale, so not all that was made from the record would be found", "forget", fix
+        )
+    site.commands.start("forget", sample, "--yes")
+    return RedirectResponse("/", 303)
+
+
+def _superseded(home: Snapshot) -> list[str]:
+    return [key for key, stage in home.stages.items() if stage.asset.tokens and stage.is_superseded]
+
+
+def _has_words(site: Site, stage: Stage) -> bool:
+    return any(name in TEXTS for name in site.catalogues.columns(next(iter(stage.outputs.values()))))
+
+
+def _rejected_by(home: Snapshot, stage: Stage, record: Record) -> Stage | None:
+    """The stage whose threshold rejected a record."""
+    decided = home.stages.get(f"{stage.family}/{record.row.get('stage')}", stage)
+    limits = limits_of(decided)
+    return decided if limits and record.row["reason"] in {rule.reason for rule in limits.rules} else None
+
+
+def _alike(
+    site: Site, home: Snapshot, stage: Stage, outputs: tuple[Made, ...], source: str
+) -> tuple[str, ...]:
+    """The names of the pictures nearest to one: by their embeddings, or else by their colours."""
+    record = site.catalogues.named(outputs, [source]).get(source)
+    if record and record.row.get("perceptual_hash") is not None:
+        for name, column in (("embedded", "embedding"), ("scored", "colours")):
+            stored = [made for one in outputs if (made := home.find(f"{stage.family}/{name}", one.partition))]
+            if len(stored) == len(outputs):
+                return _nearest(tuple(stored), column, record.made.partition, record.row["shard"], source)
+    return ()
+
+
+@lru_cache(32)
+def _nearest(
+    stored: tuple[Made, ...], column: str, drop: str | None, shard: str, source: str
+) -> tuple[str, ...]:
+    """Compare a picture with all others, one shard in memory at a time."""
+    suffix = ".embeddings.parquet" if column == "embedding" else ".scores.parquet"
+    files = [(made, path) for made in stored for path in made.manifest.paths(suffix)]
+    own = (_vectors(made, path, column) for made, path in files if made.partition == drop and shard in path)
+    wanted_D = next((vectors_ND[names.index(source)] for names, vectors_ND in own if source in names), None)
+    if wanted_D is None:
+        return ()
+    best: list[tuple[float, str]] = []
+    for names, vectors_ND in (_vectors(made, path, column) for made, path in files):
+        if vectors_ND.shape[1] == len(wanted_D):
+            distances_N = np.square(vectors_ND - wanted_D).sum(1)
+            best = heapq.nsmallest(2 * PAGE, [*best, *zip(distances_N.tolist(), names, strict=True)])
+    return tuple(name for _, name in best)
+
+
+def _vectors(made: Made, path: str, column: str) -> tuple[list[str], npt.NDArray[np.float32]]:
+    table = read_table(storage.join(made.folder, path), ["source", column]).drop_null()
+    values = np.frombuffer(b"".join(table[column].to_pylist()), "<f2" if column == "embedding" else "u1")
+    return table["source"].to_pylist(), values.astype(np.float32).reshape(max(1, len(table)), -1)

@@ -1,0 +1,82 @@
+"""Draw: the page is a client of the protocol that `nextscale serve` speaks, with the home's models."""
+
+from __future__ import annotations
+
+import asyncio
+from concurrent.futures import ThreadPoolExecutor
+from typing import TYPE_CHECKING
+
+from fastapi import APIRouter, Response
+
+from nextscale.infra.manifest import INPUTS
+from nextscale.jobs.serve.order import Order
+from nextscale.jobs.serve.settings import Trained
+from nextscale.pipelines.cli.trained import BUILTIN, INDICES, PICTURES, TRAINING, find_trained, of_stage
+from nextscale.pipelines.pages.home import Home
+from nextscale.pipelines.pages.site import Here
+
+if TYPE_CHECKING:
+    from nextscale.jobs.serve.engine import Engine
+
+BATCH = 4
+
+IDLE_SECONDS = 600
+"""After so long without an order, the model leaves its memory to trainings."""
+
+routes = APIRouter()
+
+
+@routes.get("/draw")
+def draw(site: Here) -> Response:
+    """The page."""
+    return site.page("draw", models=list(_models(site.home)))
+
+
+class HomeModels:
+    """The models of a home and the builtin one. One at a time is loaded, when it is first used."""
+
+    def __init__(self, home: Home) -> None:
+        self._home, self._thread = home, ThreadPoolExecutor(1)
+        self._engine: Engine | None = None
+        self._idle: asyncio.TimerHandle | None = None
+
+    def names(self) -> list[str]:
+        """The last trained comes first."""
+        return list(_models(self._home))
+
+    async def write(self, order: Order) -> None:
+        """Write an order, after those that came before it."""
+        if self._idle:
+            self._idle.cancel()
+        self._idle = asyncio.get_running_loop().call_later(IDLE_SECONDS, self._thread.submit, self._unload)
+        await asyncio.wrap_future(self._thread.submit(self._write, order))
+
+    def _write(self, order: Order) -> None:
+        from nextscale.jobs.serve.engine import Engine  # loads torch
+
+        models = _models(self._home)
+        trained = models[order.model or next(iter(models))] or find_trained(None, BUILTIN, None, None)
+        if self._engine is None or self._engine.trained != trained:
+            self._unload()
+            self._engine = Engine(trained, BATCH)
+        self._engine.write([order])
+
+    def _unload(self) -> None:
+        import torch
+
+        self._engine = None
+        torch.cuda.empty_cache()
+
+
+def _models(home: Home) -> dict[str, Trained | None]:
+    """The last model of each stage, even if stale, if its tokenizer is at hand; None is the builtin one."""
+    now = home.look()
+    recipe, found = now.project.recipe, dict[str, Trained | None]()
+    if joint := now.find(INDICES, None):
+        # A stale decoder may be one of other codes.
+        decoder = None if now.stages[PICTURES].is_superseded else now.find(PICTURES, None)
+        for name in reversed(recipe.trainings):
+            made = now.find(TRAINING + name, None)
+            if made and made.manifest.metadata.get(INPUTS, {}).get(INDICES) == [joint.content]:
+                found[name] = of_stage(recipe, name, made.folder, (decoder or joint).folder)
+    return found | {BUILTIN: None}

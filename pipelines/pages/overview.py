@@ -1,0 +1,109 @@
+"""Overview: the way from sources to model, what runs, and the page of each asset."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from typing import Annotated, Any
+
+import dagster as dg
+from fastapi import APIRouter, Form, HTTPException, Response
+from fastapi.responses import RedirectResponse
+
+from nextscale.assets.killed import end_killed_runs
+from nextscale.assets.locate import raw_family
+from nextscale.infra import storage
+from nextscale.infra.manifest import Output, digest
+from nextscale.jobs.train.progress import read_standing
+from nextscale.pipelines.pages.home import Snapshot, Stage
+from nextscale.pipelines.pages.site import Here, Site, link
+from nextscale.pipelines.pages.thresholds import limits_of
+
+FIRST = ("kept", "documents", "samples", "reconstruct", "decoded", "before", "loss")
+"""How the names of the most telling pictures begin."""
+
+_ACTIVE = [dg.DagsterRunStatus.QUEUED, dg.DagsterRunStatus.STARTING, dg.DagsterRunStatus.STARTED]
+_NO_PICTURE = '<svg xmlns="http://www.w3.org/2000/svg" width="1" height="1"/>'
+
+routes = APIRouter()
+
+
+@routes.get("/")
+def overview(site: Here, seen: str = "") -> Response:
+    """All stages with their counts. The page asks again and again, and says what it has `seen`."""
+    home = site.home.look()
+    activity = _activity(site, home)
+    version = digest([home.version, repr(activity)])[:16]
+    if seen == version:
+        return Response(status_code=204)
+    lanes: dict[str, dict[str, list[Stage]]] = defaultdict(lambda: defaultdict(list))
+    for stage in home.stages.values():
+        first, second, *_ = stage.key.split("/")
+        if stage.family:
+            lanes["Curation"][stage.family].append(stage)
+        elif first == "tokens" or "tokenizer" in (first, second):
+            lanes["Tokens"]["tokens" if first == "tokens" else "tokenizer"].append(stage)
+        else:
+            lanes["Training"][second].append(stage)
+    return site.page("overview", home=home, lanes=lanes, version=version, **activity)
+
+
+def _activity(site: Site, home: Snapshot) -> dict[str, Any]:
+    instance = site.home.instance
+    end_killed_runs(instance)
+    runs = instance.get_runs(dg.RunsFilter(statuses=_ACTIVE), limit=10)
+    unfinished = [
+        (status.asset, read_standing(status.folder))
+        for stage in home.stages.values()
+        for status in stage.statuses
+        if stage.key.startswith(("training/", "tokenizer/")) and status.folder and not status.counts
+    ]
+    steps = (step for run in runs for step in instance.get_run_step_stats(run.run_id))
+    return {
+        "runs": [(run.run_id, run.job_name, run.status.value.lower()) for run in runs],
+        "running": sorted(step.step_key.replace("__", "/") for step in steps if step.end_time is None),
+        "trainings": [(key, standing) for key, standing in unfinished if standing],
+        "told": None if site.read_only else site.commands.told(),
+    }
+
+
+@routes.post("/run")
+def run(site: Here, select: Annotated[str, Form()] = "") -> Response:
+    """Build an asset and what it needs, or everything."""
+    site.commands.start("run", *(["--select", site.home.look().stage(select).key] if select else []))
+    return RedirectResponse("/", 303)
+
+
+@routes.post("/stop")
+def stop(site: Here) -> Response:
+    """Interrupt the command that a page has started."""
+    site.commands.stop()
+    return RedirectResponse("/", 303)
+
+
+@routes.get("/assets/{key:path}")
+def asset(site: Here, key: str, drop: str = "") -> Response:
+    """An asset's pictures, counts and figures."""
+    if family := raw_family(key):
+        return RedirectResponse(link("/data", family=family))
+    stage = site.home.look().stage(key)
+    made = stage.chosen(drop)[0] if stage.outputs else None
+    pictures = list(_pictures(made.folder)) if made else []
+    return site.page("asset", stage=stage, made=made, pictures=pictures, has_limits=bool(limits_of(stage)))
+
+
+@routes.get("/cover/{key:path}")
+def cover(site: Here, key: str, drop: str = "", name: str = "") -> Response:
+    """A picture that a job drew for people; without a name, the most telling, for Dagster's pages."""
+    stage = site.home.look().stages.get(key)
+    pictures = _pictures(stage.chosen(drop)[0].folder) if stage and stage.outputs else {}
+    if uri := pictures.get(name or next(iter(pictures), "")):
+        return Response(
+            storage.read_bytes(uri), media_type="image/webp" if uri.endswith("webp") else "image/png"
+        )
+    if name:
+        raise HTTPException(404, "There is no such picture.")
+    return Response(_NO_PICTURE, media_type="image/svg+xml")
+
+
+def _pictures(folder: str) -> dict[str, str]:
+    return dict(sorted(Output(folder).pictures().items(), key=lambda pair: not pair[0].startswith(FIRST)))

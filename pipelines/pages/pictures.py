@@ -1,0 +1,210 @@
+"""What a record looks like: its stored thumbnails, its published document, its original.
+
+An address names a file only by its path in a manifest, so no request reaches anything else.
+"""
+
+from __future__ import annotations
+
+import io
+import tarfile
+import threading
+from collections.abc import Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from functools import lru_cache
+from pathlib import PurePosixPath
+from typing import Any, Literal
+
+from fastapi import APIRouter, HTTPException, Response
+
+from nextscale.infra import storage
+from nextscale.infra.catalogue import CATALOGUE
+from nextscale.infra.document import Document, TextSegment, format_id
+from nextscale.infra.errors import UserError
+from nextscale.infra.manifest import read_table
+from nextscale.jobs.images import DecodeError, decode_reduced
+from nextscale.pipelines.pages.catalogues import TEXTS, Catalogues, Record
+from nextscale.pipelines.pages.home import Made, Snapshot
+from nextscale.pipelines.pages.site import Here, link
+
+FRAMES = 4
+"""Of a clip's strip."""
+
+SMALL, LARGE = 192, 1536
+"""Pixels of the longer side, on a wall and on a record's page."""
+
+routes = APIRouter()
+
+_CACHED = {"Cache-Control": "private, max-age=3600"}
+_reading, _listing = threading.Lock(), threading.Lock()
+"""A wall asks for many pictures of one file at once, and a large picture takes much memory to decode."""
+
+
+@dataclass(frozen=True)
+class Card:
+    """A record on a wall."""
+
+    record: Record
+    pictures: list[str]
+    """Addresses."""
+    texts: list[str]
+    forgotten: bool = False
+
+
+def cards(home: Snapshot, catalogues: Catalogues, records: Sequence[Record]) -> list[Card]:
+    """The cards of some records of one stage. Those of forgotten records show nothing."""
+    content = {record.row["source"]: record for record in records}
+    if records and records[0].made.asset.key == "edit/mixed":  # its catalogue has only names
+        for key in records[0].made.asset.inputs:
+            content |= catalogues.named(list(home.stages[key].outputs.values()), list(content))
+    found = []
+    for record in records:
+        shown = content[record.row["source"]]
+        texts = list(dict.fromkeys(shown.row[name] for name in TEXTS if shown.row.get(name)))
+        gone = record.sample_id in home.forgotten
+        found.append(Card(record, [], [], True) if gone else Card(record, _pictures(home, shown), texts))
+    return found
+
+
+def segments(home: Snapshot, record: Record, side: int = LARGE) -> list[tuple[str, str]]:
+    """The document of a kept record, if its stage has any: `text` or `picture`, with text or address."""
+    made, row = record.made, record.row
+    tars = made.manifest.paths(".tar") if row["status"] == "kept" else []
+    # Tars are named after the shard of their records, or of the pictures that these were made from.
+    shard = row.get("unit") or row.get("shard")
+    if tars and not shard and (scored := home.find("t2i/scored", made.partition)):
+        shard, _ = _index(scored).get(row["source"].rpartition("#")[0], ("", 0))
+    for path in (path for path in tars if shard and shard in PurePosixPath(path).stem):
+        if data := _member(made, path, f"{record.sample_id}.json"):
+            return [
+                ("text", one.text)
+                if isinstance(one, TextSegment)
+                else ("picture", address("member", made, path=path, name=one.member, side=side))
+                for one in Document.model_validate_json(data).segments
+            ]
+    return []
+
+
+def address(route: str, made: Made, **query: Any) -> str:
+    """The address of something in an output. It changes with the output, so browsers may keep the answer."""
+    return link(f"/{route}/{made.asset.key}", drop=made.partition, v=made.content[:8], **query)
+
+
+def _pictures(home: Snapshot, record: Record) -> list[str]:
+    made, row = record.made, record.row
+    family, source = made.asset.family, row["source"]
+    if "parents" in row or family == "understanding":  # which have no thumbnails
+        return [content for kind, content in segments(home, record, SMALL) if kind == "picture"]
+    if row.get("intervals") and (tracked := home.find("video/tracked", made.partition)):
+        frames = sorted({len(row["intervals"]) * number // (FRAMES - 1) for number in range(FRAMES)})
+        return [address("thumbnail", tracked, name=source, column="thumbnails", frame=n) for n in frames]
+    scored = home.find(f"{family}/scored", made.partition)
+    undecoded = row.get("width", 0) is None or (made.asset.key.endswith("/fetched") and row["reason"])
+    if scored is None or family == "text" or undecoded:
+        return []
+    names = [row["reference"], row["target"]] if "reference" in row else [source]
+    columns = ["before", "after"] if family == "edit" else [None]
+    return [address("thumbnail", scored, name=name, column=column) for name in names for column in columns]
+
+
+@routes.get("/thumbnail/{key:path}")
+def thumbnail(
+    site: Here,
+    key: str,
+    name: str,
+    drop: str = "",
+    column: Literal["thumbnail", "thumbnails", "before", "after"] = "thumbnail",
+    frame: int = 0,
+) -> Response:
+    """A small JPEG that a stage stored when it measured a record."""
+    home = site.home.last_look()
+    made = home.stage(key).output(drop)
+    with _reading, suppress(LookupError):
+        shard, sample = _index(made)[name]
+        path = f"data/{shard}.{'motion' if column == 'thumbnails' else 'scores'}.parquet"
+        known = path in made.rows and format_id(sample) not in home.forgotten
+        if known and (data := _thumbnails(made, path, column)[name]):
+            return Response(data[frame] if isinstance(data, list) else data, 200, _CACHED, "image/jpeg")
+    raise HTTPException(404, "This record has no thumbnail.")
+
+
+@routes.get("/member/{key:path}")
+def member(site: Here, key: str, path: str, name: str, drop: str = "", side: int = LARGE) -> Response:
+    """A picture in a tar of documents."""
+    home = site.home.last_look()
+    made = home.stage(key).output(drop)
+    known = path in made.manifest.paths(".tar") and name.partition(".")[0] not in home.forgotten
+    data = _member(made, path, name) if known else b""
+    return _for_browsers(data, SMALL if side == SMALL else LARGE)
+
+
+@routes.get("/file/{key:path}")
+def file(site: Here, key: str, path: str, drop: str = "") -> Response:
+    """A picture that a model drew for an evaluation."""
+    made = site.home.last_look().stage(key).output(drop)
+    if path not in made.rows or not path.endswith(".png"):
+        raise HTTPException(404, "There is no such picture.")
+    return Response(storage.read_bytes(storage.join(made.folder, path)), 200, _CACHED, "image/png")
+
+
+@routes.get("/original/{key:path}")
+def original(site: Here, key: str, name: str, drop: str = "") -> Response:
+    """A measured picture from its source, or its thumbnail if the source no longer has it."""
+    from nextscale.jobs.curate.originals import ShardRows, read_originals  # loads Ray
+    from nextscale.jobs.sources.shards import read_shards
+
+    home = site.home.last_look()
+    made = home.stage(key).output(drop)
+    record = (
+        site.catalogues.named([made], [name]).get(name) if key in ("t2i/scored", "subject/scored") else None
+    )
+    if record is None or record.row["status"] != "kept" or record.sample_id in home.forgotten:
+        raise HTTPException(404, "There is no such picture.")
+    settings: Any = made.asset.settings(home.project.recipe, made.partition)
+    shard = next(shard for shard in read_shards(made.folder) if shard.name == record.row["shard"])
+    try:
+        return _for_browsers(next(read_originals(ShardRows(shard, (record.row,)), settings.source))[1], LARGE)
+    except UserError:
+        return thumbnail(site, key, name, drop)
+
+
+def _for_browsers(data: bytes, side: int) -> Response:
+    """A picture as training sees it. The untrusted bytes themselves never reach a browser."""
+    buffer = io.BytesIO()
+    try:
+        with _reading:
+            picture = decode_reduced(data, side)[0]
+            picture.thumbnail((side, side))
+    except DecodeError as error:
+        raise HTTPException(404, f"This is no picture: {error.detail}.") from error
+    picture.save(buffer, "JPEG", quality=92, subsampling=0)
+    return Response(buffer.getvalue(), 200, _CACHED, "image/jpeg")
+
+
+@lru_cache(2)
+def _index(made: Made) -> dict[str, tuple[str, int]]:
+    """The shard and the sample id of each record of a drop."""
+    rows = read_table(storage.join(made.folder, CATALOGUE), ["source", "shard", "sample_id"]).to_pydict()
+    return dict(zip(rows["source"], zip(rows["shard"], rows["sample_id"], strict=True), strict=True))
+
+
+@lru_cache(4)
+def _thumbnails(made: Made, path: str, column: str) -> dict[str, Any]:
+    rows = read_table(storage.join(made.folder, path), ["source", column]).to_pydict()
+    return dict(zip(rows["source"], rows[column], strict=True))
+
+
+def _member(made: Made, path: str, name: str) -> bytes:
+    """A file in a tar; empty if there is none."""
+    with _listing:
+        span = _members(made, path).get(name)
+    return storage.read_range(storage.join(made.folder, path), *span) if span else b""
+
+
+@lru_cache(16)
+def _members(made: Made, path: str) -> dict[str, tuple[int, int]]:
+    with (
+        storage.open_input(storage.join(made.folder, path)) as stream,
+        tarfile.open(None, "r:", stream) as tar,
+    ):
+        return {member.name: (member.offset_data, member.size) for member in tar}

@@ -1,0 +1,93 @@
+// Ask /v1/images for a picture, and show it after every scale.
+
+const $ = (selector, within = document) => within.querySelector(selector);
+const form = $("#order");
+let inputs = [];
+let current;
+
+function picture(file, alt) {
+  return Object.assign(new Image(), { src: URL.createObjectURL(file), alt });
+}
+
+function edit(files) {
+  inputs = files;
+  $("#inputs").hidden = !files.length;
+  $("#inputs span").replaceChildren(...files.map((file) => picture(file, "A picture to edit")));
+  $("#go").textContent = files.length ? "Edit" : "Draw";
+  form.prompt.placeholder = files.length ? "Change the background to black." : "a red circle left of a blue star";
+  form.prompt.value = $("#files").value = "";
+  form.prompt.focus();
+}
+
+function ask(options, signal) {
+  if (!inputs.length) {
+    const headers = { "Content-Type": "application/json" };
+    return fetch("/v1/images/generations", { method: "POST", headers, body: JSON.stringify(options), signal });
+  }
+  const body = new FormData();
+  for (const [name, value] of Object.entries(options)) body.append(name, value);
+  for (const file of inputs) body.append("image[]", file);
+  return fetch("/v1/images/edits", { method: "POST", body, signal });
+}
+
+async function* events(response) {
+  if (!response.ok) {
+    const text = await response.text();
+    throw new Error(text.startsWith("{") ? JSON.parse(text).error.message : text);
+  }
+  const reader = response.body.pipeThrough(new TextDecoderStream()).getReader();
+  let rest = "";
+  for (let read; !(read = await reader.read()).done; ) {
+    const lines = (rest + read.value).split("\n");
+    rest = lines.pop();
+    for (const line of lines.filter((line) => line.startsWith("data: {"))) {
+      const event = JSON.parse(line.slice("data: ".length));
+      if (event.error) throw new Error(event.error.message);
+      yield event;
+    }
+  }
+}
+
+function show(drawing, event, { prompt, model }) {
+  const bytes = Uint8Array.from(atob(event.b64_json), (character) => character.charCodeAt(0));
+  const file = new File([bytes], `${prompt.slice(0, 60)}-${event.seed}.png`, { type: "image/png" });
+  const scale = picture(file, `After scale ${$(".scales", drawing).children.length + 1}`);
+  const unknown = event.unknown_words.length && `The model has never read: ${event.unknown_words.join(", ")}.`;
+  const about = [`${model}, seed ${event.seed}, ${event.size}.`, unknown, event.revised_prompt];
+  $(".scales", drawing).append(scale);
+  $("h2", drawing).textContent = prompt;
+  $(".about", drawing).textContent = about.filter(Boolean).join(" ");
+  Object.assign($(".result", drawing), { src: scale.src, alt: prompt });
+  if (event.type.endsWith(".completed")) {
+    $(".fields", drawing).hidden = false;
+    $("button", drawing).addEventListener("click", () => edit([file]));
+    Object.assign($("a", drawing), { href: scale.src, download: file.name });
+  }
+}
+
+form.addEventListener("submit", async (submission) => {
+  submission.preventDefault();
+  current?.abort();
+  current = new AbortController();
+  const given = [...new FormData(form)].filter(([, value]) => value !== "");
+  const options = { ...Object.fromEntries(given), stream: true, partial_images: 64 };
+  const drawing = $("#drawing").content.firstElementChild.cloneNode(true);
+  $("#problem").textContent = "";
+  $("#state").textContent = "Drawing… The first picture of a model takes longer.";
+  try {
+    for await (const event of events(await ask(options, current.signal))) {
+      if (!drawing.isConnected) $("#drawings").prepend(drawing);
+      show(drawing, event, options);
+    }
+    $("#state").textContent = "Finished.";
+  } catch (error) {
+    drawing.remove();
+    if (error.name === "AbortError") return;
+    $("#state").textContent = "";
+    const isNetwork = error instanceof TypeError;
+    $("#problem").textContent = isNetwork ? "The server does not answer. Is `nextscale up` still running?" : error.message;
+  }
+});
+
+$("#files").addEventListener("change", ({ target }) => edit([...target.files]));
+$("#anew").addEventListener("click", () => edit([]));

@@ -1,0 +1,57 @@
+// What htmx leaves to do: errors, sliders, copying.
+
+const problem = document.querySelector("#problem");
+
+document.addEventListener("htmx:afterRequest", ({ detail: { elt, xhr, successful } }) => {
+  if (!xhr.status) return; // it was replaced by a newer one, or never arrived
+  const text = successful ? "" : new DOMParser().parseFromString(xhr.responseText, "text/html").body.textContent;
+  problem.textContent = text.trim();
+  if (elt.id === "outcome" && !successful) {
+    // Counts for other limits must not stay beside these.
+    elt.replaceChildren();
+    document.querySelector("#summary").textContent = "These limits cannot be counted.";
+  }
+});
+
+document.addEventListener("htmx:sendError", () => {
+  problem.textContent = "The server does not answer. Is `nextscale up` still running?";
+});
+
+// Moved limits are kept in the address, so that they survive a look at an example, and can be sent to others.
+const moved = new URLSearchParams(location.search);
+moved.delete("saved");
+for (const number of document.querySelectorAll(".slider [type=number]")) {
+  number.value = moved.get(number.name) ?? number.value;
+  number.closest(".slider").addEventListener("change", () => {
+    moved.set(number.name, number.value);
+    history.replaceState(null, "", `?${moved}`);
+  });
+}
+
+for (const slider of document.querySelectorAll(".slider:has([type=range])")) {
+  const stops = slider.dataset.stops.split(" ").map(Number);
+  const number = slider.querySelector("[type=number]");
+  const range = slider.querySelector("[type=range]");
+  const isLeast = number.name.startsWith("min_");
+
+  const show = () => {
+    const limit = number.value === "" ? (isLeast ? -Infinity : Infinity) : number.valueAsNumber;
+    range.value = Math.max(0, stops.findLastIndex((stop) => stop <= limit));
+    range.ariaValueText = number.value || "no limit";
+    slider.querySelectorAll("rect").forEach((bar, at) => {
+      bar.classList.toggle("lost", isLeast ? stops[at + 1] <= limit : stops[at] >= limit);
+    });
+  };
+  range.addEventListener("input", () => (number.value = stops[range.value]));
+  slider.addEventListener("input", show);
+  show();
+}
+
+document.addEventListener("click", async ({ target }) => {
+  if (!target.dataset.copy) return;
+  const source = document.querySelector(target.dataset.copy);
+  getSelection().selectAllChildren(source);
+  // Without TLS, only localhost has `clipboard`.
+  await (navigator.clipboard?.writeText(source.textContent) ?? document.execCommand("copy"));
+  target.textContent = "Copied";
+});

@@ -1,0 +1,280 @@
+"""Thresholds: what other limits would drop or bring back, counted from the stored measures.
+
+Shapes: N records of a stage.
+"""
+
+from __future__ import annotations
+
+import threading
+from collections import Counter
+from collections.abc import Mapping
+from dataclasses import dataclass
+from functools import lru_cache, reduce
+from typing import Annotated, Any, get_args
+
+import numpy as np
+import numpy.typing as npt
+import pyarrow as pa
+import pyarrow.compute as pc
+import pyarrow.parquet as pq
+import yaml
+from fastapi import APIRouter, Depends, HTTPException, Request, Response
+from fastapi.responses import RedirectResponse
+from pydantic import ValidationError
+
+from nextscale.assets.checks import ThresholdCheck
+from nextscale.infra.catalogue import Counts
+from nextscale.infra.errors import UserError
+from nextscale.infra.section import Section
+from nextscale.jobs.curate.rules import Rule
+from nextscale.jobs.recipe import Recipe
+from nextscale.pipelines.cli.workspace import Workspace, resume
+from nextscale.pipelines.pages.catalogues import Catalogues, Record
+from nextscale.pipelines.pages.home import Made, Snapshot, Stage
+from nextscale.pipelines.pages.pictures import cards
+from nextscale.pipelines.pages.site import Here, Site, link
+
+STOPS = 80
+"""Of a slider; the number beside it takes any value."""
+
+EXAMPLES, EXAMPLE_DROPS = 12, 3
+"""How many records are shown of those that go or come back, and from how many drops at most."""
+
+Floats = npt.NDArray[np.float64]
+Mask = npt.NDArray[np.bool_]
+
+routes = APIRouter(prefix="/thresholds")
+_measuring = threading.Lock()
+
+
+@dataclass(frozen=True)
+class Limits:
+    """The rules of a stage, and the path of their section in a recipe."""
+
+    rules: tuple[Rule, ...]
+    path: tuple[str, ...]
+
+    def of(self, recipe: Recipe) -> Section:
+        """The section."""
+        return reduce(getattr, self.path, recipe)
+
+    def change(self, recipe: Recipe, typed: Mapping[str, str]) -> Recipe:
+        """The recipe with the limits in a form; an empty field means no limit.
+
+        Raises:
+            UserError: the recipe does not allow one.
+        """
+        values = recipe.model_dump(mode="json")
+        section = reduce(dict.__getitem__, self.path, values)
+        section |= {rule.setting: typed[rule.setting] or None for rule in self.rules if rule.setting in typed}
+        try:
+            return Recipe.model_validate(values)
+        except ValidationError as error:
+            first = error.errors()[0]
+            raise UserError(
+                first["msg"].removeprefix("Value error, "), ".".join(map(str, first["loc"]))
+            ) from error
+
+
+def limits_of(stage: Stage) -> Limits | None:
+    """None unless a stage has rules over stored measures; those that judge a model's answers have not."""
+    for check in stage.asset.checks:
+        if isinstance(check, ThresholdCheck) and stage.family == stage.asset.family and stage.outputs:
+            return Limits(check.rules, tuple(filter(None, ("curation", stage.family, check.section))))
+    return None
+
+
+@dataclass(frozen=True)
+class Measured:
+    """The records of some outputs, as their rules see them."""
+
+    outputs: tuple[Made, ...]
+    values: dict[Rule, Floats]
+    rejected_N: Mask
+    """By a rule, in the last run."""
+    output_N: npt.NDArray[np.int32]
+    row_N: npt.NDArray[np.int32]
+    """Where each record is: the number of its output, and its row in the catalogue."""
+
+    def judge(self, limits: Section) -> tuple[Counter[str], Mask]:
+        """How many records each reason rejects, and which. As in a run, the first broken rule counts."""
+        counts, rejected_N = Counter[str](), np.zeros_like(self.rejected_N)
+        for rule, values_N in self.values.items():
+            limit = getattr(limits, rule.setting)
+            beyond_N = rejected_N if limit is None else rule.beyond(values_N, limit)
+            counts[rule.reason] += int(np.count_nonzero(beyond_N & ~rejected_N))
+            rejected_N |= beyond_N
+        return counts, rejected_N
+
+    def examples(self, catalogues: Catalogues, chosen_N: Mask) -> list[Record]:
+        """Some of the chosen records, evenly spread over a drop."""
+        outputs, rows = self.output_N[chosen_N], self.row_N[chosen_N]
+        records: list[Record] = []
+        for number in np.flatnonzero(np.bincount(outputs))[:EXAMPLE_DROPS]:
+            if left := EXAMPLES - len(records):
+                own = rows[outputs == number]
+                records += catalogues.at(
+                    self.outputs[number], own[:: max(1, len(own) // left)][:left].tolist()
+                )
+        return records
+
+
+@dataclass(frozen=True)
+class Slider:
+    """A limit, the values at which its slider stops, and the histogram between these."""
+
+    rule: Rule
+    limit: float | None
+    whole: bool
+    stops: list[float]
+    heights: list[float]
+    """0 to 1, by the logarithm: the few records in the tails are what a limit is about."""
+
+
+def slider(rule: Rule, values_N: Floats, limits: Section) -> Slider:
+    """A slider that reaches from keeping every record to keeping almost none."""
+    limit, field = getattr(limits, rule.setting), type(limits).model_fields[rule.setting]
+    whole = int in (field.annotation, *get_args(field.annotation))
+    finite_N = values_N[np.isfinite(values_N)]
+    low, high = (finite_N.min(), finite_N.max()) if len(finite_N) else (0.0, 1.0)
+    if low == high:
+        return Slider(rule, limit, whole, [float(low)], [])
+    # Measures such as sharpness span decades, and their limits are near the low end.
+    middle = np.median(finite_N[:: 1 + len(finite_N) // 10_000]) if len(finite_N) else high
+    power = 3 if middle - low < (high - low) / 5 else 1
+    spread = low + (high - low) * np.linspace(0, 1, STOPS) ** power
+    inner = {round(value) if whole else float(f"{value:.3g}") for value in spread}
+    ends = {float(np.floor(low * 1000) / 1000), float(np.ceil(high * 1000) / 1000)}
+    stops = sorted({value for value in inner if low < value < high} | ends | ({limit} - {None}))
+    counts = np.histogram(finite_N, stops)[0]
+    return Slider(rule, limit, whole, stops, (np.log1p(counts) / np.log1p(max(1, counts.max()))).tolist())
+
+
+@routes.get("")
+def first_stage(site: Here) -> Response:
+    """Go to the first stage with thresholds."""
+    for stage in filter(limits_of, site.home.look().stages.values()):
+        return RedirectResponse(link(f"/thresholds/{stage.key}"))
+    return site.page(
+        "empty", title="Thresholds", missing="Nothing has been filtered yet.", select="t2i/filtered"
+    )
+
+
+@routes.get("/{family}/{name}")
+def page(site: Here, family: str, name: str, drop: str = "", saved: bool = False) -> Response:
+    """The sliders of a stage."""
+    home, stage, limits = _find(site, family, name)
+    measured, section = _measured(site, stage.chosen(drop), limits), limits.of(home.project.recipe)
+    rules = {rule.setting: rule for rule in limits.rules}
+    return site.page(
+        "thresholds",
+        stages=[one for one in home.stages.values() if limits_of(one)],
+        stage=stage,
+        drop=drop,
+        outputs=measured.outputs,
+        saved=saved,
+        sliders=[slider(rule, measured.values[rule], section) for rule in rules.values()],
+    )
+
+
+@routes.get("/{family}/{name}/outcome")
+def outcome(request: Request, site: Here, family: str, name: str, drop: str = "") -> Response:
+    """What the limits in the query would reject, against the last run."""
+    home, stage, limits = _find(site, family, name)
+    before = limits.of(home.project.recipe)
+    after = limits.of(limits.change(home.project.recipe, request.query_params))
+    measured = _measured(site, stage.chosen(drop), limits)
+    reasons, rejected_N = measured.judge(after)
+    moved = {"dropped": rejected_N & ~measured.rejected_N, "back": ~rejected_N & measured.rejected_N}
+    piece: dict[str, Any] = {setting: value for setting, value in after if value != getattr(before, setting)}
+    nested = reduce(lambda inner, key: {key: inner}, reversed(limits.path), piece)
+    return site.page(
+        "outcome",
+        stage=stage,
+        last=sum((made.manifest.counts for made in measured.outputs), Counts()),
+        reasons=reasons,
+        moved={way: int(chosen_N.sum()) for way, chosen_N in moved.items()},
+        examples={
+            way: cards(home, site.catalogues, measured.examples(site.catalogues, one))
+            for way, one in moved.items()
+        },
+        piece=yaml.safe_dump(nested, sort_keys=False) if piece else "",
+        again=f"/thresholds/{stage.key}/recount?{request.url.query}",
+    )
+
+
+@routes.get("/{family}/{name}/recount")
+def recount(request: Request, site: Here, family: str, name: str, drop: str = "") -> Response:
+    """What depends on the records that pass; the page asks until it is known."""
+    home, stage, limits = _find(site, family, name)
+    if not stage.asset.only_decides:
+        raise HTTPException(404, f"{stage.key} writes documents, so only a run can count it.")
+    outputs = stage.chosen(drop)
+    found = site.recounts.ask(home, limits.change(home.project.recipe, request.query_params), outputs)
+    made = {asset.key: [home.find(asset.key, one.partition) for one in outputs] for asset in found.assets}
+    return site.page(
+        "recount",
+        recount=found,
+        last={key: sum((one.manifest.counts for one in ones if one), Counts()) for key, ones in made.items()},
+        ruled={(stage.key, rule.reason) for rule in limits.rules},
+        again=f"/thresholds/{stage.key}/recount?{request.url.query}",
+    )
+
+
+async def _form(request: Request) -> dict[str, str]:
+    return {name: str(value) for name, value in (await request.form()).items()}
+
+
+@routes.post("/{family}/{name}")
+def save(site: Here, family: str, name: str, form: Annotated[dict[str, str], Depends(_form)]) -> Response:
+    """Store the limits that were moved in the home's recipe, and curate the family again if asked to."""
+    _, stage, limits = _find(site, family, name)
+    site.commands.require_idle()  # it would write its own recipe back
+    # Limits that were not moved may have been changed by someone else since the page was loaded.
+    moved = {setting: value for setting, value in form.items() if value != form.get(f"was_{setting}")}
+    Workspace(site.home.uri, limits.change(resume(site.home.uri).recipe, moved)).keep_recipe()
+    site.home.look()  # which renews Dagster's copy of a remote recipe
+    site.reload()
+    if "run" in form:
+        site.commands.start("run", "--select", f"{family}/*")
+        return RedirectResponse("/", 303)
+    return RedirectResponse(link(f"/thresholds/{stage.key}", drop=form.get("drop"), saved=1), 303)
+
+
+def _find(site: Site, family: str, name: str) -> tuple[Snapshot, Stage, Limits]:
+    home = site.home.look()
+    stage = home.stage(f"{family}/{name}")
+    if (limits := limits_of(stage)) is None:
+        raise HTTPException(404, f"{stage.key} has no thresholds, or has not been run yet.")
+    return home, stage, limits
+
+
+def _measured(site: Site, outputs: tuple[Made, ...], limits: Limits) -> Measured:
+    with _measuring:  # or several requests would each read the same
+        try:
+            return _measure(site.catalogues, outputs, limits.rules)
+        except KeyError as error:
+            key = outputs[0].asset.key
+            raise UserError(
+                "its last run lacks a measure", key, f"Run: nextscale run --select {key}"
+            ) from error
+
+
+@lru_cache(2)
+def _measure(catalogues: Catalogues, outputs: tuple[Made, ...], rules: tuple[Rule, ...]) -> Measured:
+    reasons = pa.array([rule.reason for rule in rules])
+    parts = [[np.empty(0, kind) for kind in (bool, np.int32, np.int32, *[float] * len(rules))]]
+    for number, made in enumerate(outputs):
+        start = 0
+        for batch in pq.ParquetFile(catalogues.local(made)).iter_batches(16_384, use_threads=False):
+            rows = np.arange(start, start := start + len(batch), dtype=np.int32)
+            table = pa.table(batch).append_column("row", pa.array(rows))
+            if "stage" in table.column_names:  # it also lists what earlier stages rejected
+                table = table.filter(pc.equal(table["stage"], made.asset.key.rpartition("/")[2]))
+            places = [np.full(len(table), number, np.int32), table["row"].to_numpy()]
+            rejected = pc.is_in(table["reason"], reasons).to_numpy()
+            # Copies: Arrow cannot give back a block of memory while a view into it lives.
+            parts.append([one.copy() for one in (rejected, *places, *(rule.values(table) for rule in rules))])
+        pa.default_memory_pool().release_unused()
+    rejected_N, output_N, row_N, *values = map(np.concatenate, zip(*parts, strict=True))
+    return Measured(outputs, dict(zip(rules, values, strict=True)), rejected_N, output_N, row_N)

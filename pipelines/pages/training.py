@@ -1,0 +1,51 @@
+"""Training: the fixed prompts, as the model drew them from checkpoint to checkpoint."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from typing import Annotated, Any
+
+from fastapi import APIRouter, Query, Response
+from fastapi.responses import RedirectResponse
+
+from nextscale.infra import storage
+from nextscale.infra.manifest import read_table
+from nextscale.pipelines.pages.pictures import address
+from nextscale.pipelines.pages.site import Here
+
+PAGE = 24
+"""Prompts on a page."""
+
+routes = APIRouter()
+
+
+@routes.get("/training")
+def training(site: Here, page: Annotated[int, Query(ge=1)] = 1) -> Response:
+    """A strip for each prompt: its first picture, always of the same seed, at each evaluated step."""
+    home = site.home.look()
+    names = home.project.recipe.trainings
+    strips: dict[str, dict[tuple[str, int | None], Any]] = defaultdict(dict)
+    steps: dict[tuple[str, int | None], None] = {}
+    for name in names:
+        if made := home.find(f"evaluation/{name}/fixed_prompts", None):
+            columns = ["prompt", "step", "sample", "passed", "path"]
+            for row in read_table(storage.join(made.folder, "data/scores.parquet"), columns).to_pylist():
+                if row["sample"] == 0:
+                    steps[name, row["step"]] = None
+                    picture = address("file", made, path=row["path"])
+                    strips[row["prompt"]].setdefault((name, row["step"]), (picture, row["passed"]))
+    longest_first = sorted(strips.items(), key=lambda pair: -len(pair[1]))
+    return site.page(
+        "training",
+        stages=[home.stages[f"training/{name}"] for name in names],
+        steps=list(steps),
+        strips=longest_first[(page - 1) * PAGE :][:PAGE],
+        page=page,
+        pages=-(-len(strips) // PAGE),
+    )
+
+
+@routes.post("/curves")
+def curves(site: Here) -> Response:
+    """Go to TensorBoard."""
+    return RedirectResponse(site.commands.tensorboard(), 303)

@@ -1,0 +1,280 @@
+"""The official client against the builtin model; `make chaos` runs the same against `nextscale serve`."""
+
+from __future__ import annotations
+
+import asyncio
+import base64
+import io
+import json
+import os
+import signal
+import socket
+import struct
+import subprocess
+import sys
+import threading
+import zlib
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager, suppress
+from pathlib import Path
+from typing import Any
+
+import httpx
+import numpy as np
+import openai
+import psutil
+import pytest
+import uvicorn
+from fastapi import FastAPI
+from PIL import Image
+from tests.pipelines.browser import until
+
+from nextscale.infra.errors import UserError
+from nextscale.infra.web import MAX_BODY_BYTES, Guard
+from nextscale.jobs.generate import Generator, sample_seeds
+from nextscale.jobs.scenes.truth import Clause, Truth
+from nextscale.jobs.scenes.verify import verify
+from nextscale.jobs.serve.api import create_api
+from nextscale.jobs.serve.engine import Engine
+from nextscale.jobs.serve.order import Order, Picture
+from nextscale.pipelines.cli.trained import find_trained
+
+PROMPT, SEED = "a red circle on a white background", {"seed": 3}
+SCALES = 6
+
+
+@pytest.fixture(scope="module")
+def engine() -> Engine:
+    return Engine(find_trained(None, "builtin", None, None), batch=3)
+
+
+class Together:
+    """Writes orders once so many have come."""
+
+    def __init__(self, engine: Engine, number: int) -> None:
+        self.engine, self.number, self.orders = engine, number, list[Order]()
+
+    def names(self) -> list[str]:
+        return ["builtin"]
+
+    async def write(self, order: Order) -> None:
+        self.orders.append(order)
+        if len(self.orders) == self.number:
+            orders, self.orders = self.orders, []
+            await asyncio.to_thread(self.engine.write, orders)
+
+
+@contextmanager
+def served(*options: str) -> Iterator[tuple[str, psutil.Process, list[str]]]:
+    """The address of `nextscale serve`, its process, and what it has printed."""
+    with socket.create_server(("127.0.0.1", 0)) as free:
+        port = free.getsockname()[1]
+    command = [str(Path(sys.executable).with_name("nextscale")), "serve", "--model", "builtin", *options]
+    environment = {name: value for name, value in os.environ.items() if name != "RAY_ADDRESS"}
+    with subprocess.Popen(
+        [*command, "--port", str(port)], stdout=subprocess.PIPE, text=True, env=environment
+    ) as process:
+        assert process.stdout
+        try:
+            lines = [next(process.stdout)]
+            while "Ctrl-C" not in lines[-1]:
+                lines.append(next(process.stdout))
+            yield f"http://127.0.0.1:{port}", psutil.Process(process.pid), lines
+            children = psutil.Process(process.pid).children(recursive=True)
+        finally:
+            process.send_signal(signal.SIGTERM)
+        assert process.wait() == 130
+        assert not [child for child in children if child.is_running()]
+
+
+@pytest.fixture(scope="module", params=["here", pytest.param("on Ray Serve", marks=pytest.mark.chaos)])
+def client(request: pytest.FixtureRequest, engine: Engine) -> Iterator[openai.OpenAI]:
+    if request.param != "here":
+        with served() as (address, _, _):
+            yield openai.OpenAI(base_url=f"{address}/v1", api_key="none", max_retries=0)
+        return
+    app = FastAPI()
+    app.mount("/v1", create_api(Together(engine, 1)))
+    server = uvicorn.Server(uvicorn.Config(Guard(app), log_config=None))
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        thread = threading.Thread(target=server.run, args=([listener],))
+        thread.start()
+        yield openai.OpenAI(
+            base_url=f"http://127.0.0.1:{listener.getsockname()[1]}/v1", api_key="none", max_retries=0
+        )
+        server.should_exit = True
+        thread.join()
+
+
+@pytest.fixture(scope="module")
+def circle(client: openai.OpenAI) -> bytes:
+    return base64.b64decode(client.images.generate(prompt=PROMPT, extra_body=SEED).data[0].b64_json)
+
+
+def opened(encoded: str) -> Image.Image:
+    return Image.open(io.BytesIO(base64.b64decode(encoded.rpartition(",")[2])))
+
+
+def shows(image: Image.Image, color: str, kind: str, background: str | None = None) -> bool:
+    return verify(
+        image, Truth(tag="", include=(Clause(kind=kind, color=color),), background=background)
+    ).passed
+
+
+def about(data: bytes) -> list[Any]:
+    url = f"data:image/png;base64,{base64.b64encode(data).decode()}"
+    return [{"role": "user", "content": [{"type": "image_url", "image_url": {"url": url}}]}]
+
+
+def test_it_draws_what_the_command_draws_and_says_how(circle: bytes, engine: Engine) -> None:
+    model = engine.trained
+    generator = Generator.load(model.transformer, model.tokenizer, model.levels[model.level], "builtin")
+    (expected,) = generator.sample(PROMPT, sample_seeds(3, PROMPT, 1), model.sampling)
+    drawn = Image.open(io.BytesIO(circle))
+    assert drawn.tobytes() == expected.tobytes()
+    assert shows(drawn, "red", "circle", "white")
+    assert json.loads(drawn.info["nextscale"]).items() >= {"prompt": PROMPT, "seed": 3}.items()
+
+
+def test_number_size_and_format(client: openai.OpenAI) -> None:
+    (model,) = client.models.list()
+    assert client.models.retrieve(model.id) == model
+    answer = client.images.generate(
+        model=model.id, prompt="a zebra", n=5, size="32x32", output_format="webp", response_format="url"
+    )
+    assert [(opened(one.url).size, opened(one.url).format) for one in answer.data] == [((32, 32), "WEBP")] * 5
+    assert len({one.url for one in answer.data}) > 1
+    assert answer.usage.output_tokens == 5 * (1 + 4 + 9 + 16)
+    assert answer.unknown_words == ["zebra"]
+
+
+@pytest.mark.parametrize(("asked", "sent"), [(0, 0), (2, 2), (64, SCALES - 1)])
+def test_scales_are_streamed(client: openai.OpenAI, circle: bytes, asked: int, sent: int) -> None:
+    *early, last = client.images.generate(prompt=PROMPT, stream=True, partial_images=asked, extra_body=SEED)
+    assert [event.partial_image_index for event in early] == list(range(sent))
+    assert len({event.b64_json for event in (*early, last)}) == sent + 1
+    assert (last.type, base64.b64decode(last.b64_json)) == ("image_generation.completed", circle)
+
+
+def test_it_edits_one_picture_or_several(client: openai.OpenAI, circle: bytes) -> None:
+    one = client.images.edit(prompt="Change the background to black.", image=circle, extra_body=SEED)
+    assert shows(opened(one.data[0].b64_json), "red", "circle", "black")
+    (two,) = client.images.edit(prompt="<image> and <image>", image=[circle, circle], stream=True)
+    assert json.loads(opened(two.b64_json).info["nextscale"])["prompt"] == "<image> and <image>"
+    assert two.type == "image_edit.completed"
+    assert two.usage.input_tokens_details.image_tokens == 2 * one.usage.input_tokens_details.image_tokens
+
+
+def test_it_chats_about_a_picture(client: openai.OpenAI, circle: bytes) -> None:
+    ask = {"model": "builtin", "messages": about(circle), "temperature": 0}
+    (whole,) = client.chat.completions.create(**ask).choices
+    assert "red circle" in whole.message.content
+    assert whole.finish_reason == "stop"
+    *chunks, last = client.chat.completions.create(
+        **ask, stream=True, stop="d cir", stream_options={"include_usage": True}
+    )
+    pieces = [chunk.choices[0].delta.content or "" for chunk in chunks]
+    assert "".join(pieces) == whole.message.content.partition("d cir")[0]
+    assert last.usage.completion_tokens > 0
+    short = client.chat.completions.create(**ask, max_completion_tokens=2, n=2)
+    assert [choice.finish_reason for choice in short.choices] == ["length"] * 2
+    assert short.usage.completion_tokens == 4
+
+
+def test_it_answers_with_a_picture_that_can_be_sent_back(client: openai.OpenAI) -> None:
+    messages: list[Any] = [{"role": "user", "content": "a blue star"}]
+    with client.chat.completions.stream(
+        model="builtin", messages=messages, modalities=["image"], seed=1
+    ) as stream:
+        answer = stream.get_final_completion().choices[0].message
+    assert shows(opened(answer.images[0]["image_url"]["url"]), "blue", "star")
+    messages += [answer, {"role": "user", "content": "What is this <image>?"}]
+    assert (
+        client.chat.completions.create(model="builtin", messages=messages, max_tokens=1).usage.prompt_tokens
+        > 130
+    )
+
+
+def test_bad_requests_are_told_why(client: openai.OpenAI, circle: bytes) -> None:
+    header = b"IHDR" + struct.pack(">II", 90_000, 90_000) + circle[24:29]
+    bomb = circle[:12] + header + struct.pack(">I", zlib.crc32(header)) + circle[33:]
+    remote = [
+        {"role": "user", "content": [{"type": "image_url", "image_url": {"url": "http://169.254.169.254/"}}]}
+    ]
+    draw, edit, chat = client.images.generate, client.images.edit, client.chat.completions.create
+    for call, options, status, words in [
+        (draw, {"prompt": "a", "model": "dall-e-3"}, 404, "Models: builtin"),
+        (draw, {"prompt": "a", "size": "1024x1024", "stream": True}, 400, "64x64, 32x32"),
+        (draw, {"prompt": "a", "n": 10_000}, 400, "n: Input should be less"),
+        (draw, {"prompt": " "}, 400, "is empty"),
+        (draw, {"prompt": "x " * 50_000}, 400, "shorten the prompt"),
+        (edit, {"prompt": "a", "image": bomb}, 400, "pixels"),
+        (edit, {"prompt": "a", "image": b"<svg/>"}, 400, "picture 1 cannot be used"),
+        (edit, {"prompt": "a", "image": [circle] * 17}, 400, "at most 16"),
+        (edit, {"prompt": "a", "image": circle, "mask": circle}, 400, "mask is not supported"),
+        (edit, {"prompt": "a", "image": bytes(MAX_BODY_BYTES)}, 413, "fewer or smaller"),
+        (chat, {"messages": about(bomb)}, 400, "pixels"),
+        (chat, {"messages": remote}, 400, "not fetched"),
+        (
+            chat,
+            {"messages": about(circle), "response_format": {"type": "json_object"}},
+            400,
+            "response_format",
+        ),
+        (draw, {"prompt": "a", "extra_headers": {"origin": "http://evil.example"}}, 403, "other sites"),
+    ]:
+        with pytest.raises(openai.APIStatusError, match=words) as refused:
+            call(**{"model": "builtin", **options})
+        assert refused.value.status_code == status
+
+
+def test_orders_in_a_batch_do_not_touch_each_other(engine: Engine) -> None:
+    class Impatient(Order):
+        def tell(self, event: Any) -> None:
+            super().tell(event)
+            self.abandoned |= isinstance(event, Picture)
+
+    async def first_picture(models: Together, kind: type[Order] = Order, **more: Any) -> Any:
+        order = kind(
+            **{"model": None, "turns": [[PROMPT]], "mode": "picture", "samples": 1, "seed": 0, **more}
+        )
+        return np.asarray((await anext((await order.place(models))[1])).image, int)
+
+    async def among_others() -> list[Any]:
+        models = Together(engine, 4)
+        others = [{"size": (1, 1)}, {"kind": Impatient, "previews": 9}, {"turns": [["a star"]]}]
+        return await asyncio.gather(
+            *(first_picture(models, **more) for more in [{}, *others]), return_exceptions=True
+        )
+
+    alone, before = asyncio.run(first_picture(Together(engine, 1))), engine.steps
+    same, invalid, _, other = asyncio.run(among_others())
+    assert np.abs(same - alone).max() <= 1 < np.abs(other - alone).max()
+    assert isinstance(invalid, UserError)
+    assert engine.steps - before == 2 * SCALES + 2, "the abandoned one takes only one more step"
+
+
+@pytest.mark.chaos
+def test_a_shared_server_limits_its_queue_and_outlives_its_replica() -> None:
+    with served("--share", "--batch", "1", "--queue", "2") as (address, process, lines):
+        metrics, key = (line.split()[-1] for line in lines[-3:-1])
+
+        def draw(key: str = key) -> int:
+            body, headers = {"prompt": PROMPT, "n": 8}, {"authorization": f"Bearer {key}"}
+            return httpx.post(
+                f"{address}/v1/images/generations", json=body, headers=headers, timeout=None
+            ).status_code
+
+        assert draw("wrong") == 401
+        with ThreadPoolExecutor(24) as threads:
+            assert set(threads.map(draw, [key] * 24)) == {200, 503}
+        killed = 0
+        for child in process.children(recursive=True):
+            with suppress(psutil.NoSuchProcess):
+                if "ServeReplica" in " ".join(child.cmdline()):
+                    child.kill()
+                    killed += 1
+        assert killed == 1
+        until(lambda: draw() == 200, lambda: "no replica answers")
+        until(lambda: "serve_num_http_requests" in httpx.get(metrics).text, lambda: "no metrics")

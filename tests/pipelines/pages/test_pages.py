@@ -1,0 +1,284 @@
+"""The pages over real homes, without a browser; `test_ui.py` has one."""
+
+from __future__ import annotations
+
+import html
+import io
+import re
+import shutil
+from collections.abc import Iterator
+from contextlib import contextmanager
+from dataclasses import replace
+from functools import partial
+from pathlib import Path
+from urllib.parse import parse_qs, urlsplit
+
+import pyarrow.parquet as pq
+import pytest
+import traced_home
+from fastapi.testclient import TestClient
+from PIL import Image
+from small_project import small_recipe
+from tests.pipelines.browser import until
+
+from nextscale.assets.forgotten import read_forgotten
+from nextscale.assets.plan import materialize_stale
+from nextscale.infra import storage
+from nextscale.pipelines.cli.workspace import Workspace, begin, resume
+from nextscale.pipelines.pages.app import create_app, open_site
+from nextscale.pipelines.pages.catalogues import Search
+from nextscale.pipelines.pages.site import Site
+from nextscale.pipelines.pages.thresholds import limits_of
+
+FILTERED = "/thresholds/t2i/filtered"
+
+
+class Visitor(TestClient):
+    def __init__(self, site: Site) -> None:
+        super().__init__(create_app(site))
+        self.site = site
+
+    def read(self, path: str, **query: object) -> str:
+        answer = self.get(path, params=query or None)
+        assert answer.is_success, (path, answer.text[-600:])
+        return answer.text
+
+    def sources(self, path: str, **query: object) -> list[str]:
+        return [
+            parse_qs(urlsplit(one).query)["source"][0]
+            for one in addresses(self.read(path, **query), "/record/")
+        ]
+
+
+@contextmanager
+def visit(home: Path | str, read_only: bool = False) -> Iterator[Visitor]:
+    with (
+        resume(str(home)).open_instance() as instance,
+        open_site(str(home), instance) as site,
+        Visitor(replace(site, read_only=read_only)) as visitor,
+    ):
+        yield visitor
+
+
+def addresses(page: str, start: str = "/", attribute: str = "href") -> list[str]:
+    return [html.unescape(one) for one in re.findall(rf'{attribute}="({start}[^"]*)"', page)]
+
+
+def counts(page: str) -> list[tuple[str, int]]:
+    """The column `with these` of a page's tables."""
+    rows = re.findall(r'data-count="(\w+)">.*?<td>[\d,]+</td><td>([\d,]+)', page)
+    return [(name, int(number.replace(",", ""))) for name, number in rows]
+
+
+@pytest.fixture(scope="module")
+def built(ray_session: None, tmp_path_factory: pytest.TempPathFactory) -> Path:
+    return traced_home.build(tmp_path_factory)
+
+
+@pytest.fixture(scope="module")
+def visitor(built: Path, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Visitor]:
+    odd = tmp_path_factory.mktemp("pages") / "it's [a]=b*"  # what SQL and patterns would misread
+    with visit(traced_home.copied(built, odd)) as visitor:
+        yield visitor
+
+
+def look_at_everything(visitor: Visitor) -> None:
+    """Every stage's wall has pictures, and leads to records that have."""
+    for key, stage in visitor.site.home.look().stages.items():
+        pages = [visitor.read(f"/assets/{key}")]
+        if stage.has_records:
+            wall = visitor.read(f"/data/{key}", status="kept")
+            pages += [wall, visitor.read(addresses(wall, "/record/")[0])]
+            assert all(addresses(page, "/(?!static)", "src") for page in pages[1:]) == (
+                stage.family != "text"
+            ), key
+        if limits_of(stage):
+            visitor.read(f"/thresholds/{key}")
+            assert "0 would be dropped, 0 would come back" in (
+                outcome := visitor.read(f"/thresholds/{key}/outcome")
+            )
+            assert all(stage.counts.rejected.get(reason, 0) == number for reason, number in counts(outcome))
+        for picture in (one for page in pages for one in addresses(page, "/(?!static)", "src")[:2]):
+            Image.open(io.BytesIO(visitor.get(picture).raise_for_status().content)).load()
+
+
+def test_every_stage_shows_its_records(visitor: Visitor) -> None:
+    look_at_everything(visitor)
+
+
+def test_each_loss_on_the_overview_leads_to_its_records(visitor: Visitor) -> None:
+    losses = re.findall(r'href="(/data/[^"]*)">−(\d+)', visitor.read("/"))
+    assert len(losses) > 3
+    for address, number in losses:
+        assert f">{number} record" in visitor.read(html.unescape(address))
+    assert visitor.get(addresses(visitor.read("/"), attribute="hx-get")[0]).status_code == 204
+
+
+def test_searches_find_what_the_catalogues_have(visitor: Visitor) -> None:
+    outputs = visitor.site.home.look().stage("t2i/captioned").chosen("")
+    rows = [
+        row
+        for made in outputs
+        for row in pq.ParquetFile(f"{made.folder}/data/catalogue.parquet").read().to_pylist()
+    ]
+    for query, wanted in [
+        ({"status": "rejected"}, lambda row: row["status"] == "rejected"),
+        ({"reason": "not_an_image"}, lambda row: row["source"] == traced_home.BAD),
+        ({"words": "STAR and"}, lambda row: all(word in (row["caption"] or "") for word in ("star", "and"))),
+        ({"source": "P1", "topic": "other"}, lambda row: "p1" in row["source"] and row["topic"]),
+    ]:
+        expected = sorted(row["source"] for row in rows if wanted(row))
+        assert 0 < len(expected) < len(rows)
+        for stage in ("captioned", "deduplicated"):
+            assert sorted(visitor.sources(f"/data/t2i/{stage}", **query)) == expected
+    for hostile in ("%", "_", "' OR 1=1 --", "\0", "(["):
+        assert visitor.sources("/data/t2i/captioned", words=hostile) == []
+        assert visitor.sources("/data/t2i/captioned", reason=hostile) == []
+    pages = (visitor.site.catalogues.search(outputs, Search(), {}, start, 7) for start in range(0, 50, 7))
+    assert [one.row["source"] for page in pages for one in page.records] == [row["source"] for row in rows]
+
+
+@pytest.mark.parametrize("stage", ["t2i/captioned", "subject/grouped"], ids=["colours", "embeddings"])
+def test_a_copy_looks_most_like_its_original(visitor: Visitor, stage: str) -> None:
+    nearest = visitor.sources(f"/data/{stage}", like="copy.png")[:2]
+    assert sorted(Path(name).name for name in nearest) == ["copy.png", "p00.png"]
+
+
+def test_a_record_leads_to_its_packs_and_checkpoints(visitor: Visitor) -> None:
+    (record,) = addresses(visitor.read("/data/t2i/captioned", source="p04.png"), "/record/")
+    way = visitor.read(addresses(visitor.read(record), "/way/", "hx-get")[0])
+    assert "packs/first: pack " in way
+    assert "/assets/training/second" in way
+
+
+def test_no_address_leads_out_of_the_outputs(visitor: Visitor) -> None:
+    for path in ("../../../../../../pictures/copy.png", "/etc/passwd", "manifest.parquet"):
+        for route in ("file", "member", "cover", "thumbnail", "original"):
+            query = {"drop": "t2i-0000", "path": path, "name": path}
+            assert visitor.get(f"/{route}/t2i/scored", params=query).status_code == 404
+    assert visitor.post("/run", data={"select": "--help"}).status_code == 404
+    assert visitor.post("/forget", data={"sample": "--help"}).status_code == 400
+
+
+@pytest.mark.parametrize("limit", [{"min_side": "0"}, {"min_side": ""}, {"max_border": "nan"}])
+def test_a_limit_that_the_recipe_refuses_is_named(visitor: Visitor, limit: dict[str, str]) -> None:
+    for answer in (visitor.get(f"{FILTERED}/outcome", params=limit), visitor.post(FILTERED, data=limit)):
+        assert answer.status_code == 400
+        assert f"curation.t2i.filters.{next(iter(limit))}" in answer.text
+
+
+def test_a_home_that_changes_shows_its_last_results_until_there_are_new_ones(
+    built: Path, tmp_path: Path
+) -> None:
+    home = traced_home.copied(built, tmp_path)
+    with visit(home) as visitor:
+        kept = visitor.sources("/data/t2i/filtered", status="kept")
+        visitor.post(FILTERED, data={"min_side": "65"})
+        visitor.post(
+            FILTERED, data={"min_side": "64", "was_min_side": "64", "max_aspect": "3"}
+        )  # an older tab
+        limits = resume(str(home)).recipe.curation.t2i.filters
+        assert (limits.min_side, limits.max_aspect) == (65, 3)
+        begun = visitor.site.home.look().stage("t2i/filtered").statuses[0].folder
+        storage.publish_bytes(f"{begun}/data/catalogue.parquet", b"without a manifest")
+        assert "not up to date" in visitor.read("/data/t2i/filtered")
+        assert visitor.sources("/data/t2i/filtered", status="kept") == kept
+        assert "curation is stale" in visitor.post("/forget", data={"sample": "0" * 16}).text
+        shutil.rmtree(home / "curated/t2i/filtered")
+        assert "no such file" in visitor.get("/data/t2i/filtered").text
+        assert "nextscale run --select t2i/filtered" in visitor.read("/data/t2i/filtered")
+
+
+def test_an_empty_home_says_what_to_do(tmp_path: Path) -> None:
+    with visit(begin(str(tmp_path), "demo").home) as visitor:
+        for path in ("/", "/data", "/thresholds", "/training", "/assets/t2i/scored", "/assets/raw/t2i"):
+            assert "<code>nextscale run" in visitor.read(path)
+        assert "<option>builtin" in visitor.read("/draw")
+
+
+def test_shared_pages_change_nothing(visitor: Visitor) -> None:
+    guest = Visitor(replace(visitor.site, read_only=True))
+    for path in ("/run", "/stop", "/forget", "/curves", FILTERED):
+        assert guest.post(path).status_code == 403
+    assert guest.post("/v1/images/generations", json={"prompt": "a"}).status_code == 404
+    assert ">Save<" in visitor.read(f"{FILTERED}/outcome", min_side=65)
+    assert ">Save<" not in guest.read(f"{FILTERED}/outcome", min_side=65)
+
+
+def test_a_home_in_a_bucket(
+    visitor: Visitor, built: Path, s3_root: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
+    for folder in ("recipes", "raw/t2i", "curated/t2i/scored", "curated/t2i/filtered"):
+        for file in storage.list_files(f"{built}/{folder}"):
+            storage.publish_bytes(file.uri.replace(str(built), s3_root), storage.read_bytes(file.uri))
+    with visit(s3_root) as remote:
+        assert remote.sources("/data") == visitor.sources("/data/t2i/filtered")
+        picture = addresses(remote.read("/data"), "/thumbnail", "src")[0]
+        assert remote.get(picture).raise_for_status().content == visitor.get(picture).content
+        assert counts(remote.read(f"{FILTERED}/outcome", min_side=65))[0] == ("small", 31)
+
+
+@pytest.mark.chaos
+def test_a_record_is_forgotten_and_tensorboard_opens(built: Path, tmp_path: Path) -> None:
+    home = traced_home.copied(built, tmp_path)
+    with visit(home) as visitor:
+        (record,) = addresses(visitor.read("/data/t2i/captioned", source="p04.png"), "/record/")
+        (sample,) = re.findall(r'name="sample" value="(\w+)"', visitor.read(record))
+        pages = (record, record.replace("captioned", "scored"), "/data/t2i/captioned?source=p04.png")
+        pictures = [one for page in pages for one in addresses(visitor.read(page), "/(?!static)", "src")]
+        visitor.post("/forget", data={"sample": sample})
+        assert "is still running" in visitor.post("/run").text
+        until(lambda: "is running." not in visitor.read("/"), lambda: visitor.read("/"))
+        assert "has finished." in visitor.read("/")
+        assert [visitor.get(picture).status_code for picture in pictures] == [404] * 3
+        assert sample in read_forgotten(str(home))
+        assert addresses(visitor.read(record), "/(?!static)", "src") == []
+        assert (
+            visitor.post("/curves", follow_redirects=False)
+            .headers["location"]
+            .startswith("http://127.0.0.1:")
+        )
+
+
+@pytest.mark.chaos
+def test_the_counts_of_every_family_are_those_of_a_run(ray_session: None, tmp_path: Path) -> None:
+    sizes = [
+        "sources.edit.count=60",
+        "sources.subject.count=60",
+        "sources.video.count=12",
+        "sources.text.count=90",
+    ]
+    workspace = Workspace(
+        str(tmp_path), small_recipe(*sizes, "curation.t2i.embedding={}", "tokenizer.semantic.steps=1")
+    )
+    workspace.keep_recipe()
+    with visit(tmp_path) as visitor:
+
+        def run(selection: str) -> None:
+            list(materialize_stale(resume(str(tmp_path)).project(), visitor.site.home.instance, selection))
+
+        run("+t2i/*,+edit/*,+subject/*,+video/*,+text/*,+thinking/*,+understanding/*")
+        look_at_everything(visitor)
+        for key, limit in {
+            "t2i/selected": {"min_aesthetic": "4.5"},
+            "edit/size_matched": {"min_changed": "0.1"},
+            "subject/candidates": {"min_similarity": "0.5"},
+            "subject/grouped": {"min_sharpness": "200"},
+            "video/selected": {"min_change": "0"},
+            "video/filtered": {"min_seconds": "5"},
+            "text/filtered": {"min_characters": "300"},
+        }.items():
+            before = visitor.site.home.look().stage(key).counts
+            exact = counts(visitor.read(f"/thresholds/{key}/outcome", **limit))
+            ask = partial(visitor.read, f"/thresholds/{key}/recount", **limit)
+            page = until(lambda ask=ask: "counting" not in (page := ask()) and page, ask)
+            tables = dict(re.findall(r'data-stage="(.*?)"(.*?)</table>', page, re.DOTALL))
+            assert key in tables, page
+            visitor.post(f"/thresholds/{key}", data=limit)
+            run(",".join(tables))
+            assert visitor.site.home.look().stage(key).counts != before
+            for stage, table in tables.items():
+                real = visitor.site.home.look().stage(stage).counts
+                shown = {name: n for name, n in counts(table) + (exact if stage == key else []) if n}
+                assert shown == {**real.rejected, "kept": real.kept}
