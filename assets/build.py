@@ -57,7 +57,7 @@ def _build_asset(asset: JobAsset, assets: Mapping[str, JobAsset], project: Proje
         partitions_def=partitions_of(asset.partitioning, asset.family, asset.levels),
         check_specs=[
             dg.AssetCheckSpec(
-                check.name, asset=asset_key(asset.key), description=check.description, blocking=True
+                check.name, asset=asset_key(asset.key), description=check.description, blocking=check.blocks
             )
             for check in asset.checks
         ],
@@ -95,15 +95,16 @@ def _materialize(
     place = locate(project, current_drops(context.instance), asset.key, partition)
     manifest, reused = (place.manifest, True) if place.manifest else _run(place, project, context)
     verdicts = run_checks(place, manifest, project)
+    passed = all(verdict.passed for check, verdict in verdicts if check.blocks)
     return dg.MaterializeResult(
         metadata=output_metadata(asset.key, place.folder, manifest, {REUSED: reused}),
         data_version=dg.DataVersion(manifest.hash),
-        tags={CHECKS_TAG: "passed" if all(verdict.passed for _, verdict in verdicts) else "failed"},
+        tags={CHECKS_TAG: "passed" if passed else "failed"},
         check_results=[
             dg.AssetCheckResult(
                 check_name=check.name,
                 passed=verdict.passed,
-                severity=dg.AssetCheckSeverity.ERROR,
+                severity=dg.AssetCheckSeverity.ERROR if check.blocks else dg.AssetCheckSeverity.WARN,
                 description=verdict.why,
                 metadata=verdict.figures,
             )

@@ -117,6 +117,8 @@ class Check:
     name: str
     description: str
     run: Callable[[Published], Verdict]
+    blocks: bool = field(default=True, kw_only=True)
+    """Whether nothing is made from an output that fails it; otherwise it only warns."""
 
 
 @dataclass(frozen=True)

@@ -277,6 +277,18 @@ _PROMPTS = {
     "path": "The picture's file in this output.",
 }
 
+_BENCHMARKS: Glossary = {
+    "id": "The prompt's name in the official files.",
+    "group": "The kind of prompt, by which scores are averaged.",
+    "path": "Of the picture, in the output of pictures/<stage>/<benchmark>.",
+    "status": "Kept if every answer can be used; errored if the judge was out of reach.",
+    "reason": "Why an answer cannot be used.",
+    "score": "Of this picture alone, in the benchmark's unit.",
+    "perfect": "Whether no score could be higher.",
+    "answers": "What the scorer said to each question.",
+    "values": "The numbers in each answer; null if it cannot be used.",
+}
+
 _GLOSSARIES: tuple[tuple[str, Glossary], ...] = (
     ("raw/*", _LISTINGS),
     ("*/fetched", _FETCHED),
@@ -297,7 +309,8 @@ _GLOSSARIES: tuple[tuple[str, Glossary], ...] = (
     ("training/rl", _REINFORCEMENT),
     ("training/*", _TRAINING),
     ("evaluation/tokenizer", _RECONSTRUCTIONS),
-    ("evaluation/*", _PROMPTS),
+    ("evaluation/*/fixed_prompts", _PROMPTS),
+    ("evaluation/*", _PROMPTS | _BENCHMARKS),
     ("*", _RECORDS),
 )
 """By pattern of asset keys. The first that knows a column describes it."""

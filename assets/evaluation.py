@@ -6,6 +6,8 @@ from collections import Counter
 
 from nextscale.assets.checks import Check, Published, Verdict, no_problems
 from nextscale.assets.job_asset import JobAsset
+from nextscale.assets.training import GPUS
+from nextscale.infra.job import Resources
 from nextscale.jobs.evaluate.settings import EvaluateSettings
 from nextscale.jobs.recipe import Recipe
 
@@ -29,6 +31,7 @@ def assets(recipe: Recipe, stage: str) -> list[JobAsset]:
             ),
             description=f"Pictures that the model generates from fixed prompts after stage {stage}.",
             checks=(SAMPLES,),
+            resources=Resources(gpus=GPUS[recipe.device], without_workers=True),
             version="3",
         )
     ]

@@ -6,6 +6,7 @@ import difflib
 from fnmatch import fnmatchcase
 
 from nextscale.assets import (
+    benchmarks,
     edit,
     evaluation,
     fetch,
@@ -49,9 +50,17 @@ def job_assets(recipe: Recipe) -> list[JobAsset]:
             *packing.assets(recipe, name, extracted),
             *training.assets(recipe, name),
             *evaluation.assets(recipe, name),
+            *benchmarks.assets(recipe, name),
         )
     ]
-    return [*curated, *tokenizer.assets(recipe), *extracted, *stages, *reinforcement.assets(recipe)]
+    return [
+        *benchmarks.prompt_assets(recipe),
+        *curated,
+        *tokenizer.assets(recipe),
+        *extracted,
+        *stages,
+        *reinforcement.assets(recipe),
+    ]
 
 
 def select(assets: list[JobAsset], selection: str | None) -> list[JobAsset]:

@@ -31,13 +31,14 @@ def grouped(assets: Sequence[JobAsset]) -> dict[str, list[JobAsset]]:
         number = len(seen[kind])
         found.setdefault(kind if number == 1 else f"{kind}_{number}", []).append(asset)
     for asset in stages:
-        found.setdefault(re.sub(r"\W", "_", f"train_{stage_of(asset)}", flags=re.ASCII), []).append(asset)
+        verb = "benchmark" if asset.group == "benchmarks" else "train"
+        found.setdefault(re.sub(r"\W", "_", f"{verb}_{stage_of(asset)}", flags=re.ASCII), []).append(asset)
     return found
 
 
 def stage_of(asset: JobAsset) -> str | None:
     """The stage of the recipe that an asset belongs to, the second part of its key."""
-    is_of_stage = asset.group in ("packing", "training", "evaluation") and asset.key != "evaluation/tokenizer"
+    is_of_stage = asset.group in ("packing", "training") or asset.key.count("/") == 2
     return asset.key.split("/")[1] if is_of_stage else None
 
 
@@ -57,5 +58,7 @@ def _kind(asset: JobAsset) -> str:
         return f"curate_{asset.family}" if asset.partitioning == "drop" else "mix_curated"
     if asset.group == "tokens":
         return asset.key.replace("tokens/", "extract_")
+    if asset.group == "benchmarks":
+        return "read_benchmarks"
     special = {"tokenizer/faces": "find_faces", "tokenizer/semantic": "train_semantic_encoder"}
     return special.get(asset.key, "train_tokenizer")

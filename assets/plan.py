@@ -226,7 +226,7 @@ def _failed_check(place: Place, project: Project) -> UserError | None:
     """The first check of a finished output that fails, as an error."""
     assert place.manifest is not None
     for check, verdict in run_checks(place, place.manifest, project):
-        if not verdict.passed:
+        if check.blocks and not verdict.passed:
             fix = f"Look at {place.folder}; correct the recipe or the data, then run again"
             where = describe(place.asset.key, place.partition)
             return UserError(f"check {check.name} failed: {verdict.why}", where, fix)

@@ -22,7 +22,7 @@ _GPU_GROUPS = frozenset({"tokenizer", "tokens", "training", "evaluation"})
 
 def pool_of(asset: JobAsset) -> str:
     """The pool of an asset's step."""
-    return GPU if asset.group in _GPU_GROUPS or asset.resources.gpus else CORES
+    return GPU if asset.group in _GPU_GROUPS or asset.resources.gpus != 0 else CORES
 
 
 def ensure_limits(instance: dg.DagsterInstance) -> None:

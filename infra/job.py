@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import importlib
 from collections.abc import Callable
+from functools import partial
 from typing import Any, Generic, TypeVar, cast
 
 from pydantic import BaseModel, ConfigDict
@@ -22,6 +23,8 @@ class Resources(BaseModel):
     """Parallel workers; None uses all cores."""
     gpus: float | None = 0.0
     """GPUs per worker; None stands for one if there are any."""
+    without_workers: bool = False
+    """Whether the job's own process runs the model, and so needs these GPUs."""
 
 
 class JobSpec(BaseModel, Generic[S]):
@@ -45,6 +48,10 @@ class JobSpec(BaseModel, Generic[S]):
     """Folder for what other outputs can reuse, such as a model's answers; never affects the output."""
     settings: S
     resources: Resources = Resources()
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        # Workers cannot import a class such as `JobSpec[Settings]`: it exists only where it was made.
+        return partial(JobSpec, **dict(self)), ()
 
 
 Job = Callable[[JobSpec[Any], Reporter], Manifest]

@@ -124,7 +124,10 @@ class RayJobsLauncher:
         if state == MISSING:
             storage.publish_bytes(uri, told.encode())
             try:
-                client.submit_job(entrypoint=_entrypoint(job, uri), submission_id=name)
+                gpus = spec.resources.gpus if spec.resources.without_workers else None
+                client.submit_job(
+                    entrypoint=_entrypoint(job, uri), submission_id=name, entrypoint_num_gpus=gpus or None
+                )
             except RuntimeError:
                 # Another launcher may have submitted it in the meantime; then we join that job.
                 if _state(client, name) == MISSING:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import socket
 import sys
+from functools import partial
 
 from nextscale.infra.errors import UserError
 
@@ -18,6 +19,7 @@ def ensure_ray() -> None:
         UserError: no Ray answers at `RAY_ADDRESS`.
     """
     import ray
+    from ray._private import ray_constants
     from ray.job_config import JobConfig
 
     if ray.is_initialized():
@@ -32,14 +34,21 @@ def ensure_ray() -> None:
     os.environ.setdefault("RAY_task_oom_retries", "4")
     # Ray's default of 15 leaves a worker 3% of a core that another process keeps busy.
     os.environ.setdefault("RAY_worker_niceness", "0")
+    start = partial(ray.init, job_config=job, log_to_driver=False, logging_level="error")
     if address:
         _require_answer(address)
-    own = {} if address else {"include_dashboard": False, "_node_ip_address": "127.0.0.1"}
-    if not address:
-        # Otherwise workers that share a training would look for each other under this machine's name, which
-        # may lead nowhere, or on a network that the user's settings name for a cluster.
-        os.environ["GLOO_SOCKET_IFNAME"] = "lo0" if sys.platform == "darwin" else "lo"
-    ray.init(address=address or "local", job_config=job, log_to_driver=False, logging_level="error", **own)
+        start(address=address)
+        return
+    # Otherwise workers that share a training would look for each other under this machine's name, which
+    # may lead nowhere, or on a network that the user's settings name for a cluster.
+    os.environ["GLOO_SOCKET_IFNAME"] = "lo0" if sys.platform == "darwin" else "lo"
+    # Given 127.0.0.1, Ray takes the machine's public address instead, unless told that no node will join.
+    ray_constants.ENABLE_RAY_CLUSTER = False
+    os.environ[ray_constants.ENABLE_RAY_CLUSTERS_ENV_VAR] = "0"
+    try:
+        start(address="local", include_dashboard=False)
+    finally:
+        del os.environ[ray_constants.ENABLE_RAY_CLUSTERS_ENV_VAR]  # its processes have inherited it
 
 
 def _require_answer(address: str) -> None:

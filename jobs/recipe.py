@@ -13,6 +13,7 @@ from pydantic import Field, model_validator
 
 from nextscale.infra.document import Family
 from nextscale.infra.section import Section
+from nextscale.jobs.benchmarks.settings import Benchmarks
 from nextscale.jobs.curate.edit.settings import EditCuration
 from nextscale.jobs.curate.subject.settings import SubjectCuration
 from nextscale.jobs.curate.t2i.settings import T2ICuration
@@ -80,6 +81,8 @@ class Recipe(Section):
     reinforcement: Reinforcement | None = None
     """Reinforcement learning after the last stage; null does without."""
     evaluation: Evaluation = Evaluation()
+    benchmarks: Benchmarks = Field(default={})
+    """By a name of your choice."""
     forgotten: list[SampleId] = Field(default_factory=list)
     """Documents that no pack may contain. A home has its own list, written by `nextscale forget`."""
 
@@ -103,6 +106,15 @@ class Recipe(Section):
                 raise ValueError(f"stages.{name} mixes {', '.join(missing)}, but the sources provide {known}")
         if unknown := sorted(set(self.evaluation.stages) - set(self.trainings)):
             raise ValueError(f"evaluation names stage {unknown[0]!r}; stages are {self.trainings}")
+        return self
+
+    @model_validator(mode="after")
+    def _benchmarks_have_stages(self) -> Self:
+        if "fixed_prompts" in self.benchmarks:
+            raise ValueError("benchmarks.fixed_prompts: this name belongs to `evaluation`")
+        for name, benchmark in self.benchmarks.items():
+            if unknown := sorted(set(benchmark.stages or ()) - set(self.trainings)):
+                raise ValueError(f"benchmarks.{name} names stage {unknown[0]!r}; stages are {self.trainings}")
         return self
 
     @model_validator(mode="after")
@@ -168,6 +180,11 @@ class Recipe(Section):
         if name == RL and self.reinforcement:
             return self.reinforcement
         return self.stages[name]
+
+    def benchmarked(self, name: str) -> list[str]:
+        """The trainings after which a benchmark is measured, in order; the last, if nothing names any."""
+        wanted = self.benchmarks[name].stages or self.evaluation.stages or self.trainings[-1:]
+        return [stage for stage in self.trainings if stage in wanted]
 
     def levels_of(self, family: Family) -> tuple[str, ...]:
         """Levels at which any stage trains on a family, in order of first use."""

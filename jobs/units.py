@@ -130,6 +130,8 @@ def _outcomes(
     if not pending:
         return
     ensure_ray()
+    if resources.gpus is None:
+        resources = resources.model_copy(update={"gpus": min(1.0, ray.cluster_resources().get("GPU", 0))})
     workers = min(resources.workers or _default_workers(resources), len(pending))
     options: dict[str, Any] = {"num_gpus": resources.gpus} if resources.gpus else {"num_cpus": 1}
     if not inspect.isclass(work):  # tasks can reuse Ray's existing processes

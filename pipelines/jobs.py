@@ -13,6 +13,7 @@ from nextscale.assets.job_asset import JobAsset
 from nextscale.assets.project import Project
 
 _WORDS = {
+    "read_benchmarks": "Read and check the prompts of the benchmarks.",
     "mix_curated": "Combine all drops.",
     "find_faces": "Find the pictures with faces in one drop.",
     "train_semantic_encoder": "Train the small semantic encoder of pictures.",
@@ -43,7 +44,11 @@ def _describe(name: str, assets: Sequence[JobAsset]) -> str:
         return _WORDS[name]
     first = assets[0]
     if stage := stage_of(first):
-        return _STAGE.format(stage)
+        return (
+            f"Measure stage {stage} on the benchmarks."
+            if first.group == "benchmarks"
+            else _STAGE.format(stage)
+        )
     if first.group == "tokens":
         return first.description
     drop = "Curate one drop" if first.partitioning == "drop" else "Combine all drops"

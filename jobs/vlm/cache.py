@@ -45,7 +45,7 @@ def read_answer(folder: str | None, name: str, question: Question[A]) -> Reply[A
     except (ValidationError, UserError):
         return None
     tokens = {"prompt_tokens": entry.prompt_tokens, "completion_tokens": entry.completion_tokens}
-    return Reply(question.key, answer, None, cached=True, **tokens)
+    return Reply(question.key, answer, None, cached=True, model="", **tokens)
 
 
 def store_answer(folder: str | None, name: str, reply: Reply[A]) -> None:

@@ -54,6 +54,7 @@ class Outcome(Generic[A]):
     completion_tokens: int = 0
     wait: float | None = None
     detail: str = ""
+    model: str = ""
 
 
 class Client:
@@ -78,6 +79,7 @@ class Client:
         self._next_at = time.monotonic() + self._interval
         self._unanswered = 0
         self._answered = False
+        self._length_key = "max_tokens"
 
     async def close(self) -> None:
         """Close the connections."""
@@ -126,6 +128,7 @@ class Client:
             attempts=len(outcomes),
             prompt_tokens=sum(outcome.prompt_tokens for outcome in outcomes),
             completion_tokens=sum(outcome.completion_tokens for outcome in outcomes),
+            model=outcome.model,
         )
 
     async def _send(self, request: Request[A], messages: list[Message], reasked: int) -> Outcome[A]:
@@ -141,10 +144,11 @@ class Client:
         body = {
             "model": settings.model,
             "messages": messages,
-            "max_tokens": settings.max_tokens,
-            "response_format": {"type": "json_schema", "json_schema": schema},
+            self._length_key: settings.max_tokens,
             **sampling(settings.temperature, reasked),
         }
+        if request.schema:
+            body["response_format"] = {"type": "json_schema", "json_schema": schema}
         async with self._places:
             while (wait := self._next_at - time.monotonic()) > 0:
                 await asyncio.sleep(wait)
@@ -161,6 +165,9 @@ class Client:
                     raise fatal from None  # its cause may hold the request, and with it the key
             else:
                 outcome = read_completion(received, request)
+        if "max_tokens" in body and "max_completion_tokens" in outcome.detail:
+            self._length_key = "max_completion_tokens"  # OpenAI's newer models insist on this name
+            return await self._send(request, messages, reasked)
         if outcome.wait is not None:
             self._next_at = max(self._next_at, time.monotonic() + outcome.wait)
         if outcome.problem in (None, "refused", "malformed"):
@@ -211,6 +218,7 @@ class _Tokens(BaseModel):
 class _Completion(BaseModel):
     choices: list[_Choice]
     usage: _Tokens | None = None
+    model: str | None = None
 
 
 def read_completion(body: bytes, request: Request[A]) -> Outcome[A]:
@@ -225,10 +233,14 @@ def read_completion(body: bytes, request: Request[A]) -> Outcome[A]:
         message, reason = completion.choices[0].message, completion.choices[0].finish_reason
         if message.refusal or reason == "content_filter":
             problem = "refused"
+        elif reason == "length" and not request.schema:  # nothing else would tell that free text is cut off
+            problem = "malformed"
         elif (answer := request.parse(message.content or "")) is not None:
             problem = None
     tokens = completion.usage or _Tokens()
-    return Outcome(answer, problem, tokens.prompt_tokens, tokens.completion_tokens)
+    return Outcome(
+        answer, problem, tokens.prompt_tokens, tokens.completion_tokens, model=completion.model or ""
+    )
 
 
 def read_error(error: Exception, settings: OpenAiEndpoint, key: str) -> Outcome[A]:

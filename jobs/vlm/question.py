@@ -59,6 +59,8 @@ class Reply(Generic[A]):
     cached: bool = False
     prompt_tokens: int = 0
     completion_tokens: int = 0
+    model: str = field(default="", compare=False)
+    """The exact version that a server says has answered just now."""
 
 
 class Vlm(Protocol):

@@ -65,7 +65,7 @@ class ServerVlm:
         check_prompts(settings.prompts)
         self._settings = settings
         self._cache = cache
-        _read_key(settings.api_key)  # fail now, not after reading the first pictures
+        read_key(settings.api_key)  # fail now, not after reading the first pictures
 
     def ask(self, questions: Iterable[Question[A]]) -> Iterator[Reply[A]]:
         """Answer questions in order, with at most a few times `concurrency` of them in memory.
@@ -74,7 +74,7 @@ class ServerVlm:
             UserError: the server refuses the key or the model, or has stopped answering.
         """
         # The key is not part of this object, which may be sent to workers.
-        client = Client(self._settings, _read_key(self._settings.api_key))
+        client = Client(self._settings, read_key(self._settings.api_key))
         waiting: deque[Future[Reply[A]]] = deque()
         history: Counter[str] = Counter()
 
@@ -110,15 +110,15 @@ class ServerVlm:
         return reply
 
 
-def _read_key(variable: str | None) -> str:
+def read_key(variable: str | None, where: str = "vlm.api_key") -> str:
     """The key, from the environment variable that the recipe names."""
     if variable is None:
         return "no-key-needed"  # the library requires one; a server without keys ignores it
     key = os.environ.get(variable, "").strip()
     if not key:
         fix = f"export {variable}=..., or set `api_key: null` for a server that needs no key"
-        raise UserError(f"the environment variable {variable} is not set", "vlm.api_key", fix)
+        raise UserError(f"the environment variable {variable} is not set", where, fix)
     if not re.fullmatch("[!-~]+", key):
         fix = "Set it to the key and nothing else"
-        raise UserError(f"the environment variable {variable} does not hold a valid key", "vlm.api_key", fix)
+        raise UserError(f"the environment variable {variable} does not hold a valid key", where, fix)
     return key

@@ -85,6 +85,7 @@ def run(
     else:
         make_console().print(stage_table(results))
         _print_losses(results)
+        _print_benchmarks(workspace.recipe, results)
         reused = all(result.reused for result in results)
         print("nothing to do: everything already exists" if reused else "done")
         for result in results:
@@ -120,6 +121,7 @@ def demo(
     results, broken = _build(workspace)
     make_console().print(stage_table(results))
     _print_losses(results)
+    _print_benchmarks(workspace.recipe, results)
     print()
     if not broken:
         print("conserved: at every stage, each record was kept, rejected with a reason, or errored")
@@ -238,6 +240,24 @@ def _print_losses(results: Sequence[StageResult]) -> None:
             table.add_row(asset.removeprefix(TRAINING), *cells)
     if table.row_count:
         make_console().print(table)
+
+
+def _print_benchmarks(recipe: Recipe, results: Sequence[StageResult]) -> None:
+    """Print the report of each benchmark's last stage."""
+    from rich.markdown import Markdown
+
+    from nextscale.infra import storage
+    from nextscale.pipelines.cli.console import make_console
+
+    last = {
+        result.asset.split("/", 2)[-1]: result.folder
+        for result in _evaluations(results)
+        if result.asset.count("/") == 2
+    }
+    for folder in (last[name] for name in recipe.benchmarks if name in last):
+        make_console().print(
+            Markdown("#" + storage.read_bytes(storage.join(folder, "data/report.md")).decode())
+        )
 
 
 def _evaluations(results: Sequence[StageResult]) -> list[StageResult]:

@@ -18,6 +18,8 @@ from nextscale.pipelines.pages.home import Snapshot, Stage
 from nextscale.pipelines.pages.site import Here, Site, link
 from nextscale.pipelines.pages.thresholds import limits_of
 
+PARTS = ("Curation", "Tokens", "Training", "Benchmarks")
+
 FIRST = ("kept", "documents", "samples", "reconstruct", "decoded", "before", "loss")
 """How the names of the most telling pictures begin."""
 
@@ -35,11 +37,13 @@ def overview(site: Here, seen: str = "") -> Response:
     version = digest([home.version, repr(activity)])[:16]
     if seen == version:
         return Response(status_code=204)
-    lanes: dict[str, dict[str, list[Stage]]] = defaultdict(lambda: defaultdict(list))
+    lanes: dict[str, dict[str, list[Stage]]] = {part: defaultdict(list) for part in PARTS}
     for stage in home.stages.values():
         first, second, *_ = stage.key.split("/")
         if stage.family:
             lanes["Curation"][stage.family].append(stage)
+        elif stage.asset.group == "benchmarks":
+            lanes["Benchmarks"][stage.key.rpartition("/")[2]].append(stage)
         elif first == "tokens" or "tokenizer" in (first, second):
             lanes["Tokens"]["tokens" if first == "tokens" else "tokenizer"].append(stage)
         else:

@@ -233,8 +233,12 @@ reinforcement:
 evaluation:
   stages: [sft, rl]
   prompts: scenes
-  samples_per_prompt: 8
+  samples_per_prompt: 4
   sampling:
     guidance: 1.3           # weight of the prompt; 1 means no guidance
     temperature: 0.8        # for the coarsest scale, which decides what is drawn where
     final_temperature: 0.1  # for the finest scale, which adds the details
+
+# Benchmarks, after the same stages. For GenEval, DPG, WISE and the others, see docs/benchmarks.md.
+benchmarks:
+  scenes: {kind: scenes, limit: 8, samples: 2}   # GenEval's protocol in the drawn world; 8 prompts of each kind

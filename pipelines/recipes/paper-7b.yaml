@@ -160,3 +160,5 @@ reinforcement:                         # 3.2.5 gives m = 8 and the weights of eq
 evaluation:
   stages: [pretrain_256, pretrain_512, pretrain_1024, continued, sft, rl]
   prompts: [a red panda in the snow, a street in Lisbon at dusk, a glass of lemonade on a wooden table]
+
+# The benchmarks of section 6 need clones of their repositories, and judges: docs/benchmarks.md has that section.

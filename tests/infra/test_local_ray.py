@@ -7,6 +7,8 @@ import socket
 import subprocess
 import sys
 
+import psutil
+
 MEND = "Start Ray there, or unset RAY_ADDRESS to use only this machine"
 
 
@@ -20,6 +22,17 @@ def test_workers_do_not_import_from_the_current_folder(ray_session: None) -> Non
         return sys.path
 
     assert os.getcwd() not in ray.get(path.remote())
+
+
+def test_it_listens_on_loopback_only(ray_session: None) -> None:
+    import ray
+
+    started = [
+        psutil.Process(process.pid) for _, process in ray._private.worker._global_node.live_processes()
+    ]
+    owners = {os.getpid(), *(one.pid for process in started for one in (process, *process.children(True)))}
+    listening = [one for one in psutil.net_connections() if one.status == "LISTEN" and one.pid in owners]
+    assert {one.laddr.ip.removeprefix("::ffff:") for one in listening} == {"127.0.0.1"}, listening
 
 
 def test_a_ray_that_does_not_answer_is_one_line() -> None:

@@ -17,9 +17,12 @@ from pathlib import Path
 from subprocess import CompletedProcess
 from typing import Any
 
+import dagster as dg
 import pytest
 from fastapi.testclient import TestClient
 from PIL import Image
+from tests.jobs.benchmarks import official_files
+from tests.jobs.vlm.server import VlmServer
 
 from nextscale.jobs.scenes.sample import make_sample
 from nextscale.jobs.train.progress import shown_progress
@@ -342,3 +345,34 @@ def test_the_pages_follow_its_training_and_draw_with_it_also_when_it_is_stale(
         assert Image.open(io.BytesIO(visitor.get(picture).content)).size == (32, 32)
         assert "<option>pretrain_256</option><option>alignment" in visitor.get("/draw").text
         assert visitor.post("/v1/images/generations", json={"prompt": "a star"}).json()["size"] == "32x32"
+
+
+def test_a_benchmark_follows_the_stages_and_warns_of_a_fall(
+    first: CompletedProcess[str], home: Path, tmp_path: Path
+) -> None:
+    copy = shutil.copytree(home, tmp_path / "home")
+    files = official_files.write("imgedit", tmp_path)
+    marks = iter(["a: 5\nb: 5\nc: 4"] * 4 + ["a: 1\nb: 1\nc: 1"] * 3 + ["<b>no</b>"])
+    with VlmServer(lambda _: next(marks)) as judge:
+        scorer = judge.settings().model_dump()
+        edits = {**files, "scorer": scorer, "stages": ["alignment", "pretrain_256"], "min_scored": 0.7}
+        done = call_in(
+            copy, "run", "--set", f"benchmarks.edits={json.dumps(edits)}", "--select", "group:benchmarks"
+        )
+    assert done.returncode == 0, done.stderr
+    assert "Warning: after pretrain_256, Overall changed by -3.67" in done.stdout
+    with begin(str(copy), None).open_instance() as instance, open_site(str(copy), instance) as site:
+        check = dg.AssetCheckKey(dg.AssetKey(["evaluation", "pretrain_256", "edits"]), "no_regression")
+        verdict = instance.get_latest_asset_check_evaluation_record(check).evaluation
+        assert (verdict.passed, verdict.severity) == (False, dg.AssetCheckSeverity.WARN)
+        assert site.home.look().stage("evaluation/pretrain_256/edits").state == "fresh"
+        page = TestClient(create_app(site)).get("/benchmarks").text
+    for words in (
+        "<td>4.67 (",
+        "NextFlow-RL (not comparable)",
+        "<td>4.49",
+        "&lt;b&gt;no",
+        "The worst",
+        "curve-overall",
+    ):
+        assert words in page

@@ -191,7 +191,15 @@ def test_a_home_that_changes_shows_its_last_results_until_there_are_new_ones(
 
 def test_an_empty_home_says_what_to_do(tmp_path: Path) -> None:
     with visit(begin(str(tmp_path), "demo").home) as visitor:
-        for path in ("/", "/data", "/thresholds", "/training", "/assets/t2i/scored", "/assets/raw/t2i"):
+        for path in (
+            "/",
+            "/data",
+            "/thresholds",
+            "/training",
+            "/benchmarks",
+            "/assets/t2i/scored",
+            "/assets/raw/t2i",
+        ):
             assert "<code>nextscale run" in visitor.read(path)
         assert "<option>builtin" in visitor.read("/draw")
 
@@ -267,7 +275,7 @@ def test_the_counts_of_every_family_are_those_of_a_run(ray_session: None, tmp_pa
             "subject/grouped": {"min_sharpness": "200"},
             "video/selected": {"min_change": "0"},
             "video/filtered": {"min_seconds": "5"},
-            "text/filtered": {"min_characters": "300"},
+            "text/filtered": {"min_characters": "700"},
         }.items():
             before = visitor.site.home.look().stage(key).counts
             exact = counts(visitor.read(f"/thresholds/{key}/outcome", **limit))

@@ -1,0 +1,127 @@
+"""Group `benchmarks`: the prompts of each, and for some stages the pictures and their scores."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any
+
+from pydantic import BaseModel
+
+from nextscale.assets.checks import Check, Published, Verdict, no_problems
+from nextscale.assets.job_asset import JobAsset
+from nextscale.assets.training import GPUS
+from nextscale.infra.job import Resources
+from nextscale.jobs.benchmarks.settings import (
+    Benchmark,
+    DrawSettings,
+    LmmsEval,
+    LmmsSettings,
+    PromptSettings,
+    ScoreSettings,
+)
+from nextscale.jobs.recipe import Recipe
+from nextscale.jobs.vlm.settings import SPEED_ONLY
+
+GROUP = "benchmarks"
+
+
+def prompt_assets(recipe: Recipe) -> list[JobAsset]:
+    """The prompts. They need nothing, so a wrong path or version shows before anything is trained."""
+    return [
+        _asset(
+            f"prompts/{name}",
+            "prompts",
+            (),
+            PromptSettings(**{field: getattr(benchmark, field) for field in PromptSettings.model_fields}),
+            f"The prompts of {name}, with what its scorer is asked about each.",
+            thresholds={"rewriter": SPEED_ONLY},
+        )
+        for name, benchmark in recipe.benchmarks.items()
+        if isinstance(benchmark, Benchmark)
+    ]
+
+
+def assets(recipe: Recipe, stage: str) -> Iterator[JobAsset]:
+    """What is measured after a stage. Scores read those of earlier stages, to compare with them."""
+    gpus = Resources(gpus=GPUS[recipe.device])
+    own_gpu = Resources(gpus=gpus.gpus, without_workers=True)
+    for name, benchmark in recipe.benchmarks.items():
+        if stage not in (stages := recipe.benchmarked(name)):
+            continue
+        trainings = (f"training/{one}" for one in recipe.trainings[: recipe.trainings.index(stage) + 1])
+        before = (*trainings, *(f"evaluation/{one}/{name}" for one in stages[: stages.index(stage)]))
+        key, about = (
+            f"evaluation/{stage}/{name}",
+            f"The scores of {name} after {stage}, and after earlier stages.",
+        )
+        drawing = DrawSettings(
+            level=recipe.levels[recipe.training(stage).level],
+            text_tokenizer=recipe.model.text_tokenizer,
+            sampling=benchmark.sampling or recipe.evaluation.sampling,
+            **benchmark.model_dump(include={"samples", "think"}),
+        )
+        if isinstance(benchmark, LmmsEval):
+            settings = LmmsSettings(benchmark=benchmark, drawing=drawing)
+            yield _asset(
+                key,
+                "lmms",
+                ("tokenizer/decoder", *before),
+                settings,
+                about,
+                checks=(NO_REGRESSION,),
+                thresholds={"benchmark": {"python", "stages"}},
+                resources=own_gpu,
+            )
+            continue
+        prompts, pictures = f"prompts/{name}", f"pictures/{stage}/{name}"
+        inputs = (prompts, f"training/{stage}", "tokenizer/decoder")
+        yield _asset(pictures, "draw", inputs, drawing, f"What {stage} draws for {name}.", resources=gpus)
+        repository = benchmark.repository if benchmark.scorer.kind == "official" else None
+        yield _asset(
+            key,
+            "score",
+            (pictures, prompts, *before),
+            ScoreSettings(scorer=benchmark.scorer, repository=repository, min_scored=benchmark.min_scored),
+            about,
+            checks=(SCORED, NO_REGRESSION),
+            records_from=(pictures,),
+            thresholds={"scorer": SPEED_ONLY, "min_scored": True},
+            resources=own_gpu if repository else Resources(),
+        )
+
+
+def _asset(
+    key: str, job: str, inputs: tuple[str, ...], settings: BaseModel, description: str, **more: Any
+) -> JobAsset:
+    function = f"nextscale.jobs.benchmarks.{job}:run"
+    return JobAsset(key, GROUP, function, f"{GROUP}/{key}", inputs, lambda *_: settings, description, **more)
+
+
+def _scored(output: Published) -> Verdict:
+    rows = output.table("data/scores.parquet", ["id", "group", "reason"]).to_pylist()
+    lost = [f"{row['id']} ({row['reason']})" for row in rows if row["reason"]]
+    empty = {row["group"] for row in rows} - {row["group"] for row in rows if not row["reason"]}
+    problems = []
+    if len(rows) - len(lost) < output.settings.min_scored * len(rows):
+        problems.append(
+            f"{len(lost):,} of {len(rows):,} pictures have no score, such as {', '.join(lost[:3])}"
+        )
+    problems += [
+        f"no picture of {group} has a score" for group in sorted(empty) if output.settings.min_scored
+    ]
+    return no_problems(problems, f"{len(rows) - len(lost):,} of {len(rows):,} pictures have a score")
+
+
+def _no_regression(output: Published) -> Verdict:
+    figures = output.manifest.metadata
+    before = figures["compared with"]
+    fine = f"not clearly worse than after {before}" if before else "no earlier stage was measured alike"
+    return no_problems([f"since {before}, {fall}" for fall in figures["regressions"]], fine)
+
+
+SCORED = Check(
+    "enough_scored", "The scorer's answers can be read, for at least `min_scored` of the pictures.", _scored
+)
+NO_REGRESSION = Check(
+    "no_regression", "The score is not clearly below that of the stage before.", _no_regression, blocks=False
+)

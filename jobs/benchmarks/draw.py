@@ -1,0 +1,87 @@
+"""pictures/<stage>/<benchmark>: what a model draws for the prompts of a benchmark, on all GPUs.
+
+A prompt is a unit of work. Its seeds are the same for every stage, so that stages can be compared in pairs.
+"""
+
+from __future__ import annotations
+
+import json
+from dataclasses import replace
+
+import torch
+
+from nextscale.infra import storage
+from nextscale.infra.catalogue import Counts
+from nextscale.infra.errors import UserError
+from nextscale.infra.job import JobSpec
+from nextscale.infra.manifest import Manifest, Output, Receipt
+from nextscale.infra.reporter import Reporter
+from nextscale.jobs.benchmarks.prompts import read_prompts
+from nextscale.jobs.benchmarks.score import DRAWN, picture_path
+from nextscale.jobs.benchmarks.settings import DrawSettings
+from nextscale.jobs.benchmarks.suite import Case, load_suite
+from nextscale.jobs.curate.captions import normalise
+from nextscale.jobs.curate.catalogue import commit, only_input
+from nextscale.jobs.generate import Ask, Generator, sample_seeds
+from nextscale.jobs.images import decode
+from nextscale.jobs.units import Unit, run_units
+from nextscale.jobs.written import images, png_bytes, texts
+from nextscale.model.scales import nearest
+
+
+def run(spec: JobSpec[DrawSettings], report: Reporter) -> Manifest:
+    """Draw what earlier runs have not, or what has been damaged since.
+
+    Raises:
+        UserError: the model cannot be loaded or has diverged, or a prompt is too long for it.
+    """
+    settings, output = spec.settings, Output(spec.output)
+    prompts = read_prompts(only_input(spec, f"prompts/{spec.asset.split('/')[2]}"))
+    samples = settings.samples or load_suite(prompts.kind).samples
+    for name, receipt in output.receipts().items():
+        if output.changed(receipt.files):
+            output.forget_unit(name)
+    units = [Unit(f"{number:05d}", case, samples) for number, case in enumerate(prompts.cases)]
+    # OmniContext asks for new pictures of its subjects, which are square; an edit keeps its shape.
+    arguments = (spec, prompts.kind != "omnicontext")
+    receipts = run_units(output, units, Drawer, report, spec.resources, arguments=arguments, noun="pictures")
+    how = {"seed": spec.seed, "samples": samples, "think": settings.think}
+    how |= settings.sampling.model_dump(exclude_none=True)
+    files = [
+        output.publish(DRAWN, json.dumps(how).encode()),
+        *(file for one in receipts for file in one.files),
+    ]
+    return commit(spec, files, sum((receipt.counts for receipt in receipts), Counts()), how)
+
+
+class Drawer:
+    """A loaded model that draws the pictures of one prompt at a time."""
+
+    def __init__(self, spec: JobSpec[DrawSettings], keeps_shape: bool) -> None:
+        torch.set_num_threads(1)  # sums depend on their number
+        _, stage, name = spec.asset.split("/")
+        models = only_input(spec, f"training/{stage}"), only_input(spec, "tokenizer/decoder")
+        self._generator = Generator.load(*models, spec.settings.level, spec.settings.text_tokenizer)
+        self._spec, self._prompts, self._keeps_shape = spec, only_input(spec, f"prompts/{name}"), keeps_shape
+
+    def __call__(self, unit: Unit[Case]) -> Receipt:
+        """Draw and publish them."""
+        case, spec, generator = unit.payload, self._spec, self._generator
+        inputs = tuple(
+            decode(storage.read_bytes(storage.join(self._prompts, path))) for path in case.pictures
+        )
+        if inputs and self._keeps_shape:
+            generator = replace(generator, schedule=nearest(generator.schedules, *inputs[-1].size))
+        ask = Ask(
+            normalise(case.rewritten or case.prompt), inputs, "think" if spec.settings.think else "picture"
+        )
+        seeds = sample_seeds(spec.seed, case.id, unit.size)
+        try:
+            written = generator.write(ask, seeds, spec.settings.sampling)
+        except UserError as error:
+            raise UserError(error.what, f"{spec.asset}, prompt {case.id}", error.fix) from error
+        files = []
+        for sample, (seed, parts) in enumerate(zip(seeds, written, strict=True)):
+            png = png_bytes(images(parts)[0], {"prompt": ask.prompt, "seed": seed, "thoughts": texts(parts)})
+            files.append(Output(spec.output).publish(picture_path(int(unit.name), sample), png))
+        return Receipt(unit=unit.name, files=tuple(files), counts=Counts(total=unit.size, kept=unit.size))

@@ -1,0 +1,123 @@
+"""prompts/<benchmark>: official prompts, rubrics and pictures, checked and rewritten once for all stages."""
+
+from __future__ import annotations
+
+import hashlib
+from collections import Counter
+from collections.abc import Iterator, Sequence
+from pathlib import Path
+
+from nextscale.infra import storage
+from nextscale.infra.catalogue import Counts
+from nextscale.infra.errors import UserError
+from nextscale.infra.job import JobSpec
+from nextscale.infra.manifest import FileEntry, Manifest, Output, digest
+from nextscale.infra.reporter import Reporter
+from nextscale.infra.section import Section
+from nextscale.jobs.benchmarks.scorers import Query, ask_once
+from nextscale.jobs.benchmarks.settings import Kind, PromptSettings, Rewriter
+from nextscale.jobs.benchmarks.suite import Case, Question, load_suite
+from nextscale.jobs.curate.catalogue import commit
+from nextscale.jobs.images import DecodeError, decode_reduced
+from nextscale.jobs.sources.files import one_line
+
+FILE = "data/prompts.json"
+
+
+class Prompts(Section):
+    """The cases of a benchmark, and where they are from."""
+
+    kind: Kind
+    cases: list[Case]
+    rewriter: str | None
+    """Its version."""
+    unofficial: list[str]
+    """How they differ from those behind the paper's table."""
+
+
+def read_prompts(folder: str) -> Prompts:
+    """Those of a finished output."""
+    return Prompts.model_validate_json(storage.read_bytes(storage.join(folder, FILE)))
+
+
+def run(spec: JobSpec[PromptSettings], report: Reporter) -> Manifest:
+    """Publish the cases.
+
+    Raises:
+        UserError: a file is missing, damaged or of another version, or a prompt could not be rewritten.
+    """
+    settings, output = spec.settings, Output(spec.output)
+    every, cases, taken, files = list[Case](), list[Case](), Counter[str](), dict[str, FileEntry]()
+    for case, pictures in _read(settings):
+        every.append(case)
+        taken[case.group] += 1
+        if settings.limit is None or taken[case.group] <= settings.limit:
+            entries = [_publish_picture(output, case, data, settings) for data in pictures]
+            files |= {entry.path: entry for entry in entries}
+            cases.append(case.model_copy(update={"pictures": tuple(entry.path for entry in entries)}))
+    unofficial = _check_version(every, settings)
+    if len(cases) < len(every):
+        unofficial.append(f"only {len(cases):,} of {len(every):,} prompts")
+    cases, rewriter = _rewrite(cases, settings.rewriter, spec, report) if settings.rewriter else (cases, None)
+    prompts = Prompts(kind=settings.kind, cases=cases, rewriter=rewriter, unofficial=unofficial)
+    file = output.publish(FILE, prompts.model_dump_json(indent=1).encode(), len(cases))
+    left_out = {"beyond_limit": len(every) - len(cases)} if len(cases) < len(every) else {}
+    counts = Counts(total=len(every), kept=len(cases), rejected=left_out)
+    return commit(spec, [file, *files.values()], counts, {"groups": Counter(case.group for case in cases)})
+
+
+def checksum(cases: Sequence[Case]) -> str:
+    """Of prompts, and of all that scorers are told about them."""
+    return digest(
+        [(one.id, one.group, one.prompt, [(q.system, q.text) for q in one.questions]) for one in cases]
+    )[:12]
+
+
+def _read(settings: PromptSettings) -> Iterator[tuple[Case, Sequence[bytes]]]:
+    try:
+        yield from load_suite(settings.kind).read(
+            Path(settings.repository or "").expanduser(), settings.dataset or ""
+        )
+    except (OSError, ValueError, LookupError, TypeError, SyntaxError) as error:
+        what = f"cannot be read as {settings.kind} ({type(error).__name__}: {one_line(error)})"
+        where = " and ".join(filter(None, (settings.repository, settings.dataset)))
+        raise UserError(what, where, "docs/benchmarks.md names the files and their versions") from error
+
+
+def _publish_picture(output: Output, case: Case, data: bytes, settings: PromptSettings) -> FileEntry:
+    try:
+        decode_reduced(data or b"", 64)
+    except DecodeError as error:
+        what = f"a picture of {case.id} cannot be used: {error.detail}"
+        raise UserError(what, str(settings.dataset), "Download it again") from error
+    return output.publish(f"data/inputs/{hashlib.sha256(data).hexdigest()[:24]}", data)
+
+
+def _check_version(cases: Sequence[Case], settings: PromptSettings) -> list[str]:
+    suite, where = load_suite(settings.kind), str(settings.repository)
+    if not cases:
+        raise UserError("there are no prompts", settings.dataset or where, "Check the path")
+    if suite.prompts not in (None, len(cases)):
+        difference = f"{len(cases):,} prompts instead of the official {suite.prompts:,}"
+    elif suite.checksum not in (None, checksum(cases)):
+        difference = "prompts or rubrics of another version"
+    else:
+        return []
+    if settings.official:
+        fix = "Use the version that docs/benchmarks.md names, or set `official: false`"
+        raise UserError(f"has {difference}", where, fix)
+    return [difference]
+
+
+def _rewrite(
+    cases: Sequence[Case], rewriter: Rewriter, spec: JobSpec[PromptSettings], report: Reporter
+) -> tuple[list[Case], str]:
+    queries = [
+        Query(case.id, Question(text=rewriter.instruction.replace("{prompt}", case.prompt))) for case in cases
+    ]
+    answers, version = ask_once(queries, rewriter, spec, report)
+    pairs = list(zip(cases, answers, strict=True))
+    if kept := [case.id for case, answer in pairs if not answer.text]:
+        report.log(f"the rewriter gave nothing for {', '.join(kept)}: these stay as they are")
+        version += f", but for {len(kept)} prompts"
+    return [case.model_copy(update={"rewritten": answer.text or None}) for case, answer in pairs], version

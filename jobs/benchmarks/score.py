@@ -1,0 +1,240 @@
+"""evaluation/<stage>/<benchmark>: ask the scorer about every picture, and aggregate as published.
+
+Intervals come from the Bayesian bootstrap (Rubin 1981) over prompts, since the pictures of one prompt are
+right or wrong together. Half a prompt at each bound keeps them from collapsing if all are; for a share, that
+gives Jeffreys' interval.
+
+Shapes: N prompts, R resamplings, the first of which is the data as they are.
+"""
+
+from __future__ import annotations
+
+import json
+import math
+import re
+import zlib
+from collections import defaultdict
+from collections.abc import Sequence
+from statistics import fmean
+from typing import Any
+
+import numpy as np
+import pyarrow as pa
+
+from nextscale.infra import storage
+from nextscale.infra.catalogue import count
+from nextscale.infra.errors import UserError
+from nextscale.infra.job import JobSpec
+from nextscale.infra.manifest import MANIFEST, Manifest, Output, digest, read_manifest, read_table
+from nextscale.infra.reporter import Reporter
+from nextscale.jobs.benchmarks.prompts import Prompts, read_prompts
+from nextscale.jobs.benchmarks.scorers import Answer, Query, ask_once, identity
+from nextscale.jobs.benchmarks.settings import Judge, ScorerSettings, ScoreSettings
+from nextscale.jobs.benchmarks.suite import (
+    OVERALL,
+    Answers,
+    Case,
+    Means,
+    Suite,
+    UnusableError,
+    Values,
+    load_suite,
+)
+from nextscale.jobs.benchmarks.summary import SCORES, Score, Summary, earlier_alike, publish_summary, worst
+from nextscale.jobs.charts.sheets import contact_sheet
+from nextscale.jobs.curate.catalogue import only_input
+from nextscale.jobs.curate.show import show
+from nextscale.jobs.images import decode
+
+DRAWN = "data/drawn.json"
+"""In the output with the pictures: how they were drawn."""
+
+RESAMPLINGS = 4000
+DETECTABLE = 2.8
+"""Standard errors: a difference this large is found four times in five, at a level of 5%."""
+
+SCHEMA = pa.schema(
+    [
+        *((name, pa.string()) for name in ("id", "group", "prompt", "path", "status", "reason")),
+        ("sample", pa.int32()),
+        ("score", pa.float64()),
+        ("perfect", pa.bool_()),
+        ("answers", pa.list_(pa.string())),
+        ("values", pa.list_(pa.list_(pa.float64()))),
+    ]
+)
+"""A row for each picture, prompt by prompt."""
+
+Row = dict[str, Any]
+
+
+def picture_path(case: int, sample: int) -> str:
+    """Where a picture is in its output."""
+    return f"data/{case:05d}/{sample}.png"
+
+
+def run(spec: JobSpec[ScoreSettings], report: Reporter) -> Manifest:
+    """Score the pictures; publish every answer, the scores beside earlier ones, and the worst pictures.
+
+    Raises:
+        UserError: pictures are missing, or the scorer fails or has changed.
+    """
+    _, stage, name = spec.asset.split("/")
+    given, drawn = only_input(spec, f"prompts/{name}"), only_input(spec, f"pictures/{stage}/{name}")
+    prompts, how = read_prompts(given), json.loads(storage.read_bytes(storage.join(drawn, DRAWN)))
+    suite, output = load_suite(prompts.kind), Output(spec.output)
+    rows, version = _ask(prompts, how["samples"], _files(given) | _files(drawn), spec, report)
+    of = {"prompts": read_manifest(given).hash[:12], "rewriter": prompts.rewriter, **how, "scorer": version}
+    of["scorer's settings"] = digest(identity(spec.settings.scorer))[:12]
+    values = [row["values"] for row in rows]
+    columns, changes = aggregate(suite, prompts.cases, values), {}
+    if earlier := earlier_alike(spec, of):
+        before = read_table(storage.join(list(earlier)[-1], SCORES), ["values"])["values"].to_pylist()
+        changes = compare(suite, prompts.cases, before, values)
+    counts = count(len(rows), ((row["status"], row["reason"]) for row in rows))
+    summary = Summary(
+        identity=of,
+        table=suite.table,
+        not_comparable=_differences(prompts, spec.settings.scorer, version, how["samples"])
+        if suite.table
+        else [],
+        scores={column: score for column, one in columns.items() if (score := Score.between_quantiles(one))},
+        changes=changes,
+        needed=pictures_needed(float(columns[OVERALL][1:].std()), counts.kept, suite.bounds),
+    )
+    if failures := worst(rows):
+        pictures = [decode(storage.read_bytes(storage.join(drawn, row["path"]))) for row in failures]
+        labels = [f"{row['score']:.3g}: {row['prompt']}" for row in failures]
+        show(output, report, "worst", contact_sheet(pictures, labels, title=f"{name}, {stage}: the worst"))
+    file = output.publish_table(SCORES, pa.Table.from_pylist(rows, SCHEMA))
+    return publish_summary(spec, report, summary, [file], counts)
+
+
+def aggregate(suite: Suite, cases: Sequence[Case], pictures: Sequence[Answers]) -> Means:
+    """The columns [R] of a suite; NaN for one without answers.
+
+    Args:
+        pictures: the answers about each, prompt by prompt; all prompts have equally many.
+    """
+    samples = len(pictures) // len(cases)
+    tallies: dict[str, Any] = defaultdict(lambda: np.zeros((len(cases), 2)))
+    for number, case in enumerate(cases):
+        for name, value in suite.tally(case, pictures[number * samples : (number + 1) * samples]):
+            tallies[name][number] += value, 1
+    # Fixed seeds: two stages get the same weights, so their difference is that of pairs.
+    weights_RN = np.random.default_rng(0).exponential(size=(1 + RESAMPLINGS, len(cases)))
+    weights_RN[0] = 1
+    means = defaultdict[str, Any](lambda: np.full(1 + RESAMPLINGS, np.nan))
+    for name, tally_N2 in tallies.items():
+        of_a_prompt = tally_N2[:, 1].sum() / np.count_nonzero(tally_N2[:, 1])
+        prior_R2 = np.random.default_rng(zlib.crc32(name.encode())).gamma(
+            0.5, of_a_prompt, (1 + RESAMPLINGS, 2)
+        )
+        prior_R2[0] = 0
+        sums_R, counts_R = np.einsum("rn,nk->kr", weights_RN, tally_N2)  # `@` rounds by the number of threads
+        means[name] = (sums_R + (prior_R2 * suite.bounds).sum(1)) / (counts_R + prior_R2.sum(1))
+    return suite.columns(means, list(dict.fromkeys(case.group for case in cases)))
+
+
+def compare(
+    suite: Suite, cases: Sequence[Case], before: Sequence[Answers], after: Sequence[Answers]
+) -> dict[str, Score]:
+    """How each column has changed, over the pictures that have all their answers both times."""
+    both = [all(old) and all(new) for old, new in zip(before, after, strict=True)]
+    old, new = (
+        aggregate(
+            suite, cases, [one if used else [None] * len(one) for one, used in zip(side, both, strict=True)]
+        )
+        for side in (before, after)
+    )
+    changes = {name: new[name] - old[name] for name in new}
+    return {
+        name: Score.around(one[0], one[1:].std()) for name, one in changes.items() if not np.isnan(one[0])
+    }
+
+
+def pictures_needed(error: float, pictures: int, bounds: tuple[float, float]) -> dict[str, int]:
+    """How many pictures of as many more prompts two independent scores need, to show a difference.
+
+    Args:
+        error: the standard error of a score over so many `pictures`.
+        bounds: the differences are 1%, 2% and 5% of this range.
+    """
+    differences = (
+        [] if math.isnan(error) else [share * (bounds[1] - bounds[0]) for share in (0.01, 0.02, 0.05)]
+    )
+    return {f"{one:g}": math.ceil(2 * pictures * (DETECTABLE * error / one) ** 2) for one in differences}
+
+
+def _files(folder: str) -> dict[str, tuple[str, str]]:
+    """The URI and checksum of each file of an input, by path."""
+    files = read_manifest(folder).files
+    if changed := Output(folder).changed(files):
+        what = f"{len(changed):,} pictures are missing or damaged: {', '.join(changed[:5])}"
+        raise UserError(what, folder, f"Remove its {MANIFEST} and run again, which makes them anew")
+    return {file.path: (storage.join(folder, file.path), file.sha256) for file in files}
+
+
+def _ask(
+    prompts: Prompts,
+    samples: int,
+    files: dict[str, tuple[str, str]],
+    spec: JobSpec[ScoreSettings],
+    report: Reporter,
+) -> tuple[list[Row], str]:
+    pictures = [
+        (case, sample, picture_path(n, sample))
+        for n, case in enumerate(prompts.cases)
+        for sample in range(samples)
+    ]
+    queries = [
+        Query(
+            f"{case.id}/{sample}/{number}",
+            question,
+            prompts.kind,
+            [files[one] for one in (*case.pictures, path)],
+        )
+        for case, sample, path in pictures
+        for number, question in enumerate(case.questions)
+    ]
+    answers, version = ask_once(queries, spec.settings.scorer, spec, report)
+    suite, left = load_suite(prompts.kind), iter(answers)
+    return [
+        _row(suite, case, [next(left) for _ in case.questions]) | {"sample": sample, "path": path}
+        for case, sample, path in pictures
+    ], version
+
+
+def _row(suite: Suite, case: Case, answers: Sequence[Answer]) -> Row:
+    values: list[Values | None] = []
+    reason = next((answer.problem for answer in answers if answer.problem), None)
+    for answer in answers:
+        try:
+            values.append(None if answer.problem else suite.parse(answer.text))
+        except UnusableError as error:
+            values.append(None)
+            reason = reason or str(error)
+    own = (value for name, value in suite.tally(case, [values]) if name == case.group)
+    score = None if reason else fmean(own)
+    return case.model_dump(include={"id", "group", "prompt"}) | {
+        "status": "errored" if reason == "unreachable" else "rejected" if reason else "kept",
+        "reason": reason,
+        "score": score,
+        "perfect": None if score is None else math.isclose(score, suite.bounds[1]),
+        "answers": [answer.text for answer in answers],
+        "values": values,
+    }
+
+
+def _differences(prompts: Prompts, scorer: ScorerSettings, version: str, samples: int) -> list[str]:
+    """From how the paper's table was measured."""
+    suite, found = load_suite(prompts.kind), list(prompts.unofficial)
+    if not re.fullmatch(suite.scorer, version.removeprefix("openai/")):
+        found.append(f"another scorer, {version}")
+    if isinstance(scorer, Judge) and (scorer.max_side < 2048 or scorer.temperature > 1):
+        found.append("the judge's max_side or temperature")
+    if samples < suite.samples:
+        found.append(f"{samples} instead of {suite.samples} pictures per prompt")
+    if prompts.rewriter and prompts.kind != "geneval":  # whose table marks rewriters with a dagger
+        found.append("rewritten prompts")
+    return found

@@ -1,0 +1,268 @@
+"""Detectors, VQA models and judges behind one interface: a question about pictures in, a text out.
+
+Every answer is stored as it comes, also a useless one, so nobody is asked twice. So is the version of whoever
+gave the first: another is refused, in this run and for later stages.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import base64
+import io
+import json
+import os
+import subprocess
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, field
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import Any
+
+from PIL import Image
+from pydantic import ValidationError
+
+from nextscale.infra import storage
+from nextscale.infra.errors import UserError
+from nextscale.infra.job import JobSpec
+from nextscale.infra.manifest import digest
+from nextscale.infra.reporter import Reporter
+from nextscale.infra.section import Section
+from nextscale.jobs.benchmarks.settings import Judge, Kind, Official, ScorerSettings, Verifier
+from nextscale.jobs.benchmarks.suite import Question, load_suite
+from nextscale.jobs.images import decode
+from nextscale.jobs.places import as_compared, content_of
+from nextscale.jobs.reinforce.settings import ObjectsReward
+from nextscale.jobs.scenes.find import find_shapes
+from nextscale.jobs.scenes.truth import Truth
+from nextscale.jobs.scenes.verify import judge
+from nextscale.jobs.vlm import question as vlm
+from nextscale.jobs.vlm.client import Client
+from nextscale.jobs.vlm.request import Message, Request
+from nextscale.jobs.vlm.server import read_key
+from nextscale.jobs.vlm.settings import SPEED_ONLY
+
+SCRIPTS = {"geneval": "evaluation/evaluate_images.py", "dpg": "dpg_bench/compute_dpg_bench.py"}
+
+_LIST_PACKAGES = """import importlib.metadata, json
+found = importlib.metadata.distributions()
+print(json.dumps({str(one.metadata["Name"]).lower().replace("_", "-"): one.version for one in found}))
+"""
+
+_NO_PART_OF_AN_ANSWER = {*SPEED_ONLY, "round", "attempts", "python"}
+
+
+@dataclass(frozen=True)
+class Query:
+    """A question about some stored pictures, the drawn one last."""
+
+    key: str
+    question: Question
+    kind: Kind = "scenes"
+    pictures: Sequence[tuple[str, str]] = ()
+    """The URI and the SHA-256 of each."""
+
+    def images(self) -> list[Image.Image]:
+        """As the scorer is to see them."""
+        shown = load_suite(self.kind).shown([decode(storage.read_bytes(uri)) for uri, _ in self.pictures])
+        return shown if self.question.with_inputs else shown[-1:]
+
+
+class Answer(Section):
+    """What a scorer said, or why it said nothing."""
+
+    text: str = ""
+    problem: str | None = None
+
+
+Keep = Callable[[Query, Answer, str], None]
+"""Takes an answer, and the version of the scorer if it is known."""
+
+
+def identity(scorer: ScorerSettings) -> dict[str, Any]:
+    """The settings that decide a scorer's answers."""
+    return as_compared(scorer, dict.fromkeys(_NO_PART_OF_AN_ANSWER, True))
+
+
+def ask_once(
+    queries: Sequence[Query], scorer: ScorerSettings, spec: JobSpec[Any], report: Reporter
+) -> tuple[list[Answer], str]:
+    """The answers, from earlier runs or from the scorer, and its version.
+
+    Raises:
+        UserError: it cannot be started, has changed, or was out of reach too often.
+    """
+    script = str(Path(spec.settings.repository or "", SCRIPTS.get(queries[0].kind, "")).expanduser())
+    official = None
+    if isinstance(scorer, Official):  # a broken environment gives wrong answers, and no error
+        official = f"official {content_of(script)}, packages {digest(packages(scorer.python))[:8]}"
+    name = digest([identity(scorer), official])[:16]
+    store = _Store(storage.join(spec.cache or spec.output, "scorers", name), len(queries), report)
+    if pending := [query for query in queries if not store.recall(query)]:
+        if isinstance(scorer, Judge):
+            asyncio.run(_ask_judge(scorer, pending, store.keep))
+        elif isinstance(scorer, Official):
+            _ask_official(scorer, script, str(official), pending, store.keep)
+        else:
+            _ask_detector(scorer, pending, store.keep)
+    answers = [store.answers[store.uri(query)] for query in queries]
+    lost = sum(answer.problem is not None for answer in answers)
+    if isinstance(scorer, Judge) and len(answers) - lost < scorer.min_answered * len(answers):
+        fix = "Run again to ask only these, or lower `min_answered`"
+        why = ", ".join(sorted({answer.problem for answer in answers if answer.problem}))
+        raise UserError(
+            f"{lost:,} of {len(answers):,} questions were not answered ({why})", scorer.base_url, fix
+        )
+    return answers, store.version or "unknown"
+
+
+@dataclass
+class _Store:
+    """The answers of one scorer, a file each."""
+
+    folder: str
+    total: int
+    report: Reporter
+    answers: dict[str, Answer] = field(default_factory=dict)
+
+    def __post_init__(self) -> None:
+        self._pin = storage.join(self.folder, "version")
+        self._stored = {file.uri for file in storage.list_files(self.folder)}
+        self.version = storage.read_bytes(self._pin).decode() if self._pin in self._stored else ""
+
+    def uri(self, query: Query) -> str:
+        name = digest([query.key, query.question.model_dump(), [sha256 for _, sha256 in query.pictures]])
+        return storage.join(self.folder, name[:2], f"{name}.json")
+
+    def recall(self, query: Query) -> bool:
+        if (uri := self.uri(query)) in self._stored:
+            with suppress(ValidationError):
+                self.answers[uri] = Answer.model_validate_json(storage.read_bytes(uri))
+        return uri in self.answers
+
+    def keep(self, query: Query, answer: Answer, version: str) -> None:
+        if version and not self.version:
+            storage.publish_bytes(self._pin, version.encode())
+            self.version = version
+        if version and version != self.version:
+            what = f"the model has changed from {self.version} to {version}, and their answers are not mixed"
+            raise UserError(what, self.folder, "Bring the first back, or name an exact version as `model`")
+        if answer.problem is None:  # another server of the same model may not refuse
+            storage.publish_bytes(self.uri(query), answer.model_dump_json().encode())
+        self.answers[self.uri(query)] = answer
+        self.report.progress(len(self.answers), self.total, "answers")
+
+
+def _ask_detector(settings: Verifier | ObjectsReward, queries: Sequence[Query], keep: Keep) -> None:
+    detector, version = None, "verifier"
+    if isinstance(settings, ObjectsReward):
+        from nextscale.jobs.reinforce.detector import Detector  # loads torch
+
+        detector, version = Detector(settings, "scorer"), f"detector {content_of(settings.detector)}"
+    for query in queries:
+        truth = Truth.model_validate_json(query.question.text, extra="ignore")
+        if detector and not detector.knows(truth):
+            keep(query, Answer(problem="unknown_to_detector"), version)
+            continue
+        (picture,) = query.images()
+        found = detector.find(picture, truth) if detector else find_shapes(picture)
+        missed = [f"expected {clause.text}" for clause in judge(found, truth) if not clause.passed]
+        keep(query, Answer(text=json.dumps({"correct": not missed, "reason": "; ".join(missed)})), version)
+
+
+def own_environment() -> dict[str, str]:
+    """Environment variables for another Python, which must not find our packages."""
+    ours = ("PYTHONPATH", "PYTHONHOME", "VIRTUAL_ENV")
+    return {name: value for name, value in os.environ.items() if name not in ours}
+
+
+def packages(python: str) -> dict[str, str]:
+    """The versions of what is installed for another interpreter.
+
+    Raises:
+        UserError: it does not run.
+    """
+    command = [os.path.expanduser(python), "-c", _LIST_PACKAGES]
+    try:
+        return dict(json.loads(subprocess.check_output(command, cwd="/", env=own_environment())))
+    except (OSError, ValueError, subprocess.CalledProcessError) as error:
+        raise UserError(
+            "is no Python of version 3.8 or later", python, "Correct `python` in the recipe"
+        ) from error
+
+
+def _ask_official(
+    settings: Official, script: str, version: str, queries: Sequence[Query], keep: Keep
+) -> None:
+    python = os.path.expanduser(settings.python)
+    command = [
+        python,
+        "-B",
+        str(Path(__file__).with_name("official.py")),
+        queries[0].kind,
+        script,
+        settings.weights or ".",
+    ]
+    with (
+        TemporaryDirectory() as folder,
+        Path(folder, "log").open("w+", errors="replace") as log,
+        subprocess.Popen(
+            command, 0, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=log, env=own_environment()
+        ) as process,
+    ):
+        assert process.stdin
+        assert process.stdout
+        picture, written = Path(folder, "0000.png"), None
+        for query in queries:
+            if query.pictures != written:
+                picture.write_bytes(storage.read_bytes((written := query.pictures)[-1][0]))
+            with suppress(BrokenPipeError):
+                process.stdin.write(f"{json.dumps([str(picture), query.question.text])}\n".encode())
+            if not (line := process.stdout.readline()):
+                code = process.wait()
+                log.seek(0)
+                last = log.read().strip().splitlines()[-3:]
+                what = f"ended with code {code}: {' | '.join(map(str.strip, last))}"
+                raise UserError(what, script, f"Check that it runs with {python}; finished answers are kept")
+            keep(query, Answer(text=json.loads(line)), version)
+
+
+@dataclass(frozen=True)
+class _AsPublished(Request[Answer]):
+    """A request as the official scripts send it: the rubric, then the pictures, and no schema."""
+
+    query: Query
+
+    def messages(self, max_side: int) -> list[Message]:
+        parts: list[Message] = [{"type": "text", "text": self.text}]
+        kind = load_suite(self.query.kind).sent_as
+        for picture in self.query.images():
+            picture.thumbnail((max_side, max_side))
+            picture.save(buffer := io.BytesIO(), kind)
+            url = f"data:image/{kind};base64,{base64.b64encode(buffer.getvalue()).decode()}"
+            parts.append({"type": "image_url", "image_url": {"url": url}})
+        system = self.query.question.system
+        return [
+            *([{"role": "system", "content": system}] if system else []),
+            {"role": "user", "content": parts},
+        ]
+
+    def parse(self, text: str) -> Answer | None:
+        said = text.rpartition("</think>")[2].partition("<think>")[0].strip()
+        return Answer(text=said) if said else None
+
+
+async def _ask_judge(settings: Judge, queries: Sequence[Query], keep: Keep) -> None:
+    client, left = Client(settings, read_key(settings.api_key, "benchmarks")), iter(queries)
+
+    async def ask_in_turn() -> None:
+        for query in left:
+            reply = await client.ask(
+                _AsPublished(vlm.Question(query.key, "", Answer), query.question.text, {}, "", query)
+            )
+            keep(query, reply.answer or Answer(problem=reply.problem), reply.model)
+
+    try:
+        await asyncio.gather(*(ask_in_turn() for _ in range(settings.concurrency)))
+    finally:
+        await client.close()

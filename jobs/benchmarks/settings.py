@@ -1,0 +1,149 @@
+"""Benchmarks: the section of the recipe, and the settings of the jobs."""
+
+from __future__ import annotations
+
+from typing import Annotated, Literal, Self
+
+from pydantic import Field, model_validator
+
+from nextscale.infra.section import Section, Weights
+from nextscale.jobs.evaluate.settings import Sampling
+from nextscale.jobs.extract.settings import FrameLevel
+from nextscale.jobs.reinforce.settings import ObjectsReward
+from nextscale.jobs.vlm.settings import OpenAiEndpoint
+
+Kind = Literal["scenes", "geneval", "dpg", "wise", "prism", "imgedit", "omnicontext", "gedit"]
+
+EDITING = ("imgedit", "omnicontext", "gedit")
+
+_SCORERS = {"scenes": ("verifier",), "geneval": ("official", "objects"), "dpg": ("official", "openai")}
+"""The others need a judge."""
+
+
+class Verifier(Section):
+    """Finds the shapes of the drawn world."""
+
+    kind: Literal["verifier"] = "verifier"
+
+
+class Official(Section):
+    """The script in the repository of GenEval or DPG, which is executed, in an environment of its own."""
+
+    kind: Literal["official"] = "official"
+    python: str = Field(pattern="^[/~]")
+    """That environment's interpreter, by its full path."""
+    weights: Annotated[str | None, Weights()] = None
+    """For GenEval: the folder with Mask2Former's weights."""
+
+
+class Judge(OpenAiEndpoint):
+    """A model behind OpenAI's protocol. It gets the official rubric, and may answer at length."""
+
+    max_tokens: int = Field(default=4096, ge=1)
+    max_side: int = Field(default=4096, ge=32)
+
+
+class Rewriter(Judge):
+    """A language model that words each prompt anew. Pictures are judged against the original."""
+
+    instruction: str = Field(
+        default="Rewrite this prompt for an image generator in more detail. Keep every object, number, "
+        "colour and position, and add no other objects. Answer with the new prompt only.\n\n{prompt}",
+        pattern=r"\{prompt\}",
+    )
+
+
+ScorerSettings = Annotated[Verifier | ObjectsReward | Official | Judge, Field(discriminator="kind")]
+
+
+class PromptSettings(Section):
+    """prompts/<benchmark>, without inputs."""
+
+    kind: Kind
+    repository: Annotated[str | None, Weights()] = None
+    """A clone of the benchmark's official repository, for its prompts and rubrics."""
+    dataset: Annotated[str | None, Weights()] = None
+    """The pictures to edit: a folder, or for OmniContext and GEdit also a name on Hugging Face."""
+    official: bool = True
+    """False accepts other prompts than those behind the paper's tables."""
+    limit: int | None = Field(default=None, ge=1)
+    """Prompts of each group, for a quick look; null: all."""
+    rewriter: Rewriter | None = None
+
+
+class Benchmark(PromptSettings):
+    """A benchmark of drawing or editing."""
+
+    scorer: ScorerSettings = Verifier()
+    stages: list[str] | None = None
+    """After which it is measured; null: those of `evaluation`."""
+    samples: int | None = Field(default=None, ge=1, le=64)
+    """Pictures per prompt; null: as published."""
+    think: bool = False
+    sampling: Sampling | None = None
+    """Null: that of `evaluation`."""
+    min_scored: float = Field(default=0.9, ge=0, le=1)
+    """A check fails if a smaller share of the pictures has a score."""
+
+    @model_validator(mode="after")
+    def _check(self) -> Self:
+        if self.scorer.kind not in (kinds := _SCORERS.get(self.kind, ("openai",))):
+            raise ValueError(f"{self.kind} needs a `scorer` of kind {' or '.join(kinds)}")
+        if self.repository is None and self.kind != "scenes":
+            raise ValueError(f"{self.kind} needs `repository`, a clone of the official one")
+        if (self.dataset is None) == (self.kind in EDITING):
+            raise ValueError(f"`dataset` has the pictures to edit: {', '.join(EDITING)} need it, others none")
+        return self
+
+
+class LmmsEval(Section):
+    """Tasks of lmms-eval, which runs in an environment of its own and asks the model through our server."""
+
+    kind: Literal["lmms_eval"]
+    python: str = Field(pattern="^[/~]")
+    """That environment's interpreter, by its full path."""
+    tasks: list[Annotated[str, Field(pattern=r"^\w[\w-]*$")]] = Field(
+        default=["mmstar", "chartqa", "ocrbench", "mme", "mmbench_en_dev_static", "mmmu_val", "textvqa_val"],
+        min_length=1,
+    )
+    """By default, those of Table 13. This MMBench needs no judge; the other one guesses if it has none."""
+    draws: bool = False
+    """Whether the tasks want pictures for answers, as `imgedit` and `gedit_bench` do."""
+    include_path: Annotated[str | None, Weights()] = None
+    """A folder with task files of your own."""
+    limit: int | None = Field(default=None, ge=2, multiple_of=2)
+    """Questions of each task, in pairs for MME's sake; null: all."""
+    stages: list[str] | None = None
+    sampling: Sampling | None = None
+    """Both as in `Benchmark`."""
+
+
+Benchmarks = dict[
+    Annotated[str, Field(pattern="^[a-z][a-z0-9_]*$")],
+    Annotated[Benchmark | LmmsEval, Field(discriminator="kind")],
+]
+
+
+class DrawSettings(Section):
+    """pictures/<stage>/<benchmark>, inputs prompts/<benchmark>, training/<stage> and tokenizer/decoder."""
+
+    level: FrameLevel
+    text_tokenizer: Annotated[str, Weights()]
+    sampling: Sampling
+    samples: int | None = None
+    think: bool = False
+
+
+class ScoreSettings(Section):
+    """evaluation/<stage>/<benchmark>, inputs its prompts and pictures, all trainings, earlier scores."""
+
+    scorer: ScorerSettings
+    repository: Annotated[str | None, Weights()]
+    min_scored: float
+
+
+class LmmsSettings(Section):
+    """The same for lmms-eval, with tokenizer/decoder in place of prompts and pictures."""
+
+    benchmark: LmmsEval
+    drawing: DrawSettings

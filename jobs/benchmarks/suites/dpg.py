@@ -1,0 +1,108 @@
+"""DPG-Bench (arXiv 2403.05135; TencentQQGYLab/ELLA): questions about dense prompts, some depending on others.
+
+The official script has four defects, which the published columns keep and the mended ones do not. It skips
+the first question of the file. It drops a prompt if it meets a dependency that does not exist. A "no" reaches
+a grandchild only if the questions are in order. And its categories count only the last picture of each
+prompt.
+"""
+
+from __future__ import annotations
+
+import csv
+import re
+from collections import defaultdict
+from collections.abc import Iterator, Mapping, Sequence
+from pathlib import Path
+from statistics import fmean
+
+from nextscale.jobs.benchmarks.suite import (
+    OVERALL,
+    Answers,
+    Case,
+    Means,
+    Question,
+    Suite,
+    UnusableError,
+    Values,
+    mean_of,
+)
+
+BRIEFLY = "Answer with yes or no."
+"""For a judge in place of the official VQA model."""
+
+MENDED = " (mended)"
+CATEGORIES = ("Global", "Entity", "Attribute", "Relation", "Other")
+
+
+def _read(repository: Path, _dataset: str) -> Iterator[tuple[Case, list[bytes]]]:
+    questions: dict[str, list[Question]] = defaultdict(list)
+    prompts = {}
+    with (repository / "dpg_bench/dpg_bench.csv").open(encoding="utf-8-sig", newline="") as file:
+        for line, row in enumerate(csv.DictReader(file)):
+            facts = {
+                "id": int(row["proposition_id"]),
+                "parents": [int(parent) for parent in row["dependency"].split(",") if int(parent)],
+                "category": re.split("[-(]", row["tuple"])[0].strip().capitalize(),
+                "skipped": line == 0,
+            }
+            questions[row["item_id"]].append(
+                Question(text=row["question_natural_language"], system=BRIEFLY, facts=facts)
+            )
+            prompts[row["item_id"]] = row["text"]
+    for name, prompt in prompts.items():
+        yield Case(id=name, group="prompts", prompt=prompt, questions=questions[name]), []
+
+
+def _parse(answer: str) -> Values:
+    if not (word := re.match(r"\W*(yes|no)\b", answer.lower())):
+        raise UnusableError("unreadable")
+    return (100.0 * (word[1] == "yes"),)
+
+
+def _tally(case: Case, pictures: Sequence[Answers]) -> Iterator[tuple[str, float]]:
+    whole = [[values[0] for values in answers if values] for answers in pictures if all(answers)]
+    facts = [question.facts for question in case.questions]
+    if not whole:
+        return
+    said = [{one["id"]: score for one, score in zip(facts, scores, strict=True)} for scores in whole]
+    parents = {one["id"]: one["parents"] for one in facts}
+    yield case.group, fmean(_mended(scores, parents) for scores in said)
+    yield from ((one["category"] + MENDED, scores[one["id"]]) for scores in said for one in facts)
+    asked = {one["id"]: one["category"] for one in facts if not one["skipped"]}
+    try:
+        published = [_as_published({id_: scores[id_] for id_ in asked}, parents) for scores in said]
+    except (KeyError, ValueError):
+        return
+    yield OVERALL, fmean(published)
+    yield from ((category, said[-1][id_]) for id_, category in asked.items())
+
+
+def _as_published(scores: dict[int, float], parents: Mapping[int, Sequence[int]]) -> float:
+    for id_ in scores:
+        scores[id_] *= all(scores[parent] for parent in parents[id_])
+    return fmean(scores.values())
+
+
+def _mended(scores: Mapping[int, float], parents: Mapping[int, Sequence[int]]) -> float:
+    failed = {id_ for id_, score in scores.items() if not score}
+    while children := {id_ for id_ in scores if failed.intersection(parents[id_])} - failed:
+        failed |= children
+    return 100 * (1 - len(failed) / len(scores))
+
+
+def _columns(means: Means, groups: Sequence[str]) -> Means:
+    names = [*CATEGORIES, OVERALL, *(category + MENDED for category in CATEGORIES)]
+    return {name: means[name] for name in names} | {OVERALL + MENDED: mean_of(means, groups)}
+
+
+SUITE = Suite(
+    read=_read,
+    parse=_parse,
+    tally=_tally,
+    columns=_columns,
+    bounds=(0, 100),
+    samples=4,
+    prompts=1065,
+    table=4,
+    scorer="official 278339c1b797da78, .*",
+)

@@ -1,0 +1,80 @@
+"""GEdit-Bench (arXiv 2504.17761; stepfun-ai/Step1X-Edit), all English edits: semantics (SC) and quality (PQ).
+
+Each is the lower of two marks. The official script draws random marks for an answer that it cannot read;
+here, that picture is left out.
+"""
+
+from __future__ import annotations
+
+import math
+import re
+from collections.abc import Iterator, Sequence
+from pathlib import Path
+
+from nextscale.jobs.benchmarks.suite import (
+    OVERALL,
+    Answers,
+    Case,
+    Means,
+    Question,
+    Suite,
+    Values,
+    checked,
+    constants,
+    dataset_rows,
+    json_scores,
+    mean_of,
+)
+
+
+def _read(repository: Path, dataset: str) -> Iterator[tuple[Case, list[bytes]]]:
+    script = constants(repository / "GEdit-Bench/viescore/vie_prompts.py")
+
+    def rubric(*names: str) -> str:
+        return "\n".join(
+            [script["_context_no_delimit"], *(script[f"_prompts_0shot_{name}"] for name in names)]
+        )
+
+    for row in dataset_rows(dataset):
+        if row["instruction_language"] == "en":
+            task, prompt = row["task_type"], row["instruction"]
+            questions = [
+                Question(text=rubric("two_image_edit_rule", "tie_rule_SC").replace("<instruction>", prompt)),
+                Question(text=rubric("rule_PQ"), with_inputs=False),
+            ]
+            case = Case(id=f"{task}/{row['key']}", group=task, prompt=prompt, questions=questions)
+            yield case, [row["input_image"]["bytes"]]
+
+
+def _parse(answer: str) -> Values:
+    """As officially, a list among other words will do, and so will a single mark."""
+    lists = [] if "{" in answer else re.findall(r"\[[^\]]*\]", answer)
+    marks = json_scores(lists[0] if len(lists) == 1 else answer)
+    return checked(marks, min(2, len(marks)), 0, 10)
+
+
+def _tally(case: Case, pictures: Sequence[Answers]) -> Iterator[tuple[str, float]]:
+    for semantics, quality in pictures:
+        if semantics and quality:
+            yield f"{case.group} SC", min(semantics)
+            yield f"{case.group} PQ", min(quality)
+            yield case.group, math.sqrt(min(semantics) * min(quality))
+
+
+def _columns(means: Means, groups: Sequence[str]) -> Means:
+    suffixes = {"G_SC": " SC", "G_PQ": " PQ", OVERALL: ""}
+    return {name: mean_of(means, (group + suffix for group in groups)) for name, suffix in suffixes.items()}
+
+
+SUITE = Suite(
+    read=_read,
+    parse=_parse,
+    tally=_tally,
+    columns=_columns,
+    bounds=(0, 10),
+    prompts=606,
+    table=10,
+    scorer=r"gpt-4\.1(-2025-04-14)?",
+    shown=lambda pictures: [pictures[0], pictures[1].resize(pictures[0].size)],
+    sent_as="jpeg",
+)

@@ -1,0 +1,89 @@
+"""PRISM-Bench (arXiv 2509.09680; rongyaofang/prism-bench): alignment and looks on seven tracks, in English.
+
+The official script pools all answers, so a track on which the judge fails more often counts less. The mended
+score weighs tracks, alignment and looks equally.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from pathlib import Path
+
+from nextscale.jobs.benchmarks.suite import (
+    OVERALL,
+    Answers,
+    Case,
+    Means,
+    Question,
+    Suite,
+    checked,
+    constants,
+    json_lines,
+    json_scores,
+    mean_of,
+)
+
+NAMES = {
+    "imagination": "Imag.",
+    "entity": "Entity",
+    "text_rendering": "Text Rend.",
+    "style": "Style",
+    "affection": "Affect.",
+    "composition": "Comp.",
+    "long_text": "Long Text",
+}
+RUBRICS = (
+    "affection",
+    "composition",
+    "entity",
+    "imagination",
+    "style",
+    "text_rendering",
+    "long_text",
+    "looks",
+)
+"""As the official script numbers them."""
+
+
+def _read(repository: Path, _dataset: str) -> Iterator[tuple[Case, list[bytes]]]:
+    script = constants(repository / "evaluation/eval_gpt41.py")
+    rubrics = {name: script[f"messages_{number}"] for number, name in enumerate(RUBRICS, 1)}
+    for track in NAMES:
+        for number, row in enumerate(json_lines(repository / f"captions/en/{track}.jsonl")):
+            questions = [
+                Question(
+                    text=user["content"][0]["text"].format(text_prompt=row["prompt"]),
+                    system=system["content"],
+                )
+                for system, user in (rubrics[track], rubrics["looks"])
+            ]
+            yield Case(id=f"{track}/{number}", group=track, prompt=row["prompt"], questions=questions), []
+
+
+def _tally(case: Case, pictures: Sequence[Answers]) -> Iterator[tuple[str, float]]:
+    for answers in pictures:
+        for number, values in enumerate(answers):
+            if values:
+                yield from (
+                    (name, 10 * values[0]) for name in (case.group, f"{case.group} {number}", OVERALL)
+                )
+
+
+def _columns(means: Means, groups: Sequence[str]) -> Means:
+    mended = mean_of(means, (f"{group} {number}" for group in groups for number in (0, 1)))
+    return {NAMES[one]: means[one] for one in groups} | {
+        OVERALL: means[OVERALL],
+        f"{OVERALL} (mended)": mended,
+    }
+
+
+SUITE = Suite(
+    read=_read,
+    parse=lambda answer: checked(json_scores(answer), 1, 0, 10),
+    tally=_tally,
+    columns=_columns,
+    bounds=(0, 100),
+    prompts=700,
+    table=7,
+    scorer=r"gpt-4\.1(-2025-04-14)?",
+)

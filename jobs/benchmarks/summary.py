@@ -1,0 +1,228 @@
+"""A stage's scores, and their report: a table with earlier ones and the paper's, and Figure 7's curve."""
+
+from __future__ import annotations
+
+import csv
+import re
+from collections.abc import Sequence
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any, Self
+
+import numpy as np
+import numpy.typing as npt
+from matplotlib.ticker import EngFormatter
+from pydantic import Field
+
+from nextscale.infra import storage
+from nextscale.infra.catalogue import Counts
+from nextscale.infra.job import JobSpec
+from nextscale.infra.manifest import FileEntry, Manifest, Output, read_manifest
+from nextscale.infra.reporter import Reporter
+from nextscale.infra.section import Section
+from nextscale.jobs.benchmarks.suite import OVERALL
+from nextscale.jobs.charts.style import BLUE, LINES, dress, encode_figure, new_figure
+from nextscale.jobs.curate.catalogue import commit
+
+SUMMARY, REPORT, SCORES = "data/summary.json", "data/report.md", "data/scores.parquet"
+
+Z = 1.96
+"""Standard errors on each side of a 95% interval."""
+
+WORST = 24
+
+_PAPER = Path(__file__).parent / "paper"
+
+
+class Score(Section):
+    """A value with its 95% interval, if one is known."""
+
+    value: float
+    interval: tuple[float, float] | None = None
+
+    @classmethod
+    def between_quantiles(cls, values_R: npt.NDArray[np.float64]) -> Self | None:
+        """From a value and its resamplings; None if there is no value."""
+        value, (low, high) = values_R[0], np.quantile(values_R[1:], [0.025, 0.975])
+        return None if np.isnan(value) else cls(value=value, interval=(min(low, value), max(high, value)))
+
+    @classmethod
+    def around(cls, value: float, error: float) -> Self:
+        """From a value and its standard error."""
+        return cls(value=value, interval=(value - Z * error, value + Z * error))
+
+    def __str__(self) -> str:
+        return f"{self.value:.2f}" + (" ({:.2f} to {:.2f})".format(*self.interval) if self.interval else "")
+
+
+class Summary(Section):
+    """What a benchmark says about one stage."""
+
+    identity: dict[str, Any]
+    """Everything but the model that the scores depend on. A table has only rows with the same."""
+    table: int | None
+    not_comparable: list[str]
+    """The paper's table, and how this measurement differs from its."""
+    scores: dict[str, Score]
+    changes: dict[str, Score]
+    """Since the last stage with the same identity."""
+    needed: dict[str, int] = Field(default={})
+    """Pictures, by the difference in the overall score that they can show."""
+    stage: str = ""
+    tokens: int = 0
+    """That the recipe's trainings have read so far."""
+    counts: Counts = Counts()
+
+    @property
+    def main(self) -> list[str]:
+        """The columns to watch. Among all of them, one would often seem to fall by chance."""
+        if OVERALL in self.scores:
+            return [OVERALL]
+        printed = paper_table(self.table)[0] if self.table else self.scores
+        return [name for name in self.scores if name in printed]
+
+    @property
+    def regressions(self) -> list[str]:
+        """Those that fell by more than chance explains."""
+        changes = ((name, one) for name, one in self.changes.items() if name in self.main)
+        return [f"{name} changed by {one}" for name, one in changes if one.interval and one.interval[1] < 0]
+
+
+def read_summary(folder: str) -> Summary:
+    """That of a finished output."""
+    return Summary.model_validate_json(storage.read_bytes(storage.join(folder, SUMMARY)))
+
+
+def earlier_alike(spec: JobSpec[Any], identity: dict[str, Any]) -> dict[str, Summary]:
+    """The summaries of the earlier stages that were measured in the same way, by folder, in order."""
+    return {folder: one for folder, one in _earlier(spec).items() if one.identity == identity}
+
+
+def _earlier(spec: JobSpec[Any]) -> dict[str, Summary]:
+    return {
+        folder: read_summary(folder)
+        for key, (folder,) in spec.inputs.items()
+        if key.startswith("evaluation/")
+    }
+
+
+def paper_table(number: int) -> list[dict[str, str]]:
+    """The rows of one of the paper's Tables 4 to 13: `Model`, the scores as printed, and a `Slip`, if any."""
+    with (_PAPER / f"table-{number:02d}.csv").open(encoding="utf-8", newline="") as file:
+        return list(csv.DictReader(file))
+
+
+def worst(rows: Sequence[dict[str, Any]]) -> list[dict[str, Any]]:
+    """The pictures with the lowest scores, one for each prompt."""
+    best_first = sorted((row for row in rows if row["perfect"] is False), key=lambda row: -row["score"])
+    return sorted({row["id"]: row for row in best_first}.values(), key=lambda row: row["score"])[:WORST]
+
+
+@dataclass(frozen=True)
+class Table:
+    """A row for each score, a column for each stage and each of the paper's models, and what to know."""
+
+    head: list[str]
+    rows: list[list[str]]
+    notes: list[str]
+
+    def markdown(self) -> str:
+        """The same as text."""
+        lines = (f"| {' | '.join(cells)} |" for cells in (self.head, ["---"] * len(self.head), *self.rows))
+        return "\n".join([*lines, "", *(f"- {note}" for note in self.notes), ""])
+
+
+def tabulate(summaries: Sequence[Summary]) -> Table:
+    """The last summary, beside those that were measured like it."""
+    last = summaries[-1]
+    alike = [one for one in summaries if one.identity == last.identity]
+    paper = [row for row in paper_table(last.table) if "NextFlow" in row["Model"]] if last.table else []
+    columns: dict[str, Any] = {
+        one.stage + "†" * bool(one.identity.get("rewriter")): one.scores for one in alike
+    }
+    if len(alike) > 1 and last.changes:
+        columns[f"{last.stage} − {alike[-2].stage}"] = last.changes
+    columns |= {
+        f"paper: {row['Model']}{' (not comparable)' * bool(last.not_comparable)}": row for row in paper
+    }
+    names = dict.fromkeys(name for one in reversed(alike) for name in one.scores)
+    rows = [[name, *(str(column.get(name, "")) for column in columns.values())] for name in names]
+    notes = _notes(summaries) + [
+        f"A slip in the paper's row {row['Model']}: {row['Slip']}." for row in paper if row["Slip"]
+    ]
+    if any("†" in name for name in columns):
+        notes.append("† With rewritten prompts.")
+    return Table(["score (95% interval)", *columns], rows, notes)
+
+
+def _notes(summaries: Sequence[Summary]) -> list[str]:
+    last, notes = summaries[-1], []
+    if last.not_comparable:
+        notes.append(f"Not comparable with the paper: {'; '.join(last.not_comparable)}.")
+    for one in summaries:
+        if other := [
+            name for name in one.identity | last.identity if one.identity.get(name) != last.identity.get(name)
+        ]:
+            notes.append(f"Left out: {one.stage}, which differs in {', '.join(other)}.")
+            continue
+        notes += [f"Warning: after {one.stage}, {fall}." for fall in one.regressions]
+        if lost := [
+            f"{n:,} {why}"
+            for why, n in (one.counts.rejected | {"unreachable": one.counts.errored}).items()
+            if n
+        ]:
+            notes.append(
+                f"Of {one.counts.total:,} pictures of {one.stage}, these lack a score: {', '.join(lost)}."
+            )
+    if untested := [name for name in last.main if not last.scores[name].interval]:
+        notes.append(f"Without an interval, so no regression is noticed: {', '.join(untested)}.")
+    if last.needed:
+        needs = ", ".join(f"{difference} needs {pictures:,}" for difference, pictures in last.needed.items())
+        notes.append(
+            f"With {last.counts.kept:,} pictures. Between two models, an overall difference of {needs}."
+        )
+    told = ", ".join(f"{name} {value}" for name, value in last.identity.items())
+    return [*notes, f"Measured with: {told}."]
+
+
+def publish_summary(
+    spec: JobSpec[Any], report: Reporter, summary: Summary, files: Sequence[FileEntry], counts: Counts
+) -> Manifest:
+    """Finish an evaluation with its summary, report and curve."""
+    output, (_, stage, name) = Output(spec.output), spec.asset.split("/")
+    trainings = (
+        read_manifest(folder) for key, (folder,) in spec.inputs.items() if key.startswith("training/")
+    )
+    tokens = sum(training.metadata.get("tokens_seen", 0) for training in trainings)
+    summary = summary.model_copy(update={"stage": stage, "tokens": tokens, "counts": counts})
+    alike = [*earlier_alike(spec, summary.identity).values(), summary]
+    for column in summary.main:
+        picture = re.sub(r"\W+", "-", f"curve {column.lower()}")
+        report.picture(picture, output.picture(picture, _curve(alike, column, f"{name}: {column}")))
+    table = tabulate([*_earlier(spec).values(), summary])
+    published = [
+        output.publish(SUMMARY, summary.model_dump_json(indent=1).encode()),
+        output.publish(REPORT, f"# {name}\n\n{table.markdown()}".encode()),
+    ]
+    figures: dict[str, Any] = {column: score.value for column, score in summary.scores.items()}
+    figures |= {"regressions": summary.regressions, "not comparable": summary.not_comparable}
+    figures["compared with"] = alike[-2].stage if summary.changes else None
+    return commit(spec, [*files, *published], counts, figures)
+
+
+def _curve(summaries: Sequence[Summary], column: str, title: str) -> bytes:
+    """Stages are evenly spaced: by tokens, fine-tuning and reinforcement would fall on one point."""
+    known = [one for one in summaries if column in one.scores]
+    scores, figure = [one.scores[column] for one in known], new_figure(7.5, 3.4)
+    axes = figure.add_subplot()
+    axes.plot([score.value for score in scores], "o-", color=BLUE)
+    for place, score in enumerate(scores):
+        axes.vlines(place, *(score.interval or (score.value, score.value)), color=BLUE)
+    axes.set_xticks(
+        range(len(known)), [f"{one.stage}\n{EngFormatter(places=1)(one.tokens)}" for one in known]
+    )
+    axes.set_xlim(-0.5, len(known) - 0.5)
+    dress(axes, title)
+    axes.set_xlabel("stage, and tokens of training so far", fontsize=9)
+    axes.grid(axis="y", color=LINES)
+    return encode_figure(figure)

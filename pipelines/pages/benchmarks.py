@@ -1,0 +1,46 @@
+"""Benchmarks: the scores of every stage beside the paper's, and the worst pictures."""
+
+from __future__ import annotations
+
+from fastapi import APIRouter, Response
+
+from nextscale.infra import storage
+from nextscale.infra.manifest import Output, read_table
+from nextscale.jobs.benchmarks.summary import SCORES, WORST, read_summary, tabulate, worst
+from nextscale.pipelines.pages.pictures import address
+from nextscale.pipelines.pages.site import Here
+
+routes = APIRouter()
+
+
+@routes.get("/benchmarks")
+def benchmarks(site: Here, name: str = "", stage: str = "") -> Response:
+    """One benchmark up to a stage; by default the first, up to the last."""
+    home = site.home.look()
+    recipe = home.project.recipe
+    name = name if name in recipe.benchmarks else next(iter(recipe.benchmarks), "")
+    scored = {one: made for one in recipe.trainings if (made := home.find(f"evaluation/{one}/{name}", None))}
+    if not scored:
+        return site.page("benchmarks", names=list(recipe.benchmarks), name=name, stages=[])
+    stages = list(scored)
+    stage = stage if stage in scored else stages[-1]
+    made = scored[stage]
+    stale = home.stages[made.asset.key].is_superseded  # then its pictures may have been drawn anew
+    drawn = None if stale else home.find(f"pictures/{stage}/{name}", None)
+    rows = read_table(storage.join(made.folder, SCORES)).to_pylist() if drawn else []
+    shown = {"The worst": worst(rows), "Without a score": [row for row in rows if row["reason"]][:WORST]}
+    return site.page(
+        "benchmarks",
+        names=list(recipe.benchmarks),
+        name=name,
+        stages=stages,
+        stage=stage,
+        stale=stale,
+        table=tabulate([read_summary(scored[one].folder) for one in stages[: stages.index(stage) + 1]]),
+        curves=[address("cover", made, name=one) for one in Output(made.folder).pictures() if "curve" in one],
+        walls={
+            title: [(address("file", drawn, path=row["path"]), row) for row in some]
+            for title, some in shown.items()
+            if drawn and some
+        },
+    )
