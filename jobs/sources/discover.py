@@ -33,7 +33,19 @@ from nextscale.jobs.sources.shards import Shard, publish_shards
 VERSION = "2"
 
 HOME_AREAS = frozenset(
-    {"raw", "curated", "checkpoints", "evals", "tokens", "packs", "what_if", "cache", "dagster", "recipes"}
+    {
+        "raw",
+        "curated",
+        "checkpoints",
+        "evals",
+        "benchmarks",
+        "tokens",
+        "packs",
+        "what_if",
+        "cache",
+        "dagster",
+        "recipes",
+    }
 )
 """Folders of a home in which stages and commands store their output."""
 

@@ -100,3 +100,13 @@ def test_its_card_says_how_well_it_draws_and_it_is_small() -> None:
     assert re.search(r"\| single object \| [01]\.\d\d \| 0\.\d\d to \d\.\d\d \|", card)
     assert re.search(r"\| held out \| 0\.\d\d \|", card)
     assert sum(file.stat().st_size for file in folder.rglob("*")) < 60e6
+
+
+def test_it_tells_a_story(nextscale: Run, tmp_path: Path) -> None:
+    assert (
+        nextscale("generate", "--interleaved", "a story about a red circle on a white background").returncode
+        == 0
+    )
+    assert re.search(
+        r"out-1.png\)\s+The red circle moves .*\s+!\[picture\]\(out-2.png", (tmp_path / "out.md").read_text()
+    )
