@@ -1,4 +1,4 @@
-.PHONY: setup demo ui test chaos lint bench lock
+.PHONY: setup demo ui test chaos cluster-test lint bench lock
 VENV := .venv
 BIN := $(VENV)/bin
 HOME_DIR ?= $(CURDIR)/.nextscale
@@ -23,6 +23,9 @@ test: setup
 
 chaos: setup  ## test kills, faults and training on several workers; slower than `make test`
 	$(BIN)/python -m pytest -q -m chaos
+
+cluster-test: setup  ## run a recipe on several hosts that fail; needs Linux, root, iproute2, PostgreSQL and rclone
+	$(BIN)/python -m pytest -q --capture=no -m cluster tests/cluster
 
 lint: setup
 	$(BIN)/ruff check .

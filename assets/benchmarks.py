@@ -11,6 +11,7 @@ from nextscale.assets.checks import Check, Published, Verdict, no_problems
 from nextscale.assets.job_asset import JobAsset
 from nextscale.assets.training import GPUS
 from nextscale.infra.job import Resources
+from nextscale.infra.manifest import Output
 from nextscale.jobs.benchmarks.settings import (
     Benchmark,
     DrawSettings,
@@ -34,6 +35,7 @@ def prompt_assets(recipe: Recipe) -> list[JobAsset]:
             (),
             PromptSettings(**{field: getattr(benchmark, field) for field in PromptSettings.model_fields}),
             f"The prompts of {name}, with what its scorer is asked about each.",
+            checks=(INTACT,),
             thresholds={"rewriter": SPEED_ONLY},
         )
         for name, benchmark in recipe.benchmarks.items()
@@ -68,14 +70,22 @@ def assets(recipe: Recipe, stage: str) -> Iterator[JobAsset]:
                 ("tokenizer/decoder", *before),
                 settings,
                 about,
-                checks=(NO_REGRESSION,),
+                checks=(INTACT, NO_REGRESSION),
                 thresholds={"benchmark": {"python", "stages"}},
                 resources=own_gpu,
             )
             continue
         prompts, pictures = f"prompts/{name}", f"pictures/{stage}/{name}"
         inputs = (prompts, f"training/{stage}", "tokenizer/decoder")
-        yield _asset(pictures, "draw", inputs, drawing, f"What {stage} draws for {name}.", resources=gpus)
+        yield _asset(
+            pictures,
+            "draw",
+            inputs,
+            drawing,
+            f"What {stage} draws for {name}.",
+            checks=(INTACT,),
+            resources=gpus,
+        )
         repository = benchmark.repository if benchmark.scorer.kind == "official" else None
         yield _asset(
             key,
@@ -95,6 +105,12 @@ def _asset(
 ) -> JobAsset:
     function = f"nextscale.jobs.benchmarks.{job}:run"
     return JobAsset(key, GROUP, function, f"{GROUP}/{key}", inputs, lambda *_: settings, description, **more)
+
+
+def _intact(output: Published) -> Verdict:
+    files = output.manifest.files
+    problems = [f"{path} is missing or damaged" for path in Output(output.folder).changed(files)]
+    return no_problems(problems, f"{len(files):,} files match their checksums")
 
 
 def _scored(output: Published) -> Verdict:
@@ -119,6 +135,7 @@ def _no_regression(output: Published) -> Verdict:
     return no_problems([f"since {before}, {fall}" for fall in figures["regressions"]], fine)
 
 
+INTACT = Check("files_intact", "Every file is there, as it was published.", _intact)
 SCORED = Check(
     "enough_scored", "The scorer's answers can be read, for at least `min_scored` of the pictures.", _scored
 )

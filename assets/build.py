@@ -136,6 +136,7 @@ def _run(place: Place, project: Project, context: dg.AssetExecutionContext) -> t
     watch: Reporter = project.watch(asset.key, place.partition) if project.watch else SilentReporter()
     report = DagsterReporter(context, watch)
     spec = with_given(asset, spec_of(place, project), context.op_execution_context.op_config)
+    project.launcher.require_ready(project.home, bool(asset.resources.gpus))
     context.log.info(f"{describe(asset.key, place.partition)} into {place.folder}")
     try:
         with in_turn(

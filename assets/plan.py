@@ -94,6 +94,9 @@ def materialize_stale(
                     counts = place.manifest.counts
                     yield StageResult(asset.key, partition, counts, 0.0, True, place.folder)
             _refuse_failed_inputs(stale, partition, instance, locator)
+            if stale:  # before curation spends hours on what cannot be trained
+                later = assets[assets.index(stale[0]) :]
+                project.launcher.require_ready(project.home, any(asset.resources.gpus for asset in later))
             for job, together in groupby(stale, key=lambda asset: jobs[asset.key]):
                 yield from _materialize(job, list(together), partition, project, instance, graph)
 

@@ -7,7 +7,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any, Generic, TypeVar, cast
 
-from pydantic import BaseModel, ConfigDict
+from pydantic import BaseModel, ConfigDict, field_serializer
 
 from nextscale.infra.manifest import Manifest
 from nextscale.infra.reporter import Reporter
@@ -48,6 +48,11 @@ class JobSpec(BaseModel, Generic[S]):
     """Folder for what other outputs can reuse, such as a model's answers; never affects the output."""
     settings: S
     resources: Resources = Resources()
+
+    @field_serializer("settings")
+    def _as_declared(self, settings: S) -> dict[str, Any]:
+        # With the fields that the job will read back: a section may be of a subclass that has more.
+        return settings.model_dump(mode="json")
 
     def __reduce__(self) -> tuple[Any, ...]:
         # Workers cannot import a class such as `JobSpec[Settings]`: it exists only where it was made.

@@ -6,6 +6,7 @@ import asyncio
 import hashlib
 import json
 import re
+import secrets
 import shlex
 import signal
 import sys
@@ -14,6 +15,7 @@ import time
 from collections import deque
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
+from functools import cache
 from itertools import count
 from typing import TYPE_CHECKING, Any, Protocol
 
@@ -22,6 +24,7 @@ from nextscale.infra.errors import UserError
 from nextscale.infra.job import JobSpec, load_job
 from nextscale.infra.manifest import Manifest, find_manifest
 from nextscale.infra.messages import deliver
+from nextscale.infra.preflight import MARK, VERSION_VARIABLE, Cluster, own_version, require_healthy
 from nextscale.infra.reporter import Reporter
 
 if TYPE_CHECKING:
@@ -46,6 +49,9 @@ class Launcher(Protocol):
     def run(self, job: str, spec: JobSpec[Any], report: Reporter) -> Manifest:
         """Run `job` (`nextscale.jobs.module:function`) to its end, passing its reports to `report` live."""
 
+    def require_ready(self, home: str, needs_gpus: bool) -> None:
+        """Raise a UserError if jobs that publish to a home would fail for what their machines are like."""
+
 
 class InProcessLauncher:
     """Calls the job in this process, and runs its Ray work on this process's Ray."""
@@ -54,6 +60,9 @@ class InProcessLauncher:
         """Call the job's function."""
         with _interrupts_as_python_has_them():
             return load_job(job)(spec, report)
+
+    def require_ready(self, home: str, needs_gpus: bool) -> None:
+        """Nothing to find out: there is only this machine."""
 
 
 @contextmanager
@@ -111,6 +120,14 @@ class RayJobsLauncher:
             raise RuntimeError(f"Ray job {name} {state.lower()} without a manifest\n{''.join(own_lines)}")
         return manifest
 
+    def require_ready(self, home: str, needs_gpus: bool) -> None:
+        """Check versions, clocks, disks and the access to the home on every node, once for this process."""
+        if not _preflight(self.address, home).gpus and needs_gpus:
+            fix = "Add GPU workers, or change `device: cuda` in the recipe"
+            raise UserError(
+                "the recipe wants GPUs, and the cluster has none and can start none", self.address, fix
+            )
+
     def _start(self, client: JobSubmissionClient, job: str, spec: JobSpec[Any], report: Reporter) -> str:
         """Submit the job, unless an attempt at it has not ended; return the id of the attempt.
 
@@ -120,13 +137,16 @@ class RayJobsLauncher:
         first = submission_id(spec)
         names = (f"{first}-{attempt}" if attempt > 1 else first for attempt in count(1))
         name, state = next((name, state) for name in names if (state := _state(client, name)) not in FINAL)
-        uri, told = f"{spec.output.rstrip('/')}.spec.json", spec.model_dump_json(serialize_as_any=True)
+        uri, told = f"{spec.output.rstrip('/')}.spec.json", spec.model_dump_json()
         if state == MISSING:
             storage.publish_bytes(uri, told.encode())
             try:
                 gpus = spec.resources.gpus if spec.resources.without_workers else None
                 client.submit_job(
-                    entrypoint=_entrypoint(job, uri), submission_id=name, entrypoint_num_gpus=gpus or None
+                    entrypoint=_entrypoint("nextscale.jobs.main", "--job", job, "--spec", uri),
+                    runtime_env={"env_vars": {VERSION_VARIABLE: own_version()}},
+                    submission_id=name,
+                    entrypoint_num_gpus=gpus or None,
                 )
             except RuntimeError:
                 # Another launcher may have submitted it in the meantime; then we join that job.
@@ -144,8 +164,29 @@ def submission_id(spec: JobSpec[Any]) -> str:
     return re.sub(r"[^A-Za-z0-9]+", "-", "-".join(part for part in parts if part))
 
 
+@cache
+def _preflight(address: str, home: str) -> Cluster:
+    client, name, asked = _connect(address), f"preflight-{secrets.token_hex(6)}", time.time()
+    storage.publish_bytes(probe := storage.join(home, "cache", name), b".")
+    try:
+        client.submit_job(entrypoint=_entrypoint("nextscale.infra.preflight", probe), submission_id=name)
+        while _state(client, name) not in FINAL | {MISSING}:
+            time.sleep(0.3)
+    finally:
+        storage.tidy(probe)
+    said = client.get_job_logs(name).strip() or str(client.get_job_info(name).message)
+    if MARK not in said:
+        fix = f"Every node needs {own_version()}; for more: ray job logs {name}"
+        raise UserError(f"cannot run nextscale ({said.splitlines()[-1][:300]})", address, fix)
+    cluster = Cluster.model_validate_json(said.partition(MARK)[2].splitlines()[0])
+    for node in cluster.nodes:
+        require_healthy(node, asked, time.time())
+    return cluster
+
+
 def _connect(address: str) -> JobSubmissionClient:
     from ray._raylet import AuthenticationTokenLoader  # type: ignore[attr-defined]
+    from ray.exceptions import AuthenticationError
     from ray.job_submission import JobSubmissionClient
 
     # Clusters started by Ray 2.60 require a token. The client sends it only if RAY_AUTH_MODE=token was set
@@ -156,6 +197,9 @@ def _connect(address: str) -> JobSubmissionClient:
     headers = {"Authorization": f"Bearer {token}"} if token else None
     try:
         return JobSubmissionClient(address, headers=headers)
+    except AuthenticationError as error:
+        fix = "Set RAY_AUTH_TOKEN to the cluster's"
+        raise UserError("the job server does not accept our token", address, fix) from error
     except ConnectionError as error:
         fix = "Start Ray there with its dashboard, or correct ray_address in the recipe"
         raise UserError("no Ray job server answers", address, fix) from error
@@ -213,7 +257,7 @@ class _Follower:
             self.own_lines.append(line + "\n")
 
 
-def _entrypoint(job: str, spec_uri: str) -> str:
+def _entrypoint(*arguments: str) -> str:
     """The shell command for the cluster: this interpreter if that machine has it, otherwise its `python`."""
     python = f'"$(command -v {shlex.quote(sys.executable)} || echo python)"'
-    return f"{python} -P -m nextscale.jobs.main --job {shlex.quote(job)} --spec {shlex.quote(spec_uri)}"
+    return f"{python} -P -m {shlex.join(arguments)}"

@@ -136,6 +136,8 @@ def _use_own_schema(config: Path, schema: str) -> None:
             connection.execute(sql.text("SELECT pg_advisory_xact_lock(1)"))
             connection.execute(sql.schema.CreateSchema(schema, if_not_exists=True))
     except ImportError as error:
+        if error.name == "psycopg":  # which SQLAlchemy takes a plain `postgresql` to mean
+            raise UserError("names no driver", str(config), "Use the scheme postgresql+psycopg2") from error
         fix = "Install it: pip install 'nextscale[postgres]'"
         raise UserError("needs the extra `postgres`", str(config), fix) from error
     except sql.exc.SQLAlchemyError as error:

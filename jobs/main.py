@@ -15,6 +15,7 @@ from nextscale.infra import storage
 from nextscale.infra.errors import UserError
 from nextscale.infra.job import load_job, spec_type
 from nextscale.infra.messages import MessageReporter
+from nextscale.infra.preflight import require_version
 
 
 def main(arguments: list[str] | None = None) -> int:
@@ -25,6 +26,7 @@ def main(arguments: list[str] | None = None) -> int:
     options = parser.parse_args(arguments)
     report = MessageReporter(sys.stdout)
     try:
+        require_version()
         job = load_job(options.job)
         spec = spec_type(job).model_validate_json(storage.read_bytes(options.spec))
         job(spec, report)

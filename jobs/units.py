@@ -24,6 +24,7 @@ from nextscale.infra.errors import UserError
 from nextscale.infra.job import Resources
 from nextscale.infra.local_ray import ensure_ray
 from nextscale.infra.manifest import Output, Receipt
+from nextscale.infra.preflight import require_version
 from nextscale.infra.reporter import Reporter
 
 P = TypeVar("P")
@@ -211,6 +212,7 @@ def _fetch(finished: Any, unit: Unit[Any]) -> _Outcome:
 def _do(unit: Unit[Any], output: Output, work: Callable[[Unit[Any]], Receipt]) -> _Outcome:
     """Run one unit in a worker. Errors are returned as data, so that they arrive unchanged."""
     try:
+        require_version()
         return output.finish_unit(work(unit))
     except UserError as error:
         return error

@@ -11,7 +11,7 @@ from __future__ import annotations
 import math
 import random
 from collections.abc import Iterable, Mapping
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 
 RGB = tuple[int, int, int]
 
@@ -71,7 +71,7 @@ class Scene:
 
     shapes: tuple[Shape, ...]
     background: str
-    grouped: bool = False
+    grouped: bool = field(default=False, repr=False)
     """Whether its shapes are arranged as two groups, one on each side."""
 
 

@@ -23,6 +23,7 @@ from nextscale.infra import storage
 from nextscale.infra.errors import UserError
 from nextscale.infra.job import Resources
 from nextscale.infra.local_ray import ensure_ray
+from nextscale.infra.preflight import require_version
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.train.curves import curves
 from nextscale.jobs.train.progress import shown_progress
@@ -316,6 +317,7 @@ def _enter(config: dict[str, Any]) -> Ending:
     import ray.train
     from ray.train.torch import get_device
 
+    require_version()
     context, queue = ray.train.get_context(), config["queue"]
     rank, needs = context.get_world_rank(), config.get("needs", {})
 

@@ -101,9 +101,7 @@ class Recounts:
     def _execute(self, recount: Recount, jobs: Sequence[tuple[str, JobSpec[Any]]], folder: Path) -> bool:
         """Run the jobs; return False if they were given up."""
         plan, log = folder / "plan.json", folder / "log"
-        plan.write_text(
-            json.dumps([(job, spec.model_dump(mode="json", serialize_as_any=True)) for job, spec in jobs])
-        )
+        plan.write_text(json.dumps([(job, spec.model_dump(mode="json")) for job, spec in jobs]))
         command = [sys.executable, "-P", "-m", "nextscale.jobs.what_if.recount", str(plan)]
         with log.open("wb") as stream, subprocess.Popen(command, stdout=stream, stderr=stream) as process:
             while process.poll() is None:

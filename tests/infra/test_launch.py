@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import pickle
 import shutil
 import signal
 import socket
@@ -17,9 +18,10 @@ from typing import Any
 
 import pytest
 
+from nextscale.assets.graph import job_assets
 from nextscale.infra import storage
 from nextscale.infra.errors import UserError
-from nextscale.infra.job import JobSpec
+from nextscale.infra.job import JobSpec, load_job, spec_type
 from nextscale.infra.launch import InProcessLauncher, RayJobsLauncher, _connect, submission_id
 from nextscale.infra.manifest import find_manifest
 from nextscale.infra.reporter import SilentReporter
@@ -145,6 +147,7 @@ def _jobs_named(address: str, name: str) -> list[Any]:
     return [job for job in _connect(address).list_jobs() if job.submission_id == name]
 
 
+@pytest.mark.chaos
 def test_a_ray_job_publishes_the_same_bytes_as_in_process(
     ray_session: None, ray_jobs: str, tmp_path: Path
 ) -> None:
@@ -159,6 +162,7 @@ def test_a_ray_job_publishes_the_same_bytes_as_in_process(
     assert any(call[0] == "picture" for call in report.calls)
 
 
+@pytest.mark.chaos
 def test_a_users_mistake_arrives_as_a_user_error(ray_jobs: str, tmp_path: Path) -> None:
     spec = _spec(tmp_path, "out").model_copy(update={"inputs": {"raw/t2i": [str(tmp_path / "gone")]}})
     with pytest.raises(UserError, match=r"gone.*no such file"):
@@ -205,7 +209,7 @@ print(RayJobsLauncher(sys.argv[1]).run("nextscale.jobs.curate.t2i.score:run", sp
 @pytest.mark.chaos
 def test_a_killed_launcher_finds_its_job_again(ray_jobs: str, tmp_path: Path) -> None:
     spec = _spec(tmp_path, "out", count=1500)
-    (tmp_path / "spec.json").write_text(spec.model_dump_json(serialize_as_any=True))
+    (tmp_path / "spec.json").write_text(spec.model_dump_json())
     command = [sys.executable, "-c", LAUNCH, ray_jobs, str(tmp_path / "spec.json")]
     first = subprocess.Popen(command, cwd=ROOT)
     name = submission_id(spec)
@@ -229,7 +233,7 @@ def test_a_killed_launcher_finds_its_job_again(ray_jobs: str, tmp_path: Path) ->
 @pytest.mark.chaos
 def test_a_cancelled_run_stops_its_job(ray_jobs: str, tmp_path: Path) -> None:
     spec = _spec(tmp_path, "out", count=3000)
-    (tmp_path / "spec.json").write_text(spec.model_dump_json(serialize_as_any=True))
+    (tmp_path / "spec.json").write_text(spec.model_dump_json())
     command = [sys.executable, "-c", LAUNCH, ray_jobs, str(tmp_path / "spec.json")]
     launcher = subprocess.Popen(command, cwd=ROOT, stderr=subprocess.DEVNULL)
     name = submission_id(spec)
@@ -259,3 +263,14 @@ def test_submission_ids_differ_by_what_is_made_and_where() -> None:
     names = {submission_id(other) for other in others}
     assert len(names) == len(others)
     assert all(name.replace("-", "").isalnum() for name in names)
+
+
+@pytest.mark.parametrize("name", ["demo", "folder", "paper-7b"])
+def test_every_job_can_read_what_is_sent_to_a_cluster(name: str) -> None:
+    recipe = load_recipe(str(ROOT / f"pipelines/recipes/{name}.yaml"))
+    for asset in job_assets(recipe):
+        settings = asset.settings(recipe, f"drop|{asset.levels[0]}" if asset.levels else None)
+        sent = JobSpec(asset=asset.key, fingerprint="", output="", settings=settings).model_dump_json()
+        read = spec_type(load_job(asset.job)).model_validate_json(sent)
+        assert read.settings.model_dump() == settings.model_dump(), asset.key
+        assert b"JobSpec[" not in pickle.dumps(read), "a class that workers could not import"

@@ -131,6 +131,7 @@ def test_an_asset_is_made_by_a_click(browser: webdriver.Chrome, server: str, pro
     browser.save_screenshot(f"{project.home}/made.png")
 
 
+@pytest.mark.chaos
 def test_a_rejected_picture_is_found_and_kept_by_moving_a_slider(
     browser: webdriver.Chrome, server: str, project: Project
 ) -> None:

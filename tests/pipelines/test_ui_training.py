@@ -153,5 +153,6 @@ def test_reinforcement_is_launched_with_actors_and_draws_its_curves(
     with serve(Path(project.home)) as served, open_browser(tmp_path) as browser:
         run = launch(browser, served, ("rollout_actors: 0", "rollout_actors: 1"), "train_rl")
         assert served.wait(run, *ENDS) == dg.DagsterRunStatus.SUCCESS
-        browser.get(f"http://127.0.0.1:{served.port}/dagster/assets/training/rl?view=plots")
+        browser.get(f"http://127.0.0.1:{served.port}/dagster/assets/training/rl")
+        click(browser, "Plots")
         sees(browser, ["reward/claims", "diversity"])

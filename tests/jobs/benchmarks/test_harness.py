@@ -139,6 +139,7 @@ def test_judges_get_the_official_rubrics(
 
 
 @pytest.mark.parametrize(("kind", "overall"), [("geneval", 0.5), ("dpg", 100 * 2 / 3)])
+@pytest.mark.chaos
 def test_an_official_script_runs_in_a_process_of_its_own(harness: Harness, kind: str, overall: float) -> None:
     harness.prepare(kind)
     summary = harness.score(OWN_PYTHON)
@@ -178,6 +179,7 @@ def test_a_judge_that_fails_stalls_talks_nonsense_and_changes(harness: Harness) 
     assert "entity/0 (out_of_range), composition/0 (unreadable)" in verdict.why
 
 
+@pytest.mark.chaos
 def test_a_missing_picture_is_named_and_alone_drawn_again(harness: Harness) -> None:
     harness.prepare("geneval")
     lost, other = (harness.folder / f"pictures/sft/b/data/0000{number}/2.png" for number in (0, 1))
@@ -223,7 +225,7 @@ def run_with_kills(job: str, spec: JobSpec[Any], watched: Path, pattern: str) ->
     """Kill a job whenever some more files are there, until it ends by itself; none may be written again."""
     file, rng, written, kills = watched.with_suffix(".json"), Random(0), dict[Path, int](), 0
     file.parent.mkdir(parents=True, exist_ok=True)
-    file.write_text(spec.model_dump_json(serialize_as_any=True))
+    file.write_text(spec.model_dump_json())
     command = [sys.executable, "-m", "nextscale.jobs.main", "--job", f"nextscale.jobs.benchmarks.{job}:run"]
     while True:
         goal = len(written) + rng.randint(1, 4)

@@ -191,7 +191,7 @@ def test_workers_killed_at_random_change_nothing(ray_session: None, tokenizer: s
 def start(spec: JobSpec[Any], folder: Path) -> subprocess.Popen[bytes]:
     """The job as a process group of its own, with a Ray of its own."""
     path = folder / "spec.json"
-    path.write_text(spec.model_dump_json(serialize_as_any=True))
+    path.write_text(spec.model_dump_json())
     command = [
         sys.executable,
         "-m",

@@ -1,0 +1,198 @@
+"""A recipe on several hosts, which are killed, cut off and restarted, gives the bytes of one host."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import subprocess
+import time
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from pathlib import Path
+from typing import Any
+
+import httpx
+import psutil
+import pytest
+import yaml
+from tests.cluster.hosts import ADDRESS, BUCKET, PORT, Hosts, missing, started
+from tests.pipelines.browser import until
+from tests.pipelines.test_scheduling import COMMAND, LAUNCH, REPOSITORY, TINY
+
+from nextscale.infra.manifest import Output, read_manifest
+from nextscale.pipelines.cli.up import next_free
+
+pytestmark = pytest.mark.cluster
+
+LAST = "training/alignment"
+SETTINGS = ["sources.t2i.count=1000", "sources.t2i.shard_records=50"]
+SETTINGS += [
+    f"stages.alignment.{one}" for one in ("workers=2", "steps=60", "checkpoint_every=10", "trainable=all")
+]
+RECIPE = ["--recipe", TINY, *(f"--set={one}" for one in SETTINGS)]
+JOBS = f"http://{ADDRESS['head']}:{PORT['head']}"
+ON_CLUSTER = [*RECIPE, "--set=launcher=ray_jobs", f"--set=ray_address={JOBS}"]
+
+STATUS = "query ($run: ID!) { runOrError(runId: $run) { ... on Run { status } } }"
+START = time.monotonic()
+
+
+def say(words: str) -> None:
+    print(f"{time.monotonic() - START:5.0f} s  {words}", flush=True)
+
+
+@pytest.fixture(scope="module")
+def hosts(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Hosts]:
+    if lacking := missing():
+        pytest.exit(f"the cluster test needs {', '.join(lacking)}", 1)
+    logs, shared = tmp_path_factory.mktemp("hosts"), tmp_path_factory.mktemp("dagster")
+    database = {"postgres": {"postgres_url": f"postgresql+psycopg2://dagster@{ADDRESS['database']}/postgres"}}
+    (shared / "dagster.yaml").write_text(
+        yaml.safe_dump({"storage": database, "telemetry": {"enabled": False}})
+    )
+    with started(logs) as hosts:
+        hosts.environment["NEXTSCALE_DAGSTER"] = str(shared)
+        say(f"running: {ADDRESS}; logs: {logs}")
+        yield hosts
+
+
+class Laptop:
+    """`nextscale up`, and someone who launches the run from it."""
+
+    def __init__(self, hosts: Hosts) -> None:
+        self._environment, self._port = os.environ | hosts.environment, next_free(3300)
+
+    def start(self) -> None:
+        command = [COMMAND, "up", *ON_CLUSTER, f"--home=s3://{BUCKET}/home", f"--port={self._port}"]
+        self.up = psutil.Popen(command, env=self._environment, stdout=subprocess.PIPE, text=True)
+        assert any(line.startswith("nextscale is at") for line in self.up.stdout)
+        self.launch()
+
+    def launch(self) -> None:
+        config = {"ops": {"make": {"config": {"selection": f"+{LAST}"}}}}
+        params = {"selector": REPOSITORY | {"jobName": "bring_up_to_date"}, "runConfigData": config}
+        self._run = self._ask(LAUNCH, params=params)["launchRun"]["run"]["runId"]
+
+    def kill(self) -> None:
+        with suppress(psutil.NoSuchProcess):
+            for process in (*self.up.children(recursive=True), self.up):
+                with suppress(psutil.NoSuchProcess):
+                    process.kill()
+        self.up.wait()
+
+    def status(self) -> str:
+        return self._ask(STATUS, run=self._run)["runOrError"].get("status")
+
+    def _ask(self, query: str, **variables: object) -> Any:
+        address, body = (
+            f"http://127.0.0.1:{self._port}/dagster/graphql",
+            {"query": query, "variables": variables},
+        )
+        return httpx.post(address, json=body, timeout=None).json()["data"]
+
+
+def hashes(home: Path) -> dict[str, str]:
+    """Of every output, whose files must be what its manifest says."""
+    found = {path.parent: read_manifest(str(path.parent)) for path in home.rglob("manifest.parquet")}
+    assert not [path for folder, one in found.items() for path in Output(str(folder)).changed(one.files)]
+    return {manifest.asset: manifest.hash for manifest in found.values()}
+
+
+def trains(hosts: Hosts, name: str) -> bool:
+    processes = hosts.processes(name)
+    every = psutil.process_iter(["cmdline"])
+    return any(one.pid in processes and "RayTrainWorker" in str(one.info["cmdline"]) for one in every)
+
+
+def test_hosts_fail_and_the_bytes_are_those_of_one_host(hosts: Hosts, tmp_path: Path) -> None:
+    home, laptop = hosts.folder / "s3" / BUCKET / "home", Laptop(hosts)
+
+    def wait(what: str, happened: Callable[[], object], may_fail: bool = False) -> None:
+        until(lambda: happened() or laptop.status() in ("FAILURE", "SUCCESS"), lambda: f"not seen: {what}")
+        if may_fail and not happened():
+            say("    the run has failed, and is launched again")
+            laptop.launch()
+            wait(what, happened)
+            return
+        assert happened(), f"the run ended as {laptop.status()} before: {what}"
+        say(what)
+
+    def restart(name: str) -> None:
+        hosts.kill(name)
+        say(f"    killed {name}")
+        hosts.start(name)
+        say(f"    {name} is back")
+
+    def has(pattern: str) -> Callable[[], bool]:
+        return lambda: any(home.glob(pattern))
+
+    laptop.start()
+    try:
+        wait("pictures are being scored", has("curated/t2i/scored/*/*/units/*.json"))
+        restart("worker1")
+        wait("the semantic encoder's job is submitted", has("checkpoints/tokenizer/semantic/*.spec.json"))
+        restart("database")
+        wait(
+            "the tokenizer's job is submitted", has("checkpoints/tokenizer/pixel/*.spec.json"), may_fail=True
+        )
+        time.sleep(2)
+        laptop.kill()
+        say("    killed the web server, the daemon and the run")
+        laptop.start()
+        say("    they are back, and the run is launched again")
+        wait("extraction's job is submitted", has("tokens/t2i/*/*.spec.json"))
+        time.sleep(2)
+        restart("s3")
+        wait("training has a checkpoint", has("checkpoints/alignment/*/checkpoints/step-*/rank-00001.json"))
+        assert trains(hosts, "worker1")
+        assert trains(hosts, "worker2")
+        hosts.connect("worker2", False)
+        say("    cut off worker2")
+        wait("the other worker has given up", lambda: not trains(hosts, "worker1"))
+        wait("training goes on, with both workers on the host that is left", lambda: trains(hosts, "worker1"))
+        hosts.connect("worker2", True)
+        restart("worker2")  # Ray does not take back a node that it has declared dead
+        wait("the run has succeeded", lambda: laptop.status() == "SUCCESS")
+    finally:
+        laptop.kill()
+    jobs = httpx.get(
+        f"{JOBS}/api/jobs/", headers={"authorization": f"Bearer {hosts.environment['RAY_AUTH_TOKEN']}"}
+    )
+    assert sum("tokenizer-pixel" in str(job["submission_id"]) for job in jobs.json()) == 1, "it was joined"
+    subprocess.run(
+        [COMMAND, "run", *RECIPE, f"--select={LAST}", f"--home={tmp_path}"], check=True, capture_output=True
+    )
+    there, here = hashes(home), hashes(tmp_path)
+    for asset in sorted(here):
+        say(f"{asset:20} {there[asset][:16]} on the cluster, {here[asset][:16]} on one host")
+    assert LAST in here
+    assert there == here
+    say("all hashes agree")
+
+
+def test_what_is_wrong_with_a_cluster_is_said_before_anything_runs(hosts: Hosts, tmp_path: Path) -> None:
+    def refusal(*options: str, **variables: str) -> str:
+        command = [COMMAND, "run", *ON_CLUSTER, f"--home=s3://{BUCKET}/other", *options]
+        done = subprocess.run(
+            command, env=os.environ | hosts.environment | variables, capture_output=True, text=True
+        )
+        say(done.stderr.strip())
+        assert (done.returncode, done.stderr.count("\n")) == (1, 1)
+        assert not (hosts.folder / "s3" / BUCKET / "other/curated").exists()
+        return done.stderr
+
+    assert "RAY_AUTH_TOKEN" in refusal(RAY_AUTH_TOKEN="wrong")
+    assert "the cluster has none" in refusal("--set=device=cuda")
+    package = Path(__file__).parents[2] / "src/nextscale"
+    other = shutil.copytree(package, tmp_path / "nextscale", ignore=shutil.ignore_patterns("*.safetensors"))
+    (other / "jobs/words.py").write_text("")
+    for fault, words in [
+        ({"disk": "100m"}, "MiB are free"),
+        ({"AWS_SECRET_ACCESS_KEY": "wrong"}, "access denied"),
+        ({"PYTHONPATH": str(tmp_path)}, "instead of nextscale"),
+    ]:
+        hosts.kill("worker2")
+        hosts.start("worker2", **fault)
+        said = refusal()
+        assert said.startswith(f"error: node {ADDRESS['worker2']}: ")
+        assert words in said
