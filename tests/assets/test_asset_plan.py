@@ -193,7 +193,6 @@ def test_a_failed_input_is_not_passed_by_selecting_what_comes_after(
     ], "the check of the input holds again"
 
 
-@pytest.mark.chaos
 def test_a_users_mistake_arrives_as_it_is(tmp_path: Path, instance: dg.DagsterInstance) -> None:
     recipe = small_recipe(f"sources.t2i={{kind: folder, uri: {tmp_path / 'nothing'}}}")
     with pytest.raises(UserError, match="nothing: no such folder"):

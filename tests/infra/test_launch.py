@@ -147,7 +147,6 @@ def _jobs_named(address: str, name: str) -> list[Any]:
     return [job for job in _connect(address).list_jobs() if job.submission_id == name]
 
 
-@pytest.mark.chaos
 def test_a_ray_job_publishes_the_same_bytes_as_in_process(
     ray_session: None, ray_jobs: str, tmp_path: Path
 ) -> None:
@@ -162,7 +161,6 @@ def test_a_ray_job_publishes_the_same_bytes_as_in_process(
     assert any(call[0] == "picture" for call in report.calls)
 
 
-@pytest.mark.chaos
 def test_a_users_mistake_arrives_as_a_user_error(ray_jobs: str, tmp_path: Path) -> None:
     spec = _spec(tmp_path, "out").model_copy(update={"inputs": {"raw/t2i": [str(tmp_path / "gone")]}})
     with pytest.raises(UserError, match=r"gone.*no such file"):

@@ -265,7 +265,6 @@ class Counted(io.BytesIO):
 
 
 @pytest.mark.parametrize("kind", [*(kind for kind in FORMATS if kind != "fragmented mp4"), "hevc"])
-@pytest.mark.chaos
 def test_of_a_long_video_only_the_stretch_is_read(kind: str) -> None:
     """Otherwise, each of its clips would take as long as the whole video. Fragments are all looked at."""
     how = FORMATS.get(kind, {"codec": "libx265", "options": {"x265-params": "log-level=none"}})

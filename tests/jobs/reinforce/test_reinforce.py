@@ -24,7 +24,6 @@ from nextscale.jobs.train.checkpoints import continued_runs
 from nextscale.jobs.train.loop import SPIKE, largest_norm
 
 
-@pytest.mark.chaos
 def test_a_model_learns_what_a_server_rewards(reinforce: Callable[..., Manifest], tmp_path: Path) -> None:
     found = reinforce(
         steps=30,
@@ -62,7 +61,6 @@ def test_an_adapter_learns_alone(
     [{"lag": 2}, pytest.param({"updates": 2, "adapter_rank": 0, "kl_weight": 0.1}, marks=pytest.mark.chaos)],
     ids=str,
 )
-@pytest.mark.chaos
 def test_a_killed_run_ends_with_the_same_weights_and_asks_nothing_twice(
     reinforce: Callable[..., Manifest], judge: Judge, section: dict[str, Any]
 ) -> None:

@@ -217,7 +217,6 @@ def test_a_cell_that_is_not_the_stride_is_one_line(make_spec: Any) -> None:
 
 
 @pytest.mark.parametrize("stage", ["joint", "decoder"])  # the pixel branch continues in both
-@pytest.mark.chaos
 def test_a_stage_continues_from_another_tokenizer(
     make_spec: Any, joint: dict[str, list[str]], tmp_path: Path, stage: Any
 ) -> None:

@@ -58,7 +58,6 @@ def copied(engine: Engine) -> dict[str, Tensor]:
 
 
 @pytest.mark.parametrize(("zero_stage", "dtype", "offload"), ENGINES)
-@pytest.mark.chaos
 def test_a_restored_engine_learns_the_same_again(
     zero_stage: int | None, dtype: torch.dtype, offload: bool
 ) -> None:
@@ -139,7 +138,6 @@ def test_another_engine_continues_from_the_same_weights_and_moments(
 
 
 @pytest.mark.parametrize("zero_stage", SHARDED)
-@pytest.mark.chaos
 def test_updates_in_the_memory_of_the_cpu_continue_those_on_gpus_and_back(zero_stage: int) -> None:
     """With several batches in each step, whose gradients add up in fp32."""
     state: dict[str, Tensor] = {}
@@ -160,7 +158,6 @@ def test_updates_in_the_memory_of_the_cpu_continue_those_on_gpus_and_back(zero_s
 
 @pytest.mark.parametrize("trainable", ["new", "all"])
 @pytest.mark.parametrize("zero_stage", SHARDED)
-@pytest.mark.chaos
 def test_what_learnt_in_bf16_is_handed_on_in_fp32(zero_stage: int, trainable: str, tmp_path: Path) -> None:
     """The next engine starts from the weights that the last one updated, not from those it computed with."""
     with alone(lambda *_: None) as world, original_linear():

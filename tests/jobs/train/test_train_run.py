@@ -93,7 +93,6 @@ def beside(spec: Spec, **stage: Any) -> Spec:
         ({"learning_rate": 2e-3}, [1, 2, 3, 4, 5, 6]),
     ],
 )
-@pytest.mark.chaos
 def test_a_training_continues_where_another_trained_the_same(
     make_spec: Any, stage: dict[str, Any], steps: list[int]
 ) -> None:

@@ -55,7 +55,6 @@ def test_as_many_requests_are_under_way_as_the_recipe_says_and_no_more() -> None
 
 
 @pytest.mark.parametrize(("per_minute", "arrived"), [(1, 0), (20, 1), (None, 2)])
-@pytest.mark.chaos
 def test_a_rate_limit_spaces_requests_evenly_and_the_first_one_waits_too(
     per_minute: int | None, arrived: int
 ) -> None:

@@ -274,7 +274,6 @@ def stages(home: Path, **settings: Any) -> dict[str, Any]:
     return {name: stage | settings for name, stage in recipe["stages"].items()}
 
 
-@pytest.mark.chaos
 def test_checkpoints_of_other_recipes_are_named_and_stay_known(built: Path, tmp_path: Path, say: Say) -> None:
     home, sample = traced_home.copied(built, tmp_path), sample_of(built)
     text = (home / "recipes/current.yaml").read_text()
@@ -316,7 +315,6 @@ def test_packs_may_be_unequal_for_what_they_lost(built: Path, tmp_path: Path, sa
     assert {stage for stage, _ in packs(home)} == {"first", "second"}
 
 
-@pytest.mark.chaos
 def test_a_stage_that_lost_everything_keeps_no_other_from_being_packed(
     built: Path, tmp_path: Path, say: Say
 ) -> None:
@@ -342,7 +340,6 @@ def test_a_stage_that_lost_everything_keeps_no_other_from_being_packed(
     assert not list(home.glob("packs/first/*/*"))
 
 
-@pytest.mark.chaos
 def test_a_stage_whose_check_fails_leaves_no_old_packs(built: Path, tmp_path: Path, say: Say) -> None:
     home, sample = traced_home.copied(built, tmp_path), sample_of(built)
     strict = {name: stage | {"packs_per_step": 2} for name, stage in stages(home).items()}

@@ -49,7 +49,6 @@ def up(home: Path, port: int) -> Iterator[subprocess.Popen[str]]:
             process.terminate()  # a failed assertion must not leave it, and the test, waiting
 
 
-@pytest.mark.chaos
 def test_up_serves_and_ends(tmp_path: Path) -> None:
     port, home = free_port(), tmp_path / "home"
     with up(home, port) as process:
@@ -96,7 +95,6 @@ def test_nothing_is_left_whenever_and_however_up_is_ended(seed: int, tmp_path: P
         assert again.stdout.readline().startswith("starting (log: "), "home and port are free"
 
 
-@pytest.mark.chaos
 def test_a_server_that_cannot_start_says_why(tmp_path: Path) -> None:
     home = tmp_path / "home"
     (home / "dagster").mkdir(parents=True)

@@ -184,7 +184,6 @@ def test_pictures_are_read_and_text_is_written(first: CompletedProcess[str], hom
     assert (done.returncode, done.stdout[-1]) == (0, "\n")
 
 
-@pytest.mark.chaos
 def test_an_exported_model_draws_and_other_trainings_continue_from_it(
     first: CompletedProcess[str], home: Path
 ) -> None:

@@ -108,7 +108,6 @@ def confirm_here(
     return [worker(unit) for unit in units]
 
 
-@pytest.mark.chaos
 def test_confirmation_by_a_model_that_looks_at_the_pictures(
     curated: Folders, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:

@@ -91,7 +91,6 @@ def test_nobody_knows_why_a_picture_without_truth_was_drawn(tmp_path: Path) -> N
     assert not list(iter_documents(str(tmp_path / "out")))
 
 
-@pytest.mark.chaos
 def test_a_larger_share_only_adds_pictures(tmp_path: Path) -> None:
     folder = captioned(tmp_path / "in", 60)
     chosen = []
