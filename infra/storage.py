@@ -367,11 +367,8 @@ def _guard(uri: str, act: Callable[[Any, str], T]) -> T:
     if not mark:
         fs, path = fsspec.filesystem("file"), absolute(uri)
     elif scheme == "s3":
-        config: dict[str, Any] = {"retries": {"mode": "standard", "max_attempts": S3_ATTEMPTS}}
-        if "AWS_ENDPOINT_URL" in os.environ:
-            # Some servers, such as rclone's, send the checksum of a whole file with every part of it.
-            config["response_checksum_validation"] = "when_required"
-        fs = fsspec.filesystem("s3", config_kwargs=config)
+        retries = {"mode": "standard", "max_attempts": S3_ATTEMPTS}
+        fs = fsspec.filesystem("s3", config_kwargs={"retries": retries})
         # Listings are cached by default, but other processes may publish at any time.
         fs.invalidate_cache()
     else:
