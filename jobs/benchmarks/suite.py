@@ -24,6 +24,9 @@ from nextscale.jobs.benchmarks.settings import Kind
 
 OVERALL = "Overall"
 
+GPT_4_1 = r"gpt-4\.1(-2025-04-14)?"
+"""The judge behind most of the paper's tables."""
+
 Values = tuple[float, ...]
 """The numbers in one answer."""
 Answers = Sequence[Values | None]

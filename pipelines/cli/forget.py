@@ -22,6 +22,7 @@ if TYPE_CHECKING:
     from nextscale.assets.lineage.forget import Copy
     from nextscale.assets.lineage.trace import RecordTrace
     from nextscale.assets.plan import StageResult
+    from nextscale.assets.project import Project
     from nextscale.pipelines.cli.workspace import Workspace
 
 
@@ -72,11 +73,9 @@ def forget(
     - `nextscale forget ./holiday/beach.jpg --yes`: one of your files, without confirmation
     - `nextscale forget 4f0c2a19b5d0e7c3 91e2...`: several at once; if one is unknown, none is forgotten
     """
-    from nextscale.assets.graph import job_assets
     from nextscale.assets.lineage.forget import find_copies, plan_forgetting, to_forget
     from nextscale.assets.lineage.home import finished
     from nextscale.assets.locate import all_places, current_drops
-    from nextscale.assets.plan import statuses
     from nextscale.pipelines.cli.workspace import resume
 
     workspace = resume(home)
@@ -87,11 +86,7 @@ def forget(
         project = workspace.project()
         published = finished(all_places(project, current_drops(instance)), project.recipe)
         plan = plan_forgetting(published, project, ids)
-        documents = {asset.key for asset in job_assets(project.recipe) if asset.tokens}
-        stale = {one.asset for one in statuses(project, instance) if one.state == "stale" and not one.counts}
-        if unseen := ", ".join(sorted(documents & stale)):
-            fix = "After `nextscale run` has made them again, repeat this command"
-            print(f"warning: documents of {unseen} are stale, and were not searched. {fix}", file=sys.stderr)
+        _warn_of_stale(project, instance)
         entries = to_forget(workspace.home, plan)
         forgotten = {*project.recipe.forgotten, *(entry.sample_id for entry in entries)}
         copies = find_copies(published, plan, forgotten)
@@ -105,6 +100,18 @@ def forget(
         _say(done, workspace, entries)
     if done:
         _require_packed(done)
+
+
+def _warn_of_stale(project: Project, instance: DagsterInstance) -> None:
+    """Name the documents that lineage cannot see, because they belong to an earlier recipe."""
+    from nextscale.assets.graph import job_assets
+    from nextscale.assets.plan import statuses
+
+    documents = {asset.key for asset in job_assets(project.recipe) if asset.tokens}
+    stale = {one.asset for one in statuses(project, instance) if one.earlier}
+    if unseen := ", ".join(sorted(documents & stale)):
+        fix = "After `nextscale run` has made them again, repeat this command"
+        print(f"warning: documents of {unseen} are stale, and were not searched. {fix}", file=sys.stderr)
 
 
 def _agreed(as_json: bool) -> bool:

@@ -12,6 +12,7 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 
 from nextscale.jobs.benchmarks.suite import (
+    GPT_4_1,
     OVERALL,
     Answers,
     Case,
@@ -74,7 +75,7 @@ SUITE = Suite(
     bounds=(0, 10),
     prompts=606,
     table=10,
-    scorer=r"gpt-4\.1(-2025-04-14)?",
+    scorer=GPT_4_1,
     shown=lambda pictures: [pictures[0], pictures[1].resize(pictures[0].size)],
     sent_as="jpeg",
 )

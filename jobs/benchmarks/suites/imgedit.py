@@ -14,6 +14,7 @@ from statistics import fmean
 
 from nextscale.infra import storage
 from nextscale.jobs.benchmarks.suite import (
+    GPT_4_1,
     Answers,
     Case,
     Means,
@@ -69,5 +70,5 @@ SUITE = Suite(
     prompts=737,
     checksum="09b40bf8f9a3",
     table=8,
-    scorer=r"gpt-4\.1(-2025-04-14)?",
+    scorer=GPT_4_1,
 )

@@ -13,6 +13,7 @@ from pathlib import Path
 from PIL import Image
 
 from nextscale.jobs.benchmarks.suite import (
+    GPT_4_1,
     OVERALL,
     Answers,
     Case,
@@ -79,7 +80,7 @@ SUITE = Suite(
     bounds=(0, 10),
     prompts=400,
     table=9,
-    scorer=r"gpt-4\.1(-2025-04-14)?",
+    scorer=GPT_4_1,
     shown=_shown,
     sent_as="jpeg",
 )

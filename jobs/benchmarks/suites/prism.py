@@ -10,6 +10,7 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 
 from nextscale.jobs.benchmarks.suite import (
+    GPT_4_1,
     OVERALL,
     Answers,
     Case,
@@ -85,5 +86,5 @@ SUITE = Suite(
     bounds=(0, 100),
     prompts=700,
     table=7,
-    scorer=r"gpt-4\.1(-2025-04-14)?",
+    scorer=GPT_4_1,
 )
