@@ -12,13 +12,13 @@ from __future__ import annotations
 import json
 import math
 import re
-import zlib
 from collections import defaultdict
 from collections.abc import Sequence
 from statistics import fmean
 from typing import Any
 
 import numpy as np
+import numpy.typing as npt
 import pyarrow as pa
 
 from nextscale.infra import storage
@@ -66,6 +66,7 @@ SCHEMA = pa.schema(
 """A row for each picture, prompt by prompt."""
 
 Row = dict[str, Any]
+Floats = npt.NDArray[np.float64]
 
 
 def picture_path(case: int, sample: int) -> str:
@@ -124,16 +125,27 @@ def aggregate(suite: Suite, cases: Sequence[Case], pictures: Sequence[Answers]) 
     # Fixed seeds: two stages get the same weights, so their difference is that of pairs.
     weights_RN = np.random.default_rng(0).exponential(size=(1 + RESAMPLINGS, len(cases)))
     weights_RN[0] = 1
-    means = defaultdict[str, Any](lambda: np.full(1 + RESAMPLINGS, np.nan))
+    means, prompts = {}, {}
     for name, tally_N2 in tallies.items():
-        of_a_prompt = tally_N2[:, 1].sum() / np.count_nonzero(tally_N2[:, 1])
-        prior_R2 = np.random.default_rng(zlib.crc32(name.encode())).gamma(
-            0.5, of_a_prompt, (1 + RESAMPLINGS, 2)
-        )
-        prior_R2[0] = 0
         sums_R, counts_R = np.einsum("rn,nk->kr", weights_RN, tally_N2)  # `@` rounds by the number of threads
-        means[name] = (sums_R + (prior_R2 * suite.bounds).sum(1)) / (counts_R + prior_R2.sum(1))
-    return suite.columns(means, list(dict.fromkeys(case.group for case in cases)))
+        means[name] = sums_R / counts_R
+        # NaN spreads to the columns, and so marks the prompts that each of them rests on.
+        prompts[name] = np.where(tally_N2[:, 1], np.nan, 0)
+    groups = list(dict.fromkeys(case.group for case in cases))
+    marked = suite.columns(defaultdict(lambda: np.full(len(cases), np.nan), prompts), groups)
+    columns = suite.columns(defaultdict(lambda: np.full(1 + RESAMPLINGS, np.nan), means), groups)
+    return {
+        name: _with_prior(values_R, weights_RN[:, np.isnan(marked[name])].sum(1), suite.bounds)
+        for name, values_R in columns.items()
+    }
+
+
+def _with_prior(values_R: Floats, weights_R: Floats, bounds: tuple[float, float]) -> Floats:
+    """Add half a prompt at each bound to a column. In each group, they would add up and bias the mean."""
+    prior_R2 = np.random.default_rng(1).gamma(0.5, size=(1 + RESAMPLINGS, 2))
+    prior_R2[0] = 0
+    pull_R = (prior_R2 * (bounds - values_R[:, None])).sum(1) / (weights_R + prior_R2.sum(1))
+    return np.asarray(values_R + pull_R)
 
 
 def compare(

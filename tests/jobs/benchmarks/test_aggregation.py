@@ -125,6 +125,12 @@ def test_the_interval_of_a_share_is_jeffreys_over_prompts(good: int, copies: int
     assert score.interval == pytest.approx(beta.ppf([0.025, 0.975], good + 0.5, 100.5 - good), abs=0.006)
 
 
+@pytest.mark.parametrize("good", [48, 47, 0])
+def test_many_small_groups_do_not_pull_the_interval_to_the_middle(good: int) -> None:
+    score = Score.between_quantiles(aggregate(GENEVAL, cases("abcdef" * 8), right(good, 48))["Overall"])
+    assert score.interval == pytest.approx(beta.ppf([0.025, 0.975], good + 0.5, 48.5 - good), abs=0.015)
+
+
 @pytest.mark.parametrize(("lost", "is_clear"), [(0, False), (2, False), (8, True)])
 def test_stages_are_compared_in_pairs(lost: int, is_clear: bool) -> None:
     change = compare(GENEVAL, cases("a" * 100), right(60), right(60 - lost))["Overall"]
