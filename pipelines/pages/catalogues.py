@@ -13,12 +13,14 @@ from pathlib import Path
 from typing import Any
 
 import duckdb
+import pyarrow as pa
 import pyarrow.parquet as pq
 
 from nextscale.infra import storage
 from nextscale.infra.catalogue import CATALOGUE
 from nextscale.infra.document import format_id
-from nextscale.infra.manifest import digest
+from nextscale.infra.errors import UserError
+from nextscale.infra.manifest import MANIFEST, Output, digest
 from nextscale.jobs.curate.catalogue import EARLIER
 from nextscale.pipelines.pages.home import Made
 
@@ -91,7 +93,22 @@ class Catalogues:
         """Find records of a stage, and those that earlier stages rejected, by drop and then by name.
 
         In that order, a page needs few files, and its thumbnails are in few shards.
+
+        Raises:
+            UserError: a catalogue is damaged.
         """
+        try:
+            return self._search(outputs, search, facets, start, number)
+        except (duckdb.Error, pa.ArrowException, OSError) as error:
+            for made, path in self._files(outputs):
+                if Output(made.folder).changed(one for one in made.manifest.files if one.path == path):
+                    fix = f"Restore it, or remove the output's {MANIFEST} and run again"
+                    raise UserError("A catalogue is damaged", storage.join(made.folder, path), fix) from error
+            raise
+
+    def _search(
+        self, outputs: tuple[Made, ...], search: Search, facets: Mapping[str, str], start: int, number: int
+    ) -> Found:
         facets = {name: value for name, value in facets.items() if name in self._any_columns(outputs)}
         files = self._files(outputs)
         in_file, others = Counter[int](), {name: Counter[str]() for name in FACETS}

@@ -189,6 +189,19 @@ def test_a_home_that_changes_shows_its_last_results_until_there_are_new_ones(
         assert "nextscale run --select t2i/filtered" in visitor.read("/data/t2i/filtered")
 
 
+@pytest.mark.parametrize("damage", [slice(0), slice(999), slice(None, None, -1)])
+def test_a_damaged_catalogue_is_named(visitor: Visitor, damage: slice) -> None:
+    file = next(Path(visitor.site.home.uri).glob("curated/t2i/filtered/*/*/data/catalogue.parquet"))
+    visitor.read("/data/t2i/filtered")
+    whole = file.read_bytes()
+    try:
+        file.write_bytes(whole[damage])
+        assert str(file) in html.unescape(visitor.get("/data/t2i/filtered").text)
+    finally:
+        file.write_bytes(whole)
+    visitor.read("/data/t2i/filtered")
+
+
 def test_an_empty_home_says_what_to_do(tmp_path: Path) -> None:
     with visit(begin(str(tmp_path), "demo").home) as visitor:
         for path in (
