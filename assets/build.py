@@ -3,6 +3,7 @@
 No postponed annotations here: Dagster reads the type of a step's `context` when it is defined.
 """
 
+import time
 from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Any
@@ -33,6 +34,9 @@ CHECKS_TAG = "nextscale/checks"
 
 REUSED = "reused"
 """Metadata of a materialization: whether the output was already finished, so that nothing ran."""
+
+SECONDS = "seconds"
+"""Metadata of a materialization that was not reused: how long this attempt took, with its checks."""
 
 
 def build_assets(project: Project) -> list[dg.AssetsDefinition | dg.AssetSpec]:
@@ -91,13 +95,15 @@ def run_checks(place: Place, manifest: Manifest, project: Project) -> list[tuple
 def _materialize(
     asset: JobAsset, project: Project, context: dg.AssetExecutionContext
 ) -> dg.MaterializeResult[None]:
+    start = time.monotonic()
     partition = str(context.partition_key) if context.has_partition_key else None
     place = locate(project, current_drops(context.instance), asset.key, partition)
     manifest, reused = (place.manifest, True) if place.manifest else _run(place, project, context)
     verdicts = run_checks(place, manifest, project)
     passed = all(verdict.passed for check, verdict in verdicts if check.blocks)
+    took = {} if reused else {SECONDS: round(time.monotonic() - start, 2)}
     return dg.MaterializeResult(
-        metadata=output_metadata(asset.key, place.folder, manifest, {REUSED: reused}),
+        metadata=output_metadata(asset.key, place.folder, manifest, {REUSED: reused, **took}),
         data_version=dg.DataVersion(manifest.hash),
         tags={CHECKS_TAG: "passed" if passed else "failed"},
         check_results=[

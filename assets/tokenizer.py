@@ -121,6 +121,7 @@ def assets(recipe: Recipe) -> list[JobAsset]:
         ),
         description="Quality of reconstructed held-out pictures, by stage and resolution (Table 12).",
         checks=(NO_REGRESSION,),
+        resources=Resources(gpus=GPUS[recipe.device], without_workers=True),
         version="2",
     )
     return [*faces, *trainings, evaluation]

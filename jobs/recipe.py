@@ -21,6 +21,7 @@ from nextscale.jobs.curate.text.settings import TextCuration
 from nextscale.jobs.curate.thinking.settings import ThinkingCuration
 from nextscale.jobs.curate.understanding.settings import UnderstandingCuration
 from nextscale.jobs.curate.video.settings import VideoCuration
+from nextscale.jobs.estimate.settings import Records
 from nextscale.jobs.evaluate.settings import Evaluation
 from nextscale.jobs.extract.settings import FrameLevel, Tokens
 from nextscale.jobs.models.settings import Model
@@ -68,6 +69,8 @@ class Recipe(Section):
     device: Device = "auto"
     """What trains models. `auto`: one GPU per worker, and no more workers than GPUs, if there are any."""
     sources: Sources
+    expected: dict[Family, Records] = Field(default={})
+    """For `nextscale plan` only: the size of sources that it should not list, such as those still to come."""
     curation: Curation = Curation()
     vlm: VlmSettings = SourceText()
     """What answers questions about pictures."""

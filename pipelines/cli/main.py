@@ -27,6 +27,7 @@ from nextscale.pipelines.cli import (
     forget,
     generate,
     import_tokenizer,
+    plan,
     run,
     serve,
     status,
@@ -60,6 +61,7 @@ Examples:
 - `nextscale import-tokenizer tokenflow_clipb_32k_enhanced.pt -o tokenflow`: convert published weights
 - `nextscale evaluate-tokenizer ./holiday --size 256`: how well a tokenizer reconstructs your pictures
 - `nextscale flops`: the FLOPs of an image, by the paper's count and for the real model
+- `nextscale plan --recipe paper-7b`: what a recipe will take, in hours, storage and money
 - `nextscale status`: what exists and what is out of date
 - `nextscale trace ./holiday/beach.jpg`: what happened to a picture, up to the checkpoints that saw it
 - `nextscale forget ./holiday/beach.jpg`: remove it from all packs
@@ -74,6 +76,7 @@ app = typer.Typer(
     no_args_is_help=True,
 )
 app.command()(run.demo)
+app.command()(plan.plan)
 app.command()(run.run)
 app.command()(up.up)
 app.command()(status.status)

@@ -16,6 +16,15 @@ HomeOption = Annotated[
     ),
 ]
 
+RecipeOption = Annotated[
+    str | None,
+    typer.Option(
+        "--recipe",
+        help="A YAML file, or the name of a shipped recipe, such as `folder`. Default: the home's own.",
+        metavar="RECIPE",
+    ),
+]
+
 SetOption = Annotated[
     list[str] | None,
     typer.Option(

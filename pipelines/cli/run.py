@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from nextscale.infra.errors import UserError
-from nextscale.pipelines.cli.options import HomeOption, JsonOption, SetOption
+from nextscale.pipelines.cli.options import HomeOption, JsonOption, RecipeOption, SetOption
 
 if TYPE_CHECKING:
     from collections.abc import Container, Iterable, Sequence
@@ -44,14 +44,7 @@ GROUP = "group:"
 
 
 def run(
-    recipe: Annotated[
-        str | None,
-        typer.Option(
-            "--recipe",
-            help="A YAML file, or the name of a shipped recipe, such as `folder`. Default: the home's own.",
-            metavar="RECIPE",
-        ),
-    ] = None,
+    recipe: RecipeOption = None,
     settings: SetOption = None,
     select: Annotated[
         str | None,
@@ -202,7 +195,9 @@ def broken_links(places: Iterable[Place]) -> list[str]:
         manifest, sources = place.manifest, place.asset.records_from
         if manifest is None or not sources:
             continue
-        kept = sum(read_manifest(folder).counts.kept for source in sources for folder in place.inputs[source])
+        kept = sum(
+            read_manifest(folder).counts.kept for source in sources for folder in place.upstream[source]
+        )
         if manifest.counts.total != kept:
             name, total = title(place.asset.key, place.partition), manifest.counts.total
             lines.append(f"{name}: {total} records went in, {' and '.join(sources)} kept {kept}")

@@ -1,9 +1,10 @@
 # The paper's training: Qwen2.5-VL-7B learns to read and draw pictures, in the six stages of Table 2.
 #
+#     nextscale plan --recipe paper-7b                             # what it takes
 #     nextscale run --recipe paper-7b --select packs/alignment     # up to the packs of the first stage
 #
 # It is meant for a cluster (`ray_address`) with data in a bucket. Copy this file, and put your own addresses
-# in. Table 2 gives rates, epochs and numbers of documents; what the paper leaves open is marked with `ours`.
+# in. Table 2 gives rates, tokens and numbers of documents; what the paper leaves open is marked with `ours`.
 
 name: paper-7b
 seed: 0
@@ -33,6 +34,16 @@ sources:
     parts:
       nemotron_cc: {kind: nemotron_cc, uri: s3://data/nemotron-cc}
       megamath: {kind: megamath, uri: s3://data/megamath}
+
+# For `nextscale plan`, which lists a source only if it is not named here. About so many records leave the
+# documents of Table 2 after curation; their sizes are ours.
+expected:
+  t2i: {count: 2e9, kilobytes: 100, megapixels: 0.5, text_tokens: 150}
+  understanding: {count: 4e6}
+  edit: {count: 25e6, kilobytes: 400, megapixels: 2}
+  subject: {count: 1e7}
+  video: {count: 5e8, kilobytes: 200, megapixels: 30}    # clips; the kilobytes are those of the frames that stay
+  text: {count: 8e8, kilobytes: 4, megapixels: 0, text_tokens: 900}
 
 curation:
   t2i:
@@ -71,13 +82,14 @@ model:
   pretrained: Qwen/Qwen2.5-VL-7B-Instruct
 
 # Each `mixture` gives shares of the tokens: Table 2's documents (on the right, in millions) times their usual
-# length. Interleaved documents are those from videos.
+# length. Interleaved documents are those from videos. The paper's one epoch is over a selection for each stage;
+# an epoch here would be over all that the mixture allows, so `tokens` says how long a stage is.
 stages:
   alignment:
     level: "256"
     trainable: new
     mixture: {t2i: 0.5, understanding: 0.5}                                          # 5, 5
-    epochs: 1
+    tokens: 0.01e12
     learning_rate: 1e-3
     packs_per_step: 1024
     workers: 1024
@@ -85,7 +97,7 @@ stages:
   pretrain_256:
     level: "256"
     mixture: {text: 0.171, t2i: 0.584, understanding: 0.161, video: 0.084}           # 662, 1891, 520, 147
-    epochs: 1
+    tokens: 3.4e12
     learning_rate: 1e-4
     packs_per_step: 1024
     workers: 1024
@@ -95,7 +107,7 @@ stages:
   pretrain_512:
     level: "512"
     mixture: {text: 0.161, t2i: 0.735, edit: 0.084, video: 0.021}                    # 700, 345, 20, 5
-    epochs: 1
+    tokens: 1.8e12
     learning_rate: 1e-4
     scale_reweight: 0.9                # from this level on (eq. 2)
     packs_per_step: 1024
@@ -106,7 +118,7 @@ stages:
   pretrain_1024:
     level: "1024"
     mixture: {text: 0.234, t2i: 0.512, edit: 0.203, video: 0.051}                    # 47, 10, 2, 0.5
-    epochs: 1
+    tokens: 0.2e12
     learning_rate: 1e-4
     scale_reweight: 0.9
     packs_per_step: 1024
@@ -119,7 +131,7 @@ stages:
     mixture: {text: 0.336, t2i: 0.461, edit: 0.203}                                  # 47, 9, 2
     select:
       t2i: {min_aesthetic: 6}          # the best-looking pictures; the threshold is ours
-    epochs: 1
+    tokens: 0.2e12
     learning_rate: 5e-5
     scale_reweight: 0.9
     packs_per_step: 1024
@@ -131,7 +143,7 @@ stages:
     level: "1024"
     dialogue: true                     # with the text tokenizer's markers; only answers are learnt
     mixture: {text: 0.387, t2i: 0.512, edit: 0.102}                                  # 5, 1, 0.1
-    epochs: 1
+    tokens: 0.02e12
     learning_rate: 1e-5
     scale_reweight: 0.9
     packs_per_step: 256                # ours: 0.02T tokens are 2,400 steps of this size

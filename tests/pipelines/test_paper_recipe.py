@@ -32,9 +32,9 @@ def recipe() -> Recipe:
 
 def test_it_has_the_stages_of_the_table(recipe: Recipe) -> None:
     assert list(recipe.stages) == list(TABLE_2)
-    for name, (level, rate, documents, _) in TABLE_2.items():
+    for name, (level, rate, documents, tokens) in TABLE_2.items():
         stage = recipe.stages[name]
-        assert (stage.level, stage.learning_rate, stage.epochs) == (level, rate, 1)
+        assert (stage.level, stage.learning_rate, stage.tokens) == (level, rate, tokens)
         assert {one.family for one in stage.portions.values()} == set(documents)
         assert stage.dialogue == (name == "sft")
         assert (stage.trainable == "new") == (name == "alignment")

@@ -24,6 +24,7 @@ from PIL import Image
 from tests.jobs.benchmarks import official_files
 from tests.jobs.vlm.server import VlmServer
 
+from nextscale.infra.manifest import read_manifest
 from nextscale.jobs.scenes.sample import make_sample
 from nextscale.jobs.train.progress import shown_progress
 from nextscale.pipelines.cli.main import main
@@ -142,6 +143,18 @@ def test_status_reads_the_same_counts(first: CompletedProcess[str], home: Path) 
     assert all(stage in table for stage in STAGES)
     *_, latest = table.splitlines()
     assert list(Path(latest.removeprefix("the latest: ")).glob("*"))
+
+
+def test_the_plan_is_shown_beside_what_the_run_took(first: CompletedProcess[str], home: Path) -> None:
+    made = {one["asset"]: one for one in json.loads(first.stdout)["assets"]}
+    other = call_in(home, "plan", "--set", "stages.pretrain_256.steps=99", "--json")
+    rows = {one["asset"]: one for one in json.loads(other.stdout)["assets"]}
+    assert tuple(rows) == STAGES
+    assert [name for name, row in rows.items() if row["took_seconds"] is None] == list(STAGES[-2:])
+    assert rows["t2i/scored"]["records"] == made["t2i/scored"]["counts"]["total"]
+    for name, figure in {"tokens/t2i": "tokens", "training/alignment": "tokens_seen"}.items():
+        real = read_manifest(made[name]["folder"]).metadata[figure]
+        assert rows[name]["tokens"] == pytest.approx(real, rel=0.2)
 
 
 def test_pictures_come_out(first: CompletedProcess[str], home: Path, run_in: RunIn) -> None:

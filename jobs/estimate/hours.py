@@ -1,0 +1,84 @@
+"""From work to hours and money on a cluster."""
+
+from __future__ import annotations
+
+import math
+from dataclasses import dataclass
+
+from nextscale.infra.errors import UserError
+from nextscale.jobs.estimate.rates import Rates
+from nextscale.jobs.estimate.work import Work
+
+ASSUMED_TFLOPS = 400.0
+"""Of a GPU that trains the transformer: 40% of an H100's peak in bfloat16."""
+OTHER_NETWORKS = 0.25
+"""The share of that speed assumed for tokenizers and sampling, which have smaller operations."""
+ASSUMED_ANSWERS = 10.0
+"""Per second and GPU, of a 7B model that is asked about pictures."""
+
+
+@dataclass(frozen=True)
+class Cluster:
+    """Where a recipe runs, and the prices of an hour there."""
+
+    cpus: int
+    gpus: int = 0
+    tflops: float = ASSUMED_TFLOPS
+    cpu_price: float = 0
+    gpu_price: float = 0
+
+
+@dataclass(frozen=True)
+class Estimate:
+    """What an asset takes; `seconds` pass on the clock."""
+
+    asset: str
+    records: float
+    tokens: float
+    bytes: float
+    flops: float
+    cpu_hours: float
+    gpu_hours: float
+    seconds: float
+    money: float
+    note: str
+
+
+def estimate(work: Work, cluster: Cluster, rates: Rates) -> Estimate:
+    """What some work takes if it has the cluster to itself, with its partitions side by side.
+
+    Raises:
+        UserError: it needs more GPUs than there are.
+    """
+    step, rate = work.step, rates.of(work.step.job)
+    needed = work.workers if work.is_training else 1
+    if step.gpus and needed > cluster.gpus:
+        fix = "Name the cluster with --gpus and --cpus, or lower `workers`"
+        raise UserError(f"needs GPUs: {needed:,.0f}, but the cluster has {cluster.gpus:,}", step.key, fix)
+    flops = sum(times * one.flops for times, one in work.passes)
+    core_seconds = work.records * rate.per_record + work.megapixels * rate.per_megapixel
+    cores = min(cluster.cpus, work.workers * work.threads)
+    gpus = min(cluster.gpus, work.workers) if step.gpus != 0 else 0
+    gpu_seconds = 0.0
+    if gpus:
+        gpu_seconds = flops / (cluster.tflops * 1e12 * (1 if step.job == "train.run" else OTHER_NETWORKS))
+    else:
+        core_seconds += sum(times * one.core_seconds for times, one in work.passes)
+    answering = work.answers / ASSUMED_ANSWERS
+    start = rate.start + (rates.workers_start if work.is_training and (work.workers > 1 or gpus) else 0)
+    # Jobs start in rounds, each of as many as fill the cluster.
+    at_once = max(1, (gpus or cores) // max(work.workers / work.jobs, min(2, cluster.cpus)))
+    busy = max(core_seconds / cores, gpu_seconds / (gpus or 1), answering / (cluster.gpus or 1))
+    cpu_hours, gpu_hours = (core_seconds + work.jobs * start) / 3600, (gpu_seconds + answering) / 3600
+    return Estimate(
+        asset=step.key,
+        records=work.records,
+        tokens=work.tokens,
+        bytes=work.bytes,
+        flops=flops,
+        cpu_hours=cpu_hours,
+        gpu_hours=gpu_hours,
+        seconds=busy + start * math.ceil(round(work.jobs) / at_once),
+        money=cpu_hours * cluster.cpu_price + gpu_hours * cluster.gpu_price,
+        note=work.note or ("" if step.job in rates.jobs else "assumed: 50 records per second and core"),
+    )

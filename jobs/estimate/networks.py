@@ -1,0 +1,189 @@
+"""What one pass through a recipe's networks takes.
+
+FLOPs are counted without allocating any weights. Seconds of a CPU are measured on this machine, with random
+weights, as small networks are far from the speed that their FLOPs suggest.
+
+Shapes: B batch, C channels, H W pixels, T text positions.
+"""
+
+from __future__ import annotations
+
+import re
+import time
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, replace
+from functools import cache, cached_property
+from typing import Literal
+
+import torch
+from torch import Tensor, nn
+from torch.utils.flop_counter import FlopCounterMode
+
+from nextscale.jobs.models.load import load_text, preset_config, transformer_config
+from nextscale.jobs.recipe import Recipe
+from nextscale.jobs.tensors import computing_on
+from nextscale.model.scales import ScaleSchedule
+from nextscale.model.semantic import CONTEXT, embed_texts, new_semantic_encoder
+from nextscale.model.tokenizer import ImageTokenizer
+from nextscale.model.tokenizer.losses import PatchDiscriminator
+from nextscale.model.tokenizer.vision import build_vision_tower
+from nextscale.model.transformer.config import TransformerConfig
+from nextscale.model.transformer.cost import document_flops
+from nextscale.model.transformer.layout import Part, pack
+from nextscale.model.transformer.model import NextScaleTransformer
+
+MOST_TIMED_FLOPS, MOST_TIMED_WEIGHTS = 3e11, 1e8
+"""Larger passes are not tried out: they take the time of their FLOPs in large matrix products."""
+TIMED_SECONDS = 0.3
+
+_VGG_FLOPS_PER_PIXEL = 2 * 15.35e9 / 224**2
+_QWEN_7B, _QWEN_ROWS = re.compile(r"Qwen/Qwen2\.5(-VL)?-7B(-Instruct)?"), 152_064
+
+Build = Callable[[], tuple[nn.Module, Callable[[], Tensor]]]
+"""Makes a network on torch's default device, and its forward pass. A result with a gradient is a loss."""
+
+
+@dataclass(frozen=True)
+class Pass:
+    """One pass through a network, with the backward pass if it learns."""
+
+    flops: float
+    weights: int = 0
+    build: Build | None = None
+    untimed_flops: float = 0
+    """The part of `flops` that `build` leaves out."""
+
+    @cached_property
+    def core_seconds(self) -> float:
+        """The time on one core of this machine."""
+        if self.build is None or self.flops > MOST_TIMED_FLOPS or self.weights > MOST_TIMED_WEIGHTS:
+            return self.flops / core_flops()
+        network, forward = self.build()
+        optimizer = torch.optim.AdamW(network.parameters(), lr=0)
+
+        def step() -> None:
+            _run(forward)
+            optimizer.step()
+            optimizer.zero_grad()
+
+        return _seconds(step) + self.untimed_flops / core_flops()
+
+
+@cache
+def core_flops() -> float:
+    """FLOP/s of one core in a large matrix product."""
+    matrix = torch.ones(1024, 1024)
+    return 2 * 1024**3 / _seconds(lambda: matrix @ matrix)
+
+
+def shapes_of(recipe: Recipe) -> TransformerConfig:
+    """The recipe's transformer. That of the paper is known without asking the hub."""
+    model, tokenizer = recipe.model, preset_config(recipe.tokenizer.preset)
+    if not _QWEN_7B.fullmatch(model.pretrained or ""):
+        return transformer_config(model, load_text(model.text_tokenizer), tokenizer)
+    preset = model.model_copy(update={"pretrained": None, "preset": "7b"})
+    return replace(transformer_config(preset, load_text("builtin"), tokenizer), text_vocabulary=_QWEN_ROWS)
+
+
+def transformer_step(config: TransformerConfig, document: Sequence[Part], copies: int) -> Pass:
+    """Training on a pack of equal documents, by the cost model of packing."""
+
+    def build() -> tuple[nn.Module, Callable[[], Tensor]]:
+        model, batch = NextScaleTransformer(config), pack([document] * copies, config)
+        return model, lambda: model(batch).loss_sum
+
+    return Pass(3 * copies * document_flops(document, config), _transformer_weights(config), build)
+
+
+@cache
+def _transformer_weights(config: TransformerConfig) -> int:
+    with torch.device("meta"):
+        return _weights(NextScaleTransformer(config))
+
+
+@cache
+def tokenizer_pass(
+    preset: str,
+    schedule: ScaleSchedule,
+    task: Literal["encode", "decode", "pixel", "joint", "decoder"],
+    pictures: int = 1,
+    judged: bool = False,
+    perceptual: bool = False,
+) -> Pass:
+    """Encoding or decoding pictures, or a step of a training, which may have a discriminator and LPIPS."""
+    config = preset_config(preset)
+    other = {"pixel": config.pixel_branch(), "decoder": config.enhanced(), "decode": config.enhanced()}
+
+    def build() -> tuple[nn.Module, Callable[[], Tensor]]:
+        tokenizer = ImageTokenizer(other.get(task, config)).requires_grad_(task in ("pixel", "joint"))
+        tokenizer.pixel_decoder.requires_grad_(task != "decode")
+        judge = PatchDiscriminator() if judged else None
+        images_BCHW = torch.rand(pictures, 3, schedule.height, schedule.width)
+
+        def forward() -> Tensor:
+            if task == "decode":
+                return tokenizer.reconstruct(
+                    images_BCHW.new_ones(1, config.codebook_width, *schedule.grids[-1]), schedule
+                )
+            codes_BChw = tokenizer.features(images_BCHW)
+            if not codes_BChw.is_meta:  # the search for codes needs values, and has few FLOPs
+                codes_BChw = tokenizer.quantizer(codes_BChw, schedule.grids).features
+            if task == "encode":
+                return codes_BChw
+            made_BCHW = tokenizer.reconstruct(codes_BChw, schedule)
+            results = [made_BCHW, *(map(judge, (made_BCHW, made_BCHW, images_BCHW)) if judge else ())]
+            if task == "joint" and tokenizer.semantic_decoder and tokenizer.semantic_encoder:
+                results.append(tokenizer.semantic_decoder(codes_BChw[:, : config.semantic_width]))
+                with torch.no_grad():  # the teacher
+                    tokenizer.semantic_encoder(images_BCHW)
+            return torch.stack([result.square().mean() for result in results]).sum()
+
+        return tokenizer, forward
+
+    # VGG-16 sees the picture and its reconstruction, and passes a gradient back to the latter.
+    return counted(build, perceptual * 3 * _VGG_FLOPS_PER_PIXEL * pictures * schedule.height * schedule.width)
+
+
+def semantic_step(recipe: Recipe) -> Pass:
+    """A step of the small semantic encoder's training."""
+    settings, text = recipe.tokenizer.semantic, load_text(recipe.model.text_tokenizer)
+
+    def build() -> tuple[nn.Module, Callable[[], Tensor]]:
+        config = preset_config(recipe.tokenizer.preset)
+        encoder = new_semantic_encoder(config, text, 0)
+        encoder.vision_model = build_vision_tower(config)  # the same without masks, which need values
+        images_BCHW = torch.rand(settings.batch_size, 3, settings.side, settings.side)
+        ids_BT = torch.zeros(settings.batch_size, CONTEXT, dtype=torch.int64)
+        return encoder, lambda: encoder.vision_model(images_BCHW).sum() + embed_texts(encoder, ids_BT).sum()
+
+    return counted(build)
+
+
+def counted(build: Build, untimed_flops: float = 0) -> Pass:
+    """A pass whose FLOPs torch counts."""
+    with torch.device("meta"):
+        network, forward = build()
+    with FlopCounterMode(display=False) as counter:
+        _run(forward)
+    return Pass(counter.get_total_flops() + untimed_flops, _weights(network), build, untimed_flops)
+
+
+def _run(forward: Callable[[], Tensor]) -> None:
+    result = forward()
+    if result.requires_grad:
+        torch.autograd.backward(result)
+
+
+def _weights(network: nn.Module) -> int:
+    return sum(weight.numel() for weight in network.parameters())
+
+
+def _seconds(call: Callable[[], object]) -> float:
+    """Mean seconds of work on one thread, after a warm-up; waiting for a busy core does not count."""
+    with computing_on(1):
+        call()
+        start, calls = time.thread_time(), 0
+        while (spent := time.thread_time() - start) < TIMED_SECONDS or calls < 2:
+            call()
+            calls += 1
+    return spent / calls

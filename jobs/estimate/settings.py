@@ -1,0 +1,35 @@
+"""The recipe's section `expected`, which only `nextscale plan` reads."""
+
+from __future__ import annotations
+
+from pydantic import Field
+
+from nextscale.infra.section import Section
+
+
+class Records(Section):
+    """How many records there are, and what an average one holds."""
+
+    count: float = Field(ge=0)
+    kilobytes: float = Field(default=100, ge=0)
+    megapixels: float = Field(default=0.5, ge=0)
+    """Of all its pictures or frames."""
+    text_tokens: float = Field(default=150, ge=0)
+    per_shard: float = Field(default=2000, ge=0)
+    per_drop: float = Field(default=128_000, ge=0)
+
+    @property
+    def shards(self) -> float:
+        """Units of work."""
+        return max(1, self.count / self.per_shard) if self.per_shard else 1
+
+    @property
+    def drops(self) -> float:
+        """Partitions."""
+        return max(1, self.count / self.per_drop) if self.per_drop else 1
+
+    def times(self, share: float) -> Records:
+        """A share of these records, in as many shards and drops."""
+        return self.model_copy(
+            update={n: getattr(self, n) * share for n in ("count", "per_shard", "per_drop")}
+        )

@@ -1,0 +1,111 @@
+"""The size of a source, from its listing and a few of its records. Nothing is written or fetched."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Iterator, Sequence
+from itertools import groupby, islice
+from operator import attrgetter
+
+import numpy as np
+
+from nextscale.infra.document import Family
+from nextscale.jobs.curate.video.clips import open_video
+from nextscale.jobs.estimate.settings import Records
+from nextscale.jobs.images import DecodeError, decode_reduced
+from nextscale.jobs.models.load import load_text
+from nextscale.jobs.recipe import Recipe
+from nextscale.jobs.sources import AnyRecord, DialogueRecord, EditRecord, TextRecord, VideoRecord, read
+from nextscale.jobs.sources.discover import list_shards
+from nextscale.jobs.sources.settings import Source, UrlSource, part_of
+from nextscale.jobs.sources.shards import Shard
+from nextscale.model.text import TextTokenizer
+
+SHARDS, RECORDS = 4, 16
+"""The sample of each part of a source: the first records of some shards, spread over all."""
+
+_MAX_BYTES = 1 << 30
+_READERS: dict[Family, Callable[[Source, Shard, int], Iterator[AnyRecord]]] = {
+    "understanding": read.read_dialogues,
+    "edit": read.read_edits,
+    "video": read.read_videos,
+    "text": read.read_texts,
+}
+_SIZES = ("kilobytes", "megapixels", "text_tokens")
+
+
+def survey(recipe: Recipe, family: Family) -> Records:
+    """The records of a family's source, or what the recipe expects of it.
+
+    Raises:
+        UserError: the source has nothing to read, or cannot be reached.
+    """
+    if family in recipe.expected:
+        return recipe.expected[family]
+    source = recipe.sources.given()[family]
+    shards, text = list_shards(family, source), load_text(recipe.model.text_tokenizer)
+    found = merged([_part(family, source, list(own), text) for _, own in groupby(shards, attrgetter("part"))])
+    drops = math.ceil(len(shards) / source.drop_shards)
+    return found.model_copy(update={"per_shard": found.count / len(shards), "per_drop": found.count / drops})
+
+
+def merged(parts: Sequence[Records]) -> Records:
+    """Several sets of records as one."""
+    count = sum(part.count for part in parts)
+    means = {name: sum(getattr(p, name) * p.count for p in parts) / (count or 1) for name in _SIZES}
+    shards, drops = sum(part.shards for part in parts), sum(part.drops for part in parts)
+    return Records(count=count, per_shard=count / shards, per_drop=count / drops, **means)
+
+
+def _part(family: Family, source: Source, shards: list[Shard], text: TextTokenizer) -> Records:
+    count: float = sum(shard.records for shard in shards)
+    if isinstance(part_of(source, shards[0].part), UrlSource):
+        return Records(count=count or len(shards) * sum(1 for _ in read.read_links(source, shards[0])))
+    reader = _READERS.get(family, read.read_pictures)
+    if uncounted := [shard for shard in shards if not shard.records]:
+        # Archives do not say how many records they hold: one is read, and the others count by their bytes.
+        one = sorted(uncounted, key=_bytes)[len(uncounted) // 2]
+        count += sum(1 for _ in reader(source, one, _MAX_BYTES)) * sum(map(_bytes, uncounted)) / _bytes(one)
+    spread = shards[:: math.ceil(len(shards) / SHARDS)]
+    sample = (record for shard in spread for record in islice(reader(source, shard, _MAX_BYTES), RECORDS))
+    sizes = [size for record in sample if (size := _sizes(record, text))]
+    return Records(count=count, **dict(zip(_SIZES, np.mean(sizes, axis=0), strict=True)) if sizes else {})
+
+
+def _bytes(shard: Shard) -> int:
+    return max(1, sum(file.bytes for file in shard.files))
+
+
+def _sizes(record: AnyRecord, text: TextTokenizer) -> tuple[float, float, float] | None:
+    """Kilobytes, megapixels and text tokens; None for a record that cannot be read."""
+    if record.reason is not None:
+        return None
+    pictures, words = _content(record)
+    size = sum(map(len, pictures)) + len(words.encode())
+    try:
+        pixels: float = sum(math.prod(decode_reduced(picture, 32)[1:]) for picture in pictures)
+        if isinstance(record, VideoRecord):
+            if record.video is None:
+                return None
+            with open_video(record) as video:
+                pixels = (
+                    video.width
+                    * video.height
+                    * video.fps
+                    * max(0, (record.end or video.seconds or 0) - record.start)
+                )
+    except DecodeError:
+        return None
+    return size / 1e3, pixels / 1e6, len(text.encode(words))
+
+
+def _content(record: AnyRecord) -> tuple[Sequence[bytes], str]:
+    if isinstance(record, TextRecord):
+        return (), record.text or ""
+    if isinstance(record, VideoRecord):
+        return (), record.caption or ""
+    if isinstance(record, DialogueRecord):
+        return record.images, " ".join(turn.text for turn in record.turns)
+    if isinstance(record, EditRecord):
+        return (*record.inputs, record.output or b""), record.instruction or ""
+    return (record.image or b"",), record.caption or ""

@@ -1,0 +1,308 @@
+"""The work of every asset of a recipe: records flow through the graph, and networks see some of them."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Iterable, Mapping
+from dataclasses import dataclass, replace
+from functools import cache, cached_property, partial
+from typing import Any
+
+import numpy as np
+
+from nextscale.infra.document import Family
+from nextscale.jobs.benchmarks.settings import Benchmark
+from nextscale.jobs.benchmarks.suite import load_suite
+from nextscale.jobs.estimate.networks import Pass, semantic_step, shapes_of, tokenizer_pass, transformer_step
+from nextscale.jobs.estimate.rates import Rates
+from nextscale.jobs.estimate.settings import Records
+from nextscale.jobs.estimate.sources import merged
+from nextscale.jobs.pack.mixture import wanted_tokens
+from nextscale.jobs.recipe import Recipe
+from nextscale.jobs.scenes.prompts import fixed_prompts
+from nextscale.jobs.sources.discover import raw_asset
+from nextscale.jobs.train.settings import Stage
+from nextscale.jobs.vlm.settings import Asked
+from nextscale.model.scales import ScaleSchedule, nearest
+from nextscale.model.transformer.config import TransformerConfig
+from nextscale.model.transformer.layout import ImagePart, Part, TextPart, position_count
+
+PICTURES = {"text": 0, "edit": 2, "subject": 2, "video": 2}
+"""In a usual document of a family, if not one."""
+DRAWING = 2 * 2.6 / 3
+"""Drawing a picture over training on it: two forward passes for guidance, at 2.6 times the time of their
+arithmetic (bench/results/generate-cpu.json), against one forward and one backward pass."""
+BYTES_PER_WEIGHT = 4 + 2 * 12
+"""Of a training: the model, and two checkpoints with moments."""
+PUBLISHED_ENCODER = Pass(flops=162e9)
+"""Embedding one picture with a ViT-L/14."""
+_COPY_PICTURES = ("fetch.run", "curate.edit.synthetic", "curate.edit.audit")
+_SCENE_TAGS, _SCENE_PROMPTS = 6, 100
+
+
+@dataclass(frozen=True)
+class Step:
+    """What an estimate needs to know of an asset; see `JobAsset`."""
+
+    key: str
+    job: str
+    """The module below `jobs`."""
+    inputs: tuple[str, ...]
+    """What its records come from."""
+    settings: Any
+    levels: tuple[str, ...]
+    by_drop: bool
+    only_decides: bool
+    writes_documents: bool
+    gpus: float | None
+
+
+@dataclass(frozen=True)
+class Work:
+    """What an asset has to do, wherever it runs."""
+
+    step: Step
+    records: float = 0
+    megapixels: float = 0
+    tokens: float = 0
+    bytes: float = 0
+    passes: tuple[tuple[float, Pass], ...] = ()
+    """How often it runs which network."""
+    answers: float = 0
+    """Of the model that is asked about pictures."""
+    jobs: float = 1
+    """One for each partition."""
+    workers: float = 1
+    """How many can share it, over all partitions."""
+    threads: int = 1
+    is_training: bool = False
+    note: str = ""
+
+
+def work_of(
+    recipe: Recipe, steps: Iterable[Step], sources: Mapping[Family, Records], rates: Rates
+) -> list[Work]:
+    """The work of a recipe's assets, which are given inputs first.
+
+    Raises:
+        UserError: the recipe names an unknown model.
+    """
+    flow = _Flow(recipe, sources, rates)
+    ways: dict[str, Callable[[Step], Work]] = {
+        "semantic.train": flow.semantic,
+        "tokenizer.train": flow.tokenizer,
+        "tokenizer.assess": flow.assess,
+        "extract.run": flow.extract,
+        "pack.run": flow.pack,
+        "train.run": flow.train,
+        "reinforce.run": flow.reinforce,
+        "evaluate.run": flow.evaluate,
+        "benchmarks.draw": flow.benchmark,
+        "benchmarks.prompts": Work,
+        "benchmarks.score": Work,
+        "benchmarks.lmms": partial(Work, note="not included: lmms-eval's tasks"),
+    }
+    return [ways.get(step.job, flow.curate)(step) for step in steps]
+
+
+class _Flow:
+    """Remembers what each asset passes on."""
+
+    def __init__(self, recipe: Recipe, sources: Mapping[Family, Records], rates: Rates) -> None:
+        self._recipe, self._rates = recipe, rates
+        self._kept = {raw_asset(family): records for family, records in sources.items()}
+        self._documents: dict[str, list[Records]] = {}
+        self._pack = cache(self._pack_of)
+
+    def curate(self, step: Step) -> Work:
+        found, rate = merged([self._kept[key] for key in step.inputs]), self._rates.of(step.job)
+        share = _chosen_share(step)
+        kept = self._kept[step.key] = found.times(rate.kept if share is None else share)
+        handled = found if share is None else kept
+        size = rate.bytes * handled.count
+        if step.writes_documents or step.job in _COPY_PICTURES:
+            made_from_one = step.job in ("curate.edit.synthetic", "curate.subject.confirm")
+            size += kept.count * kept.kilobytes * 1e3 * (2 if made_from_one else 1)
+        jobs = found.drops if step.by_drop else 1
+        embedding = getattr(step.settings, "embedding", None) if step.job == "curate.pictures.embed" else None
+        published = embedding and (
+            embedding.encoder.kind == "open_clip" or self._recipe.tokenizer.semantic.pretrained
+        )
+        return Work(
+            step,
+            records=handled.count,
+            megapixels=handled.count * handled.megapixels,
+            bytes=size,
+            passes=((found.count, PUBLISHED_ENCODER),) if published else (),
+            answers=handled.count * sum(isinstance(value, Asked) for _, value in step.settings),
+            jobs=jobs,
+            workers=jobs if step.only_decides else found.shards,
+        )
+
+    def semantic(self, step: Step) -> Work:
+        settings = self._recipe.tokenizer.semantic
+        passes = [(settings.steps, semantic_step(self._recipe))]
+        return _training(step, settings.steps * settings.batch_size, passes, 1, settings.threads)
+
+    def tokenizer(self, step: Step) -> Work:
+        shared, stage = self._recipe.tokenizer, step.settings.stage
+        sizes, steps = shared.batch_sizes(step.settings.levels), stage.steps / len(shared.levels)
+        one = partial(
+            tokenizer_pass,
+            shared.preset,
+            task=step.settings.stage_name,
+            judged=stage.adversarial_start is not None,
+            perceptual=bool(shared.losses.perceptual),
+        )
+        passes = [
+            (steps * shared.workers, one(self._schedule(level), pictures=size // shared.workers))
+            for level, size in zip(shared.levels, sizes, strict=True)
+        ]
+        return _training(step, steps * sum(sizes), passes, shared.workers, shared.threads)
+
+    def assess(self, step: Step) -> Work:
+        pictures = min(step.settings.evaluation.pictures, 0.02 * self._kept[step.inputs[0]].count)
+        both = [one for level in step.settings.levels for one in (self._encode(level), self._decode(level))]
+        return Work(step, records=pictures, passes=tuple((3 * pictures, one) for one in both))
+
+    def extract(self, step: Step) -> Work:
+        family, found = step.inputs[0].partition("/")[0], self._kept[step.inputs[0]]
+        self._documents.setdefault(family, []).append(found)
+        levels = step.levels or tuple(self._recipe.levels)[:1]  # texts are the same at every level
+        tokens = found.count * sum(self._length(family, level) for level in levels)
+        return Work(
+            step,
+            records=found.count * len(levels),
+            tokens=tokens,
+            bytes=self._stored(tokens),
+            passes=tuple((found.count * PICTURES.get(family, 1), self._encode(one)) for one in step.levels),
+            jobs=len(levels) * (found.drops if step.by_drop else 1),
+            workers=min(found.shards, self._recipe.tokens.workers or math.inf),
+        )
+
+    def pack(self, step: Step) -> Work:
+        stage = self._recipe.stages[step.settings.stage_name]
+        families = {(str(one.family), one.level) for one in stage.portions.values()}
+        found = merged([one for family, _ in families for one in self._documents[family]])
+        tokens = self._epoch(stage)
+        is_cut = stage.drops or any(one.has_conditions for one in stage.portions.values())
+        note = "at most: counted without `select` and `drops`" if is_cut else ""
+        return Work(
+            step, found.count, tokens=tokens, bytes=self._stored(tokens), workers=found.shards, note=note
+        )
+
+    def train(self, step: Step) -> Work:
+        stage: Stage = step.settings.stage
+        room, total = stage.packing.max_tokens * stage.packing.fill, sum(stage.mixture.values())
+        asked = stage.tokens or (stage.epochs or 0) * self._epoch(stage)
+        passes, documents, tokens = [], 0.0, 0.0
+        for name, portion in stage.portions.items():
+            family, level, share = str(portion.family), str(portion.level), stage.mixture[name] / total
+            length = self._length(family, level)
+            copies = max(1, int(room // length))
+            packs = share * (stage.steps * stage.packs_per_step or asked / (copies * length))
+            again = 4 / 3 if stage.gradient_checkpointing else 1
+            passes.append((packs * again, self._pack(family, level, copies)))
+            documents, tokens = documents + packs * copies, tokens + packs * copies * length
+        return replace(_training(step, documents, passes, stage.workers, stage.threads), tokens=tokens)
+
+    def reinforce(self, step: Step) -> Work:
+        rl = step.settings.reinforcement
+        pictures, schedule = rl.steps * rl.prompts_per_step * rl.pictures_per_prompt, self._schedule(rl.level)
+        drawn = self._draw(step, pictures * rl.completions, rl.level)
+        prefix = sum(schedule.lengths[: rl.scales]) / schedule.tokens
+        passes = [(pictures * prefix, self._pack("t2i", rl.level, 1)), *drawn.passes]
+        work = _training(step, pictures, passes, rl.workers + rl.rollout_actors, rl.threads)
+        only_scenes = all(reward.kind == "scenes" for reward in rl.rewards.values())
+        return replace(work, tokens=drawn.tokens, note="" if only_scenes else "not included: its judges")
+
+    def evaluate(self, step: Step) -> Work:
+        settings = self._recipe.evaluation
+        prompts = fixed_prompts() if settings.prompts == "scenes" else settings.prompts
+        count = prompts if isinstance(prompts, int) else len(prompts)
+        level = self._recipe.training(step.key.split("/")[1]).level
+        return self._draw(step, count * settings.samples_per_prompt, level)
+
+    def benchmark(self, step: Step) -> Work:
+        _, stage, name = step.key.split("/")
+        settings = self._recipe.benchmarks[name]
+        assert isinstance(settings, Benchmark)
+        suite = load_suite(settings.kind)
+        prompts = min(
+            suite.prompts or _SCENE_TAGS * _SCENE_PROMPTS, _SCENE_TAGS * (settings.limit or math.inf)
+        )
+        work = self._draw(
+            step, prompts * (settings.samples or suite.samples), self._recipe.training(stage).level
+        )
+        return work if settings.kind == "scenes" else replace(work, note="not included: its scorer")
+
+    def _draw(self, step: Step, pictures: float, level: str) -> Work:
+        schedule = self._schedule(level)
+        passes = ((pictures * DRAWING, self._pack("t2i", level, 1)), (pictures, self._decode(level)))
+        size = 1.5 * pictures * schedule.width * schedule.height  # as PNG
+        return Work(step, records=pictures, tokens=pictures * schedule.tokens, bytes=size, passes=passes)
+
+    @cached_property
+    def _config(self) -> TransformerConfig:
+        return shapes_of(self._recipe)
+
+    def _schedule(self, level: str) -> ScaleSchedule:
+        return nearest(self._recipe.levels[level].schedules(), 1, 1)
+
+    def _encode(self, level: str) -> Pass:
+        return tokenizer_pass(self._recipe.tokenizer.preset, self._schedule(level), "encode")
+
+    def _decode(self, level: str) -> Pass:
+        return tokenizer_pass(self._recipe.tokenizer.preset, self._schedule(level), "decode")
+
+    def _pack_of(self, family: str, level: str, copies: int) -> Pass:
+        return transformer_step(self._config, self._document(family, level), copies)
+
+    def _document(self, family: str, level: str) -> list[Part]:
+        """An average document of a family."""
+        words = merged(self._documents.get(family, [self._kept[raw_asset("t2i")]])).text_tokens
+        schedule = self._schedule(level)
+        codes = np.zeros(schedule.tokens, np.int64)
+        return [
+            TextPart([0] * max(1, round(words))),
+            *[ImagePart(schedule, codes, codes)] * PICTURES.get(family, 1),
+        ]
+
+    def _length(self, family: str, level: str) -> int:
+        return position_count(self._document(family, level), self._recipe.model.context_mode)
+
+    def _epoch(self, stage: Stage) -> float:
+        """Tokens of a stage's packs: the scarcest portion limits the others."""
+        available = {
+            name: round(
+                merged(self._documents[str(one.family)]).count * self._length(str(one.family), str(one.level))
+            )
+            for name, one in stage.portions.items()
+        }
+        mixture = {name: stage.mixture[name] for name in available}
+        return sum(wanted_tokens(available, mixture, stage.packing.repeats).values()) * (
+            1 - stage.packing.held_out
+        )
+
+    def _stored(self, tokens: float) -> float:
+        """Bytes of targets and of the inputs that differ from them."""
+        correction = self._recipe.tokens.self_correction
+        return 2 * tokens * (1 + correction.probability * correction.share)
+
+
+def _chosen_share(step: Step) -> float | None:
+    """Documents for each curated picture, for the stages where the recipe says so."""
+    settings = step.settings
+    if step.job == "curate.understanding.write":
+        return float(settings.rewritten + settings.knowledge + settings.inverted)
+    if step.job == "curate.thinking.write":
+        return float(settings.share)
+    return float(settings.synthetic.per_picture) if step.job == "curate.edit.synthetic" else None
+
+
+def _training(
+    step: Step, seen: float, passes: Iterable[tuple[float, Pass]], workers: int, threads: int
+) -> Work:
+    every = tuple(passes)
+    size = BYTES_PER_WEIGHT * every[0][1].weights
+    return Work(step, seen, bytes=size, passes=every, workers=workers, threads=threads, is_training=True)

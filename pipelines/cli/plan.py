@@ -1,0 +1,246 @@
+"""`nextscale plan`: what a recipe will take, and afterwards what it took."""
+
+from __future__ import annotations
+
+import json
+import os
+from collections.abc import Mapping, Sequence
+from dataclasses import asdict
+from typing import TYPE_CHECKING, Annotated
+
+import typer
+
+from nextscale.pipelines.cli.options import HomeOption, JsonOption, RecipeOption, SetOption
+
+if TYPE_CHECKING:
+    from nextscale.jobs.estimate.hours import Cluster, Estimate
+    from nextscale.jobs.estimate.rates import Rates
+    from nextscale.jobs.estimate.work import Work
+    from nextscale.jobs.recipe import Recipe
+    from nextscale.pipelines.cli.workspace import Workspace
+
+PAPER_TOKENS = {
+    "training/alignment": 0.01e12,
+    "training/pretrain_256": 3.4e12,
+    "training/pretrain_512": 1.8e12,
+    "training/pretrain_1024": 0.2e12,
+    "training/continued": 0.2e12,
+    "training/sft": 0.02e12,
+}
+"""Table 2."""
+PAPER_GPUS, PAPER_SPEED = 1024, 2517.4
+"""Section 4, and Table 3: tokens per second and GPU in `pretrain_512`."""
+CORES_PER_GPU = 12
+SUMMED = ("cpu_hours", "gpu_hours", "bytes", "seconds", "money")
+
+
+def plan(
+    recipe: RecipeOption = None,
+    settings: SetOption = None,
+    home: HomeOption = None,
+    gpus: Annotated[
+        int | None,
+        typer.Option(min=0, help="GPUs of the cluster. Default: what the recipe needs, else this machine's."),
+    ] = None,
+    cpus: Annotated[
+        int | None,
+        typer.Option(
+            min=1, help=f"Its cores. Default: this machine's; for a cluster, {CORES_PER_GPU} per GPU."
+        ),
+    ] = None,
+    tflops: Annotated[
+        float | None, typer.Option(min=0.001, help="TFLOP/s that one of your GPUs reached in a training.")
+    ] = None,
+    gpu_price: Annotated[float, typer.Option(min=0, help="Of one GPU for an hour.")] = 0,
+    cpu_price: Annotated[float, typer.Option(min=0, help="Of one core for an hour.")] = 0,
+    storage_price: Annotated[float, typer.Option(min=0, help="Of a terabyte for a month.")] = 0,
+    as_json: JsonOption = False,
+) -> None:
+    """Estimate what a recipe will take: records, tokens, hours of CPUs and GPUs, storage, time and money.
+
+    Lists the sources, reads a few records and times the networks on this machine; nothing is built. What has
+    run in the home is shown beside the estimate. For data that you do not have yet, use the recipe's section
+    `expected`.
+
+    Examples:
+
+    - `nextscale plan --recipe folder --set sources.t2i.uri=./holiday`
+    - `nextscale plan --recipe folder --set expected.t2i.count=1e6 --set sources.subject=null --cpus 64`
+    - `nextscale plan --recipe paper-7b --gpus 1024 --gpu-price 2 --cpu-price 0.03 --storage-price 21`
+    """
+    from rich.console import Console
+
+    from nextscale.pipelines.cli.workspace import draft
+
+    workspace = draft(home, recipe, settings)
+    with Console(stderr=True).status("listing the sources and timing the networks"):
+        from nextscale.jobs.estimate.hours import ASSUMED_TFLOPS, Cluster, estimate
+        from nextscale.jobs.estimate.rates import RATES, Rates
+
+        rates = Rates.model_validate_json(RATES.read_text())
+        works = recipe_work(workspace.recipe, rates)
+        cluster = Cluster(*_size(works, cpus, gpus), tflops or ASSUMED_TFLOPS, cpu_price, gpu_price)
+        rows, took = [estimate(work, cluster, rates) for work in works], _took(workspace)
+    total = {name: sum(getattr(row, name) for row in rows) for name in SUMMED}
+    monthly = total["bytes"] / 1e12 * storage_price
+    if as_json:
+        assets = [asdict(row) | {"took_seconds": took.get(row.asset)} for row in rows]
+        where = asdict(cluster) | {"tflops_assumed": tflops is None}
+        print(json.dumps({"cluster": where, "assets": assets, "total": total | {"storage_monthly": monthly}}))
+        return
+    print(f"{workspace.recipe.name} on {cluster.cpus:,} cores and {cluster.gpus:,} GPUs, asset by asset")
+    _print_table(rows, total, took, "GPU hours" if tflops else "GPU hours\nassumed")
+    if monthly:
+        print(f"storage: {monthly:,.2f} more per month")
+    _print_basis(rows, cluster, rates, tflops is None)
+    _print_comparison(rows, works, took, cluster)
+    if workspace.recipe.name == "paper-7b":
+        _print_paper(rows)
+
+
+def recipe_work(recipe: Recipe, rates: Rates) -> list[Work]:
+    """The work of every asset of a recipe, inputs first.
+
+    Raises:
+        UserError: a source cannot be listed, or a model is unknown.
+    """
+    from nextscale.assets.graph import job_assets
+    from nextscale.assets.partitions import SEPARATOR
+    from nextscale.jobs.estimate.sources import survey
+    from nextscale.jobs.estimate.work import Step, work_of
+
+    steps = (
+        Step(
+            key=asset.key,
+            job=asset.job.removeprefix("nextscale.jobs.").partition(":")[0],
+            inputs=asset.records_from or asset.inputs[:1],
+            settings=asset.settings(recipe, f"{SEPARATOR}{asset.levels[0]}" if asset.levels else None),
+            levels=asset.levels,
+            by_drop=asset.partitioning.startswith("drop"),
+            only_decides=asset.only_decides,
+            writes_documents=bool(asset.tokens),
+            gpus=asset.resources.gpus,
+        )
+        for asset in job_assets(recipe)
+    )
+    return work_of(
+        recipe, steps, {family: survey(recipe, family) for family in recipe.sources.given()}, rates
+    )
+
+
+def _size(works: Sequence[Work], cpus: int | None, gpus: int | None) -> tuple[int, int]:
+    """Cores and GPUs, with the defaults of the options."""
+    import torch
+
+    here = torch.cuda.device_count()
+    if gpus is None:
+        gpus = max(
+            [here, *(int(work.workers) if work.is_training else 1 for work in works if work.step.gpus)]
+        )
+    return cpus or (CORES_PER_GPU * gpus if gpus > here else os.cpu_count() or 1), gpus
+
+
+def _took(workspace: Workspace) -> dict[str, float]:
+    """Seconds of the assets that the home has made for this recipe, summed over their partitions."""
+    from nextscale.assets.build import SECONDS, asset_key
+    from nextscale.assets.locate import latest, latest_by_partition
+    from nextscale.assets.plan import statuses
+    from nextscale.pipelines.cli.workspace import was_begun
+
+    if not was_begun(workspace.home):
+        return {}
+    took = {}
+    with workspace.look_at_instance() as instance:
+        outputs = statuses(workspace.project(), instance)
+        fresh = {(one.asset, one.partition) for one in outputs if one.state == "fresh"}
+        for key in {key for key, _ in fresh} - {one.asset for one in outputs if one.state != "fresh"}:
+            name = asset_key(key)
+            events = [latest(instance, name)] if (key, None) in fresh else latest_by_partition(instance, name)
+            seconds = [one.metadata.get(SECONDS) for one in events if one and (key, one.partition) in fresh]
+            if all(seconds):  # what was only found again has no time
+                took[key] = sum(float(str(one.value)) for one in seconds if one)
+    return took
+
+
+def _print_table(
+    rows: Sequence[Estimate], total: Mapping[str, float], took: Mapping[str, float], gpu_title: str
+) -> None:
+    from nextscale.pipelines.cli.console import make_console, start_table
+
+    lines = [asdict(row) | {"took": took.get(row.asset)} for row in rows]
+    lines.append({"asset": "total", **total, "took": sum(took.values()) if len(took) == len(rows) else None})
+    columns = {
+        "records": ("records", _short),
+        "tokens": ("tokens", _short),
+        "cpu_hours": ("CPU hours", _hours),
+        "gpu_hours": (gpu_title, _hours),
+        "bytes": ("storage", _bytes),
+        "money": ("money", _hours),
+        "seconds": ("time", _time),
+        "took": ("took", _time),
+    }
+    shown = {name: column for name, column in columns.items() if any(line.get(name) for line in lines)}
+    table = start_table(("asset",), [title.replace(" ", "\n") for title, _ in shown.values()])
+    for line in lines:
+        cells = (show(line[name]) if line.get(name) else "" for name, (_, show) in shown.items())
+        table.add_row(line["asset"], *cells, style="bold" if line is lines[-1] else None)
+    make_console().print(table)
+
+
+def _print_basis(rows: Sequence[Estimate], cluster: Cluster, rates: Rates, assumed: bool) -> None:
+    from nextscale.jobs.estimate.hours import ASSUMED_ANSWERS, OTHER_NETWORKS
+
+    print(f"\nCPUs: networks as timed on this machine; the rest, and the shares kept, as on {rates.machine}")
+    if any(row.gpu_hours for row in rows):
+        print(f"GPUs: {cluster.tflops:g} TFLOP/s, {'assumed; see --tflops' if assumed else 'as given'}")
+        print(f"assumed: {OTHER_NETWORKS:.0%} of that outside the stages; {ASSUMED_ANSWERS:g} answers/s")
+    for note in dict.fromkeys(row.note for row in rows if row.note):
+        print(f"{note} ({', '.join(row.asset for row in rows if row.note == note)})")
+
+
+def _print_comparison(
+    rows: Sequence[Estimate], works: Sequence[Work], took: Mapping[str, float], cluster: Cluster
+) -> None:
+    if not took:
+        return
+    planned, spent = sum(row.seconds for row in rows if row.asset in took), sum(took.values())
+    print(f"{len(took)} of {len(rows)} assets have run: planned {_time(planned)}, took {_time(spent)}")
+    for row, work in zip(rows, works, strict=True):
+        if work.step.job == "train.run" and work.step.gpus and row.asset in took:
+            reached = row.flops / 1e12 / took[row.asset] / min(cluster.gpus, work.workers)
+            print(f"{row.asset}, unless it was resumed, reached --tflops {reached:.3g}")
+
+
+def _print_paper(rows: Sequence[Estimate]) -> None:
+    from nextscale.pipelines.cli.console import make_console, start_table
+
+    table = start_table(("beside the paper",), ("tokens", "Table 2", "tokens/s/GPU", "Table 3"))
+    for row in rows:
+        if row.asset in PAPER_TOKENS and row.gpu_hours:
+            speed, known = row.tokens / row.gpu_hours / 3600, row.asset == "training/pretrain_512"
+            tokens = _short(row.tokens), _short(PAPER_TOKENS[row.asset])
+            table.add_row(row.asset, *tokens, f"{speed:,.0f}", f"{PAPER_SPEED:,.0f}" if known else "")
+    print()
+    make_console().print(table)
+    seconds = sum(PAPER_TOKENS.values()) / PAPER_SPEED / PAPER_GPUS
+    print(f"At the speed of Table 3, the paper's {PAPER_GPUS:,} GPUs need {_time(seconds)} for its tokens.")
+    print("It names neither its time nor its kind of GPU.")
+
+
+def _short(number: float, units: Sequence[str] = ("", "k", "M", "B", "T")) -> str:
+    power = next((n for n in range(len(units)) if number < 999.5 * 1000**n), len(units) - 1)
+    return f"{number / 1000**power:.3g}{units[power]}" if power else f"{number:.0f}{units[0]}"
+
+
+def _bytes(number: float) -> str:
+    return _short(number, (" B", " kB", " MB", " GB", " TB", " PB"))
+
+
+def _hours(number: float) -> str:
+    return _short(number) if number >= 100 else f"{number:.{1 if number >= 1 else 3}f}"
+
+
+def _time(seconds: float) -> str:
+    units = {"days": 86_400, "h": 3600, "min": 60}
+    unit = next((name for name, length in units.items() if seconds >= 2 * length), "s")
+    return f"{seconds / units.get(unit, 1):,.1f} {unit}"

@@ -1,0 +1,91 @@
+"""`nextscale plan`: sizes of sources, FLOPs, hours and money. How near its times are is for bench/plan.py."""
+
+from __future__ import annotations
+
+import json
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+import torch
+from PIL import Image
+
+from nextscale.infra.errors import UserError
+from nextscale.jobs.estimate.hours import Cluster, estimate
+from nextscale.jobs.estimate.networks import Pass, counted
+from nextscale.jobs.estimate.rates import Rate, Rates
+from nextscale.jobs.estimate.settings import Records
+from nextscale.jobs.estimate.sources import survey
+from nextscale.jobs.estimate.work import Step, Work
+from nextscale.pipelines.cli.plan import PAPER_TOKENS, plan
+from nextscale.pipelines.cli.workspace import draft
+
+STEP = Step("a", "train.run", (), None, (), False, False, False, 0)
+RATES = Rates(workers_start=20, jobs={"train.run": Rate(start=10, per_record=0.01, per_megapixel=0.1)})
+
+
+def surveyed(family: str, source: str) -> Records:
+    return survey(draft("unused", "demo", [f"sources.{family}={source}"]).recipe, family)
+
+
+def test_a_mix_is_weighted_by_its_records_and_damaged_ones_have_no_size(tmp_path: Path) -> None:
+    for number in range(9):
+        Image.new("RGB", (1000, 500)).save(tmp_path / f"{number}.jpg")
+    (tmp_path / "0.png").write_bytes(b"no picture")
+    parts = f"a: {{kind: folder, uri: {tmp_path}}}, b: {{kind: scenes, count: 30, size: 100}}"
+    found = surveyed("t2i", f"{{kind: mix, parts: {{{parts}}}}}")
+    assert (found.count, found.shards) == (40, 2)
+    assert found.megapixels == pytest.approx((10 * 0.5 + 30 * 0.01) / 40)
+
+
+def test_files_that_do_not_say_their_records_count_by_their_bytes(tmp_path: Path) -> None:
+    for lines in (0, 10, 200, 3000):
+        (tmp_path / f"{lines}.jsonl").write_text((json.dumps({"text": "a red circle"}) + "\n") * lines)
+    assert surveyed("text", f"{{kind: jsonl, uri: {tmp_path}}}").count == pytest.approx(3210, abs=1)
+
+
+def test_a_missing_source_is_named(tmp_path: Path) -> None:
+    with pytest.raises(UserError, match="no such folder"):
+        surveyed("t2i", f"{{kind: folder, uri: {tmp_path}/none}}")
+
+
+def test_flops_of_a_network_too_large_to_allocate() -> None:
+    def build():
+        layer, x = torch.nn.Linear(10**6, 10**6, bias=False), torch.ones(5, 10**6, requires_grad=True)
+        return layer, lambda: layer(x).sum()
+
+    assert counted(build).flops == 6 * 5 * 10**12
+
+
+@pytest.mark.parametrize(("cpus", "seconds"), [(1, 3610), (4, 910), (8, 460), (1000, 460)])
+def test_cores_help_until_each_shard_has_one(cpus: int, seconds: int) -> None:
+    work = Work(STEP, records=260_000, megapixels=10_000, workers=8)
+    found = estimate(work, Cluster(cpus, gpus=8, cpu_price=3600), RATES)
+    assert (found.seconds, found.money, found.gpu_hours) == pytest.approx((seconds, 3610, 0))
+
+
+def test_a_training_takes_the_gpus_that_it_names() -> None:
+    work = Work(replace(STEP, gpus=1), passes=((3600, Pass(8e14)),), workers=4, is_training=True)
+    found = estimate(work, Cluster(64, gpus=16, tflops=100, gpu_price=2), RATES)
+    assert (found.gpu_hours, found.money, found.seconds) == pytest.approx((8, 16, 7230))
+    for gpus in (0, 3):
+        with pytest.raises(UserError, match=f"needs GPUs: 4, but the cluster has {gpus}"):
+            estimate(work, Cluster(64, gpus), RATES)
+
+
+def test_the_papers_recipe_needs_no_data_and_writes_nothing(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    small_tokenizer = ["tokenizer.preset=tiny", "tokenizer.level='256'"]
+    plan("paper-7b", small_tokenizer, str(tmp_path), as_json=True)
+    found = json.loads(capsys.readouterr().out)
+    rows = {row["asset"]: row for row in found["assets"]}
+    assert {name: rows[name]["tokens"] for name in PAPER_TOKENS} == pytest.approx(PAPER_TOKENS)
+    # The rule of thumb: 6 FLOPs per weight and token, 8 with checkpointing; 7.2B weights are no embeddings.
+    for name, flops in {"training/alignment": 6, "training/pretrain_256": 8}.items():
+        hours = flops * 7.2e9 * PAPER_TOKENS[name] / 400e12 / 3600
+        assert rows[name]["gpu_hours"] == pytest.approx(hours, rel=0.03)
+    plan("paper-7b", small_tokenizer, str(tmp_path), gpu_price=2)
+    shown = capsys.readouterr().out
+    assert all(words in shown for words in ("1,024 GPUs", "assumed; see --tflops", "2,517", "money"))
+    assert not list(tmp_path.iterdir())
