@@ -1,4 +1,4 @@
-.PHONY: setup demo ui test chaos cluster-test lint bench lock
+.PHONY: setup demo ui test chaos cluster-test deploy-test image lint bench lock
 VENV := .venv
 BIN := $(VENV)/bin
 HOME_DIR ?= $(CURDIR)/.nextscale
@@ -26,6 +26,12 @@ chaos: setup  ## test kills, faults and training on several workers; slower than
 
 cluster-test: setup  ## run a recipe on several hosts that fail; needs Linux, root, iproute2, PostgreSQL and rclone
 	$(BIN)/python -m pytest -q --capture=no -m cluster tests/cluster
+
+deploy-test: setup  ## run what infra/deploy describes, without a container engine; see docs/kubernetes.md
+	$(BIN)/python -m pytest -v -m deploy tests/deploy
+
+image:  ## build the last commit as nextscale:<commit>
+	git archive HEAD | docker build --file infra/deploy/Dockerfile --tag nextscale:$$(git rev-parse --short=12 HEAD) -
 
 lint: setup
 	$(BIN)/ruff check .

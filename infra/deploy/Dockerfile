@@ -1,0 +1,30 @@
+# `make image` builds the last commit as nextscale:<commit>.
+# One image for Dagster, its proxy and all of Ray's nodes. torch brings CUDA; the host has the driver.
+FROM debian:bookworm-slim
+
+# torch.compile needs a compiler and Python's headers. tini collects the processes that runs leave behind.
+RUN apt-get update \
+ && DEBIAN_FRONTEND=noninteractive apt-get install --yes --no-install-recommends \
+    ca-certificates g++ nginx openssl python3-dev python3-venv tini \
+ && rm -r /var/lib/apt/lists/* \
+ && useradd --uid 1000 --create-home nextscale \
+ && python3 -m venv /opt/venv \
+ && /opt/venv/bin/pip install --no-cache-dir uv==0.13.15
+ENV PATH=/opt/venv/bin:/usr/sbin:/usr/bin VIRTUAL_ENV=/opt/venv UV_LINK_MODE=copy
+
+WORKDIR /opt/nextscale
+COPY pyproject.toml requirements.lock ./
+RUN --mount=type=cache,target=/root/.cache/uv \
+    uv pip install --compile-bytecode --constraint requirements.lock --requirements pyproject.toml \
+    --extra postgres --extra videos --extra diffusion
+COPY . ./
+RUN uv pip install --no-cache --no-deps --no-build-isolation --editable . && python -m compileall -q .
+
+# Some clouds mount the GPU's driver here, and do not tell the linker.
+ENV LD_LIBRARY_PATH=/usr/local/nvidia/lib64
+# A number, so that Kubernetes can see that it is not root.
+USER 1000
+WORKDIR /home/nextscale
+ENV HOME=/home/nextscale PYTHONUTF8=1 PYTHONUNBUFFERED=1 RAY_USAGE_STATS_ENABLED=0
+ENTRYPOINT ["tini", "--"]
+CMD ["nextscale", "--help"]
