@@ -15,7 +15,7 @@ import dagster as dg
 from nextscale.assets.build import asset_key
 from nextscale.assets.graph import job_assets, select
 from nextscale.assets.job_asset import JobAsset
-from nextscale.assets.locate import current_drops, data_version
+from nextscale.assets.locate import current_drops, data_version, data_versions
 from nextscale.assets.plan import StageStatus, statuses
 from nextscale.assets.project import Project
 from nextscale.assets.sources import raw_key
@@ -82,7 +82,8 @@ def _state(project: Project, instance: dg.DagsterInstance, assets: Sequence[JobA
     """A hash that changes with the recipe, the data and the trained weights, but not as outputs are made."""
     families = {asset.family for asset in assets}
     drops = {family: keys for family, keys in current_drops(instance).items() if family in families}
-    data = {drop: data_version(instance, raw_key(f), drop) for f, keys in drops.items() for drop in keys}
+    versions = {family: data_versions(instance, raw_key(family)) for family in drops}
+    data = {drop: versions[f].get(drop) for f, keys in drops.items() for drop in keys}
     weights = {a.key: data_version(instance, asset_key(a.key)) for a in assets if a.job in TRAININGS}
     code = {asset.key: asset.code_version(project.recipe) for asset in assets}
     return digest({"code": code, "data": data, "weights": weights})[:16]

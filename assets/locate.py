@@ -19,10 +19,13 @@ from nextscale.assets.partitions import DROPS, Drops, Partitioning, partition_ke
 from nextscale.assets.project import Project
 from nextscale.infra.document import Family
 from nextscale.infra.errors import UserError
-from nextscale.infra.manifest import Manifest, find_manifest
+from nextscale.infra.manifest import Manifest, digest, find_manifest
 from nextscale.jobs.sources.discover import raw_asset, raw_outputs
 
 _AT_ONCE = 32
+
+MOST_HASHES = 64
+"""A fingerprint covers all earlier drops, but with no more hashes than this: one stands for the oldest."""
 
 
 class NotReadyError(UserError):
@@ -37,8 +40,20 @@ class Place:
     partition: str | None
     folder: str
     fingerprint: str
-    inputs: dict[str, list[str]]
+    upstream: dict[str, list[str]]
+    """The folders of other assets, by key."""
     find: Callable[[str], Manifest | None] = field(default=find_manifest, repr=False, compare=False)
+    previous: Place | None = field(default=None, repr=False, compare=False)
+    """If the asset reads its own outputs for earlier drops: the last of them."""
+
+    @property
+    def inputs(self) -> dict[str, list[str]]:
+        """All folders that it is made from. Not kept: each drop would hold a list of all earlier ones."""
+        earlier, place = [], self.previous
+        while place is not None:
+            earlier.append(place.folder)
+            place = place.previous
+        return self.upstream | ({self.asset.key: earlier[::-1]} if self.asset.earlier_drops else {})
 
     @cached_property
     def manifest(self) -> Manifest | None:
@@ -61,6 +76,8 @@ class Locator:
         self._places: dict[tuple[str, str | None], Place] = {}
         self._listings: dict[Family, dict[str, str]] = {}
         self._raw: dict[str, tuple[str, str]] = {}
+        self._numbers = {drop: number for some in drops.values() for number, drop in enumerate(some)}
+        self._chains: dict[str, list[tuple[Place | None, list[str]]]] = {}
 
     def place(self, key: str, partition: str | None = None) -> Place:
         """The place of one output.
@@ -88,14 +105,25 @@ class Locator:
                 fix = f"Discover {raw_asset(family)}"
                 raise NotReadyError("no data has been discovered yet", describe(asset.key, partition), fix)
             found[key] = [self._finished(key, one) for one in keys]
-        if asset.earlier_drops:
-            found[asset.key] = [self._finished(asset.key, drop) for drop in self._before(asset, partition)]
         recipe = self.project.recipe
         hashes = {key: [content for _, content in pairs] for key, pairs in found.items()}
+        previous = None
+        if asset.earlier_drops:
+            previous, hashes[asset.key] = self._earlier(asset, self._numbers[str(partition)])
         name = asset.fingerprint(recipe, partition, hashes)
         folder = asset.folder(self.project.home, partition, name)
         inputs = {key: [place for place, _ in pairs] for key, pairs in found.items()}
-        return Place(asset, partition, folder, name, inputs, self.project.find_manifest)
+        return Place(asset, partition, folder, name, inputs, self.project.find_manifest, previous)
+
+    def _earlier(self, asset: JobAsset, count: int) -> tuple[Place | None, list[str]]:
+        """Of an asset's first `count` outputs: the last, and hashes that cover the content of all."""
+        chain = self._chains.setdefault(asset.key, [(None, [])])
+        while len(chain) <= count:
+            drop, (_, hashes) = self._drops[asset.family][len(chain) - 1], chain[-1]
+            _, content = self._finished(asset.key, drop)
+            older = hashes if len(hashes) < MOST_HASHES else [digest(hashes)]
+            chain.append((self.place(asset.key, drop), [*older, content]))
+        return chain[count]
 
     def read_by(self, asset: JobAsset, partition: str | None) -> list[tuple[JobAsset, str | None]]:
         """The assets and partitions that an output is made from, except raw data, which no job makes."""
@@ -106,8 +134,7 @@ class Locator:
 
     def _before(self, asset: JobAsset, partition: str | None) -> list[str]:
         """The drops before an asset's partition."""
-        drops = self._drops[asset.family]
-        return drops[: drops.index(str(partition))]
+        return self._drops[asset.family][: self._numbers[str(partition)]]
 
     def _partitions(self, asset: JobAsset, partition: str | None, key: str) -> list[str | None]:
         """The partitions of an input that an output is made from.
@@ -219,6 +246,13 @@ def data_version(instance: dg.DagsterInstance, key: dg.AssetKey, partition: str 
     """The data version of the latest materialization, or None if there is none."""
     event = latest(instance, key, partition)
     return (event.tags or {}).get("dagster/data_version") if event else None
+
+
+def data_versions(instance: dg.DagsterInstance, key: dg.AssetKey) -> dict[str, str]:
+    """The same for every partition that has one, in one query."""
+    kind, tag = dg.DagsterEventType.ASSET_MATERIALIZATION, "dagster/data_version"
+    found = instance.event_log_storage.get_latest_tags_by_partition(key, kind, [tag])
+    return {partition: tags[tag] for partition, tags in found.items()}
 
 
 def describe(key: str, partition: str | None) -> str:

@@ -79,12 +79,12 @@ def materialize_stale(
     jobs = {asset.key: name for name, members in grouped(everything).items() for asset in members}
     end_killed_runs(instance)
     drops = drops or report_drops(project, instance, families_read(everything, assets))
+    locator = Locator(project, current_drops(instance))
     # Neighbouring assets with the same partitioning are made in one run for each partition and Dagster job.
     groups = groupby(assets, key=lambda asset: (asset.partitioning, asset.family, asset.levels))
     for (kind, family, levels), neighbours in groups:
         members = list(neighbours)
         for partition in partition_keys(kind, levels, drops[family]):
-            locator = Locator(project, current_drops(instance))
             states = {asset.key: _status(instance, locator, asset, partition).state for asset in members}
             stale = [asset for asset in members if states[asset.key] != "fresh"]
             for asset in members:
@@ -99,6 +99,7 @@ def materialize_stale(
                 project.launcher.require_ready(project.home, any(asset.resources.gpus for asset in later))
             for job, together in groupby(stale, key=lambda asset: jobs[asset.key]):
                 yield from _materialize(job, list(together), partition, project, instance, graph)
+                locator = Locator(project, current_drops(instance))
 
 
 def statuses(project: Project, instance: dg.DagsterInstance) -> list[StageStatus]:
@@ -137,7 +138,7 @@ def _status_after(
     tags = event.tags or {}
     made = (tags.get("dagster/data_version"), tags.get("dagster/code_version"))
     state: State = "stale"
-    if made == (place.manifest.hash, asset.code_version(locator.project.recipe)):
+    if made == (place.content, asset.code_version(locator.project.recipe)):
         state = "fresh" if tags.get(CHECKS_TAG) == "passed" else "failed"
     return StageStatus(asset.key, partition, state, place.manifest.counts, place.folder)
 

@@ -6,14 +6,17 @@ from collections.abc import Collection
 
 import dagster as dg
 
-from nextscale.assets.locate import current_drops, data_version
+from nextscale.assets.locate import current_drops, latest_by_partition
 from nextscale.assets.metadata import output_metadata, page_description
 from nextscale.assets.partitions import DROPS, Drops
 from nextscale.assets.project import Project
 from nextscale.infra.document import Family
 from nextscale.infra.manifest import read_manifest
 from nextscale.jobs.recipe import Recipe
-from nextscale.jobs.sources.discover import discover, raw_asset, raw_output, raw_outputs
+from nextscale.jobs.sources.discover import discover, raw_asset, raw_outputs
+
+_AT_ONCE = 10_000
+"""Dagster adds partitions in one statement, and SQLite may allow only 32,766 values in it."""
 
 _WORDS: dict[Family, str] = {
     "t2i": "Pictures with captions",
@@ -60,24 +63,35 @@ def report_drops(
     found = discover(project.recipe, project.home, families)
     known = current_drops(instance)
     for family in DROPS if families is None else families:
-        drops = found.get(family, [])
-        name = str(DROPS[family].name)
-        instance.add_dynamic_partitions(name, [drop for drop in drops if drop not in known[family]])
-        for drop in set(known[family]) - set(drops):
-            instance.delete_dynamic_partition(name, drop)
-        for drop in drops:
-            folder = raw_output(project.recipe, project.home, family, drop)
-            manifest = read_manifest(folder)
-            if data_version(instance, raw_key(family), drop) != manifest.hash:
-                instance.report_runless_asset_event(
-                    dg.AssetMaterialization(
-                        raw_key(family),
-                        partition=drop,
-                        metadata=output_metadata(raw_asset(family), folder, manifest),
-                        tags={"dagster/data_version": manifest.hash},
-                    )
-                )
+        drops, old = found.get(family, []), set(known[family])
+        _add_drops(instance, family, [drop for drop in drops if drop not in old])
+        for drop in old - set(drops):
+            instance.delete_dynamic_partition(str(DROPS[family].name), drop)
+        if drops:
+            _report_listings(project, instance, family)
     return current_drops(instance)
+
+
+def _add_drops(instance: dg.DagsterInstance, family: Family, drops: list[str]) -> None:
+    for start in range(0, len(drops), _AT_ONCE):
+        instance.add_dynamic_partitions(str(DROPS[family].name), drops[start : start + _AT_ONCE])
+
+
+def _report_listings(project: Project, instance: dg.DagsterInstance, family: Family) -> None:
+    """Report the listings that Dagster does not know by their fingerprints; the others are not read."""
+    events = latest_by_partition(instance, raw_key(family))
+    known = {event.partition: name.value for event in events if (name := event.metadata.get("fingerprint"))}
+    for drop, folder in raw_outputs(project.recipe, project.home, family).items():
+        if known.get(drop) != folder.rpartition("/")[2]:
+            manifest = read_manifest(folder)
+            instance.report_runless_asset_event(
+                dg.AssetMaterialization(
+                    raw_key(family),
+                    partition=drop,
+                    metadata=output_metadata(raw_asset(family), folder, manifest),
+                    tags={"dagster/data_version": manifest.hash},
+                )
+            )
 
 
 def restore_drops(project: Project, instance: dg.DagsterInstance) -> None:
@@ -88,4 +102,4 @@ def restore_drops(project: Project, instance: dg.DagsterInstance) -> None:
     known = current_drops(instance)
     for family in project.recipe.sources.given():
         if not known[family] and (drops := raw_outputs(project.recipe, project.home, family)):
-            instance.add_dynamic_partitions(str(DROPS[family].name), list(drops))
+            _add_drops(instance, family, list(drops))

@@ -152,7 +152,7 @@ def assets(recipe: Recipe, listed: str) -> list[JobAsset]:
             DeduplicateSettings(duplicates=curation.duplicates, captions=captions),
             "Pictures that are in no earlier drop.",
             (UNIQUE_IDS, EARLIER_COPIES),
-            earlier_drops=True,
+            earlier_drops=curation.across_drops,
             only_decides=True,
         ),
         stage(
@@ -201,7 +201,7 @@ def _earlier_copies(output: Published) -> Verdict:
     copies.pop(None, None)
     kept_ids, wanted = set(output.kept()["sample_id"].to_pylist()), set(copies)
     problems = []
-    for folder in output.inputs[output.manifest.asset]:
+    for folder in output.inputs.get(output.manifest.asset, []):
         looks = read_table(storage.join(folder, "data/looks.parquet"), ["sample_id"])
         ids = set(looks["sample_id"].to_pylist())
         problems += [f"{id_:016x} was already kept in an earlier drop" for id_ in sorted(kept_ids & ids)]

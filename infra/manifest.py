@@ -18,7 +18,7 @@ import io
 import json
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
-from typing import Any
+from typing import IO, Any
 
 import pyarrow as pa
 import pyarrow.parquet as pq
@@ -136,7 +136,7 @@ class Output:
         found = {}
         for file in storage.list_files(storage.join(self.uri, "units")):
             with suppress(ValidationError):
-                receipt = Receipt.model_validate_json(storage.read_bytes(file.uri))
+                receipt = Receipt.model_validate_json(storage.find_bytes(file.uri) or b"")
                 found[receipt.unit] = receipt
         return found
 
@@ -166,7 +166,8 @@ _FILE_SCHEMA = pa.schema(
 
 def find_manifest(uri: str) -> Manifest | None:
     """The manifest of an output folder, or None if the stage is not finished."""
-    return read_manifest(uri) if storage.exists(storage.join(uri, MANIFEST)) else None
+    data = storage.find_bytes(storage.join(uri, MANIFEST))
+    return None if data is None else _manifest(uri, data)
 
 
 def read_manifest(uri: str) -> Manifest:
@@ -175,7 +176,12 @@ def read_manifest(uri: str) -> Manifest:
     Raises:
         UserError: the manifest is missing or damaged, or another version of this software wrote it.
     """
-    table, header = _read(uri)
+    # If there is none, the second attempt says why.
+    return find_manifest(uri) or _manifest(uri, storage.read_bytes(storage.join(uri, MANIFEST)))
+
+
+def _manifest(uri: str, data: bytes) -> Manifest:
+    table, header = _read(uri, io.BytesIO(data))
     try:
         return Manifest(files=tuple(FileEntry(**row) for row in table.to_pylist()), **header)
     except (ValueError, TypeError) as error:
@@ -188,14 +194,15 @@ def read_files(uri: str, columns: list[str]) -> pa.Table:
     Raises:
         UserError: see `read_manifest`.
     """
-    return _read(uri, columns)[0]
+    with storage.open_input(storage.join(uri, MANIFEST)) as stream:
+        return _read(uri, stream, columns)[0]
 
 
-def _read(uri: str, columns: list[str] | None = None) -> tuple[pa.Table, dict[str, Any]]:
+def _read(uri: str, stream: IO[bytes], columns: list[str] | None = None) -> tuple[pa.Table, dict[str, Any]]:
     """The list of files, and the other fields of a manifest."""
     path = storage.join(uri, MANIFEST)
     try:
-        table = read_table(path, columns)
+        table = _table(stream, columns)
         header = json.loads(table.schema.metadata[_KEY])
         version = header.pop("schema_version")
     except (ValueError, TypeError, LookupError) as error:
@@ -226,5 +233,9 @@ def table_bytes(table: pa.Table, group_rows: int | None = None) -> bytes:
 def read_table(uri: str, columns: list[str] | None = None) -> pa.Table:
     """A Parquet file from local or S3 storage."""
     with storage.open_input(uri) as stream:
-        # On this thread: an Arrow thread that releases the stream while Python exits aborts the process.
-        return pq.ParquetFile(stream).read(columns=columns, use_threads=False)
+        return _table(stream, columns)
+
+
+def _table(stream: IO[bytes], columns: list[str] | None) -> pa.Table:
+    # On this thread: an Arrow thread that releases the stream while Python exits aborts the process.
+    return pq.ParquetFile(stream).read(columns=columns, use_threads=False)

@@ -155,6 +155,19 @@ def read_bytes(uri: str, limit: int | None = None) -> bytes:
     return _guard(uri, read)
 
 
+def find_bytes(uri: str) -> bytes | None:
+    """A small file, or None if there is none. On S3 this is one request."""
+
+    def read(fs: Any, path: str) -> bytes | None:
+        try:
+            # To read in parallel, s3fs would first ask for the size.
+            return bytes(fs.cat_file(path, max_concurrency=1)) if is_remote(uri) else Path(path).read_bytes()
+        except (FileNotFoundError, NotADirectoryError, IsADirectoryError):
+            return None
+
+    return _guard(uri, read)
+
+
 def read_range(uri: str, start: int, length: int) -> bytes:
     """Read `length` bytes from offset `start`, without the rest of the file."""
     return _guard(uri, lambda fs, path: bytes(fs.cat_file(path, start=start, end=start + length)))
@@ -179,11 +192,7 @@ def list_files(uri: str) -> list[FileInfo]:
 
     def find(fs: Any, path: str) -> list[FileInfo]:
         base = path.rstrip("/") + "/"
-        if is_remote(uri):
-            found = fs.find(path, detail=True).items()
-            files = [(name, int(info["size"]), _version(info)) for name, info in found]
-        else:
-            files = list(_walk(path))
+        files = _objects(fs, base) if is_remote(uri) else _walk(path)
         rows = [(name[len(base) :], size, mark) for name, size, mark in files if name.startswith(base)]
         if hidden := [
             name for name, *_ in rows if is_leftover(name) and not any(own in name for own in _OWN)
@@ -300,6 +309,22 @@ def _publish_local(path: Path, parts: Sequence[bytes | memoryview]) -> None:
     except BaseException:
         temporary.unlink(missing_ok=True)
         raise
+
+
+def _objects(fs: Any, folder: str) -> Iterator[tuple[str, int, str]]:
+    """Path, size and version of every object below a folder on S3, page by page.
+
+    The `find` of s3fs compares each subfolder with all others.
+    """
+    bucket, _, prefix = folder.partition("/")
+    wanted = {"Bucket": bucket, "Prefix": prefix}
+    while True:
+        page = fs.call_s3("list_objects_v2", **wanted)
+        for one in page.get("Contents", ()):
+            yield f"{bucket}/{one['Key']}", one["Size"], _version(one)
+        if not page.get("IsTruncated"):
+            return
+        wanted["ContinuationToken"] = page["NextContinuationToken"]
 
 
 def _walk(root: str) -> Iterator[tuple[str, int, str]]:

@@ -55,8 +55,8 @@ def finished(places: Sequence[Place], recipe: Recipe) -> Home:
 
 
 def input_folders(place: Place) -> list[str]:
-    """Folders that an output was made from."""
-    return [folder for folders in place.inputs.values() for folder in folders]
+    """Folders that an output's records came from; earlier drops are only compared with."""
+    return [folder for folders in place.upstream.values() for folder in folders]
 
 
 def is_first(place: Place) -> bool:

@@ -19,7 +19,7 @@ from nextscale.infra import storage
 from nextscale.infra.catalogue import Counts
 from nextscale.infra.document import Family
 from nextscale.infra.errors import UserError
-from nextscale.infra.manifest import Manifest, Output, digest, find_manifest, fingerprint
+from nextscale.infra.manifest import MANIFEST, Manifest, Output, digest, fingerprint
 from nextscale.infra.storage import FileInfo
 from nextscale.jobs.places import as_compared
 from nextscale.jobs.recipe import Recipe
@@ -73,7 +73,8 @@ def discover(recipe: Recipe, home: str, families: Container[Family] | None = Non
         shards = list_shards(family, source)
         size = source.drop_shards
         drops = {f"{family}-{n // size:04d}": shards[n : n + size] for n in range(0, len(shards), size)}
-        current = {drop: _publish(home, family, source, drop, members) for drop, members in drops.items()}
+        stored = {file.uri for file in storage.list_files(storage.join(home, raw_asset(family)))}
+        current = {drop: _publish(home, family, source, drop, some, stored) for drop, some in drops.items()}
         text = json.dumps(current, indent=1, sort_keys=True)
         storage.publish_bytes(_current_uri(home, family, source), text.encode())
         found[family] = list(drops)
@@ -182,8 +183,10 @@ def _without_tools(files: list[FileInfo], root: str) -> list[FileInfo]:
     return left
 
 
-def _publish(home: str, family: Family, source: Source, drop: str, shards: list[Shard]) -> str:
-    """Publish one drop's listing, if it is new; return its fingerprint."""
+def _publish(
+    home: str, family: Family, source: Source, drop: str, shards: list[Shard], stored: Container[str]
+) -> str:
+    """Publish one drop's listing, unless it is among the `stored` files; return its fingerprint."""
     asset = raw_asset(family)
     listed = [
         f"{shard.name} {shard.start} {shard.records} {file.uri} {file.bytes} {file.version}"
@@ -192,7 +195,7 @@ def _publish(home: str, family: Family, source: Source, drop: str, shards: list[
     ]
     name = fingerprint(asset, VERSION, as_compared(source), {"files": listed})
     output = Output(storage.join(home, asset, drop, name))
-    if find_manifest(output.uri) is None:
+    if storage.join(output.uri, MANIFEST) not in stored:
         entry = publish_shards(output, shards)
         # If any shard's record count is unknown before it is read, the listing counts none.
         records = sum(shard.records for shard in shards) if all(shard.records for shard in shards) else 0

@@ -30,11 +30,14 @@ _LINE_BYTES = 4 * MAX_CAPTION_BYTES
 def list_shards(_source: JsonlSource, files: Sequence[FileInfo]) -> list[Shard]:
     """One shard per list. Its version also covers all files below its folder, as it may name them."""
     lists = [file for file in files if is_jsonl(file.uri)]
-    named = [f"{file.uri} {file.bytes} {file.version}" for file in files if not is_jsonl(file.uri)]
-    below = {
-        folder: digest([one.removeprefix(f"{folder}/") for one in named if one.startswith(f"{folder}/")])
-        for folder in {_folder(file.uri) for file in lists}
-    }
+    named: dict[str, list[str]] = {_folder(file.uri): [] for file in lists}
+    for file in files:
+        folder = "" if is_jsonl(file.uri) else file.uri
+        while "/" in folder:
+            folder = folder.rpartition("/")[0]
+            if folder in named:
+                named[folder].append(f"{file.uri[len(folder) + 1 :]} {file.bytes} {file.version}")
+    below = {folder: digest(lines) for folder, lines in named.items()}
     return [
         Shard(f"{number:06d}", (replace(file, version=digest([file.version, below[_folder(file.uri)]])),))
         for number, file in enumerate(lists)

@@ -14,6 +14,7 @@ from nextscale.pipelines.cli.options import HomeOption, JsonOption
 
 if TYPE_CHECKING:
     from nextscale.assets.plan import StageStatus
+    from nextscale.assets.project import Project
 
 ROOM_FOR_SIZES = 110
 """Minimum terminal width, in columns, to show files and bytes next to the counts."""
@@ -44,7 +45,8 @@ def status(home: HomeOption = None, as_json: JsonOption = False) -> None:
 
     workspace = resume(home)
     with workspace.look_at_instance() as instance:
-        rows = [(output, _published(output)) for output in statuses(workspace.project(), instance)]
+        project = workspace.project()
+        rows = [(output, _published(project, output)) for output in statuses(project, instance)]
     if as_json:
         assets = [
             {
@@ -82,14 +84,14 @@ def status(home: HomeOption = None, as_json: JsonOption = False) -> None:
         print(f"the latest: {posixpath.dirname(pictures[-1])}")
 
 
-def _published(output: StageStatus) -> dict[str, Any]:
+def _published(project: Project, output: StageStatus) -> dict[str, Any]:
     """Number and size of an output's files, its pictures, and where it stands if it is a training that has
     begun and not finished."""
-    from nextscale.infra.manifest import Output, find_manifest
+    from nextscale.infra.manifest import Output
     from nextscale.jobs.train.progress import read_standing
 
     folder = output.folder
-    manifest = find_manifest(folder) if folder else None
+    manifest = project.find_manifest(folder) if folder else None
     files = manifest.files if manifest else ()
     pictures = sorted(Output(folder).pictures().values()) if folder else []
     is_training = output.asset.startswith(("training/", "tokenizer/"))

@@ -45,7 +45,7 @@ def run(spec: JobSpec[DeduplicateSettings], report: Reporter) -> Manifest:
     catalogue = kept_rows(read_catalogue(folder))
     scores = read_scores(scored, SCORES_SCHEMA, ("thumbnail",))
     scores = scores.filter(pc.is_in(scores["source"], catalogue["source"].combine_chunks()))
-    earlier = spec.inputs[spec.asset]
+    earlier = spec.inputs.get(spec.asset, [])
     found = find_copies(Looks.of(scores), earlier, wanted.duplicates, report)
     copies = [found.get(row) for row in range(len(catalogue))]
     reasons = ["in_earlier_drop" if copy else None for copy in copies]

@@ -50,6 +50,8 @@ class T2ICuration(Section):
 
     filters: Filters = Filters()
     duplicates: Duplicates = Duplicates()
+    across_drops: bool = True
+    """Whether copies are also searched for in earlier drops. That grows with the square of the data."""
     embedding: Embedding | None = None
     """Null embeds nothing, unless topics are assigned by picture."""
     selection: Selection = Selection()
