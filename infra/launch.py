@@ -123,7 +123,7 @@ class RayJobsLauncher:
     def require_ready(self, home: str, needs_gpus: bool) -> None:
         """Check versions, clocks, disks and the access to the home on every node, once for this process."""
         if not _preflight(self.address, home).gpus and needs_gpus:
-            fix = "Add GPU workers, or change `device: cuda` in the recipe"
+            fix = "Add GPU workers (if on demand, set NEXTSCALE_MAX_GPUS there), or change `device: cuda`"
             raise UserError(
                 "the recipe wants GPUs, and the cluster has none and can start none", self.address, fix
             )

@@ -6,6 +6,7 @@ import os
 import socket
 import sys
 from functools import partial
+from typing import Literal
 
 from nextscale.infra.errors import UserError
 
@@ -49,6 +50,17 @@ def ensure_ray() -> None:
         start(address="local", include_dashboard=False)
     finally:
         del os.environ[ray_constants.ENABLE_RAY_CLUSTERS_ENV_VAR]  # its processes have inherited it
+
+
+def capacity(resource: Literal["CPU", "GPU"]) -> float:
+    """How many the cluster has, or may start: it grows only if it gets more work than it has room for.
+
+    Ray's autoscaler hides its limits, so nodes have them in NEXTSCALE_MAX_CPUS and NEXTSCALE_MAX_GPUS.
+    """
+    import ray
+
+    on_demand = float(os.environ.get(f"NEXTSCALE_MAX_{resource}S") or 0)
+    return float(max(ray.cluster_resources().get(resource, 0), on_demand))
 
 
 def _require_answer(address: str) -> None:

@@ -22,6 +22,7 @@ from pydantic import BaseModel
 
 from nextscale.infra import storage
 from nextscale.infra.errors import UserError
+from nextscale.infra.local_ray import capacity
 from nextscale.infra.manifest import digest
 
 VERSION_VARIABLE = "NEXTSCALE_VERSION"
@@ -133,8 +134,7 @@ def describe_cluster(probe: str) -> Cluster:
         except RayError as error:
             if isinstance(error, RayTaskError):
                 raise
-    on_demand = ray._private.state.state.get_max_resources_from_cluster_config() or {}
-    return Cluster(nodes=nodes, gpus=max(ray.cluster_resources().get("GPU", 0), on_demand.get("GPU", 0)))
+    return Cluster(nodes=nodes, gpus=capacity("GPU"))
 
 
 if __name__ == "__main__":

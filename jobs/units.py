@@ -22,7 +22,7 @@ import ray
 
 from nextscale.infra.errors import UserError
 from nextscale.infra.job import Resources
-from nextscale.infra.local_ray import ensure_ray
+from nextscale.infra.local_ray import capacity, ensure_ray
 from nextscale.infra.manifest import Output, Receipt
 from nextscale.infra.preflight import require_version
 from nextscale.infra.reporter import Reporter
@@ -243,15 +243,14 @@ class _Loaded:
 
 
 def _default_workers(resources: Resources) -> int:
-    """One worker per core, or per share of a GPU.
+    """One worker per core, or per share of a GPU, that the cluster has or may start.
 
     Raises:
         UserError: there are too few GPUs, and Ray would wait for them.
     """
-    cluster = ray.cluster_resources()
     if not resources.gpus:
-        return max(1, int(cluster.get("CPU", 1)))
-    if workers := workers_on(int(cluster.get("GPU", 0)), resources.gpus):
+        return max(1, int(capacity("CPU")))
+    if workers := workers_on(int(capacity("GPU")), resources.gpus):
         return workers
     what = f"a worker needs {resources.gpus:g} GPUs, more than Ray has"
     raise UserError(what, "recipe", "Set its device to cpu, or its workers if GPUs are added on demand")

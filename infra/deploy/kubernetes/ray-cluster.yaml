@@ -16,6 +16,9 @@ spec:
       - {name: RAY_TLS_CA_CERT, value: /tls/ca.crt}
       - {name: RAY_TLS_SERVER_CERT, value: /tls/tls.crt}
       - {name: RAY_TLS_SERVER_KEY, value: /tls/tls.key}
+      # What the groups `cpu` and `gpu` have at their largest. Jobs ask for that much.
+      - {name: NEXTSCALE_MAX_CPUS, value: "128"}
+      - {name: NEXTSCALE_MAX_GPUS, value: "32"}
       # An evaluation may wait for its GPU longer than the 15 minutes that Ray allows.
       - {name: RAY_JOB_START_TIMEOUT_SECONDS, value: "86400"}
     volumeMounts: [&tls {name: tls, mountPath: /tls}]
@@ -46,6 +49,7 @@ spec:
 
   workerGroupSpecs:
     - groupName: cpu # curation and packing
+      replicas: 1
       minReplicas: 1
       maxReplicas: 16
       template:
