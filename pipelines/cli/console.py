@@ -10,7 +10,8 @@ import os
 import sys
 import threading
 import time
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
 from datetime import timedelta
 from typing import TYPE_CHECKING, Protocol, Self
 
@@ -49,6 +50,20 @@ def make_console(stderr: bool = False) -> Console:
         return Console(stderr=stderr, highlight=False)
     width = None if "COLUMNS" in os.environ else PLAIN_WIDTH
     return Console(stderr=stderr, highlight=False, no_color=True, force_terminal=False, width=width)
+
+
+@contextmanager
+def stdout_to_stderr() -> Iterator[None]:
+    """Keep what libraries print, also from C++ and from new processes, out of a command's result."""
+    sys.stdout.flush()
+    own = os.dup(1)
+    os.dup2(2, 1)
+    try:
+        yield
+    finally:
+        sys.stdout.flush()
+        os.dup2(own, 1)
+        os.close(own)
 
 
 def start_table(left: Sequence[str], numbers: Sequence[str], right: Sequence[str] = ()) -> Table:

@@ -146,7 +146,7 @@ def _build(workspace: Workspace, select: str | None = None) -> tuple[list[StageR
     from nextscale.assets.locate import all_places, current_drops
     from nextscale.assets.plan import materialize_stale
     from nextscale.assets.sources import report_drops
-    from nextscale.pipelines.cli.console import make_view
+    from nextscale.pipelines.cli.console import make_view, stdout_to_stderr
 
     assets = job_assets(workspace.recipe)
     selection = with_upstream(select, assets) if select is not None else None
@@ -154,7 +154,7 @@ def _build(workspace: Workspace, select: str | None = None) -> tuple[list[StageR
     needed = families_read(assets, chosen)
     _require_markers(workspace.recipe, {asset.key for asset in chosen})
     results: list[StageResult] = []
-    with make_view() as view, workspace.open_instance() as instance:
+    with stdout_to_stderr(), make_view() as view, workspace.open_instance() as instance:
         project = workspace.project(view.watch)
         drops = report_drops(project, instance, needed)
         # Only once its sources were found: a recipe that cannot even start must not replace the home's own.

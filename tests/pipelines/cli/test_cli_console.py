@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import io
+import os
 import re
 
 import pytest
@@ -11,7 +12,15 @@ from rich.console import Console
 from nextscale.assets.plan import StageResult
 from nextscale.infra.catalogue import Counts
 from nextscale.pipelines.cli import console
-from nextscale.pipelines.cli.console import BarView, LineView, View, format_figures, format_pace, stage_table
+from nextscale.pipelines.cli.console import (
+    BarView,
+    LineView,
+    View,
+    format_figures,
+    format_pace,
+    stage_table,
+    stdout_to_stderr,
+)
 
 RESULT = StageResult(
     "t2i/filtered", "t2i-0000", Counts(total=9, kept=7, rejected={"small": 2}), 1.25, False, "f"
@@ -106,3 +115,11 @@ def test_no_count_is_cut_where_the_terminal_is_narrow(width: int) -> None:
         line[: line.find("  ") if "  " in line else None].strip() for line in text.splitlines()[1:]
     )
     assert names.replace(" ", "") == f"{name}[t2i-0000|256]"
+
+
+def test_what_libraries_print_stays_out_of_the_result(capfd: pytest.CaptureFixture[str]) -> None:
+    with stdout_to_stderr():
+        os.write(1, b"native ")
+        os.system("echo child")
+    os.write(1, b"{}")
+    assert tuple(capfd.readouterr()) == ("{}", "native child\n")
