@@ -124,6 +124,7 @@ class _Flow:
             made_from_one = step.job in ("curate.edit.synthetic", "curate.subject.confirm")
             size += kept.count * kept.kilobytes * 1e3 * (2 if made_from_one else 1)
         jobs = found.drops if step.by_drop else 1
+        searches = step.job == "curate.t2i.deduplicate" and self._recipe.curation.t2i.across_drops
         embedding = getattr(step.settings, "embedding", None) if step.job == "curate.pictures.embed" else None
         published = embedding and (
             embedding.encoder.kind == "open_clip" or self._recipe.tokenizer.semantic.pretrained
@@ -137,6 +138,7 @@ class _Flow:
             answers=handled.count * sum(isinstance(value, Asked) for _, value in step.settings),
             jobs=jobs,
             workers=jobs if step.only_decides else found.shards,
+            note="not included: the search in earlier drops" if searches and jobs > 1 else "",
         )
 
     def semantic(self, step: Step) -> Work:

@@ -48,6 +48,7 @@ expected:
 curation:
   t2i:
     filters: {min_side: 256}
+    across_drops: false               # searching all earlier drops for copies would take months: docs/scale.md
     embedding: {encoder: {kind: open_clip}, aesthetic: {kind: laion, weights: ./sac+logos+ava1-l14-linearMSE.pth}}
     selection: {min_aesthetic: 5}     # ours
     captions: {by: vlm}               # all pictures are captioned by a model
@@ -64,6 +65,7 @@ levels:
 
 tokenizer:
   preset: nextflow
+  drops: [t2i-0000, t2i-0001, t2i-0002, t2i-0003]   # each worker lists their pictures: name some of every part
   level: ["256", "512", "1024"]
   batch_size: 256
   workers: 8
