@@ -12,6 +12,7 @@ x-access: &access
   AWS_DEFAULT_REGION: us-east-1
   RAY_AUTH_MODE: token
   RAY_AUTH_TOKEN: ${RAY_AUTH_TOKEN:?}
+  HF_TOKEN: ${HF_TOKEN:-} # for gated models
 
 x-image: &image
   image: nextscale:${COMMIT:?}
@@ -76,7 +77,7 @@ services:
 
   worker:
     <<: *ray
-    # gpus: all
+    # gpus: all    # and `device: cuda` in the recipe: with `auto`, evaluations stay on the head
     command: >-
       sh -c '/opt/nextscale/infra/deploy/certify.sh /authority /tmp/tls
       && exec ray start --block --object-store-memory=4000000000 --address=head:6379'

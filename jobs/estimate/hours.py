@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import math
 from dataclasses import dataclass
 
 from nextscale.infra.errors import UserError
@@ -26,6 +25,8 @@ class Cluster:
     tflops: float = ASSUMED_TFLOPS
     cpu_price: float = 0
     gpu_price: float = 0
+    runs: int = 1
+    """How many partitions are made at the same time."""
 
 
 @dataclass(frozen=True)
@@ -45,7 +46,7 @@ class Estimate:
 
 
 def estimate(work: Work, cluster: Cluster, rates: Rates) -> Estimate:
-    """What some work takes if it has the cluster to itself, with its partitions side by side.
+    """What some work takes if it has the cluster to itself.
 
     Raises:
         UserError: it needs more GPUs than there are.
@@ -57,8 +58,9 @@ def estimate(work: Work, cluster: Cluster, rates: Rates) -> Estimate:
         raise UserError(f"needs GPUs: {needed:,.0f}, but the cluster has {cluster.gpus:,}", step.key, fix)
     flops = sum(times * one.flops for times, one in work.passes)
     core_seconds = work.records * rate.per_record + work.megapixels * rate.per_megapixel
-    cores = min(cluster.cpus, work.workers * work.threads)
-    gpus = min(cluster.gpus, work.workers) if step.gpus != 0 else 0
+    at_once = min(cluster.runs, cluster.cpus, work.jobs)
+    cores = min(cluster.cpus, at_once * work.workers * work.threads)
+    gpus = min(cluster.gpus, at_once * work.workers) if step.gpus != 0 else 0
     gpu_seconds = 0.0
     if gpus:
         gpu_seconds = flops / (cluster.tflops * 1e12 * (1 if step.job == "train.run" else OTHER_NETWORKS))
@@ -66,8 +68,6 @@ def estimate(work: Work, cluster: Cluster, rates: Rates) -> Estimate:
         core_seconds += sum(times * one.core_seconds for times, one in work.passes)
     answering = work.answers / ASSUMED_ANSWERS
     start = rate.start + (rates.workers_start if work.is_training and (work.workers > 1 or gpus) else 0)
-    # Jobs start in rounds, each of as many as fill the cluster.
-    at_once = max(1, (gpus or cores) // max(work.workers / work.jobs, min(2, cluster.cpus)))
     busy = max(core_seconds / cores, gpu_seconds / (gpus or 1), answering / (cluster.gpus or 1))
     cpu_hours, gpu_hours = (core_seconds + work.jobs * start) / 3600, (gpu_seconds + answering) / 3600
     return Estimate(
@@ -78,7 +78,7 @@ def estimate(work: Work, cluster: Cluster, rates: Rates) -> Estimate:
         flops=flops,
         cpu_hours=cpu_hours,
         gpu_hours=gpu_hours,
-        seconds=busy + start * math.ceil(round(work.jobs) / at_once),
+        seconds=busy + start * work.jobs / at_once,
         money=cpu_hours * cluster.cpu_price + gpu_hours * cluster.gpu_price,
         note=work.note or ("" if step.job in rates.jobs else "assumed: 50 records per second and core"),
     )

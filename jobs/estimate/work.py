@@ -27,7 +27,7 @@ from nextscale.model.scales import ScaleSchedule, nearest
 from nextscale.model.transformer.config import TransformerConfig
 from nextscale.model.transformer.layout import ImagePart, Part, TextPart, position_count
 
-PICTURES = {"text": 0, "edit": 2, "subject": 2, "video": 2}
+PICTURES = {"text": 0, "edit": 2, "subject": 2}
 """In a usual document of a family, if not one."""
 DRAWING = 2 * 2.6 / 3
 """Drawing a picture over training on it: two forward passes for guidance, at 2.6 times the time of their
@@ -73,7 +73,7 @@ class Work:
     jobs: float = 1
     """One for each partition."""
     workers: float = 1
-    """How many can share it, over all partitions."""
+    """How many can share one job."""
     threads: int = 1
     is_training: bool = False
     note: str = ""
@@ -137,7 +137,7 @@ class _Flow:
             passes=((found.count, PUBLISHED_ENCODER),) if published else (),
             answers=handled.count * sum(isinstance(value, Asked) for _, value in step.settings),
             jobs=jobs,
-            workers=jobs if step.only_decides else found.shards,
+            workers=1 if step.only_decides else max(1, found.shards / jobs),
             note="not included: the search in earlier drops" if searches and jobs > 1 else "",
         )
 
@@ -171,15 +171,18 @@ class _Flow:
         family, found = step.inputs[0].partition("/")[0], self._kept[step.inputs[0]]
         self._documents.setdefault(family, []).append(found)
         levels = step.levels or tuple(self._recipe.levels)[:1]  # texts are the same at every level
+        drops = found.drops if step.by_drop else 1
         tokens = found.count * sum(self._length(family, level) for level in levels)
         return Work(
             step,
             records=found.count * len(levels),
             tokens=tokens,
             bytes=self._stored(tokens),
-            passes=tuple((found.count * PICTURES.get(family, 1), self._encode(one)) for one in step.levels),
-            jobs=len(levels) * (found.drops if step.by_drop else 1),
-            workers=min(found.shards, self._recipe.tokens.workers or math.inf),
+            passes=tuple(
+                (found.count * self._pictures(family, one), self._encode(one)) for one in step.levels
+            ),
+            jobs=len(levels) * drops,
+            workers=min(max(1, found.shards / drops), self._recipe.tokens.workers or math.inf),
         )
 
     def pack(self, step: Step) -> Work:
@@ -236,7 +239,9 @@ class _Flow:
         work = self._draw(
             step, prompts * (settings.samples or suite.samples), self._recipe.training(stage).level
         )
-        return work if settings.kind == "scenes" else replace(work, note="not included: its scorer")
+        return replace(
+            work, workers=prompts, note="" if settings.kind == "scenes" else "not included: its scorer"
+        )
 
     def _draw(self, step: Step, pictures: float, level: str) -> Work:
         schedule = self._schedule(level)
@@ -264,11 +269,18 @@ class _Flow:
         """An average document of a family."""
         words = merged(self._documents.get(family, [self._kept[raw_asset("t2i")]])).text_tokens
         schedule = self._schedule(level)
+        pictures = self._pictures(family, level)
+        again = pictures - 1 if family == "video" and self._recipe.model.read_again else 0
         codes = np.zeros(schedule.tokens, np.int64)
         return [
             TextPart([0] * max(1, round(words))),
-            *[ImagePart(schedule, codes, codes)] * PICTURES.get(family, 1),
+            *[ImagePart(schedule, codes, codes)] * (pictures + again),
         ]
+
+    def _pictures(self, family: str, level: str) -> int:
+        """In a document; a video is taken to have as many frames as it may."""
+        frames = min(self._recipe.levels[level].max_frames, self._recipe.curation.video.max_frames)
+        return frames if family == "video" else PICTURES.get(family, 1)
 
     def _length(self, family: str, level: str) -> int:
         return position_count(self._document(family, level), self._recipe.model.context_mode)

@@ -48,6 +48,10 @@ def plan(
             min=1, help=f"Its cores. Default: this machine's; for a cluster, {CORES_PER_GPU} per GPU."
         ),
     ] = None,
+    runs: Annotated[
+        int,
+        typer.Option(min=1, help="Drops made at once: 1 in `nextscale run`, the pools' limits in backfills."),
+    ] = 1,
     tflops: Annotated[
         float | None, typer.Option(min=0.001, help="TFLOP/s that one of your GPUs reached in a training.")
     ] = None,
@@ -66,7 +70,7 @@ def plan(
 
     - `nextscale plan --recipe folder --set sources.t2i.uri=./holiday`
     - `nextscale plan --recipe folder --set expected.t2i.count=1e6 --set sources.subject=null --cpus 64`
-    - `nextscale plan --recipe paper-7b --gpus 1024 --gpu-price 2 --cpu-price 0.03 --storage-price 21`
+    - `nextscale plan --recipe paper-7b --gpus 1024 --runs 200 --gpu-price 2 --storage-price 21`
     """
     from rich.console import Console
 
@@ -79,7 +83,7 @@ def plan(
 
         rates = Rates.model_validate_json(RATES.read_text())
         works = recipe_work(workspace.recipe, rates)
-        cluster = Cluster(*_size(works, cpus, gpus), tflops or ASSUMED_TFLOPS, cpu_price, gpu_price)
+        cluster = Cluster(*_size(works, cpus, gpus), tflops or ASSUMED_TFLOPS, cpu_price, gpu_price, runs)
         rows, took = [estimate(work, cluster, rates) for work in works], _took(workspace)
     total = {name: sum(getattr(row, name) for row in rows) for name in SUMMED}
     monthly = total["bytes"] / 1e12 * storage_price
@@ -92,6 +96,8 @@ def plan(
     _print_table(rows, total, took, "GPU hours" if tflops else "GPU hours\nassumed")
     if monthly:
         print(f"storage: {monthly:,.2f} more per month")
+    if runs == 1 and any(work.jobs >= 10 and 2 * work.workers <= cluster.cpus for work in works):
+        print("One drop at a time leaves most of this cluster idle: see --runs, or raise `drop_shards`.")
     _print_basis(rows, cluster, rates, tflops is None)
     _print_comparison(rows, works, took, cluster)
     if workspace.recipe.name == "paper-7b":
