@@ -2,7 +2,7 @@
 
     python bench/plan.py rates                   # three short runs on drawn data -> jobs/estimate/rates.json
     python bench/plan.py demo [--home HOME]
-    python bench/plan.py folder --pictures FOLDER [--home HOME]
+    python bench/plan.py folder --pictures FOLDER [--home HOME] [--set KEY=VALUE]
 
 The machine must be idle. Homes must be empty; a given one is kept.
 """
@@ -126,8 +126,9 @@ def fit(points: list[tuple[Work, Seen]]) -> Rate:
     return Rate(**{name: float(f"{value:.3g}") for name, value in found.items()})
 
 
-def compare(recipe: str, home: str, settings: list[str]) -> None:
+def compare(recipe: str, home: str, changes: list[str], pictures: str | None) -> None:
     """Plan a recipe, then run it; time the whole command from outside."""
+    settings = [*changes, *([f"sources.t2i.uri={pictures}"] if pictures else [])]
     planned = json.loads(nextscale("plan", *options(recipe, home, settings)))
     start = time.monotonic()
     made = json.loads(nextscale("run", *options(recipe, home, settings)))["assets"]
@@ -142,6 +143,7 @@ def compare(recipe: str, home: str, settings: list[str]) -> None:
         for row in planned["assets"]
     ]
     figures = {
+        "changes": changes,
         "seconds": {"planned": round(planned["total"]["seconds"]), "took": round(seconds)},
         "planned_over_took": round(planned["total"]["seconds"] / seconds, 2),
         "bytes": {
@@ -164,14 +166,13 @@ def main() -> None:
     parser.add_argument("what", nargs="?", default="demo", choices=("rates", "demo", "folder"))
     parser.add_argument("--pictures")
     parser.add_argument("--home")
+    parser.add_argument("--set", action="append", default=[])
     given = parser.parse_args()
     if given.what == "rates":
         measure_rates()
         return
     with TemporaryDirectory() as home:
-        compare(
-            given.what, given.home or home, [f"sources.t2i.uri={given.pictures}"] if given.pictures else []
-        )
+        compare(given.what, given.home or home, given.set, given.pictures)
 
 
 if __name__ == "__main__":
