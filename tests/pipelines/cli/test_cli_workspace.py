@@ -78,7 +78,9 @@ def test_a_shipped_recipe_loads_and_fits_together(name: str) -> None:
         )
         # Room for a long caption and for several pictures in a pack.
         assert stage.packing.max_tokens > 2 * longest
-        assert stage.epochs or stage.warmup_steps < stage.steps
+        # A stage that is measured in tokens takes the fewest steps if every pack is full.
+        steps = stage.steps or (stage.tokens or 0) / (stage.packs_per_step * stage.packing.max_tokens)
+        assert stage.epochs or stage.warmup_steps < steps
 
 
 @pytest.fixture(params=["local", "s3"])
