@@ -76,7 +76,10 @@ def assets(recipe: Recipe, stage: str) -> Iterator[JobAsset]:
             )
             continue
         prompts, pictures = f"prompts/{name}", f"pictures/{stage}/{name}"
-        inputs = (prompts, f"training/{stage}", "tokenizer/decoder")
+        inputs: tuple[str, ...] = (prompts, f"training/{stage}", "tokenizer/decoder")
+        if benchmark.refine and recipe.diffusion:
+            inputs += (recipe.diffusion.last,)
+            drawing = drawing.model_copy(update={"refinement": recipe.diffusion.refinement})
         yield _asset(
             pictures,
             "draw",

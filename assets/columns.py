@@ -264,6 +264,15 @@ _RECONSTRUCTIONS = {
     "perplexity": "How many equally frequent codes would have the same entropy.",
 }
 
+_DECODERS = {
+    "decoder": "The tokenizer's (vq) or the diffusion decoder, and how many times it enlarges.",
+    "scenes": "Number of pictures whose content is known.",
+    "right": "Share of these in which all of it is still found.",
+    "with_text": "Number of pictures in which text can be read.",
+    "readable": "How alike the text read in these is to that read in the originals; 1 is best.",
+    "sharpness": "Fine detail over that of the originals; below 1 is blurred, above it noisy.",
+}
+
 _PROMPTS = {
     "prompt": "What the model was asked to draw.",
     "tag": "The kind of prompt; null if its ground truth is not known.",
@@ -304,11 +313,16 @@ _GLOSSARIES: tuple[tuple[str, Glossary], ...] = (
     ("tokenizer/faces", _FACES),
     ("tokenizer/semantic", {"loss": "Sigmoid loss of matching pictures with their captions."}),
     ("tokenizer/*", _TOKENIZER),
+    (
+        "diffusion/*",
+        _TRAINING | {"loss": "Mean squared error of what the backbone predicts from noisy latents."},
+    ),
     ("tokens/*", _DOCUMENTS),
     ("packs/*", _DOCUMENTS),
     ("training/rl", _REINFORCEMENT),
     ("training/*", _TRAINING),
     ("evaluation/tokenizer", _RECONSTRUCTIONS),
+    ("evaluation/diffusion", _RECONSTRUCTIONS | _DECODERS),
     ("evaluation/*/fixed_prompts", _PROMPTS),
     ("evaluation/*", _PROMPTS | _BENCHMARKS),
     ("*", _RECORDS),

@@ -16,18 +16,20 @@ def assets(recipe: Recipe, stage: str) -> list[JobAsset]:
     """The evaluations of a stage, if the recipe asks for them."""
     if stage not in recipe.evaluation.stages:
         return []
+    diffusion = recipe.diffusion if recipe.evaluation.refine else None
     return [
         JobAsset(
             key=f"evaluation/{stage}/fixed_prompts",
             group="evaluation",
             job="nextscale.jobs.evaluate.run:run",
             area=f"evals/{stage}/fixed_prompts",
-            inputs=(f"training/{stage}", "tokenizer/decoder"),
+            inputs=(f"training/{stage}", "tokenizer/decoder", *([diffusion.last] if diffusion else [])),
             settings=lambda recipe, _: EvaluateSettings(
                 evaluation=recipe.evaluation,
                 level=recipe.levels[recipe.training(stage).level],
                 model=recipe.model,
                 keep_every=recipe.training(stage).keep_every,
+                refinement=diffusion.refinement if diffusion else None,
             ),
             description=f"Pictures that the model generates from fixed prompts after stage {stage}.",
             checks=(SAMPLES,),

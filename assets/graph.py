@@ -7,6 +7,7 @@ from fnmatch import fnmatchcase
 
 from nextscale.assets import (
     benchmarks,
+    diffusion,
     edit,
     evaluation,
     fetch,
@@ -57,6 +58,7 @@ def job_assets(recipe: Recipe) -> list[JobAsset]:
         *benchmarks.prompt_assets(recipe),
         *curated,
         *tokenizer.assets(recipe),
+        *diffusion.assets(recipe),
         *extracted,
         *stages,
         *reinforcement.assets(recipe),

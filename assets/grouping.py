@@ -60,5 +60,7 @@ def _kind(asset: JobAsset) -> str:
         return asset.key.replace("tokens/", "extract_")
     if asset.group == "benchmarks":
         return "read_benchmarks"
+    if asset.group == "diffusion":
+        return "train_diffusion_decoder"
     special = {"tokenizer/faces": "find_faces", "tokenizer/semantic": "train_semantic_encoder"}
     return special.get(asset.key, "train_tokenizer")

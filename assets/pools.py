@@ -17,7 +17,7 @@ CORES = "cores"
 GPU = "gpu"
 """Runs that use the GPU if there is one: trainings, token extraction, evaluations, and what asks for GPUs."""
 
-_GPU_GROUPS = frozenset({"tokenizer", "tokens", "training", "evaluation"})
+_GPU_GROUPS = frozenset({"tokenizer", "diffusion", "tokens", "training", "evaluation"})
 
 
 def pool_of(asset: JobAsset) -> str:

@@ -5,8 +5,8 @@ from __future__ import annotations
 import hashlib
 from collections import Counter
 from collections.abc import Sequence
-from dataclasses import dataclass, field
-from typing import Any, Self
+from dataclasses import dataclass, field, replace
+from typing import TYPE_CHECKING, Any, Self
 
 import numpy as np
 import numpy.typing as npt
@@ -14,6 +14,7 @@ import torch
 from PIL import Image
 
 from nextscale.infra.errors import UserError
+from nextscale.jobs.diffusion.settings import Denoising, Refiner
 from nextscale.jobs.documents import LINE_BREAK
 from nextscale.jobs.evaluate.settings import Sampling
 from nextscale.jobs.images import fit
@@ -36,6 +37,9 @@ from nextscale.model.transformer.layout import ImagePart, Part, TextPart
 from nextscale.model.transformer.model import NextScaleTransformer
 from nextscale.model.transformer.sampling import SamplingOptions, TextSampling
 from nextscale.model.transformer.writer import Request
+
+if TYPE_CHECKING:
+    from nextscale.jobs.diffusion.decoder import DiffusionDecoder
 
 PIXELS_AT_ONCE = 2**20
 """How many pixels are decoded together; a picture of 1024x1024 takes about 5 GiB."""
@@ -70,7 +74,10 @@ class Generator:
     where: str
     """The transformer's folder, for error messages."""
     show_scales: bool = False
-    """Whether each picture comes as several: what it was after every scale."""
+    """Whether each picture comes as several: what it was after every scale, and then refined."""
+    diffusion: DiffusionDecoder | None = None
+    """Draws the pictures in place of the tokenizer's decoder, by `denoising`."""
+    denoising: Denoising = field(default_factory=Denoising)
 
     @classmethod
     def load(
@@ -102,6 +109,20 @@ class Generator:
         schedule = nearest(schedules, *aspect)
         return cls(transformer, image_tokenizer, text, schedules, schedule, checkpoint, show_scales)
 
+    def refining(self, refiner: Refiner | None) -> Self:
+        """The same with a diffusion decoder, if one is given.
+
+        Raises:
+            UserError: it cannot be loaded.
+        """
+        if refiner is None:
+            return self
+        from nextscale.jobs.diffusion.decoder import DiffusionDecoder  # its libraries are optional
+
+        how, device = refiner.refinement, self.tokenizer.code_use.device.type
+        decoder = DiffusionDecoder.load(refiner.weights, how.backbone, device)
+        return replace(self, diffusion=decoder, denoising=how.sampling)
+
     def sample(
         self, prompt: str, seeds: Sequence[int], sampling: Sampling, progress: Progress | None = None
     ) -> list[Image.Image]:
@@ -130,7 +151,29 @@ class Generator:
             raise UserError(str(error), self.where, "Train it again with a lower learning_rate") from error
         except ValueError as error:
             raise UserError(str(error), "generate", "Change the prompt or the options") from error
-        return self.decode(documents)
+        return self.decode(documents, self._refined(documents, ask, seeds, progress))
+
+    def _refined(
+        self, documents: Sequence[Sequence[Part]], ask: Ask, seeds: Sequence[int], progress: Progress | None
+    ) -> list[Image.Image] | None:
+        """The pictures of all documents as the diffusion decoder draws them, if there is one."""
+        if self.diffusion is None:
+            return None
+        # An instruction is no caption: "Remove the red circle." names what the picture must not show.
+        caption = "" if ask.images or ask.mode == "interleaved" else ask.prompt
+        wanted = [
+            (torch.tensor(part.targets[None], device=self.tokenizer.code_use.device).long(), seed)
+            for parts, seed in zip(documents, seeds, strict=True)
+            for part in parts
+            if isinstance(part, ImagePart)
+        ]
+        pictures: list[Image.Image] = []
+        for codes_1N, seed in wanted:
+            features = self.tokenizer.code_features(codes_1N, self.schedule)
+            pictures += to_images(self.diffusion.draw(features, self.schedule, caption, seed, self.denoising))
+            if progress:
+                progress(len(pictures), len(wanted), "refined")
+        return pictures
 
     def request(
         self, context: Sequence[Part], seed: int, mode: Mode, max_text: int, max_images: int
@@ -192,12 +235,15 @@ class Generator:
         codes = self.tokenizer.encode(pixels_BCHW.to(device), schedule)[0].cpu().numpy()
         return ImagePart(schedule, codes, codes, loss=False)
 
-    def decode(self, documents: Sequence[Sequence[Part]]) -> list[Written]:
-        """Decode codes to pictures, and ids to text."""
+    def decode(
+        self, documents: Sequence[Sequence[Part]], refined: list[Image.Image] | None = None
+    ) -> list[Written]:
+        """Decode ids to text, and codes to pictures, unless these are given as `refined`."""
         codes = [part.targets for parts in documents for part in parts if isinstance(part, ImagePart)]
         last = len(self.schedule.grids)
-        shown = range(1, last + 1) if self.show_scales else [last]
-        left = zip(*(self.pictures(codes, scales) for scales in shown), strict=True)
+        shown = range(1, last + 1) if self.show_scales else [] if refined else [last]
+        columns = [self.pictures(codes, scales) for scales in shown]
+        left = zip(*columns, *([refined] if refined else []), strict=True)
         written: list[Written] = []
         for parts in documents:
             found: list[str | Image.Image] = []
@@ -227,6 +273,14 @@ def of_images(sampling: Sampling) -> SamplingOptions:
     return SamplingOptions(**sampling.model_dump(exclude={"text_temperature"}))
 
 
+def refined_by(refiner: Refiner | None) -> dict[str, str]:
+    """What identifies a refinement, for the record of how pictures were made; nothing without one."""
+    if refiner is None:
+        return {}
+    settings = ", ".join(f"{name} {value:g}" for name, value in refiner.refinement.sampling)
+    return {"refined by": f"{model_hash(refiner.weights)[:12]} ({settings})"}
+
+
 def sample_seeds(seed: int | str, prompt: str, samples: int) -> list[int]:
     """A seed for each sample of a prompt, independent of other prompts and of the number of samples."""
     digests = (hashlib.blake2b(f"{seed}/{n}/{prompt}".encode(), digest_size=7) for n in range(samples))
@@ -245,6 +299,7 @@ def generate(
     sampling: Sampling,
     aspect: tuple[int, int] = (1, 1),
     show_scales: bool = False,
+    refiner: Refiner | None = None,
     progress: Progress | None = None,
 ) -> Generation:
     """Generate the documents for each ask, `samples` times.
@@ -254,12 +309,14 @@ def generate(
         tokenizer: output folder of `tokenizer/decoder`.
         level: the pictures use its schedule nearest to `aspect`.
         show_scales: whether to return each picture as it was after every scale.
-        progress: receives the scales and tokens of all asks together.
+        refiner: a diffusion decoder to draw the pictures.
+        progress: receives the scales, tokens and refined pictures of all asks together.
 
     Raises:
         UserError: a folder holds no finished model, an ask is invalid, or the model has diverged.
     """
     generator = Generator.load(checkpoint, tokenizer, level, text_tokenizer, aspect, show_scales)
+    generator = generator.refining(refiner)
     seeds = {ask.prompt: sample_seeds(seed, ask.prompt, samples) for ask in asks}
     whole = _Whole(progress, len(asks)) if progress else None
     written = []
@@ -275,6 +332,7 @@ def generate(
         "sampling": sampling.model_dump(),
         "model": model_hash(checkpoint),
         "tokenizer": model_hash(tokenizer),
+        **refined_by(refiner),
     }
     return Generation([ask.prompt for ask in asks], written, made_by)
 

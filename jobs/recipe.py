@@ -21,6 +21,7 @@ from nextscale.jobs.curate.text.settings import TextCuration
 from nextscale.jobs.curate.thinking.settings import ThinkingCuration
 from nextscale.jobs.curate.understanding.settings import UnderstandingCuration
 from nextscale.jobs.curate.video.settings import VideoCuration
+from nextscale.jobs.diffusion.settings import Diffusion
 from nextscale.jobs.estimate.settings import Records
 from nextscale.jobs.evaluate.settings import Evaluation
 from nextscale.jobs.extract.settings import FrameLevel, Tokens
@@ -77,6 +78,8 @@ class Recipe(Section):
     levels: dict[str, FrameLevel]
     tokenizer: Tokenizer
     tokenizer_evaluation: TokenizerEvaluation = TokenizerEvaluation()
+    diffusion: Diffusion | None = None
+    """A second decoder for the tokenizer's codes, which draws sharper detail; null does without."""
     tokens: Tokens = Tokens()
     model: Model
     stages: dict[str, Stage]
@@ -95,8 +98,8 @@ class Recipe(Section):
         used += [("tokenizer_evaluation", name) for name in self.tokenizer_evaluation.levels or ()]
         for name, stage in self.stages.items():
             used += [(f"stages.{name}", level) for level in (stage.level, *stage.levels)]
-        if self.reinforcement:
-            used.append(("reinforcement", self.reinforcement.level))
+        optional = {"reinforcement": self.reinforcement, "diffusion": self.diffusion}
+        used += [(name, section.level) for name, section in optional.items() if section]
         for where, level in used:
             if level not in self.levels:
                 raise ValueError(f"{where} names level {level!r}; levels are {sorted(self.levels)}")
@@ -118,6 +121,24 @@ class Recipe(Section):
         for name, benchmark in self.benchmarks.items():
             if unknown := sorted(set(benchmark.stages or ()) - set(self.trainings)):
                 raise ValueError(f"benchmarks.{name} names stage {unknown[0]!r}; stages are {self.trainings}")
+        return self
+
+    @model_validator(mode="after")
+    def _diffusion_fits(self) -> Self:
+        if self.diffusion is None:
+            wanted = {"evaluation": self.evaluation} | {
+                f"benchmarks.{k}": v for k, v in self.benchmarks.items()
+            }
+            if names := [name for name, section in wanted.items() if getattr(section, "refine", False)]:
+                raise ValueError(f"{names[0]}.refine needs the section `diffusion`")
+            return self
+        parts = self._parts("t2i")
+        if parts and (unknown := sorted({name.split("/")[0] for name in self.diffusion.synthetic} - parts)):
+            raise ValueError(
+                f"diffusion.synthetic names {unknown[0]!r}; parts are {', '.join(sorted(parts))}"
+            )
+        if self.levels[self.diffusion.level].cell != self.levels[self.tokenizer.levels[0]].cell:
+            raise ValueError("diffusion.level has another `cell` than the tokenizer's level")
         return self
 
     @model_validator(mode="after")

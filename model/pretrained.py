@@ -12,8 +12,10 @@ from safetensors import SafetensorError
 from transformers.utils import logging
 
 
-def load_published(kind: Any, name: str | Path, optional: str = "\0") -> Any:
-    """Load a model of the given transformers class, in float32.
+def load_published(
+    kind: Any, name: str | Path, optional: str = "\0", subfolder: str = "", dtype: torch.dtype = torch.float32
+) -> Any:
+    """Load a model of the given class of transformers, or of diffusers.
 
     Only safetensors are read. transformers would initialise missing weights at random; here they are an
     error, except for those with `optional` in their names.
@@ -26,7 +28,7 @@ def load_published(kind: Any, name: str | Path, optional: str = "\0") -> Any:
     try:
         with quiet():
             model, info = kind.from_pretrained(
-                name, use_safetensors=True, dtype=torch.float32, output_loading_info=True
+                name, subfolder=subfolder, use_safetensors=True, dtype=dtype, output_loading_info=True
             )
     except (OSError, ValueError, RuntimeError, SafetensorError) as error:
         raise ValueError(f"cannot load {kind.__name__} from {str(name)!r}: {error}") from error

@@ -18,6 +18,7 @@ _WORDS = {
     "find_faces": "Find the pictures with faces in one drop.",
     "train_semantic_encoder": "Train the small semantic encoder of pictures.",
     "train_tokenizer": "Train and evaluate the image tokenizer.",
+    "train_diffusion_decoder": "Train the diffusion decoder, and compare it with the tokenizer's.",
 }
 
 _STAGE = (

@@ -22,7 +22,8 @@ from nextscale.jobs.benchmarks.settings import DrawSettings
 from nextscale.jobs.benchmarks.suite import Case, load_suite
 from nextscale.jobs.curate.captions import normalise
 from nextscale.jobs.curate.catalogue import commit, only_input
-from nextscale.jobs.generate import Ask, Generator, sample_seeds
+from nextscale.jobs.diffusion.settings import Refiner
+from nextscale.jobs.generate import Ask, Generator, refined_by, sample_seeds
 from nextscale.jobs.images import decode
 from nextscale.jobs.units import Unit, run_units
 from nextscale.jobs.written import images, png_bytes, texts
@@ -45,8 +46,9 @@ def run(spec: JobSpec[DrawSettings], report: Reporter) -> Manifest:
     # OmniContext asks for new pictures of its subjects, which are square; an edit keeps its shape.
     arguments = (spec, prompts.kind != "omnicontext")
     receipts = run_units(output, units, Drawer, report, spec.resources, arguments=arguments, noun="pictures")
-    how = {"seed": spec.seed, "samples": samples, "think": settings.think}
+    how: dict[str, object] = {"seed": spec.seed, "samples": samples, "think": settings.think}
     how |= settings.sampling.model_dump(exclude_none=True)
+    how |= refined_by(Refiner.among(spec.inputs, settings.refinement))
     files = [
         output.publish(DRAWN, json.dumps(how).encode()),
         *(file for one in receipts for file in one.files),
@@ -61,7 +63,8 @@ class Drawer:
         torch.set_num_threads(1)  # sums depend on their number
         _, stage, name = spec.asset.split("/")
         models = only_input(spec, f"training/{stage}"), only_input(spec, "tokenizer/decoder")
-        self._generator = Generator.load(*models, spec.settings.level, spec.settings.text_tokenizer)
+        generator = Generator.load(*models, spec.settings.level, spec.settings.text_tokenizer)
+        self._generator = generator.refining(Refiner.among(spec.inputs, spec.settings.refinement))
         self._spec, self._prompts, self._keeps_shape = spec, only_input(spec, f"prompts/{name}"), keeps_shape
 
     def __call__(self, unit: Unit[Case]) -> Receipt:

@@ -6,7 +6,8 @@ from typing import Annotated, Literal, Self
 
 from pydantic import Field, model_validator
 
-from nextscale.infra.section import Section, Weights
+from nextscale.infra.section import Section, Weights, is_none
+from nextscale.jobs.diffusion.settings import Refinement
 from nextscale.jobs.evaluate.settings import Sampling
 from nextscale.jobs.extract.settings import FrameLevel
 from nextscale.jobs.reinforce.settings import ObjectsReward
@@ -80,6 +81,8 @@ class Benchmark(PromptSettings):
     samples: int | None = Field(default=None, ge=1, le=64)
     """Pictures per prompt; null: as published."""
     think: bool = False
+    refine: bool = False
+    """Whether the diffusion decoder draws the pictures. To see what it gains, name the benchmark twice."""
     sampling: Sampling | None = None
     """Null: that of `evaluation`."""
     min_scored: float = Field(default=0.9, ge=0, le=1)
@@ -132,6 +135,8 @@ class DrawSettings(Section):
     sampling: Sampling
     samples: int | None = None
     think: bool = False
+    refinement: Refinement | None = Field(default=None, exclude_if=is_none)
+    """With one, the last of diffusion/<stage> is an input, too."""
 
 
 class ScoreSettings(Section):

@@ -19,6 +19,7 @@ import torch
 from torch import Tensor, nn
 from torch.utils.flop_counter import FlopCounterMode
 
+from nextscale.jobs.diffusion.settings import BackboneSettings
 from nextscale.jobs.models.load import load_text, preset_config, transformer_config
 from nextscale.jobs.recipe import Recipe
 from nextscale.jobs.tensors import computing_on
@@ -52,6 +53,8 @@ class Pass:
     build: Build | None = None
     untimed_flops: float = 0
     """The part of `flops` that `build` leaves out."""
+    stored: int | None = None
+    """The weights that a training stores, if not all."""
 
     @cached_property
     def core_seconds(self) -> float:
@@ -157,6 +160,38 @@ def semantic_step(recipe: Recipe) -> Pass:
         return encoder, lambda: encoder.vision_model(images_BCHW).sum() + embed_texts(encoder, ids_BT).sum()
 
     return counted(build)
+
+
+@cache
+def diffusion_pass(
+    settings: BackboneSettings, schedule: ScaleSchedule, upscale: int, learnt: int = 0
+) -> Pass:
+    """A step of training the diffusion decoder on `learnt` pictures; with 0, a step of drawing one.
+
+    Text encoders are left out. Of published backbones, only the configurations are read.
+    """
+    from nextscale.jobs.diffusion.backbones import CONDITION_WIDTH, build_backbone  # needs an extra
+
+    def build() -> tuple[nn.Module, Callable[[], Tensor]]:
+        backbone, pictures = build_backbone(settings), max(1, learnt)
+        if not learnt:
+            backbone.requires_grad_(False)
+        images_BCHW = torch.rand(pictures, 3, upscale * schedule.height, upscale * schedule.width)
+        with torch.no_grad():
+            latents, text = backbone.autoencoder.encode(images_BCHW), backbone.read([""] * pictures)
+        condition, times_B = torch.rand(pictures, CONDITION_WIDTH, *latents.shape[2:]), torch.ones(pictures)
+
+        def forward() -> Tensor:
+            noisy = backbone.autoencoder.encode(images_BCHW) if learnt else latents
+            return backbone.predict(noisy, times_B, condition, text).square().mean()
+
+        return backbone, forward
+
+    with torch.device("meta"):
+        learning = sum(
+            weight.numel() for weight in build_backbone(settings).parameters() if weight.requires_grad
+        )
+    return replace(counted(build), stored=learning)
 
 
 def counted(build: Build, untimed_flops: float = 0) -> Pass:

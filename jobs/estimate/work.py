@@ -13,7 +13,15 @@ import numpy as np
 from nextscale.infra.document import Family
 from nextscale.jobs.benchmarks.settings import Benchmark
 from nextscale.jobs.benchmarks.suite import load_suite
-from nextscale.jobs.estimate.networks import Pass, semantic_step, shapes_of, tokenizer_pass, transformer_step
+from nextscale.jobs.diffusion.settings import UPSCALE, StageName
+from nextscale.jobs.estimate.networks import (
+    Pass,
+    diffusion_pass,
+    semantic_step,
+    shapes_of,
+    tokenizer_pass,
+    transformer_step,
+)
 from nextscale.jobs.estimate.rates import Rates
 from nextscale.jobs.estimate.settings import Records
 from nextscale.jobs.estimate.sources import merged
@@ -92,6 +100,8 @@ def work_of(
         "semantic.train": flow.semantic,
         "tokenizer.train": flow.tokenizer,
         "tokenizer.assess": flow.assess,
+        "diffusion.train": flow.diffusion,
+        "diffusion.assess": flow.assess_diffusion,
         "extract.run": flow.extract,
         "pack.run": flow.pack,
         "train.run": flow.train,
@@ -166,6 +176,35 @@ class _Flow:
         pictures = min(step.settings.evaluation.pictures, 0.02 * self._kept[step.inputs[0]].count)
         both = [one for level in step.settings.levels for one in (self._encode(level), self._decode(level))]
         return Work(step, records=pictures, passes=tuple((3 * pictures, one) for one in both))
+
+    def diffusion(self, step: Step) -> Work:
+        assert self._recipe.diffusion is not None
+        level, stage, upscale = (
+            self._recipe.diffusion.level,
+            step.settings.stage,
+            UPSCALE[step.settings.stage_name],
+        )
+        one = diffusion_pass(
+            step.settings.backbone, self._schedule(level), upscale, stage.batch_size // stage.workers
+        )
+        seen, again = stage.steps * stage.batch_size, 4 / 3 if stage.gradient_checkpointing else 1
+        passes = [(stage.steps * stage.workers * again, one), (seen, self._encode(level))]
+        return _training(step, seen, passes, stage.workers, stage.threads)
+
+    def assess_diffusion(self, step: Step) -> Work:
+        diffusion = self._recipe.diffusion
+        assert diffusion is not None
+        pictures = min(step.settings.evaluation.pictures, 0.02 * self._kept[step.inputs[0]].count)
+        passes = tuple(self._refine(pictures, diffusion.level, stage) for stage in diffusion.stages)
+        return Work(step, records=pictures, passes=passes, note="not included: reading text in pictures")
+
+    def _refine(self, pictures: float, level: str, stage: StageName | None = None) -> tuple[float, Pass]:
+        """Drawing with the diffusion decoder of a stage; by default, of the last."""
+        diffusion = self._recipe.diffusion
+        assert diffusion is not None
+        how, upscale = diffusion.sampling, UPSCALE[stage or list(diffusion.stages)[-1]]
+        times = pictures * how.steps * sum(map(bool, how.weights))
+        return times, diffusion_pass(diffusion.backbone, self._schedule(level), upscale)
 
     def extract(self, step: Step) -> Work:
         family, found = step.inputs[0].partition("/")[0], self._kept[step.inputs[0]]
@@ -245,7 +284,9 @@ class _Flow:
 
     def _draw(self, step: Step, pictures: float, level: str) -> Work:
         schedule = self._schedule(level)
-        passes = ((pictures * DRAWING, self._pack("t2i", level, 1)), (pictures, self._decode(level)))
+        refines = getattr(step.settings, "refinement", None)
+        decoding = self._refine(pictures, level) if refines else (pictures, self._decode(level))
+        passes = ((pictures * DRAWING, self._pack("t2i", level, 1)), decoding)
         size = 1.5 * pictures * schedule.width * schedule.height  # as PNG
         return Work(step, records=pictures, tokens=pictures * schedule.tokens, bytes=size, passes=passes)
 
@@ -318,5 +359,5 @@ def _training(
     step: Step, seen: float, passes: Iterable[tuple[float, Pass]], workers: int, threads: int
 ) -> Work:
     every = tuple(passes)
-    size = BYTES_PER_WEIGHT * every[0][1].weights
+    size = BYTES_PER_WEIGHT * (every[0][1].stored or every[0][1].weights)
     return Work(step, seen, bytes=size, passes=every, workers=workers, threads=threads, is_training=True)

@@ -28,6 +28,7 @@ from nextscale.infra.reporter import Reporter
 from nextscale.jobs.charts.bars import bar_chart
 from nextscale.jobs.charts.sheets import SampleRow, contact_sheet, sample_grid
 from nextscale.jobs.curate.catalogue import commit
+from nextscale.jobs.diffusion.settings import Refiner
 from nextscale.jobs.evaluate.settings import EvaluateSettings
 from nextscale.jobs.generate import Generator, sample_seeds
 from nextscale.jobs.scenes.prompts import chance, evaluated_prompts
@@ -146,7 +147,8 @@ def _sample_earlier(
 def _load(spec: JobSpec[EvaluateSettings]) -> Generator:
     (checkpoint,) = spec.inputs[f"training/{spec.asset.split('/')[1]}"]
     (tokenizer,) = spec.inputs["tokenizer/decoder"]
-    return Generator.load(checkpoint, tokenizer, spec.settings.level, spec.settings.model.text_tokenizer)
+    generator = Generator.load(checkpoint, tokenizer, spec.settings.level, spec.settings.model.text_tokenizer)
+    return generator.refining(Refiner.among(spec.inputs, spec.settings.refinement))
 
 
 def _draw(

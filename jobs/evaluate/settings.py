@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+from operator import not_
 from typing import Annotated, Literal
 
 from pydantic import Field
 
 from nextscale.infra.section import Section, is_none
+from nextscale.jobs.diffusion.settings import Refinement
 from nextscale.jobs.models.settings import Model
 from nextscale.jobs.tokenizer.settings import Level
 
@@ -40,13 +42,17 @@ class Evaluation(Section):
     your own texts, unscored."""
     samples_per_prompt: int = Field(default=4, ge=1)
     sampling: Sampling = Sampling()
+    refine: bool = Field(default=False, exclude_if=not_)
+    """Whether the diffusion decoder draws the pictures."""
 
 
 class EvaluateSettings(Section):
-    """evaluation/<stage>/fixed_prompts, inputs training/<stage> and tokenizer/decoder."""
+    """evaluation/<stage>/fixed_prompts, inputs training/<stage>, tokenizer/decoder and, to refine, the last
+    of diffusion/<stage>."""
 
     evaluation: Evaluation
     level: Level
     model: Model
     keep_every: int | None = None
     """The stage's: some prompts are also sampled from each checkpoint that it has kept."""
+    refinement: Refinement | None = Field(default=None, exclude_if=is_none)

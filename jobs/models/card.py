@@ -61,6 +61,9 @@ Accuracy is the share of pictures that show exactly what their prompt asks for, 
 {%- if words %}
 - It has seen no photographs, and has read only {{ words }} English words, which `generate.json` lists.
 {%- endif %}
+{%- if refines %}
+- `--refine` draws with its diffusion decoder, which this card does not measure.
+{%- endif %}
 {%- if wrong %}
 - **Often wrong**: {{ wrong | join(", ") }}.
 {%- endif %}
@@ -89,6 +92,7 @@ def model_card(name: str, recipe: Recipe, settings: Exported, evaluation: str | 
         start=_start(recipe),
         trainings=[_row(training) for training in settings.trainings],
         side=math.isqrt(settings.levels[settings.level].pixels),
+        refines=settings.refinement is not None,
         words=len(settings.words or ()),
         accuracy=[_accuracy(tag, figures) for tag in accuracy],
         wrong=[_words(tag) for tag, share in accuracy.items() if share < OFTEN_WRONG],

@@ -1,6 +1,7 @@
 """A model as a folder to share: everything that generates pictures and text, and how to sample from it.
 
     transformer/  joint/  decoder/  semantic/    config.json and model.safetensors, in fp16
+    diffusion/                                   the same, if there is one; without its frozen backbone
     generate.json                                levels, text tokenizer, sampling
     README.md                                    the model card
 
@@ -23,8 +24,9 @@ from torch import Tensor
 from transformers import AutoTokenizer
 
 from nextscale.infra.errors import UserError
-from nextscale.infra.section import Section, Weights
+from nextscale.infra.section import Section, Weights, is_none
 from nextscale.infra.text import decode_text
+from nextscale.jobs.diffusion.settings import Refinement
 from nextscale.jobs.evaluate.settings import Sampling
 from nextscale.jobs.extract.settings import FrameLevel
 from nextscale.jobs.models.load import model_folder
@@ -64,6 +66,8 @@ class Exported(Section):
     """Those that it was trained on, if all its data was generated."""
     trainings: list[Training] = Field(default=[])
     """In order, with those of the model that the first one started from."""
+    refinement: Refinement | None = Field(default=None, exclude_if=is_none)
+    """Of its diffusion decoder, if it has one."""
 
     @model_validator(mode="after")
     def _check(self) -> Self:

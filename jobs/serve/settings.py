@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
+from nextscale.jobs.diffusion.settings import Refiner
 from nextscale.jobs.evaluate.settings import Sampling
 from nextscale.jobs.extract.settings import FrameLevel
 
@@ -21,6 +22,8 @@ class Trained:
     sampling: Sampling
     words: list[str] | None = None
     """Those that it was trained on, if they are few."""
+    refiner: Refiner | None = None
+    """Its diffusion decoder, if it has one."""
 
 
 @dataclass(frozen=True)

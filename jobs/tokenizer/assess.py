@@ -32,7 +32,7 @@ from nextscale.jobs.curate.catalogue import commit
 from nextscale.jobs.models.load import load_tokenizer
 from nextscale.jobs.tensors import to_images
 from nextscale.jobs.tokenizer.dataset import Pictures, find_pictures, hold_out
-from nextscale.jobs.tokenizer.metrics import ALL, ReconstructionMetrics, load_inception, reconstruct
+from nextscale.jobs.tokenizer.metrics import ALL, ReconstructionMetrics, load_judges, reconstruct
 from nextscale.jobs.tokenizer.perceptual import Lpips
 from nextscale.jobs.tokenizer.settings import TokenizerEvaluationSettings
 
@@ -149,13 +149,7 @@ class _Assessment:
     @cached_property
     def _judges(self) -> tuple[Lpips | None, nn.Module | None]:
         """The networks behind LPIPS and rFID, if they are wanted."""
-        evaluation, lpips, inception = self._settings.evaluation, None, None
-        if evaluation.lpips:
-            fix = "Use a local file with torchvision's vgg16-397923af.pth, or set lpips to false"
-            lpips = Lpips.load(self._settings.vgg16, fix=fix).to(self._device)
-        if evaluation.rfid:
-            inception = load_inception(evaluation.inception).to(self._device)
-        return lpips, inception
+        return load_judges(self._settings.evaluation, self._settings.vgg16, self._device)
 
     def show(self, receipts: Mapping[str, Receipt]) -> None:
         """Publish a grid of reconstructions for each level."""

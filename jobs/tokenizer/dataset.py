@@ -9,10 +9,10 @@ from __future__ import annotations
 
 import tarfile
 from collections import defaultdict
-from collections.abc import Generator, Iterable, Iterator, Sequence
+from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from functools import cache, lru_cache, partial
-from typing import NamedTuple
+from typing import NamedTuple, TypeVar
 
 import numpy as np
 import numpy.typing as npt
@@ -27,6 +27,8 @@ from nextscale.jobs.images import DecodeError, decode, fit
 from nextscale.jobs.load_ahead import load_ahead, spare_cores
 from nextscale.jobs.tensors import to_floats
 from nextscale.model.scales import ScaleSchedule, nearest
+
+T = TypeVar("T")
 
 CACHE_BYTES = 512 * 2**20
 """Decoded pixels that a process keeps; other pictures are decoded each time they are needed."""
@@ -59,13 +61,18 @@ class Batch(NamedTuple):
 
 def find_pictures(folders: Sequence[str]) -> list[PictureRef]:
     """The pictures of finished captioned folders, sorted by sample id regardless of the order of folders."""
+    return [ref for ref, _ in find_documents(folders, lambda _: None)]
+
+
+def find_documents(folders: Sequence[str], keep: Callable[[Document], T]) -> list[tuple[PictureRef, T]]:
+    """The pictures of `find_pictures`, each with what `keep` takes from its document."""
     tars = [storage.join(folder, path) for folder in folders for path in captioned_units(folder)]
-    found = [ref for uri in tars for ref in _in_tar(uri)]
-    return sorted(found, key=lambda ref: (ref.sample_id, ref.member))
+    found = [(ref, keep(document)) for uri in tars for ref, document in _in_tar(uri)]
+    return sorted(found, key=lambda pair: (pair[0].sample_id, pair[0].member))
 
 
-def _in_tar(uri: str) -> Iterator[PictureRef]:
-    """The pictures of one tar; their bytes are skipped."""
+def _in_tar(uri: str) -> Iterator[tuple[PictureRef, Document]]:
+    """The pictures of one tar with their documents; their bytes are skipped."""
     places: dict[str, tuple[int, int]] = {}
     with storage.open_input(uri) as stream, tarfile.open(fileobj=stream, mode="r:") as tar:
         for member in tar:
@@ -77,7 +84,7 @@ def _in_tar(uri: str) -> Iterator[PictureRef]:
             for segment in document.segments:
                 if isinstance(segment, ImageSegment):
                     place, size = places[segment.member], (segment.width, segment.height)
-                    yield PictureRef(document.sample_id, segment.member, uri, *place, *size)
+                    yield PictureRef(document.sample_id, segment.member, uri, *place, *size), document
 
 
 class Pictures:

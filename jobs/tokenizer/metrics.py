@@ -21,6 +21,7 @@ from torchmetrics.image.fid import FrechetInceptionDistance, NoTrainInceptionV3
 from nextscale.infra.errors import UserError
 from nextscale.jobs.tokenizer.perceptual import LEAST_SIDE as LPIPS_LEAST_SIDE
 from nextscale.jobs.tokenizer.perceptual import Lpips, load_weights
+from nextscale.jobs.tokenizer.settings import TokenizerEvaluation
 from nextscale.model.scales import ScaleSchedule
 from nextscale.model.tokenizer import ImageTokenizer
 from nextscale.model.tokenizer.codebook import code_use
@@ -185,6 +186,19 @@ def ssim(original_BCHW: Tensor, decoded_BCHW: Tensor) -> list[float]:
     border = SSIM_WINDOW // 2
     means_B = map_BCHW[..., border:-border, border:-border].mean(dim=(1, 2, 3))
     return [float(mean) for mean in means_B]
+
+
+def load_judges(
+    evaluation: TokenizerEvaluation, vgg16: str | None, device: str
+) -> tuple[Lpips | None, nn.Module | None]:
+    """The networks behind LPIPS and rFID, if they are wanted.
+
+    Raises:
+        UserError: their weights are not available.
+    """
+    fix = "Use a local file with torchvision's vgg16-397923af.pth, or set lpips to false"
+    lpips = Lpips.load(vgg16, fix=fix).to(device) if evaluation.lpips else None
+    return lpips, load_inception(evaluation.inception).to(device) if evaluation.rfid else None
 
 
 def load_inception(file: str | None, where: str = _INCEPTION_WHERE, fix: str = _INCEPTION_FIX) -> nn.Module:

@@ -96,6 +96,11 @@ class TokenizerConfig:
         """Width of a codebook row, [semantic | pixel]."""
         return self.semantic_width + self.pixel_width
 
+    @property
+    def code_features(self) -> int:
+        """Channels of `ImageTokenizer.code_features`."""
+        return self.codebook_width + self.teacher_width
+
     @classmethod
     def preset(cls, name: str) -> Self:
         """The configuration with this name.

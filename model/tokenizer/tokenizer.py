@@ -152,12 +152,24 @@ class ImageTokenizer(nn.Module):
 
     @torch.no_grad()
     def decode_semantics(self, indices_BN: Tensor, schedule: ScaleSchedule) -> Tensor:
-        """Features [B, h * w, D] in the teacher's space, from indices (a condition in paper 2.3)."""
+        """Features [B, h * w, D] in the teacher's space, from indices."""
         if self.semantic_decoder is None:
             raise ValueError("this tokenizer has no semantic branch")
         features_BChw = self._quantized_features(indices_BN, schedule)
         decoded_BND: Tensor = self.semantic_decoder(features_BChw[:, : self.config.semantic_width])
         return decoded_BND
+
+    @torch.no_grad()
+    def code_features(self, indices_BN: Tensor, schedule: ScaleSchedule) -> Tensor:
+        """What a diffusion decoder draws from, [B, C + D, h, w] (paper 2.3).
+
+        The semantic and the pixel embeddings, summed over the scales, then the decoded semantic features.
+        These have unit length, since training determines only their direction.
+        """
+        embeddings_BChw = self._quantized_features(indices_BN, schedule)
+        decoded_BND = functional.normalize(self.decode_semantics(indices_BN, schedule), dim=-1)
+        decoded_BDhw = decoded_BND.mT.reshape(len(decoded_BND), -1, *schedule.grids[-1])
+        return torch.cat([embeddings_BChw, decoded_BDhw], dim=1)
 
     @torch.no_grad()
     def codebook(self) -> Tensor:

@@ -37,7 +37,7 @@ def export(
     - `nextscale run --set stages.alignment.start_from=./my-model/transformer`
     """
     require_new_folder(out)
-    from nextscale.pipelines.cli.trained import TRAINING, best_decoder, last_training
+    from nextscale.pipelines.cli.trained import TRAINING, best_decoder, best_refiner, last_training
     from nextscale.pipelines.cli.workspace import resume
 
     workspace = resume(home)
@@ -57,6 +57,8 @@ def export(
     }
     if "tokenizer/semantic" in finished:
         parts["semantic"] = finished["tokenizer/semantic"].folder
+    if refiner := best_refiner(workspace):
+        parts["diffusion"] = refiner.weights
     trainings = _trainings(training, places)
     earlier = exported_with(recipe.training(trainings[0].asset.key.removeprefix(TRAINING)).start_from)
     settings = Exported(
@@ -64,6 +66,7 @@ def export(
         levels=recipe.levels,
         text_tokenizer=recipe.model.text_tokenizer,
         sampling=recipe.evaluation.sampling,
+        refinement=refiner.refinement if refiner else None,
         words=_words(recipe, places, earlier),
         trainings=[
             *(earlier.trainings if earlier else []),

@@ -18,6 +18,7 @@ from nextscale.pipelines.cli.options import HomeOption, ModelOption, StageOption
 from nextscale.pipelines.cli.output_file import require_writable
 
 if TYPE_CHECKING:
+    from nextscale.jobs.diffusion.settings import Refiner
     from nextscale.jobs.generate import Ask
     from nextscale.jobs.serve.settings import Trained
     from nextscale.jobs.tokenizer.settings import Level
@@ -97,6 +98,9 @@ def generate(
     show_scales: Annotated[
         bool, typer.Option("--show-scales", help="Show each picture as it was after every scale.")
     ] = False,
+    refine: Annotated[
+        bool, typer.Option("--refine", help="Draw with the diffusion decoder: sharper, slower, less exact.")
+    ] = False,
     max_text: Annotated[int, typer.Option(min=1, help="Maximum number of text tokens.")] = 256,
     max_images: Annotated[int, typer.Option(min=1, help="Maximum number of --interleaved pictures.")] = 4,
     guidance: Annotated[
@@ -128,6 +132,7 @@ def generate(
     - `nextscale generate "a red circle" -o circle.png`
     - `nextscale generate "a red circle" "two blue stars" --n 8 --seed 7 --guidance 3 --aspect 16:9`
     - `nextscale generate "a red circle" --show-scales`: how the picture comes into being, scale by scale
+    - `nextscale generate "a red circle" --refine`: the same codes, drawn by the diffusion decoder
     - `nextscale generate "Change the background to black." --image circle.png -o dark.png`: an edit
     - `nextscale generate "a red circle" --stage pretrain_256 --step 500`: how training is getting on
     - `nextscale generate --text --image circle.png`: describe a picture
@@ -151,6 +156,7 @@ def generate(
         require_writable(out, suffix)
 
     trained = find_trained(home, model, stage, step)
+    refiner = _refiner(trained, mode) if refine else None
 
     from nextscale.jobs.generate import generate as sample  # loads torch, which takes seconds
 
@@ -179,9 +185,19 @@ def generate(
             sampling=trained.sampling.model_copy(update=_given(changes, mode)),
             aspect=_shape(aspect, asks[0], wanted_level),
             show_scales=show_scales,
-            progress=watch_writing(view, f"generate {trained.name}", mode),
+            refiner=refiner,
+            progress=watch_writing(view, f"generate {trained.name}", mode, refine),
         )
     _write(generation, mode, out)
+
+
+def _refiner(trained: Trained, mode: Mode) -> Refiner:
+    if mode is Mode.text:
+        raise UserError("applies only to pictures", "--refine", "Leave out --text")
+    if trained.refiner is None:
+        fix = "Give its recipe a section `diffusion`, as in docs/diffusion.md, and run it"
+        raise UserError(f"the model {trained.name} has no trained diffusion decoder", "--refine", fix)
+    return trained.refiner
 
 
 def _given(options: dict[str, float | None], mode: Mode) -> dict[str, float]:
@@ -276,9 +292,10 @@ def _shape(aspect: str | None, ask: Ask, level: Level) -> tuple[int, int]:
     return width, height
 
 
-def watch_writing(view: View, name: str, mode: Mode) -> Progress:
+def watch_writing(view: View, name: str, mode: Mode, refine: bool = False) -> Progress:
     """Start a progress bar for scales if the mode writes pictures, and one for tokens if it writes text."""
     units = {Mode.picture: ["scales"], Mode.text: ["tokens"]}.get(mode, ["tokens", "scales"])
+    units += ["refined"] * refine
     reports = {unit: view.watch(name, unit if len(units) > 1 else None) for unit in units}
     return lambda done, most, unit: reports[unit].progress(done, most, unit)
 

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from nextscale.infra.errors import UserError
+from nextscale.jobs.diffusion.settings import DiffusionSettings
 from nextscale.pipelines.cli.options import HomeOption, JsonOption, RecipeOption, SetOption
 
 if TYPE_CHECKING:
@@ -153,6 +154,7 @@ def _build(workspace: Workspace, select: str | None = None) -> tuple[list[StageR
     chosen = selected(assets, selection)
     needed = families_read(assets, chosen)
     _require_markers(workspace.recipe, {asset.key for asset in chosen})
+    _require_backbone(workspace.recipe, chosen)
     results: list[StageResult] = []
     with stdout_to_stderr(), make_view() as view, workspace.open_instance() as instance:
         project = workspace.project(view.watch)
@@ -180,6 +182,32 @@ def _require_markers(recipe: Recipe, chosen: Container[str]) -> None:
         from nextscale.jobs.models.load import load_text, require_markers  # loads torch
 
         require_markers(load_text(recipe.model.text_tokenizer), recipe.model.text_tokenizer)
+
+
+def _require_backbone(recipe: Recipe, chosen: Iterable[JobAsset]) -> None:
+    """Refuse a published diffusion backbone before the tokenizer is trained for hours, not after.
+
+    Raises:
+        UserError: it is incomplete, of another shape, or too large for this machine.
+    """
+    # A cluster has other files and memory than this machine; there, the workers look before they load.
+    if (
+        recipe.diffusion is None
+        or recipe.diffusion.backbone.kind == "small"
+        or recipe.launcher != "in_process"
+    ):
+        return
+    for asset in chosen:
+        settings = asset.settings(recipe, None) if asset.group == "diffusion" else None
+        if isinstance(settings, DiffusionSettings):
+            import torch
+
+            from nextscale.jobs.diffusion.train import require_backbone
+            from nextscale.jobs.models.load import preset_config
+
+            on_gpu = recipe.device != "cpu" and torch.cuda.is_available()
+            tokenizer = preset_config(recipe.tokenizer.preset)
+            require_backbone(settings, tokenizer, torch.device("cuda" if on_gpu else "cpu"))
 
 
 def broken_links(places: Iterable[Place]) -> list[str]:

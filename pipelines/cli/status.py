@@ -94,7 +94,7 @@ def _published(project: Project, output: StageStatus) -> dict[str, Any]:
     manifest = project.find_manifest(folder) if folder else None
     files = manifest.files if manifest else ()
     pictures = sorted(Output(folder).pictures().values()) if folder else []
-    is_training = output.asset.startswith(("training/", "tokenizer/"))
+    is_training = output.asset.startswith(("training/", "tokenizer/", "diffusion/"))
     training = read_standing(folder) if folder and is_training and manifest is None else None
     return {
         "files": len(files),

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import sys
+from dataclasses import replace
 from typing import TYPE_CHECKING
 
 from nextscale.infra import storage
 from nextscale.infra.errors import UserError
 from nextscale.infra.manifest import MANIFEST
+from nextscale.jobs.diffusion.settings import Refiner
 from nextscale.jobs.serve.settings import Trained
 from nextscale.pipelines.cli.workspace import Workspace, resume, was_begun
 
@@ -64,6 +66,7 @@ def _exported(name: str) -> Trained:
         text_tokenizer=found.text_tokenizer,
         sampling=found.sampling,
         words=found.words,
+        refiner=Refiner(f"{folder}/diffusion", found.refinement) if found.refinement else None,
     )
 
 
@@ -75,7 +78,8 @@ def _in_home(workspace: Workspace, stage: str | None, step: str | None) -> Train
     else:
         training, checkpoint = _checkpoint(workspace, _trainings(recipe, stage), step)
     stage = training.asset.key.removeprefix(TRAINING)
-    return of_stage(recipe, stage, checkpoint, best_decoder(workspace, training))
+    trained = of_stage(recipe, stage, checkpoint, best_decoder(workspace, training))
+    return replace(trained, refiner=best_refiner(workspace))
 
 
 def of_stage(recipe: Recipe, stage: str, transformer: str, tokenizer: str) -> Trained:
@@ -114,6 +118,15 @@ def best_decoder(workspace: Workspace, training: Place) -> str:
     decoders = [place for place in workspace.places() if place.asset.key == PICTURES and place.manifest]
     fitting = [place.folder for place in decoders if place.inputs[INDICES] == [joint]]
     return fitting[0] if fitting else joint
+
+
+def best_refiner(workspace: Workspace) -> Refiner | None:
+    """The diffusion decoder after the last of its trainings that is finished, if any is."""
+    diffusion = workspace.recipe.diffusion
+    if diffusion is None:
+        return None
+    finished = [one for one in workspace.places() if one.asset.key.startswith("diffusion/") and one.manifest]
+    return Refiner(finished[-1].folder, diffusion.refinement) if finished else None
 
 
 def _checkpoint(workspace: Workspace, wanted: list[str], step: str) -> tuple[Place, str]:

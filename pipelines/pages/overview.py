@@ -44,6 +44,8 @@ def overview(site: Here, seen: str = "") -> Response:
             lanes["Curation"][stage.family].append(stage)
         elif stage.asset.group == "benchmarks":
             lanes["Benchmarks"][stage.key.rpartition("/")[2]].append(stage)
+        elif stage.asset.group == "diffusion":
+            lanes["Tokens"]["diffusion"].append(stage)
         elif first == "tokens" or "tokenizer" in (first, second):
             lanes["Tokens"]["tokens" if first == "tokens" else "tokenizer"].append(stage)
         else:
@@ -59,7 +61,9 @@ def _activity(site: Site, home: Snapshot) -> dict[str, Any]:
         (status.asset, read_standing(status.folder))
         for stage in home.stages.values()
         for status in stage.statuses
-        if stage.key.startswith(("training/", "tokenizer/")) and status.folder and not status.counts
+        if stage.key.startswith(("training/", "tokenizer/", "diffusion/"))
+        and status.folder
+        and not status.counts
     ]
     steps = (step for run in runs for step in instance.get_run_step_stats(run.run_id))
     return {

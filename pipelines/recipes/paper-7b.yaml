@@ -175,4 +175,5 @@ evaluation:
   stages: [pretrain_256, pretrain_512, pretrain_1024, continued, sft, rl]
   prompts: [a red panda in the snow, a street in Lisbon at dusk, a glass of lemonade on a wooden table]
 
+# The paper reports its results without the diffusion decoder of 3.3: docs/diffusion.md has that section.
 # The benchmarks of section 6 need clones of their repositories, and judges: docs/benchmarks.md has that section.

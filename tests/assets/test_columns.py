@@ -17,6 +17,7 @@ from nextscale.jobs.curate.thinking.write import Writer
 from nextscale.jobs.curate.understanding import check, read
 from nextscale.jobs.curate.video import interleave, motion
 from nextscale.jobs.curate.video import score as video_score
+from nextscale.jobs.diffusion.assess import QUALITY_SCHEMA
 from nextscale.jobs.evaluate.run import SCORES_SCHEMA
 from nextscale.jobs.fetch.outcome import LEDGER_SCHEMA
 from nextscale.jobs.tokenizer import assess, faces
@@ -36,6 +37,8 @@ DECLARED = {
     "tokenizer/faces": faces._SCHEMA.names,
     "tokenizer/joint": [f"loss/{field.name}" for field in fields(LossWeights)],
     "evaluation/tokenizer": assess.QUALITY_SCHEMA.names,
+    "diffusion/base": ["step", "loss", "learning_rate", "gradient_norm"],
+    "evaluation/diffusion": QUALITY_SCHEMA.names,
     "evaluation/sft/fixed_prompts": SCORES_SCHEMA.names,
 }
 """Columns of assets that the shared home does not make."""

@@ -157,6 +157,7 @@ def pretend_cuda() -> Iterator[Counter[str]]:
         with (
             patch("torch.cuda._lazy_init"),
             patch("torch.cuda.is_available", return_value=True),
+            patch("torch.cuda.is_bf16_supported", return_value=True),
             patch("torch.cuda.synchronize"),
             patch("nextscale.model.transformer.attention.flex_attention", _flex_attention),
             torch.backends.cudnn.flags(enabled=False),

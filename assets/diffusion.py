@@ -1,0 +1,73 @@
+"""Group `diffusion`: the optional diffusion decoder, trained in two stages and measured (paper 3.3)."""
+
+from __future__ import annotations
+
+from functools import partial
+
+from nextscale.assets.job_asset import JobAsset
+from nextscale.assets.training import FINITE, GPUS, RESUMABLE
+from nextscale.infra.job import Resources
+from nextscale.jobs.diffusion.settings import (
+    Diffusion,
+    DiffusionEvaluationSettings,
+    DiffusionSettings,
+    StageName,
+)
+from nextscale.jobs.recipe import Recipe
+from nextscale.jobs.train.settings import HOW_IT_RUNS
+
+_DESCRIPTIONS: dict[StageName, str] = {
+    "base": "A diffusion model that draws pictures from their codes and captions.",
+    "upsampling": "The same at twice the width and height, from the same codes.",
+}
+
+
+def assets(recipe: Recipe) -> list[JobAsset]:
+    """The trainings and their comparison with the tokenizer's decoder, if the recipe asks for them."""
+    if (diffusion := recipe.diffusion) is None:
+        return []
+    trainings: list[JobAsset] = []
+    for stage in diffusion.stages:
+        training = JobAsset(
+            key=f"diffusion/{stage}",
+            group="diffusion",
+            job="nextscale.jobs.diffusion.train:run",
+            area=f"checkpoints/diffusion/{stage}",
+            inputs=("t2i/captioned", "tokenizer/joint", *(before.key for before in trainings)),
+            drops=recipe.tokenizer.drops,
+            settings=partial(_settings, diffusion, stage),
+            description=_DESCRIPTIONS[stage],
+            checks=(FINITE, RESUMABLE),
+            thresholds={"stage": HOW_IT_RUNS | {"pictures_at_once"}},
+            resources=Resources(gpus=GPUS[recipe.device]),
+        )
+        trainings.append(training)
+    evaluation = JobAsset(
+        key="evaluation/diffusion",
+        group="diffusion",
+        job="nextscale.jobs.diffusion.assess:run",
+        area="evals/diffusion",
+        inputs=("t2i/captioned", "tokenizer/decoder", *(asset.key for asset in trainings)),
+        drops=recipe.tokenizer.drops,
+        settings=lambda recipe, _: DiffusionEvaluationSettings(
+            refinement=diffusion.refinement,
+            level=recipe.levels[diffusion.level],
+            evaluation=recipe.tokenizer_evaluation,
+            vgg16=recipe.tokenizer.vgg16,
+        ),
+        description="Held-out pictures from the same codes, by the tokenizer's decoder and by diffusion.",
+        resources=Resources(gpus=GPUS[recipe.device], without_workers=True),
+    )
+    return [*trainings, evaluation]
+
+
+def _settings(diffusion: Diffusion, stage: StageName, recipe: Recipe, _: str | None) -> DiffusionSettings:
+    return DiffusionSettings(
+        stage_name=stage,
+        stage=diffusion.stages[stage],
+        backbone=diffusion.backbone,
+        level=recipe.levels[diffusion.level],
+        data=diffusion.trained_on,
+        synthetic=diffusion.synthetic,
+        forgotten=sorted(recipe.forgotten),
+    )

@@ -1,0 +1,241 @@
+"""evaluation/diffusion: the diffusion decoder against the tokenizer's own, on the same codes (Figure 21).
+
+A decoder is a unit of work. All draw the same held-out pictures, one by one.
+
+Shapes: 1 picture, H W pixels, N tokens.
+"""
+
+from __future__ import annotations
+
+import io
+from collections import defaultdict
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from dataclasses import dataclass
+from difflib import SequenceMatcher
+from statistics import fmean
+from typing import Any
+
+import numpy as np
+import pyarrow as pa
+import torch
+from PIL import Image
+from scipy.ndimage import laplace
+from torch import Tensor, nn
+
+from nextscale.infra import storage
+from nextscale.infra.catalogue import Counts
+from nextscale.infra.errors import UserError
+from nextscale.infra.job import JobSpec
+from nextscale.infra.manifest import Manifest, Output, Receipt
+from nextscale.infra.reporter import Reporter
+from nextscale.jobs.charts.sheets import reconstruction_grid
+from nextscale.jobs.charts.style import encode_png
+from nextscale.jobs.curate.catalogue import commit, only_input
+from nextscale.jobs.curate.understanding.read import Recogniser
+from nextscale.jobs.diffusion.decoder import DiffusionDecoder
+from nextscale.jobs.diffusion.pictures import caption_of, enlarged, is_large_enough
+from nextscale.jobs.diffusion.settings import UPSCALE, Denoising, DiffusionEvaluationSettings, StageName
+from nextscale.jobs.images import fit
+from nextscale.jobs.models.load import load_tokenizer
+from nextscale.jobs.scenes.truth import Truth
+from nextscale.jobs.scenes.verify import verify
+from nextscale.jobs.tensors import computing_on, to_images, to_tensor
+from nextscale.jobs.tokenizer.dataset import Pictures, find_documents, hold_out
+from nextscale.jobs.tokenizer.metrics import ALL, ReconstructionMetrics, load_judges
+from nextscale.jobs.tokenizer.perceptual import Lpips
+from nextscale.model.scales import ScaleSchedule, nearest
+from nextscale.model.tokenizer import ImageTokenizer
+from nextscale.model.tokenizer.tokenizer import resize
+
+SHOWN = 8
+"""Pictures in the grid."""
+LEAST_TEXT = 3
+"""Characters; shapes are often read as one or two."""
+
+MEASURES = ("psnr", "ssim", "lpips", "rfid", "sharpness", "right", "readable")
+QUALITY_SCHEMA = pa.schema(
+    [
+        ("decoder", pa.string()),
+        ("pictures", pa.int64()),
+        ("scenes", pa.int64()),
+        ("with_text", pa.int64()),
+        *((name, pa.float64()) for name in MEASURES),
+    ]
+)
+
+
+@dataclass(frozen=True)
+class Case:
+    """A picture to reconstruct, its codes, and what it is known to show."""
+
+    picture: Image.Image
+    """As large as the largest that will be drawn."""
+    schedule: ScaleSchedule
+    codes_1N: Tensor
+    caption: str
+    seed: int
+    truth: Truth | None
+    text: str
+    """The letters and digits that can be read in it."""
+
+
+def run(spec: JobSpec[DiffusionEvaluationSettings], report: Reporter) -> Manifest:
+    """Measure each training's decoder, and the tokenizer's at the same size.
+
+    Raises:
+        UserError: no held-out picture is large enough, or a model cannot be loaded.
+    """
+    settings, output = spec.settings, Output(spec.output)
+    device = "cuda" if torch.cuda.is_available() else "cpu"
+    stages = [name for name in UPSCALE if f"diffusion/{name}" in spec.inputs]
+    with computing_on(1):
+        tokenizer = load_tokenizer(only_input(spec, "tokenizer/decoder")).to(device)
+        comparison = Comparison(tokenizer, *load_judges(settings.evaluation, settings.vgg16, device))
+        cases, counts = _held_out(spec, comparison, UPSCALE[stages[-1]], report)
+
+        def draw(stage: StageName, refined: bool) -> Iterator[Image.Image]:
+            if not refined:
+                return comparison.decoded(cases, UPSCALE[stage])
+            trained, how = only_input(spec, f"diffusion/{stage}"), settings.refinement
+            return comparison.refined(
+                cases, DiffusionDecoder.load(trained, how.backbone, device), how.sampling
+            )
+
+        units = {
+            f"{'diffusion' if refined else 'vq'}-x{UPSCALE[stage]}": (stage, refined)
+            for stage in stages
+            for refined in (False, True)
+        }
+        receipts = output.receipts()
+        for name in [name for name in units if name not in receipts]:
+            drawn = list(_watched(draw(*units[name]), len(cases), f"pictures of {name}", report.progress))
+            files = (
+                output.publish(f"data/{name}/{n}.png", encode_png(one)) for n, one in enumerate(drawn[:SHOWN])
+            )
+            figures = comparison.measure(cases, drawn)
+            receipts[name] = output.finish_unit(
+                Receipt(unit=name, files=tuple(files), counts=counts, metadata=figures)
+            )
+    rows = [{"decoder": name} | receipts[name].metadata for name in units]
+    quality = output.publish_table("data/quality.parquet", pa.Table.from_pylist(rows, QUALITY_SCHEMA))
+    originals = [case.picture for case in cases[:SHOWN]]
+    shown = {name: _published(output, receipts[name], originals) for name in units}
+    grid = reconstruction_grid(originals, shown, title="Held-out pictures, from the same codes")
+    report.picture("reconstructions", output.picture("reconstructions", grid))
+    published = [quality, *(file for name in units for file in receipts[name].files)]
+    return commit(spec, published, counts, {name: receipts[name].metadata for name in units})
+
+
+class Comparison:
+    """Decodes the same codes in several ways, and measures the results."""
+
+    def __init__(
+        self, tokenizer: ImageTokenizer, lpips: Lpips | None = None, inception: nn.Module | None = None
+    ) -> None:
+        self._tokenizer, self._judges, self._recognise = tokenizer, (lpips, inception), Recogniser()
+        self._device = tokenizer.code_use.device
+
+    def encode(self, picture: Image.Image, schedule: ScaleSchedule) -> Tensor:
+        """The codes [1, N] of a picture of any size."""
+        small_13HW = to_tensor([fit(picture, schedule.width, schedule.height)])
+        return self._tokenizer.encode(small_13HW.to(self._device), schedule)
+
+    def decoded(self, cases: Iterable[Case], upscale: int) -> Iterator[Image.Image]:
+        """What the tokenizer's decoder draws, enlarged bicubically."""
+        for case in cases:
+            size = enlarged(case.schedule, upscale)
+            yield from to_images(
+                resize(self._tokenizer.decode(case.codes_1N, case.schedule), size.height, size.width)
+            )
+
+    def refined(
+        self, cases: Iterable[Case], decoder: DiffusionDecoder, sampling: Denoising
+    ) -> Iterator[Image.Image]:
+        """What a diffusion decoder draws."""
+        for case in cases:
+            features = self._tokenizer.code_features(case.codes_1N, case.schedule)
+            yield from to_images(decoder.draw(features, case.schedule, case.caption, case.seed, sampling))
+
+    def measure(self, cases: Sequence[Case], drawn: Sequence[Image.Image]) -> dict[str, Any]:
+        """The columns of `QUALITY_SCHEMA`, but for the name; None for what cannot be measured."""
+        metrics = ReconstructionMetrics(self._tokenizer.config.codebook_size, *self._judges)
+        found: defaultdict[str, list[float]] = defaultdict(list)
+        for case, picture in zip(cases, drawn, strict=True):
+            original = fit(case.picture, *picture.size)
+            original_13HW, drawn_13HW = (to_tensor([one]).to(self._device) for one in (original, picture))
+            metrics.update(original_13HW, drawn_13HW, case.codes_1N)
+            found["detail"].append(_detail(picture))
+            found["true detail"].append(_detail(original))
+            if case.truth:
+                found["right"].append(verify(picture, case.truth).passed)
+            if case.text:
+                found["readable"].append(SequenceMatcher(None, case.text, self.read(picture), False).ratio())
+        figures, means = metrics.compute()[ALL], {name: fmean(values) for name, values in found.items()}
+        return {
+            **{name: getattr(figures, name) for name in ("pictures", "psnr", "ssim", "lpips", "rfid")},
+            "sharpness": means["detail"] / means["true detail"] if means["true detail"] else None,
+            "scenes": len(found["right"]),
+            "right": means.get("right"),
+            "with_text": len(found["readable"]),
+            "readable": means.get("readable"),
+        }
+
+    def read(self, picture: Image.Image) -> str:
+        """The letters and digits that can be read in a picture, in lower case."""
+        return "".join(filter(str.isalnum, self._recognise(picture).text.casefold()))
+
+
+def _detail(picture: Image.Image) -> float:
+    """The deviation of the luminance's Laplacian, which blur lowers and noise raises."""
+    return float(laplace(np.asarray(picture.convert("L"), np.float64)).std())
+
+
+def _held_out(
+    spec: JobSpec[DiffusionEvaluationSettings], comparison: Comparison, upscale: int, report: Reporter
+) -> tuple[list[Case], Counts]:
+    """The pictures that no training has seen and that are large enough, and why others are left out."""
+    found = find_documents(
+        spec.inputs["t2i/captioned"], lambda one: (caption_of(one), one.metadata.get("truth"))
+    )
+    pictures, schedules = Pictures([ref for ref, _ in found], cache_bytes=0), spec.settings.level.schedules()
+    held_out = hold_out([ref.sample_id for ref in pictures.refs])[1]
+    sizes = {enlarged(schedule, upscale): schedule for schedule in schedules}
+    large = [
+        number
+        for number in held_out
+        if is_large_enough(ref := pictures.refs[number], nearest(list(sizes), ref.width, ref.height))
+    ]
+    chosen = large[: spec.settings.evaluation.pictures]
+    if not chosen:
+        what = f"none of the {len(held_out)} held-out pictures is as large as the decoder draws"
+        raise UserError(what, spec.asset, "Add larger pictures, or use a smaller level")
+    cases = []
+    for number in chosen:
+        (original_13HW, size), (ref, (caption, truth)) = pictures.one(number, list(sizes)), found[number]
+        (picture,), known = to_images(original_13HW), Truth.model_validate(truth) if truth else None
+        codes_1N, text = comparison.encode(picture, sizes[size]), comparison.read(picture)
+        text = text if len(text) >= LEAST_TEXT else ""
+        cases.append(Case(picture, sizes[size], codes_1N, caption, ref.sample_id, known, text))
+        report.progress(len(cases), len(chosen), "originals")
+    rejected = {"too_small": len(held_out) - len(large), "beyond_limit": len(large) - len(chosen)}
+    return cases, Counts(
+        total=len(held_out), kept=len(chosen), rejected={k: n for k, n in rejected.items() if n}
+    )
+
+
+def _watched(
+    pictures: Iterable[Image.Image], total: int, unit: str, progress: Callable[[int, int, str], None]
+) -> Iterator[Image.Image]:
+    for done, picture in enumerate(pictures, 1):
+        progress(done, total, unit)
+        yield picture
+
+
+def _published(output: Output, receipt: Receipt, originals: Sequence[Image.Image]) -> list[Image.Image]:
+    """A decoder's first pictures, in the size of the originals, with their pixels as they are."""
+    pictures = (
+        Image.open(io.BytesIO(storage.read_bytes(storage.join(output.uri, f.path)))) for f in receipt.files
+    )
+    return [
+        one.resize(like.size, Image.Resampling.NEAREST) for one, like in zip(pictures, originals, strict=True)
+    ]

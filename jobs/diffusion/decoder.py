@@ -1,0 +1,224 @@
+"""The diffusion decoder: a backbone, conditioned on the tokenizer's codes (paper 2.3, Figure 6).
+
+Shapes: B batch, H W pixels, h w cells of the finest grid, F features of a cell's codes, L channels and y x
+cells of the latents, Z channels of the condition, N tokens of an image.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping, Sequence
+from dataclasses import asdict, dataclass
+from pathlib import Path
+from typing import Self
+
+import psutil
+import torch
+from pydantic import TypeAdapter
+from safetensors import SafetensorError
+from safetensors.torch import load_file, save_file
+from torch import Tensor, nn
+from torch.nn import functional
+
+from nextscale.infra.errors import UserError
+from nextscale.jobs.diffusion.backbones import CONDITION_WIDTH, build_backbone
+from nextscale.jobs.diffusion.published import WHERE
+from nextscale.jobs.diffusion.settings import BackboneSettings, Denoising
+from nextscale.jobs.models.load import published_folder
+from nextscale.jobs.tensors import mixed_precision
+from nextscale.model.scales import ScaleSchedule
+from nextscale.model.transformer.checkpoint import WEIGHTS_FILE
+
+DROPOUT = 0.1
+"""Share of the pictures that are learnt without their codes, and, independently, without their caption."""
+
+_CONFIG = "config.json"
+_CONTAINER_MEMORY = Path("/sys/fs/cgroup/memory.max")
+
+
+@dataclass(frozen=True)
+class DecoderConfig:
+    """How a decoder fits its tokenizer."""
+
+    features: int
+    """Channels of `ImageTokenizer.code_features`."""
+    cell: int
+    """Pixels per side of a cell of the codes, as the tokenizer draws it."""
+    upscale: int
+    """The sides of its pictures over the tokenizer's, 1 or 2."""
+
+
+class DiffusionDecoder(nn.Module):
+    """Draws pictures from `ImageTokenizer.code_features` and captions. New weights use torch's generator.
+
+    Args:
+        device: the kind of device that it will be moved to; on GPUs, large frozen networks are bfloat16.
+
+    Raises:
+        UserError: the backbone is incomplete or of another shape.
+    """
+
+    def __init__(self, backbone: BackboneSettings, config: DecoderConfig, device: str = "cpu") -> None:
+        super().__init__()
+        self.backbone = build_backbone(backbone, torch.bfloat16 if device == "cuda" else torch.float32)
+        self.config, upscale = config, config.upscale
+        # Where a cell of the codes covers several latents, each gets a projection of its own.
+        side = max(1, round(config.cell / self.backbone.autoencoder.stride))
+        linear = nn.Conv2d(config.features, side**2 * CONDITION_WIDTH, 1)
+        self.project = nn.Sequential(linear, nn.PixelShuffle(side))
+        self.expand: nn.Module | None = None
+        if upscale > 1:
+            last = nn.Conv2d(4 * CONDITION_WIDTH, upscale**2 * CONDITION_WIDTH, 1, bias=False)
+            nn.init.zeros_(last.weight)  # at first each cell is only repeated, which the backbone knows
+            first = nn.Conv2d(CONDITION_WIDTH, 4 * CONDITION_WIDTH, 1)
+            self.expand = nn.Sequential(first, nn.GELU(), last, nn.PixelShuffle(upscale))
+        self.eval()  # also in training: dropout inside the backbone would draw from the global generator
+
+    def condition(self, features_BFhw: Tensor, cells: Sequence[int]) -> Tensor:
+        """The condition [B, Z, y, x] for latents with these rows and columns."""
+        condition_BZhw = self.project(features_BFhw)
+        if self.expand is not None:
+            repeated = functional.interpolate(condition_BZhw, scale_factor=self.config.upscale)
+            condition_BZhw = repeated + self.expand(condition_BZhw)
+        condition_BZyx: Tensor = functional.interpolate(condition_BZhw, tuple(cells), mode="nearest-exact")
+        return condition_BZyx
+
+    def forward(
+        self, images_B3HW: Tensor, features_BFhw: Tensor, captions: Sequence[str], seeds: Sequence[int]
+    ) -> Tensor:
+        """The diffusion loss [B] of each picture, and no other (paper 3.3).
+
+        Its noise, time and dropout depend only on its seed, so not on the batch or the device.
+        """
+        device, backbone = images_B3HW.device, self.backbone
+        clean_BLyx = backbone.autoencoder.encode(images_B3HW)
+        generators = [torch.Generator().manual_seed(seed) for seed in seeds]
+        noise_BLyx = torch.stack([torch.randn(clean_BLyx.shape[1:], generator=one) for one in generators])
+        draws_B, of_codes_B, of_text_B = torch.stack([torch.rand(3, generator=one) for one in generators]).T
+        noisy_BLyx, times_B, target_BLyx = backbone.corrupt(
+            clean_BLyx, noise_BLyx.to(device), draws_B.to(device)
+        )
+        kept = [caption if draw >= DROPOUT else "" for caption, draw in zip(captions, of_text_B, strict=True)]
+        with mixed_precision(device):
+            condition_BZyx = self.condition(features_BFhw, clean_BLyx.shape[2:])
+            condition_BZyx = condition_BZyx * (of_codes_B >= DROPOUT).to(device)[:, None, None, None]
+            output_BLyx = backbone.predict(noisy_BLyx, times_B, condition_BZyx, backbone.read(kept))
+        return (output_BLyx.float() - target_BLyx).square().mean(dim=(1, 2, 3))
+
+    @torch.no_grad()
+    def draw(
+        self, features_1Fhw: Tensor, schedule: ScaleSchedule, caption: str, seed: int, sampling: Denoising
+    ) -> Tensor:
+        """A picture [1, 3, H, W] in [-1, 1], `upscale` times as wide and high as the schedule's.
+
+        Raises:
+            UserError: the backbone cannot draw that size, or the result is not finite.
+        """
+        device, backbone = features_1Fhw.device, self.backbone
+        cells = self.latent_cells(schedule)
+        generator = torch.Generator().manual_seed(seed)
+        latents_1Lyx = torch.randn(1, backbone.autoencoder.channels, *cells, generator=generator).to(device)
+        sampler = backbone.sampler(sampling.steps, cells[0] * cells[1])
+        with mixed_precision(device):
+            condition_1Zyx = self.condition(features_1Fhw, cells)
+            inputs = [(condition_1Zyx, caption), (condition_1Zyx, ""), (torch.zeros_like(condition_1Zyx), "")]
+            guided = zip(sampling.weights, inputs, strict=True)
+            passes = [(weight, given, backbone.read([text])) for weight, (given, text) in guided if weight]
+        for time in sampler.timesteps:
+            with mixed_precision(device):
+                output_1Lyx = sum(
+                    weight * backbone.predict(latents_1Lyx, time[None].to(device), condition, text).float()
+                    for weight, condition, text in passes
+                )
+            latents_1Lyx = sampler.step(output_1Lyx, time, latents_1Lyx).prev_sample
+        image_13HW = backbone.autoencoder.decode(latents_1Lyx)
+        if image_13HW.isnan().any():  # it would be saved as a black picture
+            raise UserError(
+                "the picture is not finite", "diffusion decoder", "Use less guidance, or train it again"
+            )
+        return image_13HW
+
+    def latent_cells(self, schedule: ScaleSchedule) -> tuple[int, int]:
+        """Rows and columns of the latents of a schedule's pictures.
+
+        Raises:
+            UserError: their sides are no multiples of a cell.
+        """
+        stride = self.backbone.autoencoder.stride
+        height, width = self.config.upscale * schedule.height, self.config.upscale * schedule.width
+        if height % stride or width % stride:
+            what = f"its pictures' sides are multiples of {stride}, so it cannot draw {width}x{height}"
+            raise UserError(what, WHERE, "Use another level")
+        return height // stride, width // stride
+
+    def learning(self) -> dict[str, nn.Parameter]:
+        """The weights that training changes, by name. Only these are stored."""
+        return {name: weight for name, weight in self.named_parameters() if weight.requires_grad}
+
+    def restore(self, weights: Mapping[str, Tensor]) -> None:
+        """Take the weights that learn from among other tensors.
+
+        Raises:
+            ValueError: one is missing or of another shape.
+        """
+        for name, weight in self.learning().items():
+            found = weights.get(name)
+            if found is None or found.shape != weight.shape:
+                raise ValueError(f"{name} is missing or of another shape")
+            weight.data.copy_(found)
+
+    def save(self, folder: str | Path) -> None:
+        """Write `config.json` and the weights that learn into a folder."""
+        Path(folder, _CONFIG).write_text(json.dumps(asdict(self.config), indent=2) + "\n", encoding="utf-8")
+        save_file(
+            {n: w.detach().contiguous() for n, w in self.learning().items()}, Path(folder, WEIGHTS_FILE)
+        )
+
+    @classmethod
+    def load(cls, name: str, backbone: BackboneSettings, device: str = "cpu") -> Self:
+        """A trained decoder, from a finished `diffusion/<stage>` or a folder.
+
+        Raises:
+            UserError: it is damaged, belongs to another backbone, or does not fit into memory.
+        """
+        with published_folder(name) as folder:
+            try:
+                config = TypeAdapter(DecoderConfig).validate_json(Path(folder, _CONFIG).read_bytes())
+                require_memory(outline(backbone, config, device), torch.device(device), trains=False)
+                decoder = cls(backbone, config, device)
+                decoder.restore(load_file(Path(folder, WEIGHTS_FILE)))
+            except (OSError, ValueError, SafetensorError) as error:
+                fix = "Use the backbone that it was trained on, or train or export it again"
+                raise UserError(f"the diffusion decoder cannot be read ({error})", name, fix) from error
+        return decoder.to(device)
+
+
+def outline(backbone: BackboneSettings, config: DecoderConfig, device: str = "cpu") -> DiffusionDecoder:
+    """A decoder with names and shapes but no weights, which finds what is wrong with a backbone at once."""
+    with torch.device("meta"):
+        return DiffusionDecoder(backbone, config, device)
+
+
+def require_memory(decoder: DiffusionDecoder, device: torch.device, *, trains: bool) -> None:
+    """Refuse a decoder whose weights, with gradients and moments if it trains, exceed a device's memory.
+
+    Raises:
+        UserError: says how much it needs.
+    """
+    needed = sum(
+        weight.nbytes * (4 if trains and weight.requires_grad else 1) for weight in decoder.parameters()
+    )
+    if needed > (there := _memory(device)):
+        place = "the GPU" if device.type == "cuda" else "this machine"
+        what = f"{'training' if trains else 'drawing with'} it takes more than {needed / 2**30:.1f} GiB"
+        raise UserError(
+            f"{what}, and {place} has {there / 2**30:.1f}", WHERE, "Use a larger GPU or a smaller backbone"
+        )
+
+
+def _memory(device: torch.device) -> int:
+    if device.type == "cuda":
+        return int(torch.cuda.get_device_properties(device).total_memory)
+    limit = _CONTAINER_MEMORY.read_text().strip() if _CONTAINER_MEMORY.exists() else ""
+    total: int = psutil.virtual_memory().total
+    return min(total, int(limit)) if limit.isdecimal() else total

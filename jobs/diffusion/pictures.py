@@ -1,0 +1,97 @@
+"""Which curated pictures the diffusion decoder learns from, and at which size (paper 3.3).
+
+Shapes: B batch, H W pixels.
+"""
+
+from __future__ import annotations
+
+import re
+from collections import Counter
+from dataclasses import replace
+
+import torch
+from torch import Tensor
+from torch.nn import functional
+
+from nextscale.infra.catalogue import Counts
+from nextscale.infra.document import Document, TextSegment, format_id
+from nextscale.jobs.diffusion.settings import UPSCALE, DiffusionSettings
+from nextscale.jobs.tokenizer.dataset import (
+    BatchOrder,
+    PictureRef,
+    Pictures,
+    find_documents,
+    hold_out,
+    to_buckets,
+)
+from nextscale.jobs.train.loop import Task
+from nextscale.jobs.train.world import SharedError
+from nextscale.model.scales import ScaleSchedule, nearest
+
+
+def enlarged(schedule: ScaleSchedule, upscale: int) -> ScaleSchedule:
+    """The same grids over a larger picture."""
+    name = f"{schedule.name} x{upscale}"
+    return replace(schedule, name=name, cell=upscale * schedule.cell, margin=upscale * schedule.margin)
+
+
+def shrunk(images_B3HW: Tensor, schedule: ScaleSchedule) -> Tensor:
+    """Pictures in the size of a schedule, which the tokenizer reads."""
+    size = (schedule.height, schedule.width)
+    if images_B3HW.shape[2:] == size:
+        return images_B3HW
+    return functional.interpolate(images_B3HW, size, mode="bicubic", antialias=True).clamp(-1, 1)
+
+
+def is_large_enough(ref: PictureRef, schedule: ScaleSchedule) -> bool:
+    """Whether a picture has the detail of a schedule's size: an enlarged one would teach blur."""
+    return ref.width >= schedule.width and ref.height >= schedule.height
+
+
+def caption_of(document: Document) -> str:
+    """The text of a text-to-image document."""
+    return " ".join(one.text for one in document.segments if isinstance(one, TextSegment))
+
+
+class TrainingPictures:
+    """The curated pictures, their captions, and which of them each step sees.
+
+    Raises:
+        SharedError: none is left to train on; says why.
+    """
+
+    def __init__(self, task: Task[DiffusionSettings], device: torch.device) -> None:
+        settings = self._settings = task.settings
+        by_size = {enlarged(one, UPSCALE[settings.stage_name]): one for one in settings.level.schedules()}
+        self.of_codes = by_size
+        """The tokenizer's schedule for each of the decoder's."""
+        self._sizes, self._forgotten = list(by_size), set(settings.forgotten)
+        found = find_documents(
+            task.inputs["t2i/captioned"], lambda one: (caption_of(one), self._unwanted(one))
+        )
+        refs = [ref for ref, _ in found]
+        self.captions = [caption for _, (caption, _) in found]
+        reasons = [reason or self._too_small(ref) for ref, (_, reason) in found]
+        for number in hold_out([ref.sample_id for ref in refs])[1]:  # the tokenizer has not seen them either
+            reasons[number] = "held_out"
+        kept = [number for number, reason in enumerate(reasons) if not reason]
+        self.counts = Counts(total=len(refs), kept=len(kept), rejected=dict(Counter(filter(None, reasons))))
+        if not kept:
+            fix = "Add larger pictures, or change `level`, `data` or `synthetic` of `diffusion`"
+            why = ", ".join(f"{count:,} are {reason}" for reason, count in self.counts.rejected.items())
+            what = f"there are no pictures to train on: of {len(refs):,}, {why or 'none was curated'}"
+            raise SharedError(what, f"diffusion/{settings.stage_name}", fix)
+        self.pictures = Pictures(refs, device)
+        self.order = BatchOrder(to_buckets(refs, kept, self._sizes, settings.stage.batch_size), task.seed)
+
+    def _unwanted(self, document: Document) -> str | None:
+        """Why a document is not for this training, if it is not."""
+        if format_id(document.sample_id) in self._forgotten:
+            return "forgotten"
+        source, data = document.metadata.get("source", ""), self._settings.data
+        starts = (re.escape(name.rstrip("/")) for name in self._settings.synthetic)
+        kind = "synthetic" if any(re.match(rf"{start}([/#]|$)", source) for start in starts) else "real"
+        return None if data in (kind, "all") else kind
+
+    def _too_small(self, ref: PictureRef) -> str | None:
+        return None if is_large_enough(ref, nearest(self._sizes, ref.width, ref.height)) else "too_small"

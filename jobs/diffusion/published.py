@@ -1,0 +1,136 @@
+"""The parts of a published diffusion model, from a folder in diffusers' format or from Hugging Face.
+
+Only safetensors are read, and no code of a model is run.
+"""
+
+from __future__ import annotations
+
+import importlib
+import json
+from pathlib import Path
+from typing import Any
+
+import torch
+from huggingface_hub import hf_hub_download
+from safetensors import SafetensorError, safe_open
+from transformers import AutoTokenizer
+
+from nextscale.infra.errors import UserError
+from nextscale.jobs.diffusion.settings import Flux, Unet
+from nextscale.model.pretrained import load_published, quiet
+
+WHERE = "diffusion.backbone"
+
+try:
+    diffusers: Any = importlib.import_module("diffusers")
+    peft: Any = importlib.import_module("peft")
+except ModuleNotFoundError as error:
+    _INSTALL = "In nextscale's folder, run: pip install --constraint requirements.lock '.[diffusion]'"
+    raise UserError(f"{error.name} is not installed", "diffusion", _INSTALL) from error
+
+# It warns of every setting that one scheduler has and another has not. What matters is an error here.
+diffusers.logging.set_verbosity_error()
+diffusers.logging.disable_progress_bar()
+
+_SHARED = {"vae": "AutoencoderKL", "text_encoder": "CLIPTextModel"}
+NETWORKS = {
+    "unet": {"unet": "UNet2DConditionModel", **_SHARED},
+    "flux": {"transformer": "FluxTransformer2DModel", "text_encoder_2": "T5EncoderModel", **_SHARED},
+}
+"""The class of each part with weights, by kind of backbone."""
+_PREDICTIONS = ("epsilon", "v_prediction", "sample")
+_KNOWN = "Use `kind: unet` for Stable Diffusion 1 and 2, and `kind: flux` for FLUX.1"
+_COMPLETE = "Download the whole model in diffusers' format, as safetensors without a variant such as fp16"
+
+
+class Published:
+    """A model whose list of parts fits its kind.
+
+    Raises:
+        UserError: here and in every method, if something is missing, damaged or of another shape.
+    """
+
+    def __init__(self, settings: Unet | Flux) -> None:
+        self._name = settings.pretrained
+        networks = NETWORKS[settings.kind]
+        index = self._read("model_index.json")
+        listed = {part: entry[1] for part, entry in index.items() if isinstance(entry, list) and entry[1:]}
+        denoiser = next(iter(networks))
+        # SDXL has a UNet of the same class, which needs a second text encoder.
+        others = [
+            part for part, kind in listed.items() if "text_encoder" in part and kind and part not in networks
+        ]
+        if others or listed.get(denoiser) != networks[denoiser]:
+            raise self._error(f"is a {index.get('_class_name')}, no model of kind {settings.kind}", _KNOWN)
+        for part, kind in networks.items():
+            if listed.get(part) != kind:
+                raise self._error(f"has no {part} of class {kind}", _COMPLETE)
+            if Path(self._name).is_dir():
+                self._require_weights(part)
+
+    def _require_weights(self, part: str) -> None:
+        """Look at the headers of a local part's files, so that an unfinished download shows at once."""
+        folder = Path(self._name, part)
+        whole = "model.safetensors" if "text_encoder" in part else "diffusion_pytorch_model.safetensors"
+        files = {whole}
+        if (folder / f"{whole}.index.json").exists():
+            files = set(self._read(f"{part}/{whole}.index.json").get("weight_map", {}).values())
+        for file in sorted(files):
+            try:
+                with safe_open(folder / file, "pt"):
+                    pass
+            except (OSError, SafetensorError) as error:
+                raise self._error(f"has no complete {part}/{file}", _COMPLETE) from error
+
+    def schedule(self, key: str) -> dict[str, Any]:
+        """The configuration of the noise, which has `key` if it is of the expected kind."""
+        config = self._read("scheduler/scheduler_config.json")
+        if key not in config or config.get("prediction_type", "epsilon") not in _PREDICTIONS:
+            what = f"has another kind of noise: a {config.get('_class_name')}"
+            raise self._error(f"{what} with prediction_type {config.get('prediction_type')}", _KNOWN)
+        return config
+
+    def model(self, kind: Any, part: str, dtype: torch.dtype = torch.float32) -> Any:
+        """A network of diffusers or transformers; on the `meta` device, without reading its weights."""
+        config = self._read(f"{part}/config.json")
+        try:
+            if torch.get_default_device().type != "meta":
+                return load_published(kind, self._name, subfolder=part, dtype=dtype)
+            is_diffusers = issubclass(kind, diffusers.ModelMixin)
+            model = kind.from_config(config) if is_diffusers else kind(kind.config_class.from_dict(config))
+        except (TypeError, ValueError) as error:
+            raise self._error(f"has a damaged {part} ({error})", _COMPLETE) from error
+        return torch.nn.Module.to(model, dtype)
+
+    def tokenizer(self, part: str) -> Any:
+        """A text tokenizer."""
+        try:
+            with quiet():
+                found = AutoTokenizer.from_pretrained(self._name, subfolder=part, trust_remote_code=False)
+        except (OSError, ValueError) as error:
+            raise self._error(f"has no {part}", _COMPLETE) from error
+        # Without its files, transformers makes up a tokenizer that knows only special tokens.
+        if len(found) <= len(found.all_special_tokens) + 1:
+            raise self._error(f"has no vocabulary in {part}/", _COMPLETE)
+        return found
+
+    def require_equal(self, what: str, found: object, needed: int | None) -> None:
+        """Refuse parts that do not fit together, as in models for inpainting or with control pictures."""
+        if found != needed:
+            what = f"has another shape: its {what} is {found}, where we need {needed}"
+            raise self._error(what, "Use a plain text-to-image model")
+
+    def _read(self, file: str) -> dict[str, Any]:
+        local = Path(self._name).exists() or self._name.startswith((".", "/"))
+        try:
+            path = Path(self._name, file) if local else Path(hf_hub_download(self._name, file))
+            found = json.loads(path.read_bytes())
+        except (OSError, ValueError) as error:
+            fix = _COMPLETE if local else "Check the name; for a gated model, run `hf auth login`"
+            raise self._error(f"has no readable {file} ({type(error).__name__})", fix) from error
+        if not isinstance(found, dict):
+            raise self._error(f"has a damaged {file}", _COMPLETE)
+        return found
+
+    def _error(self, what: str, fix: str) -> UserError:
+        return UserError(f"{self._name} {what}", WHERE, fix)

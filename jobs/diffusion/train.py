@@ -1,0 +1,194 @@
+"""Train the diffusion decoder at the tokenizer's size, or at twice that (paper 3.3).
+
+The frozen tokenizer encodes each picture as it is needed. A step's pictures, noise and dropout are pure
+functions of the seed and the step, so the number of workers changes only the rounding.
+
+Shapes: B batch, H W pixels, h w cells of the finest grid, F features of a cell's codes.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Generator, Iterator
+from contextlib import nullcontext
+
+import torch
+from safetensors.torch import load_file
+from torch import Tensor, nn
+from torch.nn.parallel import DistributedDataParallel
+
+from nextscale.infra import storage
+from nextscale.infra.errors import UserError
+from nextscale.infra.job import JobSpec
+from nextscale.infra.manifest import Manifest, Output
+from nextscale.infra.reporter import Reporter
+from nextscale.jobs.diffusion.decoder import DecoderConfig, DiffusionDecoder, outline, require_memory
+from nextscale.jobs.diffusion.pictures import TrainingPictures, shrunk
+from nextscale.jobs.diffusion.settings import UPSCALE, DiffusionSettings
+from nextscale.jobs.models.load import load_tokenizer, model_folder, tokenizer_config
+from nextscale.jobs.tensors import computing_on
+from nextscale.jobs.tokenizer.dataset import (
+    Batch,
+    decoding_workers,
+)
+from nextscale.jobs.train.checkpoints import Checkpoints
+from nextscale.jobs.train.harness import run_loop
+from nextscale.jobs.train.loop import Task, is_sound, learning_rate, task_of, train_to_end
+from nextscale.jobs.train.moments import moments, restore_moments
+from nextscale.jobs.train.publish import Row, commit_training, finish_training, is_trained, to_rows
+from nextscale.jobs.train.world import Ending, SharedError, World
+from nextscale.model.tokenizer import TokenizerConfig
+from nextscale.model.transformer.checkpoint import WEIGHTS_FILE
+
+GRADIENT_CLIP = 1.0
+FINAL_LEARNING_RATE = 0.02
+"""At the last step, as a share of the peak: low, in place of a moving average of the weights."""
+
+
+def run(spec: JobSpec[DiffusionSettings], report: Reporter) -> Manifest:
+    """Train one stage. A killed run resumes from its last checkpoint and ends with the same weights.
+
+    Raises:
+        UserError: the backbone is incomplete, of another shape or too large for the memory, there are no
+            pictures to train on, or the loss is no longer finite.
+    """
+    if not is_trained(Output(spec.output)):
+        run_loop(train, task_of(spec), spec.settings.stage.workers, spec.resources, spec.output, report)
+    return commit_training(spec, report, "Loss of the diffusion decoder", "mean squared error")
+
+
+def train(world: World, task: Task[DiffusionSettings]) -> Ending:
+    """Train from the newest checkpoint to the end, the same in every process; rank 0 publishes."""
+    stage = task.settings.stage
+    with computing_on(stage.threads):
+        try:
+            tokenizer = tokenizer_config(task.inputs["tokenizer/joint"][0])
+            world.on_first(lambda: require_backbone(task.settings, tokenizer, world.device))
+            trainer = _Trainer(world, task)
+        except SharedError as error:
+            return error
+        return train_to_end(world, trainer, stage.steps, stage.checkpoint_every)
+
+
+def decoder_config(settings: DiffusionSettings, tokenizer: TokenizerConfig) -> DecoderConfig:
+    """That of the decoder which a stage trains."""
+    return DecoderConfig(tokenizer.code_features, tokenizer.stride, UPSCALE[settings.stage_name])
+
+
+def require_backbone(settings: DiffusionSettings, tokenizer: TokenizerConfig, device: torch.device) -> None:
+    """Refuse a backbone that cannot be trained on a device, without reading its weights.
+
+    Raises:
+        UserError: it is incomplete, of another shape, too large, or cannot draw the level's sizes.
+    """
+    decoder = outline(settings.backbone, decoder_config(settings, tokenizer), device.type)
+    for schedule in settings.level.schedules():
+        decoder.latent_cells(schedule)
+    require_memory(decoder, device, trains=True)
+
+
+class _Trainer:
+    """One process's part of the training."""
+
+    def __init__(self, world: World, task: Task[DiffusionSettings]) -> None:
+        self._world, self._task, self._stage = world, task, task.settings.stage
+        self._data = TrainingPictures(task, world.device)
+        self._tokenizer = load_tokenizer(task.inputs["tokenizer/joint"][0]).to(world.device)
+        config = decoder_config(task.settings, self._tokenizer.config)
+        with torch.random.fork_rng(devices=[]):
+            torch.manual_seed(task.seed)
+            self._decoder = DiffusionDecoder(task.settings.backbone, config, world.device.type)
+        self._decoder.to(world.device)
+        if self._stage.gradient_checkpointing:
+            self._decoder.backbone.network.enable_gradient_checkpointing()
+        self._shared: DistributedDataParallel | None = None
+        self._weights = self._decoder.learning()
+        self._optimizer = torch.optim.Adam(self._weights.values(), betas=(0.9, 0.99), fused=True)
+        self.checkpoints = Checkpoints(task.output, world, lambda _: task.origin)
+
+    def resume(self) -> list[Row]:
+        """Restore the newest checkpoint, or start from the stage before; return the measurements so far."""
+        if saved := self.checkpoints.load_newest(self._stage.steps):
+            self._decoder.restore(saved.tensors)
+            restore_moments(self._decoder, self._optimizer, saved.tensors)
+        elif before := self._task.inputs.get("diffusion/base"):
+            with model_folder(before[0]) as folder:
+                self._decoder.restore(self._weights | load_file(folder / WEIGHTS_FILE))
+        if self._world.size > 1:
+            # All have the same weights already; sending a frozen transformer again would take minutes.
+            self._shared = DistributedDataParallel(self._decoder, broadcast_buffers=False, init_sync=False)
+        return to_rows(saved.metrics) if saved else []
+
+    def _places(self) -> range:
+        """Of this process's pictures in each step's batch."""
+        share = self._stage.batch_size // self._world.size
+        return range(self._world.rank * share, (self._world.rank + 1) * share)
+
+    def _share(self, step: int) -> Batch:
+        schedule, numbers = self._data.order.batch(step)
+        return Batch(schedule, [numbers[place] for place in self._places()])
+
+    def load(self, steps: range) -> Generator[Tensor, None, None]:
+        """This process's pictures for each step."""
+        workers = decoding_workers(self._data.order.buckets)
+        return self._data.pictures.batches(map(self._share, steps), workers)
+
+    def step(self, step: int, data: Tensor, most_norm: float) -> Row:
+        """Update the decoder; return the measurements over all processes."""
+        s = self._stage
+        rate = learning_rate(step, s.steps, s.learning_rate, s.warmup_steps, FINAL_LEARNING_RATE)
+        self._optimizer.param_groups[0]["lr"] = rate
+        self._optimizer.zero_grad(set_to_none=True)
+        loss = float(self._world.sum(self._backward(step, data))) / self._world.size
+        norm = float(nn.utils.clip_grad_norm_(self._weights.values(), GRADIENT_CLIP))
+        if is_sound(norm, most_norm):
+            self._optimizer.step()
+        return {"step": step + 1, "learning_rate": rate, "gradient_norm": norm, "loss": loss}
+
+    def _backward(self, step: int, images_B3HW: Tensor) -> Tensor:
+        """Compute the gradient, `pictures_at_once` at a time; return this process's mean loss."""
+        size, numbers = self._share(step)
+        schedule, captions = self._data.of_codes[size], [self._data.captions[number] for number in numbers]
+        seeds = [
+            _seed(self._task.seed, self._task.settings.stage_name, step, place) for place in self._places()
+        ]
+        at_once, losses = self._stage.pictures_at_once or len(numbers), []
+        for start in range(0, len(numbers), at_once):
+            part = slice(start, start + at_once)
+            codes_BN = self._tokenizer.encode(shrunk(images_B3HW[part], schedule), schedule)
+            features_BFhw = self._tokenizer.code_features(codes_BN, schedule)
+            with self._shared.no_sync() if self._shared and part.stop < len(numbers) else nullcontext():
+                losses_B = (self._shared or self._decoder)(
+                    images_B3HW[part], features_BFhw, captions[part], seeds[part]
+                )
+                (losses_B.sum() / len(numbers)).backward()
+            losses.append(losses_B.detach())
+        return torch.cat(losses).double().mean()
+
+    def speed(self, _row: Row, seconds: float, /) -> Row:
+        """Pictures per second, over all processes."""
+        return {"pictures_per_second": self._stage.batch_size / seconds}
+
+    def diverged(self, step: int, what: str) -> UserError:
+        """The error for a training that no longer learns."""
+        where = f"diffusion/{self._task.settings.stage_name}"
+        return UserError(f"{what} at step {step + 1}", where, "Lower learning_rate")
+
+    def tensors(self) -> Iterator[tuple[str, Tensor]]:
+        """Everything that training changes."""
+        yield from self._weights.items()
+        yield from moments(self._decoder, self._optimizer)
+
+    def publish(self, rows: list[Row]) -> None:
+        """On rank 0, publish the weights that have learnt; the receipt comes last."""
+        if self._world.rank == 0:
+            output = Output(self._task.output)
+            figures = {"parameters": sum(weight.numel() for weight in self._weights.values())}
+            with storage.temporary_folder(output.uri) as folder:
+                self._decoder.save(folder)
+                finish_training(output, folder, rows, self._data.counts, figures)
+        self._world.barrier()
+
+
+def _seed(*parts: object) -> int:
+    return int.from_bytes(hashlib.blake2b(repr(parts).encode(), digest_size=7).digest(), "little")

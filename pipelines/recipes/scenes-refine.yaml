@@ -1,0 +1,59 @@
+# A diffusion decoder for the codes of the model that comes with nextscale: see docs/diffusion.md.
+#
+#     nextscale run --recipe scenes-refine --select group:diffusion
+#
+# demo.yaml explains the other sections.
+
+name: scenes-refine
+seed: 0
+
+sources:
+  t2i: {kind: scenes, count: 4000, size: 128, hold_out: true, seed: 40}   # twice the size of the level
+
+curation:
+  t2i:
+    filters: {min_side: 64, min_entropy: 0.2, min_sharpness: 2, max_border: 0.94, max_frame: 1}
+    duplicates: {max_distance: 2, max_colour_difference: 4}
+
+levels:
+  demo: {schedule: [1, 2, 3, 4, 6, 8], cell: 8}
+
+tokenizer:              # the codes stay as they are
+  preset: scenes
+  level: demo
+  workers: 1
+  batch_size: 8
+  losses: {perceptual: 0}
+  semantic: {start_from: builtin/semantic, steps: 1, learning_rate: 1e-9}
+  pixel: {start_from: builtin/joint, steps: 1, learning_rate: 1e-9}
+  joint: {start_from: builtin/joint, steps: 1, learning_rate: 1e-9}
+  decoder: {start_from: builtin/decoder, steps: 1, learning_rate: 1e-9}
+
+diffusion:
+  backbone: {kind: small}   # a new UNet on pixels; `unet` and `flux` start from published models
+  level: demo
+  base: {steps: 4000, learning_rate: 2e-3}         # 64x64 pixels, as the tokenizer draws them
+  upsampling: {steps: 1000, learning_rate: 1e-3}   # 128x128, from the same codes
+  sampling: {steps: 8}
+
+model:
+  preset: tiny
+  text_tokenizer: builtin
+  input_features: accumulated
+
+stages:                 # one step that changes nothing, so that the home has a model to generate with
+  copy:
+    start_from: builtin/transformer
+    level: demo
+    steps: 1
+    workers: 1
+    dialogue: true
+    learning_rate: 1e-9
+    warmup_steps: 0
+    packing: {max_tokens: 320}
+
+evaluation:
+  stages: [copy]
+  refine: true          # the diffusion decoder draws the pictures
+  samples_per_prompt: 1
+  sampling: {guidance: 1.3, temperature: 0.8, final_temperature: 0.1}
