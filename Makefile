@@ -39,7 +39,7 @@ lint: setup
 	$(BIN)/mypy
 
 bench: setup
-	for script in $(filter-out bench/harness.py,$(wildcard bench/*.py)); do $(BIN)/python $$script || exit 1; done
+	for script in $(filter-out bench/harness.py bench/diffusion.py,$(wildcard bench/*.py)); do $(BIN)/python $$script || exit 1; done
 
 lock:  ## update requirements.lock after changing dependencies in pyproject.toml
 	uv pip compile --quiet pyproject.toml --all-extras --universal --python-version 3.11 \
