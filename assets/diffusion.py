@@ -54,6 +54,7 @@ def assets(recipe: Recipe) -> list[JobAsset]:
             level=recipe.levels[diffusion.level],
             evaluation=recipe.tokenizer_evaluation,
             vgg16=recipe.tokenizer.vgg16,
+            forgotten=sorted(recipe.forgotten),
         ),
         description="Held-out pictures from the same codes, by the tokenizer's decoder and by diffusion.",
         resources=Resources(gpus=GPUS[recipe.device], without_workers=True),

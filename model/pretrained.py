@@ -13,7 +13,7 @@ from transformers.utils import logging
 
 
 def load_published(
-    kind: Any, name: str | Path, optional: str = "\0", subfolder: str = "", dtype: torch.dtype = torch.float32
+    kind: Any, name: str | Path, optional: str = "\0", dtype: torch.dtype = torch.float32
 ) -> Any:
     """Load a model of the given class of transformers, or of diffusers.
 
@@ -28,7 +28,7 @@ def load_published(
     try:
         with quiet():
             model, info = kind.from_pretrained(
-                name, subfolder=subfolder, use_safetensors=True, dtype=dtype, output_loading_info=True
+                name, use_safetensors=True, dtype=dtype, output_loading_info=True
             )
     except (OSError, ValueError, RuntimeError, SafetensorError) as error:
         raise ValueError(f"cannot load {kind.__name__} from {str(name)!r}: {error}") from error

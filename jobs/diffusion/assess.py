@@ -24,6 +24,7 @@ from torch import Tensor, nn
 
 from nextscale.infra import storage
 from nextscale.infra.catalogue import Counts
+from nextscale.infra.document import format_id
 from nextscale.infra.errors import UserError
 from nextscale.infra.job import JobSpec
 from nextscale.infra.manifest import Manifest, Output, Receipt
@@ -200,9 +201,10 @@ def _held_out(
     pictures, schedules = Pictures([ref for ref, _ in found], cache_bytes=0), spec.settings.level.schedules()
     held_out = hold_out([ref.sample_id for ref in pictures.refs])[1]
     sizes = {enlarged(schedule, upscale): schedule for schedule in schedules}
+    allowed = [n for n in held_out if format_id(pictures.refs[n].sample_id) not in spec.settings.forgotten]
     large = [
         number
-        for number in held_out
+        for number in allowed
         if is_large_enough(ref := pictures.refs[number], nearest(list(sizes), ref.width, ref.height))
     ]
     chosen = large[: spec.settings.evaluation.pictures]
@@ -217,7 +219,11 @@ def _held_out(
         text = text if len(text) >= LEAST_TEXT else ""
         cases.append(Case(picture, sizes[size], codes_1N, caption, ref.sample_id, known, text))
         report.progress(len(cases), len(chosen), "originals")
-    rejected = {"too_small": len(held_out) - len(large), "beyond_limit": len(large) - len(chosen)}
+    rejected = {
+        "forgotten": len(held_out) - len(allowed),
+        "too_small": len(allowed) - len(large),
+        "beyond_limit": len(large) - len(chosen),
+    }
     return cases, Counts(
         total=len(held_out), kept=len(chosen), rejected={k: n for k, n in rejected.items() if n}
     )

@@ -165,6 +165,7 @@ class UnetBackbone(Backbone):
         """It starts at the last time, where there is only noise, however few the steps are."""
         sampler = diffusers.DDIMScheduler.from_config(self._schedule, timestep_spacing="trailing")
         sampler.set_timesteps(steps)
+        sampler.timesteps = sampler.timesteps[:steps]  # for some numbers, such as 61, rounding adds a time -1
         return sampler
 
 
@@ -243,7 +244,10 @@ class FluxBackbone(Backbone):
         if not c.use_dynamic_shifting:
             return math.log(c.shift)
         share = (cells - c.base_image_seq_len) / (c.max_image_seq_len - c.base_image_seq_len)
-        return float(c.base_shift + share * (c.max_shift - c.base_shift))
+        # diffusers' line goes on beyond its end, to a shift of 25 at 2048 pixels, which leaves no time for
+        # detail. From there on we follow the square root of eq. 23.
+        beyond = math.log(max(1, cells / c.max_image_seq_len)) / 2
+        return float(c.base_shift + min(share, 1) * (c.max_shift - c.base_shift) + beyond)
 
 
 class _Clip(nn.Module):

@@ -199,26 +199,28 @@ def outline(backbone: BackboneSettings, config: DecoderConfig, device: str = "cp
         return DiffusionDecoder(backbone, config, device)
 
 
-def require_memory(decoder: DiffusionDecoder, device: torch.device, *, trains: bool) -> None:
-    """Refuse a decoder whose weights, with gradients and moments if it trains, exceed a device's memory.
+def require_memory(decoder: DiffusionDecoder, device: torch.device, *, trains: bool, copies: int = 1) -> None:
+    """Refuse a decoder whose weights, with gradients and moments if it trains, exceed a device's free memory.
 
     Raises:
         UserError: says how much it needs.
     """
-    needed = sum(
+    needed = copies * sum(
         weight.nbytes * (4 if trains and weight.requires_grad else 1) for weight in decoder.parameters()
     )
     if needed > (there := _memory(device)):
         place = "the GPU" if device.type == "cuda" else "this machine"
         what = f"{'training' if trains else 'drawing with'} it takes more than {needed / 2**30:.1f} GiB"
         raise UserError(
-            f"{what}, and {place} has {there / 2**30:.1f}", WHERE, "Use a larger GPU or a smaller backbone"
+            f"{what}, and {place} has {there / 2**30:.1f} free",
+            WHERE,
+            "Use a larger GPU or a smaller backbone",
         )
 
 
 def _memory(device: torch.device) -> int:
     if device.type == "cuda":
-        return int(torch.cuda.get_device_properties(device).total_memory)
+        return torch.cuda.mem_get_info(device)[0]
     limit = _CONTAINER_MEMORY.read_text().strip() if _CONTAINER_MEMORY.exists() else ""
-    total: int = psutil.virtual_memory().total
-    return min(total, int(limit)) if limit.isdecimal() else total
+    free: int = psutil.virtual_memory().available
+    return min(free, int(limit)) if limit.isdecimal() else free

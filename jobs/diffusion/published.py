@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import importlib
 import json
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
@@ -38,6 +39,7 @@ NETWORKS = {
     "flux": {"transformer": "FluxTransformer2DModel", "text_encoder_2": "T5EncoderModel", **_SHARED},
 }
 """The class of each part with weights, by kind of backbone."""
+_TOKENIZER_FILES = ("tokenizer.json", "vocab.json", "merges.txt", "special_tokens_map.json")
 _PREDICTIONS = ("epsilon", "v_prediction", "sample")
 _KNOWN = "Use `kind: unet` for Stable Diffusion 1 and 2, and `kind: flux` for FLUX.1"
 _COMPLETE = "Download the whole model in diffusers' format, as safetensors without a variant such as fp16"
@@ -52,7 +54,8 @@ class Published:
 
     def __init__(self, settings: Unet | Flux) -> None:
         self._name = settings.pretrained
-        networks = NETWORKS[settings.kind]
+        self._is_local = Path(self._name).exists() or self._name.startswith((".", "/"))
+        networks = self._networks = NETWORKS[settings.kind]
         index = self._read("model_index.json")
         listed = {part: entry[1] for part, entry in index.items() if isinstance(entry, list) and entry[1:]}
         denoiser = next(iter(networks))
@@ -65,22 +68,27 @@ class Published:
         for part, kind in networks.items():
             if listed.get(part) != kind:
                 raise self._error(f"has no {part} of class {kind}", _COMPLETE)
-            if Path(self._name).is_dir():
-                self._require_weights(part)
+        if self._is_local:
+            self.fetch()
 
-    def _require_weights(self, part: str) -> None:
-        """Look at the headers of a local part's files, so that an unfinished download shows at once."""
-        folder = Path(self._name, part)
+    def fetch(self) -> None:
+        """Download the weights that are not at hand, and look at their headers."""
+        for part in self._networks:
+            self._weights(part)
+
+    def _weights(self, part: str) -> Path:
+        """The local folder with a part's weights, which are complete."""
         whole = "model.safetensors" if "text_encoder" in part else "diffusion_pytorch_model.safetensors"
         files = {whole}
-        if (folder / f"{whole}.index.json").exists():
-            files = set(self._read(f"{part}/{whole}.index.json").get("weight_map", {}).values())
+        with suppress(UserError):  # only weights in several files have an index
+            files = set(self._read(f"{part}/{whole}.index.json").get("weight_map", {}).values()) or files
         for file in sorted(files):
             try:
-                with safe_open(folder / file, "pt"):
+                with safe_open(path := self._file(f"{part}/{file}"), "pt"):
                     pass
-            except (OSError, SafetensorError) as error:
+            except (OSError, ValueError, SafetensorError) as error:
                 raise self._error(f"has no complete {part}/{file}", _COMPLETE) from error
+        return path.parent
 
     def schedule(self, key: str) -> dict[str, Any]:
         """The configuration of the noise, which has `key` if it is of the expected kind."""
@@ -95,7 +103,8 @@ class Published:
         config = self._read(f"{part}/config.json")
         try:
             if torch.get_default_device().type != "meta":
-                return load_published(kind, self._name, subfolder=part, dtype=dtype)
+                # From a folder: by name, diffusers asks the hub about shards even if they are cached.
+                return load_published(kind, self._weights(part), dtype=dtype)
             is_diffusers = issubclass(kind, diffusers.ModelMixin)
             model = kind.from_config(config) if is_diffusers else kind(kind.config_class.from_dict(config))
         except (TypeError, ValueError) as error:
@@ -104,9 +113,13 @@ class Published:
 
     def tokenizer(self, part: str) -> Any:
         """A text tokenizer."""
+        for file in _TOKENIZER_FILES:
+            with suppress(OSError):  # each kind has only some of them
+                self._file(f"{part}/{file}")
         try:
             with quiet():
-                found = AutoTokenizer.from_pretrained(self._name, subfolder=part, trust_remote_code=False)
+                folder = self._file(f"{part}/tokenizer_config.json").parent
+                found = AutoTokenizer.from_pretrained(folder, trust_remote_code=False)
         except (OSError, ValueError) as error:
             raise self._error(f"has no {part}", _COMPLETE) from error
         # Without its files, transformers makes up a tokenizer that knows only special tokens.
@@ -120,13 +133,18 @@ class Published:
             what = f"has another shape: its {what} is {found}, where we need {needed}"
             raise self._error(what, "Use a plain text-to-image model")
 
+    def _file(self, file: str) -> Path:
+        return Path(self._name, file) if self._is_local else Path(hf_hub_download(self._name, file))
+
     def _read(self, file: str) -> dict[str, Any]:
-        local = Path(self._name).exists() or self._name.startswith((".", "/"))
         try:
-            path = Path(self._name, file) if local else Path(hf_hub_download(self._name, file))
-            found = json.loads(path.read_bytes())
+            found = json.loads(self._file(file).read_bytes())
         except (OSError, ValueError) as error:
-            fix = _COMPLETE if local else "Check the name; for a gated model, run `hf auth login`"
+            fix = (
+                _COMPLETE
+                if self._is_local
+                else "Check that it is on Hugging Face; if gated, run `hf auth login`"
+            )
             raise self._error(f"has no readable {file} ({type(error).__name__})", fix) from error
         if not isinstance(found, dict):
             raise self._error(f"has a damaged {file}", _COMPLETE)

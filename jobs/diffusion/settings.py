@@ -172,3 +172,4 @@ class DiffusionEvaluationSettings(Section):
     level: Level
     evaluation: TokenizerEvaluation
     vgg16: Annotated[str | None, Weights()] = None
+    forgotten: list[str] = Field(default=[])

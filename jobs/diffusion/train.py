@@ -9,6 +9,7 @@ Shapes: B batch, H W pixels, h w cells of the finest grid, F features of a cell'
 from __future__ import annotations
 
 import hashlib
+import socket
 from collections.abc import Generator, Iterator
 from contextlib import nullcontext
 
@@ -24,7 +25,8 @@ from nextscale.infra.manifest import Manifest, Output
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.diffusion.decoder import DecoderConfig, DiffusionDecoder, outline, require_memory
 from nextscale.jobs.diffusion.pictures import TrainingPictures, shrunk
-from nextscale.jobs.diffusion.settings import UPSCALE, DiffusionSettings
+from nextscale.jobs.diffusion.published import Published
+from nextscale.jobs.diffusion.settings import UPSCALE, DiffusionSettings, Small
 from nextscale.jobs.models.load import load_tokenizer, model_folder, tokenizer_config
 from nextscale.jobs.tensors import computing_on
 from nextscale.jobs.tokenizer.dataset import (
@@ -63,7 +65,8 @@ def train(world: World, task: Task[DiffusionSettings]) -> Ending:
     with computing_on(stage.threads):
         try:
             tokenizer = tokenizer_config(task.inputs["tokenizer/joint"][0])
-            world.on_first(lambda: require_backbone(task.settings, tokenizer, world.device))
+            here = world.gather(socket.gethostname()).count(socket.gethostname())
+            world.on_first(lambda: require_backbone(task.settings, tokenizer, world.device, here))
             trainer = _Trainer(world, task)
         except SharedError as error:
             return error
@@ -75,8 +78,13 @@ def decoder_config(settings: DiffusionSettings, tokenizer: TokenizerConfig) -> D
     return DecoderConfig(tokenizer.code_features, tokenizer.stride, UPSCALE[settings.stage_name])
 
 
-def require_backbone(settings: DiffusionSettings, tokenizer: TokenizerConfig, device: torch.device) -> None:
-    """Refuse a backbone that cannot be trained on a device, without reading its weights.
+def require_backbone(
+    settings: DiffusionSettings, tokenizer: TokenizerConfig, device: torch.device, copies: int
+) -> None:
+    """Refuse a backbone that cannot be trained on a device, without loading it; else download it.
+
+    Args:
+        copies: the workers on this machine.
 
     Raises:
         UserError: it is incomplete, of another shape, too large, or cannot draw the level's sizes.
@@ -84,7 +92,9 @@ def require_backbone(settings: DiffusionSettings, tokenizer: TokenizerConfig, de
     decoder = outline(settings.backbone, decoder_config(settings, tokenizer), device.type)
     for schedule in settings.level.schedules():
         decoder.latent_cells(schedule)
-    require_memory(decoder, device, trains=True)
+    require_memory(decoder, device, trains=True, copies=copies if device.type == "cpu" else 1)
+    if not isinstance(settings.backbone, Small):
+        Published(settings.backbone).fetch()
 
 
 class _Trainer:
@@ -116,7 +126,9 @@ class _Trainer:
                 self._decoder.restore(self._weights | load_file(folder / WEIGHTS_FILE))
         if self._world.size > 1:
             # All have the same weights already; sending a frozen transformer again would take minutes.
-            self._shared = DistributedDataParallel(self._decoder, broadcast_buffers=False, init_sync=False)
+            self._shared = DistributedDataParallel(
+                self._decoder, broadcast_buffers=False, init_sync=False, gradient_as_bucket_view=True
+            )
         return to_rows(saved.metrics) if saved else []
 
     def _places(self) -> range:

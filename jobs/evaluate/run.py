@@ -131,12 +131,12 @@ def _sample_earlier(
     every = spec.settings.keep_every
     steps = [step for step in finished_steps(checkpoint) if step % every == 0] if every else []
     receipts = output.receipts()
-    found = []
+    found, generator = [], None
     for number, step in enumerate(steps):
         report.progress(number, len(steps), "earlier checkpoints")
         name = f"step-{step:08d}"
         if name not in receipts:
-            generator = _load(spec)
+            generator = generator or _load(spec)
             overwrite(generator.transformer, read_checkpoint(checkpoint, step))
             made = [_draw(case, generator, spec, output, f"{name}/{case.name}", 1, step) for case in cases]
             receipts[name] = _finish(output, name, made)

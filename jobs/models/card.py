@@ -63,6 +63,7 @@ Accuracy is the share of pictures that show exactly what their prompt asks for, 
 {%- endif %}
 {%- if refines %}
 - `--refine` draws with its diffusion decoder, which this card does not measure.
+{%- if backbone %} It needs {{ backbone }}, whose licence applies to it.{% endif %}
 {%- endif %}
 {%- if wrong %}
 - **Often wrong**: {{ wrong | join(", ") }}.
@@ -93,6 +94,9 @@ def model_card(name: str, recipe: Recipe, settings: Exported, evaluation: str | 
         trainings=[_row(training) for training in settings.trainings],
         side=math.isqrt(settings.levels[settings.level].pixels),
         refines=settings.refinement is not None,
+        backbone=_named(getattr(settings.refinement.backbone, "pretrained", None))
+        if settings.refinement
+        else "",
         words=len(settings.words or ()),
         accuracy=[_accuracy(tag, figures) for tag in accuracy],
         wrong=[_words(tag) for tag, share in accuracy.items() if share < OFTEN_WRONG],
@@ -101,9 +105,13 @@ def model_card(name: str, recipe: Recipe, settings: Exported, evaluation: str | 
 
 
 def _start(recipe: Recipe) -> str:
-    """What the first stage started from, by name: paths of this machine tell others nothing."""
+    """What the first stage started from."""
     first = next(iter(recipe.stages.values()))
-    name = first.start_from or recipe.model.pretrained
+    return _named(first.start_from or recipe.model.pretrained)
+
+
+def _named(name: str | None) -> str:
+    """Weights by name: paths of this machine tell others nothing."""
     return f"`{name.rstrip('/').rpartition('/')[2] if Path(name).is_absolute() else name}`" if name else ""
 
 

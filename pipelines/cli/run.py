@@ -207,7 +207,9 @@ def _require_backbone(recipe: Recipe, chosen: Iterable[JobAsset]) -> None:
 
             on_gpu = recipe.device != "cpu" and torch.cuda.is_available()
             tokenizer = preset_config(recipe.tokenizer.preset)
-            require_backbone(settings, tokenizer, torch.device("cuda" if on_gpu else "cpu"))
+            require_backbone(
+                settings, tokenizer, torch.device("cuda" if on_gpu else "cpu"), settings.stage.workers
+            )
 
 
 def broken_links(places: Iterable[Place]) -> list[str]:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import copy
 import json
+import math
 import re
 import shutil
 from collections import Counter
@@ -28,6 +29,7 @@ from torch import Tensor
 from nextscale.infra.errors import UserError
 from nextscale.jobs.diffusion.backbones import CONDITION_WIDTH, build_backbone
 from nextscale.jobs.diffusion.decoder import DecoderConfig, DiffusionDecoder, outline, require_memory
+from nextscale.jobs.diffusion.published import Published
 from nextscale.jobs.diffusion.settings import BackboneSettings, Denoising, Flux, Small, Unet
 from nextscale.jobs.estimate.networks import diffusion_pass
 from nextscale.model.scales import ScaleSchedule, square
@@ -245,23 +247,22 @@ def test_on_a_gpu_it_draws_and_learns_from_the_same(backbones: Backbones, kind: 
 
 @pytest.mark.parametrize("kind", ["unet", "flux"])
 def test_frozen_parts_in_bfloat16_pass_gradients_to_weights_in_float32(
-    backbones: Backbones, kind: str
+    backbones: Backbones, kind: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    monkeypatch.setattr("nextscale.jobs.diffusion.decoder.mixed_precision", lambda _: torch.autocast("cpu"))
     decoder = disturbed(DiffusionDecoder(backbones[kind], CONFIG, "cuda"))
+    assert decoder.draw(normal(1, 5, 2, 3), SCHEDULE, "a", 0, Denoising(steps=2)).dtype == torch.float32
     decoder.backbone.network.enable_gradient_checkpointing()
     network, passes = decoder.backbone.network, []
     block = network.transformer_blocks[0].norm1 if kind == "flux" else network.down_blocks[0].resnets[0].norm1
     block.register_forward_pre_hook(lambda *_: passes.append(1))
-    with torch.autocast("cpu", torch.bfloat16):
-        backbone = decoder.backbone
-        latents = normal(1, backbone.autoencoder.channels, 2, 2)
-        condition = decoder.condition(normal(1, 5, 2, 2), (2, 2))
-        output = backbone.predict(latents, torch.tensor([500.0]), condition, backbone.read(["a"]))
-    output.float().sum().backward()
+    losses = decoder(normal(2, 3, 32, 32), normal(2, 5, 2, 2), ["a", "b"], [1, 2])
+    losses.sum().backward()
     assert len(passes) == 2  # so it does checkpoint, although the network is in evaluation mode
     assert all(weight.grad.any() for name, weight in decoder.learning().items() if "lora_B" in name)
     assert {weight.grad.dtype for weight in decoder.learning().values()} == {torch.float32}
-    assert torch.bfloat16 in {weight.dtype for weight in decoder.parameters()}
+    frozen = {weight.dtype for weight in network.parameters() if not weight.requires_grad}
+    assert frozen == ({torch.bfloat16} if kind == "flux" else set())
 
 
 def copied(backbone: Any, folder: Path) -> Any:
@@ -309,6 +310,8 @@ def test_large_transformers_learn_in_a_lora(
 def test_a_backbone_too_large_for_the_memory_is_refused_unread(backbones: Backbones, tmp_path: Path) -> None:
     backbone = copied(backbones["unet"], tmp_path)
     require_memory(outline(backbone, CONFIG), torch.device("cpu"), trains=True)
+    with pytest.raises(UserError, match="GiB"):
+        require_memory(outline(backbone, CONFIG), torch.device("cpu"), trains=True, copies=10**8)
     change(tmp_path / "model", {"unet": {"block_out_channels": [16, 2**17]}})
     with pytest.raises(UserError, match=r"training it takes more than [0-9.]+ GiB, and this machine has"):
         require_memory(outline(backbone, CONFIG), torch.device("cpu"), trains=True)
@@ -420,3 +423,34 @@ def test_a_picture_that_is_not_finite_is_an_error_and_not_black() -> None:
     decoder = DiffusionDecoder(Small(), CONFIG)
     with pytest.raises(UserError, match="not finite"):
         decoder.draw(torch.full((1, 5, 2, 3), torch.inf), SCHEDULE, "", 0, Denoising(steps=1))
+
+
+def test_every_number_of_steps_ends_at_a_clean_picture() -> None:
+    backbone = build_backbone(Small())
+    for steps in (1, 20, 61, 103, 1000):
+        times = backbone.sampler(steps, 1).timesteps
+        assert (len(times), int(times[0])) == (steps, 999)
+        assert times[-1] >= 0
+
+
+def test_four_times_the_pixels_of_flux_largest_size_double_the_noise(backbones: Backbones) -> None:
+    backbone = build_backbone(backbones["flux"])
+    usual, larger = (backbone.sampler(2, cells).sigmas[1] for cells in (64**2, 128**2))
+    assert float(usual / (1 - usual)) == pytest.approx(math.exp(1.15))
+    assert float(larger / (1 - larger)) == pytest.approx(2 * math.exp(1.15))
+
+
+def test_a_cached_model_loads_by_name_without_a_network(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("huggingface_hub.constants.HF_HUB_CACHE", str(tmp_path))
+    monkeypatch.setattr("huggingface_hub.constants.HF_HUB_OFFLINE", True)
+    snapshot, settings = tmp_path / "models--some--flux/snapshots" / ("a" * 40), Flux(pretrained="some/flux")
+    tiny_flux().save_pretrained(snapshot, max_shard_size="20KB")
+    (tmp_path / "models--some--flux/refs").mkdir()
+    (tmp_path / "models--some--flux/refs/main").write_text(snapshot.name)
+    build_backbone(settings)
+    next(snapshot.glob("transformer/*-00002-*")).unlink()
+    outline(settings, CONFIG)  # needs no weights
+    with pytest.raises(UserError, match="some/flux has no complete transformer/"):
+        Published(settings).fetch()

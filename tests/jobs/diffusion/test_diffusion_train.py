@@ -120,6 +120,7 @@ def test_the_evaluation_measures_each_decoder_at_its_size(make_spec: Any, tmp_pa
         refinement=Refinement(backbone=base.settings.backbone, sampling=Denoising(steps=1)),
         level=base.settings.level,
         evaluation=TokenizerEvaluation(pictures=2),
+        forgotten=[format_id(min(curated_scene(place)[0].sample_id for place in range(24)))],
     )
     inputs = {**base.inputs, **trained, "tokenizer/decoder": base.inputs["tokenizer/joint"]}
     spec = JobSpec[DiffusionEvaluationSettings](
@@ -131,7 +132,7 @@ def test_the_evaluation_measures_each_decoder_at_its_size(make_spec: Any, tmp_pa
         settings=settings,
     )
     made = assess.run(spec, QUIET)
-    assert (made.counts.kept, made.counts.rejected) == (2, {"beyond_limit": 10})
+    assert (made.counts.kept, made.counts.rejected) == (2, {"forgotten": 1, "beyond_limit": 9})
     assert made.metadata.keys() == {"vq-x1", "diffusion-x1", "vq-x2", "diffusion-x2"}
     assert len({figures["psnr"] for figures in made.metadata.values()}) == 4
     (tmp_path / "evaluation/units/vq-x2.json").unlink()
