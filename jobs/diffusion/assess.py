@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import io
 from collections import defaultdict
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from difflib import SequenceMatcher
 from statistics import fmean
@@ -89,34 +89,23 @@ def run(spec: JobSpec[DiffusionEvaluationSettings], report: Reporter) -> Manifes
     settings, output = spec.settings, Output(spec.output)
     device = "cuda" if torch.cuda.is_available() else "cpu"
     stages = [name for name in UPSCALE if f"diffusion/{name}" in spec.inputs]
+    units = {f"{kind}-x{UPSCALE[stage]}": (kind, stage) for stage in stages for kind in ("vq", "diffusion")}
+    receipts = output.receipts()
     with computing_on(1):
         tokenizer = load_tokenizer(only_input(spec, "tokenizer/decoder")).to(device)
         comparison = Comparison(tokenizer, *load_judges(settings.evaluation, settings.vgg16, device))
         cases, counts = _held_out(spec, comparison, UPSCALE[stages[-1]], report)
-
-        def draw(stage: StageName, refined: bool) -> Iterator[Image.Image]:
-            if not refined:
-                return comparison.decoded(cases, UPSCALE[stage])
-            trained, how = only_input(spec, f"diffusion/{stage}"), settings.refinement
-            return comparison.refined(
-                cases, DiffusionDecoder.load(trained, how.backbone, device), how.sampling
-            )
-
-        units = {
-            f"{'diffusion' if refined else 'vq'}-x{UPSCALE[stage]}": (stage, refined)
-            for stage in stages
-            for refined in (False, True)
-        }
-        receipts = output.receipts()
         for name in [name for name in units if name not in receipts]:
-            drawn = list(_watched(draw(*units[name]), len(cases), f"pictures of {name}", report.progress))
-            files = (
-                output.publish(f"data/{name}/{n}.png", encode_png(one)) for n, one in enumerate(drawn[:SHOWN])
+            drawn: list[Image.Image] = []
+            for picture in _draw(spec, comparison, cases, *units[name]):
+                drawn.append(picture)
+                report.progress(len(drawn), len(cases), f"pictures of {name}")
+            pngs = enumerate(map(encode_png, drawn[:SHOWN]))
+            files = tuple(output.publish(f"data/{name}/{number}.png", png) for number, png in pngs)
+            receipt = Receipt(
+                unit=name, files=files, counts=counts, metadata=comparison.measure(cases, drawn)
             )
-            figures = comparison.measure(cases, drawn)
-            receipts[name] = output.finish_unit(
-                Receipt(unit=name, files=tuple(files), counts=counts, metadata=figures)
-            )
+            receipts[name] = output.finish_unit(receipt)
     rows = [{"decoder": name} | receipts[name].metadata for name in units]
     quality = output.publish_table("data/quality.parquet", pa.Table.from_pylist(rows, QUALITY_SCHEMA))
     originals = [case.picture for case in cases[:SHOWN]]
@@ -134,12 +123,12 @@ class Comparison:
         self, tokenizer: ImageTokenizer, lpips: Lpips | None = None, inception: nn.Module | None = None
     ) -> None:
         self._tokenizer, self._judges, self._recognise = tokenizer, (lpips, inception), Recogniser()
-        self._device = tokenizer.code_use.device
+        self.device = tokenizer.code_use.device
 
     def encode(self, picture: Image.Image, schedule: ScaleSchedule) -> Tensor:
         """The codes [1, N] of a picture of any size."""
         small_13HW = to_tensor([fit(picture, schedule.width, schedule.height)])
-        return self._tokenizer.encode(small_13HW.to(self._device), schedule)
+        return self._tokenizer.encode(small_13HW.to(self.device), schedule)
 
     def decoded(self, cases: Iterable[Case], upscale: int) -> Iterator[Image.Image]:
         """What the tokenizer's decoder draws, enlarged bicubically."""
@@ -163,7 +152,7 @@ class Comparison:
         found: defaultdict[str, list[float]] = defaultdict(list)
         for case, picture in zip(cases, drawn, strict=True):
             original = fit(case.picture, *picture.size)
-            original_13HW, drawn_13HW = (to_tensor([one]).to(self._device) for one in (original, picture))
+            original_13HW, drawn_13HW = (to_tensor([one]).to(self.device) for one in (original, picture))
             metrics.update(original_13HW, drawn_13HW, case.codes_1N)
             found["detail"].append(_detail(picture))
             found["true detail"].append(_detail(original))
@@ -229,12 +218,21 @@ def _held_out(
     )
 
 
-def _watched(
-    pictures: Iterable[Image.Image], total: int, unit: str, progress: Callable[[int, int, str], None]
+def _draw(
+    spec: JobSpec[DiffusionEvaluationSettings],
+    comparison: Comparison,
+    cases: Sequence[Case],
+    kind: str,
+    stage: StageName,
 ) -> Iterator[Image.Image]:
-    for done, picture in enumerate(pictures, 1):
-        progress(done, total, unit)
-        yield picture
+    """The pictures of a stage's diffusion decoder, or of the tokenizer's in their size."""
+    if kind == "vq":
+        return comparison.decoded(cases, UPSCALE[stage])
+    how = spec.settings.refinement
+    decoder = DiffusionDecoder.load(
+        only_input(spec, f"diffusion/{stage}"), how.backbone, comparison.device.type
+    )
+    return comparison.refined(cases, decoder, how.sampling)
 
 
 def _published(output: Output, receipt: Receipt, originals: Sequence[Image.Image]) -> list[Image.Image]:
