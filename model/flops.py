@@ -17,7 +17,7 @@ import numpy as np
 
 from nextscale.model.scales import TABLE_14_STEPS, ScaleSchedule, square
 from nextscale.model.transformer.config import TransformerConfig
-from nextscale.model.transformer.cost import document_flops, flops_per_pair
+from nextscale.model.transformer.cost import document_flops, feed_forward_weights, flops_per_pair
 from nextscale.model.transformer.layout import ImagePart, Part, TextPart
 
 Pass = tuple[int, int]
@@ -176,7 +176,7 @@ def position_flops(config: TransformerConfig) -> PositionFlops:
     """`cost.flops_per_position` by component: grouped-query attention, SwiGLU, and the head."""
     c = config
     projections = 2 * c.hidden * (c.heads + c.kv_heads) * c.head_width
-    feed_forward = 3 * c.hidden * c.intermediate
+    feed_forward = feed_forward_weights(c)
     return PositionFlops(2 * c.layers * projections, 2 * c.layers * feed_forward, 2 * c.hidden * c.vocabulary)
 
 

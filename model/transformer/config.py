@@ -23,6 +23,9 @@ _OPTIONS = {
     "context_mode": get_args(ContextMode),
 }
 
+_ALIGNED = 8
+"""Grouped matrix products need rows that start at multiples of 16 bytes: 8 numbers in half precision."""
+
 
 @dataclass(frozen=True, kw_only=True)
 class TransformerConfig:
@@ -69,6 +72,10 @@ class TransformerConfig:
     """How many scales of a picture, from the coarsest, are drawn with an adapter of their own."""
     prefix_rank: int = 0
     """The rank of that adapter."""
+    experts: int = 0
+    """Of each feed-forward layer; 0 is a dense one."""
+    active_experts: int = 0
+    """How many of them compute a position. Together they have `intermediate` channels."""
 
     def __post_init__(self) -> None:
         if self.hidden % self.heads or self.heads % self.kv_heads or self.head_width % 2:
@@ -85,6 +92,22 @@ class TransformerConfig:
             raise ValueError("prefix_scales and prefix_rank belong together: an adapter needs both")
         if self.read_again and self.context_mode == "shifted":
             raise ValueError("read_again needs another context_mode than shifted, which shows nothing new")
+        if self.experts or self.active_experts:
+            self._check_experts()
+
+    def _check_experts(self) -> None:
+        experts, active = self.experts, self.active_experts
+        # The weights of a position's experts are relative to each other: one alone teaches no router.
+        if not 2 <= active < experts or experts % active:
+            raise ValueError(
+                f"experts {experts}, active_experts {active}: at least 2 must be active, "
+                "and experts must be a larger multiple of them"
+            )
+        if self.hidden % _ALIGNED or self.intermediate % (active * _ALIGNED):
+            raise ValueError(
+                f"the widths of an expert must be multiples of {_ALIGNED}: hidden {self.hidden}, "
+                f"and intermediate {self.intermediate} / active_experts {active}"
+            )
 
     @property
     def head_width(self) -> int:
@@ -134,7 +157,10 @@ class TransformerConfig:
 
     def save(self, folder: Path) -> None:
         """Write `config.json` into a folder, atomically."""
-        text = json.dumps(asdict(self), indent=2, sort_keys=True) + "\n"
+        values = asdict(self)
+        if not self.experts:  # so that versions without experts can read a dense model
+            del values["experts"], values["active_experts"]
+        text = json.dumps(values, indent=2, sort_keys=True) + "\n"
         write_atomically(folder / CONFIG_FILE, lambda path: path.write_text(text))
 
     @classmethod

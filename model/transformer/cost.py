@@ -38,8 +38,13 @@ def flops_per_position(config: TransformerConfig) -> float:
     """`a`: forward FLOPs of the matrices of all layers and of the output head, for one position."""
     c = config
     keys_and_values = 2 * c.hidden * c.kv_heads * c.head_width
-    layer = 2 * c.hidden * c.hidden + keys_and_values + 3 * c.hidden * c.intermediate
+    layer = 2 * c.hidden * c.hidden + keys_and_values + feed_forward_weights(c)
     return 2.0 * (c.layers * layer + c.hidden * c.vocabulary)
+
+
+def feed_forward_weights(config: TransformerConfig) -> int:
+    """The weights that a position uses in one feed-forward layer: of the active experts and their router."""
+    return config.hidden * (3 * config.intermediate + config.experts)
 
 
 def flops_per_pair(config: TransformerConfig) -> float:

@@ -4,7 +4,7 @@ Parameters are named as in transformers, so that its checkpoints load unchanged.
 passed in: rotations as cosines and sines, attention as a callable.
 
 Shapes: T positions, of a pack or of growing rows; E hidden width, H heads, G key and value heads, D width of
-a head.
+a head, K active experts, A choices for each.
 """
 
 from __future__ import annotations
@@ -21,6 +21,7 @@ from torch.utils.checkpoint import checkpoint
 from nextscale.model.transformer.adapter import AdaptedLinear
 from nextscale.model.transformer.attention import Attend
 from nextscale.model.transformer.config import TransformerConfig
+from nextscale.model.transformer.experts import Experts
 from nextscale.model.transformer.kernels import compiled_for_any_length
 from nextscale.model.transformer.positions import rotate
 
@@ -28,6 +29,8 @@ Rotation = tuple[Tensor, Tensor]
 """Cosines and sines of the positions' angles, [T, D] each."""
 Pieces = tuple[Callable[..., Any], Callable[..., Any]]
 """The parts of a layer before and after its attention."""
+Routed = tuple[Tensor, Tensor | None]
+"""A result [T, E], and if experts computed it, their router's probabilities [T, K, A]."""
 
 
 def _linear(config: TransformerConfig, inputs: int, outputs: int, bias: bool = True) -> nn.Linear:
@@ -65,10 +68,9 @@ class FeedForward(nn.Module):
         self.up_proj = _linear(config, config.hidden, config.intermediate, bias=False)
         self.down_proj = _linear(config, config.intermediate, config.hidden, bias=False)
 
-    def forward(self, x_TE: Tensor) -> Tensor:
-        """[T, E] -> [T, E]."""
-        result_TE: Tensor = self.down_proj(silu(self.gate_proj(x_TE)) * self.up_proj(x_TE))
-        return result_TE
+    def forward(self, x_TE: Tensor) -> Routed:
+        """[T, E] -> [T, E], without a router."""
+        return self.down_proj(silu(self.gate_proj(x_TE)) * self.up_proj(x_TE)), None
 
 
 class DecoderLayer(nn.Module):
@@ -78,29 +80,29 @@ class DecoderLayer(nn.Module):
         super().__init__()
         self.layer = layer
         self.self_attn = SelfAttention(config)
-        self.mlp = FeedForward(config)
+        self.mlp = Experts(config) if config.experts else FeedForward(config)
         self.input_layernorm = nn.RMSNorm(config.hidden, config.norm_epsilon)
         self.post_attention_layernorm = nn.RMSNorm(config.hidden, config.norm_epsilon)
 
     def forward(
         self, x_TE: Tensor, rotation: Rotation, attend: Attend, pieces: Pieces | None = None
-    ) -> Tensor:
+    ) -> Routed:
         """[T, E] -> [T, E]. `pieces` are `project` and `combine`, or equivalents."""
         project, combine = pieces or (DecoderLayer.project, DecoderLayer.combine)
         mixed_THD = attend(self.layer, *project(self, x_TE, *rotation))
-        result_TE: Tensor = combine(self, x_TE, mixed_THD.flatten(1))
-        return result_TE
+        result: Routed = combine(self, x_TE, mixed_THD.flatten(1))
+        return result
 
     def project(self, x_TE: Tensor, cos_TD: Tensor, sin_TD: Tensor) -> tuple[Tensor, Tensor, Tensor]:
         """The part before attention: queries [T, H, D], keys and values [T, G, D]."""
         heads: tuple[Tensor, Tensor, Tensor] = self.self_attn(self.input_layernorm(x_TE), cos_TD, sin_TD)
         return heads
 
-    def combine(self, x_TE: Tensor, mixed_TE: Tensor) -> Tensor:
+    def combine(self, x_TE: Tensor, mixed_TE: Tensor) -> Routed:
         """The part after attention, given the mixed values: [T, E]."""
         x_TE = x_TE + self.self_attn.o_proj(mixed_TE)
-        result_TE: Tensor = x_TE + self.mlp(self.post_attention_layernorm(x_TE))
-        return result_TE
+        added_TE, routing_TKA = self.mlp(self.post_attention_layernorm(x_TE))
+        return x_TE + added_TE, routing_TKA
 
 
 class Decoder(nn.Module):
@@ -133,12 +135,21 @@ class Decoder(nn.Module):
     def _compiled_pieces(self) -> Pieces:
         return compiled_for_any_length(DecoderLayer.project), compiled_for_any_length(DecoderLayer.combine)
 
-    def forward(self, x_TE: Tensor, rotation: Rotation, attend: Attend) -> Tensor:
-        """Hidden states [T, E] of embedded inputs [T, E]."""
+    def forward(
+        self, x_TE: Tensor, rotation: Rotation, attend: Attend, note: Callable[[Tensor], None] | None = None
+    ) -> Tensor:
+        """Hidden states [T, E] of embedded inputs [T, E].
+
+        `note` gets the probabilities [T, K, A] of each router, once, also if its layer is computed again.
+        """
         for layer in self.layers:
             if self.checkpointing and torch.is_grad_enabled():
-                x_TE = checkpoint(layer, x_TE, rotation, attend, self.pieces, use_reentrant=False)
+                x_TE, routing_TKA = checkpoint(
+                    layer, x_TE, rotation, attend, self.pieces, use_reentrant=False
+                )
             else:
-                x_TE = layer(x_TE, rotation, attend, self.pieces)
+                x_TE, routing_TKA = layer(x_TE, rotation, attend, self.pieces)
+            if note and routing_TKA is not None:
+                note(routing_TKA)
         result_TE: Tensor = self.norm(x_TE)
         return result_TE

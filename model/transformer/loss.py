@@ -7,7 +7,8 @@ gradients. Losses and the heads' gradients are summed in fp32, whatever the dtyp
 The loss is returned as a sum and a sum of weights, so that ranks with different packs can normalise by the
 global sum.
 
-Shapes: P supervised positions, p of one piece, E hidden width, V rows of a head or of all heads together.
+Shapes: P supervised positions, p of one piece, E hidden width, V rows of a head or of all heads together,
+L layers, X experts.
 """
 
 from __future__ import annotations
@@ -44,6 +45,8 @@ class LossReport:
     weight_sum: Tensor
     losses_P: Tensor
     """Unweighted, in fp32, without a gradient: for measurements."""
+    loads_LX: Tensor | None = None
+    """Of a model with experts: how many positions each expert of each layer computed, without padding."""
 
 
 class OutputHead(nn.Linear):

@@ -1,7 +1,7 @@
 """The transformer: text and image inputs, the decoder, and one output head over text and codes.
 
 Shapes: T positions of a pack, P supervised positions, I images, N tokens of an image, V codes,
-C width of a code's row, E hidden width.
+C width of a code's row, E hidden width, L layers, X experts.
 """
 
 from __future__ import annotations
@@ -20,7 +20,8 @@ from nextscale.model.transformer.attention import pack_attention
 from nextscale.model.transformer.checkpoint import MAX_FILE_BYTES, load_weights, save_model
 from nextscale.model.transformer.config import TransformerConfig
 from nextscale.model.transformer.decoder import Decoder
-from nextscale.model.transformer.layout import IGNORED, PackedBatch
+from nextscale.model.transformer.experts import BALANCE_WEIGHT, balance, upcycled
+from nextscale.model.transformer.layout import IGNORED, PADDING, PackedBatch
 from nextscale.model.transformer.loss import LossReport, OutputHead, weighted_loss
 from nextscale.model.transformer.positions import rotations
 from nextscale.model.transformer.visual import VisualEmbedding
@@ -68,20 +69,30 @@ class NextScaleTransformer(nn.Module):
         return self.pack_loss(batch) if loss is None else loss(self, batch)
 
     def pack_loss(self, batch: PackedBatch) -> LossReport:
-        """The loss of a pack. Logits are computed at supervised positions only, a piece at a time."""
-        hidden_TE = self.hidden(batch)
+        """The loss of a pack. Logits are computed at supervised positions only, a piece at a time.
+
+        With experts, its gradient also balances their loads within the pack, so that it does not matter which
+        process has which packs. Its value stays the cross-entropy, as that of a dense model.
+        """
+        routings: list[Tensor] = []
+        hidden_TE = self.hidden(batch, routings.append)
         supervised = (batch.targets_T != IGNORED).nonzero().squeeze(1)
-        return weighted_loss(
+        report = weighted_loss(
             hidden_TE[supervised],
             batch.targets_T[supervised],
             batch.weights_T[supervised],
             heads=(self.lm_head, self.visual_head),
         )
+        if not routings:
+            return report
+        uneven, loads_LX = balance(torch.stack(routings), batch.document_T != PADDING)
+        pull = BALANCE_WEIGHT * report.weight_sum * (uneven - uneven.detach())
+        return replace(report, loss_sum=report.loss_sum + pull, loads_LX=loads_LX)
 
-    def hidden(self, batch: PackedBatch) -> Tensor:
-        """Last hidden states of a pack: [T, E]."""
+    def hidden(self, batch: PackedBatch, note: Callable[[Tensor], None] | None = None) -> Tensor:
+        """Last hidden states of a pack: [T, E]. `note` gets the probabilities of each router."""
         rotation = rotations(batch.positions_T3, self.config)
-        hidden_TE: Tensor = self.model(self.embed(batch), rotation, pack_attention(batch))
+        hidden_TE: Tensor = self.model(self.embed(batch), rotation, pack_attention(batch), note)
         return hidden_TE
 
     def embed(self, batch: PackedBatch) -> Tensor:
@@ -147,6 +158,26 @@ class NextScaleTransformer(nn.Module):
                 layer.reset_adapter(generator)
         for parameter in adapter_parameters(model).values():
             parameter.requires_grad_(True)
+        return model
+
+    def with_experts(self, experts: int, active_experts: int, seed: int) -> Self:
+        """This dense model as one with experts that computes the same. Other weights are shared.
+
+        Raises:
+            ValueError: it has experts or an adapter, or the numbers do not fit its widths.
+        """
+        if self.config.experts or self.config.prefix_rank:
+            raise ValueError("only a dense model without an adapter can get experts")
+        with torch.device("meta"):
+            model = type(self)(replace(self.config, experts=experts, active_experts=active_experts))
+        weights = {name: weight for name, weight in self.state_dict().items() if ".mlp." not in name}
+        generator = torch.Generator().manual_seed(seed)
+        for name, dense in self.named_modules():
+            if name.endswith(".mlp"):
+                new = upcycled(dense, model.config, generator)
+                weights |= {f"{name}.{part}": weight for part, weight in new.items()}
+        model.load_state_dict(weights, assign=True)
+        model.tie_weights()
         return model
 
     def save_pretrained(self, folder: Path | str, max_file_bytes: int = MAX_FILE_BYTES) -> None:

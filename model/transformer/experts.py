@@ -1,0 +1,100 @@
+"""Experts in the feed-forward part (paper 7): more weights, for the compute of the dense layer.
+
+The channels of the dense layer are cut into `active_experts` slices. Each slice has several experts, and a
+router chooses one of them for every position (grouped experts, arXiv 2505.21411). Experts take any number of
+positions: none is dropped, and none depends on the others of its batch.
+
+Shapes: T positions, E hidden width, L layers, K slices, A experts of a slice, X = K * A experts, I channels
+of the dense layer, W = I / K of an expert, R = T * K choices.
+"""
+
+from __future__ import annotations
+
+import torch
+from torch import Tensor, nn
+
+from nextscale.model.transformer.config import TransformerConfig
+
+BALANCE_WEIGHT = 0.1
+"""Of the balance loss of all layers together. Switch Transformer (arXiv 2101.03961, 2.2) gives each layer
+0.01; with that for all, one expert of a slice took nearly every position early in small trainings."""
+
+_INITIAL_STD = 0.02
+
+
+class Experts(nn.Module):
+    """A router (`gate`), and SwiGLU experts on transformers' grouped matrix products."""
+
+    def __init__(self, config: TransformerConfig) -> None:
+        # Importing these takes seconds, which dense models should not spend.
+        from transformers.models.qwen2_moe.modeling_qwen2_moe import Qwen2MoeConfig, Qwen2MoeExperts
+
+        super().__init__()
+        self.slices = config.active_experts
+        self.gate = nn.Linear(config.hidden, config.experts, bias=False)
+        sizes = Qwen2MoeConfig(
+            hidden_size=config.hidden,
+            num_experts=config.experts,
+            moe_intermediate_size=config.intermediate // self.slices,
+            experts_implementation="grouped_mm",
+        )
+        self.experts = Qwen2MoeExperts(sizes)
+        for weight in self.parameters():
+            nn.init.normal_(weight, std=_INITIAL_STD)
+
+    def forward(self, x_TE: Tensor) -> tuple[Tensor, Tensor]:
+        """[T, E] -> the result [T, E], and the router's probabilities [T, K, A] in fp32."""
+        # In bf16, close scores would be equal, and the first expert would win them all.
+        scores_TX = x_TE.float() @ self.gate.weight.float().T
+        routing_TKA = scores_TX.unflatten(1, (self.slices, -1)).softmax(2)
+        best_TK, choice_TK = routing_TKA.max(2)
+        chosen_TK = choice_TK + routing_TKA.shape[2] * torch.arange(self.slices, device=x_TE.device)
+        weights_TK = best_TK / best_TK.mean(1, keepdim=True)
+        # A row for each choice. transformers would repeat rows by indexing, whose gradient several threads
+        # add up in another order each time.
+        rows_RE = x_TE[:, None].expand(-1, self.slices, -1).flatten(0, 1)
+        results_RE = self.experts(rows_RE, chosen_TK.view(-1, 1), weights_TK.view(-1, 1).to(x_TE.dtype))
+        result_TE = results_RE.unflatten(0, (-1, self.slices)).sum(1)
+        # With a frozen router, the balance loss would bend the inputs instead.
+        return result_TE, routing_TKA if self.gate.weight.requires_grad else routing_TKA.detach()
+
+
+def balance(routing_LTKA: Tensor, counts_T: Tensor) -> tuple[Tensor, Tensor]:
+    """The balance loss of a pack (Switch Transformer, eq. 4), and the positions of each expert, [L, X].
+
+    The loss is 1 for even loads and at most A; it is the mean over layers and slices.
+
+    Args:
+        routing_LTKA: the routers' probabilities.
+        counts_T: whether a position counts; padding does not.
+    """
+    choices, counts_T11 = routing_LTKA.shape[3], counts_T[:, None, None]
+    is_chosen_LTKA = routing_LTKA.argmax(3, keepdim=True) == torch.arange(choices, device=counts_T.device)
+    loads_LKA = (is_chosen_LTKA & counts_T11).sum(1)
+    positions = counts_T.sum()
+    mean_LKA = routing_LTKA.where(counts_T11, 0).sum(1) / positions
+    return choices * (loads_LKA / positions * mean_LKA).sum(2).mean(), loads_LKA.flatten(1)
+
+
+def load_figures(loads_LX: Tensor) -> dict[str, float]:
+    """The loads of the busiest and the idlest expert of all layers, as multiples of an even load."""
+    relative_LX = loads_LX / loads_LX.double().mean()
+    return {"experts/busiest": float(relative_LX.max()), "experts/idlest": float(relative_LX.min())}
+
+
+@torch.no_grad()
+def upcycled(dense: nn.Module, config: TransformerConfig, generator: torch.Generator) -> dict[str, Tensor]:
+    """The weights of `Experts` that compute what a dense feed-forward layer does, by name.
+
+    The experts of a slice are copies of it. All slices get the same random router, so that the experts of a
+    position have the weight 1, whichever they are (after arXiv 2410.07524).
+    """
+    slices, choices = config.active_experts, config.experts // config.active_experts
+    gate_IE, up_IE, down_EI = (dense.get_parameter(f"{name}_proj.weight") for name in ("gate", "up", "down"))
+    gate_KWE, up_KWE, down_KWE = (x.view(slices, -1, config.hidden) for x in (gate_IE, up_IE, down_EI.T))
+    router_AE = torch.randn(choices, config.hidden, generator=generator) * _INITIAL_STD
+    return {
+        "gate.weight": router_AE.repeat(slices, 1).to(gate_IE),
+        "experts.gate_up_proj": torch.cat([gate_KWE, up_KWE], 1).repeat_interleave(choices, 0),
+        "experts.down_proj": down_KWE.mT.repeat_interleave(choices, 0).contiguous(),
+    }
