@@ -2,11 +2,12 @@
 
     python bench/findings.py order        scale by scale against code by code
     python bench/findings.py inputs       residual against accumulated inputs, also with self-correction
+    python bench/findings.py experts      dense against experts of equal compute, by pictures seen
     python bench/findings.py riddles      the builtin model, with and without thinking first
     python bench/findings.py recipe       choices that a recipe has to make
     python bench/findings.py sampling     the builtin model, by guidance and temperature
 
-Each writes a results file, the first three a picture. Every training runs on one thread, timed in processor
+Each writes a results file, the first four a picture. Every training runs on one thread, timed in processor
 seconds. It is judged by how well it predicts the codes of unseen pictures, and by the share of its own
 pictures of single shapes that show exactly what a prompt asks for.
 """
@@ -16,7 +17,7 @@ from __future__ import annotations
 import argparse
 import io
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from concurrent.futures import ProcessPoolExecutor
 from dataclasses import asdict, dataclass, replace
 from functools import partial
@@ -53,6 +54,8 @@ from nextscale.model.tokenizer.codebook import fit_codebook
 from nextscale.model.tokenizer.quantizer import SharedQuantizer
 from nextscale.model.tokenizer.tokenizer import Correction, draw_ranks
 from nextscale.model.transformer.config import InputFeatures, TransformerConfig
+from nextscale.model.transformer.cost import flops_per_position
+from nextscale.model.transformer.experts import load_figures
 from nextscale.model.transformer.generate import generate
 from nextscale.model.transformer.layout import ImagePart, Part, TextPart, pack
 from nextscale.model.transformer.model import NextScaleTransformer
@@ -71,8 +74,11 @@ RESOLUTION = 1_000_000
 PROMPTS, DRAWN_AT_ONCE = 120, 40
 TEMPERATURES = (0.6, 0.2)
 """Each model is sampled with all, and judged by its best one."""
+SEEN = (700, 1400, 2100, 2800)
+"""The numbers of pictures after which a training of equal length in pictures is judged."""
 RIDDLES, MAX_THOUGHT = 120, 120
 """How many are asked, about scenes with one shape, and the length of what is written before the picture."""
+TITLES = {"accuracy": "Pictures that are right", "nats_per_picture": "Nats per picture (less is better)"}
 
 
 @dataclass(frozen=True)
@@ -98,6 +104,8 @@ class Trial:
     """Share of the time, from the start, in which it sees only scenes with one shape."""
     described: float = 0.0
     """Share of the documents in which the caption follows the picture."""
+    experts: int = 0
+    active_experts: int = 0
 
     @property
     def schedule(self) -> ScaleSchedule:
@@ -128,6 +136,8 @@ TRIALS = {
         "a third descriptions": Trial(described=1 / 3),
     },
 }
+
+EXPERTS = {"dense": ONE_SHAPE, "2 of 8 experts": replace(ONE_SHAPE, experts=8, active_experts=2)}
 
 MODES: dict[str, Mode] = {"drawn at once": "picture", "solved first": "think"}
 
@@ -163,6 +173,10 @@ def main() -> None:
         calls = {how: partial(solve, how) for how in MODES}
     elif study == "sampling":
         calls = {name: partial(sampled_well, sampling) for name, sampling in SAMPLINGS.items()}
+    elif study == "experts":
+        world = draw_world()
+        calls = {name: partial(follow, world, trial) for name, trial in EXPERTS.items()}
+        settings |= {"first_trial": asdict(ONE_SHAPE)}
     else:
         world, trials = draw_world(), TRIALS[study]
         calls = {name: partial(run, world, trial, options.seconds) for name, trial in trials.items()}
@@ -172,13 +186,16 @@ def main() -> None:
         figures = {name: list(found) for name, found in running.items()}
     write_result(f"findings-{study}", {"settings": settings, "trials": figures}, PACKAGES)
     if study not in ("recipe", "sampling"):
-        (PICTURES / f"findings-{study}.png").write_bytes(show(figures))
+        chart = show_curves(figures) if study == "experts" else show(figures)
+        (PICTURES / f"findings-{study}.png").write_bytes(chart)
 
 
 def parse() -> argparse.Namespace:
     """The command line."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
-    parser.add_argument("study", nargs="?", default="order", choices=[*TRIALS, "riddles", "sampling"])
+    parser.add_argument(
+        "study", nargs="?", default="order", choices=[*TRIALS, "experts", "riddles", "sampling"]
+    )
     parser.add_argument("--seconds", type=float, default=120, help="of each training")
     parser.add_argument("--seeds", type=int, default=3)
     parser.add_argument("--processes", type=int, default=2, help="trainings side by side")
@@ -223,19 +240,52 @@ def run(world: World, trial: Trial, seconds: float, seed: int) -> dict[str, Any]
     text = load_text("builtin")
     tokenizer, scenes = tokenise(world, trial, text)
     model = new_model(trial, seed, text, tokenizer)
-    steps = train(model, scenes, world, trial, seed, seconds, text)
+    *_, steps = train(model, scenes, world, trial, seed, lambda _, spent: spent / seconds, text)
+    found = {"steps": steps, "pictures": steps * trial.batch}
+    measured = found | assess(model, scenes, world, trial, text, tokenizer)
+    print(trial, seed, measured, flush=True)
+    return measured
+
+
+def follow(world: World, trial: Trial, seed: int) -> dict[str, Any]:
+    """Train one model on a number of pictures, and judge it on the way."""
+    text = load_text("builtin")
+    tokenizer, scenes = tokenise(world, trial, text)
+    model = new_model(trial, seed, text, tokenizer)
+    curve, seconds, start = [], 0.0, time.process_time()
+    for steps in train(model, scenes, world, trial, seed, lambda n, _: n * trial.batch / SEEN[-1], text):
+        if steps * trial.batch in SEEN:
+            seconds += time.process_time() - start
+            found = {"pictures": steps * trial.batch, "seconds": round(seconds, 1)}
+            curve.append(found | assess(model, scenes, world, trial, text, tokenizer))
+            print(trial, seed, curve[-1], flush=True)
+            start = time.process_time()
+    weights = sum(weight.numel() for weight in model.parameters())
+    return {"weights": weights, "flops_per_position": flops_per_position(model.config), "curve": curve}
+
+
+def assess(
+    model: NextScaleTransformer,
+    scenes: Scenes,
+    world: World,
+    trial: Trial,
+    text: TextTokenizer,
+    tokenizer: ImageTokenizer,
+) -> dict[str, float]:
+    """How well a model predicts and draws, and how evenly unseen scenes use its experts."""
     asked = random_prompts(1, PROMPTS, ("single_object", "colors"))
     accuracy = {t: judge(model, trial, text, tokenizer, asked, t) for t in TEMPERATURES}
     best = max(accuracy, key=lambda temperature: accuracy[temperature])
     unseen = [scenes[n] for n in range(SCENES, len(scenes)) if trial.one_shape < 1 or world.is_single_N[n]]
     found = {
-        "steps": steps,
-        "pictures": steps * trial.batch,
         "nats_per_picture": round(unseen_loss(model, unseen, trial, text), 1),
         "accuracy": round(accuracy[best], 3),
         "temperature": best,
     }
-    print(trial, seed, found, flush=True)
+    if trial.experts:
+        with torch.no_grad():
+            loads_LX = model(pack(unseen, model.config)).loads_LX
+        found |= {name: round(load, 2) for name, load in load_figures(loads_LX).items()}
     return found
 
 
@@ -253,6 +303,7 @@ def new_model(
         end_id=text.end_id,
     )
     sizes = {"hidden": trial.hidden, "heads": trial.hidden // 64, "intermediate": trial.hidden * 8 // 3}
+    sizes |= {"experts": trial.experts, "active_experts": trial.active_experts}
     model = NextScaleTransformer(
         replace(config, **sizes, layers=trial.layers, input_features=trial.inputs)  # type: ignore[arg-type]
     )
@@ -266,14 +317,14 @@ def train(
     world: World,
     trial: Trial,
     seed: int,
-    seconds: float,
+    done: Callable[[int, float], float],
     text: TextTokenizer,
-) -> int:
-    """Train for some seconds of processor time; return the number of steps."""
+) -> Iterator[int]:
+    """Train, and count the steps. `done` is the share of the training after steps and processor seconds."""
     rng = np.random.default_rng(seed)
     optimizer = torch.optim.AdamW(model.parameters(), trial.rate, (0.9, 0.95), weight_decay=0.05, fused=True)
     start, steps = time.process_time(), 0
-    while (share := (time.process_time() - start) / seconds) < 1:
+    while (share := done(steps, time.process_time() - start)) < 1:
         seen = np.flatnonzero(world.is_single_N[: trial.scenes] | (share >= trial.one_shape))
         documents: list[list[Part]] = [
             [replace(picture, loss=False), caption]
@@ -292,8 +343,7 @@ def train(
             group["lr"] = rate
         optimizer.step()
         steps += 1
-    model.eval()
-    return steps
+        yield steps
 
 
 def in_order(picture: ImagePart, trial: Trial, text: TextTokenizer) -> Part:
@@ -403,8 +453,7 @@ def shipped() -> tuple[Generator, Sampling]:
 
 def show(figures: Mapping[str, Sequence[Mapping[str, float]]]) -> bytes:
     """A chart for each measure, with a bar for the mean of each trial and a dot for each seed."""
-    titles = {"accuracy": "Pictures that are right", "nats_per_picture": "Nats per picture (less is better)"}
-    measures = [measure for measure in titles if measure in next(iter(figures.values()))[0]]
+    measures = [measure for measure in TITLES if measure in next(iter(figures.values()))[0]]
     figure = new_figure(9, 1 + 0.35 * len(figures))
     (charts,) = figure.subplots(1, len(measures), sharey=True, squeeze=False)
     for axes, measure in zip(charts, measures, strict=True):
@@ -412,9 +461,23 @@ def show(figures: Mapping[str, Sequence[Mapping[str, float]]]) -> bytes:
             found = [run[measure] for run in runs]
             axes.barh(row, mean(found), color=BLUE, height=0.6)
             axes.scatter(found, [row] * len(found), color=ORANGE, edgecolors=INK, s=28, zorder=3)
-        dress(axes, titles[measure])
+        dress(axes, TITLES[measure])
     charts[0].set_yticks(range(len(figures)), list(figures))
     charts[0].invert_yaxis()
+    return encode_figure(figure)
+
+
+def show_curves(figures: Mapping[str, Sequence[Mapping[str, Any]]]) -> bytes:
+    """A chart for each measure by pictures seen: a line for the mean of each trial, a dot for each seed."""
+    figure = new_figure(9, 3.2)
+    for axes, (measure, title) in zip(figure.subplots(1, len(TITLES)), TITLES.items(), strict=True):
+        for (name, runs), colour in zip(figures.items(), (BLUE, ORANGE), strict=True):
+            found = np.array([[point[measure] for point in run["curve"]] for run in runs])
+            axes.plot(SEEN, found.mean(0), color=colour, label=name)
+            axes.plot(SEEN, found.T, "o", color=colour, markersize=4, alpha=0.6)
+        axes.set(xlabel="pictures seen", xticks=SEEN)
+        dress(axes, title)
+    axes.legend(frameon=False)
     return encode_figure(figure)
 
 
