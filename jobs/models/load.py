@@ -188,7 +188,8 @@ def transformer_config(model: Model, text: TextTokenizer, tokenizer: TokenizerCo
     """The configuration of a recipe's transformer, with the vocabularies of its two tokenizers.
 
     Raises:
-        UserError: the preset or pretrained model is unknown, or cannot read the text tokenizer's ids.
+        UserError: the preset or pretrained model is unknown, or cannot read the text tokenizer's ids, or
+            its widths do not fit the experts.
     """
     make: Callable[..., TransformerConfig] = qwen_config if model.pretrained else TransformerConfig.preset
     try:
@@ -201,16 +202,23 @@ def transformer_config(model: Model, text: TextTokenizer, tokenizer: TokenizerCo
         )
     except ValueError as error:
         raise _model_error(model, error) from error
-    return replace(
-        config,
-        input_features=model.input_features,
-        context_mode=model.context_mode,
-        read_again=model.read_again,
-    )
+    try:
+        return replace(
+            config,
+            input_features=model.input_features,
+            context_mode=model.context_mode,
+            read_again=model.read_again,
+            experts=model.experts or 0,
+            active_experts=model.active_experts or 0,
+        )
+    except ValueError as error:
+        raise _experts_error(error) from error
 
 
 def new_transformer(model: Model, tokenizer: ImageTokenizer) -> NextScaleTransformer:
     """The initial transformer of a recipe, with the tokenizer's codebook. Uses torch's global generator.
+
+    A pretrained one is dense, as it was published: see `with_experts_of`.
 
     Raises:
         UserError: the recipe names an unknown model or text tokenizer.
@@ -221,9 +229,31 @@ def new_transformer(model: Model, tokenizer: ImageTokenizer) -> NextScaleTransfo
         transformer.set_codebook(tokenizer.codebook())
         return transformer
     try:
-        return load_qwen(model.pretrained, config, tokenizer.codebook())
+        return load_qwen(model.pretrained, replace(config, experts=0, active_experts=0), tokenizer.codebook())
     except ValueError as error:
         raise _model_error(model, error) from error
+
+
+def with_experts_of(model: Model, transformer: NextScaleTransformer, seed: int) -> NextScaleTransformer:
+    """A transformer with the recipe's experts, if it names any: a dense one gets them, and computes the same.
+
+    Raises:
+        UserError: it has other experts, or its widths do not fit them.
+    """
+    own = transformer.config.experts, transformer.config.active_experts
+    if not (model.experts and model.active_experts) or own == (model.experts, model.active_experts):
+        return transformer
+    if transformer.config.experts:
+        what = f"the model to start from has {own[0]} experts, of which {own[1]} are active"
+        raise UserError(what, "model.experts", "Use these numbers, or start from a dense model")
+    try:
+        return transformer.with_experts(model.experts, model.active_experts, seed)
+    except ValueError as error:
+        raise _experts_error(error) from error
+
+
+def _experts_error(error: ValueError) -> UserError:
+    return UserError(str(error), "model.active_experts", "Use another number, such as 2")
 
 
 def _model_error(model: Model, error: ValueError) -> UserError:

@@ -6,7 +6,7 @@ from typing import Annotated, Literal, Self
 
 from pydantic import Field, model_validator
 
-from nextscale.infra.section import Section, Weights
+from nextscale.infra.section import Section, Weights, is_none
 
 ContextMode = Literal["shifted", "native", "final"]
 """How an image that is only read is fed: like a predicted one, with each scale's codes on its own grid, or as
@@ -32,6 +32,11 @@ class Model(Section):
     """Whether a picture that the model draws is also read, in `context_mode`, where its document goes on, as
     stories and videos do. Otherwise what follows does not see its finest codes, 41% of those at 1024x1024.
     Such documents become about twice as long."""
+    experts: int | None = Field(default=None, ge=4, exclude_if=is_none)
+    """Of each feed-forward layer, such as 8; null: a dense one. A dense model to start from becomes one with
+    experts that computes the same at first."""
+    active_experts: int | None = Field(default=None, ge=2, exclude_if=is_none)
+    """How many of them compute a position, such as 2. Together they are as wide as the dense layer."""
 
     @model_validator(mode="after")
     def _check(self) -> Self:
@@ -41,4 +46,9 @@ class Model(Section):
             raise ValueError("a model needs a preset or a pretrained language model")
         if self.read_again and self.context_mode == "shifted":
             raise ValueError("read_again needs `context_mode: native` or `final`; shifted shows nothing new")
+        experts, active = self.experts, self.active_experts
+        if (experts is None) != (active is None):
+            raise ValueError("experts and active_experts belong together: set both, such as 8 and 2")
+        if experts and active and (experts == active or experts % active):
+            raise ValueError(f"experts ({experts}) must be a larger multiple of active_experts ({active})")
         return self

@@ -24,6 +24,7 @@ from nextscale.jobs.train.loop import is_sound
 from nextscale.jobs.train.world import World
 from nextscale.model.transformer.checkpoint import save_model
 from nextscale.model.transformer.decoder import DecoderLayer
+from nextscale.model.transformer.experts import Experts
 from nextscale.model.transformer.model import NextScaleTransformer
 
 BETAS = (0.9, 0.95)
@@ -210,6 +211,9 @@ class _ZeroEngine:
         if model.model.pieces and zero_stage == 3:
             # The hooks that gather parameters cannot be compiled: they gather a whole layer, from outside.
             deepspeed.utils.set_z3_leaf_modules(model, [DecoderLayer])
+        elif model.config.experts and zero_stage == 3:
+            # The router and all experts are gathered together, whichever of them a process uses.
+            deepspeed.utils.set_z3_leaf_modules(model, [Experts])
         weights = {name: parameter.data for name, parameter in model.named_parameters()}
         self._frozen = {n: w for n, w in weights.items() if n not in _trainable(model) and world.rank == 0}
         learning = sum(parameter.numel() for parameter in _trainable(model).values())

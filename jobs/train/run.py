@@ -36,6 +36,7 @@ from nextscale.jobs.train.publish import (
 from nextscale.jobs.train.settings import HOW_IT_RUNS, IN_PACKS, SCHEDULE, Stage, TrainSettings
 from nextscale.jobs.train.start import first_checkpoint, start_model
 from nextscale.jobs.train.world import Ending, World
+from nextscale.model.transformer.experts import load_figures
 from nextscale.model.transformer.layout import IGNORED
 from nextscale.model.transformer.loss import LossReport
 
@@ -183,7 +184,7 @@ class _Trainer:
         total_weight = float(self._world.sum(weights))
         reports, norm = self._engine.update(packed, total_weight, rate, most_norm)
         row = {"step": step + 1, "weight": total_weight, "learning_rate": rate, "gradient_norm": norm}
-        row |= self._losses(data, reports)
+        row |= self._losses(data, reports) | self._loads(reports)
         if self._held_out and is_saved(step, stage.steps, stage.checkpoint_every, self.checkpoints):
             batches = self._held_out_loader.batches(self._held_out)
             found = self._losses(batches, self._engine.measure([batch.packed for batch in batches]))
@@ -211,6 +212,11 @@ class _Trainer:
             loss = float(report.loss_sum.detach())
             total += torch.tensor([loss, weight, packed.spans[-1][1], batch.flops], dtype=torch.float64)
         return _means(self._world.sum(sums_NFS), self._world.sum(total))
+
+    def _loads(self, reports: Sequence[LossReport]) -> Row:
+        """How evenly all processes used the experts, if there are any. Spare batches do not count."""
+        loads = [one.loads_LX * (one.weight_sum > 0) for one in reports if one.loads_LX is not None]
+        return load_figures(self._world.sum(torch.stack(loads).sum(0))) if loads else {}
 
     def speed(self, row: Row, seconds: float) -> Row:
         """Tokens per second, and on known GPUs the share of their peak that the model's FLOPs take (MFU)."""

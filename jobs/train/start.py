@@ -23,6 +23,7 @@ from nextscale.jobs.models.load import (
     new_transformer,
     require_match,
     tokenizer_config,
+    with_experts_of,
 )
 from nextscale.jobs.models.stored import StoredTensors
 from nextscale.jobs.train.checkpoints import Saved, read_checkpoints
@@ -58,7 +59,7 @@ def start_model(task: Task[TrainSettings], first: Saved | None, world: World = A
         world: this process and its peers.
 
     Raises:
-        UserError: there is no such model, or it does not match the tokenizers.
+        UserError: there is no such model, or it does not match the tokenizers or the experts.
     """
     stage, own = task.settings.stage, task.settings.model
     previous = next((name for name in task.inputs if name.startswith("training/")), None)
@@ -79,6 +80,7 @@ def start_model(task: Task[TrainSettings], first: Saved | None, world: World = A
         what = "the model to start from draws its first scales with an adapter, which stages cannot train"
         fix = "Start from the model that was reinforced"
         raise UserError(what, f"stages.{task.settings.stage_name}.start_from", fix)
+    model = with_experts_of(own, model, task.seed)
     model.config = replace(model.config, dialogue=stage.dialogue)
     if stage.trainable == "new":
         model.requires_grad_(False)

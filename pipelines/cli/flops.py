@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Sequence
+from dataclasses import replace
 from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
@@ -41,6 +42,8 @@ def flops(
         list[int] | None,
         typer.Option(help="Layer width h for the paper's comparison. Repeatable. Default: 2048 and 4096."),
     ] = None,
+    experts: Annotated[int, typer.Option(help="Experts of each feed-forward layer; 0 is a dense one.")] = 0,
+    active_experts: Annotated[int, typer.Option(help="How many of them compute a token.")] = 0,
     as_json: JsonOption = False,
 ) -> None:
     """Count the FLOPs of an image: the paper's analysis (A.2) next to the real architecture.
@@ -53,7 +56,7 @@ def flops(
 
     The second table counts this model, with grouped-query attention, SwiGLU and the output head, for
     generating one image and for training on it. Guidance adds a pass without the prompt. One multiply-add is
-    2 FLOPs.
+    2 FLOPs. Of experts, the active ones count, which together are as wide as the dense layer, and the router.
 
     Examples:
 
@@ -82,6 +85,10 @@ def flops(
         )
     except ValueError as error:
         raise UserError(str(error), "--preset") from error
+    try:
+        config = replace(config, experts=experts, active_experts=active_experts)
+    except ValueError as error:
+        raise UserError(str(error), "--experts") from error
     try:
         schedule = level_schedule(level)
     except ValueError as error:

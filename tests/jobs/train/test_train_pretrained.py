@@ -23,6 +23,7 @@ from nextscale.jobs.train.start import start_model
 from nextscale.jobs.train.world import alone
 from nextscale.model.text import BUILTIN_FILE, END_TOKEN, load_text_tokenizer
 from nextscale.model.tokenizer import TokenizerConfig
+from nextscale.model.transformer.layout import TextPart, pack
 
 TEXT = load_text_tokenizer()
 
@@ -71,6 +72,15 @@ def test_aligning_leaves_its_text_as_it_was(make_spec: Any, published: str) -> N
     changed = {name for name, weight in after.items() if not torch.equal(weight, before[name])}
     assert changed
     assert all(name.startswith("visual") for name in changed)
+
+
+@torch.no_grad()
+def test_with_experts_it_predicts_text_as_it_did(make_spec: Any, published: str) -> None:
+    spec = spec_of(make_spec, "run", Model(pretrained=published, experts=8, active_experts=2))
+    model, ids = start_model(task_of(spec), None), TEXT.encode("a red star above two blue circles")
+    expected = Qwen2ForCausalLM.from_pretrained(published)(torch.tensor([ids])).logits[0]
+    assert model.config.experts == 8
+    torch.testing.assert_close(model.lm_head(model.hidden(pack([[TextPart(ids)]], model.config))), expected)
 
 
 def test_a_later_stage_starts_from_the_stage_before(make_spec: Any, published: str, tmp_path: Path) -> None:

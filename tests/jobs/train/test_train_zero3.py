@@ -42,12 +42,14 @@ WHOLE = 100_000
 TOLERANCE = 2e-5
 """Of a weight, which a step may move by 1e-3. Sums are added in another order, and Adam magnifies what that
 changes where gradients are next to nothing; 2e-6 was seen."""
+DENSE = Model(preset="tiny")
 CASES: dict[str, tuple[bool, dict[str, Any]]] = {
     "all": (False, {}),
     "new": (False, {"trainable": "new"}),
     "tied": (True, {"gradient_checkpointing": True}),
+    "experts": (False, {"packs_per_step": 3, "model": Model(preset="tiny", experts=4, active_experts=2)}),
 }
-"""Whether text rows are tied, and the stage's settings."""
+"""Whether text rows are tied, and the stage's settings. With 3 packs in a step, a process has a spare one."""
 
 Spec = JobSpec[TrainSettings]
 
@@ -96,18 +98,17 @@ def publish_model(folder: Path, tied: bool) -> str:
     return commit(folder, "training/before", files)
 
 
-def make_spec(output: Path, packs: str, previous: str, **stage: Any) -> Spec:
+def make_spec(output: Path, packs: str, previous: str, model: Model = DENSE, **stage: Any) -> Spec:
     short = Stage(
         level="test",
         steps=STEPS,
-        packs_per_step=4,
         workers=PROCESSES,
         zero_stage=3,
         learning_rate=1e-3,
         warmup_steps=2,
         checkpoint_every=2,
         packing=Packing(max_tokens=64),
-        **stage,
+        **{"packs_per_step": 4} | stage,
     )
     return Spec(
         asset="training/first",
@@ -115,7 +116,7 @@ def make_spec(output: Path, packs: str, previous: str, **stage: Any) -> Spec:
         seed=3,
         inputs={"packs/first": [packs], "tokenizer/joint": ["unread"], "training/before": [previous]},
         output=str(output),
-        settings=TrainSettings(stage_name="first", stage=short, model=Model(preset="tiny")),
+        settings=TrainSettings(stage_name="first", stage=short, model=model),
     )
 
 

@@ -70,6 +70,17 @@ def test_json_has_exact_numbers(here: Callable[..., Said]) -> None:
     assert body["model"]["head"]["textbook"] is None
 
 
+def test_experts_add_the_flops_of_their_routers(here: Callable[..., Said]) -> None:
+    dense, experts = (
+        json.loads(here("flops", "--json", *more)[1])["model"]["feed_forward_h2"]["model"]
+        for more in ([], ["--experts", "64", "--active-experts", "8"])
+    )
+    assert experts - dense == pytest.approx(2 * 64 / 3584)
+    code, _, error = here("flops", "--experts", "8")
+    assert (code, error.count("\n")) == (1, 1)
+    assert error.startswith("error: --experts: experts 8, active_experts 0: at least 2 must be active")
+
+
 @pytest.mark.parametrize(
     ("arguments", "message"),
     [
