@@ -123,6 +123,8 @@ def _waits(operation: Any, args: Any, kwargs: Any, reads_gpu: bool, on_gpu: bool
 def _compute(operation: Any, args: Any, kwargs: Any) -> Any:
     if operation is aten.mm.dtype:  # only GPUs have it
         return torch.mm(args[0].to(args[2]), args[1].to(args[2]))
+    if operation is aten.histc.default:  # only GPUs count integers
+        return torch.histc(args[0].float(), *args[1:], **kwargs).to(args[0].dtype)
     return operation(*args, **kwargs)
 
 
@@ -158,6 +160,7 @@ def pretend_cuda() -> Iterator[Counter[str]]:
             patch("torch.cuda._lazy_init"),
             patch("torch.cuda.is_available", return_value=True),
             patch("torch.cuda.synchronize"),
+            patch("torch.cuda.get_device_capability", return_value=(9, 0)),
             patch("nextscale.model.transformer.attention.flex_attention", _flex_attention),
             torch.backends.cudnn.flags(enabled=False),
             torch.compiler.set_stance("force_eager"),
