@@ -46,7 +46,7 @@ class Experts(nn.Module):
         """[T, E] -> the result [T, E], and the router's probabilities [T, K, A] in fp32."""
         # In bf16, close scores would be equal, and the first expert would win them all.
         scores_TX = x_TE.float() @ self.gate.weight.float().T
-        routing_TKA = scores_TX.unflatten(1, (self.slices, -1)).softmax(2)
+        routing_TKA = scores_TX.view(len(x_TE), self.slices, -1).softmax(2)
         best_TK, choice_TK = routing_TKA.max(2)
         chosen_TK = choice_TK + routing_TKA.shape[2] * torch.arange(self.slices, device=x_TE.device)
         weights_TK = best_TK / best_TK.mean(1, keepdim=True)
