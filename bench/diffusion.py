@@ -66,8 +66,8 @@ ON_PICTURES = [
     "tokenizer.pixel={start_from: builtin/joint, steps: 400, learning_rate: 5e-4}",
     "tokenizer.joint={start_from: builtin/joint, steps: 100, learning_rate: 2e-4}",
     "tokenizer.decoder={start_from: builtin/decoder, steps: 600, learning_rate: 5e-4}",
-    "diffusion.base.steps=1500",
-    "diffusion.upsampling.steps=400",
+    "diffusion.base.steps=1200",
+    "diffusion.upsampling.steps=250",
 ]
 
 
