@@ -97,7 +97,7 @@ def demo(
     settings: SetOption = None,
     from_scratch: Annotated[
         bool,
-        typer.Option("--from-scratch", help="Train from new weights, for longer; the result draws worse."),
+        typer.Option("--from-scratch", help="Train from new weights; too briefly to follow prompts well."),
     ] = False,
 ) -> None:
     """Run the whole pipeline, from captioned pictures to a trained model, in minutes on two cores.

@@ -32,10 +32,11 @@ def test_a_missing_backbone_ends_a_run_before_anything_is_built(nextscale: Run, 
 
 
 @pytest.mark.chaos
-def test_the_whole_way_with_a_published_backbone(nextscale: Run, tmp_path: Path) -> None:
+def test_the_whole_way_with_a_published_backbone_and_experts(nextscale: Run, tmp_path: Path) -> None:
     tiny_flux().save_pretrained(tmp_path / "flux")
     settings = options(
         "sources.t2i.size=64",
+        "model={preset: tiny, experts: 4, active_experts: 2}",
         "diffusion={level: tiny, base: {steps: 2}, upsampling: {steps: 2}, sampling: {steps: 2}}",
         "diffusion.backbone={kind: flux, pretrained: ./flux, lora_rank: 2}",
         "tokenizer_evaluation.pictures=2",
@@ -63,6 +64,8 @@ def test_the_whole_way_with_a_published_backbone(nextscale: Run, tmp_path: Path)
     assert refined.metadata.keys() - plain.metadata.keys() == {"refined by"}
 
     assert nextscale("export", "-o", "model").returncode == 0
+    assert json.loads((tmp_path / "model/transformer/config.json").read_text())["experts"] == 4
+    assert "It needs `flux`" in (tmp_path / "model/README.md").read_text()
     for name, source in {"home.png": (), "exported.png": ("--model", "model")}.items():
         done = nextscale("generate", "a star", "--refine", "-o", name, *source)
         assert done.returncode == 0, done.stderr
