@@ -26,7 +26,11 @@ def load_published(kind: Any, name: str | Path, optional: str = "\0") -> Any:
     try:
         with quiet():
             model, info = kind.from_pretrained(
-                name, use_safetensors=True, dtype=torch.float32, output_loading_info=True
+                name,
+                use_safetensors=True,
+                trust_remote_code=False,
+                dtype=torch.float32,
+                output_loading_info=True,
             )
     except (OSError, ValueError, RuntimeError, SafetensorError) as error:
         raise ValueError(f"cannot load {kind.__name__} from {str(name)!r}: {error}") from error

@@ -36,12 +36,12 @@ class Detector:
         """
         from transformers import AutoImageProcessor, AutoModelForObjectDetection  # takes seconds
 
+        from nextscale.model.pretrained import load_published
+
         name = str(Path(reward.detector).expanduser())
         try:
             self._processor: Any = AutoImageProcessor.from_pretrained(name, trust_remote_code=False)
-            self._model: Any = AutoModelForObjectDetection.from_pretrained(
-                name, use_safetensors=True, trust_remote_code=False
-            ).eval()
+            self._model = load_published(AutoModelForObjectDetection, name).eval()
         except LOADING_ERRORS as error:
             fix = "Name an object detector of transformers, or a folder with one"
             raise UserError(f"cannot load {name}: {one_line(error)}", f"{where}.detector", fix) from error

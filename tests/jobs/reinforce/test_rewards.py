@@ -182,3 +182,6 @@ def test_clauses_are_held_against_what_a_detector_finds(tmp_path: Path) -> None:
     assert not judge.knows(claiming(kind="zebra"))
     with pytest.raises(UserError, match=r"own\.detector: cannot load"):
         opened(ObjectsReward(detector=str(tmp_path / "clip")))
+    model.vit.save_pretrained(tmp_path)  # transformers would give this backbone random heads
+    with pytest.raises(UserError, match=r"own\.detector: cannot load .* weights are missing"):
+        opened(ObjectsReward(detector=str(tmp_path), colours=None))
