@@ -71,7 +71,7 @@ def judge(found: Found, truth: Truth) -> tuple[ClauseResult, ...]:
         )
         results.append(ClauseResult(f"{_words(clause)} {relation} {_words(other)}", passed))
     for clause in truth.exclude:
-        text = f"fewer than {clause.count} of: {_words(clause)}"
+        text = f"fewer than {_words(clause)}"
         results.append(ClauseResult(text, len(_matches(found, clause)) < clause.count))
     if truth.background is not None:
         results.append(ClauseResult(f"{truth.background} background", found.background == truth.background))

@@ -118,7 +118,8 @@ def _with_first(truth: Truth, clause: Clause) -> Truth:
 def test_a_shape_too_many_is_noticed() -> None:
     image, _ = _red_circle_left_of_blue_square()
     alone = Truth(tag="single_object", include=(Clause(kind="circle"),), exclude=(Clause(count=2),))
-    assert [clause.passed for clause in verify(image, alone).clauses] == [True, False]
+    found = {clause.text: clause.passed for clause in verify(image, alone).clauses}
+    assert found == {"a circle": True, "fewer than two shapes": False}
 
 
 def test_pictures_that_show_nothing_meet_no_prompt() -> None:
