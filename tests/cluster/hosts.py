@@ -93,13 +93,17 @@ class Hosts:
         self._servers[name] = server
 
         def is_ready() -> bool:
-            assert server.poll() is None, log.read_text()[-3000:]
             if name == "s3":
                 with socket.socket() as probe:
                     return probe.connect_ex((ADDRESS[name], PORT[name])) == 0
             return any(words in log.read_text() for words in ("Ray runtime started", "ready to accept"))
 
-        until(is_ready, log.read_text)
+        until(lambda: server.poll() is not None or is_ready(), log.read_text)
+        if "timed out during startup" in log.read_text():  # Ray waits for 30 s, however busy the machine is
+            self.kill(name)
+            self.start(name, disk, **variables)
+        else:
+            assert server.poll() is None, log.read_text()[-3000:]
 
     def _command(self, name: str) -> str:
         address = ADDRESS[name]
