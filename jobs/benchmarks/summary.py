@@ -181,7 +181,7 @@ def _notes(summaries: Sequence[Summary]) -> list[str]:
         notes.append(
             f"With {last.counts.kept:,} pictures. Between two models, an overall difference of {needs}."
         )
-    told = ", ".join(f"{name} {value}" for name, value in last.identity.items())
+    told = ", ".join(f"{name} {value}" for name, value in last.identity.items() if value is not None)
     return [*notes, f"Measured with: {told}."]
 
 
@@ -224,5 +224,6 @@ def _curve(summaries: Sequence[Summary], column: str, title: str) -> bytes:
     axes.set_xlim(-0.5, len(known) - 0.5)
     dress(axes, title)
     axes.set_xlabel("stage, and tokens of training so far", fontsize=9)
+    axes.set_ylabel("score, with its 95% interval", fontsize=9)
     axes.grid(axis="y", color=LINES)
     return encode_figure(figure)

@@ -106,6 +106,7 @@ def test_the_drawn_world_is_judged_against_the_original_prompts(tmp_path: Path) 
     table = tabulate(found)
     assert table.head[1:] == ["sft†"]
     assert "Left out: sft, which differs in prompts, rewriter." in table.notes
+    assert ["rewriter" in tabulate([one]).markdown() for one in found] == [False, True]
 
 
 @pytest.mark.parametrize(
