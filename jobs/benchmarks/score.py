@@ -106,7 +106,8 @@ def run(spec: JobSpec[ScoreSettings], report: Reporter) -> Manifest:
     if failures := worst(rows):
         pictures = [decode(storage.read_bytes(storage.join(drawn, row["path"]))) for row in failures]
         labels = [f"score {row['score']:.3g}: {row['prompt']}" for row in failures]
-        show(output, report, "worst", contact_sheet(pictures, labels, title=f"{name}, {stage}: the worst"))
+        sheet = contact_sheet(pictures, labels, title=f"{name}, {stage}: the worst", label_lines=5)
+        show(output, report, "worst", sheet)
     file = output.publish_table(SCORES, pa.Table.from_pylist(rows, SCHEMA))
     return publish_summary(spec, report, summary, [file], counts)
 
