@@ -28,7 +28,7 @@ def load_published(
     try:
         with quiet():
             model, info = kind.from_pretrained(
-                name, use_safetensors=True, dtype=dtype, output_loading_info=True
+                name, use_safetensors=True, trust_remote_code=False, dtype=dtype, output_loading_info=True
             )
     except (OSError, ValueError, RuntimeError, SafetensorError) as error:
         raise ValueError(f"cannot load {kind.__name__} from {str(name)!r}: {error}") from error
