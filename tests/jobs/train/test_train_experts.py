@@ -9,7 +9,7 @@ import pytest
 import torch
 from documents import CONFIG, make_model
 from pydantic import ValidationError
-from support import commit
+from support import KillAt, KilledError, commit
 from tests.jobs.train.conftest import CODES, SCHEDULES, run_two
 
 from nextscale.infra.errors import UserError
@@ -97,6 +97,18 @@ def test_a_stage_reports_the_loads_and_its_checkpoint_is_its_model(make_spec: An
     trained, before = load_transformer(f"{spec.output}/model").state_dict(), start_stage(spec).state_dict()
     torch.testing.assert_close(load_transformer(export(spec, [2])).state_dict(), trained, atol=0, rtol=0)
     assert not any(torch.equal(trained[name], before[name]) for name in before if ".mlp." in name)
+
+
+def test_a_killed_stage_with_experts_ends_with_the_same_weights(make_spec: Any, tmp_path: Path) -> None:
+    whole = spec_of(make_spec, steps=3, checkpoint_every=1)
+    killed = whole.model_copy(update={"output": str(tmp_path / "elsewhere/killed")})
+    with pytest.raises(KilledError), alone(lambda done, *_: KillAt(2).figures(done, {})) as world:
+        train(world, task_of(killed))
+    for spec in (killed, whole):
+        with alone(lambda *_: None) as world:
+            assert train(world, task_of(spec)) is None
+    found = (load_transformer(f"{spec.output}/model").state_dict() for spec in (killed, whole))
+    torch.testing.assert_close(*found, atol=0, rtol=0)
 
 
 APART = """
