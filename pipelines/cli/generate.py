@@ -99,7 +99,7 @@ def generate(
         bool, typer.Option("--show-scales", help="Show each picture as it was after every scale.")
     ] = False,
     refine: Annotated[
-        bool, typer.Option("--refine", help="Draw with the diffusion decoder: sharper, slower, less exact.")
+        bool, typer.Option("--refine", help="Draw with the diffusion decoder, if the model has one.")
     ] = False,
     max_text: Annotated[int, typer.Option(min=1, help="Maximum number of text tokens.")] = 256,
     max_images: Annotated[int, typer.Option(min=1, help="Maximum number of --interleaved pictures.")] = 4,

@@ -1,4 +1,5 @@
-# A diffusion decoder for the codes of the model that comes with nextscale: see docs/diffusion.md.
+# A small diffusion decoder for the codes of the model that comes with nextscale. It shows how the parts fit
+# together, but trains too briefly to draw as well as the tokenizer: see docs/diffusion.md.
 #
 #     nextscale run --recipe scenes-refine --select group:diffusion
 #
