@@ -15,11 +15,12 @@ from collections.abc import Sequence
 from pathlib import Path
 
 import torch
+from safetensors.torch import save_file
 from torch import Tensor, nn
 from torch.nn import functional
 from transformers import Siglip2Config, Siglip2Model
 
-from nextscale.model.pretrained import load_published, quiet
+from nextscale.model.pretrained import load_published
 from nextscale.model.text import TextTokenizer
 from nextscale.model.tokenizer.config import TokenizerConfig
 from nextscale.model.tokenizer.vision import patches
@@ -86,8 +87,12 @@ def load_semantic_encoder(name: str | Path) -> Siglip2Model:
 
 def save_semantic_encoder(encoder: Siglip2Model, folder: str | Path) -> None:
     """Write `config.json` and `model.safetensors` into a folder, creating it if needed."""
-    with quiet():
-        encoder.save_pretrained(folder)
+    # Where accelerate is installed, `encoder.save_pretrained` imports DeepSpeed. That takes seconds, and
+    # makes it choose its device before a training in this process can name one.
+    encoder.config.architectures, encoder.config.dtype = [type(encoder).__name__], encoder.dtype
+    encoder.config.save_pretrained(folder)
+    weights = {name: weight.contiguous() for name, weight in encoder.state_dict().items()}
+    save_file(weights, Path(folder, "model.safetensors"), {"format": "pt"})
 
 
 def embed_images(encoder: Siglip2Model, images_BCHW: Tensor) -> Tensor:
