@@ -10,6 +10,9 @@ from typing import Literal
 
 from nextscale.infra.errors import UserError
 
+_STARTED: set[str] = set()
+"""The sessions of every Ray that this process has started."""
+
 
 def ensure_ray() -> None:
     """Connect to the Ray this process already uses, or to `RAY_ADDRESS`, or start a local one.
@@ -50,6 +53,15 @@ def ensure_ray() -> None:
         start(address="local", include_dashboard=False)
     finally:
         del os.environ[ray_constants.ENABLE_RAY_CLUSTERS_ENV_VAR]  # its processes have inherited it
+    _STARTED.add(ray.get_runtime_context().get_session_name())
+
+
+def own_ray() -> str | None:
+    """The session of the connected Ray, if this process started it and so has it to itself."""
+    import ray
+
+    session: str = ray.get_runtime_context().get_session_name()
+    return session if session in _STARTED else None
 
 
 def capacity(resource: Literal["CPU", "GPU"]) -> float:

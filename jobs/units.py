@@ -9,20 +9,22 @@ Ray Data could do the same, but its workers idle between short units.
 
 from __future__ import annotations
 
+import gc
 import inspect
+import threading
 import traceback
 from collections import deque
 from collections.abc import Callable, Generator, Sequence
 from contextlib import closing
 from dataclasses import dataclass
-from functools import cached_property, partial
+from functools import partial
 from typing import Any, Generic, TypeVar
 
 import ray
 
 from nextscale.infra.errors import UserError
 from nextscale.infra.job import Resources
-from nextscale.infra.local_ray import capacity, ensure_ray
+from nextscale.infra.local_ray import capacity, ensure_ray, own_ray
 from nextscale.infra.manifest import Output, Receipt
 from nextscale.infra.preflight import require_version
 from nextscale.infra.reporter import Reporter
@@ -36,6 +38,9 @@ TRIES = 5
 
 TRIES_IF_COUNTED = 10_000
 """The same for work that counts deaths itself, to set apart the records that cause them."""
+
+IDLE_SECONDS = 300.0
+"""How long the actors of a local Ray wait for the next stage before they give their memory back."""
 
 
 @dataclass(frozen=True)
@@ -140,11 +145,27 @@ def _outcomes(
         worker = _Worker(lambda unit: task.remote(unit, output, shared), lambda: None)
         yield from _schedule(pending, [worker] * workers, {})
         return
-    actor = ray.remote(_Loaded).options(max_restarts=-1, max_task_retries=tries - 1, **options)
-    actors = [actor.remote(output, work, arguments) for _ in range(workers)]
-    starting = {one.ready.remote(): _Worker(one.do.remote, partial(ray.kill, one)) for one in actors}
+    # Starting an actor and importing torch takes longer than many a small stage. Where nobody else needs
+    # the cores, actors reserve none, and so can wait for the next stage.
+    session = None if resources.gpus else own_ray()
+    if session:
+        workers, options = min(workers, _default_workers(resources)), {"num_cpus": 0}
+    # Without retries of its own, an actor would fail the calls that come while it restarts.
+    new = ray.remote(_Loaded).options(max_restarts=-1, max_task_retries=TRIES - 1, **options)
+    actors = [_IDLE.take(session) or new.remote() for _ in range(workers)]
+    job = ray.put((output, work, arguments))
+
+    def worker_of(actor: Any) -> _Worker:
+        do = actor.do.options(max_task_retries=tries - 1)
+        release = actor.unload.remote if session else partial(ray.kill, actor)
+        return _Worker(lambda unit: do.remote(unit, job), release)
+
+    starting = {one.unload.remote(): worker_of(one) for one in actors}
     try:
         yield from _schedule(pending, [], starting)
+        if session:  # after a failure, an actor may be busy or broken
+            _IDLE.keep(session, actors)
+            actors = []
     finally:
         for one in actors:
             ray.kill(one)
@@ -221,25 +242,56 @@ def _do(unit: Unit[Any], output: Output, work: Callable[[Unit[Any]], Receipt]) -
 
 
 class _Loaded:
-    """An actor that keeps what it loaded between units."""
+    """An actor that keeps what it loaded between the units of a stage."""
 
-    def __init__(self, output: Output, factory: Callable[..., Any], arguments: tuple[Any, ...]) -> None:
-        self._output = output
-        self._factory = factory
-        self._arguments = arguments
+    def __init__(self) -> None:
+        self._work: Callable[[Unit[Any]], Receipt] | None = None
 
-    def ready(self) -> None:
-        """Return once the actor runs."""
+    def do(self, unit: Unit[Any], job: tuple[Output, Callable[..., Any], tuple[Any, ...]]) -> _Outcome:
+        """Run one unit. Each comes with its job, as an actor that died starts again with nothing."""
+        output, factory, arguments = job
 
-    def do(self, unit: Unit[Any]) -> _Outcome:
-        """Run one unit."""
-        # Loaded inside `_do` and not in __init__, so that a failure to load is returned like any other.
-        return _do(unit, self._output, lambda unit: self._work(unit))
+        def work(unit: Unit[Any]) -> Receipt:  # inside `_do`, a failure to load is returned like any other
+            if self._work is None:
+                self._work = factory(*arguments)
+            return self._work(unit)
 
-    @cached_property
-    def _work(self) -> Callable[[Unit[Any]], Receipt]:
-        work: Callable[[Unit[Any]], Receipt] = self._factory(*self._arguments)
-        return work
+        return _do(unit, output, work)
+
+    def unload(self) -> None:
+        """Free what was loaded. Every stage begins with this call, which tells when the actor runs."""
+        if self._work is not None:
+            self._work = None
+            gc.collect()
+
+
+class _Idle:
+    """Actors between two stages, by their Ray's session. Ray ends an actor once nothing refers to it."""
+
+    def __init__(self) -> None:
+        self._actors: dict[str | None, list[Any]] = {}
+        self._timer: threading.Timer | None = None
+
+    def keep(self, session: str, actors: Sequence[Any]) -> None:
+        """Keep actors for `IDLE_SECONDS`."""
+        for actor in actors:
+            actor.unload.remote()
+        if self._timer:
+            self._timer.cancel()
+        self._actors.setdefault(session, []).extend(actors)
+        self._timer = threading.Timer(IDLE_SECONDS, self._actors.clear)
+        self._timer.daemon = True
+        self._timer.start()
+
+    def take(self, session: str | None) -> Any | None:
+        """An actor of this session, if one is waiting."""
+        try:
+            return self._actors[session].pop()
+        except LookupError:
+            return None
+
+
+_IDLE = _Idle()
 
 
 def _default_workers(resources: Resources) -> int:

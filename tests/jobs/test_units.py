@@ -3,13 +3,17 @@ import signal
 import sys
 import threading
 import time
+import weakref
 from collections import Counter
+from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 from types import ModuleType
 from typing import Any
 
+import psutil
 import pytest
+import ray
 from dagster._core.errors import DagsterExecutionInterruptedError
 from dagster._utils.interrupts import raise_interrupts_as
 from ray import cloudpickle
@@ -99,6 +103,86 @@ def test_a_class_is_built_once_per_worker(tmp_path: Path) -> None:
     assert Counter(receipt.metadata["serial"] for receipt in receipts) == {0: 6}
 
 
+class Labelled:
+    """Says in its receipts which process worked, and with what. Its file exists while it is loaded."""
+
+    def __init__(self, output: Output, label: Path) -> None:
+        self.output, self.label = output, label
+        label.touch()
+        weakref.finalize(self, label.unlink)
+        self.cycle = self
+
+    def __call__(self, unit: Unit[int]) -> Receipt:
+        metadata = {"process": os.getpid(), "label": self.label.name}
+        return double(unit, self.output).model_copy(update={"metadata": metadata})
+
+
+def stage(folder: Path, label: str, *payloads: int, workers: int = 1) -> set[int]:
+    """Run a stage, and return the processes that worked for it."""
+    output = Output(str(folder / f"out-{label}"))
+    arguments, resources = (output, folder / label), Resources(workers=workers)
+    receipts = run_units(output, units(*payloads), Labelled, SilentReporter(), resources, arguments=arguments)
+    assert {receipt.metadata["label"] for receipt in receipts} == {label}
+    return {receipt.metadata["process"] for receipt in receipts}
+
+
+def until(condition: Callable[[], bool]) -> None:
+    while not condition():
+        time.sleep(0.05)
+
+
+def has_ended(process: int) -> bool:
+    try:
+        return bool(psutil.Process(process).status() == psutil.STATUS_ZOMBIE)
+    except psutil.NoSuchProcess:
+        return True
+
+
+def test_the_next_stage_gets_the_same_process_but_not_what_it_had_loaded(tmp_path: Path) -> None:
+    first = stage(tmp_path, "first", 1, 2)
+    until(lambda: not (tmp_path / "first").exists())
+    until(lambda: ray.available_resources().get("CPU") == ray.cluster_resources()["CPU"])
+    assert stage(tmp_path, "second", 1, 2) == first
+
+
+def test_a_waiting_actor_that_was_killed_is_replaced(tmp_path: Path) -> None:
+    (process,) = stage(tmp_path, "first", 1)
+    os.kill(process, signal.SIGKILL)
+    assert stage(tmp_path, "second", 1) != {process}
+
+
+def test_the_actors_of_a_failed_stage_end(tmp_path: Path) -> None:
+    (process,) = stage(tmp_path, "first", 1)
+    with pytest.raises(UserError):
+        stage(tmp_path, "second", -1)
+    until(lambda: has_ended(process))
+
+
+def test_actors_do_not_wait_for_ever(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("nextscale.jobs.units.IDLE_SECONDS", 0.0)
+    (process,) = stage(tmp_path, "first", 1)
+    until(lambda: has_ended(process))
+
+
+def test_no_more_actors_work_than_there_are_cores(tmp_path: Path) -> None:
+    cores = int(ray.cluster_resources()["CPU"])
+    stage(tmp_path, "first", *[1] * (cores + 2), workers=cores + 2)
+    actors = ray._private.state.actors().values()
+    assert sum(one["ActorClassName"] == "_Loaded" and one["State"] != "DEAD" for one in actors) <= cores
+
+
+@pytest.fixture
+def shared_ray(monkeypatch: pytest.MonkeyPatch) -> None:
+    """As if another process had started Ray, such as on a cluster."""
+    monkeypatch.setattr("nextscale.infra.local_ray._STARTED", set())
+
+
+@pytest.mark.usefixtures("shared_ray")
+def test_on_a_shared_ray_actors_end_with_their_stage(tmp_path: Path) -> None:
+    (process,) = stage(tmp_path, "first", 1)
+    until(lambda: has_ended(process))
+
+
 def test_a_user_error_in_a_worker_comes_out_as_it_is(tmp_path: Path) -> None:
     output = Output(str(tmp_path))
     with pytest.raises(UserError) as error:
@@ -173,6 +257,7 @@ def test_a_unit_that_kills_every_worker_ends_the_run_with_one_line(tmp_path: Pat
     assert set(output.receipts()) <= {"u0"}
 
 
+@pytest.mark.usefixtures("shared_ray")
 @pytest.mark.parametrize("times", [1, pytest.param(TRIES + 1, marks=pytest.mark.chaos)])
 def test_who_is_done_makes_room_for_who_died(tmp_path: Path, times: int) -> None:
     """There are more workers than cores, so an actor that starts again finds all cores taken."""
