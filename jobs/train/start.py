@@ -81,7 +81,10 @@ def start_model(task: Task[TrainSettings], first: Saved | None, world: World = A
         fix = "Start from the model that was reinforced"
         raise UserError(what, f"stages.{task.settings.stage_name}.start_from", fix)
     model = with_experts_of(own, model, task.seed)
-    model.config = replace(model.config, dialogue=stage.dialogue)
+    # Packs were filled by the recipe's layout, whatever the model to start from was trained on.
+    model.config = replace(
+        model.config, dialogue=stage.dialogue, context_mode=own.context_mode, read_again=own.read_again
+    )
     if stage.trainable == "new":
         model.requires_grad_(False)
         for parameter in model.new_parameters().values():

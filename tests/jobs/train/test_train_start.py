@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from contextlib import suppress
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -47,6 +48,20 @@ def weights(make_spec: Any, start_from: str, previous: str | None = None) -> dic
 
 def equal(a: dict[str, torch.Tensor], b: dict[str, torch.Tensor]) -> bool:
     return a.keys() == b.keys() and all(torch.equal(a[name], b[name]) for name in a)
+
+
+@pytest.mark.parametrize(
+    "layout", [{"context_mode": "final"}, {"context_mode": "shifted"}, {"read_again": True}], ids=str
+)
+def test_a_model_from_elsewhere_reads_pictures_as_the_packs_were_counted(
+    make_spec: Any, before: Spec, layout: dict[str, Any]
+) -> None:
+    spec: Spec = make_spec("next", start_from=before.output)
+    settings = spec.settings.model_copy(update={"model": spec.settings.model.model_copy(update=layout)})
+    model = start_model(task_of(spec.model_copy(update={"settings": settings})), None)
+    original = load_transformer(before.output)
+    assert model.config == replace(original.config, **layout) != original.config
+    assert equal(dict(model.state_dict()), dict(original.state_dict()))
 
 
 def test_a_stage_starts_from_any_step_that_was_kept(make_spec: Any, before: Spec) -> None:

@@ -1,0 +1,114 @@
+# The last training of the model that comes with nextscale: edits, descriptions and stories, which read pictures.
+#
+#     nextscale run --recipe scenes-reading --home ./reading
+#     nextscale export --home ./reading -o my-model
+
+name: scenes-reading
+seed: 0
+
+sources:
+  t2i: {kind: scenes, count: 7000, hold_out: true, seed: 40, groups: 0.25}
+  edit:
+    kind: scene_edits
+    count: 12000
+    hold_out: true
+    seed: 41
+    wrong: 0
+    tasks: {add: 5, recolour: 5, move: 5, remove: 3, replace: 1, background: 1}
+  video: {kind: scene_videos, count: 500, hold_out: true, seed: 43, only: object}
+
+curation:
+  t2i:
+    filters:
+      min_side: 64
+      min_entropy: 0.27
+      min_sharpness: 10
+      max_border: 0.94
+      max_frame: 1
+    duplicates:
+      max_distance: 2
+      max_colour_difference: 4
+  understanding:        # a picture, then its caption or answers about it
+    rewritten: 0
+    knowledge: 0.04
+    inverted: 0.9
+    text_rich: null
+  edit:
+    met: 0              # keeps all: the source has the tasks in the right proportions
+  video:
+    filters:
+      max_looks_rank: 1
+      max_clarity_rank: 1
+  thinking:
+    share: 0.04
+
+levels:
+  small:
+    schedule: [1, 2, 3, 4]
+    cell: 8
+  demo:
+    schedule: [1, 2, 3, 4, 6, 8]
+    cell: 8
+    max_frames: 3
+
+tokenizer:              # the codes stay as they are
+  preset: scenes
+  level: demo
+  workers: 1
+  losses:
+    perceptual: 0
+  min_psnr: 25
+  min_codebook_use: 0.5
+  semantic: {start_from: builtin/semantic, steps: 1, learning_rate: 1e-9}
+  pixel: {start_from: builtin/joint, steps: 1, learning_rate: 1e-9}
+  joint: {start_from: builtin/joint, steps: 1, learning_rate: 1e-9}
+  decoder: {start_from: builtin/decoder, steps: 1, learning_rate: 1e-9}
+
+tokens:
+  self_correction:
+    probability: 1.0
+    share: 0.1
+    top_k: 2
+
+model:
+  preset: tiny
+  text_tokenizer: builtin
+  input_features: accumulated
+  context_mode: final   # a picture that is read takes 66 positions instead of 132
+  read_again: true      # so a story continues from a picture in the same way as an edit
+
+stages:
+  reading:
+    start_from: builtin/transformer
+    level: demo
+    steps: 3500
+    packs_per_step: 2
+    workers: 1
+    mixture:
+      t2i: 0.2
+      understanding: 0.13
+      edit: 0.55
+      video: 0.11
+      thinking: 0.01
+    dialogue: true
+    learning_rate: 1e-3
+    warmup_steps: 50
+    final_learning_rate: 0.02
+    decay: 0.4
+    scale_reweight: 0.5
+    checkpoint_every: 100
+    keep_every: 1000    # the evaluation shows what was drawn after so many steps
+    packing:
+      max_tokens: 1280
+      fill: 1.0
+      repeats: {t2i: 2, understanding: 2, thinking: 2, video: 4}
+
+evaluation:
+  stages: [reading]
+  prompts: 1000         # random ones, and some about the combinations that were held out
+  samples_per_prompt: 1
+  sampling:
+    guidance: 1.3
+    temperature: 0.8
+    final_temperature: 0.1
+    text_temperature: 0.3   # descriptions are either right or wrong
