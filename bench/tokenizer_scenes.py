@@ -36,7 +36,7 @@ PACKAGES = ["torch", "transformers"]
 STAGES = ("pixel", "joint", "decoder")
 SCENES = 1000
 FIRST = 1_000_000
-"""Number of the first measured scene; the demo trains on the first 3,000."""
+"""Number of the first measured scene; the demo trains on far fewer."""
 SIDES, CELL, SIZE = (1, 2, 3, 4, 6, 8), 8, 64
 
 

@@ -27,12 +27,14 @@ if TYPE_CHECKING:
 EVALUATION, TRAINING = "evaluation/", "training/"
 
 FROM_SCRATCH = [
+    "sources.t2i.count=3000",
     "tokenizer.semantic={steps: 250, batch_size: 64, learning_rate: 4e-3, warmup_steps: 20}",
     "tokenizer.pixel={steps: 800, learning_rate: 1e-3, warmup_steps: 20}",
     "tokenizer.joint={steps: 200, learning_rate: 5e-4, warmup_steps: 20}",
     "tokenizer.decoder={steps: 400, learning_rate: 1e-3, warmup_steps: 20}",
     "stages.alignment.start_from=null",
     "stages.alignment.learning_rate=2e-3",
+    "stages.pretrain_256.workers=2",
     "stages.pretrain_256.steps=400",
     "stages.pretrain_256.learning_rate=2e-3",
     "stages.pretrain_256.final_learning_rate=0.5",

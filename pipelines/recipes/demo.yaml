@@ -14,23 +14,24 @@ seed: 0          # for everything random: shuffles, corrections, initial weights
 sources:
   t2i:
     kind: scenes
-    count: 3000
+    count: 2000
     size: 64            # pixels per side
     shard_records: 500  # pictures per shard: the unit of work for one worker
     drop_shards: 64     # shards per drop: the partition that you see and re-run
   edit:                 # pairs before and after an edit; one subset is of poor quality and gets rejected
     kind: scene_edits
-    count: 600
+    count: 400
+    shard_records: 200
   subject:              # albums in which a shape recurs
     kind: scene_albums
-    count: 500
+    count: 300
   video:                # short videos; frames of those in which something moves become documents
     kind: scene_videos
     count: 48
     shard_records: 24
   text:                 # texts about scenes; a tenth of them are worthless
     kind: scene_texts
-    count: 1500
+    count: 1000
 
 # Curation: every record is kept, rejected with a reason, or errored; none is lost. Rejected records keep
 # their row and scores in the catalogue, so you can look at them to tune the thresholds.
@@ -161,7 +162,7 @@ stages:
     trainable: new
     steps: 20
     packs_per_step: 2   # in total, over all workers
-    workers: 2
+    workers: 1          # trains in the run's own process; starting workers would take longer than these steps
     learning_rate: 1e-4
     warmup_steps: 5
     packing: &packing
@@ -171,15 +172,15 @@ stages:
     level: small
     steps: 40
     packs_per_step: 2
-    workers: 2
+    workers: 1
     learning_rate: 2e-4
     warmup_steps: 10
     packing: *packing
   pretrain_512:         # the same at the full size, with a little of everything
     level: demo
-    steps: 150
+    steps: 120
     packs_per_step: 2
-    workers: 2
+    workers: 2            # started by Ray Train
     mixture:              # shares of the tokens
       t2i: 0.935
       understanding: 0.02
@@ -195,7 +196,7 @@ stages:
     level: demo
     steps: 30
     packs_per_step: 2
-    workers: 1          # trains in the run's own process; starting workers would take longer than these steps
+    workers: 1
     select:
       t2i: {min_aesthetic: 5}
     learning_rate: 1e-4
