@@ -20,7 +20,7 @@ def ensure_ray() -> None:
     A local Ray listens on loopback only and shares the cores of this machine.
 
     Raises:
-        UserError: no Ray answers at `RAY_ADDRESS`.
+        UserError: no Ray answers at `RAY_ADDRESS`, or a local one does not start in time.
     """
     import ray
     from ray._private import ray_constants
@@ -51,6 +51,11 @@ def ensure_ray() -> None:
     os.environ[ray_constants.ENABLE_RAY_CLUSTERS_ENV_VAR] = "0"
     try:
         start(address="local", include_dashboard=False)
+    except Exception as error:  # Ray has no class for this one, and no setting for how long it waits
+        if "timed out during startup" not in str(error):
+            raise
+        fix = "Run the command again when the machine is less busy; nothing is lost"
+        raise UserError("it did not start within 30 seconds", "Ray", fix) from error
     finally:
         del os.environ[ray_constants.ENABLE_RAY_CLUSTERS_ENV_VAR]  # its processes have inherited it
     _STARTED.add(ray.get_runtime_context().get_session_name())

@@ -8,6 +8,7 @@ import subprocess
 import sys
 
 import psutil
+import pytest
 
 MEND = "Start Ray there, or unset RAY_ADDRESS to use only this machine"
 
@@ -43,3 +44,13 @@ def test_a_ray_that_does_not_answer_is_one_line() -> None:
     done = subprocess.run([sys.executable, "-c", code], env=environment, capture_output=True, text=True)
     message = done.stderr.splitlines()[-1]
     assert message.endswith(f"RAY_ADDRESS={address}: no Ray answers. {MEND}")
+
+
+@pytest.mark.chaos
+def test_a_local_ray_that_does_not_start_in_time_is_one_line() -> None:
+    code = (
+        "import ray, shutil; ray._private.services.RAYLET_EXECUTABLE = shutil.which('true');"
+        "from nextscale.infra.local_ray import ensure_ray; ensure_ray()"
+    )
+    done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True)
+    assert "UserError: Ray: it did not start within 30 seconds. Run the command again" in done.stderr
