@@ -115,24 +115,24 @@ tokenizer:
   min_codebook_use: 0.5
   semantic:             # learns which pictures and captions belong together
     start_from: builtin/semantic
-    steps: 30
+    steps: 15
     batch_size: 64
     learning_rate: 2e-4
     warmup_steps: 5
     side: 64
   pixel:                # 1. the pixel branch alone
     start_from: builtin/joint
-    steps: 30
+    steps: 15
     learning_rate: 1e-5
     warmup_steps: 5
   joint:                # 2. both branches with a shared index; the pixel branch comes from stage 1
     start_from: builtin/joint
-    steps: 30
+    steps: 15
     learning_rate: 1e-5
     warmup_steps: 5
   decoder:              # 3. a pixel decoder with twice the width and depth; the indices do not change
     start_from: builtin/decoder
-    steps: 30
+    steps: 15
     learning_rate: 1e-4
     warmup_steps: 5
 
@@ -178,7 +178,7 @@ stages:
     packing: *packing
   pretrain_512:         # the same at the full size, with a little of everything
     level: demo
-    steps: 120
+    steps: 100
     packs_per_step: 2
     workers: 2            # started by Ray Train
     mixture:              # shares of the tokens
@@ -194,7 +194,7 @@ stages:
     packing: *packing
   continued:            # the best-looking pictures, at a lower rate
     level: demo
-    steps: 30
+    steps: 20
     packs_per_step: 2
     workers: 1
     select:
@@ -205,7 +205,7 @@ stages:
     packing: *packing
   sft:                  # fine-tuning on dialogues, of which only answers are learnt
     level: demo
-    steps: 50
+    steps: 40
     packs_per_step: 2
     workers: 1
     mixture:
@@ -234,7 +234,7 @@ reinforcement:
 evaluation:
   stages: [sft, rl]
   prompts: scenes
-  samples_per_prompt: 4
+  samples_per_prompt: 2
   sampling:
     guidance: 1.3           # weight of the prompt; 1 means no guidance
     temperature: 0.8        # for the coarsest scale, which decides what is drawn where
