@@ -72,8 +72,11 @@ def _samples(
         for document, media in plan.documents(unit.payload, Span(0, unit.payload.entry.rows)):
             if tokens := documents.pop(document.sample_id, None):
                 images = [s for s in document.segments if isinstance(s, ImageSegment)]
-                found = [segment for segment in tokens.segments if segment.kind == "image"]
-                for image, segment in zip(images, found, strict=True):
+                found = (segment for segment in tokens.segments if segment.kind == "image")
+                for image in images:
+                    segment = next(found)
+                    if plan.settings.read_again and segment.loss:
+                        next(found, None)  # the same picture once more, unless it ends the document
                     yield decode(media[image.member], image.width * image.height), segment
             if not documents:
                 break

@@ -83,7 +83,7 @@ stages:
     level: demo
     steps: 3500
     packs_per_step: 2
-    workers: 1
+    workers: 2
     mixture:
       t2i: 0.2
       understanding: 0.13
