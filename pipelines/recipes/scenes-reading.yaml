@@ -81,7 +81,7 @@ stages:
   reading:
     start_from: builtin/transformer
     level: demo
-    steps: 3500
+    steps: 2500
     packs_per_step: 2
     workers: 2
     mixture:
