@@ -81,6 +81,16 @@ def pytest_collection_finish() -> None:
     gc.freeze()
 
 
+@pytest.fixture(autouse=True)
+def _later_imports_stay_out_of_collections() -> Iterator[None]:
+    """The same for what a test imports: DeepSpeed collects garbage several times for each engine."""
+    before = len(sys.modules)
+    yield
+    if len(sys.modules) > before:
+        gc.collect()
+        gc.freeze()
+
+
 @pytest.fixture(scope="session", autouse=True)
 def _databases_open_faster() -> Iterator[None]:
     """For each event, Dagster makes an engine, for which SQLAlchemy compiles all statements anew; for each

@@ -118,12 +118,15 @@ def extract(
     level: Level = LEVEL,
     prefetch: int = 4,
     report: Reporter | None = None,
+    read_again: bool = False,
     **correction: Any,
 ) -> Manifest:
     """Run the extraction job."""
     self_correction = CORRECTION.model_copy(update=correction)
     tokens = Tokens(self_correction=self_correction, prefetch=prefetch)
     settings = SETTINGS.model_copy(update={"tokens": tokens, "level": level}) if tokenizer else TEXT_SETTINGS
+    if read_again:
+        settings = settings.model_copy(update={"read_again": True, "context_mode": "final"})
     folders = [curated] if isinstance(curated, str) else list(curated)
     spec: JobSpec[Any] = JobSpec[TokensSettings](
         asset="tokens/t2i",

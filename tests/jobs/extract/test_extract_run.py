@@ -12,7 +12,7 @@ import numpy as np
 import pyarrow.parquet as pq
 import pytest
 from PIL import Image
-from tests.jobs.extract.curated import SETTINGS, document, extract, of_family, publish
+from tests.jobs.extract.curated import SETTINGS, document, extract, of_family, picture, publish
 from tests.jobs.support import publish_captioned, publish_tokenizer
 
 from nextscale.infra.catalogue import Counts
@@ -157,6 +157,18 @@ def test_every_family_keeps_its_order_and_what_is_learnt(
         "video": 2,
     }
     assert (tmp_path / "tokens/pictures/decoded_back.png").exists()
+
+
+@pytest.mark.parametrize("families", [["video"], ["edit", "dialogue", "t2i"]])
+def test_pictures_that_are_read_again_are_shown_once_beside_their_originals(
+    ray_session: None, tokenizer: str, tmp_path: Path, families: list[str]
+) -> None:
+    pairs = [of_family(name, place) for place, name in enumerate(families)]
+    pairs.append(document("video", picture(20), picture(21), "the end"))
+    curated = publish(tmp_path / "curated", {"a": pairs})
+    once, again = (extract(curated, tokenizer, tmp_path / str(b), read_again=b) for b in (False, True))
+    assert again.metadata["images"] > once.metadata["images"]
+    assert len({(tmp_path / f"{b}/pictures/decoded_back.png").read_bytes() for b in (False, True)}) == 1
 
 
 def test_texts_need_no_image_tokenizer(ray_session: None, tmp_path: Path) -> None:
