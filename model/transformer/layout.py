@@ -267,6 +267,7 @@ def _image_row(part: ImagePart, config: TransformerConfig, step: int, time: int,
     announced = none + IGNORED
     announced[0] = config.boi if part.loss else IGNORED
     scale, predicted, weights = none, none + IGNORED, np.zeros(count, np.float32)
+    weights[-1] = 1  # `<eoi>` predicts what follows, also after an image that is only read
     if part.loss:
         sizes = part.schedule.lengths[: part.scales]
         scale = np.append(np.repeat(np.arange(1, len(sizes) + 1), sizes), 0)
