@@ -58,7 +58,7 @@ def assets(recipe: Recipe, stage: str) -> list[JobAsset]:
             thresholds={"stage": HOW_IT_RUNS | IN_PACKS, "needed": True},
             at_launch=("stage", HOW_IT_RUNS),
             resources=Resources(gpus=GPUS[recipe.device]),
-            version="2",
+            version="3",
         )
     ]
 

@@ -42,6 +42,9 @@ TRIES_IF_COUNTED = 10_000
 IDLE_SECONDS = 300.0
 """How long the actors of a local Ray wait for the next stage before they give their memory back."""
 
+MOST_IDLE = 8
+"""How many of them wait. Each holds about 1 GiB, which a training on a machine with many cores may need."""
+
 
 @dataclass(frozen=True)
 class Unit(Generic[P]):
@@ -273,12 +276,12 @@ class _Idle:
         self._timer: threading.Timer | None = None
 
     def keep(self, session: str, actors: Sequence[Any]) -> None:
-        """Keep actors for `IDLE_SECONDS`."""
+        """Keep up to `MOST_IDLE` actors for `IDLE_SECONDS`."""
         for actor in actors:
             actor.unload.remote()
         if self._timer:
             self._timer.cancel()
-        self._actors.setdefault(session, []).extend(actors)
+        self._actors[session] = [*self._actors.get(session, []), *actors][-MOST_IDLE:]
         self._timer = threading.Timer(IDLE_SECONDS, self._actors.clear)
         self._timer.daemon = True
         self._timer.start()

@@ -37,6 +37,8 @@ from nextscale.model.transformer.layout import ImagePart, Part, TextPart, positi
 
 PICTURES = {"text": 0, "edit": 2, "subject": 2}
 """In a usual document of a family, if not one."""
+READ = {"understanding": 1, "edit": 1, "subject": 1}
+"""How many of them are only read, which takes as many positions as `model.context_mode` says."""
 DRAWING = 2 * 2.6 / 3
 """Drawing a picture over training on it: two forward passes for guidance, at 2.6 times the time of their
 arithmetic (bench/results/generate-cpu.json), against one forward and one backward pass."""
@@ -311,11 +313,13 @@ class _Flow:
         words = merged(self._documents.get(family, [self._kept[raw_asset("t2i")]])).text_tokens
         schedule = self._schedule(level)
         pictures = self._pictures(family, level)
-        again = pictures - 1 if family == "video" and self._recipe.model.read_again else 0
+        drawn = pictures - READ.get(family, 0)
+        read = pictures - 1 if family == "video" and self._recipe.model.read_again else pictures - drawn
         codes = np.zeros(schedule.tokens, np.int64)
         return [
             TextPart([0] * max(1, round(words))),
-            *[ImagePart(schedule, codes, codes)] * (pictures + again),
+            *[ImagePart(schedule, codes, codes, loss=False)] * read,
+            *[ImagePart(schedule, codes, codes)] * drawn,
         ]
 
     def _pictures(self, family: str, level: str) -> int:

@@ -82,9 +82,11 @@ def start_model(task: Task[TrainSettings], first: Saved | None, world: World = A
         raise UserError(what, f"stages.{task.settings.stage_name}.start_from", fix)
     model = with_experts_of(own, model, task.seed)
     # Packs were filled by the recipe's layout, whatever the model to start from was trained on.
-    model.config = replace(
-        model.config, dialogue=stage.dialogue, context_mode=own.context_mode, read_again=own.read_again
-    )
+    config = replace(model.config, context_mode=own.context_mode, read_again=own.read_again)
+    if config != model.config and world.rank == 0:
+        was = f"context_mode: {model.config.context_mode}, read_again: {str(model.config.read_again).lower()}"
+        world.log(f"the model to start from has `{was}`; it has to learn to read pictures as the recipe says")
+    model.config = replace(config, dialogue=stage.dialogue)
     if stage.trainable == "new":
         model.requires_grad_(False)
         for parameter in model.new_parameters().values():

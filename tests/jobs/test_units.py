@@ -138,6 +138,11 @@ def has_ended(process: int) -> bool:
         return True
 
 
+def living_actors() -> int:
+    actors = ray._private.state.actors().values()
+    return sum(one["ActorClassName"] == "_Loaded" and one["State"] != "DEAD" for one in actors)
+
+
 def test_the_next_stage_gets_the_same_process_but_not_what_it_had_loaded(tmp_path: Path) -> None:
     first = stage(tmp_path, "first", 1, 2)
     until(lambda: not (tmp_path / "first").exists())
@@ -164,11 +169,16 @@ def test_actors_do_not_wait_for_ever(tmp_path: Path, monkeypatch: pytest.MonkeyP
     until(lambda: has_ended(process))
 
 
+def test_only_a_few_actors_wait(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("nextscale.jobs.units.MOST_IDLE", 1)
+    stage(tmp_path, "first", 1, 1, workers=2)
+    until(lambda: living_actors() == 1)
+
+
 def test_no_more_actors_work_than_there_are_cores(tmp_path: Path) -> None:
     cores = int(ray.cluster_resources()["CPU"])
     stage(tmp_path, "first", *[1] * (cores + 2), workers=cores + 2)
-    actors = ray._private.state.actors().values()
-    assert sum(one["ActorClassName"] == "_Loaded" and one["State"] != "DEAD" for one in actors) <= cores
+    assert living_actors() <= cores
 
 
 @pytest.fixture

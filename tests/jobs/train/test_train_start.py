@@ -22,7 +22,7 @@ from nextscale.jobs.train.loop import task_of
 from nextscale.jobs.train.run import train
 from nextscale.jobs.train.settings import Stage, TrainSettings
 from nextscale.jobs.train.start import export, first_checkpoint, start_model
-from nextscale.jobs.train.world import alone
+from nextscale.jobs.train.world import ALONE, alone
 from nextscale.model.transformer.config import TransformerConfig
 from nextscale.model.transformer.model import NextScaleTransformer
 
@@ -58,7 +58,12 @@ def test_a_model_from_elsewhere_reads_pictures_as_the_packs_were_counted(
 ) -> None:
     spec: Spec = make_spec("next", start_from=before.output)
     settings = spec.settings.model_copy(update={"model": spec.settings.model.model_copy(update=layout)})
-    model = start_model(task_of(spec.model_copy(update={"settings": settings})), None)
+    said: list[str] = []
+    world = replace(ALONE, log=said.append)
+    start_model(task_of(spec), None, world)
+    assert not said
+    model = start_model(task_of(spec.model_copy(update={"settings": settings})), None, world)
+    assert "has `context_mode: native, read_again: false`" in said[0]
     original = load_transformer(before.output)
     assert model.config == replace(original.config, **layout) != original.config
     assert equal(dict(model.state_dict()), dict(original.state_dict()))

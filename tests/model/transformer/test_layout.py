@@ -100,6 +100,18 @@ def test_only_parts_with_loss_are_predicted(text_loss: bool, image_loss: bool, s
     assert bool(((batch.weights_T > 0) == (batch.targets_T != IGNORED)).all())
 
 
+@given(documents(), st.sampled_from(MODES))
+def test_whatever_is_predicted_counts_in_the_loss(found: list[list[Part]], config: TransformerConfig) -> None:
+    batch = pack(found, config)
+    assert torch.equal(batch.weights_T > 0, batch.targets_T != IGNORED)
+
+
+@pytest.mark.parametrize("answer", [TextPart([9]), image(SMALL)], ids=["caption", "picture"])
+def test_what_follows_an_image_that_is_read_is_learnt_from_its_first_token(answer: Part) -> None:
+    batch = pack([[image(SMALL, loss=False), answer]], CONFIG)
+    assert batch.weights_T[batch.tokens_T == EOI][0] == 1
+
+
 def test_text_after_a_question_is_predicted_from_its_last_token() -> None:
     batch = pack([[text(3, loss=False), TextPart([9, 8])]], CONFIG)
     assert batch.targets_T.tolist() == [IGNORED, IGNORED, 9, 8, END]

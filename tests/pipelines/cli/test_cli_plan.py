@@ -17,7 +17,7 @@ from nextscale.jobs.estimate.rates import Rate, Rates
 from nextscale.jobs.estimate.settings import Records
 from nextscale.jobs.estimate.sources import survey
 from nextscale.jobs.estimate.work import Step, Work
-from nextscale.pipelines.cli.plan import PAPER_TOKENS, plan
+from nextscale.pipelines.cli.plan import PAPER_TOKENS, plan, recipe_work
 from nextscale.pipelines.cli.workspace import draft
 
 STEP = Step("a", "train.run", (), None, (), False, False, False, 0)
@@ -47,6 +47,17 @@ def test_files_that_do_not_say_their_records_count_by_their_bytes(tmp_path: Path
 def test_a_missing_source_is_named(tmp_path: Path) -> None:
     with pytest.raises(UserError, match="no such folder"):
         surveyed("t2i", f"{{kind: folder, uri: {tmp_path}/none}}")
+
+
+def test_a_picture_that_is_only_read_counts_as_the_model_reads_it() -> None:
+    def flops(family: str, mode: str) -> float:
+        stage = "{sft: {level: demo, epochs: 1, learning_rate: 1, packing: {max_tokens: 640}}}"
+        changes = [f"stages={stage}", f"stages.sft.mixture={{{family}: 1}}", f"model.context_mode={mode}"]
+        works = recipe_work(draft("unused", "demo", changes).recipe, Rates())
+        return next(sum(n * one.flops for n, one in w.passes) for w in works if w.step.key == "training/sft")
+
+    assert flops("edit", "final") < 0.85 * flops("edit", "native")
+    assert flops("t2i", "final") == flops("t2i", "native")
 
 
 def test_flops_of_a_network_too_large_to_allocate() -> None:
