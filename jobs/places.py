@@ -65,10 +65,15 @@ def find_weights(name: str) -> Path:
     return _MODELS / name if name.startswith(BUILTIN) else Path(name).expanduser()
 
 
+def is_own_path(name: str) -> bool:
+    """Whether weights are named by a path that exists. A folder named `builtin` hides nothing of ours."""
+    return not f"{name}/".startswith(BUILTIN) and Path(name).expanduser().exists()
+
+
 def content_of(name: str) -> str:
     """A checksum of the files at a local path; the name itself if there are none."""
     place = find_weights(name)
-    if not place.exists():
+    if not (place.exists() if name.startswith(BUILTIN) else is_own_path(name)):
         return name
     below = sorted(file.relative_to(place) for file in place.rglob("*")) if place.is_dir() else [Path()]
     # Tools that download weights keep timestamps and locks in hidden folders next to them.

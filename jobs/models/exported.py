@@ -30,7 +30,7 @@ from nextscale.jobs.diffusion.settings import Refinement
 from nextscale.jobs.evaluate.settings import Sampling
 from nextscale.jobs.extract.settings import FrameLevel
 from nextscale.jobs.models.load import model_folder
-from nextscale.jobs.places import find_weights
+from nextscale.jobs.places import find_weights, is_own_path
 from nextscale.jobs.words import fold, words
 
 SETTINGS = "generate.json"
@@ -158,7 +158,7 @@ def write_exported(folder: Path, settings: Exported, card: str, parts: Mapping[s
                     (folder / part / path.name).write_bytes(save(_halved(load_file(path)), {"format": "pt"}))
                 else:
                     shutil.copyfile(path, folder / part / path.name)
-    if Path(settings.text_tokenizer).is_dir():
+    if is_own_path(settings.text_tokenizer):
         text = AutoTokenizer.from_pretrained(settings.text_tokenizer, trust_remote_code=False)
         text.save_pretrained(folder / OWN_TEXT)
         settings = settings.model_copy(update={"text_tokenizer": OWN_TEXT})

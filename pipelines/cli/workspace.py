@@ -25,7 +25,7 @@ from nextscale.infra.alive import in_turn
 from nextscale.infra.errors import UserError
 from nextscale.infra.settings import dagster_home, prepare_dagster_home, resolve_home
 from nextscale.infra.yaml_model import load_yaml_model
-from nextscale.jobs.places import BUILTIN, map_places
+from nextscale.jobs.places import is_own_path, map_places
 from nextscale.jobs.recipe import Recipe
 
 if TYPE_CHECKING:
@@ -214,8 +214,7 @@ def resume(home: str | None) -> Workspace:
 
 
 def _absolute_weights(name: str) -> str:
-    is_path = not name.startswith(BUILTIN) and Path(name).expanduser().exists()
-    return storage.absolute(name) if is_path else name
+    return storage.absolute(name) if is_own_path(name) else name
 
 
 def _moved(place: str, then: str, now: str) -> str:

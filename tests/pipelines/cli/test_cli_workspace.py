@@ -14,6 +14,8 @@ from nextscale.assets.locate import current_drops
 from nextscale.infra.errors import UserError
 from nextscale.infra.storage import list_files, publish_bytes, read_bytes
 from nextscale.infra.yaml_model import load_yaml_model
+from nextscale.jobs.models.exported import find_exported, read_exported, write_exported
+from nextscale.jobs.places import content_of
 from nextscale.jobs.recipe import Recipe
 from nextscale.jobs.sources.discover import discover
 from nextscale.jobs.sources.settings import (
@@ -123,6 +125,21 @@ def test_a_relative_source_means_the_same_from_everywhere(
     again = begin("home", "folder", ["sources.t2i.uri=s3://bucket/mine"]).recipe.sources.t2i
     assert isinstance(again, FolderSource)
     assert again.uri == "s3://bucket/mine"
+
+
+def test_a_folder_named_builtin_hides_nothing_of_ours(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    names = ("builtin", "builtin/transformer")
+    recipe, contents = draft("home", "demo", []).recipe, [content_of(name) for name in names]
+    Path("builtin/transformer").mkdir(parents=True)
+    Path("builtin/transformer/config.json").write_text("{}")
+    assert draft("home", "demo", []).recipe == recipe
+    assert [content_of(name) for name in names] == contents
+    assert content_of("./builtin") not in contents
+    write_exported(Path("builtin"), read_exported(find_exported("builtin")), "a card", {})
+    assert read_exported("builtin").text_tokenizer == "builtin"
 
 
 @pytest.mark.parametrize("name", ["a\x85b", "a\u2028b", "a\u2029b", "a\r\nb", "\ufeffa"])
