@@ -18,10 +18,10 @@ sources:
     size: 64            # pixels per side
     shard_records: 500  # pictures per shard: the unit of work for one worker
     drop_shards: 64     # shards per drop: the partition that you see and re-run
-  edit:                 # pairs before and after an edit; the wrong ones that the audit finds are rejected
+  edit:                 # pairs before and after an edit; one subset is of poor quality and gets rejected
     kind: scene_edits
-    count: 400
-    shard_records: 200
+    count: 600
+    shard_records: 300
   subject:              # albums in which a shape recurs
     kind: scene_albums
     count: 300
