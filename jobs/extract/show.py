@@ -72,14 +72,20 @@ def _samples(
         for document, media in plan.documents(unit.payload, Span(0, unit.payload.entry.rows)):
             if tokens := documents.pop(document.sample_id, None):
                 images = [s for s in document.segments if isinstance(s, ImageSegment)]
-                found = (segment for segment in tokens.segments if segment.kind == "image")
-                for image in images:
-                    segment = next(found)
-                    if plan.settings.read_again and segment.loss:
-                        next(found, None)  # the same picture once more, unless it ends the document
+                found = [
+                    segment
+                    for before, segment in zip((None, *tokens.segments), tokens.segments, strict=False)
+                    if segment.kind == "image" and not (plan.settings.read_again and _is_drawn(before))
+                ]
+                for image, segment in zip(images, found, strict=True):
                     yield decode(media[image.member], image.width * image.height), segment
             if not documents:
                 break
+
+
+def _is_drawn(segment: SegmentTokens | None) -> bool:
+    """Whether it is a picture to draw, which `read_again` follows with a copy."""
+    return segment is not None and segment.kind == "image" and segment.loss
 
 
 def _psnr(one: Image.Image, other: Image.Image) -> float:
