@@ -73,7 +73,7 @@ def is_own_path(name: str) -> bool:
 def content_of(name: str) -> str:
     """A checksum of the files at a local path; the name itself if there are none."""
     place = find_weights(name)
-    if not (place.exists() if name.startswith(BUILTIN) else is_own_path(name)):
+    if f"{name}/" == BUILTIN or not place.exists():  # `builtin` alone is the text tokenizer, not a path
         return name
     below = sorted(file.relative_to(place) for file in place.rglob("*")) if place.is_dir() else [Path()]
     # Tools that download weights keep timestamps and locks in hidden folders next to them.

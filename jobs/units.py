@@ -43,7 +43,7 @@ IDLE_SECONDS = 300.0
 """How long the actors of a local Ray wait for the next stage before they give their memory back."""
 
 MOST_IDLE = 8
-"""How many of them wait. Each holds about 1 GiB, which a training on a machine with many cores may need."""
+"""How many of them wait. Their imports take memory, which a training on a machine with many cores may need."""
 
 
 @dataclass(frozen=True)
@@ -148,6 +148,7 @@ def _outcomes(
         worker = _Worker(lambda unit: task.remote(unit, output, shared), lambda: None)
         yield from _schedule(pending, [worker] * workers, {})
         return
+    job = ray.put((output, work, arguments))
     # Starting an actor and importing torch takes longer than many a small stage. Where nobody else needs
     # the cores, actors reserve none, and so can wait for the next stage.
     session = None if resources.gpus else own_ray()
@@ -156,7 +157,6 @@ def _outcomes(
     # Without retries of its own, an actor would fail the calls that come while it restarts.
     new = ray.remote(_Loaded).options(max_restarts=-1, max_task_retries=TRIES - 1, **options)
     actors = [_IDLE.take(session) or new.remote() for _ in range(workers)]
-    job = ray.put((output, work, arguments))
 
     def worker_of(actor: Any) -> _Worker:
         do = actor.do.options(max_task_retries=tries - 1)
