@@ -43,7 +43,7 @@ IDLE_SECONDS = 300.0
 """How long the actors of a local Ray wait for the next stage before they give their memory back."""
 
 MOST_IDLE = 8
-"""How many of them wait. Their imports take memory, which a training on a machine with many cores may need."""
+"""How many of them wait. Their imports take memory, which a training on a large machine may need."""
 
 
 @dataclass(frozen=True)
