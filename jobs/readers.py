@@ -74,11 +74,16 @@ class Reader(Generic[Item]):
                 row, group = row - rows, group + 1
             return self._to_item(self._group(file, group)[row])
 
-    def schedules(self, number: int) -> dict[str, ScaleSchedule]:
-        """The schedules of the images in an item, and of others in the same file, by name."""
-        file = self._file(number)
-        with damage_named("the file", self._uri(file)):
-            return read_schedules(self._footer(file).schema.to_arrow_schema())
+    def schedules(self, number: int | None = None) -> dict[str, ScaleSchedule]:
+        """The schedules of the images in an item, and of others in the same file, by name.
+
+        Without a number, those of all items, which takes a read of every file's footer.
+        """
+        found: dict[str, ScaleSchedule] = {}
+        for file in range(len(self._ends)) if number is None else [self._file(number)]:
+            with damage_named("the file", self._uri(file)):
+                found |= read_schedules(self._footer(file).schema.to_arrow_schema())
+        return found
 
     def _file(self, number: int) -> int:
         if not 0 <= number < len(self):

@@ -82,6 +82,14 @@ def test_documents_come_by_number_over_all_files_and_folders(tokens: str) -> Non
     assert reader.schedules(0) == {SCHEDULE.name: SCHEDULE}
 
 
+def test_without_a_number_the_schedules_are_those_of_all_files(tokens: str, tmp_path: Path) -> None:
+    other = square([1, 2, 3], 8)
+    more = publish(tmp_path, "tokens/text", [[row(9)]], with_metadata(TOKENS_SCHEMA, [other], {}))
+    reader = DocumentReader([tokens, more])
+    assert reader.schedules() == {SCHEDULE.name: SCHEDULE, other.name: other}
+    assert reader.schedules(0) == {SCHEDULE.name: SCHEDULE}
+
+
 def test_packs_know_how_often_they_hold_a_document(packs: str) -> None:
     found = [[(d.sample_id, d.repeat) for d in documents] for _, documents in read_on(PackReader([packs]))]
     assert found == [[(3, 0), (1, 1)], [(4, 0)]]
