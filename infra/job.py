@@ -41,6 +41,8 @@ class JobSpec(BaseModel, Generic[S]):
     fingerprint: str
     version: str = "1"
     """Version of the job's code."""
+    earlier_versions: tuple[str, ...] = ()
+    """Versions of the job's code whose checkpoints a training may continue."""
     seed: int = 0
     inputs: dict[str, list[str]] = {}
     output: str
