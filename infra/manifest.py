@@ -27,11 +27,14 @@ from pydantic import BaseModel, ConfigDict, ValidationError
 from nextscale.infra import storage
 from nextscale.infra.catalogue import Counts
 from nextscale.infra.errors import UserError
+from nextscale.infra.formats import require_format, require_json_format
 
 MANIFEST = "manifest.parquet"
 INPUTS = "inputs"
 """Metadata key of trainings: hashes of the outputs they were made from, by asset."""
 SCHEMA_VERSION = 1
+_RECEIPT_FORMAT = 1
+"""Not written while it is 1: release 0.1.1 repeats a unit whose receipt has a key that it does not know."""
 _KEY = b"nextscale"
 
 
@@ -132,11 +135,17 @@ class Output:
         storage.remove(storage.join(self.uri, "units", f"{unit}.json"))
 
     def receipts(self) -> dict[str, Receipt]:
-        """Receipts of the units that earlier runs finished, by name. Damaged receipts are ignored."""
+        """Receipts of the units that earlier runs finished, by name. Damaged receipts are ignored.
+
+        Raises:
+            UserError: a newer release wrote one.
+        """
         found = {}
         for file in storage.list_files(storage.join(self.uri, "units")):
+            data = storage.find_bytes(file.uri) or b""
+            require_json_format(data, _RECEIPT_FORMAT, "the receipt", file.uri)
             with suppress(ValidationError):
-                receipt = Receipt.model_validate_json(storage.find_bytes(file.uri) or b"")
+                receipt = Receipt.model_validate_json(data)
                 found[receipt.unit] = receipt
         return found
 
@@ -174,7 +183,7 @@ def read_manifest(uri: str) -> Manifest:
     """The manifest of a finished output folder.
 
     Raises:
-        UserError: the manifest is missing or damaged, or another version of this software wrote it.
+        UserError: the manifest is missing or damaged, or a newer release wrote it.
     """
     # If there is none, the second attempt says why.
     return find_manifest(uri) or _manifest(uri, storage.read_bytes(storage.join(uri, MANIFEST)))
@@ -202,15 +211,12 @@ def _read(uri: str, stream: IO[bytes], columns: list[str] | None = None) -> tupl
     """The list of files, and the other fields of a manifest."""
     path = storage.join(uri, MANIFEST)
     try:
-        table = _table(stream, columns)
-        header = json.loads(table.schema.metadata[_KEY])
-        version = header.pop("schema_version")
+        parquet = pq.ParquetFile(stream)
+        header = json.loads(parquet.schema_arrow.metadata[_KEY])
+        require_format(header.pop("schema_version"), SCHEMA_VERSION, "the manifest", path)
+        return _table(parquet, columns), header
     except (ValueError, TypeError, LookupError) as error:
         raise _damaged(uri, error) from error
-    if version != SCHEMA_VERSION:
-        problem = f"manifest version {version}, this software reads {SCHEMA_VERSION}"
-        raise UserError(problem, path, "Remove the folder and run again, or use the version that wrote it")
-    return table, header
 
 
 def _damaged(uri: str, error: Exception) -> UserError:
@@ -233,9 +239,9 @@ def table_bytes(table: pa.Table, group_rows: int | None = None) -> bytes:
 def read_table(uri: str, columns: list[str] | None = None) -> pa.Table:
     """A Parquet file from local or S3 storage."""
     with storage.open_input(uri) as stream:
-        return _table(stream, columns)
+        return _table(pq.ParquetFile(stream), columns)
 
 
-def _table(stream: IO[bytes], columns: list[str] | None) -> pa.Table:
+def _table(parquet: pq.ParquetFile, columns: list[str] | None) -> pa.Table:
     # On this thread: an Arrow thread that releases the stream while Python exits aborts the process.
-    return pq.ParquetFile(stream).read(columns=columns, use_threads=False)
+    return parquet.read(columns=columns, use_threads=False)

@@ -65,7 +65,7 @@ class Reader(Generic[Item]):
 
         Raises:
             IndexError: there is no such item.
-            UserError: the file is missing, damaged or in another format.
+            UserError: the file is missing, damaged or from a newer release.
         """
         file = self._file(number)
         row, group = number - (int(self._ends[file - 1]) if file else 0), 0

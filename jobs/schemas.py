@@ -15,8 +15,10 @@ from typing import Any, Literal
 import numpy as np
 import numpy.typing as npt
 import pyarrow as pa
+import pyarrow.parquet as pq
 
 from nextscale.infra.errors import UserError
+from nextscale.infra.formats import require_format
 from nextscale.model.scales import ScaleSchedule
 
 SCHEDULES_KEY = b"nextscale.schedules"
@@ -29,7 +31,10 @@ FORMAT_KEY = b"nextscale.format"
 """Schema metadata of tokens and packs: the version of the columns, as decimal digits."""
 
 FORMAT = 4
-"""The version that this software writes and reads. Since 4, tokens say what mixtures select by."""
+"""The version that this software writes. Since 4, tokens say what mixtures select by."""
+
+_OLDEST_FORMAT = 2
+"""That of release 0.1.0."""
 
 SEGMENT = pa.struct(
     [
@@ -67,6 +72,11 @@ TOKENS_SCHEMA = pa.schema(
     ]
 )
 """A document as extraction publishes it."""
+
+_ADDED_IN = {"origins": 3} | dict.fromkeys(
+    ("dialogue_tokens", "dialogue_pairs", "source", "topic", "aesthetic"), 4
+)
+"""The format that introduced each of the later columns."""
 
 PACKS_SCHEMA = pa.schema(
     [
@@ -183,18 +193,50 @@ def with_metadata(
 
 
 def check_format(schema: pa.Schema, uri: str) -> None:
-    """Reject a file of tokens or packs in another format.
+    """Refuse a file of tokens or packs that is from a newer release, or older than the first one.
 
     Raises:
-        UserError: names the format and says how to rebuild the file.
+        UserError: names the format and says what to do.
+        ValueError: the format is not a number.
     """
-    found = (schema.metadata or {}).get(FORMAT_KEY, b"1").decode(errors="replace")
-    if found != str(FORMAT):
-        raise UserError(
-            f"tokens and packs in format {found}, but this software reads format {FORMAT}",
-            uri,
-            "Run `nextscale run`: files in another format are rebuilt from the curated documents",
-        )
+    found = _format(schema)
+    require_format(found, FORMAT, "this file of tokens or packs", uri)
+    if found < _OLDEST_FORMAT:
+        what = f"tokens and packs in format {found}, which is older than the first release"
+        raise UserError(what, uri, "Run `nextscale run`: they are rebuilt from the curated documents")
+
+
+def _format(schema: pa.Schema) -> int:
+    return int((schema.metadata or {}).get(FORMAT_KEY, b"1"))
+
+
+def lacking_columns(schema: pa.Schema, names: Iterable[str]) -> list[str]:
+    """Those of the named columns that the format of a file of tokens or packs did not have yet."""
+    return [name for name in names if _ADDED_IN.get(name, 0) > _format(schema)]
+
+
+def read_token_columns(parquet: pq.ParquetFile, names: Sequence[str], uri: str) -> pa.Table:
+    """Columns of TOKENS_SCHEMA, without metadata, from a file of tokens in any format.
+
+    Where an earlier format lacks a column, a document is its own origin, and other values are null.
+
+    Raises:
+        UserError: see `check_format`.
+        KeyError: the file lacks a column of its own format.
+    """
+    schema = parquet.schema_arrow
+    check_format(schema, uri)
+    lacking = lacking_columns(schema, names)
+    stored = list(dict.fromkeys(["sample_id", *(name for name in names if name not in lacking)]))
+    table = parquet.read(columns=stored, use_threads=False).replace_schema_metadata(None)
+    for column in map(TOKENS_SCHEMA.field, lacking):
+        if column.name == "origins":
+            offsets = np.arange(len(table) + 1, dtype=np.int32)
+            values = pa.ListArray.from_arrays(offsets, table["sample_id"].combine_chunks())
+        else:
+            values = pa.nulls(len(table), column.type)
+        table = table.append_column(column, values)
+    return table.select(names)
 
 
 def read_schedules(schema: pa.Schema) -> dict[str, ScaleSchedule]:

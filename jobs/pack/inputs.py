@@ -29,7 +29,7 @@ from nextscale.jobs.pack.records import (
     shuffle_keys,
 )
 from nextscale.jobs.readers import damage_named
-from nextscale.jobs.schemas import TOKENS_SCHEMA, check_format, read_provenance
+from nextscale.jobs.schemas import TOKENS_SCHEMA, lacking_columns, read_provenance, read_token_columns
 
 T = TypeVar("T")
 
@@ -117,15 +117,16 @@ def read_documents(file: TokenFile, choice: Choice) -> tuple[Records, pa.Schema]
     Those that are held out or not chosen have a reason.
 
     Raises:
-        UserError: the file is damaged, in another format, or has an unknown family.
+        UserError: the file is damaged, from a newer release, has an unknown family, or is in a format that
+            lacks what the stage needs.
     """
     with storage.open_input(file.uri) as stream, damage_named("the token file", file.uri):
         parquet = pq.ParquetFile(stream)
         schema = parquet.schema_arrow
-        check_format(schema, file.uri)
         names = [*choice.mixture.columns, "origins", *choice.sizes]
         expected = [TOKENS_SCHEMA.field(name) for name in names]
-        table = parquet.read(columns=names, use_threads=False).select(names)
+        table = read_token_columns(parquet, names, file.uri)
+        _require_columns(table, schema, choice, file.uri)
         table = table.cast(pa.schema([f.with_nullable(f.name in _MAY_BE_NULL) for f in expected]))
     file.check_rows(len(table))
     family = pc.index_in(table["family"], value_set=pa.array(FAMILIES))
@@ -140,6 +141,16 @@ def read_documents(file: TokenFile, choice: Choice) -> tuple[Records, pa.Schema]
     made["reason"] = _held_out(table["origins"].combine_chunks(), choice.held_out, choice.seed)
     made["reason"][portion == NONE] = NOT_SELECTED
     return made, schema
+
+
+def _require_columns(table: pa.Table, schema: pa.Schema, choice: Choice, uri: str) -> None:
+    """Refuse tokens of an earlier format if the stage needs a column that they lack."""
+    needs = dict.fromkeys(choice.sizes, "be packed as dialogues")
+    for family in pc.unique(table["family"]).to_pylist():
+        needs |= {name: f"be selected by {name}" for name in choice.mixture.conditions(family)}
+    if lacking := lacking_columns(schema, needs):
+        fix = "Extract them again with `nextscale run --rebuild 'tokens/*'`, or remove that from the stage"
+        raise UserError(f"these tokens are from release 0.1.0 and cannot {needs[lacking[0]]}", uri, fix)
 
 
 def _held_out(origins: pa.ListArray, share: float, seed: int) -> npt.NDArray[np.uint8]:

@@ -36,13 +36,17 @@ class Mixture:
     @property
     def columns(self) -> list[str]:
         """The columns of token files that decide."""
-        found = [self[name] for name in self.weights]
+        return ["sample_id", "family", *self.conditions()]
+
+    def conditions(self, family: str | None = None) -> list[str]:
+        """The columns that the portions of a family, or of any family, select by."""
+        found = [self[name] for name in self.weights if family in (None, self[name].family)]
         conditions = {
             "source": any(one.sources for one in found),
             "topic": any(one.topics for one in found),
             "aesthetic": any(one.min_aesthetic is not None for one in found),
         }
-        return ["sample_id", "family", *(name for name, is_used in conditions.items() if is_used)]
+        return [name for name, is_used in conditions.items() if is_used]
 
     def assign(self, documents: pa.Table, level: str | None, seed: int) -> Ints:
         """The position [N] of each document's portion, or `NONE`.

@@ -11,8 +11,10 @@ from itertools import accumulate
 
 import numpy as np
 import pyarrow as pa
+import pyarrow.parquet as pq
 
-from nextscale.infra.manifest import Receipt, read_table
+from nextscale.infra import storage
+from nextscale.infra.manifest import Receipt
 from nextscale.jobs.pack.assign import number_packs, read_places
 from nextscale.jobs.pack.exchange import publish_chunks, read_records
 from nextscale.jobs.pack.inputs import TokenFile, group
@@ -20,7 +22,7 @@ from nextscale.jobs.pack.records import PLACE, Ints, Records, join
 from nextscale.jobs.pack.sorting import order_of
 from nextscale.jobs.pack.steps import Context, receipt
 from nextscale.jobs.readers import damage_named
-from nextscale.jobs.schemas import DOCUMENT_SCHEMA, TOKENS_SCHEMA, from_row, to_row
+from nextscale.jobs.schemas import DOCUMENT_SCHEMA, TOKENS_SCHEMA, from_row, read_token_columns, to_row
 from nextscale.jobs.units import Unit
 
 UNIT_BYTES = 128 << 20
@@ -109,8 +111,8 @@ def _read(files: Sequence[TokenFile], with_dialogues: bool) -> tuple[pa.Table, I
     schema = pa.schema([TOKENS_SCHEMA.field(name) for name in columns])
     tables, count = [schema.empty_table()], 0
     for file in files:
-        with damage_named("the token file", file.uri):
-            table = read_table(file.uri, columns).replace_schema_metadata(None)
+        with storage.open_input(file.uri) as stream, damage_named("the token file", file.uri):
+            table = read_token_columns(pq.ParquetFile(stream), columns, file.uri)
         file.check_rows(len(table))
         starts[file.number] = count
         count += len(table)

@@ -92,7 +92,9 @@ def test_a_manifest_of_another_version_says_how_to_go_on(tmp_path: Path) -> None
     table = pq.read_table(path)
     header = table.schema.metadata[b"nextscale"].replace(b'"schema_version": 1', b'"schema_version": 9')
     path.write_bytes(table_bytes(table.replace_schema_metadata({b"nextscale": header})))
-    with pytest.raises(UserError, match="manifest version 9, this software reads 1"):
+    with pytest.raises(
+        UserError, match=r"the manifest has format 9, from a newer release.*Upgrade nextscale$"
+    ):
         read_manifest(output.uri)
 
 

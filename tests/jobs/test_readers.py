@@ -135,7 +135,7 @@ def test_files_of_another_format_say_how_to_have_this_one(tmp_path: Path, versio
     if version is not None:
         metadata[FORMAT_KEY] = version.encode()
     folder = publish(tmp_path, "tokens/text", [[row(1)]], schema.with_metadata(metadata))
-    found = f"tokens and packs in format {version or 1}, but this software reads format {FORMAT}.*rebuilt"
+    found = "newer release.*Upgrade nextscale$" if int(version or 1) > FORMAT else "format 1.*rebuilt"
     with pytest.raises(UserError, match=found):
         DocumentReader([folder])[0]
 
