@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import difflib
 from collections.abc import Hashable, Iterator
+from copy import deepcopy
 from itertools import takewhile
 from pathlib import Path
 from typing import Any, TypeVar, get_args, get_origin
@@ -19,7 +20,9 @@ M = TypeVar("M", bound=BaseModel)
 Key = str | int
 
 
-def load_yaml_model(model: type[M], path: str, overrides: list[str] | None = None) -> M:
+def load_yaml_model(
+    model: type[M], path: str, overrides: list[str] | None = None, *, context: dict[str, Any] | None = None
+) -> M:
     """Read a YAML file into a pydantic model.
 
     The model's types decide what a value means, not YAML: `off` is a text or a switch, never the number 0.
@@ -28,18 +31,20 @@ def load_yaml_model(model: type[M], path: str, overrides: list[str] | None = Non
         model: the model to fill; it should forbid unknown keys.
         path: a local YAML file.
         overrides: `dotted.key=value` settings, with values in YAML; they override the file.
+        context: for the model's validators. They also get `path`, and as `written` the file's own values.
 
     Raises:
         UserError: unreadable file, bad YAML, unknown key (with a suggestion), or invalid value. Its
             location is `path:line`.
     """
     node, data = _parse(path)
+    context = {"path": path, "written": deepcopy(data), **(context or {})}
     typed = dict(_split(override) for override in overrides or [])
     for key, text in typed.items():
         _set(data, key, _value(text))
     while True:
         try:
-            return model.model_validate(data)
+            return model.model_validate(data, context=context)
         except ValidationError as error:
             errors = error.errors()
             if not (_leave_out_other_kind(errors, data, typed) or _keep_text(errors, node, data, typed)):

@@ -7,12 +7,15 @@ from __future__ import annotations
 
 import os
 from itertools import pairwise
-from typing import Annotated, Literal, Self
+from typing import Annotated, Any, Literal, Self
 
-from pydantic import Field, model_validator
+from pydantic import Field, ModelWrapValidatorHandler, ValidationInfo, model_validator
 
+from nextscale.infra._notices import warn
 from nextscale.infra.document import Family
 from nextscale.infra.section import Section
+from nextscale.infra.yaml_model import load_yaml_model
+from nextscale.jobs._recipe_formats import FORMAT, upgrade
 from nextscale.jobs.benchmarks.settings import Benchmarks
 from nextscale.jobs.curate.edit.settings import EditCuration
 from nextscale.jobs.curate.subject.settings import SubjectCuration
@@ -61,6 +64,8 @@ SampleId = Annotated[str, Field(pattern="^[0-9a-f]{16}$")]
 class Recipe(Section):
     """A whole project. Everything a run produces is a pure function of this and the sources."""
 
+    format: int = FORMAT
+    """Whose defaults and meanings apply. 1: those of release 0.1.0; 2: those of 0.1.1 and later."""
     name: str
     seed: int = 0
     launcher: Literal["in_process", "ray_jobs"] = "in_process"
@@ -194,6 +199,20 @@ class Recipe(Section):
         self.tokenizer.batch_sizes([self.levels[name] for name in self.tokenizer.levels])
         return self
 
+    # The last validator, so that it wraps all others and only a valid recipe is warned about.
+    @model_validator(mode="wrap")
+    @classmethod
+    def _of_any_format(
+        cls, values: Any, handler: ModelWrapValidatorHandler[Self], info: ValidationInfo
+    ) -> Self:
+        if not isinstance(values, dict):
+            return handler(values)
+        values, notices = upgrade(values, info.context or {})
+        recipe = handler(values)
+        for notice in notices:
+            warn(notice)
+        return recipe
+
     @property
     def trainings(self) -> list[str]:
         """The names of all trainings of the transformer, in order."""
@@ -237,3 +256,17 @@ class Recipe(Section):
         if thinking is not None and (self.sources.thinking is not None or thinking.share):
             found.add("thinking")
         return found
+
+
+def read_recipe(path: str, overrides: list[str] | None = None, assumed_format: int | None = None) -> Recipe:
+    """Read a recipe of any format.
+
+    Args:
+        path: a local YAML file.
+        overrides: `dotted.key=value` settings that override the file.
+        assumed_format: the format of a file that neither states nor shows one; default: 2, with a warning.
+
+    Raises:
+        UserError: the file cannot be read, is invalid, or is of a newer release; the message names the line.
+    """
+    return load_yaml_model(Recipe, path, overrides, context={"assumed_format": assumed_format})

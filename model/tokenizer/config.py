@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import dataclasses
 import json
+import warnings
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Literal, Self
@@ -107,10 +108,16 @@ class TokenizerConfig:
 
         `nextflow` is the paper's; `tokenflow-clipb` and `tokenflow-siglip` match TokenFlow's two files;
         `tiny` is for tests, `scenes` for drawn scenes of 64x64 pixels, `photo` for 256x256 on CPUs.
+        `scenes-128` is `scenes` with half as many codes.
 
         Raises:
             ValueError: the preset is unknown.
         """
+        if name == "demo":
+            name = "scenes-128"
+            warnings.warn(
+                f"the tokenizer preset 'demo' is now called {name!r}", DeprecationWarning, stacklevel=2
+            )
         if name not in _PRESETS:
             raise ValueError(f"unknown tokenizer preset {name!r}; choose from {sorted(_PRESETS)}")
         return cls(**_PRESETS[name])
@@ -231,3 +238,4 @@ _PRESETS: dict[str, dict[str, Any]] = {
         "semantic_decoder_width": 128,
     },
 }
+_PRESETS["scenes-128"] = _PRESETS["scenes"] | {"codebook_size": 128}

@@ -13,11 +13,13 @@ import signal
 import sqlite3
 import sys
 import warnings
+from functools import cache
 from typing import Annotated
 
 import typer
 from typer.exceptions import TyperException
 
+from nextscale.infra._notices import Notice
 from nextscale.infra.errors import UserError
 from nextscale.pipelines.cli import (
     doctor,
@@ -103,8 +105,12 @@ def main() -> int:
     _end_on_signals()
     arguments, debug = _take_debug(sys.argv[1:] or ["--help"])
     if not debug:
-        # Python's warnings are meant for library authors, not for users.
+        # All other warnings are meant for library authors, not for users.
         warnings.simplefilter("ignore")
+        warnings.simplefilter("always", Notice)
+        warnings.showwarning = lambda message, *_: (
+            _warn_once(str(message)) if isinstance(message, Notice) else None
+        )
     try:
         code = int(app(args=arguments, standalone_mode=False) or 0)
     except BaseException as error:
@@ -190,6 +196,11 @@ def _full_disk(error: BaseException | None) -> str | None:
 
 def _say(line: str) -> None:
     print(f"error: {line}", file=sys.stderr)
+
+
+@cache
+def _warn_once(line: str) -> None:
+    print(f"warning: {line}", file=sys.stderr)
 
 
 def _end_at_once() -> None:

@@ -5,6 +5,7 @@
 # Change a setting for one run with `nextscale demo --set stages.alignment.steps=20`, or copy the file
 # and run the copy with `nextscale run --recipe my.yaml`. Misspelt keys are errors; they are never ignored.
 
+format: 2        # whose defaults apply; keep it in a copy, and later releases read the copy alike
 name: demo
 seed: 0          # for everything random: shuffles, corrections, initial weights
 

@@ -7,6 +7,7 @@
 # Subfolders are included. Common formats work: JPEG, PNG, WebP, TIFF, BMP. Transparent areas become white,
 # EXIF rotation is applied, and the original bytes are kept. demo.yaml explains each section.
 
+format: 2        # whose defaults apply; keep it in a copy, and later releases read the copy alike
 name: folder
 seed: 0
 

@@ -6,6 +6,7 @@
 # It is meant for a cluster (`ray_address`) with data in a bucket. Copy this file, and put your own addresses
 # in. Table 2 gives rates, tokens and numbers of documents; what the paper leaves open is marked with `ours`.
 
+format: 2
 name: paper-7b
 seed: 0
 launcher: ray_jobs

@@ -5,6 +5,7 @@
 #
 # scenes-stories.yaml came after it. For scenes that it has not seen, change the seeds of the sources.
 
+format: 2
 name: scenes-more
 seed: 0
 

@@ -5,6 +5,7 @@
 #
 # demo.yaml explains the other sections.
 
+format: 2
 name: scenes-refine
 seed: 0
 

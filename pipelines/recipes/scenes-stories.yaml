@@ -3,6 +3,7 @@
 #     nextscale run --recipe scenes-stories --home ./stories
 #     nextscale export --home ./stories -o my-model
 
+format: 2
 name: scenes-stories
 seed: 0
 

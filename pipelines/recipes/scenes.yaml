@@ -5,6 +5,7 @@
 # demo.yaml explains each section. The present model went through these stages in several runs (see its card), and
 # then through scenes-more.yaml, which shows how to continue from it.
 
+format: 2
 name: scenes
 seed: 0
 

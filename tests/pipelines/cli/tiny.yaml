@@ -1,4 +1,5 @@
 # The whole pipeline on 32x32 pictures, with a few steps per training, for tests.
+format: 2
 name: tiny
 sources:
   t2i: {kind: scenes, count: 60, size: 32, shard_records: 30}
