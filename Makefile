@@ -1,4 +1,4 @@
-.PHONY: setup demo ui test chaos cluster-test deploy-test image lint bench lock
+.PHONY: setup demo ui test chaos cluster-test deploy-test image lint bench lock record-interface
 VENV := .venv
 BIN := $(VENV)/bin
 HOME_DIR ?= $(CURDIR)/.nextscale
@@ -44,3 +44,6 @@ bench: setup
 lock:  ## update requirements.lock after changing dependencies in pyproject.toml
 	uv pip compile --quiet pyproject.toml --all-extras --universal --python-version 3.11 \
 	  --generate-hashes --no-emit-index-url --no-annotate --no-header --output-file requirements.lock
+
+record-interface: setup  ## at a release: record what later versions must keep; see CONTRIBUTING.md
+	$(BIN)/python tests/releases/interface.py
