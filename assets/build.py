@@ -10,6 +10,7 @@ from typing import Any
 
 import dagster as dg
 
+from nextscale.assets._old_checks import old_check_results, old_check_specs
 from nextscale.assets.at_launch import form, with_given
 from nextscale.assets.checks import Check, Published, Verdict
 from nextscale.assets.graph import job_assets
@@ -64,7 +65,8 @@ def _build_asset(asset: JobAsset, assets: Mapping[str, JobAsset], project: Proje
                 check.name, asset=asset_key(asset.key), description=check.description, blocking=check.blocks
             )
             for check in asset.checks
-        ],
+        ]
+        + old_check_specs(asset_key(asset.key)),
         code_version=asset.code_version(project.recipe),
         config_schema=form(asset, project.recipe),
         metadata={"job": asset.job, "recipe": project.recipe.name},
@@ -115,7 +117,8 @@ def _materialize(
                 metadata=verdict.figures,
             )
             for check, verdict in verdicts
-        ],
+        ]
+        + old_check_results(asset.key, verdicts),
     )
 
 

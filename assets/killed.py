@@ -12,7 +12,9 @@ from pathlib import Path
 from typing import Any
 
 import dagster as dg
+from dagster._core.definitions.executor_definition import IN_PROC_CONFIG
 from dagster._core.execution.retries import RetryMode
+from dagster._core.execution.step_dependency_config import StepDependencyConfig
 from dagster._core.executor.in_process import InProcessExecutor
 
 from nextscale.infra.alive import find_dead, show_life
@@ -56,10 +58,15 @@ class _LivingExecutor(InProcessExecutor):
         yield from super().execute(plan_context, execution_plan)
 
 
-@dg.executor(name="in_process")
-def living_executor(_: dg.InitExecutorContext) -> dg.Executor:
+@dg.executor(name="in_process", config_schema=IN_PROC_CONFIG)
+def living_executor(context: dg.InitExecutorContext) -> dg.Executor:
     """Dagster's `in_process_executor`, for runs started by a server."""
-    return _LivingExecutor(RetryMode.ENABLED)
+    config: Any = context.executor_config
+    return _LivingExecutor(
+        RetryMode.from_config(config["retries"]) or RetryMode.ENABLED,
+        StepDependencyConfig.from_config(config.get("step_dependency_config")),
+        config.get("marker_to_close"),
+    )
 
 
 def _signs(instance: dg.DagsterInstance) -> Path:

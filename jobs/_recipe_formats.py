@@ -35,7 +35,8 @@ class _Changes:
     """What changed after a format."""
 
     defaults: Mapping[str, Any]
-    """By path, the value that a recipe of this format means if it leaves the key out."""
+    """By path, the value that a recipe of this format means if it leaves the key out. A group with `?`
+    may be left out, too."""
     repairs: tuple[Callable[[Any], Any], ...] = ()
     """Rewrite values that this format allowed and the next refuses."""
 
@@ -74,7 +75,7 @@ _CHANGES = {
     1: _Changes(
         defaults={
             "device": "cpu",
-            "curation.t2i.across_drops": False,
+            "curation?.t2i?.across_drops": False,
             "model.context_mode": "shifted",
             "stages.*.packing.held_out": 0.0,
         },
@@ -241,6 +242,9 @@ def _with_default(node: Any, path: list[str], default: Any) -> Any:
     (step, *rest), given = path, _group(node)
     if not rest:
         return node if step in given else _updated(node, {step: default})
-    if step != "*":
-        given = {step: getattr(node, step) if isinstance(node, BaseModel) else node.get(step, {})}
+    if step.endswith("?"):
+        key = step.removesuffix("?")
+        given = {key: getattr(node, key) if isinstance(node, BaseModel) else node.get(key, {})}
+    elif step != "*":
+        given = {step: given[step]} if step in given else {}
     return _updated(node, {key: _with_default(child, rest, default) for key, child in given.items()})

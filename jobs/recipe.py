@@ -108,7 +108,7 @@ class Recipe(Section):
         for where, level in used:
             if level not in self.levels:
                 raise ValueError(f"{where} names level {level!r}; levels are {sorted(self.levels)}")
-        if RL in self.stages:
+        if RL in self.stages and (self.reinforcement or self.format > 1):
             raise ValueError(f"stages.{RL}: this name belongs to the training of `reinforcement`")
         for name, stage in self.stages.items():
             families = {str(portion.family) for portion in stage.portions.values()}

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 
 import dagster as dg
 
@@ -11,6 +11,9 @@ from nextscale.assets.graph import job_assets
 from nextscale.assets.grouping import grouped, stage_of
 from nextscale.assets.job_asset import JobAsset
 from nextscale.assets.project import Project
+from nextscale.infra._notices import OldSpelling, warn
+
+_ALL_STAGES = "train_and_evaluate"
 
 _WORDS = {
     "read_benchmarks": "Read and check the prompts of the benchmarks.",
@@ -30,14 +33,39 @@ _STAGE = (
 
 def asset_jobs(project: Project) -> list[dg.UnresolvedAssetJobDefinition]:
     """Dagster jobs for the curation and tokens of one drop, to combine all drops, and for the trainings."""
-    return [
-        dg.define_asset_job(
-            name,
-            dg.AssetSelection.assets(*(asset_key(asset.key) for asset in assets)),
-            description=_describe(name, assets),
-        )
-        for name, assets in grouped(job_assets(project.recipe)).items()
+    groups = grouped(job_assets(project.recipe))
+    jobs = [
+        dg.define_asset_job(name, _selection(assets), description=_describe(name, assets))
+        for name, assets in groups.items()
     ]
+    return jobs if _ALL_STAGES in groups or not project.recipe.stages else [*jobs, _all_stages(groups)]
+
+
+def _all_stages(groups: Mapping[str, Sequence[JobAsset]]) -> dg.UnresolvedAssetJobDefinition:
+    """The one Dagster job that release 0.1.0 had instead of one for each stage."""
+    stages = [
+        (name, asset)
+        for name in groups
+        for asset in groups[name]
+        if stage_of(asset) and asset.group != "benchmarks"
+    ]
+    advice = f"{_ALL_STAGES} is deprecated: use {', then '.join(dict(stages))}"
+
+    @dg.success_hook
+    def deprecated(context: dg.HookContext) -> None:
+        context.log.warning(advice)
+        warn(OldSpelling(advice))
+
+    return dg.define_asset_job(
+        _ALL_STAGES,
+        _selection([asset for _, asset in stages]),
+        description=f"{advice}. It does their work in one run.",
+        hooks={deprecated},
+    )
+
+
+def _selection(assets: Sequence[JobAsset]) -> dg.AssetSelection:
+    return dg.AssetSelection.assets(*(asset_key(asset.key) for asset in assets))
 
 
 def _describe(name: str, assets: Sequence[JobAsset]) -> str:
