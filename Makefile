@@ -4,12 +4,13 @@ BIN := $(VENV)/bin
 HOME_DIR ?= $(CURDIR)/.nextscale
 STAMP := $(VENV)/.installed
 
-setup: $(STAMP)  ## create a virtual environment with the versions pinned in requirements.lock
+setup: $(STAMP)  ## create a virtual environment with the versions pinned in requirements.lock; TORCH=cpu: without CUDA
 
 $(STAMP): requirements.lock pyproject.toml
 	@command -v uv >/dev/null || python3 -m pip install --quiet uv
 	uv venv --quiet --allow-existing --python '>=3.11,<3.14' $(VENV)
-	uv pip install --compile-bytecode --python $(BIN)/python --constraint requirements.lock --editable '.[dev]'
+	uv pip install --compile-bytecode --python $(BIN)/python --constraint requirements.lock --editable '.[dev]' \
+	  $(if $(TORCH),--torch-backend $(TORCH))
 	@touch $(STAMP)
 
 demo: setup  ## run the whole pipeline, from captioned pictures to a trained model and its samples

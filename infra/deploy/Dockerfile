@@ -16,7 +16,7 @@ WORKDIR /opt/nextscale
 COPY pyproject.toml requirements.lock ./
 RUN --mount=type=cache,target=/root/.cache/uv \
     uv pip install --compile-bytecode --constraint requirements.lock --requirements pyproject.toml \
-    --extra postgres --extra videos --extra diffusion
+    --extra postgres --extra videos --extra diffusion hatchling
 COPY . ./
 RUN uv pip install --no-cache --no-deps --no-build-isolation --editable . && python -m compileall -q .
 

@@ -7,7 +7,6 @@ import hashlib
 import random
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
-from importlib.metadata import version
 from io import FileIO
 from pathlib import Path
 from types import TracebackType
@@ -17,6 +16,7 @@ from urllib.parse import quote, urlsplit
 import aiohttp
 from yarl import URL
 
+from nextscale import __version__
 from nextscale.infra.errors import UserError
 from nextscale.jobs.fetch.addresses import Address, PrivateAddressError, guarded_sockets, is_public
 from nextscale.jobs.fetch.answers import (
@@ -176,7 +176,7 @@ class Client:
 def user_agent(contact: str = "") -> str:
     """The User-Agent that we send to servers."""
     about = f"; {contact}" if contact else ""
-    return f"{AGENT}/{version('nextscale')} (pictures for training an image model{about})"
+    return f"{AGENT}/{__version__} (pictures for training an image model{about})"
 
 
 def parse_url(text: str, base: URL | None = None) -> URL:

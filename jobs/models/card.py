@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import math
 import shlex
-from importlib.metadata import version
 from pathlib import Path
 from typing import Any
 
 import pyarrow.compute as pc
 from huggingface_hub import ModelCard, ModelCardData
 
+from nextscale import __version__
 from nextscale.infra import storage
 from nextscale.infra.manifest import read_manifest, read_table
 from nextscale.jobs.models.exported import Exported, Training
@@ -87,7 +87,7 @@ def model_card(name: str, recipe: Recipe, settings: Exported, evaluation: str | 
         template_str=_TEMPLATE,
         name=name,
         folder=shlex.quote(f"./{name}"),
-        version=version("nextscale"),
+        version=__version__,
         recipe=recipe.name,
         sources=sorted({f"`{source.kind}`" for source in recipe.sources.given().values()}),
         start=_start(recipe),

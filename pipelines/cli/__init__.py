@@ -1,5 +1,7 @@
-"""The command `nextscale`. The environment is cleaned here, before its modules import anything else."""
+"""The command `nextscale`. Checks the platform and cleans the environment before any library is imported."""
 
 from nextscale.infra.environment import clean_environment
+from nextscale.pipelines.cli._platform import require_supported_platform
 
+require_supported_platform()
 clean_environment()

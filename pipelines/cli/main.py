@@ -19,6 +19,7 @@ from typing import Annotated
 import typer
 from typer.exceptions import TyperException
 
+from nextscale import __version__
 from nextscale.infra._notices import Notice
 from nextscale.infra.errors import UserError
 from nextscale.pipelines.cli import (
@@ -93,9 +94,18 @@ app.command()(flops.flops)
 app.command()(doctor.doctor)
 
 
+def _print_version(asked: bool) -> None:
+    if asked:
+        print(f"nextscale {__version__}")
+        raise typer.Exit
+
+
 @app.callback()
 def _options(
     _debug: Annotated[bool, typer.Option("--debug", help="Show the traceback of an error.")] = False,
+    _version: Annotated[
+        bool, typer.Option("--version", callback=_print_version, is_eager=True, help="Show the version.")
+    ] = False,
 ) -> None: ...
 
 

@@ -1,6 +1,12 @@
-"""The import package: its subpackages are links to the top-level folders of the repository."""
+"""The import package. Its subpackages are the top-level folders of the repository."""
 
 import os
+
+__version__ = "0.2.0"
+
+# A wheel has the subpackages in this folder; a checkout has them two levels up.
+if not os.path.isdir(os.path.join(__path__[0], "jobs")):
+    __path__.append(os.path.dirname(os.path.dirname(os.path.realpath(__path__[0]))))
 
 # Threads that share a computation wait for each other a thousand times a second. By default they spin for
 # milliseconds before they sleep, and if another process is busy, that keeps the thread they wait for off its

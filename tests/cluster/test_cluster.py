@@ -183,8 +183,10 @@ def test_what_is_wrong_with_a_cluster_is_said_before_anything_runs(hosts: Hosts,
 
     assert "RAY_AUTH_TOKEN" in refusal(RAY_AUTH_TOKEN="wrong")
     assert "the cluster has none" in refusal("--set=device=cuda")
-    package = Path(__file__).parents[2] / "src/nextscale"
-    other = shutil.copytree(package, tmp_path / "nextscale", ignore=shutil.ignore_patterns("*.safetensors"))
+    root, weights = Path(__file__).parents[2], shutil.ignore_patterns("*.safetensors")
+    other = shutil.copytree(root / "src/nextscale", tmp_path / "nextscale")
+    for layer in ("assets", "infra", "jobs", "model", "pipelines"):
+        shutil.copytree(root / layer, other / layer, ignore=weights)
     (other / "jobs/words.py").write_text("")
     for fault, words in [
         ({"disk": "100m"}, "MiB are free"),

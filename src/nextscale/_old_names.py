@@ -1,0 +1,94 @@
+"""The import names of 0.1.0: `jobs.readers` is the very module `nextscale.jobs.readers`.
+
+`_moved.json` lists what has moved since, as `{old module: {new module: [names]}}`.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import sys
+import warnings
+from importlib import import_module
+from importlib.abc import Loader
+from importlib.machinery import ModuleSpec
+from importlib.util import find_spec, module_from_spec
+from pathlib import Path
+from types import CodeType, ModuleType
+from typing import Any, cast
+
+_MOVED: dict[str, dict[str, list[str]]] = json.loads(Path(__file__).with_name("_moved.json").read_bytes())
+
+
+def forward(name: str) -> None:
+    """Make the import of `name` that is in progress return the module `nextscale.<name>`."""
+    _warn(name, name, stacklevel=4)
+    if _SUBMODULES not in sys.meta_path:
+        # First, or Python would load the files of a forwarded package a second time, under the old name.
+        sys.meta_path.insert(0, _SUBMODULES)
+        _share_source_with_children()
+    _register(name, import_module(f"nextscale.{name}"))
+
+
+def _warn(old: str, new: str, stacklevel: int) -> None:
+    warnings.warn(f"{old} is deprecated: use nextscale.{new}", DeprecationWarning, stacklevel=stacklevel)
+
+
+def _share_source_with_children() -> None:
+    """An editable install of 0.1.0 does not know `src`: the checkout has just added it, for this process."""
+    if sys.path[-1] == (source := str(Path(__file__).parents[1])) and source.endswith("src"):
+        os.environ["PYTHONPATH"] = os.pathsep.join(filter(None, [os.environ.get("PYTHONPATH"), source]))
+
+
+def _register(name: str, module: ModuleType) -> None:
+    """Give a module its old name, the names that have left it, and stand-ins for submodules that are gone."""
+    sys.modules[name] = module
+    homes = {moved: home for home, names in _MOVED.get(name, {}).items() for moved in names}
+    below = {old.removeprefix(f"{name}.").partition(".")[0] for old in _MOVED if old.startswith(f"{name}.")}
+    gone = {child for child in below if not _has_submodule(module, child)}
+    # Registered at once: importing one would make it an attribute, in place of a function of the same name.
+    for child in gone:
+        _register(f"{name}.{child}", module_from_spec(ModuleSpec(f"{name}.{child}", None)))
+    own = vars(module).get("__getattr__")
+
+    def find(attribute: str) -> object:
+        if attribute in homes:
+            _warn(f"{name}.{attribute}", f"{homes[attribute]}.{attribute}", stacklevel=3)
+            return getattr(import_module(f"nextscale.{homes[attribute]}"), attribute)
+        if attribute in gone:
+            return sys.modules[f"{name}.{attribute}"]
+        if own:
+            return own(attribute)
+        raise AttributeError(f"module {module.__name__!r} has no attribute {attribute!r}")
+
+    if homes or gone:
+        vars(module)["__getattr__"] = find
+
+
+def _has_submodule(module: ModuleType, child: str) -> bool:
+    # An update can leave a folder behind that holds only `__pycache__`; its spec has no origin.
+    spec = find_spec(f"{module.__name__}.{child}") if "__path__" in vars(module) else None
+    return bool(spec and spec.origin)
+
+
+class _Submodules(Loader):
+    """Finds and forwards the modules in a forwarded package."""
+
+    def find_spec(self, name: str, _path: object = None, _target: object = None) -> ModuleSpec | None:
+        parent = name.rpartition(".")[0]
+        if getattr(sys.modules.get(parent), "__name__", None) != f"nextscale.{parent}":
+            return None
+        new = find_spec(f"nextscale.{name}")
+        return new and ModuleSpec(name, self, origin=new.origin)
+
+    def exec_module(self, module: ModuleType) -> None:
+        forward(module.__name__)
+
+    def get_code(self, name: str) -> CodeType:
+        """For `python -m`."""
+        _warn(name, name, stacklevel=1)
+        new = cast(Any, find_spec(f"nextscale.{name}"))
+        return cast(CodeType, new.loader.get_code(new.name))
+
+
+_SUBMODULES = _Submodules()
