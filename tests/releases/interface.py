@@ -68,6 +68,9 @@ def _parse(parameters: list[str]) -> dict[str, _Parameter]:
 
 
 def _changes(old: dict[str, _Parameter], new: dict[str, _Parameter]) -> Iterator[str]:
+    # A parameter with a leading underscore is passed by position, so its name may change.
+    private = {one.position: name for name, one in old.items() if name[0] == "_" and one.position is not None}
+    new = {private.get(one.position, name): one for name, one in new.items()}
     for name, before in old.items():
         if (now := new.get(name)) is None:
             yield f"{name} was removed"

@@ -57,7 +57,7 @@ class Request:
 
 class Options(BaseModel):
     guidance: float = Field(default=3.0, ge=0)
-    def describe(self): ...
+    def describe(self, _style): ...
 """
 
 
@@ -74,6 +74,8 @@ class Options(BaseModel):
         ("seed=0", "seed=0, device", ["shop.draw: device is new and required"]),
         ("    steps", "    seed: int = 0\n    steps", ["shop.Request: steps is no longer argument 2"]),
         ("default=3.0", "2.0", ["shop.Options: the default of guidance changed from 3.0 to 2.0"]),
+        (", _style", "", ["shop.Options.describe: _style was removed"]),
+        ("_style", "style", []),
         ("default=3.0, ge=0", "3.0, le=9", []),
         ("size=SIZE, *, seed=0", "size=64, seed=0, device=None", []),
         ("    guidance", "    top_k: int = 0\n    guidance", []),
