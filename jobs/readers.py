@@ -24,7 +24,7 @@ import pyarrow.parquet as pq
 from nextscale.infra import storage
 from nextscale.infra.errors import UserError
 from nextscale.infra.manifest import read_files
-from nextscale.jobs.schemas import DocumentTokens, check_format, from_row, read_schedules
+from nextscale.jobs.schemas import DocumentTokens, check_format, from_row, read_format, read_schedules
 from nextscale.model.scales import ScaleSchedule
 
 HELD_GROUPS = 64
@@ -84,6 +84,12 @@ class Reader(Generic[Item]):
             with damage_named("the file", self._uri(file)):
                 found |= read_schedules(self._footer(file).schema.to_arrow_schema())
         return found
+
+    def format(self, number: int) -> int:
+        """The format of the file that holds an item."""
+        file = self._file(number)
+        with damage_named("the file", self._uri(file)):
+            return read_format(self._footer(file).schema.to_arrow_schema())
 
     def _file(self, number: int) -> int:
         if not 0 <= number < len(self):

@@ -33,7 +33,7 @@ FORMAT_KEY = b"nextscale.format"
 FORMAT = 4
 """The version that this software writes. Since 4, tokens say what mixtures select by."""
 
-_OLDEST_FORMAT = 2
+OLDEST_FORMAT = 2
 """That of release 0.1.0."""
 
 SEGMENT = pa.struct(
@@ -199,20 +199,21 @@ def check_format(schema: pa.Schema, uri: str) -> None:
         UserError: names the format and says what to do.
         ValueError: the format is not a number.
     """
-    found = _format(schema)
+    found = read_format(schema)
     require_format(found, FORMAT, "this file of tokens or packs", uri)
-    if found < _OLDEST_FORMAT:
+    if found < OLDEST_FORMAT:
         what = f"tokens and packs in format {found}, which is older than the first release"
         raise UserError(what, uri, "Run `nextscale run`: they are rebuilt from the curated documents")
 
 
-def _format(schema: pa.Schema) -> int:
+def read_format(schema: pa.Schema) -> int:
+    """The format of a file of tokens or packs."""
     return int((schema.metadata or {}).get(FORMAT_KEY, b"1"))
 
 
 def lacking_columns(schema: pa.Schema, names: Iterable[str]) -> list[str]:
     """Those of the named columns that the format of a file of tokens or packs did not have yet."""
-    return [name for name in names if _ADDED_IN.get(name, 0) > _format(schema)]
+    return [name for name in names if _ADDED_IN.get(name, 0) > read_format(schema)]
 
 
 def read_token_columns(parquet: pq.ParquetFile, names: Sequence[str], uri: str) -> pa.Table:

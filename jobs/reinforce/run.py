@@ -25,7 +25,7 @@ from nextscale.infra import storage
 from nextscale.infra.catalogue import Counts
 from nextscale.infra.errors import UserError
 from nextscale.infra.job import JobSpec
-from nextscale.infra.manifest import INPUTS, Manifest, Output, digest, input_hashes
+from nextscale.infra.manifest import INPUTS, Manifest, Output, input_hashes
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.charts.sheets import SampleRow, sample_grid
 from nextscale.jobs.charts.style import PAPER
@@ -37,10 +37,9 @@ from nextscale.jobs.reinforce.prompts import Prompt
 from nextscale.jobs.reinforce.rollouts import Rollouts
 from nextscale.jobs.reinforce.settings import HOW_IT_RUNS, SCHEDULE, Reinforcement, ReinforceSettings
 from nextscale.jobs.tensors import computing_on
-from nextscale.jobs.train.checkpoints import Checkpoints
 from nextscale.jobs.train.engine import start_engine
 from nextscale.jobs.train.harness import run_loop
-from nextscale.jobs.train.loop import Task, learning_rate, task_of, train_to_end
+from nextscale.jobs.train.loop import Task, learning_rate, shared_checkpoints, sharing_task, train_to_end
 from nextscale.jobs.train.publish import REWARD, Row, commit_training, finish_training, is_trained, to_rows
 from nextscale.jobs.train.run import how_to_compute
 from nextscale.jobs.train.world import Ending, SharedError, World
@@ -70,8 +69,7 @@ def run(spec: JobSpec[ReinforceSettings], report: Reporter) -> Manifest:
     section, inputs = spec.settings.reinforcement, input_hashes(spec.inputs)
     if not is_trained(Output(spec.output)):
         settings = as_compared(spec.settings, {"reinforcement": HOW_IT_RUNS | SCHEDULE, "vlm": SPEED_ONLY})
-        origin = digest({"version": spec.version, "seed": spec.seed, "settings": settings, "inputs": inputs})
-        task, actors = task_of(spec, origin), section.rollout_actors
+        task, actors = sharing_task(spec, settings), section.rollout_actors
         run_loop(reinforce, task, section.workers, spec.resources, spec.output, report, spare_gpus=actors)
     figures = {"text_tokenizer": spec.settings.model.text_tokenizer, INPUTS: inputs}
     return commit_training(spec, report, "Rewards", "mean over the pictures of a step", **figures)
@@ -162,14 +160,10 @@ class _Trainer:
         )
         zero_stage, decay = None if is_alone else 1, section.weight_decay
         self._engine = start_engine(model, world, zero_stage, decay, self._batches, dtype, loss=self._loss)
-        self.checkpoints = Checkpoints(task.output, world, self._history, self._keeps)
+        self.checkpoints = shared_checkpoints(task, world, self._rate, self._keeps)
         self.rollouts = Rollouts(world, task, self._generator)
         self._silent: Counter[str] = Counter()
         self._seconds: Row = {}
-
-    def _history(self, steps: int) -> str:
-        """Identifies what shaped the weights after some steps."""
-        return digest([self._task.origin, [self._rate(step) for step in range(steps)]])
 
     def _rate(self, step: int) -> float:
         section = self._section

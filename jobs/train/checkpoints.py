@@ -7,32 +7,44 @@
 They are written while training goes on. A checkpoint counts once the files of all its processes are there;
 if one is damaged, the previous checkpoint is used. It also serves other runs that trained the same up to its
 step, for example with more workers or fewer steps. States are tensors and nothing else: nothing is unpickled.
+The `.pt` checkpoints of release 0.1.0 are read as well, and never changed or removed.
 """
 
 from __future__ import annotations
 
 import hashlib
 import re
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
-from contextlib import contextmanager
-from dataclasses import dataclass
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass, replace
 from functools import partial, reduce
 from typing import Self
 
 import pyarrow as pa
 import pyarrow.parquet as pq
 import torch
-from pydantic import BaseModel, ValidationError
 from safetensors.torch import save
 from torch import Tensor
 
 from nextscale.infra import storage
 from nextscale.infra.errors import UserError
+from nextscale.infra.formats import NewerFormatError
 from nextscale.infra.manifest import read_table, table_bytes
 from nextscale.jobs.models.stored import StoredTensors, read_many
+from nextscale.jobs.train._checkpoint_files import (
+    PT_MARKER,
+    Receipt,
+    files_by_step,
+    find_files,
+    folder_of,
+    is_finished,
+    read_receipt,
+    receipt_name,
+)
 from nextscale.jobs.train.publish import METRICS, to_rows
-from nextscale.jobs.train.world import ALONE, World
+from nextscale.jobs.train.world import ALONE, SharedError, World
+from nextscale.model.transformer.config import TransformerConfig
 
 KEPT = 2
 """Number of newest checkpoints to keep; the previous one is used if the newest is unreadable."""
@@ -44,19 +56,7 @@ _FILE_BYTES = 2**30
 """A process starts another file from this size on, since a file is held in memory while it is written."""
 
 _METRICS = "metrics.parquet"
-_FILE = re.compile(r"(?P<run>.+)/checkpoints/step-(?P<step>[0-9]{8})/(?P<name>[^/]+)")
-
-
-class _Receipt(BaseModel):
-    """What a process has written."""
-
-    history: str
-    """Of the weights; see `Checkpoints`."""
-    processes: int
-    metrics: str
-    """Checksum of the measurements, which all processes have in common."""
-    sha256: dict[str, str]
-    """By file name."""
+_OWN_FILE = re.compile(r"rank-[0-9-]+\.(safetensors|json)")
 
 
 @dataclass(frozen=True)
@@ -80,6 +80,7 @@ class Checkpoints:
         world: World,
         history: Callable[[int], str],
         keeps: Callable[[int], bool] = lambda _: False,
+        earlier_histories: Callable[[int], Collection[str]] = lambda _: (),
     ) -> None:
         """Find or start the checkpoints of a run.
 
@@ -88,9 +89,10 @@ class Checkpoints:
             world: this process and its peers.
             history: identifies everything that shapes the weights in the first steps, by their number.
             keeps: whether the checkpoint after so many steps stays, besides the newest and the best one.
+            earlier_histories: what `history` was in those earlier versions of the code that it may continue.
         """
         self._output, self._world, self._history = output.rstrip("/"), world, history
-        self.keeps = keeps
+        self.keeps, self._earlier_histories = keeps, earlier_histories
         self._writer = ThreadPoolExecutor(1, "checkpoints")
         self._writing: Future[None] | None = None
 
@@ -124,32 +126,49 @@ class Checkpoints:
         self._wait()
         return finished_steps(self._output)
 
-    def load_newest(self, steps: int) -> Saved | None:
+    def load_newest(self, steps: int, config: TransformerConfig | None = None) -> Saved | None:
         """The newest undamaged checkpoint with this run's history and at most `steps` steps, or None.
 
         Incomplete and damaged ones of this run are removed, and the removal is logged.
+
+        Args:
+            steps: of the whole training.
+            config: of a transformer; see `read_checkpoint`.
+
+        Raises:
+            UserError: this run has a checkpoint of a newer release, or an unreadable one of release 0.1.0.
         """
+        if error := self._world.from_first(_newer(self._output) if self._world.rank == 0 else None):
+            raise error
         places = self._candidates(steps) if self._world.rank == 0 else iter(())
         while place := self._world.from_first(next(places, None)):
             own = place.run == self._output
-            if saved := _open(place, self._world):
+            if saved := _open(place, self._world, config):
                 if not own:
                     self._world.log(f"continuing from step {place.step} of {place.run}, the same so far")
                 return saved
-            if own and self._world.rank == 0:
-                storage.tidy(place.folder)
+            if own and self._world.rank == 0 and _remove(place.folder):
                 self._say_removed(place.step)
         return None
 
     def _candidates(self, steps: int) -> Iterator[_Place]:
-        """Checkpoints with this run's history, the newest first; its own also if they are incomplete."""
-        found = _find(self._output.rpartition("/")[0])
+        """Checkpoints with this run's history, the newest first; its own also if they are incomplete.
+
+        Those of release 0.1.0 have no history, so only this run's own count.
+        """
+        found = find_files(self._output.rpartition("/")[0])
         places = [(step, run == self._output, run) for run, step in found if step <= steps]
         for step, own, run in sorted(places, reverse=True):
-            folder = _folder(run, step)
-            first = _read_receipt(folder, 0)
-            if own if first is None else first.history == self._history(step):
-                yield _Place(run, step, _read_receipts(folder))
+            try:
+                first = read_receipt(folder_of(run, step), 0)
+            except NewerFormatError:  # of another run, which this one leaves alone
+                continue
+            histories = {self._history(step), *self._earlier_histories(step)} if first else set()
+            if own if first is None else first.history in histories:
+                place = _place(run, step)
+                yield place if own else replace(place, has_pt=False)
+            elif own and PT_MARKER in found[run, step]:
+                yield _Place(run, step, (), has_pt=True)
 
     def _write(self, step: int, tensors: list[tuple[str, Tensor]], metrics: pa.Table) -> None:
         """Publish this process's part; then rank 0 removes what is no longer needed."""
@@ -169,24 +188,24 @@ class Checkpoints:
 
     def _publish(self, step: int, tensors: list[tuple[str, Tensor]], metrics: pa.Table) -> None:
         """Publish everything or, so that a disk does not stay full, nothing; the receipt comes last."""
-        rank, folder = self._world.rank, _folder(self._output, step)
+        rank, folder = self._world.rank, folder_of(self._output, step)
         table = table_bytes(metrics)
         written: dict[str, str] = {}
         try:
-            storage.remove(storage.join(folder, _receipt_name(rank)))  # of an earlier attempt
+            storage.remove(storage.join(folder, receipt_name(rank)))  # of an earlier attempt
             for number, part in enumerate(_parts(tensors)):
                 name = f"rank-{rank:05d}-{number:03d}.safetensors"
                 written[name] = storage.publish_bytes(storage.join(folder, name), save(dict(part)))
             if rank == 0:
                 written[_METRICS] = storage.publish_bytes(storage.join(folder, _METRICS), table)
-            receipt = _Receipt(
+            receipt = Receipt(
                 history=self._history(step),
                 processes=self._world.size,
                 metrics=hashlib.sha256(table).hexdigest(),
                 sha256=written,
             )
             text = receipt.model_dump_json().encode()
-            storage.publish_bytes(storage.join(folder, _receipt_name(rank)), text)
+            storage.publish_bytes(storage.join(folder, receipt_name(rank)), text)
         except Exception:
             for name in written:
                 storage.tidy(storage.join(folder, name))
@@ -199,8 +218,8 @@ class Checkpoints:
         """
         found = _steps(self._output)
         # Later ones are of a training that this one could not continue.
-        steps = [step for step, is_finished in found.items() if is_finished and step <= last]
-        if storage.exists(storage.join(_folder(self._output, last), _receipt_name(0))):
+        steps = [step for step, finished in found.items() if finished and step <= last]
+        if storage.exists(storage.join(folder_of(self._output, last), receipt_name(0))):
             kept = {last, *steps[-KEPT:]}  # other processes may still be writing the last one
         else:
             kept = set(steps[-1:])
@@ -210,8 +229,7 @@ class Checkpoints:
             measured = [step for step in steps if judged.get(step) is not None]
             kept |= set(sorted(measured, key=judged.__getitem__)[:1])
         for step in found.keys() - kept:
-            storage.tidy(_folder(self._output, step))
-            if not found[step] and step != last:
+            if _remove(folder_of(self._output, step)) and not found[step] and step != last:
                 self._say_removed(step)
 
     def _say_removed(self, step: int) -> None:
@@ -229,32 +247,51 @@ class _Place:
 
     run: str
     step: int
-    receipts: tuple[_Receipt, ...]
+    receipts: tuple[Receipt, ...]
+    has_pt: bool
+    """Whether its folder holds a finished checkpoint of release 0.1.0."""
+
+    @property
+    def is_finished(self) -> bool:
+        return bool(self.receipts) or self.has_pt
 
     @property
     def folder(self) -> str:
-        return _folder(self.run, self.step)
+        return folder_of(self.run, self.step)
 
 
 def finished_steps(run: str) -> list[int]:
-    """The steps of a run's finished checkpoints, in order."""
-    return [step for step, is_finished in _steps(run).items() if is_finished]
+    """The steps of a run's finished checkpoints, in order.
+
+    Raises:
+        UserError: a newer release wrote one.
+    """
+    return [step for step, finished in _steps(run).items() if finished]
 
 
-def read_checkpoint(run: str, step: int, world: World = ALONE) -> Saved:
+def read_checkpoint(
+    run: str, step: int, world: World = ALONE, config: TransformerConfig | None = None
+) -> Saved:
     """The checkpoint that a run kept of a step; all processes of `world` read it together.
 
     A run that continued another one, which was the same so far, has that one's checkpoints, too.
 
+    Args:
+        run: the output folder of the training.
+        step: the number of steps done.
+        world: this process and its peers.
+        config: of the transformer. Only needed for an unfinished training of release 0.1.0, whose
+            checkpoints do not name their tensors.
+
     Raises:
-        UserError: there is none, or it is damaged.
+        UserError: there is none, it is damaged, or a newer release wrote it.
     """
-    place = world.from_first(_find_step(run, step) if world.rank == 0 else None)
+    place = world.on_first(lambda: _find_step(run, step))
     if place is None:
         kept = ", ".join(map(str, finished_steps(run)))
         fix = f"Those of steps {kept} are there" if kept else "None was kept"
         raise UserError(f"there is no checkpoint of step {step}", run, fix)
-    saved = _open(place, world)
+    saved = _open(place, world, config)
     if saved is None:
         raise UserError("the checkpoint is damaged", place.folder, "Choose that of another step")
     return saved
@@ -262,9 +299,8 @@ def read_checkpoint(run: str, step: int, world: World = ALONE) -> Saved:
 
 def _find_step(run: str, step: int) -> _Place | None:
     """A run's finished checkpoint of a step, or one of another run with the same measurements up to there."""
-    if receipts := _read_receipts(_folder(run, step)):
-        return _Place(run, step, receipts)
-    return next(_same_so_far(run, step), None)
+    place = _place(run, step)
+    return place if place.is_finished else next(_same_so_far(run, step), None)
 
 
 def continued_runs(run: str) -> set[str]:
@@ -278,30 +314,37 @@ def _same_so_far(run: str, step: int | None = None) -> Iterator[_Place]:
     if not storage.exists(measured):
         return
     rows, run = to_rows(read_table(measured)), run.rstrip("/")
-    for other, at in _find(run.rpartition("/")[0]):
+    for other, at in find_files(run.rpartition("/")[0]):
         if other != run and step in (None, at):
-            place = _Place(other, at, _read_receipts(_folder(other, at)))
-            if place.receipts and to_rows(_read_metrics(place)) == rows[:at]:
-                yield place
+            with suppress(NewerFormatError):
+                place = _place(other, at)
+                if place.receipts and to_rows(_read_metrics(place)) == rows[:at]:
+                    yield place
 
 
-def read_checkpoints(run: str, steps: Sequence[int], world: World = ALONE) -> Saved:
+def read_checkpoints(
+    run: str, steps: Sequence[int], world: World = ALONE, config: TransformerConfig | None = None
+) -> Saved:
     """The checkpoint that a run kept of a step, or of several steps, their mean weights without moments.
 
     Raises:
         UserError: one is missing or damaged.
     """
-    found = [read_checkpoint(run, step, world) for step in steps]
+    found = [read_checkpoint(run, step, world, config) for step in steps]
     return found[0] if len(found) == 1 else Saved(found[-1].metrics, _Mean([one.tensors for one in found]))
 
 
-def _open(place: _Place, world: World) -> Saved | None:
+def _open(place: _Place, world: World, config: TransformerConfig | None) -> Saved | None:
     """What a checkpoint holds; None if it is incomplete or damaged.
 
     Each process checks its share of the files. Only the first reads what all have to know.
     """
     if not place.receipts or not world.all(_is_whole(place, world)):
-        return None
+        if not place.has_pt:
+            return None
+        from nextscale.jobs.train._pt_checkpoints import read_pt  # imports transformers, which takes seconds
+
+        return Saved(*read_pt(place.run, place.folder, world, config))
     names = [name for receipt in place.receipts for name in receipt.sha256 if name != _METRICS]
     uris = [storage.join(place.folder, name) for name in names]
     return world.from_first(Saved(_read_metrics(place), StoredTensors(uris)) if world.rank == 0 else None)
@@ -349,52 +392,49 @@ def _parts(tensors: Iterable[tuple[str, Tensor]]) -> Iterator[list[tuple[str, Te
         yield part
 
 
-def _find(uri: str) -> dict[tuple[str, int], set[str]]:
-    """The names of the files of all checkpoints below a folder, by run and step, in order."""
-    found: dict[tuple[str, int], set[str]] = {}
-    for file in storage.list_files(uri):
-        if match := _FILE.fullmatch(file.uri):
-            found.setdefault((match["run"], int(match["step"])), set()).add(match["name"])
-    return found
-
-
 def _steps(run: str) -> dict[int, bool]:
     """The steps of a run's checkpoints, in order, and whether all processes have finished each."""
-    found = {}
-    for (_, step), names in _find(run).items():
-        first = _read_receipt(_folder(run, step), 0)
-        found[step] = first is not None and names.issuperset(map(_receipt_name, range(first.processes)))
-    return found
+    return {step: is_finished(run, step, names) for step, names in files_by_step(run).items()}
 
 
-def _read_receipts(folder: str) -> tuple[_Receipt, ...]:
+def _newer(run: str) -> SharedError | None:
+    """The error for all processes if a newer release wrote one of a run's checkpoints."""
+    try:
+        _steps(run)
+    except NewerFormatError as error:
+        return SharedError(*error.args)
+    return None
+
+
+def _remove(folder: str) -> bool:
+    """Remove a checkpoint, but for what release 0.1.0 wrote into its folder; return whether there was one."""
+    names = [file.uri.rpartition("/")[2] for file in storage.list_files(folder)]
+    if not any(name.endswith((".pt", PT_MARKER)) for name in names):
+        storage.tidy(folder)
+        return True
+    own = [name for name in names if _OWN_FILE.fullmatch(name)]
+    for name in own:
+        storage.tidy(storage.join(folder, name))
+    return bool(own)
+
+
+def _place(run: str, step: int) -> _Place:
+    """The checkpoint of a step, in whichever format; it may be incomplete or missing."""
+    folder = folder_of(run, step)
+    return _Place(run, step, _read_receipts(folder), storage.exists(storage.join(folder, PT_MARKER)))
+
+
+def _read_receipts(folder: str) -> tuple[Receipt, ...]:
     """What all processes wrote; nothing if one of them did not finish, or belongs to another attempt."""
-    first = _read_receipt(folder, 0)
+    first = read_receipt(folder, 0)
     if first is None or first.sha256.get(_METRICS) != first.metrics:
         return ()
-    others = read_many(partial(_read_receipt, folder), range(1, first.processes))
+    others = read_many(partial(read_receipt, folder), range(1, first.processes))
     same = (first.processes, first.metrics, first.history)
     receipts = [r for r in (first, *others) if r and (r.processes, r.metrics, r.history) == same]
     return tuple(receipts) if len(receipts) == first.processes else ()
 
 
-def _read_receipt(folder: str, rank: int) -> _Receipt | None:
-    """What a process wrote, or None if it did not finish. A storage that fails is an error."""
-    uri = storage.join(folder, _receipt_name(rank))
-    try:
-        return _Receipt.model_validate_json(storage.read_bytes(uri)) if storage.exists(uri) else None
-    except ValidationError:
-        return None
-
-
 def _read_metrics(place: _Place) -> pa.Table:
     data = storage.read_bytes(storage.join(place.folder, _METRICS))
     return pq.read_table(pa.BufferReader(data), use_threads=False)
-
-
-def _folder(run: str, step: int) -> str:
-    return storage.join(run, "checkpoints", f"step-{step:08d}")
-
-
-def _receipt_name(rank: int) -> str:
-    return f"rank-{rank:05d}.json"

@@ -45,6 +45,8 @@ class PackOrder:
     packs_per_step: int
     world: int
     seed: int
+    permuted: bool = False
+    """Shuffle as release 0.1.0 did, so that a training which it began reads the rest of its epoch."""
 
     def __post_init__(self) -> None:
         if self.packs < 1:
@@ -67,12 +69,13 @@ class PackOrder:
 
     def _slot(self, position: int) -> Slot:
         epoch, place = divmod(position, self.packs)
-        return Slot(epoch, int(_shuffle(self.packs, self.seed, epoch)[place]))
+        return Slot(epoch, int(_shuffle(self.packs, self.seed, epoch, self.permuted)[place]))
 
 
 @lru_cache(maxsize=2)
-def _shuffle(packs: int, seed: int, epoch: int) -> npt.NDArray[np.int64]:
-    return np.argsort(np.random.default_rng([seed, epoch]).random(packs), kind="stable")
+def _shuffle(packs: int, seed: int, epoch: int, permuted: bool) -> npt.NDArray[np.int64]:
+    generator = np.random.default_rng([seed, epoch])
+    return generator.permutation(packs) if permuted else np.argsort(generator.random(packs), kind="stable")
 
 
 @dataclass(frozen=True)

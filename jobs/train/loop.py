@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import math
 import time
-from collections.abc import Generator, Iterable, Sequence
+from collections.abc import Callable, Generator, Iterable, Sequence
 from contextlib import closing
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
+from functools import partial
 from itertools import islice
 from statistics import median
-from typing import Generic, Protocol, TypeVar
+from typing import Any, Generic, Protocol, TypeVar
 
 import torch
 from pydantic import BaseModel
@@ -17,9 +18,10 @@ from torch import Tensor
 
 from nextscale.infra.errors import UserError
 from nextscale.infra.job import JobSpec
+from nextscale.infra.manifest import digest, input_hashes
 from nextscale.jobs.train.checkpoints import Checkpoints
 from nextscale.jobs.train.publish import Row, loss_names, to_table
-from nextscale.jobs.train.world import Ending, Pause, World
+from nextscale.jobs.train.world import Ending, Pause, SharedError, World
 
 S = TypeVar("S", bound=BaseModel)
 D = TypeVar("D")
@@ -46,6 +48,8 @@ class Task(Generic[S]):
     settings: S
     origin: str
     """Identifies everything that shapes the weights, whatever the number of steps."""
+    earlier_origins: tuple[str, ...] = ()
+    """The same for each earlier version of the code whose checkpoints it may continue."""
 
 
 def task_of(spec: JobSpec[S], origin: str | None = None) -> Task[S]:
@@ -55,6 +59,32 @@ def task_of(spec: JobSpec[S], origin: str | None = None) -> Task[S]:
     """
     name = spec.output.rstrip("/").rpartition("/")[2]
     return Task(spec.output, spec.seed, spec.inputs, spec.settings, origin or name)
+
+
+def sharing_task(spec: JobSpec[S], settings: dict[str, Any]) -> Task[S]:
+    """The task of a training that shares its checkpoints with other runs that are the same so far.
+
+    Args:
+        spec: of the job.
+        settings: those that shape the weights, without the learning rates.
+    """
+    shaping = {"seed": spec.seed, "settings": settings, "inputs": input_hashes(spec.inputs)}
+    origin, *earlier = (digest(shaping | {"version": v}) for v in (spec.version, *spec.earlier_versions))
+    return replace(task_of(spec, origin), earlier_origins=tuple(earlier))
+
+
+def shared_checkpoints(
+    task: Task[Any], world: World, rate: Callable[[int], float], keeps: Callable[[int], bool]
+) -> Checkpoints:
+    """The checkpoints of a `sharing_task`; `rate` gives the learning rate of a step, counted from 0."""
+
+    def history(origin: str, steps: int) -> str:
+        return digest([origin, [rate(step) for step in range(steps)]])
+
+    def earlier(steps: int) -> list[str]:
+        return [history(origin, steps) for origin in task.earlier_origins]
+
+    return Checkpoints(task.output, world, partial(history, task.origin), keeps, earlier)
 
 
 class Trainer(Protocol[D]):
@@ -104,7 +134,10 @@ def train_to_end(world: World, trainer: Trainer[D], steps: int, checkpoint_every
         An error if there are too many of them, or a pause if more processes could join.
     """
     with trainer.checkpoints as checkpoints:
-        rows = trainer.resume()
+        try:
+            rows = trainer.resume()
+        except SharedError as error:  # a checkpoint that no restart makes readable
+            return error
         with closing(trainer.load(range(len(rows), steps))) as loaded:
             for step in range(len(rows), steps):
                 start = time.monotonic()

@@ -8,25 +8,27 @@ machine, or in a bucket, a process counts as dead when the file has grown old.
 from __future__ import annotations
 
 import fcntl
-import json
 import os
 import subprocess
 import threading
 import time
-from collections import Counter, deque
+from collections import deque
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass
-from fnmatch import fnmatch
 from pathlib import Path
 
 from pydantic import BaseModel, ValidationError
 
 from nextscale.infra import storage
 from nextscale.infra.alive import SILENCE_SECONDS, machine_id
+from nextscale.infra.formats import require_json_format
+from nextscale.jobs.train._checkpoint_files import files_by_step, is_finished
 
 FILE = "progress.json"
 """Below the output of a training."""
+
+_FORMAT = 1
 
 WRITE_SECONDS = 5
 """Interval between two versions of the file."""
@@ -38,6 +40,7 @@ RECENT_STEPS = 50
 class Progress(BaseModel):
     """The content of the file."""
 
+    format: int = _FORMAT
     machine: str
     time: float
     """When it was written; 0 when the training has ended in order."""
@@ -119,10 +122,16 @@ def read_standing(output: str) -> Standing | None:
 
 
 def read_progress(output: str) -> Progress | None:
-    """What a training last wrote about itself; None if there is nothing readable."""
+    """What a training last wrote about itself; None if there is nothing readable.
+
+    Raises:
+        UserError: a newer release wrote it.
+    """
     uri = storage.join(output, FILE)
+    data = storage.find_bytes(uri) or b""
+    require_json_format(data, _FORMAT, "the progress of this training", uri)
     try:
-        return Progress.model_validate_json(storage.read_bytes(uri)) if storage.exists(uri) else None
+        return Progress.model_validate_json(data)
     except ValidationError:
         return None
 
@@ -169,11 +178,5 @@ def _lives(output: str, progress: Progress) -> bool:
 
 def _last_checkpoint(output: str) -> int:
     """The step of the newest checkpoint that all processes have finished; 0 if there is none."""
-    files = [file.uri for file in storage.list_files(storage.join(output, "checkpoints"))]
-    receipts = [uri for uri in files if fnmatch(uri, "*/step-*/rank-*.json")]
-    written = Counter(uri.rpartition("/")[0] for uri in receipts)
-    for folder in sorted(written, reverse=True):
-        first = storage.join(folder, "rank-00000.json")
-        if first in receipts and json.loads(storage.read_bytes(first))["processes"] == written[folder]:
-            return int(folder.rpartition("-")[2])
-    return 0
+    newest_first = reversed(files_by_step(output).items())
+    return next((step for step, names in newest_first if is_finished(output, step, names)), 0)

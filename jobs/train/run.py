@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Generator, Iterator, Sequence
 from dataclasses import replace
+from functools import partial
 
 import torch
 from torch import Tensor
@@ -12,18 +13,26 @@ from nextscale.infra import storage
 from nextscale.infra.catalogue import Counts
 from nextscale.infra.errors import UserError
 from nextscale.infra.job import JobSpec
-from nextscale.infra.manifest import INPUTS, Manifest, Output, digest, input_hashes, read_manifest, read_table
+from nextscale.infra.manifest import INPUTS, Manifest, Output, input_hashes, read_manifest, read_table
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.load_ahead import load_ahead, spare_cores
 from nextscale.jobs.pack.records import FAMILIES
 from nextscale.jobs.places import as_compared
 from nextscale.jobs.readers import PackReader
+from nextscale.jobs.schemas import OLDEST_FORMAT
 from nextscale.jobs.tensors import computing_on
-from nextscale.jobs.train.checkpoints import KEPT, Checkpoints
+from nextscale.jobs.train.checkpoints import KEPT
 from nextscale.jobs.train.engine import original_linear, start_engine
 from nextscale.jobs.train.harness import run_loop
 from nextscale.jobs.train.loader import Batch, PackLoader, PackOrder, Slot
-from nextscale.jobs.train.loop import Task, is_saved, learning_rate, task_of, train_to_end
+from nextscale.jobs.train.loop import (
+    Task,
+    is_saved,
+    learning_rate,
+    shared_checkpoints,
+    sharing_task,
+    train_to_end,
+)
 from nextscale.jobs.train.publish import (
     METRICS,
     OF_FAMILY,
@@ -68,7 +77,8 @@ def run(spec: JobSpec[TrainSettings], report: Reporter) -> Manifest:
             raise UserError("there are no packs to train on", f"training of {name!r}", fix)
         stage = spec.settings.stage.on(packs, read_manifest(folders[0]).metadata["tokens"])
         settings = spec.settings.model_copy(update={"stage": stage})
-        task = task_of(spec.model_copy(update={"settings": settings}), _origin(spec))
+        shaping = as_compared(spec.settings, {"stage": HOW_IT_RUNS | IN_PACKS | SCHEDULE, "needed": True})
+        task = sharing_task(spec.model_copy(update={"settings": settings}), shaping)
         run_loop(train, task, stage.workers, spec.resources, spec.output, report, stage.min_workers)
     tokens = read_table(storage.join(spec.output, METRICS), ["tokens"])["tokens"]
     return commit_training(
@@ -81,19 +91,6 @@ def run(spec: JobSpec[TrainSettings], report: Reporter) -> Manifest:
         preset=model.preset,
         pretrained=model.pretrained,
         **{INPUTS: input_hashes(spec.inputs)},
-    )
-
-
-def _origin(spec: JobSpec[TrainSettings]) -> str:
-    """Identifies everything that shapes the weights but the learning rates."""
-    settings = as_compared(spec.settings, {"stage": HOW_IT_RUNS | IN_PACKS | SCHEDULE, "needed": True})
-    return digest(
-        {
-            "version": spec.version,
-            "seed": spec.seed,
-            "settings": settings,
-            "inputs": input_hashes(spec.inputs),
-        }
     )
 
 
@@ -125,7 +122,8 @@ class _Trainer:
         moments = {f"{name}/exp_avg" for name, p in self.model.named_parameters() if p.requires_grad}
         self._first = first if first and moments <= first.tensors.keys() else None
         reader = PackReader(task.inputs[f"packs/{task.settings.stage_name}"])
-        self._order = PackOrder(len(reader), stage.packs_per_step, world.size, task.seed)
+        permuted = reader.format(0) == OLDEST_FORMAT
+        self._order = PackOrder(len(reader), stage.packs_per_step, world.size, task.seed, permuted)
         dtype, multiple = how_to_compute(world.device)
         config, dropout, reweight = self.model.config, stage.caption_dropout, stage.scale_reweight
         self._loader = PackLoader(reader, task.seed, config, dropout, reweight, multiple)
@@ -151,24 +149,21 @@ class _Trainer:
         if count := min(len(held_out), MOST_HELD_OUT):
             self._held_out = PackOrder(len(held_out), count, world.size, task.seed).slots(0, world.rank)
         self._held_out_loader = replace(self._loader, reader=held_out, caption_dropout=0.0)
-        self.checkpoints = Checkpoints(task.output, world, self._history, task.settings.keeps)
+        self.checkpoints = shared_checkpoints(
+            task, world, partial(learning_rate_of, stage), task.settings.keeps
+        )
 
     def resume(self) -> list[Row]:
         """Restore the newest checkpoint; return the measurements so far, none for a fresh start.
 
         A stage that starts at another's checkpoint takes over its moments, if it has those of all weights.
         """
-        saved = self.checkpoints.load_newest(self._stage.steps)
+        saved = self.checkpoints.load_newest(self._stage.steps, self.model.config)
         before, rows = (to_rows(one.metrics) if one else [] for one in (self._first, saved))
         if found := saved or self._first:
             updates = sum("skipped" not in row for row in before + rows)  # that the moments have seen
             self._engine.restore(found.tensors, updates)
         return rows
-
-    def _history(self, steps: int) -> str:
-        """Identifies what shaped the weights after some steps."""
-        rates = [learning_rate_of(self._stage, step) for step in range(steps)]
-        return digest([self._task.origin, rates])
 
     def load(self, steps: range) -> Generator[list[Batch], None, None]:
         """The batches of each step. Only GPUs are so fast that other processes should prepare them."""

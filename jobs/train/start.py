@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import atexit
+import shutil
 from collections.abc import Callable, Sequence
 from dataclasses import replace
+from tempfile import mkdtemp
 from typing import Any
 
 import torch
@@ -154,22 +157,31 @@ def export(
         start: makes the model that the training starts from; checkpoints lack what it does not train.
 
     Returns:
-        Its folder, below that of the training.
+        Its folder, below that of the training. If that cannot be written, a temporary one, which is removed
+        when the process ends.
 
     Raises:
         UserError: there is no such checkpoint.
     """
     folder = storage.join(spec.output, f"exports/step-{'-'.join(f'{step:08d}' for step in steps)}")
-    if find_manifest(folder) is None:
-        saved, model = read_checkpoints(spec.output, steps), start(spec)
-        overwrite(model, saved)
-        output = Output(folder)
-        with storage.temporary_folder(folder) as local:
-            model.save_pretrained(local)
-            files = tuple(publish_folder(output, local))
-        output.commit(
-            Manifest(
-                asset=spec.asset, partition=None, fingerprint=spec.fingerprint, files=files, counts=Counts()
-            )
-        )
+    if find_manifest(folder) is not None:
+        return folder
+    model = start(spec)
+    overwrite(model, read_checkpoints(spec.output, steps, config=model.config))
+    try:
+        return _publish_model(model, spec, folder)
+    except (OSError, UserError):  # the home is read-only, or full
+        temporary = mkdtemp(prefix="nextscale-")
+        atexit.register(shutil.rmtree, temporary, ignore_errors=True)
+        return _publish_model(model, spec, temporary)
+
+
+def _publish_model(model: NextScaleTransformer, spec: JobSpec[Any], folder: str) -> str:
+    output = Output(folder)
+    with storage.temporary_folder(folder) as local:
+        model.save_pretrained(local)
+        files = tuple(publish_folder(output, local))
+    output.commit(
+        Manifest(asset=spec.asset, partition=None, fingerprint=spec.fingerprint, files=files, counts=Counts())
+    )
     return folder

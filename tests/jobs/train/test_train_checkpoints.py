@@ -150,7 +150,7 @@ def test_without_a_readable_checkpoint_training_begins_anew(root: str) -> None:
     output = f"{root}/run"
     save(output, 2)
     storage.publish_bytes(place(output, 2, "rank-00000.json"), b'{"workers": 1}')
-    storage.publish_bytes(place(output, 4, "finished.json"), b"{}")  # of earlier versions
+    storage.publish_bytes(place(output, 4, "metrics.parquet"), b"")
     saved, said = load(output)
     assert saved is None
     assert len(said) == 2

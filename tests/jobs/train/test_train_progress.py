@@ -47,9 +47,10 @@ def output() -> Iterator[str]:
 
 def save(output: str, step: int, processes: int, finished: int) -> None:
     """The receipts of a checkpoint, of which some processes may not have written theirs."""
+    receipt = {"history": "", "processes": processes, "metrics": "", "sha256": {}}
     for rank in range(finished):
         uri = storage.join(output, "checkpoints", f"step-{step:08d}", f"rank-{rank:05d}.json")
-        storage.publish_bytes(uri, json.dumps({"processes": processes}).encode())
+        storage.publish_bytes(uri, json.dumps(receipt).encode())
 
 
 def reaches(output: str, step: int) -> Standing:

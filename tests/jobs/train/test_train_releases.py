@@ -1,0 +1,245 @@
+"""Checkpoints of other releases: those of 0.1.0 are read, continued and kept; newer ones are refused."""
+
+from __future__ import annotations
+
+import json
+import os
+import shutil
+from dataclasses import replace
+from pathlib import Path
+
+import numpy as np
+import pyarrow as pa
+import pytest
+import torch
+from safetensors.torch import load_file
+from torch import nn
+
+from nextscale.infra import storage
+from nextscale.infra.catalogue import Counts
+from nextscale.infra.errors import UserError
+from nextscale.infra.job import JobSpec
+from nextscale.infra.manifest import Manifest, Output, digest, table_bytes
+from nextscale.jobs.models.load import load_transformer
+from nextscale.jobs.train.checkpoints import Checkpoints, finished_steps, read_checkpoint
+from nextscale.jobs.train.loader import PackOrder
+from nextscale.jobs.train.loop import shared_checkpoints, sharing_task
+from nextscale.jobs.train.moments import moments
+from nextscale.jobs.train.progress import read_standing, shown_progress
+from nextscale.jobs.train.settings import Stage
+from nextscale.jobs.train.start import export
+from nextscale.jobs.train.world import ALONE
+from nextscale.model.transformer.config import TransformerConfig
+from nextscale.model.transformer.model import NextScaleTransformer
+
+RELEASE = Path(__file__).with_name("release_0_1_0")
+STEP = "checkpoints/step-00000002"
+
+
+def old_run(tmp_path, name="zero3"):
+    """The folder of a half-finished training of 0.1.0, its configuration, and what its checkpoint holds."""
+    run = tmp_path / "stage" / "run"
+    shutil.copytree(RELEASE / name / "checkpoints", run / "checkpoints")
+    return run, TransformerConfig.load(RELEASE / name), load_file(RELEASE / name / "expected.safetensors")
+
+
+def equal(found, expected):
+    return found.keys() == expected.keys() and all(torch.equal(found[n], expected[n]) for n in expected)
+
+
+def files(folder):
+    return {path: path.read_bytes() for path in folder.rglob("*") if path.is_file()}
+
+
+def newest(run, config=None):
+    return Checkpoints(str(run), ALONE, str).load_newest(99, config)
+
+
+def save(run, *steps):
+    with Checkpoints(str(run), ALONE, str) as checkpoints:
+        for step in steps:
+            checkpoints.save(step, [("weight", torch.ones(1))], pa.table({"step": range(step)}))
+
+
+def spec_of(run, **fields):
+    stage = Stage(level="any", steps=1, learning_rate=1, packing={"max_tokens": 64})
+    return JobSpec(asset="training/first", fingerprint="f", output=str(run), settings=stage, **fields)
+
+
+@pytest.mark.parametrize("name", ["zero1", "zero2", "zero3", "zero3-new"])
+def test_shards_give_exactly_the_weights_and_moments_that_deepspeed_gathered(tmp_path, name):
+    run, config, expected = old_run(tmp_path, name)
+    assert finished_steps(str(run)) == [2]
+    assert read_standing(str(run)).step == 2
+    for saved in (read_checkpoint(str(run), 2, config=config), newest(run, config)):
+        assert equal(saved.tensors, expected)
+        assert saved.metrics["step"].to_pylist() == [1, 2]
+    with pytest.raises(UserError, match="those of another model"):
+        newest(run, replace(config, codebook_size=9))
+
+
+def test_a_finished_training_in_a_bucket_needs_no_configuration(s3_root):
+    source, output = RELEASE / "zero2", Output(f"{s3_root}/stage/run")
+    for path, data in files(source / "checkpoints").items():
+        output.publish(str(path.relative_to(source)), data)
+    config = output.publish("model/config.json", (source / "config.json").read_bytes())
+    output.commit(Manifest(asset="a", partition=None, fingerprint="f", files=(config,), counts=Counts()))
+    assert equal(read_checkpoint(output.uri, 2).tensors, load_file(source / "expected.safetensors"))
+
+
+def trained(module, *optimizers):
+    """The optimizers' states after a step in which the last weight has no gradient."""
+    sum(weight.square().sum() for weight in list(module.parameters())[:-1] if weight.requires_grad).backward()
+    for optimizer in optimizers:
+        optimizer.step()
+    return [optimizer.state_dict() for optimizer in optimizers]
+
+
+def with_state(run, state):
+    """A checkpoint as 0.1.0 wrote it for the tokenizer and the semantic encoder."""
+    folder = run / STEP
+    folder.mkdir(parents=True)
+    torch.save(state, folder / "rank-00000.pt")
+    (folder / "metrics.parquet").write_bytes(table_bytes(pa.table({"step": [1, 2]})))
+    (folder / "finished.json").write_text('{"workers": 2}')
+    return run
+
+
+@pytest.mark.parametrize("decoder_alone", [False, True])
+def test_a_tokenizer_keeps_its_discriminator_average_and_moments(tmp_path, decoder_alone):
+    parts = {name: nn.Conv2d(2, 3, 2) for name in ("pixel_encoder", "pixel_decoder", "quantizer")}
+    tokenizer = nn.ModuleDict(parts).to(memory_format=torch.channels_last).requires_grad_(not decoder_alone)
+    tokenizer.pixel_decoder.requires_grad_(True)
+    tokenizer.register_buffer("code_use", torch.arange(4))
+    judge, average = nn.Linear(2, 2), torch.optim.swa_utils.AveragedModel(tokenizer)
+    learning = nn.ModuleDict({"tokenizer": tokenizer, "discriminator": judge, "average": average})
+    state, expected = {name: part.state_dict() for name, part in learning.items()}, learning.state_dict()
+    for key, part in {"optimizer": tokenizer, "discriminator_optimizer": judge}.items():
+        optimizer = torch.optim.Adam([weight for weight in part.parameters() if weight.requires_grad])
+        (state[key],) = trained(part, optimizer)
+        expected |= moments(learning, optimizer)
+    assert equal(newest(with_state(tmp_path / "run", state)).tensors, expected)
+
+
+def test_a_semantic_encoder_keeps_the_moments_of_both_optimizers(tmp_path):
+    table, linear = nn.Embedding(3, 2), nn.Linear(2, 2)
+    encoder = nn.ModuleDict({"token_embedding": table, "head": linear})
+    muon, adam = torch.optim.Muon([linear.weight]), torch.optim.AdamW([table.weight, linear.bias])
+    state = {"encoder": encoder.state_dict(), "optimizers": trained(encoder, muon, adam)}
+    expected = {**encoder.state_dict(), **dict(moments(encoder, muon)), **dict(moments(encoder, adam))}
+    assert equal(newest(with_state(tmp_path / "run", state)).tensors, expected)
+
+
+class Planted:
+    def __init__(self, path):
+        self.path = str(path)
+
+    def __reduce__(self):
+        return os.mkdir, (self.path,)
+
+
+def test_a_pickled_object_is_refused_and_not_run(tmp_path):
+    run = with_state(tmp_path / "run", {"encoder": Planted(tmp_path / "planted")})
+    with pytest.raises(UserError, match="holds pickled objects"):
+        newest(run)
+    assert not (tmp_path / "planted").exists()
+
+
+def flip_a_weight(file):
+    data = file.read_bytes()
+    weights = torch.load(file, weights_only=True)["fp32_flat_groups"][0].detach().numpy().tobytes()
+    file.write_bytes(data.replace(weights, weights[::-1]))
+
+
+@pytest.mark.parametrize("damage", [Path.unlink, lambda file: os.truncate(file, 999), flip_a_weight])
+def test_a_damaged_checkpoint_of_0_1_0_stops_the_training_and_stays(tmp_path, damage):
+    run, config, _ = old_run(tmp_path)
+    damage(run / STEP / "rank-00001.pt")
+    before = files(run)
+    with pytest.raises(UserError, match=r"cannot be read \(rank-00001.pt is missing or damaged\)"):
+        newest(run, config)
+    assert files(run) == before
+
+
+def test_later_checkpoints_come_and_go_beside_those_of_0_1_0(tmp_path):
+    run, config, expected = old_run(tmp_path)
+    killed = run / "checkpoints/step-00000004"  # while 0.1.0 wrote it
+    killed.mkdir()
+    shutil.copy(run / STEP / "rank-00000.pt", killed)
+    before = files(run)
+    assert equal(newest(run, config).tensors, expected)
+    save(run, 4, 6, 8, 10)
+    assert finished_steps(str(run)) == [2, 8, 10]
+    assert len(newest(run).metrics) == 10
+    assert before.items() <= files(run).items()
+    assert newest(run.with_name("other")) is not None  # today's are shared with the same history
+    shutil.rmtree(run / "checkpoints/step-00000008")
+    shutil.rmtree(run / "checkpoints/step-00000010")
+    assert newest(run.with_name("other"), config) is None  # those of 0.1.0 have none
+
+
+def test_where_0_1_0_wrote_over_a_checkpoint_its_own_is_used(tmp_path):
+    save(tmp_path / "stage/run", 2)
+    shutil.copytree(RELEASE / "zero1/checkpoints", tmp_path / "stage/run/checkpoints", dirs_exist_ok=True)
+    saved = newest(tmp_path / "stage/run", TransformerConfig.load(RELEASE / "zero1"))
+    assert equal(saved.tensors, load_file(RELEASE / "zero1/expected.safetensors"))
+
+
+def test_a_training_of_0_1_0_reads_the_rest_of_its_epoch():
+    def read(order):
+        return [order.slots(step, 0)[0].pack for step in range(9)]
+
+    shuffled = np.random.default_rng([3, 0]).permutation(9).tolist()
+    assert read(PackOrder(9, 1, 1, 3, permuted=True)) == shuffled != read(PackOrder(9, 1, 1, 3))
+
+
+@pytest.mark.parametrize("is_writable", [True, False])
+def test_a_step_is_exported_also_where_nothing_can_be_written(tmp_path, is_writable):
+    run, config, expected = old_run(tmp_path, "zero3-new")
+    if not is_writable:
+        (run / "exports").touch()  # permissions would not stop root
+    start = NextScaleTransformer(config)
+    frozen = start.lm_head.weight.clone()
+    folder = export(spec_of(run), [2], lambda _: start)
+    assert folder.startswith(str(run)) == is_writable
+    model = load_transformer(folder)
+    assert equal(model.new_parameters(), {name: w for name, w in expected.items() if "/" not in name})
+    assert torch.equal(model.lm_head.weight, frozen)
+
+
+def as_newer(file):
+    file.write_text(json.dumps({"format": 99, "written": "otherwise"}))
+
+
+def test_a_checkpoint_of_a_newer_release_is_refused_and_stays(tmp_path):
+    run = tmp_path / "run"
+    save(run, 2, 4)
+    as_newer(run / "checkpoints/step-00000004/rank-00000.json")
+    before = files(run)
+    for read in (newest, finished_steps, read_standing, lambda run: read_checkpoint(run, 4)):
+        with pytest.raises(UserError, match=r"checkpoint has format 99.*Upgrade nextscale$"):
+            read(str(run))
+    assert len(newest(tmp_path / "other").metrics) == 2
+    save(run, 6, 8, 10)
+    assert before.items() <= files(run).items()
+
+
+def test_the_progress_of_a_newer_release_is_not_overwritten(tmp_path):
+    as_newer(tmp_path / "progress.json")
+    with pytest.raises(UserError, match=r"Upgrade nextscale$"), shown_progress(str(tmp_path)):
+        pass
+    assert json.loads((tmp_path / "progress.json").read_text())["format"] == 99
+
+
+def test_a_longer_run_continues_the_checkpoints_of_the_earlier_versions_that_it_names(tmp_path):
+    def checkpoints(name, **fields):
+        task = sharing_task(spec_of(tmp_path / name, **fields), {"size": 1})
+        return shared_checkpoints(task, ALONE, lambda step: step / 4, lambda _: False)
+
+    with checkpoints("short", version="3") as short:
+        short.save(2, [("weight", torch.ones(1))], pa.table({"step": [1, 2]}))
+    assert checkpoints("long", version="5", earlier_versions=("3", "4")).load_newest(9) is not None
+    assert checkpoints("long", version="5", earlier_versions=("4",)).load_newest(9) is None
+    origin = digest({"version": "3", "seed": 0, "settings": {"size": 1}, "inputs": {}})  # as in 0.1.1
+    receipt = json.loads(storage.read_bytes(f"{tmp_path}/short/{STEP}/rank-00000.json"))
+    assert receipt["history"] == digest([origin, [0.0, 0.25]])
