@@ -37,8 +37,8 @@ class _Changes:
     defaults: Mapping[str, Any]
     """By path, the value that a recipe of this format means if it leaves the key out. A group with `?`
     may be left out, too."""
-    repairs: tuple[Callable[[Any], Any], ...] = ()
-    """Rewrite values that this format allowed and the next refuses."""
+    rewrites: tuple[Callable[[Any], Any], ...] = ()
+    """For what a default cannot say, such as values that the next format refuses."""
 
 
 def _numbers_as_in_yaml(values: Any) -> Any:
@@ -71,6 +71,19 @@ def _without_idle_repeats(values: Any) -> Any:
     return _mapped(values, "stages.*", of_stage)
 
 
+def _with_first_generator(values: Any) -> Any:
+    """The generated sources of format 1 have other records, under the same names."""
+
+    def of_source(source: Any) -> Any:
+        kind = source.get("kind") if isinstance(source, dict) else getattr(source, "kind", None)
+        is_generated = kind in ("scenes", "scene_edits", "scene_albums", "scene_texts")
+        return _with_default(source, ["generator"], 1) if is_generated else source
+
+    for path in _SOURCES:
+        values = _mapped(values, path, of_source)
+    return values
+
+
 _CHANGES = {
     1: _Changes(
         defaults={
@@ -78,8 +91,9 @@ _CHANGES = {
             "curation?.t2i?.across_drops": False,
             "model.context_mode": "shifted",
             "stages.*.packing.held_out": 0.0,
+            "stages.*.decay_embeddings": True,
         },
-        repairs=(_numbers_as_in_yaml, _without_idle_repeats),
+        rewrites=(_numbers_as_in_yaml, _without_idle_repeats, _with_first_generator),
     ),
 }
 
@@ -195,8 +209,8 @@ def _old_spellings(values: Any) -> list[tuple[str, str, str]]:
 
 def _as_meant(values: Any, number: int) -> Any:
     for changes in (_CHANGES[one] for one in range(number, FORMAT)):
-        for repair in changes.repairs:
-            values = repair(values)
+        for rewrite in changes.rewrites:
+            values = rewrite(values)
         for path, default in changes.defaults.items():
             values = _with_default(values, path.split("."), default)
     return values

@@ -12,11 +12,11 @@ from itertools import product
 
 from pydantic import BaseModel, ConfigDict
 
-from nextscale.jobs.scenes.captions import caption
+from nextscale.jobs.scenes.captions import Captions, caption
 from nextscale.jobs.scenes.draw import draw, png_bytes
 from nextscale.jobs.scenes.sample import Sample
 from nextscale.jobs.scenes.truth import Clause, Truth, truth_of
-from nextscale.jobs.scenes.world import COLORS, KINDS, SIZES, Scene, random_for, sample_scene
+from nextscale.jobs.scenes.world import COLORS, KINDS, SIZES, Scene, Scenes, random_for, sample_scene
 
 MAX_PICTURES = 13
 """Limit for one album: each picture takes up to three looks that no other picture of the album has."""
@@ -70,7 +70,7 @@ def sample_album(seed: int, number: int, pictures: int) -> Album:
     return Album(looks[0], rng.choice(list(SIZES)), tuple(looks[1:]), frozenset(strangers))
 
 
-def album_scene(seed: int, index: int, pictures: int) -> tuple[Scene, Album]:
+def album_scene(seed: int, index: int, pictures: int, scenes: Scenes = sample_scene) -> tuple[Scene, Album]:
     """Scene number `index`, where every `pictures` scenes in a row form an album."""
     number, position = divmod(index, pictures)
     album = sample_album(seed, number, pictures)
@@ -79,7 +79,7 @@ def album_scene(seed: int, index: int, pictures: int) -> tuple[Scene, Album]:
     # Only the first picture with the subject may show it alone.
     fewest = 1 if position == min(set(range(pictures)) - album.strangers) else 2
     while True:
-        layout = sample_scene(rng.getrandbits(31), 0)  # places and sizes of shapes, as in any scene
+        layout = scenes(rng.getrandbits(31), 0)  # places and sizes of shapes, as in any scene
         if position in album.strangers:
             if len(layout.shapes) <= len(looks):
                 break
@@ -95,10 +95,17 @@ def album_scene(seed: int, index: int, pictures: int) -> tuple[Scene, Album]:
     return replace(layout, shapes=tuple(shapes)), album
 
 
-def make_album_sample(seed: int, index: int, pictures: int, size: int) -> Sample:
+def make_album_sample(
+    seed: int,
+    index: int,
+    pictures: int,
+    size: int,
+    scenes: Scenes = sample_scene,
+    captions: Captions = caption,
+) -> Sample:
     """Record number `index`, size x size pixels; its truth is an `AlbumTruth` as JSON."""
-    scene, album = album_scene(seed, index, pictures)
+    scene, album = album_scene(seed, index, pictures, scenes)
     kind, color = album.look
     truth = AlbumTruth(scene=truth_of(scene), subject=Clause(kind=kind, color=color, size=album.size))
     text = truth.model_dump_json(by_alias=True, exclude_none=True)
-    return Sample(png_bytes(draw(scene, size)), caption(scene, seed, index), text)
+    return Sample(png_bytes(draw(scene, size)), captions(scene, seed, index), text)

@@ -3,9 +3,13 @@
 from __future__ import annotations
 
 import random
+from collections.abc import Callable
 
 from nextscale.jobs.scenes.truth import Relation, groups_of, relation_between
 from nextscale.jobs.scenes.world import Scene, place_name, random_for
+
+Captions = Callable[[Scene, int, int], str]
+"""The caption of a scene for a seed and an index."""
 
 RELATION_WORDS: dict[Relation, tuple[str, ...]] = {
     "left of": ("left of", "to the left of"),

@@ -18,7 +18,7 @@ from nextscale.jobs.scenes.draw import draw, png_bytes
 from nextscale.jobs.scenes.editing import pictures, shapes
 from nextscale.jobs.scenes.editing.edit import SceneEdit
 from nextscale.jobs.scenes.truth import truth_of
-from nextscale.jobs.scenes.world import Scene, random_for, sample_scene
+from nextscale.jobs.scenes.world import Scene, Scenes, random_for, sample_scene
 from nextscale.jobs.sources.settings import EditTask
 
 ALWAYS_WRONG = ("nothing", "scene")
@@ -74,7 +74,9 @@ def sample_edit(seed: int, index: int, tasks: Mapping[EditTask, float] | None = 
     return next(edit for edit in edits if edit is not None)
 
 
-def make_edit(edit: SceneEdit, size: int, rng: random.Random, wrong: bool = False) -> EditSample:
+def make_edit(
+    edit: SceneEdit, size: int, rng: random.Random, wrong: bool = False, scenes: Scenes = sample_scene
+) -> EditSample:
     """Draw both pictures, size x size pixels; if `wrong`, the second does not follow the instruction."""
     way = rng.choice([*ALWAYS_WRONG, *edit.mistakes]) if wrong else None
     if way is None:
@@ -83,7 +85,7 @@ def make_edit(edit: SceneEdit, size: int, rng: random.Random, wrong: bool = Fals
         after = edit.picture_before(size)
     elif way == "scene":  # without any kind of shape that the result should have
         kinds = {shape.kind for shape in edit.after.shapes}
-        others = (sample_scene(rng.getrandbits(32), 0) for _ in itertools.count())
+        others = (scenes(rng.getrandbits(32), 0) for _ in itertools.count())
         after = draw(next(o for o in others if kinds.isdisjoint(shape.kind for shape in o.shapes)), size)
     else:
         after = draw(edit.mistakes[way], size)

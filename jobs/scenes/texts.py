@@ -13,7 +13,7 @@ from typing import Literal, get_args
 
 from nextscale.jobs.scenes.captions import RELATION_WORDS, listed, phrase
 from nextscale.jobs.scenes.truth import RELATIONS, groups_of, holds
-from nextscale.jobs.scenes.world import Scene, random_for, sample_scene
+from nextscale.jobs.scenes.world import Scene, Scenes, random_for, sample_scene
 
 Flaw = Literal["repeated", "rewritten", "short", "symbols", "repeated_lines", "numbers"]
 FLAWS: tuple[Flaw, ...] = get_args(Flaw)
@@ -32,7 +32,7 @@ class SceneText:
     flaw: Flaw | None
 
 
-def write_text(seed: int, index: int) -> SceneText:
+def write_text(seed: int, index: int, scenes: Scenes = sample_scene) -> SceneText:
     """Text number `index` of a seed. One in ten is flawed; a repeated one copies an earlier text."""
     rng = random_for("text flaw", seed, index)
     flaw = rng.choice(FLAWS) if rng.random() < FLAWED_SHARE else None
@@ -41,12 +41,12 @@ def write_text(seed: int, index: int) -> SceneText:
         sound = (n for n in earlier if random_for("text flaw", seed, n).random() >= FLAWED_SHARE)
         original = next(sound, None)
         if original is None:
-            return SceneText(_sound(seed, index), None)
-        text = _sound(seed, original)
+            return SceneText(_sound(seed, index, scenes), None)
+        text = _sound(seed, original, scenes)
         if flaw == "rewritten":
             text += " This was written down again by somebody else."
         return SceneText(text, flaw)
-    text = _sound(seed, index)
+    text = _sound(seed, index, scenes)
     if flaw == "short":
         text = text.split(".")[0] + "."
     elif flaw == "symbols":
@@ -58,11 +58,11 @@ def write_text(seed: int, index: int) -> SceneText:
     return SceneText(text, flaw)
 
 
-def _sound(seed: int, index: int) -> str:
+def _sound(seed: int, index: int, scenes: Scenes) -> str:
     """Describe several scenes, each in a paragraph of true sentences."""
     rng = random_for("text", seed, index)
-    scenes = [sample_scene(seed, 10 * index + number) for number in range(rng.choice((3, 4)))]
-    return "\n".join(_paragraph(rng, scene) for scene in scenes)
+    shown = [scenes(seed, 10 * index + number) for number in range(rng.choice((3, 4)))]
+    return "\n".join(_paragraph(rng, scene) for scene in shown)
 
 
 def _paragraph(rng: random.Random, scene: Scene) -> str:

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import math
 import random
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field, replace
 
 RGB = tuple[int, int, int]
@@ -73,6 +73,10 @@ class Scene:
     background: str
     grouped: bool = field(default=False, repr=False)
     """Whether its shapes are arranged as two groups, one on each side."""
+
+
+Scenes = Callable[[int, int], Scene]
+"""A generator: the scene for a seed and an index."""
 
 
 def place_name(x: float, y: float) -> str:

@@ -8,6 +8,7 @@ from itertools import count
 
 from nextscale.infra.manifest import digest
 from nextscale.infra.storage import FileInfo
+from nextscale.jobs.scenes.world import Scenes
 from nextscale.jobs.sources import EditRecord, Record, TextRecord, VideoRecord
 from nextscale.jobs.sources.settings import (
     DrawnForTests,
@@ -23,7 +24,7 @@ from nextscale.jobs.sources.values import canonical
 WANTED = "scenes"
 
 VERSION = "2"
-"""Raise it if equal seeds give other records than before, so that existing homes draw them anew."""
+"""Of today's generator. Equal seeds must always give equal records; others need another `generator`."""
 
 CARELESS = "careless"
 """This subset has a fifth of the edits and four fifths of the wrong ones, as far as they fit.
@@ -48,7 +49,7 @@ def list_shards(source: AnyScenes, _files: Sequence[FileInfo]) -> list[Shard]:
     size = source.shard_records
     if isinstance(source, SceneAlbumsSource):
         size = max(1, size // source.album_pictures) * source.album_pictures
-    world = FileInfo(_world(source), 0, VERSION)
+    world = FileInfo(_world(source), 0, "" if source.generator == 1 else VERSION)
     counted = not isinstance(source, SceneVideosSource)
     return [
         Shard(f"{number:06d}", (world,), min(size, source.count - start) if counted else 0, start)
@@ -61,27 +62,39 @@ def read(
 ) -> Iterator[Record | EditRecord | VideoRecord | TextRecord]:
     """Draw the records of a shard; only those in `wanted`, if given. The group of a picture is its album."""
     # Imported here: discovery lists records without drawing any.
+    from nextscale.jobs.scenes import _first
     from nextscale.jobs.scenes.albums import make_album_sample
+    from nextscale.jobs.scenes.captions import caption
     from nextscale.jobs.scenes.sample import make_sample
     from nextscale.jobs.scenes.texts import write_text
+    from nextscale.jobs.scenes.world import sample_scene
 
+    is_first = source.generator == 1
+    scenes = _first.sample_scene if is_first else sample_scene
+    captions = _first.caption if is_first else caption
     records = shard.records or min(source.shard_records, source.count - shard.start)
     for index in range(shard.start, shard.start + records):
         place = f"{shard.files[0].uri}#{index:09d}"
         if wanted is not None and place not in wanted:
             continue
         if isinstance(source, SceneTextsSource):
-            yield TextRecord(place, write_text(source.seed, index).text)
+            yield TextRecord(place, write_text(source.seed, index, scenes).text)
         elif isinstance(source, SceneEditsSource):
-            yield _draw_edit(place, index, source)
+            yield _draw_edit(place, index, source, scenes)
         elif isinstance(source, SceneVideosSource):
             yield _draw_video(place, index, source)
         elif isinstance(source, SceneAlbumsSource):
-            sample = make_album_sample(source.seed, index, source.album_pictures, source.size)
+            sample = make_album_sample(
+                source.seed, index, source.album_pictures, source.size, scenes, captions
+            )
             group = f"{_world(source)}/{index // source.album_pictures:08d}"
             yield Record(place, sample.png, sample.caption, truth=sample.truth, group=group)
         else:
-            sample = make_sample(_seed(source, index), index, source.size, source.groups or 0)
+            sample = (
+                _first.make_sample(source.seed, index, source.size)
+                if is_first
+                else make_sample(_seed(source, index), index, source.size, source.groups or 0)
+            )
             yield Record(place, sample.png, sample.caption, truth=sample.truth)
 
 
@@ -91,16 +104,20 @@ def wrong_shares(wrong: float) -> tuple[float, float]:
     return careless, (wrong - _CARELESS_SHARE * careless) / (1 - _CARELESS_SHARE)
 
 
-def _draw_edit(place: str, index: int, source: SceneEditsSource) -> EditRecord:
+def _draw_edit(place: str, index: int, source: SceneEditsSource, scenes: Scenes) -> EditRecord:
     from nextscale.jobs.curate.edit.settings import TASKS
+    from nextscale.jobs.scenes import _first
     from nextscale.jobs.scenes.edits import make_edit, sample_edit
     from nextscale.jobs.scenes.world import random_for
 
     rng = random_for("careless", source.seed, index)
     careless = rng.random() < _CARELESS_SHARE
     wrong = rng.random() < wrong_shares(source.wrong)[0 if careless else 1]
-    edit = sample_edit(_seed(source, index), index, source.tasks)
-    sample = make_edit(edit, source.size, rng, wrong)
+    seed = _seed(source, index)
+    edit = (
+        _first.sample_edit(seed, index) if source.generator == 1 else sample_edit(seed, index, source.tasks)
+    )
+    sample = make_edit(edit, source.size, rng, wrong, scenes)
     return EditRecord(
         place,
         (sample.before,),

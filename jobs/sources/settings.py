@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Annotated, Any, Generic, Literal, TypeVar
+from typing import Annotated, Any, Generic, Literal, Self, TypeVar
 
 from pydantic import Field, PositiveFloat, model_validator
 
@@ -125,7 +125,19 @@ class TextJsonlSource(Listed):
 # The embedded world --------------------------------------------------------------------------
 
 
-class Drawn(Section):
+class _Generated(Section):
+    generator: int = Field(default=2, ge=1, le=2, exclude_if=lambda number: number == 2)
+    """1: the records of release 0.1.0, which has other scenes under the same names."""
+
+    @model_validator(mode="after")
+    def _generator_has_options(self) -> Self:
+        later = [name for name in ("hold_out", "groups", "tasks") if getattr(self, name, None)]
+        if self.generator == 1 and (later or isinstance(self, SceneVideosSource)):
+            raise ValueError(f"{later[0] if later else 'scene_videos'} needs `generator: 2`")
+        return self
+
+
+class Drawn(_Generated):
     """A source that is generated from a seed instead of read."""
 
     count: int = Field(ge=1)
@@ -177,7 +189,7 @@ class SceneVideosSource(DrawnForTests):
     """`object`: in each, one shape moves on a plain background, before a still camera; null: every motion."""
 
 
-class SceneTextsSource(Section):
+class SceneTextsSource(_Generated):
     """Short texts about shapes, generated from a seed; some are repeated or worthless on purpose."""
 
     kind: Literal["scene_texts"] = "scene_texts"

@@ -87,6 +87,7 @@ def start_engine(
     new_rate: float = 1.0,
     offload: bool = False,
     loss: Loss | None = None,
+    decay_embeddings: bool = False,
 ) -> Engine:
     """Prepare a transformer for training.
 
@@ -95,14 +96,15 @@ def start_engine(
         world: this process and its peers.
         zero_stage: what DeepSpeed shards: moments (1), gradients (2), weights (3). None does without it: a
             single process on a CPU is faster by itself.
-        weight_decay: for matrices, but not for embeddings.
+        weight_decay: for matrices.
         batches: how many batches each process has in every step.
         dtype: what DeepSpeed computes in: fp32 or bf16.
         new_rate: learning rate of the weights added for images, relative to that of the others.
         offload: whether DeepSpeed keeps fp32 weights and moments in the CPU's memory, and updates them there.
         loss: what to minimise, given the model and a batch; None: the loss of packs.
+        decay_embeddings: whether `weight_decay` also applies to embeddings.
     """
-    groups = _parameter_groups(model, weight_decay, new_rate)
+    groups = _parameter_groups(model, weight_decay, new_rate, decay_embeddings)
     if zero_stage is None:
         return _LocalEngine(model, groups, loss)
     return _ZeroEngine(model, groups, world, zero_stage, batches, dtype, offload, loss)
@@ -347,14 +349,14 @@ def _trainable(model: nn.Module) -> dict[str, nn.Parameter]:
 
 
 def _parameter_groups(
-    model: NextScaleTransformer, weight_decay: float, new_rate: float
+    model: NextScaleTransformer, weight_decay: float, new_rate: float, decay_embeddings: bool
 ) -> list[dict[str, Any]]:
     """Trainable parameters by weight decay and relative learning rate."""
     embeddings = {module.weight for module in model.modules() if isinstance(module, nn.Embedding)}
     new = model.new_parameters()
     groups: dict[tuple[float, float], list[nn.Parameter]] = {}
     for name, parameter in _trainable(model).items():
-        decays = parameter.ndim >= 2 and parameter not in embeddings
+        decays = parameter.ndim >= 2 and (decay_embeddings or parameter not in embeddings)
         kind = weight_decay if decays else 0.0, new_rate if name in new else 1.0
         groups.setdefault(kind, []).append(parameter)
     return [

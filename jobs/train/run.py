@@ -143,6 +143,7 @@ class _Trainer:
             dtype,
             new_rate,
             stage.offload_optimizer,
+            decay_embeddings=stage.decay_embeddings,
         )
         held_out = PackReader(task.inputs[f"packs/{task.settings.stage_name}"], held_out=True)
         self._held_out: list[Slot] = []

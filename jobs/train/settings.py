@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Collection
+from operator import not_
 from typing import Annotated, Literal, Self, get_args
 
 from pydantic import ConfigDict, Field, model_validator
@@ -78,7 +79,9 @@ class Stage(Section):
     """What changes after some steps, such as `{5000: {learning_rate: 5e-5}}` where the loss rose. Training
     continues from the last checkpoint before."""
     weight_decay: float = Field(default=0.05, ge=0)
-    """Of matrices; embeddings, norms and biases do not decay."""
+    """Of matrices; norms and biases do not decay."""
+    decay_embeddings: bool = Field(default=False, exclude_if=not_)
+    """Whether `weight_decay` also applies to embeddings."""
     caption_dropout: float = Field(default=0.1, ge=0, le=1)
     """Share of captions left out, for classifier-free guidance."""
     scale_reweight: float = Field(default=0.0, ge=0)

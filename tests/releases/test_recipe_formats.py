@@ -50,11 +50,12 @@ def meanings(recipe):
         recipe.device,
         recipe.curation.t2i.across_drops,
         stage.packing.held_out,
+        stage.decay_embeddings,
     )
 
 
-FIRST = (1, "shifted", "cpu", False, 0)
-SECOND = (2, "native", "auto", True, 0.02)
+FIRST = (1, "shifted", "cpu", False, 0, True)
+SECOND = (2, "native", "auto", True, 0.02, False)
 
 
 def is_within(part, whole):
@@ -85,7 +86,7 @@ def test_what_a_recipe_says_wins_over_its_format():
     recipe = read_recipe(
         str(UNSTATED), ["format=1", "stages.pretrain_256.packing.held_out=0.1", "device=cuda"]
     )
-    assert meanings(recipe) == (1, "shifted", "cuda", False, 0.1)
+    assert meanings(recipe) == (1, "shifted", "cuda", False, 0.1, True)
     assert recipe.stages["pretrain_512"].packing.held_out == 0, "although an anchor shares the group"
 
 

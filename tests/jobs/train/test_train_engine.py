@@ -90,6 +90,18 @@ def test_new_weights_have_their_own_rate_and_embeddings_do_not_decay(zero_stage:
     assert not moved[1.0]["model.embed_tokens.weight"][unused].any()
 
 
+def test_embeddings_decay_if_asked_to() -> None:
+    model, name = make_model().train(), "model.embed_tokens.weight"
+    before = model.state_dict()[name].clone()
+    batch = pack([[text(5), image()]], model.config)
+    with alone(lambda *_: None) as world:
+        engine = start_engine(model, world, None, 0.1, 1, decay_embeddings=True)
+        learn(engine, batch)
+        after = copied(engine)[name]
+    unused = sorted(set(range(TEXTS)) - set(batch.tokens_T.tolist()))
+    assert (after[unused].norm(dim=1) < before[unused].norm(dim=1)).all()
+
+
 @pytest.mark.parametrize(("zero_stage", "dtype", "offload"), ENGINES)
 def test_a_gradient_that_is_too_large_changes_nothing(
     zero_stage: int | None, dtype: torch.dtype, offload: bool

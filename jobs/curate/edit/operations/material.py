@@ -16,8 +16,8 @@ from nextscale.infra.document import Document, ImageSegment, TextSegment
 from nextscale.jobs.curate.edit.operations.names import Name, name_of
 from nextscale.jobs.curated import iter_unit
 from nextscale.jobs.images import DecodeError, decode, decode_rgba, picture_format
-from nextscale.jobs.scenes.draw import MAX_SIZE, MIN_SIZE
-from nextscale.jobs.scenes.sample import make_sample
+from nextscale.jobs.scenes import _first
+from nextscale.jobs.scenes.draw import MAX_SIZE, MIN_SIZE, draw, png_bytes
 from nextscale.jobs.scenes.world import Scene, sample_scene
 
 Kind = Literal["scene", "cutout", "picture"]
@@ -87,7 +87,8 @@ def _scene(source: str, segment: ImageSegment, data: bytes) -> Scene | None:
     seed, size, index = (int(text) for text in found.groups())
     if size != segment.width or not MIN_SIZE <= size <= MAX_SIZE:
         return None
-    return sample_scene(seed, index) if make_sample(seed, index, size).png == data else None
+    scenes = (generator(seed, index) for generator in (sample_scene, _first.sample_scene))
+    return next((scene for scene in scenes if png_bytes(draw(scene, size)) == data), None)
 
 
 def _opaque_share(data: bytes, max_pixels: int) -> float:

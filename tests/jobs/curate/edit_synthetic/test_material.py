@@ -14,6 +14,8 @@ from nextscale.infra.manifest import Output, read_table
 from nextscale.jobs.curate.edit.operations.material import Material, read_materials
 from nextscale.jobs.curate.edit.synthetic import make_unit
 from nextscale.jobs.images import DecodeError, decode, decode_rgba
+from nextscale.jobs.scenes import _first
+from nextscale.jobs.scenes.world import sample_scene
 from nextscale.jobs.units import Unit
 
 
@@ -27,6 +29,11 @@ def test_a_scene_is_one_only_with_its_own_bytes(tmp_path: Path) -> None:
     assert kind_of(tmp_path / "a", (document, media)).scene is not None
     other = curated("scenes:5/64#000000003", "a red circle", encode(photo(1, 64, 64)), (64, 64))
     assert kind_of(tmp_path / "b", other).kind == "picture"
+
+
+def test_a_scene_of_the_first_generator_is_one_too(tmp_path: Path) -> None:
+    first = curated("scenes:5/64#000000004", "a shape", _first.make_sample(5, 4, 64).png, (64, 64))
+    assert kind_of(tmp_path, first).scene == _first.sample_scene(5, 4) != sample_scene(5, 4)
 
 
 def test_a_rounded_photo_is_no_cutout(tmp_path: Path) -> None:
