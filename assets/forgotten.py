@@ -11,9 +11,13 @@ from pydantic import BaseModel, ConfigDict, ValidationError
 
 from nextscale.infra import storage
 from nextscale.infra.errors import UserError
+from nextscale.infra.formats import require_json_format
 from nextscale.jobs.recipe import Recipe, SampleId
 
 LIST = "forgotten.json"
+
+_FORMAT = 1
+"""Not written while it is 1: release 0.1.1 refuses keys that it does not know."""
 
 
 class Forgotten(BaseModel):
@@ -42,8 +46,9 @@ def read_forgotten(home: str) -> dict[str, Forgotten]:
     uri = storage.join(home, LIST)
     if not storage.exists(uri):
         return {}
+    data = require_json_format(storage.read_bytes(uri), _FORMAT, "the list of forgotten documents", uri)
     try:
-        found = _List.model_validate_json(storage.read_bytes(uri))
+        found = _List.model_validate_json(data)
     except ValidationError as error:
         what = f"not a list of forgotten documents ({error.errors()[0]['msg']})"
         raise UserError(what, uri, "Restore the file; packs cannot be made without it") from error

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-from typing import Any
 
 from nextscale.infra.errors import UserError
 
@@ -29,15 +28,19 @@ def require_format(found: int, newest: int, what: str, where: str) -> None:
         raise NewerFormatError(problem, where, "Upgrade nextscale")
 
 
-def require_json_format(data: bytes, newest: int, what: str, where: str) -> None:
-    """`require_format` for the key `format` of a JSON object; a file without that key has format 1.
+def require_json_format(data: bytes, newest: int, what: str, where: str) -> bytes:
+    """`require_format` for the key `format` of a JSON object; without the key, it has the earliest format.
 
-    Call this before parsing the rest, which a later format may have changed. Malformed content passes, for
-    the caller's parser to report.
+    Call this before parsing the rest, which a later format may have changed.
+
+    Returns:
+        The content without that key. Malformed content passes unchanged, for the caller's parser to report.
     """
     try:
-        found: Any = json.loads(data)["format"]
-    except (ValueError, TypeError, KeyError, RecursionError):
-        return
-    if isinstance(found, int):
-        require_format(found, newest, what, where)
+        values = json.loads(data)
+    except (ValueError, RecursionError):
+        return data
+    if not isinstance(values, dict) or not isinstance(values.get("format"), int):
+        return data
+    require_format(values.pop("format"), newest, what, where)
+    return json.dumps(values).encode()

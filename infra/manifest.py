@@ -143,7 +143,7 @@ class Output:
         found = {}
         for file in storage.list_files(storage.join(self.uri, "units")):
             data = storage.find_bytes(file.uri) or b""
-            require_json_format(data, _RECEIPT_FORMAT, "the receipt", file.uri)
+            data = require_json_format(data, _RECEIPT_FORMAT, "the receipt", file.uri)
             with suppress(ValidationError):
                 receipt = Receipt.model_validate_json(data)
                 found[receipt.unit] = receipt

@@ -207,7 +207,7 @@ def check_format(schema: pa.Schema, uri: str) -> None:
 
 
 def read_format(schema: pa.Schema) -> int:
-    """The format of a file of tokens or packs."""
+    """The format of a Parquet file; 1 if it names none."""
     return int((schema.metadata or {}).get(FORMAT_KEY, b"1"))
 
 

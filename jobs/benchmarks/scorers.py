@@ -24,6 +24,7 @@ from pydantic import ValidationError
 
 from nextscale.infra import storage
 from nextscale.infra.errors import UserError
+from nextscale.infra.formats import require_json_format
 from nextscale.infra.job import JobSpec
 from nextscale.infra.manifest import digest
 from nextscale.infra.reporter import Reporter
@@ -48,6 +49,9 @@ _LIST_PACKAGES = """import importlib.metadata, json
 found = importlib.metadata.distributions()
 print(json.dumps({str(one.metadata["Name"]).lower().replace("_", "-"): one.version for one in found}))
 """
+
+_FORMAT = 1
+"""Of a stored answer. Not written while it is 1: release 0.1.1 would ask again if it saw an unknown key."""
 
 _NO_PART_OF_AN_ANSWER = {*SPEED_ONLY, "round", "attempts", "python"}
 
@@ -136,8 +140,9 @@ class _Store:
 
     def recall(self, query: Query) -> bool:
         if (uri := self.uri(query)) in self._stored:
+            data = require_json_format(storage.read_bytes(uri), _FORMAT, "the cached answer", uri)
             with suppress(ValidationError):
-                self.answers[uri] = Answer.model_validate_json(storage.read_bytes(uri))
+                self.answers[uri] = Answer.model_validate_json(data)
         return uri in self.answers
 
     def keep(self, query: Query, answer: Answer, version: str) -> None:

@@ -9,9 +9,13 @@ from __future__ import annotations
 from pydantic import BaseModel, ConfigDict
 
 from nextscale.infra import storage
+from nextscale.infra.formats import require_json_format
 from nextscale.infra.manifest import Receipt, digest
 from nextscale.jobs.sources.settings import PACE, Source, part_of
 from nextscale.jobs.sources.shards import Shard, contents
+
+_FORMAT = 1
+"""Not written while it is 1: release 0.1.1 refuses keys that it does not know."""
 
 
 class Pointer(BaseModel):
@@ -44,6 +48,7 @@ def read_pointer(uri: str) -> Pointer | None:
     """The pointer at a location, or None if it does not exist, or its files no longer do."""
     if not storage.exists(uri):
         return None
-    stored = Pointer.model_validate_json(storage.read_bytes(uri))
+    data = require_json_format(storage.read_bytes(uri), _FORMAT, "the cache entry", uri)
+    stored = Pointer.model_validate_json(data)
     pointer = stored.model_copy(update={"output": storage.follow(uri, stored.output)})
     return pointer if all(map(storage.exists, pointer.uris(""))) else None

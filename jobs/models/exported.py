@@ -24,6 +24,7 @@ from torch import Tensor
 from transformers import AutoTokenizer
 
 from nextscale.infra.errors import UserError
+from nextscale.infra.formats import require_json_format
 from nextscale.infra.section import Section, Weights, is_none
 from nextscale.infra.text import decode_text
 from nextscale.jobs.diffusion.settings import Refinement
@@ -34,6 +35,9 @@ from nextscale.jobs.places import find_weights, is_own_path
 from nextscale.jobs.words import fold, words
 
 SETTINGS = "generate.json"
+
+_FORMAT = 1
+"""Not written while it is 1: release 0.1.1 refuses keys that it does not know."""
 
 OWN_TEXT = "text"
 """The folder with the text tokenizer, if it was a local one."""
@@ -106,10 +110,11 @@ def read_exported(folder: str) -> Exported:
     """The settings of an exported model, with its own text tokenizer as a path.
 
     Raises:
-        UserError: they are damaged.
+        UserError: they are damaged, or from a newer release.
     """
     try:
-        found = Exported.model_validate_json(decode_text((Path(folder) / SETTINGS).read_bytes()))
+        data = decode_text((Path(folder) / SETTINGS).read_bytes()).encode()
+        found = Exported.model_validate_json(require_json_format(data, _FORMAT, "the model", folder))
     except (OSError, ValueError) as error:
         invalid = error.errors()[0] if isinstance(error, ValidationError) else None
         why = f"{'.'.join(map(str, invalid['loc']))}: {invalid['msg']}" if invalid else error

@@ -12,9 +12,11 @@ from huggingface_hub import snapshot_download
 
 from nextscale.infra import storage
 from nextscale.infra.errors import UserError
+from nextscale.infra.formats import require_json_format
 from nextscale.infra.manifest import Output, find_manifest, read_manifest
 from nextscale.jobs.models.settings import Model
 from nextscale.jobs.places import BUILTIN, content_of, find_weights
+from nextscale.model._format import FORMAT
 from nextscale.model.text import TextTokenizer, load_text_tokenizer
 from nextscale.model.tokenizer import ImageTokenizer, TokenizerConfig
 from nextscale.model.transformer.config import TransformerConfig
@@ -50,7 +52,19 @@ def model_folder(output: str, suffix: str = "") -> Iterator[Path]:
         if changed := Output(place).changed(files):
             what = f"the model cannot be read ({', '.join(changed)} missing or damaged)"
             raise UserError(what, output, REBUILD)
+        require_model_format(Path(place) / parents[0], output)
         yield Path(place) / parents[0]
+
+
+def require_model_format(folder: Path, name: str) -> None:
+    """Refuse a model of a newer release, before a loader takes it for damaged; `name` is for the error.
+
+    Raises:
+        UserError: says to upgrade.
+    """
+    for path in (folder / _CONFIG, folder / "text.json"):
+        if path.is_file():
+            require_json_format(path.read_bytes(), FORMAT, "the model", name)
 
 
 @contextmanager
@@ -59,6 +73,7 @@ def published_folder(name: str) -> Iterator[str]:
     if name.startswith(BUILTIN):
         yield str(find_weights(name))
     elif find_manifest(name) is None:
+        require_model_format(Path(name), name)
         yield name
     else:
         with model_folder(name) as folder:
@@ -124,10 +139,12 @@ def _downloaded(name: str) -> str:
     if Path(name).is_dir():
         return name
     try:
-        return snapshot_download(name, allow_patterns=["*.json", "*.safetensors"])
+        folder = snapshot_download(name, allow_patterns=["*.json", "*.safetensors"])
     except (OSError, ValueError) as error:  # a wrong name is a ValueError
         fix = "Give a folder with a model, or its name on Hugging Face"
         raise UserError(f"there is no such model ({type(error).__name__})", name, fix) from error
+    require_model_format(Path(folder), name)
+    return folder
 
 
 MOST_PADDED = 1.1

@@ -22,11 +22,13 @@ from PIL import Image
 
 from nextscale.infra import storage
 from nextscale.infra.errors import UserError
+from nextscale.infra.formats import require_format
 from nextscale.infra.manifest import Output
 from nextscale.jobs.generate import Ask, Generator, of_images, sample_seeds
 from nextscale.jobs.reinforce.prompts import Prompt, open_picture
 from nextscale.jobs.reinforce.rewards import Score, missing
 from nextscale.jobs.reinforce.settings import Reinforcement
+from nextscale.jobs.schemas import read_format
 from nextscale.jobs.train.publish import REWARD
 from nextscale.jobs.written import images
 from nextscale.model.grpo import region_mask
@@ -167,9 +169,11 @@ def recorded(output: str, order: Order) -> Group | None:
         return None
     data = storage.read_bytes(uri)  # a storage that fails is an error
     try:
-        columns = pq.read_table(pa.BufferReader(data), use_threads=False).to_pydict()
+        table = pq.read_table(pa.BufferReader(data), use_threads=False)
     except (pa.ArrowException, OSError):
         return None
+    require_format(read_format(table.schema), 1, "the rollout", uri)
+    columns = table.to_pydict()
     drawn = Drawn(np.array(columns["codes"]), np.array(columns["log_probabilities"], np.float32))
     names = [name for name in columns if name.startswith(REWARD)]
     rewards_GC = {name.removeprefix(REWARD): np.array(columns[name], np.float64) for name in names}

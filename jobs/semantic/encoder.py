@@ -22,6 +22,7 @@ from nextscale.infra.errors import UserError
 from nextscale.jobs.images import fit
 from nextscale.jobs.models.load import load_text, published_folder
 from nextscale.jobs.tensors import to_tensor
+from nextscale.model._format import read_config
 from nextscale.model.semantic import embed_images, embed_texts, load_semantic_encoder, text_ids
 
 _INPUTS_FILE = "text.json"
@@ -48,7 +49,7 @@ class TrainedOn:
     def load(cls, folder: Path) -> Self | None:
         """Read `text.json`; None if it does not exist."""
         path = folder / _INPUTS_FILE
-        return cls(**json.loads(path.read_text(encoding="utf-8"))) if path.is_file() else None
+        return cls(**read_config(path)) if path.is_file() else None
 
 
 class DualEncoder:

@@ -18,6 +18,7 @@ from nextscale.infra import storage
 from nextscale.infra.errors import UserError
 from nextscale.jobs.charts.sheets import reconstruction_sheet
 from nextscale.jobs.images import DecodeError, decode, fit
+from nextscale.jobs.models.load import require_model_format
 from nextscale.jobs.sources.names import DATA, split
 from nextscale.jobs.tensors import to_images, to_tensor
 from nextscale.jobs.tokenizer.assess import SHOWN
@@ -57,6 +58,7 @@ def load_folder(folder: Path) -> ImageTokenizer:
     Raises:
         UserError: the folder holds no tokenizer.
     """
+    require_model_format(folder, str(folder))
     try:
         return ImageTokenizer.from_pretrained(folder)
     except (OSError, ValueError, TypeError, SafetensorError) as error:

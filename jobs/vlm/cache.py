@@ -13,7 +13,11 @@ from pydantic import BaseModel, ConfigDict, ValidationError
 
 from nextscale.infra import storage
 from nextscale.infra.errors import UserError
+from nextscale.infra.formats import NewerFormatError, require_json_format
 from nextscale.jobs.vlm.question import A, Question, Reply
+
+_FORMAT = 1
+"""Not written while it is 1: release 0.1.1 would ask again for an answer with a key that it does not know."""
 
 _LIMIT = 1 << 20
 """Size limit of a file, in bytes."""
@@ -35,13 +39,19 @@ def read_answer(folder: str | None, name: str, question: Question[A]) -> Reply[A
         folder: local or on S3; None if there is no cache.
         name: of a `Request`.
         question: the question that it answers.
+
+    Raises:
+        UserError: a newer release stored it. Asking again would cost money and overwrite it.
     """
     uri = _uri(folder, name) if folder else None
     if uri is None or not storage.exists(uri):
         return None
     try:
-        entry = _Entry.model_validate_json(storage.read_bytes(uri, _LIMIT))
+        data = require_json_format(storage.read_bytes(uri, _LIMIT), _FORMAT, "the cached answer", uri)
+        entry = _Entry.model_validate_json(data)
         answer = question.answer.model_validate(entry.answer)
+    except NewerFormatError:
+        raise
     except (ValidationError, UserError):
         return None
     tokens = {"prompt_tokens": entry.prompt_tokens, "completion_tokens": entry.completion_tokens}

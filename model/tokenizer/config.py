@@ -9,6 +9,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Literal, Self
 
+from nextscale.model._format import read_config
+
 CONFIG_FILE = "config.json"
 
 
@@ -142,10 +144,10 @@ class TokenizerConfig:
         """Read `config.json`.
 
         Raises:
-            ValueError: it is not a tokenizer's configuration; names the unknown keys.
+            ValueError: a newer release wrote it, or it is not a tokenizer's; names the unknown keys.
         """
         path = folder / CONFIG_FILE
-        values: dict[str, Any] = json.loads(path.read_text(encoding="utf-8"))
+        values = read_config(path)
         unknown = sorted(values.keys() - {field.name for field in dataclasses.fields(cls)})
         if unknown or "multipliers" not in values:
             raise ValueError(f"{path} is not the configuration of an image tokenizer: unknown keys {unknown}")

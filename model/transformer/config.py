@@ -9,6 +9,8 @@ from dataclasses import asdict, dataclass, fields
 from pathlib import Path
 from typing import Any, Literal, get_args
 
+from nextscale.model._format import read_config
+
 CONFIG_FILE = "config.json"
 
 RopeAxes = Literal["interleaved", "contiguous"]
@@ -168,10 +170,10 @@ class TransformerConfig:
         """Read `config.json` from a folder.
 
         Raises:
-            ValueError: keys are unknown or missing.
+            ValueError: keys are unknown or missing, or a newer release wrote it.
         """
         path = folder / CONFIG_FILE
-        values = json.loads(path.read_text())
+        values = read_config(path)
         unknown = values.keys() - {f.name for f in fields(cls)}
         if unknown:
             raise ValueError(f"{path}: unknown keys {sorted(unknown)}")
