@@ -19,6 +19,7 @@ from nextscale.infra import storage
 from nextscale.infra.catalogue import Counts
 from nextscale.infra.document import Family
 from nextscale.infra.errors import UserError
+from nextscale.infra.formats import require_json_format
 from nextscale.infra.manifest import MANIFEST, Manifest, Output, digest, fingerprint
 from nextscale.infra.storage import FileInfo
 from nextscale.jobs.places import as_compared
@@ -76,7 +77,8 @@ def discover(recipe: Recipe, home: str, families: Container[Family] | None = Non
         stored = {file.uri for file in storage.list_files(storage.join(home, raw_asset(family)))}
         current = {drop: _publish(home, family, source, drop, some, stored) for drop, some in drops.items()}
         text = json.dumps(current, indent=1, sort_keys=True)
-        storage.publish_bytes(_current_uri(home, family, source), text.encode())
+        _read_current(place := _current_uri(home, family, source))  # a newer release's must stay
+        storage.publish_bytes(place, text.encode())
         found[family] = list(drops)
     return found
 
@@ -95,8 +97,7 @@ def raw_output(recipe: Recipe, home: str, family: Family, drop: str) -> str:
 
 def raw_outputs(recipe: Recipe, home: str, family: Family) -> dict[str, str]:
     """The drops of a source's last discovery, each with the folder of its listing."""
-    place = _current_uri(home, family, recipe.sources.given()[family])
-    current = json.loads(storage.read_bytes(place)) if storage.exists(place) else {}
+    current = json.loads(_read_current(_current_uri(home, family, recipe.sources.given()[family])))
     return {drop: storage.join(home, raw_asset(family), drop, name) for drop, name in current.items()}
 
 
@@ -210,6 +211,10 @@ def _publish(
         )
         output.commit(manifest)
     return name
+
+
+def _read_current(uri: str) -> bytes:
+    return require_json_format(storage.find_bytes(uri) or b"{}", 1, "the list of drops", uri)
 
 
 def _current_uri(home: str, family: str, source: Source) -> str:
