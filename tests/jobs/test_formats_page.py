@@ -42,7 +42,7 @@ def test_the_page_names_every_family() -> None:
 
 def test_the_page_names_the_metadata_and_the_version() -> None:
     assert all(f"`{key.decode()}`" in PAGE for key in (FORMAT_KEY, SCHEDULES_KEY, PROVENANCE_KEY))
-    assert f"this software writes and reads {FORMAT} |" in PAGE
+    assert f"this software writes {FORMAT} |" in PAGE
 
 
 def test_the_example_reads_packs(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:

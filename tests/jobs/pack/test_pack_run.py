@@ -29,7 +29,7 @@ from nextscale.jobs.pack.records import Columns, make_salt
 from nextscale.jobs.pack.run import run
 from nextscale.jobs.pack.settings import Packing, PackSettings, Portion
 from nextscale.jobs.readers import PackReader
-from nextscale.jobs.schemas import from_row, read_provenance, read_schedules
+from nextscale.jobs.schemas import DOCUMENT_SCHEMA, FORMAT_KEY, from_row, read_provenance, read_schedules
 from nextscale.jobs.units import Unit
 from nextscale.model.tokenizer import TokenizerConfig
 from nextscale.model.transformer.cost import flops_per_pair, flops_per_position
@@ -789,3 +789,35 @@ def test_a_token_file_with_other_columns_is_one_clear_line(
     pq.write_table(other.replace_schema_metadata(table.schema.metadata), file)
     with pytest.raises(UserError, match=f"{file}: the token file is damaged"):
         pack(folders, tmp_path / "out")
+
+
+def as_of_0_1_0(folder: str) -> str:
+    """Rewrite tokens in format 2, which has no origins and nothing to select by."""
+    for file in Path(folder).glob("data/unit-*.parquet"):
+        table = pq.read_table(file)
+        table = table.select([name for name in DOCUMENT_SCHEMA.names if name != "origins"])
+        pq.write_table(table.replace_schema_metadata(table.schema.metadata | {FORMAT_KEY: b"2"}), file)
+    return folder
+
+
+@pytest.mark.usefixtures("one_by_one")
+def test_tokens_of_0_1_0_give_the_same_packs(pack: Pack, write_tokens: WriteTokens, tmp_path: Path) -> None:
+    folder = write_tokens("a", IDS)
+    today = pack([folder], tmp_path / "today", held_out=0.2)
+    assert today.metadata["held_out_packs"]
+    assert pack([as_of_0_1_0(folder)], tmp_path / "earlier", held_out=0.2).files == today.files
+
+
+@pytest.mark.usefixtures("one_by_one")
+def test_tokens_of_0_1_0_cannot_be_selected_by_what_they_lack(
+    pack: Pack, write_tokens: WriteTokens, tmp_path: Path
+) -> None:
+    old = as_of_0_1_0(write_tokens("a", IDS))
+    with pytest.raises(UserError, match=r"release 0\.1\.0 and cannot be selected by topic"):
+        pack([old], tmp_path / "refused", portions={"t2i": Portion(topics=["cats"])})
+    texts = write_tokens("b", [[900, 901]], "text", known=lambda _: {"topic": "cats"})
+    mixed: dict[str, Any] = {
+        "mixture": {"t2i": 1.0, "text": 0.1},
+        "portions": {"text": Portion(topics=["cats"])},
+    }
+    assert pack([old, texts], tmp_path / "mixed", **mixed).counts.kept

@@ -19,16 +19,26 @@ from nextscale.infra import storage
 from nextscale.infra.catalogue import Counts
 from nextscale.infra.errors import UserError
 from nextscale.infra.job import JobSpec
-from nextscale.infra.manifest import Manifest, Output, digest, table_bytes
+from nextscale.infra.manifest import Manifest, Output, digest, read_table, table_bytes
 from nextscale.jobs.models.load import load_transformer
+from nextscale.jobs.schemas import (
+    FORMAT_KEY,
+    PACKS_SCHEMA,
+    DocumentTokens,
+    SegmentTokens,
+    to_row,
+    with_metadata,
+)
 from nextscale.jobs.train.checkpoints import Checkpoints, finished_steps, read_checkpoint
-from nextscale.jobs.train.loader import PackOrder
-from nextscale.jobs.train.loop import shared_checkpoints, sharing_task
+from nextscale.jobs.train.loop import shared_checkpoints, sharing_task, task_of
 from nextscale.jobs.train.moments import moments
 from nextscale.jobs.train.progress import read_standing, shown_progress
+from nextscale.jobs.train.publish import publish_folder
+from nextscale.jobs.train.run import train
 from nextscale.jobs.train.settings import Stage
 from nextscale.jobs.train.start import export
 from nextscale.jobs.train.world import ALONE
+from nextscale.model.scales import square
 from nextscale.model.transformer.config import TransformerConfig
 from nextscale.model.transformer.model import NextScaleTransformer
 
@@ -79,11 +89,10 @@ def test_shards_give_exactly_the_weights_and_moments_that_deepspeed_gathered(tmp
 
 
 def test_a_finished_training_in_a_bucket_needs_no_configuration(s3_root):
-    source, output = RELEASE / "zero2", Output(f"{s3_root}/stage/run")
+    source, output = RELEASE / "zero3-new", Output(f"{s3_root}/stage/run")
     for path, data in files(source / "checkpoints").items():
         output.publish(str(path.relative_to(source)), data)
-    config = output.publish("model/config.json", (source / "config.json").read_bytes())
-    output.commit(Manifest(asset="a", partition=None, fingerprint="f", files=(config,), counts=Counts()))
+    finished(output, output.publish("model/config.json", (source / "config.json").read_bytes()))
     assert equal(read_checkpoint(output.uri, 2).tensors, load_file(source / "expected.safetensors"))
 
 
@@ -185,12 +194,41 @@ def test_where_0_1_0_wrote_over_a_checkpoint_its_own_is_used(tmp_path):
     assert equal(saved.tensors, load_file(RELEASE / "zero1/expected.safetensors"))
 
 
-def test_a_training_of_0_1_0_reads_the_rest_of_its_epoch():
-    def read(order):
-        return [order.slots(step, 0)[0].pack for step in range(9)]
+def finished(output, *files, **metadata):
+    fields = {"asset": "a", "partition": None, "fingerprint": "f", "counts": Counts()}
+    output.commit(Manifest(**fields, files=files, metadata=metadata))
+    return output.uri
 
-    shuffled = np.random.default_rng([3, 0]).permutation(9).tolist()
-    assert read(PackOrder(9, 1, 1, 3, permuted=True)) == shuffled != read(PackOrder(9, 1, 1, 3))
+
+def old_packs(folder, count):
+    """Packs in format 2. Each has one document, with one text id more than its number."""
+    schedule, codes, rows = square([1, 2], 8), np.arange(5, dtype=np.uint16), []
+    for number in range(count):
+        text = SegmentTokens("text", True, np.ones(number + 1, np.uint32))
+        image = SegmentTokens("image", True, schedule=schedule.name, targets=codes, inputs=codes)
+        row = to_row(DocumentTokens(number, "t2i", (text, image)), number + 7, 1) | {"repeat": 0}
+        del row["origins"]
+        rows.append({"pack": number, "documents": [row], "tokens": number + 7, "cost": 1.0})
+    metadata = with_metadata(PACKS_SCHEMA, [schedule], {}).metadata | {FORMAT_KEY: b"2"}
+    output, table = Output(str(folder)), pa.Table.from_pylist(rows).replace_schema_metadata(metadata)
+    return finished(output, output.publish_table("data/packs-00000.parquet", table), tokens=100)
+
+
+def test_a_half_finished_training_of_0_1_0_goes_on_with_the_rest_of_its_epoch(tmp_path, make_spec):
+    run, config, expected = old_run(tmp_path)
+    before, start = files(run), Output(str(tmp_path / "start"))
+    NextScaleTransformer(config).save_pretrained(tmp_path / "model")
+    finished(start, *publish_folder(start, str(tmp_path / "model")))
+    spec = make_spec("stage", start.uri, steps=7, packs_per_step=1, caption_dropout=0, learning_rate=1e-6)
+    spec.inputs["packs/first"] = [old_packs(tmp_path / "packs", 7)]
+    assert train(ALONE, task_of(spec)) is None
+    tokens = read_table(f"{run}/data/metrics.parquet")["tokens"].to_numpy()
+    assert tokens[:2].tolist() == [9, 9], "as 0.1.0 measured them"
+    packs = np.random.default_rng([spec.seed, 0]).permutation(7)  # its order
+    assert len(set(tokens[2:] - packs[2:])) == 1
+    for name, weight in load_transformer(str(run / "model")).named_parameters():
+        torch.testing.assert_close(weight, expected[name], atol=1e-4, rtol=0)
+    assert before.items() <= files(run).items()
 
 
 @pytest.mark.parametrize("is_writable", [True, False])
