@@ -85,6 +85,10 @@ class Reader(Generic[Item]):
                 found |= read_schedules(self._footer(file).schema.to_arrow_schema())
         return found
 
+    def uri(self, number: int) -> str:
+        """The file that holds an item."""
+        return self._uri(self._file(number))
+
     def format(self, number: int) -> int:
         """The format of the file that holds an item."""
         file = self._file(number)

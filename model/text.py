@@ -69,18 +69,23 @@ def load_text_tokenizer(name: str = BUILTIN) -> TextTokenizer:
     return _BuiltinTokenizer() if name == BUILTIN else _PretrainedTokenizer(name)
 
 
+def without_added_markers(text: TextTokenizer) -> TextTokenizer:
+    """A tokenizer as release 0.1.0 had it: the built-in one lacked its last two ids, which mark dialogues."""
+    return _BuiltinTokenizer(has_markers=False) if isinstance(text, _BuiltinTokenizer) else text
+
+
 class _BuiltinTokenizer:
     """A small byte-level BPE for English captions; lossless for any text without lone surrogates."""
 
-    def __init__(self) -> None:
+    def __init__(self, has_markers: bool = True) -> None:
         self._tokenizer = Tokenizer.from_file(str(BUILTIN_FILE))
         # Special tokens that occur in a caption are ordinary text.
         self._tokenizer.encode_special_tokens = True
-        self.size: int = self._tokenizer.get_vocab_size()
+        self.size: int = self._tokenizer.get_vocab_size(with_added_tokens=has_markers)
         known = self._tokenizer.get_vocab()
         self.end_id: int = known[END_TOKEN]
         user, answer = (known[USER_TOKEN],), (known[ASSISTANT_TOKEN],)
-        self.markers: Markers | None = Markers(user, answer, (self.end_id,), user)
+        self.markers: Markers | None = Markers(user, answer, (self.end_id,), user) if has_markers else None
 
     def encode(self, text: str) -> list[int]:
         ids: list[int] = self._tokenizer.encode(text, add_special_tokens=False).ids

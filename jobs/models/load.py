@@ -17,7 +17,7 @@ from nextscale.infra.manifest import Output, find_manifest, read_manifest
 from nextscale.jobs.models.settings import Model
 from nextscale.jobs.places import BUILTIN, content_of, find_weights
 from nextscale.model._format import FORMAT
-from nextscale.model.text import TextTokenizer, load_text_tokenizer
+from nextscale.model.text import TextTokenizer, load_text_tokenizer, without_added_markers
 from nextscale.model.tokenizer import ImageTokenizer, TokenizerConfig
 from nextscale.model.transformer.config import TransformerConfig
 from nextscale.model.transformer.model import NextScaleTransformer
@@ -157,7 +157,8 @@ def require_match(name: str, config: TransformerConfig, text: TextTokenizer, cod
     Raises:
         UserError: its vocabularies do not fit them. Published models have a little more room for text.
     """
-    fits_text = text.size <= config.text_vocabulary <= text.size * MOST_PADDED
+    needed = text.size if config.dialogue else without_added_markers(text).size
+    fits_text = needed <= config.text_vocabulary <= text.size * MOST_PADDED
     if config.codebook_size != codes or not fits_text:
         what = (
             f"a model with {config.text_vocabulary} text ids and {config.codebook_size} codes does not "
@@ -232,15 +233,18 @@ def transformer_config(model: Model, text: TextTokenizer, tokenizer: TokenizerCo
         raise _experts_error(error) from error
 
 
-def new_transformer(model: Model, tokenizer: ImageTokenizer) -> NextScaleTransformer:
+def new_transformer(
+    model: Model, tokenizer: ImageTokenizer, text: TextTokenizer | None = None
+) -> NextScaleTransformer:
     """The initial transformer of a recipe, with the tokenizer's codebook. Uses torch's global generator.
 
-    A pretrained one is dense, as it was published: see `with_experts_of`.
+    A pretrained one is dense, as it was published: see `with_experts_of`. `text` replaces the recipe's
+    text tokenizer.
 
     Raises:
         UserError: the recipe names an unknown model or text tokenizer.
     """
-    config = transformer_config(model, load_text(model.text_tokenizer), tokenizer.config)
+    config = transformer_config(model, text or load_text(model.text_tokenizer), tokenizer.config)
     if model.pretrained is None:
         transformer = NextScaleTransformer(config)
         transformer.set_codebook(tokenizer.codebook())

@@ -6,6 +6,7 @@ Shapes: B batch, N pictures, H W pixels, T positions of a text, D width of an em
 from __future__ import annotations
 
 from collections.abc import Generator, Iterator
+from contextlib import contextmanager
 from itertools import islice
 from pathlib import Path
 
@@ -43,6 +44,7 @@ from nextscale.model.semantic import (
     save_semantic_encoder,
     start_from_data,
 )
+from nextscale.model.text import without_added_markers
 
 MOMENTUM = 0.95
 BETAS = (0.9, 0.95)
@@ -55,6 +57,7 @@ SHOWN = 24
 """Held-out pictures on the sheet."""
 
 _LEAST_CAPTIONS = 2
+_TEXT_ROWS = "text_model.embeddings.token_embedding.weight"
 
 
 def run(spec: JobSpec[SemanticSettings], report: Reporter) -> Manifest:
@@ -110,27 +113,33 @@ class _Trainer:
         text = load_text(task.settings.text_tokenizer)
         pairs = read_pairs(self._found.rows, self._settings.side, text)
         self._trained, self._held_out = pairs.select(trained), pairs.select(held_out)
+        self.checkpoints = Checkpoints(task.output, world, lambda _: task.origin)
+        self._saved = self.checkpoints.load_newest(self._settings.steps)
+        start_from = self._settings.start_from
+        weights = self._saved.tensors if self._saved else _weights_of(start_from) if start_from else None
+        if weights and len(weights[_TEXT_ROWS]) < text.size:  # of release 0.1.0
+            text = without_added_markers(text)
         config = preset_config(task.settings.preset)
         self._encoder: Siglip2Model = new_semantic_encoder(config, text, task.seed).train()
         self._size = min(self._settings.batch_size, len(set(self._trained.captions)))
-        if self._settings.start_from is None:
+        if weights is None:
             first = next(self._batches(range(1)))
             start_from_data(self._encoder, self._trained.images(first), self._trained.ids_NT[first])
+        elif self._saved:
+            self._encoder.load_state_dict({name: weights[name] for name in self._encoder.state_dict()})
         else:
-            _continue(self._encoder, self._settings.start_from)
+            with _naming(start_from):
+                self._encoder.load_state_dict(weights)
         self._encoder.to(world.device)
         self._optimizers = _optimizers(self._encoder, self._settings.learning_rate)
-        self.checkpoints = Checkpoints(task.output, world, lambda _: task.origin)
 
     def resume(self) -> list[Row]:
-        """Restore the newest checkpoint, if there is one; return the measurements so far."""
-        saved = self.checkpoints.load_newest(self._settings.steps)
-        if saved is None:
+        """Restore the moments of the newest checkpoint, if there is one; return the measurements so far."""
+        if self._saved is None:
             return []
-        self._encoder.load_state_dict({name: saved.tensors[name] for name in self._encoder.state_dict()})
         for optimizer in self._optimizers:
-            restore_moments(self._encoder, optimizer, saved.tensors)
-        return to_rows(saved.metrics)
+            restore_moments(self._encoder, optimizer, self._saved.tensors)
+        return to_rows(self._saved.metrics)
 
     def _batches(self, steps: range) -> Iterator[list[int]]:
         """The pictures of each step, by number."""
@@ -194,15 +203,17 @@ class _Trainer:
             finish_training(output, folder, rows, counts, figures)
 
 
-def _continue(encoder: Siglip2Model, name: str) -> None:
-    """Copy the weights of another encoder.
+def _weights_of(name: str) -> dict[str, Tensor]:
+    """The weights of the encoder to start from."""
+    with _naming(name), published_folder(name) as folder:
+        return dict(load_semantic_encoder(folder).state_dict())
 
-    Raises:
-        UserError: there is none, or it has another preset or text tokenizer.
-    """
+
+@contextmanager
+def _naming(name: str | None) -> Iterator[None]:
+    """One line if the encoder to start from is missing, or has another preset or text tokenizer."""
     try:
-        with published_folder(name) as folder:
-            encoder.load_state_dict(load_semantic_encoder(folder).state_dict())
+        yield
     except (ValueError, RuntimeError) as error:
         what = str(error).strip().partition("\n")[0]
         fix = "Continue from an encoder of the recipe's preset and text tokenizer"

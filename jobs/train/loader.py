@@ -46,7 +46,7 @@ class PackOrder:
     world: int
     seed: int
     permuted: bool = False
-    """Shuffle as release 0.1.0 did, so that a training which it began reads the rest of its epoch."""
+    """Shuffle as release 0.1.0 did, so that a training that it began reads the rest of its epoch."""
 
     def __post_init__(self) -> None:
         if self.packs < 1:

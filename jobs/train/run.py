@@ -19,7 +19,6 @@ from nextscale.jobs.load_ahead import load_ahead, spare_cores
 from nextscale.jobs.pack.records import FAMILIES
 from nextscale.jobs.places import as_compared
 from nextscale.jobs.readers import PackReader
-from nextscale.jobs.schemas import OLDEST_FORMAT
 from nextscale.jobs.tensors import computing_on
 from nextscale.jobs.train.checkpoints import KEPT
 from nextscale.jobs.train.engine import original_linear, start_engine
@@ -43,7 +42,7 @@ from nextscale.jobs.train.publish import (
     to_rows,
 )
 from nextscale.jobs.train.settings import HOW_IT_RUNS, IN_PACKS, SCHEDULE, Stage, TrainSettings
-from nextscale.jobs.train.start import first_checkpoint, start_model
+from nextscale.jobs.train.start import continues_first_release, first_checkpoint, start_model
 from nextscale.jobs.train.world import Ending, World
 from nextscale.model.transformer.experts import load_figures
 from nextscale.model.transformer.layout import IGNORED
@@ -122,7 +121,7 @@ class _Trainer:
         moments = {f"{name}/exp_avg" for name, p in self.model.named_parameters() if p.requires_grad}
         self._first = first if first and moments <= first.tensors.keys() else None
         reader = PackReader(task.inputs[f"packs/{task.settings.stage_name}"])
-        permuted = reader.format(0) == OLDEST_FORMAT
+        permuted = continues_first_release(task)
         self._order = PackOrder(len(reader), stage.packs_per_step, world.size, task.seed, permuted)
         dtype, multiple = how_to_compute(world.device)
         config, dropout, reweight = self.model.config, stage.caption_dropout, stage.scale_reweight

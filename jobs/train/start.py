@@ -29,11 +29,15 @@ from nextscale.jobs.models.load import (
     with_experts_of,
 )
 from nextscale.jobs.models.stored import StoredTensors
+from nextscale.jobs.readers import PackReader
+from nextscale.jobs.schemas import OLDEST_FORMAT
+from nextscale.jobs.train._checkpoint_files import PT_MARKER, files_by_step
 from nextscale.jobs.train.checkpoints import Saved, read_checkpoints
 from nextscale.jobs.train.loop import Task, task_of
 from nextscale.jobs.train.publish import publish_folder
 from nextscale.jobs.train.settings import TrainSettings
 from nextscale.jobs.train.world import ALONE, World
+from nextscale.model.text import without_added_markers
 from nextscale.model.transformer.config import TransformerConfig
 from nextscale.model.transformer.model import NextScaleTransformer
 
@@ -68,9 +72,12 @@ def start_model(task: Task[TrainSettings], first: Saved | None, world: World = A
     previous = next((name for name in task.inputs if name.startswith("training/")), None)
     if previous is None and stage.start_from is None:
         tokenizer = load_tokenizer(task.inputs["tokenizer/joint"][0])
+        text = load_text(own.text_tokenizer)
+        if continues_first_release(task):  # the size of the vocabulary decides every random weight
+            text = without_added_markers(text)
         with torch.random.fork_rng(devices=[]):
             torch.manual_seed(task.seed)
-            model = new_transformer(own, tokenizer)
+            model = new_transformer(own, tokenizer, text)
     else:
         name = task.inputs[previous][0] if previous else str(stage.start_from)
         model = load_transformer(name) if find_manifest(name) is None else _read_together(name, world)
@@ -83,6 +90,10 @@ def start_model(task: Task[TrainSettings], first: Saved | None, world: World = A
         what = "the model to start from draws its first scales with an adapter, which stages cannot train"
         fix = "Start from the model that was reinforced"
         raise UserError(what, f"stages.{task.settings.stage_name}.start_from", fix)
+    if stage.dialogue and model.config.text_vocabulary < load_text(own.text_tokenizer).size:
+        what = "the model to start from has the vocabulary of release 0.1.0, without markers for dialogues"
+        fix = "Set it to false, or train the model again from new tokens"
+        raise UserError(what, f"stages.{task.settings.stage_name}.dialogue", fix)
     model = with_experts_of(own, model, task.seed)
     # Packs were filled by the recipe's layout, whatever the model to start from was trained on.
     config = replace(model.config, context_mode=own.context_mode, read_again=own.read_again)
@@ -96,6 +107,18 @@ def start_model(task: Task[TrainSettings], first: Saved | None, world: World = A
             parameter.requires_grad_(True)
     model.model.set_checkpointing(stage.gradient_checkpointing)
     return model.train()
+
+
+def continues_first_release(task: Task[TrainSettings]) -> bool:
+    """Whether a stage has checkpoints or packs of release 0.1.0, whose vocabulary and order it then keeps.
+
+    The packs count too, so that all runs that share checkpoints agree.
+    """
+    if any(PT_MARKER in names for names in files_by_step(task.output).values()):
+        return True
+    packs = PackReader(task.inputs[f"packs/{task.settings.stage_name}"])
+    # A step can still be exported after its packs were deleted.
+    return len(packs) > 0 and storage.exists(packs.uri(0)) and packs.format(0) == OLDEST_FORMAT
 
 
 @torch.no_grad()

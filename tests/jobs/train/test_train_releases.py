@@ -20,7 +20,7 @@ from nextscale.infra.catalogue import Counts
 from nextscale.infra.errors import UserError
 from nextscale.infra.job import JobSpec
 from nextscale.infra.manifest import Manifest, Output, digest, read_table, table_bytes
-from nextscale.jobs.models.load import load_transformer
+from nextscale.jobs.models.load import load_transformer, require_match
 from nextscale.jobs.schemas import (
     FORMAT_KEY,
     PACKS_SCHEMA,
@@ -36,9 +36,10 @@ from nextscale.jobs.train.progress import read_standing, shown_progress
 from nextscale.jobs.train.publish import publish_folder
 from nextscale.jobs.train.run import train
 from nextscale.jobs.train.settings import Stage
-from nextscale.jobs.train.start import export
+from nextscale.jobs.train.start import export, start_model
 from nextscale.jobs.train.world import ALONE
 from nextscale.model.scales import square
+from nextscale.model.text import load_text_tokenizer
 from nextscale.model.transformer.config import TransformerConfig
 from nextscale.model.transformer.model import NextScaleTransformer
 
@@ -229,6 +230,25 @@ def test_a_half_finished_training_of_0_1_0_goes_on_with_the_rest_of_its_epoch(tm
     for name, weight in load_transformer(str(run / "model")).named_parameters():
         torch.testing.assert_close(weight, expected[name], atol=1e-4, rtol=0)
     assert before.items() <= files(run).items()
+
+
+def test_a_new_model_for_packs_of_0_1_0_has_its_vocabulary_and_no_dialogues(tmp_path, make_spec):
+    def start(packs=None, **stage):
+        spec = make_spec("stage", **stage)
+        spec.inputs["packs/first"] = [packs] if packs else spec.inputs["packs/first"]
+        return start_model(task_of(spec), None).config
+
+    packs, text = old_packs(tmp_path / "packs", 1), load_text_tokenizer()
+    old = start(packs)
+    assert (old.text_vocabulary, start().text_vocabulary) == (1024, text.size)
+    require_match("old", old, text, old.codebook_size)
+    with pytest.raises(UserError, match="does not match"):
+        require_match("other", replace(old, text_vocabulary=1023), text, old.codebook_size)
+    with pytest.raises(UserError, match="without markers for dialogues"):
+        start(packs, dialogue=True)
+    old_run(tmp_path)
+    (tmp_path / "packs/data/packs-00000.parquet").unlink()
+    assert start(packs) == old
 
 
 @pytest.mark.parametrize("is_writable", [True, False])
