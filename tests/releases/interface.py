@@ -6,6 +6,7 @@ as in Python: `["path", "size=64", "*", "seed=0"]`. Run this file to record the 
 
 from __future__ import annotations
 
+import ast
 import importlib
 import inspect
 import json
@@ -105,13 +106,37 @@ def python_names(package: Path, also: Iterable[str] = ()) -> Interface:
         package: its folder.
         also: names that count even if their module only imports them, as it does after a move.
     """
-    root = griffe.load(package.name, search_paths=[package.parent], try_relative_path=False)
+    extensions = griffe.load_extensions(_Unpack())
+    root = griffe.load(
+        package.name, search_paths=[package.parent], try_relative_path=False, extensions=extensions
+    )
     found = dict(_members(root, root.name))
     for name in sorted(also):
         if name not in found:
             with suppress(KeyError, griffe.AliasResolutionError):
                 found |= _members(root.modules_collection[name], name)
     return found
+
+
+class _Unpack(griffe.Extension):
+    """griffe skips `a, b = 1, 2`; this rewrites it as one assignment for each name."""
+
+    def on_module_node(self, *, node: Any, **_: Any) -> None:
+        self._rewrite(node)
+
+    def _rewrite(self, node: Any) -> None:
+        body = []
+        for line in node.body:
+            if isinstance(line, ast.ClassDef) or getattr(line, "name", None) == "__init__":
+                self._rewrite(line)
+            if isinstance(line, ast.Assign) and isinstance(line.targets[0], ast.Tuple):
+                targets, values = line.targets[0].elts, getattr(line.value, "elts", ())
+                values = values if len(values) == len(targets) else [line.value] * len(targets)
+                pairs = zip(targets, values, strict=True)
+                body += [ast.copy_location(ast.Assign([target], value), line) for target, value in pairs]
+            else:
+                body.append(line)
+        node.body = body
 
 
 def _members(thing: Any, path: str) -> Entries:

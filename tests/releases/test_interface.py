@@ -68,6 +68,7 @@ class Options(BaseModel):
         ("def describe", "def _describe", ["shop.Options.describe was removed"]),
         ("seed=0", "seed=1", ["shop.draw: the default of seed changed from 0 to 1"]),
         ("seed=0", "seed", ["shop.draw: the default of seed changed from 0 to no default"]),
+        ("SIZE = 64", "SEED, SIZE = 0, 64", []),
         ("SIZE = 64", "SIZE = 32", ["shop.draw: the default of size changed from 64 to 32"]),
         (", *, seed=0", "", ["shop.draw: seed was removed"]),
         ("size=SIZE, *", "*, size=SIZE", ["shop.draw: size is no longer argument 2"]),
