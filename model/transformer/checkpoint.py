@@ -24,6 +24,9 @@ WEIGHTS_FILE = "model.safetensors"
 INDEX_FILE = "model.safetensors.index.json"
 MAX_FILE_BYTES = 5 * 10**9
 
+_MAPPED_BYTES = 1 << 26
+"""What is read from a file stays in memory until it is closed, but each opening parses its whole header."""
+
 Locate = Callable[[str], Path]
 """Name of a checkpoint's file -> its path; raises OSError if it does not exist."""
 
@@ -152,9 +155,13 @@ def check_tensors(stored: Mapping[str, StoredTensor], parameters: Mapping[str, T
 
 @torch.no_grad()
 def copy_tensors(stored: Mapping[str, StoredTensor], parameters: Mapping[str, Tensor]) -> None:
-    """Read tensors one by one into the parameters of the same name, to need extra memory for only one."""
-    for name, parameter in parameters.items():
-        parameter.copy_(stored[name].read())
+    """Read tensors into the parameters of the same name, a few at a time, to need little extra memory."""
+    for path in dict.fromkeys(stored[name].file for name in parameters):
+        held = {name: parameter for name, parameter in parameters.items() if stored[name].file == path}
+        for names in _split(held, _MAPPED_BYTES):
+            with safe_open(path, "pt") as file:
+                for name in names:
+                    held[name].copy_(file.get_tensor(stored[name].name))
 
 
 def _split(weights: Mapping[str, Tensor], max_bytes: int) -> list[list[str]]:
