@@ -5,6 +5,7 @@ from __future__ import annotations
 import difflib
 from collections.abc import Hashable, Iterator
 from copy import deepcopy
+from functools import lru_cache
 from itertools import takewhile
 from pathlib import Path
 from typing import Any, TypeVar, get_args, get_origin
@@ -37,8 +38,9 @@ def load_yaml_model(
         UserError: unreadable file, bad YAML, unknown key (with a suggestion), or invalid value. Its
             location is `path:line`.
     """
-    node, data = _parse(path)
-    context = {"path": path, "written": deepcopy(data), **(context or {})}
+    node, written = _parse(_read(path), path)
+    data = deepcopy(written)
+    context = {"path": path, "written": deepcopy(written), **(context or {})}
     typed = dict(_split(override) for override in overrides or [])
     for key, text in typed.items():
         _set(data, key, _value(text))
@@ -71,9 +73,10 @@ _Loader.yaml_implicit_resolvers = {
 }
 
 
-def _parse(path: str) -> tuple[yaml.Node | None, dict[str, Any]]:
-    """The file as nodes, which have line numbers, and as plain values."""
-    loader = _Loader(_read(path))
+@lru_cache(maxsize=16)  # servers read the recipe again for every request
+def _parse(text: str, path: str) -> tuple[yaml.Node | None, dict[str, Any]]:
+    """A file as nodes, which have line numbers, and as plain values. Callers must change neither."""
+    loader = _Loader(text)
     try:
         node = loader.get_single_node()
         _refuse_repeated_keys(node, path)
