@@ -5,15 +5,17 @@ from __future__ import annotations
 import asyncio
 import math
 import random
+import ssl
 import time
 from collections.abc import Mapping
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from email.utils import parsedate_to_datetime
+from functools import cache
 from typing import Any, Generic, cast
 
 import httpx2
-from openai import APIStatusError, AsyncOpenAI, OpenAIError
+from openai import APIStatusError, AsyncOpenAI, DefaultAsyncHttpxClient, OpenAIError
 from pydantic import BaseModel, ValidationError
 
 from nextscale.infra.errors import UserError
@@ -57,6 +59,12 @@ class Outcome(Generic[A]):
     model: str = ""
 
 
+@cache
+def _tls_context() -> ssl.SSLContext:
+    """Made once for all clients of a process, because reading the trusted certificates takes 0.1 s."""
+    return httpx2.create_ssl_context()
+
+
 class Client:
     """Asks one server, within the recipe's limits on rate and concurrency.
 
@@ -70,7 +78,11 @@ class Client:
         self._places = asyncio.Semaphore(settings.concurrency)
         # Attempts are counted and paced here, so the library must not retry.
         self._openai = AsyncOpenAI(
-            base_url=settings.base_url, api_key=key, timeout=settings.timeout, max_retries=0
+            base_url=settings.base_url,
+            api_key=key,
+            timeout=settings.timeout,
+            max_retries=0,
+            http_client=DefaultAsyncHttpxClient(verify=_tls_context()),
         )
         per_minute = settings.requests_per_minute
         # Evenly spaced and not in bursts, so that no minute has more than the limit. The first request waits
