@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
+from functools import lru_cache
 
 from PIL import Image, ImageDraw, ImageFont, ImageOps
 
@@ -183,10 +184,12 @@ def _fitting(draw: Callable[[int], Image.Image], images: Images) -> bytes:
     cell = min(_room(images), _MOST_CELL)
     while True:
         sheet = draw(cell)
-        size = len(compress(sheet))
-        if size <= MAX_BYTES or cell == _LEAST_CELL:
+        if cell == _LEAST_CELL:
             return encode_picture(sheet)
-        cell = max(_LEAST_CELL, int(0.9 * cell * math.sqrt(MAX_BYTES / size)))
+        data = compress(sheet)
+        if len(data) <= MAX_BYTES:
+            return data
+        cell = max(_LEAST_CELL, int(0.9 * cell * math.sqrt(MAX_BYTES / len(data))))
 
 
 def _check_equal(what: str, found: int, wanted: int) -> None:
@@ -239,7 +242,8 @@ def _count_lines(label: str, width: int, most: int) -> int:
     return len(_wrap(label, font(_LABEL_SIZE, label), width, most))
 
 
-def _wrap(text: str, face: ImageFont.FreeTypeFont, width: int, lines: int) -> list[str]:
+@lru_cache(maxsize=1024)
+def _wrap(text: str, face: ImageFont.FreeTypeFont, width: int, lines: int) -> Sequence[str]:
     """Break text into lines that fit, at spaces if possible; text that is cut off ends in an ellipsis."""
     wrapped: list[str] = []
     rest = " ".join(text.split())
