@@ -4,21 +4,21 @@ from __future__ import annotations
 
 import gc
 import os
+import re
+import runpy
 import shutil
 import signal
 import subprocess
 import sys
 import uuid
 from collections.abc import Iterator
+from functools import cache
 from pathlib import Path
 from typing import Any
 
 import pytest
-from alembic.config import Config
-from alembic.script import ScriptDirectory
-from dagster._core.storage.event_log.sqlite import sqlite_event_log
-from dagster._core.storage.sql import create_engine
 from hypothesis import settings
+from tests.dagster_databases import close_connections, reuse_databases
 from tests.forked_workers import forked_workers
 from xdist.scheduler import LoadScopeScheduling
 
@@ -31,6 +31,25 @@ os.environ.setdefault("OMP_NUM_THREADS", "1")
 # Databases and outputs wait for the disk at every step, so tests write to memory if there is enough of it.
 if os.path.isdir(MEMORY) and shutil.disk_usage(MEMORY).free > ENOUGH:
     os.environ.setdefault("PYTEST_DEBUG_TEMPROOT", MEMORY)
+
+CHEAPER = {
+    # glibc would return the memory of freed tensors to the system, and fetch it again page by page.
+    "MALLOC_MMAP_THRESHOLD_": str(32 << 20),
+    "MALLOC_TRIM_THRESHOLD_": str(256 << 20),
+    # Nobody reads Ray's metrics and reports here, and making them keeps an idle Ray busy.
+    "RAY_enable_metrics_collection": "false",
+    "RAY_event_stats": "false",
+    "RAY_raylet_report_resources_period_milliseconds": "500",
+    "REPORTER_UPDATE_INTERVAL_MS": "3600000",
+}
+for name, value in CHEAPER.items():
+    os.environ.setdefault(name, value)
+
+# For this process, and for every Python that it starts.
+runpy.run_path(str(TESTS / "startup" / "sitecustomize.py"))
+os.environ["PYTHONPATH"] = os.pathsep.join(
+    filter(None, [os.environ.get("PYTHONPATH"), str(TESTS / "startup")])
+)
 
 # In the background, and under nohup, every process that a test starts would ignore these.
 signal.signal(signal.SIGINT, signal.default_int_handler)
@@ -45,12 +64,18 @@ settings.load_profile("untimed")
 
 
 class ByFixtures(LoadScopeScheduling):
-    """Gives tests that share fixtures to one process: a folder with a `conftest.py`, or a file."""
+    """Gives tests that share fixtures to one process: a file, or a folder whose fixtures outlast a file."""
 
     def _split_scope(self, nodeid: str) -> str:
         file = TESTS.parent / nodeid.partition("::")[0]
-        shared = file.parent != TESTS and (file.parent / "conftest.py").exists()
-        return str(file.parent if shared else file)
+        return str(file.parent if _shares_fixtures(file.parent) else file)
+
+
+@cache
+def _shares_fixtures(folder: Path) -> bool:
+    conftest = folder / "conftest.py"
+    lasting = conftest.exists() and re.search(r'scope="(package|session)"', conftest.read_text())
+    return folder != TESTS and bool(lasting)
 
 
 @pytest.hookimpl(optionalhook=True)
@@ -93,24 +118,15 @@ def _later_imports_stay_out_of_collections() -> Iterator[None]:
 
 @pytest.fixture(scope="session", autouse=True)
 def _databases_open_faster() -> Iterator[None]:
-    """For each event, Dagster makes an engine, for which SQLAlchemy compiles all statements anew; for each
-    run, it reads all migrations.
-    """
-    engines: dict[str, Any] = {}
-    migrations: dict[str | None, ScriptDirectory] = {}
-    read = ScriptDirectory.from_config
-
-    def engine(url: str, **options: Any) -> Any:
-        return engines.get(url) or engines.setdefault(url, create_engine(url, **options))
-
-    def from_config(config: Config) -> ScriptDirectory:
-        place = config.get_main_option("script_location")
-        return migrations.get(place) or migrations.setdefault(place, read(config))
-
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(sqlite_event_log, "create_engine", engine)
-        patch.setattr(ScriptDirectory, "from_config", from_config)
+        reuse_databases(patch)
         yield
+
+
+@pytest.fixture(autouse=True)
+def _databases_are_closed() -> Iterator[None]:
+    yield
+    close_connections()
 
 
 @pytest.fixture(scope="session")
@@ -130,8 +146,6 @@ def ray_session(ray_python: str) -> Iterator[None]:
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(sys, "executable", ray_python)
         ensure_ray()
-    # It reads the logs of all workers again and again, to print what nobody asked for.
-    ray._private.worker._global_node.kill_log_monitor()
     yield
     ray.shutdown()
 

@@ -29,6 +29,8 @@ IMPORTED = (
     "nextscale.jobs.models.load",
     "nextscale.jobs.charts.style",
     "nextscale.model.semantic",
+    "nextscale.assets.plan",
+    "nextscale.pipelines.project",
     "boto3",
     "cv2",
     "dagster",
@@ -36,12 +38,16 @@ IMPORTED = (
     "imagehash",
     "pyarrow.dataset",
     "s3fs",
+    "typer.rich_utils",
+    "webdataset",
 )
-"""None of these may import Ray, which reads its settings on import."""
+"""None of these may import Ray or the command line, which read their environment on import."""
 
 LAUNCHER = """#!{python} -SE
 import json, os, socket, sys
 
+if sys.argv[1] == "-u" and os.path.basename(sys.argv[2]) in ("monitor.py", "log_monitor.py"):
+    sys.exit()  # Ray's autoscaler has no nodes to start, and nobody asked for the logs of workers
 if os.path.basename(sys.argv[1]) not in ("default_worker.py", "nextscale"):
     os.execv({python!r}, [{python!r}, *sys.argv[1:]])
 with socket.socket(socket.AF_UNIX) as forks:

@@ -114,21 +114,19 @@ def test_imports_going_down_are_fine(tmp_path: Path) -> None:
     assert climbs(tmp_path) == []
 
 
-@pytest.mark.parametrize(
-    "module",
-    [
-        "nextscale.pipelines.definitions",
-        "nextscale.pipelines.pages.server",
-        "nextscale.jobs.recipe",
-        "nextscale.jobs.semantic.settings",
-        "nextscale.infra.launch",
-    ],
-)
-def test_what_dagster_loads_is_light(module: str) -> None:
+def test_what_dagster_loads_is_light() -> None:
+    modules = (
+        "infra.launch",
+        "jobs.semantic.settings",
+        "jobs.recipe",
+        "pipelines.definitions",
+        "pipelines.pages.server",
+    )
     heavy = ("torch", "ray", "cv2", "av", "transformers", "deepspeed")
-    code = f"import sys, {module}; print(*[m for m in {heavy!r} if m in sys.modules])"
+    loaded = f"*[m for m in {heavy!r} if m in sys.modules]"
+    code = "import sys" + "".join(f"; import nextscale.{m}; print({m!r}, {loaded})" for m in modules)
     done = subprocess.run([sys.executable, "-c", code], cwd=ROOT, capture_output=True, text=True, check=True)
-    assert done.stdout.strip() == ""
+    assert tuple(done.stdout.splitlines()) == modules
 
 
 def test_model_needs_only_torch_and_friends() -> None:

@@ -51,7 +51,7 @@ class Recorder(SilentReporter):
         self.calls.append(("log", message))
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="module")
 def ray_jobs(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
     """The address of the job server of a Ray head of its own, on free ports.
 

@@ -29,11 +29,22 @@ STAGES = ("scored", "filtered", "topics", "balanced", "deduplicated", "captioned
 CURATION = [f"t2i/{stage}" for stage in STAGES]
 Made = tuple[Project, dg.DagsterInstance, dg.ExecuteInProcessResult]
 
+_built: list[tuple[Project, dg.Definitions]] = []
+
+
+def definitions_of(project: Project) -> dg.Definitions:
+    """Built once for each project, as in a server."""
+    for known, definitions in _built:
+        if known is project:
+            return definitions
+    _built.append((project, build_definitions(lambda: project)))
+    return _built[-1][1]
+
 
 def bring_up_to_date(
     project: Project, instance: dg.DagsterInstance, selection: str
 ) -> dg.ExecuteInProcessResult:
-    job = build_definitions(lambda: project).resolve_job_def("bring_up_to_date")
+    job = definitions_of(project).resolve_job_def("bring_up_to_date")
     config = {"ops": {"make": {"config": {"selection": selection}}}}
     return job.execute_in_process(config, instance=instance, raise_on_error=False)
 
@@ -116,7 +127,7 @@ def test_a_failed_check_fails_the_run_and_says_why(
 )
 def test_packers_are_not_compared_without_a_stages_tokens(made: Made, stage: str | None, told: str) -> None:
     project, instance, _ = made
-    job = build_definitions(lambda: project).resolve_job_def("compare_packers")
+    job = definitions_of(project).resolve_job_def("compare_packers")
     config = {"ops": {"simulate": {"config": {"stage": stage}}}}
     result = job.execute_in_process(config, instance=instance, raise_on_error=False)
     assert not result.success
@@ -128,7 +139,7 @@ def test_packers_are_not_compared_without_a_stages_tokens(made: Made, stage: str
 
 def ask(project: Project, instance: dg.DagsterInstance) -> tuple[dg.RunRequest | None, str]:
     """What the sensor `pack_new_drops` asks for, or None; and its words."""
-    return tick(build_definitions(lambda: project), instance)
+    return tick(definitions_of(project), instance)
 
 
 def tick(
@@ -143,7 +154,7 @@ def tick(
 
 def ask_at_night(project: Project, instance: dg.DagsterInstance) -> dg.RunRequest | dg.SkipReason:
     """What the schedule `nightly` asks for, or why not."""
-    schedule = build_definitions(lambda: project).resolve_schedule_def("nightly")
+    schedule = definitions_of(project).resolve_schedule_def("nightly")
     with dg.build_schedule_context(instance=instance) as context:
         answer = schedule(context)
     assert isinstance(answer, dg.RunRequest | dg.SkipReason)
@@ -157,7 +168,7 @@ def selected(request: dg.RunRequest | dg.SkipReason | None) -> list[str]:
 
 def submit(project: Project, instance: dg.DagsterInstance, request: dg.RunRequest) -> dg.DagsterRun:
     """A run as Dagster's daemon makes it from a request; it waits."""
-    job = build_definitions(lambda: project).resolve_job_def("bring_up_to_date")
+    job = definitions_of(project).resolve_job_def("bring_up_to_date")
     return instance.create_run_for_job(job, run_config=request.run_config, tags=request.tags)
 
 
@@ -238,7 +249,7 @@ def test_the_jobs_that_all_waits_for_are_named_in_order(made: Made, topics: str,
     trainings = ["tokenizer/semantic", "tokenizer/pixel", "tokenizer/joint"]
     told = f"everything left waits for the training of {', '.join(trainings)}: start {', then '.join(jobs)}. "
     assert words.startswith(told)
-    definitions = build_definitions(lambda: project)
+    definitions = definitions_of(project)
     made_by = [definitions.resolve_job_def(name).asset_layer.selected_asset_keys for name in jobs]
     together = {key.to_user_string() for keys in made_by for key in keys}
     assert set(trainings) <= together
@@ -253,7 +264,7 @@ def test_of_a_run_that_succeeded_nothing_is_to_be_mended(made: Made, tmp_path: P
         request, why = ask(project, instance)
         assert request is not None
         assert "t2i/captioned: 1 stale" in why
-        job = build_definitions(lambda: project).resolve_job_def("bring_up_to_date")
+        job = definitions_of(project).resolve_job_def("bring_up_to_date")
         run = job.execute_in_process(request.run_config, instance=instance, tags=request.tags)
         assert ask(project, instance)[1].startswith("everything left waits for the training of ")
         shutil.rmtree(first)
@@ -352,7 +363,7 @@ def test_a_source_that_cannot_be_read_is_a_reason(
 
 
 def test_nothing_but_the_search_for_data_is_on_from_the_start(folder: Project) -> None:
-    definitions = build_definitions(lambda: folder)
+    definitions = definitions_of(folder)
     on = {s.name for s in definitions.sensors or () if s.default_status == dg.DefaultSensorStatus.RUNNING}
     assert on == {"discover"}
     (schedule,) = definitions.schedules or ()
@@ -363,7 +374,7 @@ def test_nothing_but_the_search_for_data_is_on_from_the_start(folder: Project) -
 
 
 def test_every_asset_made_has_a_pool(folder: Project) -> None:
-    graph = build_definitions(lambda: folder).resolve_asset_graph()
+    graph = definitions_of(folder).resolve_asset_graph()
     pools = {key.to_user_string(): graph.get(key).pools for key in graph.materializable_asset_keys}
     assert pools["t2i/scored"] == pools["packs/alignment"] == {CORES}
     assert pools["tokens/t2i"] == pools["training/alignment"] == {GPU}

@@ -94,7 +94,6 @@ def test_the_whole_lineage_is_drawn(browser: webdriver.Chrome, server: str, proj
         return {name: n for name, n in names.items() if sum(name in text for text in texts) < n}
 
     until(lambda: not missing(), lambda: f"missing {missing()} in: {text_of(browser)[:3000]}")
-    browser.save_screenshot(f"{project.home}/lineage.png")
     browser.set_window_size(1800, 1200)
 
 
@@ -126,7 +125,6 @@ def test_an_asset_is_made_by_a_click(browser: webdriver.Chrome, server: str, pro
     assert event.metadata["kept"].value == 40
     browser.refresh()
     sees(browser, ["fingerprint"])
-    browser.save_screenshot(f"{project.home}/made.png")
 
 
 @pytest.mark.chaos

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+from copy import deepcopy
+from functools import cache
+
 import pytest
 import torch
 from tokenizer_images import random_images
@@ -25,8 +28,13 @@ def images(schedule: ScaleSchedule) -> Tensor:
 
 
 @pytest.fixture
-def tokenizer(images: Tensor, schedule: ScaleSchedule) -> ImageTokenizer:
+def tokenizer(schedule: ScaleSchedule) -> ImageTokenizer:
     """The tiny preset with its codebook fitted to the images, ready to encode."""
-    tokenizer = ImageTokenizer(TokenizerConfig.preset("tiny"))
+    return deepcopy(_fitted(schedule))
+
+
+@cache
+def _fitted(schedule: ScaleSchedule) -> ImageTokenizer:
+    tokenizer, images = ImageTokenizer(TokenizerConfig.preset("tiny")), random_images(schedule, 8, seed=1)
     initialize_codebook(tokenizer, images, schedule, torch.Generator().manual_seed(0))
     return tokenizer.eval()

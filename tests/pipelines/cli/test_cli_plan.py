@@ -53,7 +53,13 @@ def test_a_picture_that_is_only_read_counts_as_the_model_reads_it() -> None:
     def flops(family: str, mode: str) -> float:
         stage = "{sft: {level: demo, epochs: 1, learning_rate: 1, packing: {max_tokens: 640}}}"
         changes = [f"stages={stage}", f"stages.sft.mixture={{{family}: 1}}", f"model.context_mode={mode}"]
-        works = recipe_work(draft("unused", "demo", changes).recipe, Rates())
+        few = [
+            "sources.video.count=1",
+            "sources.t2i.count=8",
+            "sources.edit.count=8",
+            "sources.subject.count=8",
+        ]
+        works = recipe_work(draft("unused", "demo", [*few, *changes]).recipe, Rates())
         return next(sum(n * one.flops for n, one in w.passes) for w in works if w.step.key == "training/sft")
 
     assert flops("edit", "final") < 0.85 * flops("edit", "native")

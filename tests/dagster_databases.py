@@ -1,0 +1,104 @@
+"""Let Dagster's SQLite storage reuse what it would set up again for every query. The files stay the same.
+
+On its own, Dagster makes an engine for each query, for which SQLAlchemy compiles the statement anew, and a
+connection, for which SQLite reads the schema anew. For each run, it reads all migrations and creates tables.
+"""
+
+from __future__ import annotations
+
+import os
+import sqlite3
+from collections import defaultdict
+from functools import cache, partial
+from pathlib import Path
+from typing import Any
+
+import pytest
+import sqlalchemy
+from alembic.script import ScriptDirectory
+from dagster import DagsterInstance
+from dagster._core.storage.event_log.sqlite import sqlite_event_log
+from dagster._core.storage.runs.sqlite import sqlite_run_storage
+from dagster._core.storage.schedules.sqlite import sqlite_schedule_storage
+
+_idle: dict[str, list[_Connection]] = defaultdict(list)
+
+
+class _Connection(sqlite3.Connection):
+    """Waits for the next query instead of closing."""
+
+    path: str
+    inode: int
+
+    def close(self) -> None:
+        _idle[self.path].append(self)
+
+
+def close_connections() -> None:
+    """Leave the databases as Dagster does after a query: without locks and write-ahead logs."""
+    while _idle:
+        for connection in _idle.popitem()[1]:
+            sqlite3.Connection.close(connection)
+
+
+def _connect(path: str) -> _Connection:
+    try:
+        connection = _idle[path].pop()
+    except IndexError:
+        connection = sqlite3.connect(path, timeout=30, check_same_thread=False, factory=_Connection)
+        connection.path, connection.inode = path, os.stat(path).st_ino
+    if os.path.exists(path) and os.stat(path).st_ino == connection.inode:
+        return connection
+    sqlite3.Connection.close(connection)  # a test has removed or replaced the file
+    return _connect(path)
+
+
+def reuse_databases(patch: pytest.MonkeyPatch) -> None:
+    """Apply the shortcuts to this process."""
+    first = sqlalchemy.create_engine("sqlite://")
+    first.connect().close()
+    compiled: dict[Any, Any] = {}
+
+    @cache
+    def engine(address: str) -> sqlalchemy.Engine:
+        url = sqlalchemy.make_url(address)
+        pool = sqlalchemy.NullPool(partial(_connect, url.database), dialect=first.dialect)
+        # Compiled statements belong to a dialect, so all engines have the same one.
+        return sqlalchemy.Engine(pool, first.dialect, url, execution_options={"compiled_cache": compiled})
+
+    for module in (sqlite_event_log, sqlite_run_storage, sqlite_schedule_storage):
+        patch.setattr(module, "create_engine", lambda address, **_: engine(address))
+
+    migrations: dict[str | None, ScriptDirectory] = {}
+    read = ScriptDirectory.from_config
+
+    def from_config(config: Any) -> ScriptDirectory:
+        place = config.get_main_option("script_location")
+        return migrations.get(place) or migrations.setdefault(place, read(config))
+
+    patch.setattr(ScriptDirectory, "from_config", from_config)
+
+    empty_log = b""
+    create_tables = sqlite_event_log.SqliteEventLogStorage._initdb
+
+    def copy_tables(storage: Any, engine: sqlalchemy.Engine, for_index_shard: bool = False) -> None:
+        nonlocal empty_log
+        file = Path(str(engine.url.database))
+        if file.exists():
+            create_tables(storage, engine, for_index_shard)
+        elif empty_log:
+            file.write_bytes(empty_log)
+        else:
+            create_tables(storage, engine, for_index_shard)
+            close_connections()
+            empty_log = file.read_bytes()
+
+    patch.setattr(sqlite_event_log.SqliteEventLogStorage, "_initdb", copy_tables)
+
+    dispose = DagsterInstance.dispose
+
+    def dispose_and_close(instance: DagsterInstance) -> None:
+        dispose(instance)
+        close_connections()
+
+    patch.setattr(DagsterInstance, "dispose", dispose_and_close)
