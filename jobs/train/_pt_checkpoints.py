@@ -49,10 +49,11 @@ class _Span:
     @classmethod
     def of(cls, tensor: Tensor, uri: str) -> Self:
         """The numbers that a tensor on the meta device stands for."""
-        start = tensor.untyped_storage()._checkpoint_offset  # type: ignore[attr-defined]
+        start = tensor.untyped_storage()._checkpoint_offset
+        assert start is not None, "torch.load sets it on the meta device"
         last = sum((size - 1) * stride for size, stride in zip(tensor.shape, tensor.stride(), strict=True))
         count = last + 1 if tensor.numel() else 0
-        return cls(uri, start + tensor.storage_offset() * tensor.itemsize, count, tensor.dtype)
+        return cls(uri, start + int(tensor.storage_offset()) * tensor.itemsize, count, tensor.dtype)
 
     def read(self) -> Tensor:
         data = storage.read_range(self.uri, self.start, self.count * self.dtype.itemsize)

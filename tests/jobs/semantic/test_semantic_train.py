@@ -25,8 +25,14 @@ from nextscale.jobs.semantic.encoder import load_encoder
 from nextscale.jobs.semantic.settings import SemanticSettings
 from nextscale.jobs.semantic.train import run, sigmoid_loss
 from nextscale.jobs.sources.settings import FolderSource, ScenesSource, Source
-from nextscale.model.semantic import embed_images, embed_texts, new_semantic_encoder, text_ids
-from nextscale.model.text import load_text_tokenizer
+from nextscale.model.semantic import (
+    embed_images,
+    embed_texts,
+    new_semantic_encoder,
+    save_semantic_encoder,
+    text_ids,
+)
+from nextscale.model.text import load_text_tokenizer, without_added_markers
 from nextscale.model.tokenizer import TokenizerConfig
 
 Spec = JobSpec[SemanticSettings]
@@ -173,3 +179,19 @@ def test_an_unknown_preset_is_one_line(make_spec: Any) -> None:
 def test_a_loss_that_is_not_finite_stops_with_its_step(make_spec: Any) -> None:
     with pytest.raises(UserError, match="not finite at step"):
         run(make_spec("run", learning_rate=1e30, warmup_steps=0), SilentReporter())
+
+
+def test_an_encoder_of_0_1_0_keeps_its_smaller_vocabulary_also_after_a_kill(
+    make_spec: Any, tmp_path: Path
+) -> None:
+    text = without_added_markers(load_text_tokenizer())
+    for preset in ("tiny", "scenes"):
+        encoder = new_semantic_encoder(TokenizerConfig.preset(preset), text, 0)
+        save_semantic_encoder(encoder, tmp_path / preset)
+    spec = make_spec("run", steps=3, checkpoint_every=1, start_from=str(tmp_path / "tiny"))
+    with pytest.raises(KilledError):
+        run(spec, KillAt(2))
+    run(spec, SilentReporter())
+    assert load_encoder(spec.output).model.config.text_config.vocab_size == 1024
+    with pytest.raises(UserError, match="of the recipe's preset and text tokenizer"):
+        run(make_spec("other", start_from=str(tmp_path / "scenes")), SilentReporter())
