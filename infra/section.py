@@ -26,7 +26,7 @@ class Section(BaseModel):
 
 
 def is_none(value: object) -> bool:
-    """For `exclude_if` of a new setting: without a value, it changes the name of no output."""
+    """For `exclude_if` of a setting that is not stored while it has no value."""
     return value is None
 
 

@@ -15,6 +15,7 @@ from pydantic import BaseModel
 from nextscale.infra.checksums import checksum
 from nextscale.infra.manifest import digest
 from nextscale.infra.section import Weights
+from nextscale.jobs._new_settings import without_new_defaults
 from nextscale.jobs.sources.settings import Listed
 
 T = TypeVar("T")
@@ -53,11 +54,14 @@ def map_places(settings: T, source: Callable[[str], str], weights: Callable[[str
 def as_compared(settings: BaseModel, exclude: dict[str, Any] | None = None) -> dict[str, Any]:
     """Settings as JSON values that stay the same when files are moved, and change when their content does.
 
+    Settings that were added after release 0.1.1 are left out while they have their default.
+
     Args:
         settings: a section of a recipe, or a job's settings.
         exclude: fields to ignore, as in pydantic's `exclude`.
     """
-    return map_places(settings, lambda _: "", content_of).model_dump(mode="json", exclude=exclude)
+    dumped = map_places(settings, lambda _: "", content_of).model_dump(mode="json", exclude=exclude)
+    return cast("dict[str, Any]", without_new_defaults(settings, dumped))
 
 
 def find_weights(name: str) -> Path:
