@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import hashlib
+import math
 from collections import Counter
 from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
@@ -105,7 +106,8 @@ class Generator:
         transformer = load_transformer(checkpoint).to(device, precision)
         image_tokenizer = load_tokenizer(tokenizer).to(device)
         text = load_text(text_tokenizer)
-        require_match(checkpoint, transformer.config, text, image_tokenizer.config.codebook_size)
+        # A published model may have been trained on far fewer text ids than it has rows for.
+        require_match(checkpoint, transformer.config, text, image_tokenizer.config.codebook_size, math.inf)
         schedule = nearest(schedules, *aspect)
         return cls(transformer, image_tokenizer, text, schedules, schedule, checkpoint, show_scales)
 

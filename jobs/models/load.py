@@ -151,14 +151,16 @@ MOST_PADDED = 1.1
 """How much larger a model's vocabulary may be than its text tokenizer's."""
 
 
-def require_match(name: str, config: TransformerConfig, text: TextTokenizer, codes: int) -> None:
+def require_match(
+    name: str, config: TransformerConfig, text: TextTokenizer, codes: int, most_padded: float = MOST_PADDED
+) -> None:
     """Refuse a transformer of other tokenizers.
 
     Raises:
         UserError: its vocabularies do not fit them. Published models have a little more room for text.
     """
     needed = text.size if config.dialogue else without_added_markers(text).size
-    fits_text = needed <= config.text_vocabulary <= text.size * MOST_PADDED
+    fits_text = needed <= config.text_vocabulary <= text.size * most_padded
     if config.codebook_size != codes or not fits_text:
         what = (
             f"a model with {config.text_vocabulary} text ids and {config.codebook_size} codes does not "
