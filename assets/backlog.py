@@ -52,7 +52,7 @@ def find_backlog(project: Project, instance: dg.DagsterInstance) -> Backlog:
     """What the packs are missing, according to the drops of the last discovery."""
     assets = select(job_assets(project.recipe), PACKS)
     wanted = {asset.key for asset in assets}
-    behind = [s for s in statuses(project, instance) if s.asset in wanted and s.state != "fresh"]
+    behind = [s for s in statuses(project, instance) if s.asset in wanted and not s.is_usable]
     keys = {status.asset for status in behind}
     # Trainings that are not fresh, and everything made from them; inputs come first.
     waiting: set[str] = set()

@@ -10,12 +10,16 @@ from typing import Any
 
 import dagster as dg
 
+from nextscale.assets import _first_release
+from nextscale.assets._first_release.adoption import mark_rebuilt
+from nextscale.assets._history.causes import refuse_repeat, why_outdated
+from nextscale.assets._history.origins import is_stand_in, record, remember
 from nextscale.assets._old_checks import old_check_results, old_check_specs
 from nextscale.assets.at_launch import form, with_given
 from nextscale.assets.checks import Check, Published, Verdict
 from nextscale.assets.graph import job_assets
 from nextscale.assets.job_asset import JobAsset
-from nextscale.assets.locate import Place, current_drops, describe, input_partitioning, locate
+from nextscale.assets.locate import Place, current_drops, describe, input_partitioning, latest, locate
 from nextscale.assets.metadata import output_metadata, page_description
 from nextscale.assets.partitions import dagster_mapping, partitions_of
 from nextscale.assets.pools import pool_of
@@ -94,14 +98,33 @@ def run_checks(place: Place, manifest: Manifest, project: Project) -> list[tuple
     return [(check, check.run(published)) for check in place.asset.checks]
 
 
+def is_settled(place: Place, last: dg.AssetMaterialization | None) -> bool:
+    """Whether release 0.1.0 made an output and saw no check fail. Today's checks cannot read all its files.
+
+    Args:
+        place: of a finished output.
+        last: the latest materialization of its asset and partition.
+    """
+    tags = (last.tags if last else None) or {}
+    has_failed = (tags.get("dagster/data_version"), tags.get(CHECKS_TAG)) == (place.content, "failed")
+    return place.older == _first_release.VERSION and not has_failed
+
+
 def _materialize(
     asset: JobAsset, project: Project, context: dg.AssetExecutionContext
 ) -> dg.MaterializeResult[None]:
     start = time.monotonic()
     partition = str(context.partition_key) if context.has_partition_key else None
-    place = locate(project, current_drops(context.instance), asset.key, partition)
+    drops = current_drops(context.instance)
+    place = locate(project, drops, asset.key, partition)
+    remember(project, drops)
     manifest, reused = (place.manifest, True) if place.manifest else _run(place, project, context)
-    verdicts = run_checks(place, manifest, project)
+    if not is_stand_in(place):
+        record(project, place)
+    if reused and is_settled(place, latest(context.instance, asset_key(asset.key), partition)):
+        verdicts = [(check, Verdict(True, f"not run again: {why_outdated(place)}")) for check in asset.checks]
+    else:
+        verdicts = run_checks(place, manifest, project)
     passed = all(verdict.passed for check, verdict in verdicts if check.blocks)
     took = {} if reused else {SECONDS: round(time.monotonic() - start, 2)}
     return dg.MaterializeResult(
@@ -129,7 +152,8 @@ def spec_of(place: Place, project: Project) -> JobSpec[Any]:
         asset=asset.key,
         partition=place.partition,
         fingerprint=place.fingerprint,
-        version=asset.version,
+        version=place.version,
+        earlier_versions=() if asset.key in project.rebuild else asset.earlier_versions,
         seed=recipe.seed,
         inputs=place.inputs,
         output=place.folder,
@@ -145,7 +169,11 @@ def _run(place: Place, project: Project, context: dg.AssetExecutionContext) -> t
     watch: Reporter = project.watch(asset.key, place.partition) if project.watch else SilentReporter()
     report = DagsterReporter(context, watch)
     spec = with_given(asset, spec_of(place, project), context.op_execution_context.op_config)
+    refuse_repeat(project, place)
     project.launcher.require_ready(project.home, bool(asset.resources.gpus))
+    record(project, place)
+    if project.old_home and asset.key in project.rebuild:
+        mark_rebuilt(project.home, asset.key)
     context.log.info(f"{describe(asset.key, place.partition)} into {place.folder}")
     try:
         with in_turn(

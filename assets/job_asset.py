@@ -16,6 +16,7 @@ from nextscale.infra.job import Resources
 from nextscale.infra.manifest import digest, fingerprint
 from nextscale.jobs.places import as_compared
 from nextscale.jobs.recipe import Recipe
+from nextscale.jobs.vlm.settings import Asked
 
 
 @dataclass(frozen=True)
@@ -62,13 +63,34 @@ class JobAsset:
     resources: Resources = field(default_factory=Resources)
     """What the job may use."""
     version: str = "1"
-    """Version of the job's code: raise it when the same inputs and settings give a different output."""
+    """Version of the job's code: raise it when the same inputs and settings give a different output. Outputs
+    of earlier versions stay in use until they are rebuilt."""
+    corrections: Mapping[str, str] = field(default_factory=dict)
+    """What each version corrected, for those who hold outputs of an earlier one: `{"4": "the loss ..."}`."""
+
+    @property
+    def is_training(self) -> bool:
+        """Whether it trains weights."""
+        return self.area.startswith("checkpoints/")
+
+    @property
+    def earlier_versions(self) -> tuple[str, ...]:
+        """The versions before this one, the latest first."""
+        return tuple(str(number) for number in range(int(self.version) - 1, 0, -1))
+
+    def is_costly(self, recipe: Recipe, partition: str | None) -> bool:
+        """Whether making an output again costs a training, or questions to a model."""
+        return self.is_training or _asks_a_model(self.settings(recipe, partition))
+
+    def compared_settings(self, recipe: Recipe, partition: str | None) -> dict[str, Any]:
+        """The settings that determine an output, as JSON values."""
+        return as_compared(self.settings(recipe, partition), dict(self.thresholds) or None) | {
+            "seed": recipe.seed
+        }
 
     def fingerprint(self, recipe: Recipe, partition: str | None, input_hashes: dict[str, list[str]]) -> str:
         """The fingerprint of what the job makes from these inputs."""
-        exclude = dict(self.thresholds) or None
-        settings = as_compared(self.settings(recipe, partition), exclude)
-        return fingerprint(self.key, self.version, settings | {"seed": recipe.seed}, input_hashes)
+        return fingerprint(self.key, self.version, self.compared_settings(recipe, partition), input_hashes)
 
     def code_version(self, recipe: Recipe) -> str:
         """Dagster's code version: the settings of every level, with thresholds, and the job's version."""
@@ -80,6 +102,11 @@ class JobAsset:
         """The output folder for a fingerprint."""
         part = partition.replace(SEPARATOR, "--") if partition else ""
         return storage.join(home, self.area, part, name)
+
+
+def _asks_a_model(settings: BaseModel) -> bool:
+    sections = (value for _, value in settings if isinstance(value, BaseModel))
+    return isinstance(settings, Asked) or any(map(_asks_a_model, sections))
 
 
 def stage(

@@ -1,35 +1,39 @@
 """Where each output is or will be, given the recipe, the drops, and the manifests published so far.
 
 An output's folder is named by a fingerprint of its settings and its inputs' manifests, so it is known
-as soon as the inputs are finished.
+as soon as the inputs are finished. If older code made it from the same settings and inputs, that folder
+is used.
 """
 
 from __future__ import annotations
 
 import difflib
-from collections.abc import Callable, Iterator, Mapping
-from dataclasses import dataclass, field
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass, field, replace
 from functools import cached_property
 
 import dagster as dg
 
+from nextscale.assets import _first_release
+from nextscale.assets._first_release.adoption import adopt
+from nextscale.assets._inputs import NotReadyError as NotReadyError
+from nextscale.assets._inputs import input_partitioning as input_partitioning
+from nextscale.assets._inputs import partitions_read
+from nextscale.assets._inputs import raw_family as raw_family
 from nextscale.assets.graph import job_assets
 from nextscale.assets.job_asset import JobAsset
-from nextscale.assets.partitions import DROPS, Drops, Partitioning, partition_keys, upstream_partitions
+from nextscale.assets.partitions import DROPS, Drops, partition_keys
 from nextscale.assets.project import Project
+from nextscale.infra import storage
 from nextscale.infra.document import Family
 from nextscale.infra.errors import UserError
-from nextscale.infra.manifest import Manifest, digest, find_manifest
+from nextscale.infra.manifest import Manifest, digest, find_manifest, fingerprint
 from nextscale.jobs.sources.discover import raw_asset, raw_outputs
 
 _AT_ONCE = 32
 
 MOST_HASHES = 64
 """A fingerprint covers all earlier drops, but with no more hashes than this: one stands for the oldest."""
-
-
-class NotReadyError(UserError):
-    """An input is not finished yet, so the output made from it has no place yet."""
 
 
 @dataclass(frozen=True)
@@ -45,6 +49,13 @@ class Place:
     find: Callable[[str], Manifest | None] = field(default=find_manifest, repr=False, compare=False)
     previous: Place | None = field(default=None, repr=False, compare=False)
     """If the asset reads its own outputs for earlier drops: the last of them."""
+    older: str | None = None
+    """The version of the job that made or began it, if that is not today's."""
+
+    @property
+    def version(self) -> str:
+        """The version of the job that makes it."""
+        return self.older or self.asset.version
 
     @property
     def inputs(self) -> dict[str, list[str]]:
@@ -78,6 +89,8 @@ class Locator:
         self._raw: dict[str, tuple[str, str]] = {}
         self._numbers = {drop: number for some in drops.values() for number, drop in enumerate(some)}
         self._chains: dict[str, list[tuple[Place | None, list[str]]]] = {}
+        old = project.old_home
+        self._adopted = adopt(old, project.recipe, self._assets, drops, project.rebuild) if old else {}
 
     def place(self, key: str, partition: str | None = None) -> Place:
         """The place of one output.
@@ -97,6 +110,10 @@ class Locator:
             return None
 
     def _locate(self, asset: JobAsset, partition: str | None) -> Place:
+        find = self.project.find_manifest
+        if old := self._adopted.get((asset.key, partition)):
+            name = old.folder.rpartition("/")[2]
+            return Place(asset, partition, old.folder, name, old.upstream, find, older=_first_release.VERSION)
         found: dict[str, list[tuple[str, str]]] = {}
         for key in asset.inputs:
             keys = self._partitions(asset, partition, key)
@@ -113,7 +130,28 @@ class Locator:
         name = asset.fingerprint(recipe, partition, hashes)
         folder = asset.folder(self.project.home, partition, name)
         inputs = {key: [place for place, _ in pairs] for key, pairs in found.items()}
-        return Place(asset, partition, folder, name, inputs, self.project.find_manifest, previous)
+        place = Place(asset, partition, folder, name, inputs, find, previous)
+        if place.manifest or not asset.earlier_versions or asset.key in self.project.rebuild:
+            return place
+        return self._of_older_code(place, hashes)
+
+    def _of_older_code(self, today: Place, hashes: dict[str, list[str]]) -> Place:
+        """The latest finished output of an earlier version; else a costly one that began; else `today`."""
+        asset, partition, recipe = today.asset, today.partition, self.project.recipe
+        area = asset.folder(self.project.home, partition, "")
+        if not (there := storage.list_folders(area)):
+            return today
+        settings = asset.compared_settings(recipe, partition)
+        names = {one: fingerprint(asset.key, one, settings, hashes) for one in asset.earlier_versions}
+        older = [
+            replace(today, folder=storage.join(area, name), fingerprint=name, older=version)
+            for version, name in names.items()
+            if name in there
+        ]
+        if finished := next((place for place in older if place.manifest), None):
+            return finished
+        is_continued = older and today.fingerprint not in there and asset.is_costly(recipe, partition)
+        return older[0] if is_continued else today
 
     def _earlier(self, asset: JobAsset, count: int) -> tuple[Place | None, list[str]]:
         """Of an asset's first `count` outputs: the last, and hashes that cover the content of all."""
@@ -137,22 +175,7 @@ class Locator:
         return self._drops[asset.family][: self._numbers[str(partition)]]
 
     def _partitions(self, asset: JobAsset, partition: str | None, key: str) -> list[str | None]:
-        """The partitions of an input that an output is made from.
-
-        Raises:
-            NotReadyError: a drop that the recipe names does not exist.
-        """
-        upstream, family = input_partitioning(key, self._assets)
-        own = asset.partitioning if family == asset.family else "none"
-        drops = self._drops[family]
-        if asset.drops is not None:
-            families = dict.fromkeys(input_partitioning(one, self._assets)[1] for one in asset.inputs)
-            known = [drop for one in families for drop in self._drops[one]]
-            if unknown := sorted(set(asset.drops) - set(known)):
-                fix = f"Drops are {', '.join(known) or 'not discovered yet'}"
-                raise NotReadyError(f"the recipe names unknown drops: {', '.join(unknown)}", asset.key, fix)
-            drops = [drop for drop in drops if drop in asset.drops] or drops
-        return upstream_partitions(own, partition, upstream, drops, asset.levels_read.get(key, ()))
+        return partitions_read(asset, partition, key, self._assets, self._drops)
 
     def _finished(self, key: str, partition: str | None) -> tuple[str, str]:
         """Folder and content hash of a finished output."""
@@ -200,18 +223,6 @@ def all_places(project: Project, drops: Drops) -> list[Place]:
         for partition in partition_keys(asset.partitioning, asset.levels, drops[asset.family])
     )
     return [place for place in places if place is not None]
-
-
-def input_partitioning(key: str, assets: Mapping[str, JobAsset]) -> tuple[Partitioning, Family]:
-    """How an input, which may be raw data, is partitioned, and by which family's drops."""
-    if (family := raw_family(key)) is not None:
-        return "drop", family
-    return assets[key].partitioning, assets[key].family
-
-
-def raw_family(key: str) -> Family | None:
-    """The family whose raw data a key refers to, or None."""
-    return next((family for family in DROPS if key == raw_asset(family)), None)
 
 
 def current_drops(instance: dg.DagsterInstance) -> Drops:

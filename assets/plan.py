@@ -1,21 +1,22 @@
 """Find stale outputs and make them, in groups of assets that share a partition, in order.
 
 An output is fresh if its folder is finished, Dagster has a materialization of exactly that content
-and code version, and its checks passed.
+and code version, and its checks passed. It is outdated if older code made it, and is then used all the same.
 """
 
 from __future__ import annotations
 
 import uuid
 from collections.abc import Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from itertools import groupby
 from typing import Literal
 
 import dagster as dg
 from dagster._core.definitions.assets.graph.asset_graph import AssetGraph
 
-from nextscale.assets.build import CHECKS_TAG, REUSED, asset_key, build_assets, run_checks
+from nextscale.assets._history.causes import why_outdated, why_stale
+from nextscale.assets.build import CHECKS_TAG, REUSED, asset_key, build_assets, is_settled, run_checks
 from nextscale.assets.graph import families_read, job_assets, select
 from nextscale.assets.grouping import grouped
 from nextscale.assets.job_asset import JobAsset
@@ -28,7 +29,7 @@ from nextscale.assets.sources import report_drops
 from nextscale.infra.catalogue import Counts
 from nextscale.infra.errors import UserError
 
-State = Literal["fresh", "stale", "missing", "failed"]
+State = Literal["fresh", "outdated", "stale", "missing", "failed"]
 
 
 @dataclass(frozen=True)
@@ -47,7 +48,8 @@ class StageResult:
 class StageStatus:
     """The state of one output.
 
-    `missing`: never made. `stale`: made from something else. `failed`: made, but a check failed.
+    `missing`: never made. `stale`: made from something else. `failed`: made, but a check failed. `outdated`:
+    made from the same settings and inputs by older code, and still in use.
     """
 
     asset: str
@@ -57,6 +59,13 @@ class StageStatus:
     folder: str | None
     earlier: str | None = None
     """While `folder` is not finished: the one that was made last."""
+    why: str = ""
+    """For a stale or outdated one: which setting, input or version differs."""
+
+    @property
+    def is_usable(self) -> bool:
+        """Whether a run reuses it as it is."""
+        return self.state in ("fresh", "outdated")
 
 
 def materialize_stale(
@@ -85,10 +94,10 @@ def materialize_stale(
     for (kind, family, levels), neighbours in groups:
         members = list(neighbours)
         for partition in partition_keys(kind, levels, drops[family]):
-            states = {asset.key: _status(instance, locator, asset, partition).state for asset in members}
-            stale = [asset for asset in members if states[asset.key] != "fresh"]
+            usable = {asset.key: _status(instance, locator, asset, partition).is_usable for asset in members}
+            stale = [asset for asset in members if not usable[asset.key]]
             for asset in members:
-                if states[asset.key] == "fresh":
+                if usable[asset.key]:
                     place = locator.place(asset.key, partition)
                     assert place.manifest is not None
                     counts = place.manifest.counts
@@ -106,8 +115,9 @@ def statuses(project: Project, instance: dg.DagsterInstance) -> list[StageStatus
     """The state of every output, inputs first. Read-only."""
     drops = current_drops(instance)
     locator = Locator(project, drops)
+    assets = {asset.key: asset for asset in job_assets(project.recipe)}
     found = []
-    for asset in job_assets(project.recipe):
+    for asset in assets.values():
         if asset.partitioning == "none":
             found.append(_status(instance, locator, asset, None))
             continue
@@ -117,7 +127,17 @@ def statuses(project: Project, instance: dg.DagsterInstance) -> list[StageStatus
         )
         made = {event.partition: _status_after(event, locator, asset, event.partition) for event in events}
         found += [made.get(one) or _status_after(None, locator, asset, one) for one in wanted]
-    return found
+    return [_explained(status, locator, assets[status.asset]) for status in found]
+
+
+def _explained(status: StageStatus, locator: Locator, asset: JobAsset) -> StageStatus:
+    if status.state == "outdated":
+        return replace(status, why=why_outdated(locator.place(asset.key, status.partition)))
+    if status.state != "stale":
+        return status
+    if status.counts is not None:
+        return replace(status, why="finished, but not yet checked with the present recipe")
+    return replace(status, why=why_stale(locator, asset, status.partition, status.earlier))
 
 
 def _status(
@@ -130,16 +150,21 @@ def _status_after(
     event: dg.AssetMaterialization | None, locator: Locator, asset: JobAsset, partition: str | None
 ) -> StageStatus:
     place = locator.find(asset.key, partition)
+    if place and place.manifest and is_settled(place, event):
+        return StageStatus(asset.key, partition, "outdated", place.manifest.counts, place.folder)
     if event is None or place is None or place.manifest is None:
         folder = place.folder if place else None
         name = event.metadata.get("fingerprint") if event else None
         earlier = asset.folder(locator.project.home, partition, str(name.value)) if name else None
         return StageStatus(asset.key, partition, "stale" if event else "missing", None, folder, earlier)
     tags = event.tags or {}
-    made = (tags.get("dagster/data_version"), tags.get("dagster/code_version"))
+    # Whichever version last checked an output of older code, from the one that made it to today's.
+    versions = (asset.version, *(asset.earlier_versions if place.older else ()))
+    checked = (replace(asset, version=one).code_version(locator.project.recipe) for one in versions)
     state: State = "stale"
-    if made == (place.content, asset.code_version(locator.project.recipe)):
-        state = "fresh" if tags.get(CHECKS_TAG) == "passed" else "failed"
+    is_same_code = any(one == tags.get("dagster/code_version") for one in checked)
+    if tags.get("dagster/data_version") == place.content and is_same_code:
+        state = "failed" if tags.get(CHECKS_TAG) != "passed" else "outdated" if place.older else "fresh"
     return StageStatus(asset.key, partition, state, place.manifest.counts, place.folder)
 
 

@@ -4,8 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass, field
+from functools import cached_property
 
-from nextscale.assets.forgotten import merge_forgotten
+from nextscale.assets._first_release.fingerprints import OldHome, find_old_home
+from nextscale.assets._history.recipes import CURRENT
+from nextscale.assets.forgotten import merge_forgotten, read_forgotten
 from nextscale.infra import storage
 from nextscale.infra.launch import InProcessLauncher, Launcher, RayJobsLauncher
 from nextscale.infra.manifest import Manifest, find_manifest
@@ -26,6 +29,8 @@ class Project:
     recipe: Recipe
     home: str
     watch: Watch | None = None
+    rebuild: frozenset[str] = frozenset()
+    """Keys of the assets whose outputs are made again if older code made them."""
     _manifests: dict[str, Manifest] = field(default_factory=dict, init=False, repr=False, compare=False)
 
     def __post_init__(self) -> None:
@@ -41,6 +46,11 @@ class Project:
         if found is not None and storage.is_remote(folder):
             self._manifests[folder] = found
         return found
+
+    @cached_property
+    def old_home(self) -> OldHome | None:
+        """What release 0.1.0 left in the home, if it ever ran there."""
+        return find_old_home(self.home, CURRENT, list(read_forgotten(self.home)))
 
     @property
     def launcher(self) -> Launcher:

@@ -101,5 +101,6 @@ def restore_drops(project: Project, instance: dg.DagsterInstance) -> None:
     """
     known = current_drops(instance)
     for family in project.recipe.sources.given():
-        if not known[family] and (drops := raw_outputs(project.recipe, project.home, family)):
-            _add_drops(instance, family, list(drops))
+        if not known[family]:
+            old = project.old_home.drops[family] if project.old_home else []
+            _add_drops(instance, family, list(raw_outputs(project.recipe, project.home, family)) or old)

@@ -18,6 +18,7 @@ import stat
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
+from datetime import datetime
 from functools import cache
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -203,6 +204,25 @@ def list_files(uri: str) -> list[FileInfo]:
         return sorted(shown, key=lambda file: file.uri)
 
     return _guard(uri, find)
+
+
+def list_folders(uri: str) -> list[str]:
+    """The names of the folders directly below a folder, sorted; none if it does not exist."""
+
+    def find(fs: Any, path: str) -> list[str]:
+        try:
+            entries = fs.ls(path, detail=True)
+        except (FileNotFoundError, NotADirectoryError):
+            return []
+        folders = (one["name"] for one in entries if one["type"] == "directory" or one.get("islink"))
+        return sorted(name.rstrip("/").rpartition("/")[2] for name in folders)
+
+    return _guard(uri, find)
+
+
+def modified(uri: str) -> datetime:
+    """When a file was last written, with its time zone."""
+    return _guard(uri, lambda fs, path: cast(datetime, fs.modified(path)))
 
 
 @cache

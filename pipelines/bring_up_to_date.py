@@ -10,6 +10,7 @@ import dagster as dg
 from pydantic import Field
 
 from nextscale.assets.backlog import PACKS, find_backlog
+from nextscale.assets.graph import job_assets, select
 from nextscale.assets.locate import describe
 from nextscale.assets.plan import StageResult, materialize_stale
 from nextscale.assets.pools import CORES, GPU
@@ -33,6 +34,9 @@ class BringUpToDate(dg.Config):
         f"`{PACKS}`: the packs of every stage and all they need: curation, the image tokenizer's trainings, "
         "tokens. More examples: `t2i/*`, `+tokens/edit`, `packs/pretrain_256`. Fresh assets are not rebuilt.",
     )
+    rebuild: str = Field(
+        default="", description="Assets to make again if older code made them, written like `selection`."
+    )
 
 
 def bring_up_to_date(project: Project) -> dg.JobDefinition:
@@ -55,6 +59,8 @@ def bring_up_to_date(project: Project) -> dg.JobDefinition:
         watched = replace(project, watch=lambda key, part: RunLog(context.log, describe(key, part)))
         results = []
         with failing_in_one_line():
+            again = select(job_assets(project.recipe), config.rebuild) if config.rebuild else []
+            watched = replace(watched, rebuild=frozenset(asset.key for asset in again))
             for result in materialize_stale(watched, context.instance, config.selection):
                 context.log.info(_line(result))
                 results.append(result)

@@ -8,8 +8,6 @@ from typing import Literal
 
 from nextscale.assets.lineage.home import Home, input_folders
 from nextscale.assets.locate import Place
-from nextscale.assets.packing import PACKS
-from nextscale.infra.manifest import read_manifest
 from nextscale.jobs.recipe import Recipe
 
 TRAINING = "training/"
@@ -34,6 +32,8 @@ class Checkpoint:
     evaluations: tuple[tuple[str, str], ...]
     """Key and folder of each evaluation."""
     link: Literal["packs", "start"] = "packs"
+    stale: bool = False
+    """Whether it belongs to an earlier recipe, or to earlier data."""
 
 
 def checkpoints_of(home: Home, recipe: Recipe, packs: Collection[str]) -> list[Checkpoint]:
@@ -41,7 +41,7 @@ def checkpoints_of(home: Home, recipe: Recipe, packs: Collection[str]) -> list[C
     reached: set[str] = set()
     found = []
     for place in home.made("training"):
-        trained = _packs_folder(place) in packs
+        trained = any(folder in packs for folder in _packs_folders(place))
         if trained or reached & set(input_folders(place)):
             reached.add(place.folder)
             found.append(checkpoint(home, recipe, place, "packs" if trained else "start"))
@@ -52,7 +52,7 @@ def checkpoint(
     home: Home, recipe: Recipe, place: Place, link: Literal["packs", "start"] = "packs"
 ) -> Checkpoint:
     """Everything that is known about a trained stage."""
-    packs = _packs_folder(place)
+    packs = next(iter(_packs_folders(place)), "")
     by_folder = {one.folder: one for one in home.made("training")}
     before: list[str] = []
     start = place
@@ -63,22 +63,28 @@ def checkpoint(
         asset=place.asset.key,
         folder=place.folder,
         packs=packs,
-        epochs=_epochs(recipe, place, packs) if packs else 0.0,
+        epochs=_epochs(home.stale.get(place.folder, recipe), place),
         before=tuple(before),
         evaluations=tuple((one.asset.key, one.folder) for one in home.reading("evaluation", [place.folder])),
         link=link,
+        stale=place.folder in home.stale,
     )
 
 
-def _epochs(recipe: Recipe, place: Place, packs: str) -> float:
-    stage, packing = recipe.stages[place.asset.key.removeprefix(TRAINING)], read_manifest(packs)
-    number = sum(file.rows for file in packing.files if file.path.startswith(PACKS))
-    return (
-        stage.on(number, packing.metadata["tokens"]).steps * stage.packs_per_step / number if number else 0.0
-    )
+def _epochs(recipe: Recipe | None, place: Place) -> float:
+    """From the manifest, which counts packs: they may have been removed. Without a recipe, at most 1."""
+    assert place.manifest is not None
+    counts = place.manifest.counts
+    if not counts.total or not _packs_folders(place):
+        return 0.0
+    stage = recipe.stages.get(place.asset.key.removeprefix(TRAINING)) if recipe else None
+    read: int = place.manifest.metadata["steps"] * stage.packs_per_step if stage else counts.kept
+    return read / counts.total
 
 
-def _packs_folder(place: Place) -> str:
-    """The folder of a training's packs; none for reinforcement, which learns from its own pictures."""
-    (folder,) = place.inputs.get(f"packs/{place.asset.key.removeprefix(TRAINING)}", [""])
-    return folder
+def _packs_folders(place: Place) -> list[str]:
+    """The folder of a training's packs, or all that it may be if that was not recorded.
+
+    None for reinforcement, which learns from its own pictures.
+    """
+    return place.upstream.get(f"packs/{place.asset.key.removeprefix(TRAINING)}", [])

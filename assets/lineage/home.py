@@ -3,10 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
+from nextscale.assets._first_release.names import new_name, old_names
+from nextscale.assets._history.origins import is_stand_in
+from nextscale.assets._history.stored import Stored
 from nextscale.assets.lineage.match import Condition, Row, matching
 from nextscale.assets.locate import Place, raw_family
+from nextscale.assets.project import Project
 from nextscale.infra import storage
 from nextscale.infra.document import Family
 from nextscale.jobs.recipe import Recipe
@@ -23,6 +27,10 @@ class Home:
 
     places: Sequence[Place]
     sources: Mapping[Family, Source] = field(default_factory=dict)
+    stale: Mapping[str, Recipe | None] = field(default_factory=dict)
+    """The folders among them that the current recipe does not use, each with its own recipe, if known."""
+    old_sources: Mapping[Family, Source] = field(default_factory=dict)
+    """Those of release 0.1.0, if it ran in the home: it gave records other names."""
 
     @property
     def curated(self) -> list[Place]:
@@ -35,13 +43,19 @@ class Home:
 
     def record(self, place: Place, name: str) -> str:
         """The location of a record that a stage reads: two sources may have records with the same name."""
-        source = self.sources.get(place.asset.family)
-        return place_of(source, name) if source else name
+        source, old = self._source(place), self.old_sources.get(place.asset.family)
+        name = new_name(old, name) if old else name
+        return place_of(source, name) if source and not storage.is_absolute(name) else name
 
     def names(self, place: Place, record: str) -> list[str]:
         """The names that a stage which reads a source uses for the record at a location."""
-        source = self.sources.get(place.asset.family)
-        return names_of(source, record) if source else [record]
+        source, old = self._source(place), self.old_sources.get(place.asset.family)
+        names = names_of(source, record) if source else [record]
+        return [*names, *(one for name in names if old for one in old_names(old, name))]
+
+    def _source(self, place: Place) -> Source | None:
+        recipe = self.stale.get(place.folder)
+        return (recipe.sources.given() if recipe else self.sources).get(place.asset.family)
 
     def reading(self, group: str, folders: Sequence[str]) -> list[Place]:
         """Outputs of a group that were made from one of these folders."""
@@ -51,7 +65,28 @@ class Home:
 
 def finished(places: Sequence[Place], recipe: Recipe) -> Home:
     """The published outputs among a recipe's places."""
-    return Home([place for place in places if place.manifest is not None], recipe.sources.given())
+    published = [place for place in places if place.manifest is not None and not is_stand_in(place)]
+    return Home(published, recipe.sources.given())
+
+
+def whole_home(stored: Sequence[Stored], project: Project) -> Home:
+    """The published outputs of all recipes and releases."""
+    return replace(
+        finished([one.place for one in stored], project.recipe),
+        stale={one.place.folder: one.recipe for one in stored if not one.is_current},
+        old_sources=project.old_home.recipe.sources.given() if project.old_home else {},
+    )
+
+
+def behind_models(home: Home) -> Home:
+    """A home without the stale outputs that led to no model, such as those of thresholds that were tried."""
+    wanted = {place.folder for place in home.made("training")}
+    for place in reversed(home.places):
+        if place.folder in wanted:
+            wanted.update(input_folders(place))
+    wanted.update(place.folder for place in home.places if place.folder not in home.stale)
+    wanted.update(place.folder for place in home.made("evaluation"))
+    return replace(home, places=[place for place in home.places if place.folder in wanted])
 
 
 def input_folders(place: Place) -> list[str]:

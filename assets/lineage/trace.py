@@ -130,7 +130,7 @@ def trace(home: Home, recipe: Recipe, text: str) -> Trace:
     if pack := as_pack(text):
         return _trace_pack(home, recipe, *pack)
     if text.startswith(TRAINING):
-        return _trace_checkpoint(home, recipe, text)
+        return trace_checkpoint(home, recipe, _finished(home, "training", text))
     found = find_samples(home, [text])
     require_found(home, found)
     return trace_records(home, recipe, ascend(home, found[text]))
@@ -215,7 +215,7 @@ def _trace_pack(home: Home, recipe: Recipe, asset: str, number: int) -> PackTrac
     Raises:
         UserError: the pack does not exist.
     """
-    place = _finished(home.made("packing"), asset)
+    place = _finished(home, "packing", asset)
     found = _PackFiles(place).find(number)
     if found is None:
         raise UserError(
@@ -251,22 +251,23 @@ def _trace_pack(home: Home, recipe: Recipe, asset: str, number: int) -> PackTrac
     return PackTrace(asset, place.folder, found, row["tokens"], row["cost"], documents, trained)
 
 
-def _trace_checkpoint(home: Home, recipe: Recipe, asset: str) -> CheckpointTrace:
-    """What a checkpoint was trained on, and what starts from it.
+def trace_checkpoint(home: Home, recipe: Recipe, place: Place) -> CheckpointTrace:
+    """What a finished training was trained on, and what starts from it."""
+    own = checkpoint(home, recipe, place)
+    packs = next((one.manifest for one in home.made("packing") if one.folder == own.packs), None)
+    reached, later = {place.folder}, []
+    for one in home.made("training"):
+        if reached & set(input_folders(one)):
+            reached.add(one.folder)
+            later.append(checkpoint(home, recipe, one, "start"))
+    return CheckpointTrace(own, packs.metadata.get("mixture", {}) if packs else {}, later)
 
-    Raises:
-        UserError: the checkpoint does not exist.
-    """
-    own = checkpoint(home, recipe, _finished(home.made("training"), asset))
-    packs = next(place for place in home.made("packing") if place.folder == own.packs)
-    assert packs.manifest is not None
-    later = [one for one in checkpoints_of(home, recipe, {own.packs}) if asset in one.before]
-    return CheckpointTrace(own, packs.manifest.metadata.get("mixture", {}), later)
 
-
-def _finished(places: Sequence[Place], asset: str) -> Place:
+def _finished(home: Home, group: str, asset: str) -> Place:
+    """An asset's output: that of the current recipe, or else a stale one."""
+    places = sorted(home.made(group), key=lambda place: place.folder in home.stale)
     for place in places:
         if place.asset.key == asset:
             return place
-    known = ", ".join(place.asset.key for place in places) or "none"
+    known = ", ".join(dict.fromkeys(place.asset.key for place in places)) or "none"
     raise UserError("is not finished, or is not a stage of the recipe", asset, f"Finished: {known}")

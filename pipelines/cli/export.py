@@ -13,7 +13,6 @@ from nextscale.pipelines.cli.options import HomeOption
 from nextscale.pipelines.cli.output_file import UNFINISHED, require_new_folder
 
 if TYPE_CHECKING:
-    from nextscale.assets.locate import Place
     from nextscale.jobs.models.exported import Exported
     from nextscale.jobs.recipe import Recipe
 
@@ -24,6 +23,9 @@ def export(
     stage: Annotated[
         str | None, typer.Option(help="Training stage whose model to export. Default: the last trained one.")
     ] = None,
+    model: Annotated[
+        str | None, typer.Option(help="A model of the home as `nextscale models` names it, stale or not.")
+    ] = None,
 ) -> None:
     """Export a home's trained model as a folder: transformer, image tokenizer, semantic encoder, model card.
 
@@ -33,53 +35,41 @@ def export(
     Examples:
 
     - `nextscale export -o my-model`
+    - `nextscale export --model pretrain_256/4f0c2a19 -o last-month`
     - `nextscale generate "a red circle" --model my-model`
     - `nextscale run --set stages.alignment.start_from=./my-model/transformer`
     """
     require_new_folder(out)
-    from nextscale.pipelines.cli.trained import TRAINING, best_decoder, best_refiner, last_training
+    from nextscale.pipelines.cli._stored_models import choose_model, home_of
     from nextscale.pipelines.cli.workspace import resume
 
-    workspace = resume(home)
-    recipe = workspace.recipe
-    training = last_training(workspace, stage)
-    name = training.asset.key.removeprefix(TRAINING)
-    places = [place for place in workspace.places() if place.manifest]
-    finished = {place.asset.key: place for place in places}
+    stored = choose_model(resume(home or home_of(model or "")), model, stage)
+    recipe, name = stored.recipe, stored.stage
 
     from nextscale.jobs.models.card import model_card, read_training  # loads torch, which takes seconds
     from nextscale.jobs.models.exported import SETTINGS, Exported, exported_with, write_exported
 
-    parts = {
-        "transformer": training.folder,
-        "joint": training.inputs["tokenizer/joint"][0],
-        "decoder": best_decoder(workspace, training),
-    }
-    if "tokenizer/semantic" in finished:
-        parts["semantic"] = finished["tokenizer/semantic"].folder
-    if refiner := best_refiner(workspace):
+    parts = {"transformer": stored.place.folder, "joint": stored.joint, "decoder": stored.decoder}
+    if stored.semantic:
+        parts["semantic"] = stored.semantic
+    if refiner := stored.refiner:
         parts["diffusion"] = refiner.weights
-    trainings = _trainings(training, places)
-    earlier = exported_with(recipe.training(trainings[0].asset.key.removeprefix(TRAINING)).start_from)
+    trainings = stored.trainings()
+    first = trainings[0].stage
+    earlier = exported_with(recipe.training(first).start_from if first in recipe.trainings else None)
     settings = Exported(
         level=recipe.training(name).level,
         levels=recipe.levels,
         text_tokenizer=recipe.model.text_tokenizer,
         sampling=recipe.evaluation.sampling,
         refinement=refiner.refinement if refiner else None,
-        words=_words(recipe, places, earlier),
+        words=_words(recipe, stored.documents(), earlier),
         trainings=[
             *(earlier.trainings if earlier else []),
-            *(read_training(place.folder) for place in trainings),
+            *(read_training(one.place.folder) for one in trainings),
         ],
     )
-    evaluation = finished.get(f"evaluation/{name}/fixed_prompts")
-    card = model_card(
-        out.absolute().name,
-        recipe,
-        settings,
-        evaluation.folder if evaluation else None,
-    )
+    card = model_card(out.absolute().name, recipe, settings, stored.evaluation())
     # An empty folder that is there may be a link, mounted, or the current one, so it is filled, not replaced.
     target = out.resolve()
     unfinished = target / UNFINISHED
@@ -99,7 +89,7 @@ def export(
     print(out)
 
 
-def _words(recipe: Recipe, finished: Sequence[Place], earlier: Exported | None) -> list[str] | None:
+def _words(recipe: Recipe, folders: Sequence[str], earlier: Exported | None) -> list[str] | None:
     """All words that a model has read, if all its data is generated: other texts may be private."""
     from nextscale.infra.document import TextSegment
     from nextscale.jobs.curated import captioned_units, iter_unit
@@ -108,16 +98,8 @@ def _words(recipe: Recipe, finished: Sequence[Place], earlier: Exported | None) 
 
     generated = all(isinstance(one, Drawn | SceneTextsSource) for one in recipe.sources.given().values())
     before = earlier.words if earlier else []
-    if recipe.model.pretrained or not generated or before is None:
+    if recipe.model.pretrained or not generated or before is None or not folders:
         return None
-    folders = [place.folder for place in finished if place.asset.tokens]
     units = (iter_unit(folder, tar) for folder in folders for tar in captioned_units(folder))
     segments = (segment for unit in units for document, _ in unit for segment in document.segments)
     return words_in({*before, *(one.text for one in segments if isinstance(one, TextSegment))})
-
-
-def _trainings(last: Place, finished: Sequence[Place]) -> list[Place]:
-    """A training, after those that it continues."""
-    before = [place for place in finished if [place.folder] in last.inputs.values()]
-    earlier = [place for place in before if place.asset.key.startswith("training/")]
-    return [*(one for place in earlier for one in _trainings(place, finished)), last]

@@ -22,7 +22,6 @@ if TYPE_CHECKING:
     from nextscale.assets.lineage.forget import Copy
     from nextscale.assets.lineage.trace import RecordTrace
     from nextscale.assets.plan import StageResult
-    from nextscale.assets.project import Project
     from nextscale.pipelines.cli.workspace import Workspace
 
 
@@ -55,10 +54,10 @@ def forget(
 ) -> None:
     """Remove everything made from the given records from all packs, now and in the future.
 
-    Each id is followed to its source records, and from there to every document made from them: captions,
-    questions, edits, pairs. These are added to the home's list (`<home>/forgotten.json`), current packs are
-    rebuilt without them, and older packs that hold them are deleted. All other packs stay byte for byte the
-    same.
+    Each id is followed to its source records, and from there to every document made from them, in stale
+    outputs too: captions, questions, edits, pairs. These are added to the home's list
+    (`<home>/forgotten.json`), current packs are rebuilt without them, and older packs that hold them are
+    deleted. All other packs stay byte for byte the same.
 
     The same file in two places with the same caption is one sample and is forgotten in both. Other copies
     (another caption, another size) stay; they are listed with the command that forgets them too.
@@ -74,8 +73,7 @@ def forget(
     - `nextscale forget 4f0c2a19b5d0e7c3 91e2...`: several at once; if one is unknown, none is forgotten
     """
     from nextscale.assets.lineage.forget import find_copies, plan_forgetting, to_forget
-    from nextscale.assets.lineage.home import finished
-    from nextscale.assets.locate import all_places, current_drops
+    from nextscale.assets.lineage.home import whole_home
     from nextscale.pipelines.cli.workspace import resume
 
     workspace = resume(home)
@@ -84,9 +82,8 @@ def forget(
     done = None
     with history as instance:
         project = workspace.project()
-        published = finished(all_places(project, current_drops(instance)), project.recipe)
+        published = whole_home(workspace.stored(), project)
         plan = plan_forgetting(published, project, ids)
-        _warn_of_stale(project, instance)
         entries = to_forget(workspace.home, plan)
         forgotten = {*project.recipe.forgotten, *(entry.sample_id for entry in entries)}
         copies = find_copies(published, plan, forgotten)
@@ -100,18 +97,6 @@ def forget(
         _say(done, workspace, entries)
     if done:
         _require_packed(done)
-
-
-def _warn_of_stale(project: Project, instance: DagsterInstance) -> None:
-    """Name the documents that lineage cannot see, because they belong to an earlier recipe."""
-    from nextscale.assets.graph import job_assets
-    from nextscale.assets.plan import statuses
-
-    documents = {asset.key for asset in job_assets(project.recipe) if asset.tokens}
-    stale = {one.asset for one in statuses(project, instance) if one.earlier}
-    if unseen := ", ".join(sorted(documents & stale)):
-        fix = "After `nextscale run` has made them again, repeat this command"
-        print(f"warning: documents of {unseen} are stale, and were not searched. {fix}", file=sys.stderr)
 
 
 def _agreed(as_json: bool) -> bool:
@@ -137,6 +122,7 @@ def _forget(workspace: Workspace, instance: DagsterInstance, entries: Sequence[F
     from nextscale.assets.plan import materialize_stale
     from nextscale.pipelines.cli.console import make_view
 
+    workspace.remember_outputs()
     done = Done(add_forgotten(workspace.home, entries))
     with make_view() as view:
         project = workspace.project(view.watch)
@@ -175,14 +161,17 @@ def _show(plan: RecordTrace, entries: Sequence[Forgotten], copies: Sequence[Copy
     """Print what will be forgotten, where it is, which checkpoints saw it, and which copies stay."""
     from nextscale.assets.lineage.forget import kept_in
 
+    lines: dict[str, None] = {}  # stale outputs may hold the same document again
     for document in plan.documents:
         fate = document.fate
-        held = [f"{packed.asset}#{pack.number}" for packed in document.packed for pack in packed.packs]
+        held = {f"{packed.asset}#{pack.number}": None for packed in document.packed for pack in packed.packs}
         family = fate.place.asset.key.partition("/")[0]
-        print("  ".join([fate.sample_id, family, ", ".join(held) or "in no pack", fate.row["source"]]))
+        lines["  ".join([fate.sample_id, family, ", ".join(held) or "in no pack", fate.row["source"]])] = None
+    for line in lines:
+        print(line)
     for record in plan.records if len(plan.records) > 1 else ():
         print(f"record: {record}")
-    records, documents = len(plan.records), len(plan.documents)
+    records, documents = len(plan.records), len(lines)
     packs = {
         (packed.folder, pack.number) for d in plan.documents for packed in d.packed for pack in packed.packs
     }

@@ -151,9 +151,15 @@ def _add_packed(branch: Tree, packed: Packed, checkpoints: Iterable[Checkpoint])
 
 def _add_checkpoint(branch: Tree, checkpoint: Checkpoint) -> None:
     how = f"starts from {checkpoint.before[0]}" if checkpoint.link == "start" else _reach(checkpoint)
-    node = branch.add(f"[bold]{checkpoint.asset}[/]  {how}  [dim]{escape(checkpoint.folder)}[/]")
+    node = branch.add(
+        f"[bold]{checkpoint.asset}[/]{_stale(checkpoint)}  {how}  [dim]{escape(checkpoint.folder)}[/]"
+    )
     for asset, folder in checkpoint.evaluations:
         node.add(f"{asset}  [dim]{escape(folder)}[/]")
+
+
+def _stale(checkpoint: Checkpoint) -> str:
+    return " [yellow]stale[/]" if checkpoint.stale else ""
 
 
 def _reach(checkpoint: Checkpoint) -> str:
@@ -179,7 +185,7 @@ def _pack_tree(trace: PackTrace) -> Tree:
 
 def _checkpoint_tree(trace: CheckpointTrace) -> Tree:
     own = trace.checkpoint
-    tree = Tree(f"[bold]{own.asset}[/]  [dim]{escape(own.folder)}[/]")
+    tree = Tree(f"[bold]{own.asset}[/]{_stale(own)}  [dim]{escape(own.folder)}[/]")
     packs = tree.add(f"{_reach(own)}  [dim]{escape(own.packs)}[/]")
     for family, share in trace.families.items():
         packs.add(f"{family}  {share:.1%} of the tokens")

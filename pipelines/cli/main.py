@@ -30,6 +30,7 @@ from nextscale.pipelines.cli import (
     forget,
     generate,
     import_tokenizer,
+    models,
     plan,
     run,
     serve,
@@ -65,7 +66,8 @@ Examples:
 - `nextscale evaluate-tokenizer ./holiday --size 256`: how well a tokenizer reconstructs your pictures
 - `nextscale flops`: the FLOPs of an image, by the paper's count and for the real model
 - `nextscale plan --recipe paper-7b`: what a recipe will take, in hours, storage and money
-- `nextscale status`: what exists and what is out of date
+- `nextscale status`: what exists and what is out of date, and why
+- `nextscale models`: every model that the home holds, whatever recipe or release trained it
 - `nextscale trace ./holiday/beach.jpg`: what happened to a picture, up to the checkpoints that saw it
 - `nextscale forget ./holiday/beach.jpg`: remove it from all packs
 """
@@ -83,6 +85,7 @@ app.command()(plan.plan)
 app.command()(run.run)
 app.command()(up.up)
 app.command()(status.status)
+app.command()(models.models)
 app.command()(trace.trace)
 app.command()(forget.forget)
 app.command()(generate.generate)

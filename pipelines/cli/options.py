@@ -40,8 +40,8 @@ ModelOption = Annotated[
     str | None,
     typer.Option(
         "--model",
-        metavar="FOLDER",
-        help="A model that `nextscale export` wrote, instead of the home's, "
+        metavar="MODEL",
+        help="A model of the home as `nextscale models` names it, a folder that `nextscale export` wrote, "
         "or `builtin`, which comes with nextscale.",
     ),
 ]

@@ -158,8 +158,8 @@ def _took(workspace: Workspace) -> dict[str, float]:
     took = {}
     with workspace.look_at_instance() as instance:
         outputs = statuses(workspace.project(), instance)
-        fresh = {(one.asset, one.partition) for one in outputs if one.state == "fresh"}
-        for key in {key for key, _ in fresh} - {one.asset for one in outputs if one.state != "fresh"}:
+        fresh = {(one.asset, one.partition) for one in outputs if one.is_usable}
+        for key in {key for key, _ in fresh} - {one.asset for one in outputs if not one.is_usable}:
             name = asset_key(key)
             events = [latest(instance, name)] if (key, None) in fresh else latest_by_partition(instance, name)
             seconds = [one.metadata.get(SECONDS) for one in events if one and (key, one.partition) in fresh]

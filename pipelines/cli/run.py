@@ -6,7 +6,7 @@ import difflib
 import fnmatch
 import json
 import shlex
-from dataclasses import asdict
+from dataclasses import asdict, replace
 from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
@@ -60,8 +60,17 @@ def run(
     ] = None,
     home: HomeOption = None,
     as_json: JsonOption = False,
+    rebuild: Annotated[
+        str | None,
+        typer.Option(
+            "--rebuild",
+            help="Make these assets again if older code made them; written like `--select`. The old outputs "
+            "stay in the home.",
+            metavar="SELECTION",
+        ),
+    ] = None,
 ) -> None:
-    """Build everything a recipe describes. Existing results are reused.
+    """Build everything a recipe describes. Existing results are reused, also those of earlier releases.
 
     The home remembers the recipe: `up`, `status` and `generate` use it from then on.
 
@@ -70,12 +79,13 @@ def run(
     - `nextscale run --recipe folder --set sources.t2i.uri=./holiday`
     - `nextscale run --recipe my.yaml --select group:curation_t2i --home s3://bucket/project`
     - `nextscale run --set stages.pretrain_256.steps=500`
+    - `nextscale run --rebuild training/sft+`: after an upgrade, train this stage with the corrected code
     """
     from nextscale.pipelines.cli.console import format_reasons, make_console, stage_table, title
     from nextscale.pipelines.cli.workspace import draft
 
     workspace = draft(home, recipe, settings)
-    results, broken = _build(workspace, select)
+    results, broken = _build(workspace, select, rebuild)
     if as_json:
         print(json.dumps(_to_json(workspace, results, broken)))
     else:
@@ -138,7 +148,9 @@ def demo(
     _require_whole(workspace, broken)
 
 
-def _build(workspace: Workspace, select: str | None = None) -> tuple[list[StageResult], list[str]]:
+def _build(
+    workspace: Workspace, select: str | None = None, rebuild: str | None = None
+) -> tuple[list[StageResult], list[str]]:
     """Build what is missing or stale in a selection and upstream of it, with progress on stderr.
 
     Returns what was built or reused, in order, and a line for each output that lost records. If a problem
@@ -149,6 +161,7 @@ def _build(workspace: Workspace, select: str | None = None) -> tuple[list[StageR
     from nextscale.assets.locate import all_places, current_drops
     from nextscale.assets.plan import materialize_stale
     from nextscale.assets.sources import report_drops
+    from nextscale.pipelines.cli._announce import announce
     from nextscale.pipelines.cli.console import make_view, stdout_to_stderr
 
     assets = job_assets(workspace.recipe)
@@ -157,12 +170,15 @@ def _build(workspace: Workspace, select: str | None = None) -> tuple[list[StageR
     needed = families_read(assets, chosen)
     _require_markers(workspace.recipe, {asset.key for asset in chosen})
     _require_backbone(workspace.recipe, chosen)
+    again = frozenset(_matches(rebuild, assets, "--rebuild") if rebuild is not None else ())
     results: list[StageResult] = []
+    workspace.remember_outputs()
     with stdout_to_stderr(), make_view() as view, workspace.open_instance() as instance:
-        project = workspace.project(view.watch)
+        project = replace(workspace.project(view.watch), rebuild=again)
         drops = report_drops(project, instance, needed)
         # Only once its sources were found: a recipe that cannot even start must not replace the home's own.
         workspace.keep_recipe()
+        announce(project, instance, {asset.key for asset in chosen})
         for result in materialize_stale(project, instance, selection, drops):
             view.finish(result)
             results.append(result)
@@ -225,7 +241,7 @@ def broken_links(places: Iterable[Place]) -> list[str]:
     lines = []
     for place in places:
         manifest, sources = place.manifest, place.asset.records_from
-        if manifest is None or not sources:
+        if manifest is None or not sources or not place.upstream.keys() >= set(sources):
             continue
         kept = sum(
             read_manifest(folder).counts.kept for source in sources for folder in place.upstream[source]
@@ -326,12 +342,17 @@ def with_upstream(selection: str, assets: Sequence[JobAsset]) -> str:
     Raises:
         UserError: a term matches nothing.
     """
+    return ",".join(f"+{key}" for key in _matches(selection, assets, "--select"))
+
+
+def _matches(selection: str, assets: Sequence[JobAsset], option: str) -> list[str]:
+    """The keys that a selection names, without those upstream; errors name the `option`."""
     from nextscale.jobs.sources.settings import Sources
 
     known = f"Assets: {', '.join(asset.key for asset in assets)}"
     terms = [term.strip() for term in selection.split(",") if term.strip()]
     if not terms:
-        raise UserError("the selection is empty", "--select", known)
+        raise UserError("the selection is empty", option, known)
     chosen: dict[str, None] = {}
     for term in terms:
         name = term.strip("+")
@@ -348,10 +369,10 @@ def with_upstream(selection: str, assets: Sequence[JobAsset]) -> str:
                 asset.key.startswith(f"{family}/") for asset in assets
             ):
                 fix = f"The recipe has no source for it: set sources.{family}"
-            raise UserError(f"{name!r} selects nothing", "--select", fix)
+            raise UserError(f"{name!r} selects nothing", option, fix)
         if term.endswith("+"):
             for asset in assets:
                 if found & set(asset.inputs):
                     found.add(asset.key)
         chosen.update(dict.fromkeys(asset.key for asset in assets if asset.key in found))
-    return ",".join(f"+{key}" for key in chosen)
+    return list(chosen)

@@ -26,13 +26,15 @@ ROOM_FOR_REASONS = 150
 def status(home: HomeOption = None, as_json: JsonOption = False) -> None:
     """Show the state and counts of every asset and partition, and where the latest pictures are.
 
-    `fresh` matches the current recipe and inputs, `stale` was built from earlier ones, and `missing` was
+    `fresh` matches the current recipe and inputs. So does `outdated`, but older code made it: it stays in use
+    until `run --rebuild`. `stale` was built from other settings or inputs, which are named, and `missing` was
     never built. For a training that runs, it tells the time left; for one that was interrupted, where it
     continues. This only reads the home: it does not check the sources for new files.
     """
     from rich.markup import escape
 
     from nextscale.assets.plan import statuses
+    from nextscale.pipelines.cli._announce import explain
     from nextscale.pipelines.cli.console import (
         COUNTS,
         count_cells,
@@ -53,6 +55,7 @@ def status(home: HomeOption = None, as_json: JsonOption = False) -> None:
                 "asset": output.asset,
                 "partition": output.partition,
                 "state": output.state,
+                "why": output.why or None,
                 "folder": output.folder,
                 "counts": output.counts.model_dump() if output.counts else None,
             }
@@ -76,6 +79,8 @@ def status(home: HomeOption = None, as_json: JsonOption = False) -> None:
     console.print(table)
     states = Counter(output.state for output, _ in rows)
     print(", ".join(f"{count:,} {state}" for state, count in states.items()))
+    for line in explain([output for output, _ in rows]):
+        print(line)
     for output, published in rows:
         if published["training"]:
             print(f"{output.asset} {_describe(**published['training'])}")

@@ -3,11 +3,17 @@
 from __future__ import annotations
 
 import json
-from typing import Annotated
+from contextlib import suppress
+from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from nextscale.infra.errors import UserError
 from nextscale.pipelines.cli.options import HomeOption, JsonOption
+
+if TYPE_CHECKING:
+    from nextscale.assets.lineage.trace import Trace
+    from nextscale.pipelines.cli.workspace import Workspace
 
 _WIDEST = 10_000
 """Width in columns. Longer lines are wrapped by the terminal, not by us."""
@@ -18,8 +24,8 @@ def trace(
         str,
         typer.Argument(
             help="A sample id (16 hex digits, or at least the first 6), a source record (the path or name of "
-            "a file, with `#<member>` if it holds several), a pack (`packs/<stage>#<number>`) or a "
-            "checkpoint (`training/<stage>`).",
+            "a file, with `#<member>` if it holds several), a pack (`packs/<stage>#<number>`), a "
+            "checkpoint (`training/<stage>`), or a model as `nextscale models` names it.",
             metavar="ID",
         ),
     ],
@@ -33,7 +39,7 @@ def trace(
     earlier checkpoint. For a pack: its documents and where they come from. For a checkpoint: the packs it
     read, and the checkpoints before and after it.
 
-    Shows only stages that have been run with the home's current recipe.
+    Stale outputs are shown if a stored model was made from them, or if no other output has the record.
 
     Examples:
 
@@ -44,15 +50,13 @@ def trace(
     - `nextscale trace 4f0c2a --json | jq '.documents[].packs'`: for scripts
     """
     from nextscale.assets.lineage.forget import checkpoints_before
-    from nextscale.assets.lineage.home import finished
-    from nextscale.assets.lineage.trace import trace as follow
     from nextscale.pipelines.cli.console import make_console
     from nextscale.pipelines.cli.lineage import to_json, to_trees
     from nextscale.pipelines.cli.workspace import resume
 
     workspace = resume(home)
     project = workspace.project()
-    found = follow(finished(workspace.places(), project.recipe), project.recipe, what)
+    found = _follow(workspace, what)
     forgotten = checkpoints_before(project)
     if as_json:
         print(json.dumps({"home": project.home} | to_json(found, forgotten)))
@@ -61,3 +65,22 @@ def trace(
     console.width = _WIDEST
     for tree in to_trees(found, forgotten):
         console.print(tree)
+
+
+def _follow(workspace: Workspace, what: str) -> Trace:
+    from nextscale.assets.lineage import trace as lineage
+    from nextscale.assets.lineage.home import behind_models, whole_home
+    from nextscale.pipelines.cli._stored_models import choose_model, is_stored_model
+
+    project = workspace.project()
+    whole, recipe = whole_home(workspace.stored(), project), project.recipe
+    if is_stored_model(workspace.home, what):
+        folder = choose_model(workspace, what, None).place.folder
+        return lineage.trace_checkpoint(
+            whole, recipe, next(one for one in whole.places if one.folder == folder)
+        )
+    shown = behind_models(whole)
+    if len(shown.places) < len(whole.places):
+        with suppress(UserError):
+            return lineage.trace(shown, recipe, what)
+    return lineage.trace(whole, recipe, what)

@@ -6,42 +6,38 @@ no argument but the home.
 
 from __future__ import annotations
 
-import json
 import os
-import re
 import shlex
 import sqlite3
 from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass
-from functools import partial
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import TYPE_CHECKING
 
-import yaml
-
+from nextscale.assets._history.moved import follow_move
+from nextscale.assets._history.recipes import CURRENT as CURRENT
+from nextscale.assets._history.recipes import is_archived, recipe_bytes, replace_current, require_not_newer
 from nextscale.infra import storage
 from nextscale.infra.alive import in_turn
 from nextscale.infra.errors import UserError
+from nextscale.infra.formats import NewerFormatError
 from nextscale.infra.settings import dagster_home, prepare_dagster_home, resolve_home
-from nextscale.infra.yaml_model import load_yaml_model
 from nextscale.jobs.places import is_own_path, map_places
-from nextscale.jobs.recipe import Recipe
+from nextscale.jobs.recipe import Recipe, read_recipe
 
 if TYPE_CHECKING:
-    from collections.abc import Collection, Iterator
+    from collections.abc import Collection, Iterator, Sequence
 
     from dagster import DagsterInstance
 
+    from nextscale.assets._history.stored import Stored
     from nextscale.assets.locate import Place
     from nextscale.assets.project import Project, Watch
 
 SHIPPED = Path(__file__).parents[1] / "recipes"
-CURRENT = "recipes/current.yaml"
 LAY = "recipes/home"
 """The location of the home when its recipe was written: paths in the recipe may have moved with it."""
-
-_LINE_BREAKS = re.compile("[\x85\u2028\u2029]")
 
 _HISTORY = ("history/runs.db", "history/runs/index.db", "schedules/schedules.db")
 """Dagster's databases in its folder, without the logs of single runs."""
@@ -53,6 +49,12 @@ class Workspace:
 
     home: str
     recipe: Recipe
+
+    def stored(self, areas: Sequence[str] | None = None) -> list[Stored]:
+        """Every output in the home, or in some of its folders, whatever its recipe; inputs first."""
+        from nextscale.assets._history.stored import AREAS, stored_outputs
+
+        return stored_outputs(self.project(), self.places(), areas or AREAS)
 
     def project(self, watch: Watch | None = None) -> Project:
         """The project of this home and recipe."""
@@ -136,12 +138,26 @@ class Workspace:
         Raises:
             UserError: the home is not writable.
         """
-        values = self.recipe.model_dump(mode="json")
-        # YAML reads Unicode's own line breaks as spaces, unless they are escaped.
-        readable = not _LINE_BREAKS.search(json.dumps(values, ensure_ascii=False))
-        text = yaml.safe_dump(values, sort_keys=False, allow_unicode=readable)
-        storage.publish_bytes(storage.join(self.home, CURRENT), text.encode())
-        storage.publish_bytes(storage.join(self.home, LAY), self.home.encode())
+        self.remember_outputs()
+        before, lay = _find_stored(self.home), storage.join(self.home, LAY)
+        then = storage.find_bytes(lay)
+        # An unchanged file stays as it is, so that the release that wrote it can go on reading it.
+        is_same = before is not None and recipe_bytes(before.recipe) == recipe_bytes(self.recipe)
+        if not is_same or then not in (None, self.home.encode()):
+            replace_current(self.home, self.recipe)
+        if then != self.home.encode():
+            storage.publish_bytes(lay, self.home.encode())
+
+    def remember_outputs(self) -> None:
+        """Record what the outputs of the home's stored recipe were made from, before any become stale."""
+        stored = _find_stored(self.home)
+        if stored is None or is_archived(self.home, stored.recipe):
+            return
+        from nextscale.assets._history.origins import remember
+        from nextscale.assets.locate import current_drops
+
+        with stored.open_instance() as instance:
+            remember(stored.project(), current_drops(instance))
 
     @property
     def recipe_path(self) -> str:
@@ -165,19 +181,32 @@ def draft(home: str | None, recipe: str | None, overrides: list[str] | None = No
     Raises:
         UserError: the recipe cannot be read or is invalid.
     """
+    from nextscale.pipelines.cli._stored_models import with_stored_starts
+
     names = list(shipped_recipes())
+    stored = _find_stored(resolve_home(home))
     if recipe is None:
         path = resume(home).recipe_path
     elif recipe in names:  # even if there is a file of the same name
-        path = str(SHIPPED / f"{recipe}.yaml")
+        path = str(_shipped(recipe, stored))
     elif os.path.isfile(recipe):
         path = recipe
     else:
         fix = f"Use a YAML file, or the name of a shipped recipe: {', '.join(names)}"
         raise UserError("no such recipe", recipe, fix)
-    model = load_yaml_model(Recipe, path, overrides)
+    model = read_recipe(path, overrides, stored.recipe.format if stored else None)
     # Dagster runs in another folder, where relative paths would not match.
-    return Workspace(resolve_home(home), map_places(model, storage.absolute, _absolute_weights))
+    model = map_places(model, storage.absolute, _absolute_weights)
+    return Workspace(resolve_home(home), with_stored_starts(model, stored) if stored else model)
+
+
+def _shipped(name: str, stored: Workspace | None) -> Path:
+    """A shipped recipe; for a home that an earlier release began with it, the recipe of that release."""
+    if stored and stored.recipe.name == name:
+        earlier = SHIPPED / f"format-{stored.recipe.format}" / f"{name}.yaml"
+        if earlier.exists():
+            return earlier
+    return SHIPPED / f"{name}.yaml"
 
 
 def begin(home: str | None, recipe: str | None, overrides: list[str] | None = None) -> Workspace:
@@ -202,38 +231,41 @@ def resume(home: str | None) -> Workspace:
     if not was_begun(home):
         fix = f"Run: nextscale demo --home {shlex.quote(place)}"
         raise UserError("nothing was run in this home yet", place, fix)
-    recipe, lay = load_yaml_model(Recipe, _local_recipe(place)), storage.join(place, LAY)
-    then = storage.read_bytes(lay).decode() if storage.exists(lay) else place
-    if then == place:
-        return Workspace(place, recipe)
-    follow = partial(_moved, then=then, now=place)
-    workspace = Workspace(place, map_places(recipe, follow, follow))
-    with suppress(UserError):  # the home may be read-only
-        workspace.keep_recipe()  # the home may move again, without the files next to it
+    workspace = _stored(place)
+    if storage.find_bytes(storage.join(place, LAY)) not in (None, place.encode()):
+        with suppress(UserError):  # the home may be read-only
+            workspace.keep_recipe()  # the home may move again, without the files next to it
     return workspace
+
+
+def _stored(home: str) -> Workspace:
+    try:
+        recipe = read_recipe(_local_recipe(home))
+    except UserError:
+        require_not_newer(storage.join(home, CURRENT))
+        raise
+    then = storage.find_bytes(storage.join(home, LAY)) or home.encode()
+    return Workspace(home, follow_move(recipe, then.decode(), home))
+
+
+def _find_stored(home: str) -> Workspace | None:
+    """A home with its stored recipe; None if it has none, or a damaged one, which another may replace.
+
+    Raises:
+        NewerFormatError: a newer release stored it.
+    """
+    if not was_begun(home):
+        return None
+    try:
+        return _stored(home)
+    except NewerFormatError:
+        raise
+    except UserError:
+        return None
 
 
 def _absolute_weights(name: str) -> str:
     return storage.absolute(name) if is_own_path(name) else name
-
-
-def _moved(place: str, then: str, now: str) -> str:
-    """The current location of a path in a recipe whose home was moved from `then` to `now`.
-
-    Files in the folder that contains the home moved with it. Anything else is looked for at a new location
-    only if it is gone from the old one.
-    """
-    if storage.is_remote(then) != storage.is_remote(now):
-        return place
-    # `/a/proj/.nextscale` is now `/b/proj2/.nextscale`: what moved is `/a/proj`.
-    old, new = then, now
-    while old != new and os.path.basename(old) == os.path.basename(new):
-        old, new = os.path.dirname(old), os.path.dirname(new)
-    if not f"{place}/".startswith(f"{old}/"):
-        return place
-    there = new + place.removeprefix(old)
-    with_home = f"{place}/".startswith(f"{os.path.dirname(then)}/")
-    return there if storage.is_there(there) and (with_home or not storage.is_there(place)) else place
 
 
 def _copy_database(source: Path, target: Path) -> None:

@@ -20,7 +20,6 @@ from nextscale.assets.lineage.home import finished
 from nextscale.assets.lineage.trace import trace_records
 from nextscale.infra import storage
 from nextscale.infra.document import format_id, parse_id
-from nextscale.infra.errors import UserError
 from nextscale.infra.manifest import read_table
 from nextscale.pipelines.pages.catalogues import FACETS, TEXTS, Record, Search
 from nextscale.pipelines.pages.home import Made, Snapshot, Stage
@@ -132,11 +131,6 @@ def way(site: Here, sample: Annotated[str, Path(pattern=_ID)]) -> Response:
 @routes.post("/forget")
 def forget(site: Here, sample: Annotated[str, Form(pattern=_ID)]) -> Response:
     """Remove everything made from a record from all packs."""
-    if old := _superseded(site.home.look()):
-        fix = f"First run: nextscale run --select {','.join(old)}"
-        raise UserError(
-            "curation is stale, so not all that was made from the record would be found", "forget", fix
-        )
     site.commands.start("forget", sample, "--yes")
     return RedirectResponse("/", 303)
 

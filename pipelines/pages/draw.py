@@ -77,6 +77,10 @@ def _models(home: Home) -> dict[str, Trained | None]:
         decoder = None if now.stages[PICTURES].is_superseded else now.find(PICTURES, None)
         for name in reversed(recipe.trainings):
             made = now.find(TRAINING + name, None)
-            if made and made.manifest.metadata.get(INPUTS, {}).get(INDICES) == [joint.content]:
+            if made is None:
+                continue
+            # Manifests of release 0.1.0 do not name their inputs.
+            is_usable = now.stages[TRAINING + name].is_usable
+            if is_usable or made.manifest.metadata.get(INPUTS, {}).get(INDICES) == [joint.content]:
                 found[name] = of_stage(recipe, name, made.folder, (decoder or joint).folder)
     return found | {BUILTIN: None}

@@ -78,7 +78,20 @@ class Stage:
     def state(self) -> State:
         """That of its partitions; stale if they differ."""
         states = Counter(status.state for status in self.statuses)
+        if states.keys() == {"fresh", "outdated"}:
+            return "outdated"
         return "failed" if states["failed"] else "stale" if len(states) > 1 else next(iter(states), "missing")
+
+    @property
+    def is_usable(self) -> bool:
+        """Whether a run reuses all its outputs."""
+        return self.state in ("fresh", "outdated")
+
+    @cached_property
+    def why(self) -> str:
+        """Why it is stale or outdated, by the first partition that is."""
+        same = (status.why for status in self.statuses if status.state == self.state and status.why)
+        return next(same, "some partitions are missing" if self.state == "stale" else "")
 
     @cached_property
     def counts(self) -> Counts:
@@ -208,7 +221,7 @@ class Home:
             stage.statuses.append(status)
             if made := self._made(project, stage.asset, status):
                 stage.outputs[status.partition] = made
-        version = digest([(status.folder, status.state) for status in found])[:16]
+        version = digest([(status.folder, status.state, status.why) for status in found])[:16]
         return Snapshot(project, current_drops(self.instance), stages, version)
 
     def _made(self, project: Project, asset: JobAsset, status: StageStatus) -> Made | None:

@@ -1,0 +1,102 @@
+"""What each output was made from, as a small file under `recipes/outputs/`.
+
+A fingerprint cannot be taken apart, so this is what says why an output is stale, and what a stale model was
+trained with. The files are outside the outputs' folders, whose content may itself be hashed as weights.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+from pydantic import BaseModel, ValidationError
+
+from nextscale.assets import _first_release
+from nextscale.assets._first_release.fingerprints import LATER_STAGE
+from nextscale.assets._history.recipes import archive, is_archived, recipe_id
+from nextscale.assets.locate import Place, all_places
+from nextscale.assets.partitions import Drops
+from nextscale.assets.project import Project
+from nextscale.infra import storage
+from nextscale.infra.formats import require_json_format
+from nextscale.jobs.recipe import Recipe
+
+FORMAT = 1
+
+
+class Origin(BaseModel):
+    """Everything that an output's fingerprint stands for."""
+
+    format: int = FORMAT
+    asset: str
+    partition: str | None
+    version: str
+    recipe: str
+    """The id of the first recipe that it belonged to."""
+    settings: dict[str, Any]
+    inputs: dict[str, list[str]]
+    """Folders below the home, by asset."""
+
+
+def origin_of(place: Place, recipe: Recipe, home: str) -> Origin:
+    """The origin of an output of a recipe."""
+    return Origin(
+        asset=place.asset.key,
+        partition=place.partition,
+        version=place.version,
+        recipe=recipe_id(recipe),
+        settings=place.asset.compared_settings(recipe, place.partition),
+        inputs={key: [one.removeprefix(f"{home}/") for one in some] for key, some in place.upstream.items()},
+    )
+
+
+def find_origin(project: Project, folder: str) -> Origin | None:
+    """The origin of the output in a folder; None if it was already stale before origins were recorded.
+
+    Raises:
+        NewerFormatError: a newer release recorded it.
+    """
+    uri = _uri(project.home, folder)
+    if data := storage.find_bytes(uri):
+        require_json_format(data, FORMAT, "the record of an output", uri)
+        try:
+            return Origin.model_validate_json(data)
+        except ValidationError:
+            return None  # it only explains; the output is still reachable without it
+    old = project.old_home
+    if old is None or folder not in old.keys:
+        return None
+    key, partition = old.keys[folder]
+    upstream = old.outputs[key, partition].upstream
+    place = Place(old.assets[key], partition, folder, "", upstream, older=_first_release.VERSION)
+    return origin_of(place, old.recipe, project.home)
+
+
+def record(project: Project, place: Place) -> None:
+    """Record the origin of an output that is about to be made or used, unless that was done."""
+    uri = _uri(project.home, place.folder)
+    if not storage.exists(uri):
+        origin = origin_of(place, project.recipe, project.home)
+        storage.publish_bytes(uri, origin.model_dump_json(indent=1).encode())
+
+
+def remember(project: Project, drops: Drops) -> None:
+    """Record the outputs that a recipe has, then add it to the history; nothing if it is there already.
+
+    This is the whole migration of a home of an earlier release. It only adds files, each atomically, and the
+    last one marks it as done.
+    """
+    if is_archived(project.home, project.recipe):
+        return
+    for place in all_places(project, drops):
+        if not is_stand_in(place) and storage.is_there(place.folder):
+            record(project, place)
+    archive(project.home, project.recipe)
+
+
+def is_stand_in(place: Place) -> bool:
+    """Whether this is the output of another asset, in place of one that release 0.1.0 lacked."""
+    return place.older == _first_release.VERSION and place.asset.key == LATER_STAGE
+
+
+def _uri(home: str, folder: str) -> str:
+    return storage.join(home, "recipes/outputs", f"{folder.removeprefix(f'{home}/')}.json")

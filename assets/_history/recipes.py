@@ -1,0 +1,106 @@
+"""The recipes of a home: the current one, and every earlier one under `recipes/history/`."""
+
+from __future__ import annotations
+
+import hashlib
+import json
+import re
+
+import yaml
+
+from nextscale import __version__
+from nextscale.assets._first_release import KEPT_RECIPE, is_old_recipe
+from nextscale.assets._history.moved import follow_move
+from nextscale.infra import storage
+from nextscale.infra.formats import NewerFormatError, require_format
+from nextscale.infra.manifest import digest
+from nextscale.jobs._recipe_formats import FORMAT
+from nextscale.jobs.recipe import Recipe
+
+CURRENT = "recipes/current.yaml"
+_HISTORY = "recipes/history"
+
+_LINE_BREAKS = re.compile("[\x85\u2028\u2029]")
+_FORMAT = re.compile(rb"^format: (\d{1,9})$", re.MULTILINE)
+_WRITER = re.compile(rb"# Stored by nextscale (\d+(?:\.\d+)*)")
+
+
+def recipe_bytes(recipe: Recipe) -> bytes:
+    """A recipe as YAML, with every key."""
+    values = recipe.model_dump(mode="json")
+    # YAML reads Unicode's own line breaks as spaces, unless they are escaped.
+    readable = not _LINE_BREAKS.search(json.dumps(values, ensure_ascii=False))
+    text = yaml.safe_dump(values, sort_keys=False, allow_unicode=readable)
+    return f"# Stored by nextscale {__version__}\n{text}".encode()
+
+
+def replace_current(home: str, recipe: Recipe) -> None:
+    """Make a recipe the current one. The file that it replaces is kept, also if it is unreadable."""
+    before = storage.find_bytes(storage.join(home, CURRENT)) or b""
+    if is_old_recipe(before):
+        storage.publish_bytes(storage.join(home, KEPT_RECIPE), before)
+    elif before and not ((known := _parsed(before)) and is_archived(home, known)):
+        storage.publish_bytes(archived_uri(home, hashlib.sha256(before).hexdigest()[:16]), before)
+    storage.publish_bytes(storage.join(home, CURRENT), recipe_bytes(recipe))
+
+
+def require_not_newer(uri: str) -> None:
+    """For a stored recipe that cannot be read: say so if a newer release wrote it.
+
+    Raises:
+        NewerFormatError: it did.
+    """
+    stored = storage.find_bytes(uri) or b""
+    if stated := _FORMAT.search(stored):
+        require_format(int(stated[1]), FORMAT, "the recipe", uri)
+    found = _WRITER.match(stored)
+    if found and _numbers(found[1].decode()) > _numbers(__version__):
+        what = f"nextscale {found[1].decode()} stored this recipe, which {__version__} cannot read"
+        raise NewerFormatError(what, uri, "Upgrade nextscale")
+
+
+def recipe_id(recipe: Recipe) -> str:
+    """16 hex digits that name a recipe in the history."""
+    return digest(recipe.model_dump_json(exclude={"forgotten"}))[:16]  # as text: the order of stages counts
+
+
+def is_archived(home: str, recipe: Recipe) -> bool:
+    """Whether a recipe is in the history."""
+    return storage.exists(archived_uri(home, recipe_id(recipe)))
+
+
+def archive(home: str, recipe: Recipe) -> None:
+    """Add a recipe to the history, after the location of the home, with which its paths may move."""
+    uri = archived_uri(home, recipe_id(recipe))
+    storage.publish_bytes(f"{uri}.home", home.encode())
+    storage.publish_bytes(uri, recipe_bytes(recipe))
+
+
+def archived_uri(home: str, name: str) -> str:
+    """The file of the recipe with an id."""
+    return storage.join(home, _HISTORY, f"{name}.yaml")
+
+
+def read_archived(home: str, name: str) -> Recipe | None:
+    """The recipe with an id, with its paths as they are now; None if it is gone or no longer valid.
+
+    Raises:
+        NewerFormatError: a newer release stored it.
+    """
+    uri = archived_uri(home, name)
+    recipe = _parsed(storage.find_bytes(uri) or b"")
+    if recipe is None:
+        require_not_newer(uri)
+        return None
+    return follow_move(recipe, (storage.find_bytes(f"{uri}.home") or home.encode()).decode(), home)
+
+
+def _parsed(stored: bytes) -> Recipe | None:
+    try:
+        return Recipe.model_validate(yaml.safe_load(stored))
+    except (ValueError, yaml.YAMLError):
+        return None
+
+
+def _numbers(version: str) -> list[int]:
+    return [int(number) for number in re.findall(r"\d+", version)[:3]]

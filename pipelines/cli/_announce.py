@@ -1,0 +1,57 @@
+"""What `run` and `status` say about the outputs that a home already has."""
+
+from __future__ import annotations
+
+import sys
+from collections import defaultdict
+from collections.abc import Container, Iterator, Sequence
+
+import dagster as dg
+
+from nextscale.assets.graph import job_assets
+from nextscale.assets.plan import StageStatus, statuses
+from nextscale.assets.project import Project
+from nextscale.jobs.train.progress import read_standing
+
+_MOST_NAMED = 6
+
+
+def announce(project: Project, instance: dg.DagsterInstance, keys: Container[str]) -> None:
+    """Print to stderr what a run of some assets will reuse, continue and make; nothing if it makes all."""
+    outputs = [one for one in statuses(project, instance) if one.asset in keys]
+    reused = [one for one in outputs if one.folder and project.find_manifest(one.folder)]
+    left = [one for one in outputs if not (one.folder and project.find_manifest(one.folder))]
+    older = sum(one.state == "outdated" for one in reused)
+    if not reused or not (left or older):
+        return
+    of_older_code = f" ({older:,} of older code; `nextscale status` says more)" if older else ""
+    lines = [f"reusing {len(reused):,} finished outputs{of_older_code}"]
+    trainings = {asset.key for asset in job_assets(project.recipe) if asset.is_training}
+    for one in left:
+        if (
+            one.asset in trainings
+            and one.folder
+            and (standing := read_standing(one.folder))
+            and standing.step
+        ):
+            lines.append(f"continuing {one.asset} from step {standing.step:,}")
+    lines += [f"left to do: {_names(left)}"] if left else []
+    print("\n".join(lines), file=sys.stderr)
+
+
+def explain(outputs: Sequence[StageStatus]) -> Iterator[str]:
+    """A line for each reason why outputs are stale or outdated, with the assets that it applies to."""
+    by_reason = defaultdict(list)
+    for one in outputs:
+        if one.why:
+            by_reason[one.state, one.why].append(one)
+    for (state, why), same in by_reason.items():
+        yield f"{state}: {_names(same)}: {why}"
+    if any(one.state == "outdated" for one in outputs):
+        yield "outdated outputs stay in use; to make some again: nextscale run --rebuild SELECTION"
+
+
+def _names(outputs: Sequence[StageStatus]) -> str:
+    keys = list(dict.fromkeys(one.asset for one in outputs))
+    more = f" and {len(keys) - _MOST_NAMED} more" if len(keys) > _MOST_NAMED else ""
+    return ", ".join(keys[:_MOST_NAMED]) + more

@@ -1,0 +1,270 @@
+"""The models that a home holds, of any recipe and release: their names, and what belongs to each.
+
+A model is named `<stage>/<fingerprint>`, where the first six digits are enough, or by its folder.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import shlex
+import sys
+from collections.abc import Sequence
+from dataclasses import dataclass, replace
+from datetime import datetime
+from functools import cached_property
+from typing import TYPE_CHECKING
+
+from nextscale.infra import storage
+from nextscale.infra.errors import UserError
+from nextscale.infra.manifest import MANIFEST
+from nextscale.jobs.diffusion.settings import Refiner
+from nextscale.jobs.recipe import Recipe
+from nextscale.jobs.reinforce.settings import NAME as RL
+from nextscale.jobs.train.settings import steps_in
+
+if TYPE_CHECKING:
+    from nextscale.assets._history.stored import Stored
+    from nextscale.assets.locate import Place
+    from nextscale.pipelines.cli.workspace import Workspace
+
+_TRAINING, _JOINT, _DECODER = "training/", "tokenizer/joint", "tokenizer/decoder"
+_SHOWN_DIGITS = 8
+_ID = re.compile(r"(?:(?P<home>.*/)?checkpoints/|training/)?(?P<stage>[^/]+)/(?P<digits>[0-9a-f]{6,16})/?")
+
+
+def model_id(text: str) -> tuple[str, str] | None:
+    """The stage and the first digits of the fingerprint, if a text has the form of a stored model's name."""
+    found = _ID.fullmatch(text)
+    return (found["stage"], found["digits"]) if found else None
+
+
+def is_stored_model(home: str, text: str) -> bool:
+    """Whether a text has that form, with a stage of this home; a name on a hub may have the form, too."""
+    found = model_id(text)
+    return found is not None and found[0] in storage.list_folders(storage.join(home, "checkpoints"))
+
+
+def home_of(text: str) -> str | None:
+    """The home in the path of a stored model; None if the text is anything else."""
+    found = _ID.fullmatch(text)
+    return found["home"] if found else None
+
+
+@dataclass(frozen=True)
+class StoredModel:
+    """A training of the transformer that has finished or has a checkpoint."""
+
+    workspace: Workspace
+    stored: Stored
+    checkpoints: Sequence[Stored]
+    """Every training in the home, those of tokenizers included."""
+
+    @property
+    def place(self) -> Place:
+        """Its folder, manifest and inputs."""
+        return self.stored.place
+
+    @property
+    def stage(self) -> str:
+        """The name of its stage."""
+        return self.place.asset.key.removeprefix(_TRAINING)
+
+    @property
+    def name(self) -> str:
+        """What commands call it."""
+        return f"{self.stage}/{self.place.fingerprint[:_SHOWN_DIGITS]}"
+
+    @cached_property
+    def date(self) -> datetime:
+        """When it finished, or wrote its last checkpoint."""
+        if self.place.manifest:
+            return storage.modified(storage.join(self.place.folder, MANIFEST))
+        files = storage.list_files(storage.join(self.place.folder, "checkpoints"))
+        return storage.modified(files[-1].uri)
+
+    @cached_property
+    def recipe(self) -> Recipe:
+        """The recipe that trained it; if none was recorded, the home's, with what the model's files say."""
+        from nextscale.pipelines.cli._unrecorded import likely_recipe
+
+        return self.stored.recipe or likely_recipe(self.workspace, self.place)
+
+    @cached_property
+    def joint(self) -> str:
+        """The folder of the image tokenizer whose codes it was trained on.
+
+        Raises:
+            UserError: that folder was removed.
+        """
+        from nextscale.pipelines.cli._unrecorded import nearest_tokenizer
+
+        named = self.place.upstream.get(_JOINT, [])
+        there = [one.place.folder for one in self._finished(_JOINT) if one.place.folder in named]
+        if not there:
+            fix = f"Restore {named[0] if named else 'checkpoints/tokenizer/joint'}"
+            raise UserError("the image tokenizer that it was trained with is gone", self.name, fix)
+        return there[0] if len(there) == 1 else nearest_tokenizer(self.place, there)
+
+    @cached_property
+    def decoder(self) -> str:
+        """The folder of the best decoder of its codes: the larger one, once that is trained."""
+        from nextscale.pipelines.cli._unrecorded import have_same_codes
+
+        for one in self._companions(_DECODER):
+            if one.place.upstream[_JOINT] == [self.joint] or have_same_codes(one.place.folder, self.joint):
+                return one.place.folder
+        return self.joint
+
+    @property
+    def semantic(self) -> str | None:
+        """The folder of the semantic encoder that its tokenizer was trained with, if the home trained one."""
+        joint = next(one.place for one in self.checkpoints if one.place.folder == self.joint)
+        folders = joint.upstream.get("tokenizer/semantic", [])
+        return folders[0] if len(folders) == 1 and storage.is_there(folders[0]) else None
+
+    @property
+    def refiner(self) -> Refiner | None:
+        """The diffusion decoder of its codes, after the last of its trainings that is finished."""
+        for one in (*self._companions("diffusion/upsampling"), *self._companions("diffusion/base")):
+            if one.recipe and one.recipe.diffusion and (one.is_current or not self.stored.is_current):
+                return Refiner(one.place.folder, one.recipe.diffusion.refinement)
+        return None
+
+    def trainings(self) -> list[StoredModel]:
+        """The trainings that it continues, as far as they are known, then itself."""
+        before = [
+            replace(self, stored=one)
+            for one in self.checkpoints
+            if one.place.asset.group == "training" and [one.place.folder] in self.place.upstream.values()
+        ]
+        return [*(earlier for one in before for earlier in one.trainings()), self]
+
+    def evaluation(self) -> str | None:
+        """The folder of its evaluation on fixed prompts, if it has one."""
+        key = self.place.asset.key
+        found = [
+            one
+            for one in self.workspace.stored(["checkpoints", f"evals/{self.stage}/fixed_prompts"])
+            if one.place.asset.group == "evaluation" and one.place.upstream.get(key) == [self.place.folder]
+        ]
+        return max(found, key=lambda one: one.is_current).place.folder if found else None
+
+    def documents(self) -> list[str]:
+        """The folders of the curated documents that it may have read; none unless its recipe is current."""
+        places = self.workspace.places() if self.stored.is_current else []
+        return [place.folder for place in places if place.asset.tokens and place.manifest]
+
+    def checkpoint(self, step: str) -> str:
+        """The folder of its model after a step, or of the mean of several steps, such as `400+500`.
+
+        Raises:
+            UserError: there is no such checkpoint.
+        """
+        from nextscale.assets.build import spec_of
+        from nextscale.assets.project import Project
+        from nextscale.jobs.models.load import load_transformer
+        from nextscale.jobs.reinforce.policy import start_policy
+        from nextscale.jobs.train.loop import task_of
+        from nextscale.jobs.train.start import export, start_stage
+
+        if not (steps := steps_in(step)):
+            raise UserError(f"no step {step!r}", "--step", "Write a number, or several: 400+500")
+        place = replace(self.place, upstream=self.place.upstream | {_JOINT: [self.joint]})
+        spec = spec_of(place, Project(self.recipe, self.workspace.home))
+        # A checkpoint lacks the weights that its stage does not train.
+        if self.place.manifest:
+            return export(spec, steps, lambda _: load_transformer(place.folder))
+        return export(
+            spec, steps, (lambda one: start_policy(task_of(one))) if self.stage == RL else start_stage
+        )
+
+    def _finished(self, key: str) -> list[Stored]:
+        return [one for one in self.checkpoints if one.place.asset.key == key and one.place.manifest]
+
+    def _companions(self, key: str) -> list[Stored]:
+        """Trainings on the codes of its tokenizer: those of its own recipe first, then the current one's."""
+        found = [one for one in self._finished(key) if self.joint in one.place.upstream.get(_JOINT, ())]
+        return sorted(found, key=lambda one: (one.recipe != self.stored.recipe, not one.is_current))
+
+
+def stored_models(workspace: Workspace) -> list[StoredModel]:
+    """Every model in a home, the oldest first."""
+    checkpoints = workspace.stored(["checkpoints"])
+    trainings = (one for one in checkpoints if one.place.asset.group == "training")
+    return sorted((StoredModel(workspace, one, checkpoints) for one in trainings), key=lambda one: one.date)
+
+
+def choose_model(
+    workspace: Workspace, name: str | None, stage: str | None, finished: bool = True
+) -> StoredModel:
+    """The model with a name; else the last of the home's recipe; else the newest of any, which is then named.
+
+    Args:
+        workspace: the home and its recipe.
+        name: of a model, if the user gave one.
+        stage: only models of this stage count.
+        finished: only models whose training has finished count.
+
+    Raises:
+        UserError: there is no such model.
+    """
+    models, recipe = stored_models(workspace), workspace.recipe
+    stages = list(dict.fromkeys([*recipe.trainings, *(one.stage for one in models)]))
+    if stage is not None and stage not in stages:
+        raise UserError(f"no stage {stage!r}", "--stage", f"Stages: {', '.join(stages)}")
+    models = [one for one in models if stage in (None, one.stage)]
+    if name is not None:
+        return _named(models, name, workspace.home, finished)
+    models = [one for one in models if one.place.manifest or not finished]
+    if current := [one for one in models if one.stored.is_current]:
+        return max(current, key=lambda one: recipe.trainings.index(one.stage))
+    if models:
+        others = "`nextscale models` lists all"
+        print(f"model: {models[-1].name}, which is stale; the recipe has none yet. {others}", file=sys.stderr)
+        return models[-1]
+    if not finished:
+        raise UserError("no training has a checkpoint yet", workspace.home, "Wait for the first one")
+    choice = f" --select {_TRAINING}{stage}" if stage else ""
+    fix = f"Train it with: nextscale run --home {shlex.quote(workspace.home)}{choice}"
+    raise UserError("there is no trained model for its recipe", workspace.home, fix)
+
+
+def _named(models: Sequence[StoredModel], name: str, home: str, finished: bool) -> StoredModel:
+    stage, digits = model_id(name) or ("", "")
+    found = [one for one in models if one.stage == stage and one.place.fingerprint.startswith(digits)]
+    if len(found) != 1:
+        what = f"{len(found)} models start like this" if found else "the home has no such model"
+        raise UserError(what, name, f"List them with: nextscale models --home {shlex.quote(home)}")
+    if finished and not found[0].place.manifest:
+        raise UserError(
+            "its training has not finished", name, "Use a checkpoint of it with `generate --step`"
+        )
+    return found[0]
+
+
+def with_stored_starts(recipe: Recipe, workspace: Workspace) -> Recipe:
+    """The recipe with folders where a `start_from` names a model of the home, or `<model>@<step>`.
+
+    Raises:
+        UserError: the home has no such model or checkpoint.
+    """
+
+    def resolved(start: str | None) -> str | None:
+        name, _, step = (start or "").partition("@")
+        is_path = storage.is_absolute(name) or os.path.exists(name)
+        if (is_path and not step) or not is_stored_model(workspace.home, name):
+            return start
+        model = choose_model(workspace, name, None, finished=not step)
+        if step:
+            return model.checkpoint(step)
+        # A local folder counts by its content, and that of a training still gains files.
+        return model.place.folder if storage.is_remote(workspace.home) else f"{model.place.folder}/model"
+
+    stages = {
+        name: stage.model_copy(update={"start_from": resolved(stage.start_from)})
+        for name, stage in recipe.stages.items()
+    }
+    rl = recipe.reinforcement
+    rl = rl.model_copy(update={"start_from": resolved(rl.start_from)}) if rl else None
+    return recipe.model_copy(update={"stages": stages, "reinforcement": rl})

@@ -1,0 +1,73 @@
+"""`nextscale models`: every model that a home holds, whatever recipe or release trained it."""
+
+from __future__ import annotations
+
+import json
+import shlex
+from typing import TYPE_CHECKING, Any
+
+from nextscale.pipelines.cli.options import HomeOption, JsonOption
+
+if TYPE_CHECKING:
+    from nextscale.pipelines.cli._stored_models import StoredModel
+
+
+def models(home: HomeOption = None, as_json: JsonOption = False) -> None:
+    """List the models in a home with their recipe, step and date, the newest last.
+
+    `fresh` belongs to the current recipe, and so does `outdated`, which older code trained. `stale` belongs
+    to an earlier recipe or to earlier data. All of them can be used:
+
+    - `nextscale generate "a red circle" --model pretrain_256/4f0c2a19`; also with `--step 500`
+    - `nextscale export --model pretrain_256/4f0c2a19 -o my-model`, and `serve --model ...`
+    - `nextscale run --set stages.sft.start_from=pretrain_256/4f0c2a19`; also with `@500`
+    - `nextscale trace pretrain_256/4f0c2a19`
+    """
+    from rich.markup import escape
+
+    from nextscale.pipelines.cli._stored_models import stored_models
+    from nextscale.pipelines.cli.console import make_console, start_table
+    from nextscale.pipelines.cli.workspace import resume
+
+    workspace = resume(home)
+    found = stored_models(workspace)
+    rows = [_describe(model) for model in found]
+    if as_json:
+        print(json.dumps({"home": workspace.home, "models": rows}))
+        return
+    if not rows:
+        print(f"no model yet; train one with: nextscale run --home {shlex.quote(workspace.home)}")
+        return
+    table = start_table(("model", "recipe", "state"), ("step",), ("date", "checkpoints"))
+    for model, row in zip(found, rows, strict=True):
+        table.add_row(
+            escape(row["model"]),
+            escape(row["recipe"] or "unknown"),
+            row["state"] + ("" if row["finished"] else ", unfinished"),
+            f"{row['step']:,}",
+            f"{model.date.astimezone():%Y-%m-%d %H:%M}",
+            " ".join(map(str, row["checkpoints"])),
+        )
+    make_console().print(table)
+
+
+def _describe(model: StoredModel) -> dict[str, Any]:
+    from nextscale.assets._history.recipes import archived_uri, is_archived, recipe_id
+    from nextscale.jobs.train.checkpoints import finished_steps
+
+    place, recipe, home = model.place, model.stored.recipe, model.workspace.home
+    steps = finished_steps(place.folder)
+    return {
+        "model": model.name,
+        "stage": model.stage,
+        "recipe": recipe.name if recipe else None,
+        "recipe_file": archived_uri(home, recipe_id(recipe))
+        if recipe and is_archived(home, recipe)
+        else None,
+        "state": "stale" if not model.stored.is_current else "outdated" if place.older else "fresh",
+        "finished": place.manifest is not None,
+        "step": place.manifest.metadata["steps"] if place.manifest else max(steps, default=0),
+        "checkpoints": steps,
+        "date": model.date.isoformat(timespec="seconds"),
+        "folder": place.folder,
+    }
