@@ -183,7 +183,7 @@ def test_a_home_that_changes_shows_its_last_results_until_there_are_new_ones(
         storage.publish_bytes(f"{begun}/data/catalogue.parquet", b"without a manifest")
         assert "not up to date" in visitor.read("/data/t2i/filtered")
         assert visitor.sources("/data/t2i/filtered", status="kept") == kept
-        assert "curation is stale" in visitor.post("/forget", data={"sample": "0" * 16}).text
+        assert "setting filters.min_side: " in visitor.read("/assets/t2i/filtered")
         shutil.rmtree(home / "curated/t2i/filtered")
         assert "no such file" in visitor.get("/data/t2i/filtered").text
         assert "nextscale run --select t2i/filtered" in visitor.read("/data/t2i/filtered")

@@ -1,0 +1,78 @@
+"""Make the very small home of a release that `test_homes.py` opens.
+
+    python tests/releases/make_home.py 0.1.1 /path/to/that/release/.venv/bin/nextscale
+
+The release runs `recipe.yaml`, generates an image, and exports its model if it can. The project is stored as
+`<version>.tar.xz` beside this file. Never make an existing archive again with newer code.
+"""
+
+import os
+import random
+import shutil
+import subprocess
+import sys
+import tarfile
+from fnmatch import fnmatch
+from pathlib import Path
+
+import torch
+from PIL import Image, ImageDraw
+from transformers import Qwen2Config, Qwen2ForCausalLM
+
+HERE = Path(__file__).parent
+PROJECT = Path("/var/tmp/project")
+"""Homes store where they were made, so this is the same on every machine."""
+
+PROMPT = "a red circle"
+COLOURS = ("red", "green", "blue", "orange")
+MODIFIED = 1_700_000_000
+"""Of all inputs, in whole seconds, which archives keep exactly."""
+
+LARGE = ("*/checkpoints/tokenizer/*/checkpoints", "*/history/runs/*-*.db")
+"""Left out to keep the archives small: the tokenizers' optimizer states, and the logs of single runs."""
+
+
+def write_inputs(vocabulary: int) -> None:
+    """Write 24 captioned images, one of them too small, and a language model of 32 channels."""
+    rng = random.Random(0)
+    (PROJECT / "images").mkdir(parents=True)
+    for number in range(24):
+        image = Image.new("RGB", (32, 32), tuple(rng.randrange(160, 256) for _ in range(3)))
+        left, top, colour = rng.randrange(16), rng.randrange(16), COLOURS[number % 4]
+        draw, shape = ImageDraw.Draw(image), "circle" if number % 3 else "square"
+        (draw.ellipse if shape == "circle" else draw.rectangle)((left, top, left + 14, top + 14), colour)
+        (image.resize((8, 8)) if number == 23 else image).save(PROJECT / f"images/{number:02d}.png")
+        (PROJECT / f"images/{number:02d}.txt").write_text(f"a {colour} {shape}, number {number}")
+    torch.manual_seed(0)
+    sizes = {"hidden_size": 32, "intermediate_size": 32, "num_attention_heads": 1, "num_key_value_heads": 1}
+    config = Qwen2Config(vocab_size=vocabulary, num_hidden_layers=1, tie_word_embeddings=True, **sizes)
+    Qwen2ForCausalLM(config).save_pretrained(PROJECT / "qwen")
+    shutil.copy(HERE / "recipe.yaml", PROJECT)
+    for path in PROJECT.rglob("*"):
+        os.utime(path, (MODIFIED, MODIFIED))
+
+
+def main(version: str, nextscale: str) -> None:
+    # Only 0.1.0 could generate with a language model that has far more ids than its text tokenizer.
+    write_inputs(2176 if version == "0.1.0" else 1088)
+
+    def call(*arguments: str, check: bool = True) -> None:
+        subprocess.run([nextscale, *arguments, "--home", "home"], cwd=PROJECT, check=check)
+
+    call("run", "--recipe", "recipe.yaml")
+    call("generate", PROMPT, "--n", "1", "-o", "generated.png")
+    call("export", "-o", "exported", check=False)  # 0.1.0 has no such command
+    store(version)
+
+
+def store(version: str) -> None:
+    def if_needed(member: tarfile.TarInfo) -> tarfile.TarInfo | None:
+        return None if any(fnmatch(member.name, pattern) for pattern in LARGE) else member
+
+    with tarfile.open(HERE / f"{version}.tar.xz", "w:xz") as archive:
+        archive.add(PROJECT, ".", filter=if_needed)
+    shutil.rmtree(PROJECT)
+
+
+if __name__ == "__main__":
+    main(*sys.argv[1:])

@@ -1,0 +1,68 @@
+"""The small projects that `make_home.py` stored, and the command line inside them."""
+
+import hashlib
+import json
+import shutil
+import tarfile
+from functools import cache
+from pathlib import Path
+
+from nextscale.pipelines.cli.main import app
+
+RELEASES = ("0.1.0", "0.1.1")
+RECIPE = ("--recipe", "recipe.yaml")
+
+
+@cache
+def _unpacked(release, base):
+    with tarfile.open(Path(__file__).with_name(f"{release}.tar.xz")) as archive:
+        archive.extractall(base / f"release-{release}", filter="data")
+    return base / f"release-{release}"
+
+
+class OldProject:
+    """A copy of a release's project, as the current folder."""
+
+    def __init__(self, release, folder, tmp_path_factory, monkeypatch, capfd):
+        shutil.copytree(_unpacked(release, tmp_path_factory.getbasetemp()), folder, dirs_exist_ok=True)
+        self.release, self.home, self._capfd = release, folder / "home", capfd
+        self.said = ""
+        monkeypatch.chdir(folder)
+        monkeypatch.setenv("NEXTSCALE_HOME", str(self.home))
+
+    def __call__(self, *arguments):
+        """Run a command; return its stdout, and keep its stderr in `said`."""
+        self._capfd.readouterr()
+        app(args=list(map(str, arguments)), standalone_mode=False)
+        out, self.said = self._capfd.readouterr()
+        return out
+
+    def json(self, *arguments):
+        return json.loads(self(*arguments, "--json"))
+
+    def run(self, *arguments):
+        """Run the project's recipe; return the assets that were not reused."""
+        return [one["asset"] for one in self.json("run", *RECIPE, *arguments)["assets"] if not one["reused"]]
+
+    def status(self):
+        return {one["asset"]: one for one in self.json("status")["assets"]}
+
+    def models(self, stage):
+        return [one for one in self.json("models")["models"] if one["stage"] == stage]
+
+    def files(self):
+        """Checksums of everything but Dagster's databases, which change whenever they are opened."""
+        paths = (one for one in self.home.rglob("*") if one.is_file() and "dagster" not in one.parts)
+        return {one: hashlib.sha256(one.read_bytes()).hexdigest() for one in paths}
+
+    def interrupt_last_training(self):
+        """Leave what a kill after the checkpoint of step 8 would have left."""
+        (folder,) = (self.home / "checkpoints/pretrain").iterdir()
+        for path in [
+            *folder.iterdir(),
+            *(folder / "checkpoints").glob("step-00000012"),
+            self.home / "evals/pretrain",
+        ]:
+            if path.name != "checkpoints":
+                shutil.rmtree(path) if path.is_dir() else path.unlink()
+        return folder

@@ -1,0 +1,103 @@
+"""The fingerprints of releases, recorded with their own code for the drop `drop` and the hash `input`."""
+
+import json
+from dataclasses import replace
+from importlib import import_module
+from pathlib import Path
+
+import pytest
+import yaml
+from pydantic import BaseModel, create_model
+
+from nextscale.assets._first_release.fingerprints import BEFORE_IT, LATER_STAGE, OldHome
+from nextscale.assets._first_release.settings import settings_of, version_of
+from nextscale.assets.graph import job_assets
+from nextscale.assets.partitions import partition_keys
+from nextscale.infra.manifest import digest, fingerprint
+from nextscale.infra.section import Section
+from nextscale.jobs._new_settings import FINGERPRINTED
+from nextscale.jobs.places import as_compared
+from nextscale.jobs.recipe import read_recipe
+from nextscale.jobs.train.settings import Stage
+from nextscale.pipelines.cli.workspace import SHIPPED
+
+HERE = Path(__file__).parent
+FIRST, LAST = (json.loads((HERE / f"fingerprints-{one}.json").read_text()) for one in ("0.1.0", "0.1.1"))
+
+
+def names(asset, recipe):
+    """The fingerprint of each partition, then the code version that Dagster stores."""
+    inputs = {key: ["input"] for key in asset.inputs}
+    partitions = partition_keys(asset.partitioning, asset.levels, ["drop"])
+    return " ".join(
+        [*(asset.fingerprint(recipe, one, inputs) for one in partitions), asset.code_version(recipe)]
+    )
+
+
+def changed(recipe, recorded):
+    """The assets whose recorded fingerprints no version of their job gives."""
+    found = {f"raw/{name}": [digest(as_compared(one))[:16]] for name, one in recipe.sources.given().items()}
+    for asset in job_assets(recipe):
+        versions = [replace(asset, version=one) for one in (asset.version, *asset.earlier_versions)]
+        found[asset.key] = (names(one, recipe) for one in versions)
+    return [key for key, value in recorded.items() if value not in found.get(key, ())]
+
+
+@pytest.mark.parametrize("name", LAST)
+def test_shipped_recipes_keep_the_fingerprints_of_the_last_release(name):
+    assert changed(read_recipe(str(SHIPPED / f"{name}.yaml")), LAST[name]) == []
+
+
+def test_a_new_setting_changes_no_fingerprint_until_it_is_set(monkeypatch):
+    later = create_model("Stage", __base__=Stage, z_loss=(float, 0.0))
+    settings = import_module("nextscale.assets.training").TrainSettings
+    with_later = create_model("TrainSettings", __base__=settings, stage=(later, ...))
+    monkeypatch.setattr("nextscale.assets.training.TrainSettings", with_later)
+    recipe = read_recipe(str(SHIPPED / "folder.yaml"))
+
+    def with_z_loss(value):
+        stages = {name: later(**dict(stage), z_loss=value) for name, stage in recipe.stages.items()}
+        return recipe.model_copy(update={"stages": stages})
+
+    assert changed(with_z_loss(0.0), LAST["folder"]) == []
+    assert changed(with_z_loss(1e-4), LAST["folder"]) == ["training/alignment", "training/pretrain_256"]
+
+
+def test_new_settings_are_left_out_at_any_depth():
+    class Inner(Section):
+        needed: int
+        new: list[int] = [1]  # noqa: RUF012
+
+    class Outer(Section):
+        by_step: dict[int, Inner]
+        several: tuple[Inner, ...]
+        whole: Inner = Inner(needed=0)
+
+    settings = Outer(by_step={5: Inner(needed=1)}, several=(Inner(needed=2), Inner(needed=3, new=[])))
+    assert as_compared(settings) == {
+        "by_step": {"5": {"needed": 1}},
+        "several": [{"needed": 2}, {"needed": 3, "new": []}],
+    }
+
+
+def test_every_class_whose_defaults_are_hashed_is_where_it_was():
+    for path, fields in FINGERPRINTED.items():
+        module, _, name = path.rpartition(".")
+        section = getattr(import_module(f"nextscale.jobs.{module}"), name)
+        assert issubclass(section, BaseModel)
+        assert (section.__module__, section.__name__) == (f"nextscale.jobs.{module}", name)
+        assert set(fields.split()) <= section.model_fields.keys(), path
+
+
+@pytest.mark.parametrize("name", FIRST)
+def test_the_fingerprints_of_the_first_release_follow_from_its_stored_recipe(name):
+    values = yaml.safe_load((HERE / "recipes-0.1.0" / f"{name}.yaml").read_text())
+    found = {}
+    for key, asset in OldHome("nowhere", values).assets.items():
+        inputs = {BEFORE_IT if one == LATER_STAGE else one: ["input"] for one in asset.inputs}
+        if key != LATER_STAGE:
+            found[key] = " ".join(
+                fingerprint(key, version_of(key), settings_of(values, key, partition), inputs)
+                for partition in partition_keys(asset.partitioning, asset.levels, ["drop"])
+            )
+    assert found == FIRST[name]

@@ -1,0 +1,329 @@
+"""A home of each release opens whole, and keeps its results through new code and new settings."""
+
+import os
+import shutil
+from contextlib import contextmanager
+from dataclasses import replace
+from pathlib import Path
+from tempfile import TemporaryDirectory
+
+import pytest
+from fastapi.testclient import TestClient
+from PIL import Image
+from tests.releases.old_homes import RECIPE, RELEASES, OldProject
+
+from nextscale.assets import packing, training
+from nextscale.infra import storage
+from nextscale.infra.errors import UserError
+from nextscale.jobs.pack import run as pack_job
+from nextscale.jobs.readers import DocumentReader, PackReader
+from nextscale.pipelines.cli.trained import find_trained
+from nextscale.pipelines.cli.workspace import begin, draft, resume
+from nextscale.pipelines.pages.app import create_app, open_site
+
+PROMPT = "a red circle"
+LAST = ["training/pretrain", "evaluation/pretrain/fixed_prompts"]
+NOBODY = 65534
+
+
+@pytest.fixture
+def open_project(tmp_path, tmp_path_factory, monkeypatch, capfd, ray_session):
+    return lambda release, folder=tmp_path: OldProject(release, folder, tmp_path_factory, monkeypatch, capfd)
+
+
+@pytest.fixture(params=RELEASES)
+def old(request, open_project):
+    return open_project(request.param)
+
+
+def pixels(path):
+    return Image.open(path).tobytes()
+
+
+def draws_as_then(old, *options):
+    old("generate", PROMPT, "-o", "now.png", *options)
+    return pixels("now.png") == pixels("generated.png")
+
+
+def raise_version(monkeypatch, module, **fields):
+    before = module.assets
+
+    def assets(*arguments):
+        return [replace(one, version=str(int(one.version) + 1), **fields) for one in before(*arguments)]
+
+    monkeypatch.setattr(module, "assets", assets)
+
+
+def test_a_finished_home_opens_and_no_stored_file_changes(old):
+    stored, outputs = old.files(), old.status()
+    assert {one["state"] for one in outputs.values()} == {"outdated" if old.release == "0.1.0" else "fresh"}
+    (model,) = old.models("pretrain")
+    assert (model["recipe"], model["step"], model["folder"]) == ("small", 12, outputs[LAST[0]]["folder"])
+    assert model["model"] in old("models")
+
+    (document, *_) = old.json("trace", "03.png")["documents"]
+    assert [one["asset"] for one in document["checkpoints"]] == ["training/alignment", "training/pretrain"]
+    assert "rejected small" in old("trace", "23.png")
+    assert old.json("trace", model["model"])["checkpoint"]["before"] == ["training/alignment"]
+    forgotten = old.json("forget", "03.png", "--dry-run")["documents"]
+    assert any(model["folder"] in one["checkpoints"] for one in forgotten)
+
+    assert draws_as_then(old)
+    assert not draws_as_then(old, "--step", 8, "--seed", 1)
+    old("export", "-o", "again")
+    for exported in ("again", *Path().glob("exported")):
+        old("generate", PROMPT, "--model", exported, "-o", "half.png")
+        assert Image.open("half.png").size == (32, 32)
+
+    tokens, packs = (
+        DocumentReader([outputs["tokens/t2i"]["folder"]]),
+        PackReader([outputs["packs/alignment"]["folder"]]),
+    )
+    packed = {one.sample_id for number in range(len(packs)) for one in packs[number]}
+    assert packed == {tokens[number].sample_id for number in range(23)}
+
+    assert old.run() == []
+    recipe = {
+        old.home / "recipes/current.yaml",
+        old.home / "recipes/home",
+    }  # they name the project's new place
+    assert {path: one for path, one in stored.items() if path not in recipe}.items() <= old.files().items()
+    assert old.status() == outputs
+    assert old.json("trace", "./images/03.png")["documents"][0]["sample_id"] == document["sample_id"]
+
+
+def test_a_home_without_dagsters_history_opens(old):
+    shutil.rmtree(old.home / "dagster")
+    assert draws_as_then(old)
+    assert old.run("--select", "t2i/captioned") == []
+
+
+def test_an_interrupted_training_continues_and_nothing_else_is_repeated(old):
+    folder = old.interrupt_last_training()
+    assert [(one["finished"], one["step"]) for one in old.models("pretrain")] == [(False, 8)]
+    assert old.run() == LAST
+    assert "reusing 24 finished outputs" in old.said
+    assert "continuing training/pretrain from step 8" in old.said
+    assert old.status()[LAST[0]]["folder"] == str(folder)
+    assert any((folder / "checkpoints/step-00000008").iterdir())
+    assert draws_as_then(old) or old.release == "0.1.0"  # whose loss was corrected since
+
+
+def test_a_stale_model_says_why_and_stays_reachable(old):
+    (model,), name = old.models("pretrain"), old.models("pretrain")[0]["model"]
+    changes = [
+        "name=other",
+        "curation.t2i.filters.min_side=33",
+        "stages.pretrain.steps=20",
+        "levels.tiny.schedule=[1]",
+    ]
+    begin(None, "recipe.yaml", changes)
+    outputs = old.status()
+    assert outputs["t2i/filtered"]["why"].startswith("setting filters.min_side: 32 -> 33")
+    assert outputs[LAST[0]]["why"].startswith("setting stage.steps: 12 -> 20; input ")
+    assert "stage.steps: 12 -> 20" in old("status")
+    with resume(None).open_instance() as instance, open_site(str(old.home), instance) as site:
+        assert "stage.steps: 12 -&gt; 20" in TestClient(create_app(site)).get("/").text
+
+    assert [(one["model"], one["recipe"], one["state"]) for one in old.models("pretrain")] == [
+        (name, "small", "stale")
+    ]
+    assert draws_as_then(old)
+    assert f"model: {name}, which is stale" in old.said
+    assert draws_as_then(old, "--model", name)
+    assert find_trained(None, model["folder"], None, None).transformer == model["folder"]  # as `serve` does
+    old("export", "--model", name, "-o", "again")
+    assert "recipe `small`" in Path("again/README.md").read_text()
+    assert old.json("trace", name)["checkpoint"]["stale"]
+    assert model["folder"] in old("trace", "03.png")
+    with pytest.raises(UserError, match=r"no such model.*nextscale models"):
+        old("generate", PROMPT, "--model", "pretrain/000000")
+
+    done = old.json("forget", "./images/03.png" if old.release != "0.1.0" else "03.png", "--yes")
+    assert {one["family"] for one in done["documents"]} >= {"t2i", "understanding"}
+    assert any(model["folder"] in one["checkpoints"] for one in done["documents"])
+    assert old.home / "packs/alignment" in [Path(one).parent for one in done["removed"]]
+    assert draws_as_then(old, "--model", name)
+
+
+def test_a_model_that_was_stale_before_the_upgrade_is_reachable(old):
+    current = old.home / "recipes/current.yaml"
+    text = current.read_text()
+    for before, after in [("seed: 0", "seed: 1"), ("pretrain", "later"), ("    - 2\n", "")]:
+        assert before in text
+        text = text.replace(before, after)
+    current.write_text(text.replace("latered", "pretrained"))
+    (joint,) = (old.home / "checkpoints/tokenizer/joint").iterdir()
+    shutil.copytree(next((old.home / "checkpoints/tokenizer/pixel").iterdir()), joint.with_name("0" * 16))
+
+    (model,) = old.models("pretrain")
+    assert (model["recipe"], model["state"]) == (None, "stale")
+    assert draws_as_then(old, "--model", model["model"])
+    old("export", "--model", model["model"], "-o", "again")
+    assert model["folder"] in old("forget", "03.png", "--dry-run")
+
+
+def test_a_stage_starts_from_a_stored_model(open_project):
+    old = open_project("0.1.1")
+    (model,) = old.models("pretrain")
+    start = f"stages.alignment.start_from={model['model']}"
+    assert old.run("--set", start, "--select", "training/alignment") == ["training/alignment"]
+    later = old.json("trace", model["model"])["after"]
+    assert [one["folder"] for one in later] == [old.status()["training/alignment"]["folder"]]
+    assert draft(None, None, [f"{start}@8"]).recipe.stages["alignment"].start_from.startswith(model["folder"])
+    assert old.run("--set", start, "--select", "training/alignment") == []
+
+
+def test_a_raised_version_repeats_nothing_until_it_is_asked_to(open_project, monkeypatch):
+    old = open_project("0.1.1")
+    folder = old.interrupt_last_training()
+    raise_version(monkeypatch, training, corrections={"4": "the loss counts every token"})
+    alignment = old.status()["training/alignment"]
+    assert alignment["state"] == "outdated"
+    assert alignment["why"] == "made by version 3 of its job, now 4; since then: the loss counts every token"
+    assert not draws_as_then(old, "--stage", "alignment", "--step", 8, "--seed", 1)
+    assert old.run() == LAST
+    assert draws_as_then(old)
+    assert old.status()[LAST[0]]["folder"] == str(folder)
+
+    assert old.run("--rebuild", LAST[0], "--select", LAST[0]) == LAST[:1]
+    assert [one["state"] for one in old.models("pretrain")] == ["stale", "fresh"]
+    assert old.status()["training/alignment"] == alignment
+
+
+def test_rebuilt_inputs_do_not_start_a_training_by_themselves(open_project, monkeypatch):
+    old = open_project("0.1.1")
+    raise_version(monkeypatch, packing)
+    before = pack_job.run
+
+    def corrected(spec, report):
+        return before(spec.model_copy(update={"seed": 1}), report)
+
+    monkeypatch.setattr(pack_job, "run", corrected)
+    assert old.run() == []
+    refusal = r"training/pretrain: would be trained again .* packs/pretrain .* --rebuild training/pretrain\+"
+    for options in (["--rebuild", "packs/pretrain"], []):
+        with pytest.raises(UserError, match=refusal):
+            old.run(*options)
+    assert len(old.models("pretrain")) == 1
+    assert old.status()[LAST[0]]["why"] == "input packs/pretrain changed"
+    assert (
+        old.run("--set", "stages.pretrain.steps=10", "--select", LAST[0]) == LAST[:1]
+    )  # the user's own change
+
+
+def test_todays_jobs_build_on_what_the_first_release_made(open_project):
+    old = open_project("0.1.0")
+    assert old.run("--set", "stages.pretrain.packing.max_tokens=1024") == ["packs/pretrain", *LAST]
+    with pytest.raises(
+        UserError, match=r"training/alignment: would be trained again .* nextscale 0.1.0 made it"
+    ):
+        old.run("--rebuild", "tokens/t2i")
+    assert old.status()["tokens/t2i"]["state"] == "fresh"
+    made = old.run("--set", "curation.t2i.balance.max_share=0.99", "--select", "t2i/balanced")
+    assert made == ["t2i/scored", "t2i/filtered", "t2i/topics", "t2i/balanced"]
+
+
+def test_a_changed_file_is_noticed_in_a_home_of_the_first_release(open_project):
+    old = open_project("0.1.0")
+    Path("images/03.txt").write_text("a yellow square, number 3")
+    assert old.run("--select", "t2i/scored") == ["t2i/scored"]
+    assert old.status()["t2i/filtered"]["why"].startswith("input t2i/scored changed")
+
+
+def test_a_shipped_recipe_means_what_it_meant_in_a_home_of_the_first_release(tmp_path):
+    (tmp_path / "recipes").mkdir()
+    shutil.copy(
+        Path(__file__).with_name("recipes-0.1.0") / "folder-stored.yaml", tmp_path / "recipes/current.yaml"
+    )
+    assert draft(str(tmp_path), "folder").recipe.sources.t2i.shard_records == 256
+    assert draft(str(tmp_path / "new"), "folder").recipe.sources.t2i.shard_records == 64
+
+
+def test_a_migration_that_is_killed_anywhere_ends_the_same(old, monkeypatch):
+    def migrate():
+        begin(None, "recipe.yaml", ["stages.pretrain.steps=20"]).remember_outputs()
+        return old.files()
+
+    shutil.copytree(old.home / "recipes", "before")
+    stored, wanted = old.files(), migrate()
+    assert set(stored.values()) - set(wanted.values()) <= {stored.get(old.home / "recipes/home")}
+    publish, allowed = storage.publish_bytes, []
+
+    def until_killed(uri, data):
+        if not allowed:
+            raise KeyboardInterrupt
+        allowed.pop()
+        return publish(uri, data)
+
+    written = len(wanted.items() - stored.items())
+    for writes in (1, *range(written - 6, written - 2)):
+        shutil.rmtree(old.home / "recipes")
+        shutil.copytree("before", old.home / "recipes")
+        allowed[:] = range(writes)
+        with monkeypatch.context() as patch, pytest.raises(KeyboardInterrupt):  # noqa: PT012
+            patch.setattr(storage, "publish_bytes", until_killed)
+            migrate()
+        assert migrate() == wanted, writes
+
+
+@pytest.mark.parametrize(
+    "newer", ["format: 3\n", "# Stored by nextscale 9.0.0\nformat: 2\nz_loss: 0.0\n"], ids=["format", "key"]
+)
+def test_a_home_of_a_newer_release_is_refused_and_left_alone(open_project, newer):
+    old = open_project("0.1.1")
+    current = old.home / "recipes/current.yaml"
+    current.write_text(newer + current.read_text())
+    stored = old.files()
+    for command in (["status"], ["models"], ["generate", PROMPT], ["run"], ["run", *RECIPE]):
+        with pytest.raises(UserError, match=r"current\.yaml: .*Upgrade nextscale$"):
+            old(*command)
+    assert old.files() == stored
+
+
+def test_a_home_that_two_releases_use_in_turn_loses_nothing(old):
+    current = old.home / "recipes/current.yaml"
+    theirs = current.read_bytes()
+    assert old.run("--set", "stages.pretrain.steps=10", "--select", LAST[0]) == LAST[:1]
+    current.write_bytes(theirs)  # as their `run --recipe` does
+    (old.home / "recipes/home").write_text("/var/tmp/project/home")
+    assert [(one["step"], one["state"] == "stale") for one in old.models("pretrain")] == [
+        (12, False),
+        (10, True),
+    ]
+    assert draws_as_then(old)
+    assert old.run() == []
+
+
+@contextmanager
+def read_only(home):
+    paths = [home, *home.rglob("*")]
+    for path in paths:
+        path.chmod(0o555)
+    is_root = os.geteuid() == 0
+    if is_root:
+        os.setresuid(NOBODY, NOBODY, 0)
+    try:
+        yield
+    finally:
+        if is_root:
+            os.setresuid(0, 0, 0)
+        for path in paths:
+            path.chmod(0o755)
+
+
+@pytest.mark.parametrize("release", RELEASES)
+def test_a_read_only_home_opens(open_project, release):
+    with TemporaryDirectory() as folder:  # which, unlike `tmp_path`, others can reach
+        old = open_project(release, Path(folder))
+        model = old.models("pretrain")[0]["model"]  # imports what another user may not be able to read
+        old("trace", "03.png")
+        stored, outputs = old.files(), old.status()
+        os.chmod(folder, 0o777)
+        with read_only(old.home):
+            assert old.status() == outputs
+            assert "training/pretrain" in old("trace", "03.png")
+            assert find_trained(None, model, None, None).transformer == outputs[LAST[0]]["folder"]
+            with pytest.raises(UserError, match="the home is read-only"):
+                old("run")
+        assert old.files() == stored
