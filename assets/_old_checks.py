@@ -11,7 +11,7 @@ import dagster as dg
 
 from nextscale.assets.checks import Check, Verdict
 
-_REPLACED = {
+_REPLACED: dict[str, dict[str, tuple[str, ...]]] = {
     "t2i/selected": {"selection_holds": ("thresholds_hold", "meanings_differ")},
     "understanding/dialogues": {"limits_hold": ("thresholds_hold",)},
     "edit/size_matched": {"sizes_match": ("thresholds_hold",)},
