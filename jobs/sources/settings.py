@@ -126,7 +126,7 @@ class TextJsonlSource(Listed):
 
 
 class _Generated(Section):
-    generator: int = Field(default=2, ge=1, le=2, exclude_if=lambda number: number == 2)
+    generator: int = Field(default=2, ge=1, le=2)
     """1: the records of release 0.1.0, which has other scenes under the same names."""
 
     @model_validator(mode="after")

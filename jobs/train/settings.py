@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import math
 from collections.abc import Collection
-from operator import not_
 from typing import Annotated, Literal, Self, get_args
 
 from pydantic import ConfigDict, Field, model_validator
@@ -80,7 +79,7 @@ class Stage(Section):
     continues from the last checkpoint before."""
     weight_decay: float = Field(default=0.05, ge=0)
     """Of matrices; norms and biases do not decay."""
-    decay_embeddings: bool = Field(default=False, exclude_if=not_)
+    decay_embeddings: bool = False
     """Whether `weight_decay` also applies to embeddings."""
     caption_dropout: float = Field(default=0.1, ge=0, le=1)
     """Share of captions left out, for classifier-free guidance."""

@@ -111,7 +111,8 @@ def test_the_examples_of_the_first_release_load(example, tmp_path):
 
 @pytest.mark.parametrize("number", [1, 2])
 def test_a_stored_recipe_loads_as_the_same_one(number, tmp_path):
-    recipe = read_recipe(str(UNSTATED), assumed_format=number)
+    later = ["sources.t2i.parts.drawn.generator=2", "stages.pretrain_256.decay_embeddings=false"]
+    recipe = read_recipe(str(UNSTATED), later, assumed_format=number)
     stored = written(tmp_path, yaml.safe_dump(recipe.model_dump(mode="json"), sort_keys=False))
     assert read_recipe(stored, assumed_format=3 - number) == recipe
     assert Recipe.model_validate(recipe.model_dump()) == recipe
