@@ -149,14 +149,20 @@ def tokenizer_pass(
 
 def semantic_step(recipe: Recipe) -> Pass:
     """A step of the small semantic encoder's training."""
-    settings, text = recipe.tokenizer.semantic, load_text(recipe.model.text_tokenizer)
+    tokenizer, settings = recipe.tokenizer, recipe.tokenizer.semantic
+    return _semantic_step(tokenizer.preset, recipe.model.text_tokenizer, settings.batch_size, settings.side)
+
+
+@cache
+def _semantic_step(preset: str, text_tokenizer: str, batch_size: int, side: int) -> Pass:
+    text = load_text(text_tokenizer)
 
     def build() -> tuple[nn.Module, Callable[[], Tensor]]:
-        config = preset_config(recipe.tokenizer.preset)
+        config = preset_config(preset)
         encoder = new_semantic_encoder(config, text, 0)
         encoder.vision_model = build_vision_tower(config)  # the same without masks, which need values
-        images_BCHW = torch.rand(settings.batch_size, 3, settings.side, settings.side)
-        ids_BT = torch.zeros(settings.batch_size, CONTEXT, dtype=torch.int64)
+        images_BCHW = torch.rand(batch_size, 3, side, side)
+        ids_BT = torch.zeros(batch_size, CONTEXT, dtype=torch.int64)
         return encoder, lambda: encoder.vision_model(images_BCHW).sum() + embed_texts(encoder, ids_BT).sum()
 
     return counted(build)
