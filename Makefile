@@ -23,7 +23,7 @@ test: setup
 	PYTHONDONTWRITEBYTECODE= $(BIN)/python -m pytest -q --numprocesses 2 --dist loadfile --no-loadscope-reorder
 
 chaos: setup  ## test kills, faults and training on several workers; slower than `make test`
-	$(BIN)/python -m pytest -q -m chaos
+	PYTHONDONTWRITEBYTECODE= $(BIN)/python -m pytest -q -m chaos
 
 cluster-test: setup  ## run a recipe on several hosts that fail; needs Linux, root, iproute2, PostgreSQL and rclone
 	$(BIN)/python -m pytest -q --capture=no -m cluster tests/cluster

@@ -20,6 +20,7 @@ import pytest
 from hypothesis import settings
 from tests.dagster_databases import close_connections, reuse_databases
 from tests.forked_workers import forked_workers
+from tests.remembered_charts import remember_charts
 from xdist.scheduler import LoadScopeScheduling
 
 TESTS = Path(__file__).parent
@@ -58,6 +59,8 @@ signal.signal(signal.SIGHUP, signal.SIG_DFL)
 # Some environments set the terminal's width, but output to a pipe must be as wide as its lines.
 os.environ.pop("COLUMNS", None)
 
+remember_charts()
+
 # No timed assertions: a busy machine must not fail a test.
 settings.register_profile("untimed", deadline=None, max_examples=50)
 settings.load_profile("untimed")
@@ -86,12 +89,7 @@ def pytest_xdist_make_scheduler(config: pytest.Config, log: Any) -> ByFixtures:
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     """Run the slowest tests first, so that all test processes finish at about the same time."""
-    longest = (
-        "pipelines/cli",
-        "pipelines",
-        "assets",
-        "jobs",
-    )
+    longest = ("pipelines", "assets", "releases", "jobs/train", "jobs/tokenizer", "infra", "jobs")
 
     def place(item: pytest.Item) -> int:
         path = item.path.relative_to(TESTS)

@@ -6,11 +6,13 @@ connection, for which SQLite reads the schema anew. For each run, it reads all m
 
 from __future__ import annotations
 
+import atexit
 import os
 import sqlite3
 from collections import defaultdict
 from functools import cache, partial
 from pathlib import Path
+from tempfile import TemporaryDirectory
 from typing import Any
 
 import pytest
@@ -102,3 +104,11 @@ def reuse_databases(patch: pytest.MonkeyPatch) -> None:
         close_connections()
 
     patch.setattr(DagsterInstance, "dispose", dispose_and_close)
+
+
+def prepare_for_forks() -> None:
+    """Apply the shortcuts for good, and load now what a fork would for its first instance."""
+    reuse_databases(pytest.MonkeyPatch())
+    atexit.register(close_connections)
+    with TemporaryDirectory() as folder, DagsterInstance.local_temp(folder) as instance:
+        instance.get_runs()

@@ -72,7 +72,7 @@ def forked_workers() -> Iterator[str]:
         pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
         with subprocess.Popen([sys.executable, __file__, address], **pipes) as process:
             assert process.stdout is not None
-            process.stdout.readline()  # waits until everything is imported
+            assert process.stdout.readline(), "it ended before everything was imported"
             yield str(launcher)
 
 
@@ -116,10 +116,25 @@ def become(arguments: list[str], folder: str, environment: dict[str, str], strea
     sys.path[0] = str(Path(sys.argv[0]).parent)
 
 
+def freeze_imports() -> None:
+    """Keep what is imported, now and later, out of garbage collections: actors collect after every stage."""
+    frozen = len(sys.modules)
+
+    def after_collection(phase: str, details: dict[str, int]) -> None:
+        nonlocal frozen
+        if (phase, details["generation"]) == ("stop", 2) and len(sys.modules) > frozen:
+            frozen = len(sys.modules)
+            gc.freeze()
+
+    gc.freeze()  # which also lets forks share this memory for longer
+    gc.callbacks.append(after_collection)
+
+
 if __name__ == "__main__":
     for module in IMPORTED:
         importlib.import_module(module)
-    gc.freeze()  # so that forks share this memory for longer
+    runpy.run_path(str(Path(__file__).with_name("dagster_databases.py")))["prepare_for_forks"]()
+    freeze_imports()
     signal.signal(signal.SIGCHLD, signal.SIG_IGN)  # nobody waits for the forks
     launcher, code = serve(sys.argv[1]), 1
     try:

@@ -9,6 +9,8 @@ import random
 import subprocess
 import sys
 from collections.abc import Callable
+from functools import cache
+from inspect import unwrap
 from pathlib import Path
 
 import numpy as np
@@ -33,6 +35,11 @@ from nextscale.jobs.scenes.draw import draw
 from nextscale.jobs.scenes.world import sample_scene
 
 Images = list[Image.Image]
+
+# Drawn anew each time: other tests remember their charts.
+bar_chart, funnel, loss_curves, pack_fill, packer_bars = map(
+    unwrap, (bar_chart, funnel, loss_curves, pack_fill, packer_bars)
+)
 
 
 def _images(count: int, seed: int = 0) -> Images:
@@ -59,6 +66,11 @@ PICTURES: dict[str, Callable[[int], bytes]] = {
 }
 
 
+@cache
+def drawn(name: str) -> bytes:
+    return PICTURES[name](1)
+
+
 def _open(png: bytes) -> Image.Image:
     image = Image.open(io.BytesIO(png))
     image.load()
@@ -67,7 +79,7 @@ def _open(png: bytes) -> Image.Image:
 
 @pytest.mark.parametrize("name", PICTURES)
 def test_pictures_are_small_pngs_of_a_readable_size(name: str) -> None:
-    png = PICTURES[name](1)
+    png = drawn(name)
     image = _open(png)
     assert image.format == "PNG"
     assert len(png) <= MAX_BYTES
@@ -77,13 +89,13 @@ def test_pictures_are_small_pngs_of_a_readable_size(name: str) -> None:
 
 @pytest.mark.parametrize("name", PICTURES)
 def test_equal_data_gives_equal_bytes_and_other_data_does_not(name: str) -> None:
-    assert PICTURES[name](1) == PICTURES[name](1)
-    assert PICTURES[name](1) != PICTURES[name](2)
+    assert PICTURES[name](1) == drawn(name)
+    assert PICTURES[name](2) != drawn(name)
 
 
 @pytest.mark.parametrize("name", PICTURES)
 def test_nothing_but_pixels_is_stored(name: str) -> None:
-    assert not {"Software", "Creation Time", "date:create"} & set(_open(PICTURES[name](1)).info)
+    assert not {"Software", "Creation Time", "date:create"} & set(_open(drawn(name)).info)
 
 
 def test_even_noise_stays_small() -> None:

@@ -1,5 +1,6 @@
 """Videos, good and bad: what is decoded of them, and what is said about the rest."""
 
+import ctypes
 import io
 import os
 from fractions import Fraction
@@ -296,8 +297,14 @@ def test_seeking_works_without_an_index(kind: str) -> None:
     assert all((a.pixels_hw3 == b.pixels_hw3).all() for a, b in zip(found, everything[75:80], strict=True))
 
 
+def memory_in_use() -> int:
+    """Bytes of this process, without the freed ones that glibc keeps, in which a leak could hide."""
+    if trim := getattr(ctypes.CDLL(None), "malloc_trim", None):
+        trim(0)
+    return psutil.Process().memory_info().rss
+
+
 def test_many_videos_leave_nothing_behind() -> None:
-    process = psutil.Process()
     good, bad = make_video(moving(5, 320, 240)), make_video(moving(5, 320, 240), format="matroska")[:400]
 
     def look(count: int) -> int:
@@ -305,7 +312,7 @@ def test_many_videos_leave_nothing_behind() -> None:
             read(good)
             with pytest.raises(DecodeError):
                 opened(bad)
-        return process.memory_info().rss
+        return memory_in_use()
 
     before = look(20)
     assert look(100) - before < 10_000_000
@@ -346,16 +353,15 @@ def test_no_duration_and_no_frame_rate() -> None:
 
 
 def test_an_hour_needs_no_more_memory_than_a_minute() -> None:
-    process = psutil.Process()
     data = make_video(moving(60) * 60, codec="mpeg4", fps=1)
-    count, before = 0, process.memory_info().rss
+    count, before = 0, memory_in_use()
     with opened(data) as video:
         assert video.seconds == 3600
         for _ in video.frames():
             count += 1
         assert times(list(video.frames(start=3000, end=3002))) == [3000, 3001]
     assert count == 3600
-    assert process.memory_info().rss - before < 50_000_000
+    assert memory_in_use() - before < 50_000_000
 
 
 # Bad ones ------------------------------------------------------------------------------------

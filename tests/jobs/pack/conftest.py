@@ -43,10 +43,10 @@ def pairs_of(tokens: int) -> int:
     return tokens * (tokens + 1) // 2
 
 
-@pytest.fixture
-def tokenizer(tmp_path: Path) -> str:
+@pytest.fixture(scope="module")
+def tokenizer(tmp_path_factory: pytest.TempPathFactory) -> str:
     """A finished `tokenizer/joint`."""
-    return publish_tokenizer(tmp_path / "tokenizer")
+    return publish_tokenizer(tmp_path_factory.mktemp("tokenizer"))
 
 
 @pytest.fixture
