@@ -251,7 +251,8 @@ def _wrap(text: str, face: ImageFont.FreeTypeFont, width: int, lines: int) -> Se
     while rest and len(wrapped) < lines:
         end = min(len(rest), width)  # no letter is narrower than a pixel
         if rest.isascii():  # in scripts that join their letters, one more can make a line shorter
-            end = max(1, bisect_right([rest[: n + 1] for n in range(end)], width, key=face.getlength))
+            beginnings = [rest[: n + 1] for n in range(end)]
+            end = max(1, bisect_right(beginnings, float(width), key=face.getlength))
         while end > 1 and face.getlength(rest[:end]) > width:
             end -= 1
         if end < len(rest) and " " in rest[: end + 1]:
