@@ -6,9 +6,9 @@ trained with. The files are outside the outputs' folders, whose content may itse
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Annotated, Any
 
-from pydantic import BaseModel, ValidationError
+from pydantic import AfterValidator, BaseModel, Field, ValidationError
 
 from nextscale.assets import _first_release
 from nextscale.assets._first_release.fingerprints import LATER_STAGE
@@ -23,6 +23,11 @@ from nextscale.jobs.recipe import Recipe
 FORMAT = 1
 
 
+def _below_home(path: str) -> str:
+    storage.join("home", path)  # raises if it leaves the folder
+    return path
+
+
 class Origin(BaseModel):
     """Everything that an output's fingerprint stands for."""
 
@@ -30,10 +35,10 @@ class Origin(BaseModel):
     asset: str
     partition: str | None
     version: str
-    recipe: str
+    recipe: Annotated[str, Field(pattern="^[0-9a-f]{16}$")]
     """The id of the first recipe that it belonged to."""
     settings: dict[str, Any]
-    inputs: dict[str, list[str]]
+    inputs: dict[str, list[Annotated[str, AfterValidator(_below_home)]]]
     """Folders below the home, by asset."""
 
 

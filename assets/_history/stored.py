@@ -18,6 +18,7 @@ from nextscale.assets.locate import Place
 from nextscale.assets.partitions import SEPARATOR
 from nextscale.assets.project import Project
 from nextscale.infra import storage
+from nextscale.infra.errors import UserError
 from nextscale.infra.manifest import INPUTS, MANIFEST
 from nextscale.jobs.recipe import Recipe
 
@@ -58,6 +59,7 @@ def stored_outputs(project: Project, current: Iterable[Place], areas: Sequence[s
     found = {
         folder: Stored(places[folder], project.recipe, True) if folder in places else finder.find(folder)
         for folder in _folders(project.home, areas)
+        if folder in places or _is_readable(project, folder)
     }
     by_asset = defaultdict(list)
     for one in found.values():
@@ -71,6 +73,18 @@ def stored_outputs(project: Project, current: Iterable[Place], areas: Sequence[s
     }
     order = TopologicalSorter({folder: sorted(inputs) for folder, inputs in graph.items()})
     return [found[folder] for folder in order.static_order()]
+
+
+def _is_readable(project: Project, folder: str) -> bool:
+    """One damaged manifest of an earlier recipe must not hide all other outputs."""
+    try:
+        project.find_manifest(folder)
+    except UserError as error:
+        if not error.what.startswith("the manifest is damaged"):
+            raise
+        storage.warn_once(f"{folder} is left out: {error.what}")
+        return False
+    return True
 
 
 def _with_start(stored: Stored, folders: Collection[str]) -> Stored:

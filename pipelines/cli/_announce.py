@@ -21,6 +21,8 @@ def announce(project: Project, instance: dg.DagsterInstance, keys: Container[str
     outputs = [one for one in statuses(project, instance) if one.asset in keys]
     reused = [one for one in outputs if one.folder and project.find_manifest(one.folder)]
     left = [one for one in outputs if not (one.folder and project.find_manifest(one.folder))]
+    if project.rebuild and project.rebuild.isdisjoint(one.asset for one in left):
+        print("nothing to rebuild: older code made none of these assets in the selection", file=sys.stderr)
     older = sum(one.state == "outdated" for one in reused)
     if not reused or not (left or older):
         return

@@ -163,6 +163,22 @@ def test_a_model_that_was_stale_before_the_upgrade_is_reachable(old):
     assert model["folder"] in old("forget", "03.png", "--dry-run")
 
 
+def test_damage_beside_a_model_does_not_hide_it(open_project, caplog):
+    old = open_project("0.1.1")
+    begin(None, "recipe.yaml", ["stages.pretrain.steps=20"])
+    area = old.home / "checkpoints/pretrain"
+    for stray in (area / ("f" * 16) / "manifest.parquet", area / "my-copy/notes.txt"):
+        stray.parent.mkdir()
+        stray.write_text("cut off")
+    (record,) = (old.home / "recipes/outputs/checkpoints/pretrain").iterdir()
+    whole = record.read_text()
+    for damaged in (whole[:50], whole.replace('"packs/pretrain/', '"../../')):
+        record.write_text(damaged)
+        assert [(one["step"], one["recipe"]) for one in old.models("pretrain")] == [(12, None)]
+    assert f"{area}/{'f' * 16} is left out" in caplog.text
+    assert draws_as_then(old, "--stage", "pretrain")
+
+
 def test_a_stage_starts_from_a_stored_model(open_project):
     old = open_project("0.1.1")
     (model,) = old.models("pretrain")
@@ -189,6 +205,8 @@ def test_a_raised_version_repeats_nothing_until_it_is_asked_to(open_project, mon
     assert old.run("--rebuild", LAST[0], "--select", LAST[0]) == LAST[:1]
     assert [one["state"] for one in old.models("pretrain")] == ["stale", "fresh"]
     assert old.status()["training/alignment"] == alignment
+    assert old.run("--rebuild", LAST[0], "--select", LAST[0]) == []
+    assert "nothing to rebuild" in old.said
 
 
 def test_rebuilt_inputs_do_not_start_a_training_by_themselves(open_project, monkeypatch):
