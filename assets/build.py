@@ -10,10 +10,11 @@ from typing import Any
 
 import dagster as dg
 
-from nextscale.assets import _first_release
 from nextscale.assets._first_release.adoption import mark_rebuilt
-from nextscale.assets._history.causes import refuse_repeat, why_outdated
-from nextscale.assets._history.origins import is_stand_in, record, remember
+from nextscale.assets._first_release.places import is_settled, is_stand_in
+from nextscale.assets._history.causes import why_outdated
+from nextscale.assets._history.origins import record, remember
+from nextscale.assets._history.repeats import refuse_repeat
 from nextscale.assets._old_checks import old_check_results, old_check_specs
 from nextscale.assets.at_launch import form, with_given
 from nextscale.assets.checks import Check, Published, Verdict
@@ -96,18 +97,6 @@ def run_checks(place: Place, manifest: Manifest, project: Project) -> list[tuple
     settings = place.asset.settings(project.recipe, place.partition)
     published = Published(place.folder, manifest, place.inputs, settings, place.asset.records_from)
     return [(check, check.run(published)) for check in place.asset.checks]
-
-
-def is_settled(place: Place, last: dg.AssetMaterialization | None) -> bool:
-    """Whether release 0.1.0 made an output and saw no check fail. Today's checks cannot read all its files.
-
-    Args:
-        place: of a finished output.
-        last: the latest materialization of its asset and partition.
-    """
-    tags = (last.tags if last else None) or {}
-    has_failed = (tags.get("dagster/data_version"), tags.get(CHECKS_TAG)) == (place.content, "failed")
-    return place.older == _first_release.VERSION and not has_failed
 
 
 def _materialize(

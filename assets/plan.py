@@ -15,8 +15,9 @@ from typing import Literal
 import dagster as dg
 from dagster._core.definitions.assets.graph.asset_graph import AssetGraph
 
+from nextscale.assets._first_release.places import is_settled
 from nextscale.assets._history.causes import why_outdated, why_stale
-from nextscale.assets.build import CHECKS_TAG, REUSED, asset_key, build_assets, is_settled, run_checks
+from nextscale.assets.build import CHECKS_TAG, REUSED, asset_key, build_assets, run_checks
 from nextscale.assets.graph import families_read, job_assets, select
 from nextscale.assets.grouping import grouped
 from nextscale.assets.job_asset import JobAsset

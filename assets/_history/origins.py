@@ -11,7 +11,7 @@ from typing import Annotated, Any
 from pydantic import AfterValidator, BaseModel, Field, ValidationError
 
 from nextscale.assets import _first_release
-from nextscale.assets._first_release.fingerprints import LATER_STAGE
+from nextscale.assets._first_release.places import is_stand_in
 from nextscale.assets._history.recipes import archive, is_archived, recipe_id
 from nextscale.assets.locate import Place, all_places
 from nextscale.assets.partitions import Drops
@@ -76,6 +76,12 @@ def find_origin(project: Project, folder: str) -> Origin | None:
     return origin_of(place, old.recipe, project.home)
 
 
+def content_at(project: Project, folder: str) -> str:
+    """The hash of an output, given by its path below the home; that path if it is gone."""
+    manifest = project.find_manifest(storage.join(project.home, folder))
+    return manifest.hash if manifest else folder
+
+
 def record(project: Project, place: Place) -> None:
     """Record the origin of an output that is about to be made or used, unless that was done."""
     uri = _uri(project.home, place.folder)
@@ -96,11 +102,6 @@ def remember(project: Project, drops: Drops) -> None:
         if not is_stand_in(place) and storage.is_there(place.folder):
             record(project, place)
     archive(project.home, project.recipe)
-
-
-def is_stand_in(place: Place) -> bool:
-    """Whether this is the output of another asset, in place of one that release 0.1.0 lacked."""
-    return place.older == _first_release.VERSION and place.asset.key == LATER_STAGE
 
 
 def _uri(home: str, folder: str) -> str:

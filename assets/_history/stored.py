@@ -10,7 +10,8 @@ from fnmatch import fnmatchcase
 from functools import cache, partial
 from graphlib import TopologicalSorter
 
-from nextscale.assets._history.origins import find_origin, is_stand_in
+from nextscale.assets._first_release.places import is_stand_in
+from nextscale.assets._history.origins import find_origin
 from nextscale.assets._history.recipes import read_archived, recipe_id
 from nextscale.assets.graph import job_assets
 from nextscale.assets.job_asset import JobAsset, stage

@@ -3,14 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 
 from nextscale.assets._first_release.names import new_name, old_names
-from nextscale.assets._history.origins import is_stand_in
-from nextscale.assets._history.stored import Stored
+from nextscale.assets._first_release.places import is_stand_in
 from nextscale.assets.lineage.match import Condition, Row, matching
 from nextscale.assets.locate import Place, raw_family
-from nextscale.assets.project import Project
 from nextscale.infra import storage
 from nextscale.infra.document import Family
 from nextscale.jobs.recipe import Recipe
@@ -67,26 +65,6 @@ def finished(places: Sequence[Place], recipe: Recipe) -> Home:
     """The published outputs among a recipe's places."""
     published = [place for place in places if place.manifest is not None and not is_stand_in(place)]
     return Home(published, recipe.sources.given())
-
-
-def whole_home(stored: Sequence[Stored], project: Project) -> Home:
-    """The published outputs of all recipes and releases."""
-    return replace(
-        finished([one.place for one in stored], project.recipe),
-        stale={one.place.folder: one.recipe for one in stored if not one.is_current},
-        old_sources=project.old_home.recipe.sources.given() if project.old_home else {},
-    )
-
-
-def behind_models(home: Home) -> Home:
-    """A home without the stale outputs that led to no model, such as those of thresholds that were tried."""
-    wanted = {place.folder for place in home.made("training")}
-    for place in reversed(home.places):
-        if place.folder in wanted:
-            wanted.update(input_folders(place))
-    wanted.update(place.folder for place in home.places if place.folder not in home.stale)
-    wanted.update(place.folder for place in home.made("evaluation"))
-    return replace(home, places=[place for place in home.places if place.folder in wanted])
 
 
 def input_folders(place: Place) -> list[str]:

@@ -40,7 +40,7 @@ def export(
     - `nextscale run --set stages.alignment.start_from=./my-model/transformer`
     """
     require_new_folder(out)
-    from nextscale.pipelines.cli._stored_models import choose_model, home_of
+    from nextscale.pipelines.cli._choose_model import choose_model, home_of
     from nextscale.pipelines.cli.workspace import resume
 
     stored = choose_model(resume(home or home_of(model or "")), model, stage)

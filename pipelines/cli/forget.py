@@ -72,8 +72,8 @@ def forget(
     - `nextscale forget ./holiday/beach.jpg --yes`: one of your files, without confirmation
     - `nextscale forget 4f0c2a19b5d0e7c3 91e2...`: several at once; if one is unknown, none is forgotten
     """
+    from nextscale.assets.lineage._whole import whole_home
     from nextscale.assets.lineage.forget import find_copies, plan_forgetting, to_forget
-    from nextscale.assets.lineage.home import whole_home
     from nextscale.pipelines.cli.workspace import resume
 
     workspace = resume(home)

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 from nextscale.pipelines.cli.options import HomeOption, JsonOption
 
 if TYPE_CHECKING:
-    from nextscale.pipelines.cli._stored_models import StoredModel
+    from nextscale.pipelines.cli._stored_model import StoredModel
 
 
 def models(home: HomeOption = None, as_json: JsonOption = False) -> None:
@@ -25,7 +25,7 @@ def models(home: HomeOption = None, as_json: JsonOption = False) -> None:
     """
     from rich.markup import escape
 
-    from nextscale.pipelines.cli._stored_models import stored_models
+    from nextscale.pipelines.cli._choose_model import stored_models
     from nextscale.pipelines.cli.console import make_console, start_table
     from nextscale.pipelines.cli.workspace import resume
 

@@ -69,8 +69,8 @@ def trace(
 
 def _follow(workspace: Workspace, what: str) -> Trace:
     from nextscale.assets.lineage import trace as lineage
-    from nextscale.assets.lineage.home import behind_models, whole_home
-    from nextscale.pipelines.cli._stored_models import choose_model, is_stored_model
+    from nextscale.assets.lineage._whole import behind_models, whole_home
+    from nextscale.pipelines.cli._choose_model import choose_model, is_stored_model
 
     project = workspace.project()
     whole, recipe = whole_home(workspace.stored(), project), project.recipe

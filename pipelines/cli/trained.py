@@ -12,7 +12,7 @@ from nextscale.infra.manifest import MANIFEST
 from nextscale.infra.settings import resolve_home
 from nextscale.jobs.diffusion.settings import Refiner
 from nextscale.jobs.serve.settings import Trained
-from nextscale.pipelines.cli._stored_models import choose_model, home_of, is_stored_model, model_id
+from nextscale.pipelines.cli._choose_model import choose_model, home_of, is_stored_model, model_id
 from nextscale.pipelines.cli.workspace import Workspace, resume, was_begun
 
 if TYPE_CHECKING:

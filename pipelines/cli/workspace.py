@@ -181,7 +181,7 @@ def draft(home: str | None, recipe: str | None, overrides: list[str] | None = No
     Raises:
         UserError: the recipe cannot be read or is invalid.
     """
-    from nextscale.pipelines.cli._stored_models import with_stored_starts
+    from nextscale.pipelines.cli._choose_model import with_stored_starts
 
     names = list(shipped_recipes())
     stored = _find_stored(resolve_home(home))
