@@ -11,13 +11,14 @@ import dagster as dg
 from nextscale.assets.graph import job_assets
 from nextscale.assets.plan import StageStatus, statuses
 from nextscale.assets.project import Project
-from nextscale.jobs.train.progress import read_standing
 
 _MOST_NAMED = 6
 
 
 def announce(project: Project, instance: dg.DagsterInstance, keys: Container[str]) -> None:
     """Print to stderr what a run of some assets will reuse, continue and make; nothing if it makes all."""
+    from nextscale.jobs.train.progress import read_standing
+
     outputs = [one for one in statuses(project, instance) if one.asset in keys]
     reused = [one for one in outputs if one.folder and project.find_manifest(one.folder)]
     left = [one for one in outputs if not (one.folder and project.find_manifest(one.folder))]
