@@ -50,7 +50,7 @@ class Project:
     @cached_property
     def old_home(self) -> OldHome | None:
         """What release 0.1.0 left in the home, if it ever ran there."""
-        return find_old_home(self.home, CURRENT, list(read_forgotten(self.home)))
+        return find_old_home(self.home, CURRENT, self.recipe, list(read_forgotten(self.home)))
 
     @property
     def launcher(self) -> Launcher:

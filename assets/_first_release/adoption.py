@@ -87,6 +87,8 @@ def _is_readable(asset: JobAsset) -> bool:
 
 
 def _has_same_settings(old: OldHome, recipe: Recipe, asset: JobAsset, partition: str | None) -> bool:
+    if recipe == old.stored_recipe:
+        return True  # wherever its relative paths lead from here
     was = old.assets[asset.key]
     before = was.earlier_drops, was.compared_settings(old.recipe, partition)
     return before == (asset.earlier_drops, asset.compared_settings(recipe, partition))

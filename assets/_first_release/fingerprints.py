@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import json
+import warnings
+from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import cached_property
@@ -17,6 +19,7 @@ from nextscale.assets.job_asset import JobAsset
 from nextscale.assets.partitions import DROPS, Drops, partition_keys
 from nextscale.infra import storage
 from nextscale.infra.manifest import digest, find_manifest, fingerprint
+from nextscale.jobs.places import BUILTIN, is_own_path, map_places
 from nextscale.jobs.recipe import Recipe
 from nextscale.jobs.sources.discover import raw_asset
 
@@ -47,11 +50,28 @@ class OldHome:
     home: str
     values: Values
     """Of the recipe, as they were stored."""
+    weights: Sequence[str] = ()
+    """The names of the weights in the home's present recipe."""
+
+    def locate(self, name: str) -> str:
+        """Where weights are. The release stored relative paths, but not the folder that it ran in."""
+        if storage.is_absolute(name) or f"{name}/".startswith(BUILTIN):
+            return name
+        ending = "/" + "/".join(part for part in name.split("/") if part.strip("."))
+        places = [name, *(one for one in self.weights if one.endswith(ending)), f"{self.home}/../{name}"]
+        return next((storage.absolute(one) for one in places if is_own_path(one)), name)
 
     @cached_property
     def recipe(self) -> Recipe:
         """The recipe in today's terms."""
-        return Recipe.model_validate(self.values | {"format": 1})
+        return map_places(self.stored_recipe, str, self.locate)
+
+    @cached_property
+    def stored_recipe(self) -> Recipe:
+        """The same with its paths as they were stored."""
+        with warnings.catch_warnings():
+            warnings.simplefilter("ignore")  # old spellings in a file that nobody should edit
+            return Recipe.model_validate(self.values | {"format": 1})
 
     @cached_property
     def assets(self) -> dict[str, JobAsset]:
@@ -103,7 +123,7 @@ class OldHome:
             return OldOutput(before.folder, before.content, parts)
         inputs = {BEFORE_IT if key == LATER_STAGE else key: outputs for key, outputs in inputs.items()}
         hashes = {key: [one.content or "" for one in outputs] for key, outputs in inputs.items()}
-        settings = settings_of(self.values, asset.key, partition)
+        settings = settings_of(self.values, asset.key, partition, self.locate)
         name = fingerprint(asset.key, version_of(asset.key), settings, hashes)
         folder = asset.folder(self.home, partition, name)
         manifest = find_manifest(folder)
@@ -113,16 +133,29 @@ class OldHome:
         return OldOutput(folder, manifest.hash if manifest else None, parts, upstream)
 
 
-def find_old_home(home: str, current: str, forgotten: list[str]) -> OldHome | None:
+def find_old_home(home: str, current: str, recipe: Recipe, forgotten: list[str]) -> OldHome | None:
     """The home as release 0.1.0 left it; None if that release never ran in it.
 
     Args:
         home: a folder or `s3://bucket/prefix`.
         current: the path of its current recipe below it.
+        recipe: the one that it is opened with.
         forgotten: the ids on its list of forgotten documents.
     """
     for path in (current, KEPT_RECIPE):
         if is_old_recipe(stored := storage.find_bytes(storage.join(home, path)) or b""):
             values = yaml.safe_load(stored)
-            return OldHome(home, values | {"forgotten": sorted({*values["forgotten"], *forgotten})})
+            values["forgotten"] = sorted({*values["forgotten"], *forgotten})
+            return OldHome(home, values, _weights_in(recipe))
     return None
+
+
+def _weights_in(recipe: Recipe) -> list[str]:
+    names: list[str] = []
+
+    def note(name: str) -> str:
+        names.append(name)
+        return name
+
+    map_places(recipe, str, note)
+    return names

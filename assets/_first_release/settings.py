@@ -57,8 +57,10 @@ def source_of(recipe: Values, family: str) -> Values:
     return recipe["sources"][source] if isinstance(source, str) else source
 
 
-def settings_of(recipe: Values, key: str, partition: str | None) -> Values:
-    """The settings in the fingerprint of an output.
+def settings_of(
+    recipe: Values, key: str, partition: str | None, locate: Callable[[str], str] = str
+) -> Values:
+    """The settings in the fingerprint of an output; `locate` says where weights with a name are.
 
     Raises:
         KeyError: the release had no such asset.
@@ -75,7 +77,8 @@ def settings_of(recipe: Values, key: str, partition: str | None) -> Values:
         settings = _tokens(recipe, partition)
     else:
         settings = _of_stage(recipe, kind, name.partition("/")[0])
-    versions = {name: version for name in _weights(settings) if (version := _file_versions(name))}
+    places = {name: locate(name.removeprefix("local-dir:")) for name in _weights(settings)}
+    versions = {name: version for name, place in places.items() if (version := _file_versions(place))}
     return settings | {"seed": recipe["seed"]} | ({"weight_versions": versions} if versions else {})
 
 
@@ -231,7 +234,7 @@ def _weights(settings: Values, section: str = "") -> Iterator[str]:
 
 def _file_versions(name: str) -> str | None:
     """A hash of the sizes and modification times of local weights; None for a name on a hub."""
-    place = Path(name.removeprefix("local-dir:")).expanduser()
+    place = Path(name).expanduser()
     if not place.exists():
         return None
     files = sorted(file for file in place.rglob("*") if file.is_file()) if place.is_dir() else [place]

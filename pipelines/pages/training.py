@@ -31,9 +31,10 @@ def training(site: Here, page: Annotated[int, Query(ge=1)] = 1) -> Response:
             columns = ["prompt", "step", "sample", "passed", "path"]
             for row in read_table(storage.join(made.folder, "data/scores.parquet"), columns).to_pylist():
                 if row["sample"] == 0:
-                    steps[name, row["step"]] = None
+                    step = name, row.get("step")  # release 0.1.0 evaluated only the end
+                    steps[step] = None
                     picture = address("file", made, path=row["path"])
-                    strips[row["prompt"]].setdefault((name, row["step"]), (picture, row["passed"]))
+                    strips[row["prompt"]].setdefault(step, (picture, row["passed"]))
     longest_first = sorted(strips.items(), key=lambda pair: -len(pair[1]))
     return site.page(
         "training",

@@ -123,7 +123,9 @@ def test_a_stale_model_says_why_and_stays_reachable(old):
     assert outputs[LAST[0]]["why"].startswith("setting stage.steps: 12 -> 20; input ")
     assert "stage.steps: 12 -> 20" in old("status")
     with resume(None).open_instance() as instance, open_site(str(old.home), instance) as site:
-        assert "stage.steps: 12 -&gt; 20" in TestClient(create_app(site)).get("/").text
+        visitor = TestClient(create_app(site))
+        assert "stage.steps: 12 -&gt; 20" in visitor.get("/").text
+        assert PROMPT in visitor.get("/training").text
 
     assert [(one["model"], one["recipe"], one["state"]) for one in old.models("pretrain")] == [
         (name, "small", "stale")
@@ -240,6 +242,16 @@ def test_todays_jobs_build_on_what_the_first_release_made(open_project):
     assert old.status()["tokens/t2i"]["state"] == "fresh"
     made = old.run("--set", "curation.t2i.balance.max_share=0.99", "--select", "t2i/balanced")
     assert made == ["t2i/scored", "t2i/filtered", "t2i/topics", "t2i/balanced"]
+
+
+def test_relative_weights_of_the_first_release_are_found_from_any_folder(open_project, monkeypatch):
+    old = open_project("0.1.0")
+    monkeypatch.chdir("images")
+    assert {one["state"] for one in old.status().values()} == {"outdated"}
+    monkeypatch.chdir("..")
+    begin(None, "recipe.yaml", ["stages.pretrain.steps=20"])
+    monkeypatch.chdir("images")  # as Dagster's processes do
+    assert [key for key, one in old.status().items() if one["state"] == "stale"] == LAST
 
 
 def test_a_changed_file_is_noticed_in_a_home_of_the_first_release(open_project):
