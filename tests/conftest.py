@@ -148,6 +148,13 @@ def ray_session(ray_python: str) -> Iterator[None]:
     ray.shutdown()
 
 
+@pytest.fixture(scope="session", autouse=True)
+def _workers_start_with_ray(request: pytest.FixtureRequest) -> None:
+    """Or a job might start Ray by itself, and all later tests would wait for workers that are not forked."""
+    if "PYTEST_XDIST_WORKER" in os.environ:
+        request.getfixturevalue("ray_session")
+
+
 @pytest.fixture(scope="session")
 def s3_server() -> Iterator[str]:
     """The address of a real S3 server on loopback (moto's)."""
