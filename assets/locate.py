@@ -131,9 +131,10 @@ class Locator:
         folder = asset.folder(self.project.home, partition, name)
         inputs = {key: [place for place, _ in pairs] for key, pairs in found.items()}
         place = Place(asset, partition, folder, name, inputs, find, previous)
-        if place.manifest or not asset.earlier_versions or asset.key in self.project.rebuild:
+        if not asset.earlier_versions or asset.key in self.project.rebuild or place.manifest:
             return place
-        return self._of_older_code(place, hashes)
+        # A copy, which has not looked for its manifest yet: the caller may be about to make it.
+        return replace(self._of_older_code(place, hashes))
 
     def _of_older_code(self, today: Place, hashes: dict[str, list[str]]) -> Place:
         """The latest finished output of an earlier version; else a costly one that began; else `today`."""

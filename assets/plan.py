@@ -9,6 +9,7 @@ from __future__ import annotations
 import uuid
 from collections.abc import Iterator
 from dataclasses import dataclass, replace
+from functools import cache
 from itertools import groupby
 from typing import Literal
 
@@ -85,7 +86,7 @@ def materialize_stale(
     """
     everything = job_assets(project.recipe)
     assets = select(everything, selection)
-    graph = dg.Definitions(build_assets(project)).resolve_asset_graph()
+    graph = cache(lambda: dg.Definitions(build_assets(project)).resolve_asset_graph())  # if anything is stale
     jobs = {asset.key: name for name, members in grouped(everything).items() for asset in members}
     end_killed_runs(instance)
     drops = drops or report_drops(project, instance, families_read(everything, assets))
@@ -108,7 +109,7 @@ def materialize_stale(
                 later = assets[assets.index(stale[0]) :]
                 project.launcher.require_ready(project.home, any(asset.resources.gpus for asset in later))
             for job, together in groupby(stale, key=lambda asset: jobs[asset.key]):
-                yield from _materialize(job, list(together), partition, project, instance, graph)
+                yield from _materialize(job, list(together), partition, project, instance, graph())
                 locator = Locator(project, current_drops(instance))
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import hashlib
 import json
 import re
+from typing import Any
 
 import yaml
 
@@ -27,11 +28,13 @@ _WRITER = re.compile(rb"# Stored by nextscale (\d+(?:\.\d+)*)")
 
 def recipe_bytes(recipe: Recipe) -> bytes:
     """A recipe as YAML, with every key."""
-    values = recipe.model_dump(mode="json")
+    return f"# Stored by nextscale {__version__}\n{_as_yaml(recipe.model_dump(mode='json'))}".encode()
+
+
+def _as_yaml(values: Any) -> str:
     # YAML reads Unicode's own line breaks as spaces, unless they are escaped.
     readable = not _LINE_BREAKS.search(json.dumps(values, ensure_ascii=False))
-    text = yaml.safe_dump(values, sort_keys=False, allow_unicode=readable)
-    return f"# Stored by nextscale {__version__}\n{text}".encode()
+    return yaml.safe_dump(values, sort_keys=False, allow_unicode=readable)
 
 
 def replace_current(home: str, recipe: Recipe) -> None:
@@ -42,6 +45,22 @@ def replace_current(home: str, recipe: Recipe) -> None:
     elif before and not ((known := _parsed(before)) and is_archived(home, known)):
         storage.publish_bytes(archived_uri(home, hashlib.sha256(before).hexdigest()[:16]), before)
     storage.publish_bytes(storage.join(home, CURRENT), recipe_bytes(recipe))
+
+
+def update_paths(home: str, recipe: Recipe) -> None:
+    """Store the current recipe with its paths after a move, readable by the release that wrote it."""
+    before = storage.read_bytes(storage.join(home, CURRENT))
+    if _WRITER.match(before) or is_old_recipe(before):  # whose paths are part of its fingerprints
+        replace_current(home, recipe)
+    else:
+        values = _with_keys_of(yaml.safe_load(before), recipe.model_dump(mode="json"))
+        storage.publish_bytes(storage.join(home, CURRENT), _as_yaml(values).encode())
+
+
+def _with_keys_of(stored: Any, values: Any) -> Any:
+    if not (isinstance(stored, dict) and isinstance(values, dict)):
+        return values
+    return {key: _with_keys_of(stored[key], value) for key, value in values.items() if key in stored}
 
 
 def require_not_newer(uri: str) -> None:

@@ -11,6 +11,7 @@ from nextscale.assets.locate import Place, describe
 from nextscale.assets.project import Project
 from nextscale.infra import storage
 from nextscale.infra.errors import UserError
+from nextscale.jobs.sources.shards import read_shards, without_versions
 
 
 def refuse_repeat(project: Project, place: Place) -> None:
@@ -32,7 +33,7 @@ def refuse_repeat(project: Project, place: Place) -> None:
         if then is None or then.version == _first_release.VERSION:
             why = f"nextscale {_first_release.VERSION} made it" if _is_old_recipe_of(project, asset) else ""
         else:
-            remade = _newer_code(project, then, now)
+            remade = (_newer_code(project, then, now) or set()) - {asset.key}
             why = f"newer code made {', '.join(sorted(remade))} again" if remade else ""
         if why:
             cost = "be trained" if asset.is_training else "ask its model"
@@ -53,13 +54,26 @@ def _newer_code(project: Project, then: Origin, now: Origin) -> set[str] | None:
         remade |= {now.asset} if then.version != now.version else set()
         inputs = {pair for key in then.inputs for pair in zip(then.inputs[key], now.inputs[key], strict=True)}
         for pair in inputs - seen:
-            if pair[0] != pair[1] and content_at(project, pair[0]) != content_at(project, pair[1]):
+            if not _is_same(project, *pair):
                 before, after = (find_origin(project, storage.join(project.home, one)) for one in pair)
                 if before is None or after is None:  # raw data has none
                     return None
                 pairs.append((before, after))
         seen |= inputs
     return remade
+
+
+def _is_same(project: Project, one: str, other: str) -> bool:
+    """Whether two outputs have the same content; for listings, files of the same names and sizes.
+
+    Copying a source changes the times of its files, and the latest code then measures them again.
+    """
+    if one == other or content_at(project, one) == content_at(project, other):
+        return True
+    folders = [storage.join(project.home, path) for path in (one, other)]
+    if not one.startswith("raw/") or not all(map(project.find_manifest, folders)):
+        return False
+    return without_versions(read_shards(folders[0])) == without_versions(read_shards(folders[1]))
 
 
 def _is_old_recipe_of(project: Project, asset: JobAsset) -> bool:

@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING
 
 from nextscale.assets._history.moved import follow_move
 from nextscale.assets._history.recipes import CURRENT as CURRENT
-from nextscale.assets._history.recipes import is_archived, recipe_bytes, replace_current, require_not_newer
+from nextscale.assets._history.recipes import is_archived, replace_current, require_not_newer, update_paths
 from nextscale.infra import storage
 from nextscale.infra.alive import in_turn
 from nextscale.infra.errors import UserError
@@ -139,12 +139,16 @@ class Workspace:
             UserError: the home is not writable.
         """
         self.remember_outputs()
+        self._store_recipe()
+
+    def _store_recipe(self) -> None:
         before, lay = _find_stored(self.home), storage.join(self.home, LAY)
         then = storage.find_bytes(lay)
         # An unchanged file stays as it is, so that the release that wrote it can go on reading it.
-        is_same = before is not None and recipe_bytes(before.recipe) == recipe_bytes(self.recipe)
-        if not is_same or then not in (None, self.home.encode()):
+        if before is None or before.recipe.model_dump_json() != self.recipe.model_dump_json():
             replace_current(self.home, self.recipe)
+        elif then not in (None, self.home.encode()):
+            update_paths(self.home, self.recipe)
         if then != self.home.encode():
             storage.publish_bytes(lay, self.home.encode())
 
@@ -234,7 +238,7 @@ def resume(home: str | None) -> Workspace:
     workspace = _stored(place)
     if storage.find_bytes(storage.join(place, LAY)) not in (None, place.encode()):
         with suppress(UserError):  # the home may be read-only
-            workspace.keep_recipe()  # the home may move again, without the files next to it
+            workspace._store_recipe()  # the home may move again, without the files next to it
     return workspace
 
 

@@ -7,14 +7,18 @@ from dataclasses import replace
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
+import dagster as dg
 import pytest
 from fastapi.testclient import TestClient
 from PIL import Image
 from tests.releases.old_homes import RECIPE, RELEASES, OldProject
 
-from nextscale.assets import packing, training
+from nextscale.assets import packing, t2i, training, understanding
+from nextscale.assets.build import build_assets
 from nextscale.infra import storage
 from nextscale.infra.errors import UserError
+from nextscale.infra.manifest import Output
+from nextscale.jobs.curate.t2i import score as score_job
 from nextscale.jobs.pack import run as pack_job
 from nextscale.jobs.readers import DocumentReader, PackReader
 from nextscale.pipelines.cli.trained import find_trained
@@ -24,6 +28,7 @@ from nextscale.pipelines.pages.app import create_app, open_site
 PROMPT = "a red circle"
 LAST = ["training/pretrain", "evaluation/pretrain/fixed_prompts"]
 NOBODY = 65534
+MADE_IN = "/var/tmp/project"
 
 
 @pytest.fixture
@@ -55,6 +60,7 @@ def raise_version(monkeypatch, module, **fields):
 
 
 def test_a_finished_home_opens_and_no_stored_file_changes(old):
+    theirs = (old.home / "recipes/current.yaml").read_text()
     stored, outputs = old.files(), old.status()
     assert {one["state"] for one in outputs.values()} == {"outdated" if old.release == "0.1.0" else "fresh"}
     (model,) = old.models("pretrain")
@@ -89,6 +95,10 @@ def test_a_finished_home_opens_and_no_stored_file_changes(old):
     }  # they name the project's new place
     assert {path: one for path, one in stored.items() if path not in recipe}.items() <= old.files().items()
     assert old.status() == outputs
+    if old.release == "0.1.1":  # which refuses keys that it does not know
+        assert (old.home / "recipes/current.yaml").read_text() == theirs.replace(
+            MADE_IN, str(old.home.parent)
+        )
     assert old.json("trace", "./images/03.png")["documents"][0]["sample_id"] == document["sample_id"]
 
 
@@ -232,6 +242,60 @@ def test_rebuilt_inputs_do_not_start_a_training_by_themselves(open_project, monk
     )  # the user's own change
 
 
+def test_a_copied_source_and_newer_code_do_not_start_a_training(open_project, monkeypatch):
+    old = open_project("0.1.1")
+    raise_version(monkeypatch, t2i)
+    before = score_job.run
+
+    def corrected(spec, report):
+        made = before(spec, report)
+        note = Output(spec.output).publish("data/new.txt", b"a new file")
+        return Output(spec.output).commit(made.model_copy(update={"files": (*made.files, note)}))
+
+    monkeypatch.setattr(score_job, "run", corrected)
+    os.utime("images/03.png")
+    with pytest.raises(UserError, match=r"tokenizer/semantic: would be trained again .* t2i/scored again"):
+        old.run()
+
+
+@pytest.mark.parametrize("asks", [True, False])
+def test_begun_questions_to_a_model_continue_after_a_raised_version(open_project, monkeypatch, asks):
+    def folder():
+        return next(one.folder for one in workspace.places() if one.asset.key == "understanding/written")
+
+    open_project("0.1.1")
+    model = "vlm={kind: openai, base_url: 'http://127.0.0.1:9/v1', model: judge}"
+    workspace = draft(None, "recipe.yaml", [model if asks else "curation.understanding.inverted=0.1"])
+    storage.publish_bytes(f"{(begun := folder())}/units/000000.json", b"{}")
+    raise_version(monkeypatch, understanding)
+    assert (folder() == begun) == asks  # what costs nothing but time starts again with today's code
+
+
+def test_dagster_materializes_outputs_of_the_first_release_without_making_them(open_project):
+    old = open_project("0.1.0")
+    workspace, stored = resume(None), old.files()
+    with workspace.open_instance() as instance:
+        for keys, drop in [(["t2i/deduplicated", "t2i/captioned"], "t2i-0000"), (["packs/pretrain"], None)]:
+            assets = build_assets(workspace.project())
+            done = dg.materialize(assets, selection=keys, partition_key=drop, instance=instance)
+            events = done.get_asset_materialization_events()
+            assert [one.materialization.metadata["reused"].value for one in events] == [True] * len(keys)
+    assert stored.items() <= old.files().items()
+    assert {one["state"] for one in old.status().values()} == {"outdated"}
+
+
+def test_models_in_a_bucket_are_listed_and_draw(open_project, s3_root, monkeypatch, tmp_path):
+    old = open_project("0.1.1")
+    for path in old.files():
+        if path.relative_to(old.home).parts[0] in ("checkpoints", "recipes"):
+            storage.publish_bytes(f"{s3_root}/home/{path.relative_to(old.home)}", path.read_bytes())
+    monkeypatch.setenv("NEXTSCALE_HOME", f"{s3_root}/home")
+    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "state"))
+    (model,) = old.models("pretrain")
+    assert (model["step"], model["checkpoints"]) == (12, [8, 12])
+    assert draws_as_then(old, "--model", model["model"])
+
+
 def test_todays_jobs_build_on_what_the_first_release_made(open_project):
     old = open_project("0.1.0")
     assert old.run("--set", "stages.pretrain.packing.max_tokens=1024") == ["packs/pretrain", *LAST]
@@ -316,7 +380,7 @@ def test_a_home_that_two_releases_use_in_turn_loses_nothing(old):
     theirs = current.read_bytes()
     assert old.run("--set", "stages.pretrain.steps=10", "--select", LAST[0]) == LAST[:1]
     current.write_bytes(theirs)  # as their `run --recipe` does
-    (old.home / "recipes/home").write_text("/var/tmp/project/home")
+    (old.home / "recipes/home").write_text(f"{MADE_IN}/home")
     assert [(one["step"], one["state"] == "stale") for one in old.models("pretrain")] == [
         (12, False),
         (10, True),

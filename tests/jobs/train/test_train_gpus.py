@@ -87,7 +87,7 @@ def test_layers_are_compiled_on_gpus_alone(
 ) -> None:
     """As the engine gets them, which would need a GPU to start. It is also told to offload."""
 
-    def start_engine(model: NextScaleTransformer, *others: Any) -> None:
+    def start_engine(model: NextScaleTransformer, *others: Any, **_: Any) -> None:
         raise InterruptedError(model.model.pieces is not None, others[-1])
 
     monkeypatch.setattr(run, "start_engine", start_engine)
