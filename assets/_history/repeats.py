@@ -31,7 +31,10 @@ def refuse_repeat(project: Project, place: Place) -> None:
     for folder in stored:
         then = find_origin(project, folder)
         if then is None or then.version == _first_release.VERSION:
-            why = f"nextscale {_first_release.VERSION} made it" if _is_old_recipe_of(project, asset) else ""
+            is_repeat = _is_old_recipe_of(project, asset) and not (
+                then and _has_forgotten(project, then, now)
+            )
+            why = f"nextscale {_first_release.VERSION} made it" if is_repeat else ""
         else:
             remade = (_newer_code(project, then, now) or set()) - {asset.key}
             why = f"newer code made {', '.join(sorted(remade))} again" if remade else ""
@@ -86,3 +89,11 @@ def _is_old_recipe_of(project: Project, asset: JobAsset) -> bool:
         and old.assets[one.key].code_version(old.recipe) == one.code_version(project.recipe)
         for one in select(job_assets(project.recipe), f"+{asset.key}")
     )
+
+
+def _has_forgotten(project: Project, then: Origin, now: Origin) -> bool:
+    """Whether documents were forgotten between two trainings, which the recipe does not show."""
+    key = now.asset.replace("training/", "packs/", 1)
+    packs = [storage.join(project.home, folder) for one in (then, now) for folder in one.inputs.get(key, ())]
+    origins = filter(None, (find_origin(project, folder) for folder in packs))
+    return len({tuple(origin.settings["forgotten"]) for origin in origins}) > 1

@@ -308,6 +308,12 @@ def test_todays_jobs_build_on_what_the_first_release_made(open_project):
     assert made == ["t2i/scored", "t2i/filtered", "t2i/topics", "t2i/balanced"]
 
 
+def test_forgetting_in_a_home_of_the_first_release_trains_again(open_project):
+    old = open_project("0.1.0")
+    assert old.json("forget", "images/03.png", "--yes")["made"] == ["packs/alignment", "packs/pretrain"]
+    assert old.run("--select", "training/alignment") == ["training/alignment"]
+
+
 def test_relative_weights_of_the_first_release_are_found_from_any_folder(open_project, monkeypatch):
     old = open_project("0.1.0")
     monkeypatch.chdir("images")
