@@ -310,7 +310,7 @@ def test_todays_jobs_build_on_what_the_first_release_made(open_project):
 
 def test_forgetting_in_a_home_of_the_first_release_trains_again(open_project):
     old = open_project("0.1.0")
-    assert old.json("forget", "images/03.png", "--yes")["made"] == ["packs/alignment", "packs/pretrain"]
+    assert old.json("forget", "03.png", "--yes")["made"] == ["packs/alignment", "packs/pretrain"]
     assert old.run("--select", "training/alignment") == ["training/alignment"]
 
 
