@@ -16,6 +16,7 @@ from nextscale.assets._inputs import NotReadyError, partitions_read
 from nextscale.assets.job_asset import JobAsset
 from nextscale.assets.partitions import Drops, partition_keys
 from nextscale.infra import storage
+from nextscale.infra.errors import UserError
 from nextscale.infra.formats import require_json_format
 from nextscale.jobs.places import as_compared
 from nextscale.jobs.recipe import Recipe
@@ -67,7 +68,11 @@ def read_rebuilt(home: str) -> list[str]:
     uri = storage.join(home, _REBUILT)
     data = storage.find_bytes(uri) or b'{"assets": []}'
     require_json_format(data, 1, "the list of rebuilt assets", uri)
-    return list(json.loads(data)["assets"])
+    try:
+        return list(json.loads(data)["assets"])
+    except (ValueError, TypeError, KeyError) as error:
+        fix = "Restore it, or remove it to use all outputs of 0.1.0 again"
+        raise UserError("the list of rebuilt assets is damaged", uri, fix) from error
 
 
 def _inputs(assets: Mapping[str, JobAsset], drops: Drops) -> dict[Key, dict[str, list[str | None]]]:

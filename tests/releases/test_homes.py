@@ -314,6 +314,13 @@ def test_forgetting_in_a_home_of_the_first_release_trains_again(open_project):
     assert old.run("--select", "training/alignment") == ["training/alignment"]
 
 
+def test_a_damaged_list_of_rebuilt_assets_is_named(open_project):
+    old = open_project("0.1.0")
+    (old.home / "recipes/0.1.0-rebuilt.json").write_text('{"assets": [')
+    with pytest.raises(UserError, match=r"0\.1\.0-rebuilt\.json: the list of rebuilt assets is damaged"):
+        old("status")
+
+
 def test_relative_weights_of_the_first_release_are_found_from_any_folder(open_project, monkeypatch):
     old = open_project("0.1.0")
     monkeypatch.chdir("images")
