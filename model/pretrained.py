@@ -11,7 +11,7 @@ import torch
 from safetensors import SafetensorError
 from transformers.utils import logging
 
-from nextscale.model._lfs import naming_pointers
+from nextscale.model._hub import local_folder
 
 
 def load_published(
@@ -25,12 +25,11 @@ def load_published(
     Raises:
         ValueError: the model does not exist or lacks weights; names the first missing one.
     """
-    if str(name).startswith((".", "/")) and not Path(name).is_dir():
-        raise ValueError(f"cannot load {kind.__name__} from {str(name)!r}: no such folder")
+    folder = local_folder(name)
     try:
-        with quiet(), naming_pointers(name):
+        with quiet():
             model, info = kind.from_pretrained(
-                name, use_safetensors=True, trust_remote_code=False, dtype=dtype, output_loading_info=True
+                folder, use_safetensors=True, trust_remote_code=False, dtype=dtype, output_loading_info=True
             )
     except (OSError, ValueError, RuntimeError, SafetensorError) as error:
         raise ValueError(f"cannot load {kind.__name__} from {str(name)!r}: {error}") from error

@@ -134,6 +134,7 @@ def test_what_dagster_loads_is_light() -> None:
 
 def test_model_needs_only_torch_and_friends() -> None:
     allowed = {"torch", "transformers", "safetensors", "tokenizers", "numpy", "nextscale", "regex"}
+    allowed |= {"huggingface_hub"}  # which transformers requires
     for path in sorted((ROOT / "model").rglob("*.py")):
         outside = {m.split(".")[0] for m in imported(path)} - allowed - set(sys.stdlib_module_names)
         assert not outside, f"{path.name} imports {outside}"

@@ -1,0 +1,186 @@
+"""Find the files of a published model: on disk, or on Hugging Face as `owner/name[/path][@revision]`.
+
+Loaders get a local path from here, so they never use the network, and all fail in the same words.
+huggingface_hub is installed with transformers.
+"""
+
+from __future__ import annotations
+
+import glob
+import json
+import os
+import re
+import sys
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager, nullcontext, suppress
+from functools import partial
+from pathlib import Path
+
+from huggingface_hub import constants, errors, resolve_revision, snapshot_download
+from huggingface_hub.utils.tqdm import disable_progress_bars
+from safetensors import SafetensorError, safe_open
+
+from nextscale.model._lfs import naming_pointers
+
+_PART = r"\w[\w.+-]*"
+_NAME = re.compile(rf"({_PART}(?:/{_PART})?)((?:/{_PART})*)(?:@(\w[\w./-]*))?")
+_SETTINGS = ("*.json", "*.txt", "*.model", "*.jinja")
+_WEIGHTS = ("model*.safetensors", "*/model*.safetensors", "adapter*.safetensors")
+_NOT_OURS = ("onnx/*", "openvino/*", "coreml/*", "original/*", "runs/*", "checkpoint-*/*")
+
+
+class UnavailableError(ValueError):
+    """A model's files cannot be had. `what` is the reason, and `fix` what to do about it."""
+
+    def __init__(self, what: str, fix: str) -> None:
+        super().__init__(what, fix)
+        self.what, self.fix = what, fix
+
+    def __str__(self) -> str:
+        return f"{self.what}. {self.fix}"
+
+
+def is_hub_name(name: str) -> bool:
+    """Whether a name can only mean something on the hub. A local path goes first."""
+    return bool(_NAME.fullmatch(name)) and not os.path.exists(name)
+
+
+def local_folder(name: str | Path, weights: bool = True) -> Path:
+    """The folder with a model, downloaded if necessary. A commit that is cached needs no network.
+
+    Args:
+        name: a folder, or `owner/name`, optionally with a subfolder, and with `@` and a branch or commit.
+        weights: False needs only the configuration, the text tokenizer and the preprocessing.
+
+    Raises:
+        UnavailableError: it is missing, gated, neither reachable nor cached, or its weights are incomplete.
+    """
+    name = str(name)
+    if is_hub_name(name):
+        return _hub_folder(name, weights)
+    if not (folder := Path(name).expanduser()).is_dir():
+        raise UnavailableError(f"{name}: no such folder", "Give a folder, or a name on Hugging Face")
+    if weights:
+        _require_whole(folder, name, "Download or copy the model again")
+    return folder
+
+
+def local_file(name: str | Path) -> Path:
+    """A file of weights, downloaded if it is named `owner/name/file`.
+
+    Raises:
+        UnavailableError: as `local_folder`.
+    """
+    name, path = str(name), Path(name).expanduser()
+    if is_hub_name(name) and (file := _parts(name)[1]):
+        commit = commit_of(name)
+        if not (path := _cached(name, commit)).is_file():
+            _download(name, commit, [glob.escape(file)])
+    if not path.is_file():
+        raise UnavailableError(f"{name}: no such file", "Give a file, or owner/name/file on Hugging Face")
+    return path
+
+
+def commit_of(name: str) -> str:
+    """The commit that a hub name means now; without a network, the one that it meant last.
+
+    Raises:
+        UnavailableError: as `local_folder`.
+    """
+    repository, _, revision = _parts(name)
+    with _explained(name):
+        return resolve_revision(repository, revision=revision).resolved
+
+
+def _parts(name: str) -> tuple[str, str, str | None]:
+    """The repository, the path in it, and the revision of a hub name."""
+    found = _NAME.fullmatch(name)
+    assert found, name
+    return found[1], found[2].lstrip("/"), found[3]
+
+
+def _cached(name: str, commit: str) -> Path:
+    repository, path, _ = _parts(name)
+    return Path(constants.HF_HUB_CACHE, f"models--{repository.replace('/', '--')}", "snapshots", commit, path)
+
+
+def _hub_folder(name: str, weights: bool) -> Path:
+    commit, below = commit_of(name), _parts(name)[1]
+    folder = _cached(name, commit)
+    patterns = [os.path.join(below, one) for one in (*_SETTINGS, *(_WEIGHTS if weights else ()))]
+    try:
+        _download(name, commit, patterns)
+    except UnavailableError:
+        # Other programs cache only the files that they read, which may well be enough.
+        if not any(folder.glob("model*.safetensors" if weights else "*.json")):
+            raise
+    if not folder.is_dir():
+        raise UnavailableError(f"{name} has no files of a model", "Check its name")
+    if weights:
+        repository = _parts(name)[0]
+        _require_whole(folder, name, f"Run `hf download {repository} --revision {commit} --force-download`")
+    return folder
+
+
+def _download(name: str, commit: str, patterns: Sequence[str]) -> None:
+    """Fill the cache. If it has everything, nothing is asked and no progress is shown."""
+    repository, path, _ = _parts(name)
+    others = [one for one in _NOT_OURS if not path]
+    get = partial(
+        snapshot_download, repository, revision=commit, allow_patterns=[*patterns], ignore_patterns=others
+    )
+    # Without the repository's listing, the cache takes any part of it for the whole.
+    listing = _cached(repository, commit).parent.with_name("trees") / f"{commit}.json"
+    with _explained(name):
+        with suppress(errors.LocalEntryNotFoundError):
+            if listing.exists() and get(local_files_only=True):
+                return
+        with nullcontext() if sys.stderr.isatty() else disable_progress_bars():
+            get()
+
+
+@contextmanager
+def _explained(name: str) -> Iterator[None]:
+    """Turn the hub's errors, which are paragraphs, into one line."""
+    repository, _, revision = _parts(name)
+    try:
+        yield
+    except errors.GatedRepoError as error:
+        fix = f"Accept its terms at https://huggingface.co/{repository}, then run `hf auth login`"
+        raise UnavailableError(f"{repository} is gated", fix) from error
+    except errors.RevisionNotFoundError as error:
+        raise UnavailableError(f"{repository} has no revision {revision}", "Check the name") from error
+    except (errors.RepositoryNotFoundError, errors.HFValidationError) as error:
+        what = f"{name} is neither a path nor a model on Hugging Face"
+        raise UnavailableError(what, "Check the name; for a private model, run `hf auth login`") from error
+    except errors.HfHubHTTPError as error:
+        what = f"Hugging Face refused {repository} (HTTP {error.response.status_code})"
+        raise UnavailableError(what, "Check the name and your token, or give a local folder") from error
+    except Exception as error:  # the transport's errors have no common class
+        if isinstance(error, OSError) and error.errno:
+            what = f"{repository} cannot be downloaded ({error.strerror})"
+            raise UnavailableError(what, f"Check {constants.HF_HUB_CACHE}, or set HF_HOME") from error
+        command = f"hf download {repository}" + (f" --revision {revision}" if revision else "")
+        what = f"{name} is not in the cache, or only in part, and Hugging Face cannot be reached"
+        raise UnavailableError(what, f"Run `{command}` where there is a network") from error
+
+
+def _require_whole(folder: Path, name: str, fix: str) -> None:
+    """Refuse missing shards and files that end early. Reads only their headers."""
+    files = {*folder.glob("*.safetensors"), *folder.glob("*/model*.safetensors")}
+    if not files:
+        raise UnavailableError(f"{name} has no weights in safetensors, the only format that is read", fix)
+    for file in [*folder.glob("model.safetensors.index.json"), *sorted(files)]:
+        try:
+            with naming_pointers(file):
+                if file.suffix == ".json":
+                    shards = set(json.loads(file.read_bytes())["weight_map"].values())
+                    if missing := sorted(shards - {one.name for one in files}):
+                        raise UnavailableError(f"{name} lacks {missing[0]}", fix)
+                else:
+                    safe_open(file, "np")
+        except UnavailableError:
+            raise
+        except (OSError, ValueError, KeyError, SafetensorError) as error:
+            what = f"{name}: {file.relative_to(folder)} is incomplete or damaged ({error})"
+            raise UnavailableError(what, fix) from error
