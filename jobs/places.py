@@ -78,7 +78,7 @@ def content_of(name: str) -> str:
     """A checksum of the files at a local path; the name itself if there are none."""
     place = find_weights(name)
     if f"{name}/" == BUILTIN or not place.exists():  # `builtin` alone is the text tokenizer, not a path
-        return name
+        return name.partition("@@")[0]  # without the commit that a job is told: see `_named_models`
     below = sorted(file.relative_to(place) for file in place.rglob("*")) if place.is_dir() else [Path()]
     # Tools that download weights keep timestamps and locks in hidden folders next to them.
     shown = [path for path in below if not any(part.startswith(".") for part in path.parts)]

@@ -17,13 +17,17 @@ from functools import partial
 from pathlib import Path
 
 from huggingface_hub import constants, errors, resolve_revision, snapshot_download
+from huggingface_hub.utils import logging
 from huggingface_hub.utils.tqdm import disable_progress_bars
 from safetensors import SafetensorError, safe_open
 
 from nextscale.model._lfs import naming_pointers
 
+PIN = "@@"
+"""Comes before a commit that says what a name means without being part of it, unlike one after `@`."""
+
 _PART = r"\w[\w.+-]*"
-_NAME = re.compile(rf"({_PART}(?:/{_PART})?)((?:/{_PART})*)(?:@(\w[\w./-]*))?")
+_NAME = re.compile(rf"({_PART}(?:/{_PART})?)((?:/{_PART})*)(?:@(\w[\w./-]*))?(?:{PIN}([0-9a-f]{{40}}))?")
 _SETTINGS = ("*.json", "*.txt", "*.model", "*.jinja")
 _WEIGHTS = ("model*.safetensors", "*/model*.safetensors", "adapter*.safetensors")
 _NOT_OURS = ("onnx/*", "openvino/*", "coreml/*", "original/*", "runs/*", "checkpoint-*/*")
@@ -38,6 +42,10 @@ class UnavailableError(ValueError):
 
     def __str__(self) -> str:
         return f"{self.what}. {self.fix}"
+
+
+class UnreachableError(UnavailableError):
+    """The hub did not say whether a model exists. It may be available from another machine."""
 
 
 def is_hub_name(name: str) -> bool:
@@ -55,13 +63,16 @@ def local_folder(name: str | Path, weights: bool = True) -> Path:
     Raises:
         UnavailableError: it is missing, gated, neither reachable nor cached, or its weights are incomplete.
     """
-    name = str(name)
+    name, fix = str(name), "Download or copy the model again, as safetensors"
     if is_hub_name(name):
-        return _hub_folder(name, weights)
-    if not (folder := Path(name).expanduser()).is_dir():
+        folder = _snapshot(name, _SETTINGS, "*.json")
+        if weights:
+            _snapshot(name, _WEIGHTS, "**/model*.safetensors")
+            fix = f"Run `{_command(name)} --force-download`, or name a revision with safetensors after @"
+    elif not (folder := Path(name).expanduser()).is_dir():
         raise UnavailableError(f"{name}: no such folder", "Give a folder, or a name on Hugging Face")
     if weights:
-        _require_whole(folder, name, "Download or copy the model again")
+        _require_whole(folder, name.partition(PIN)[0], fix)
     return folder
 
 
@@ -72,13 +83,30 @@ def local_file(name: str | Path) -> Path:
         UnavailableError: as `local_folder`.
     """
     name, path = str(name), Path(name).expanduser()
-    if is_hub_name(name) and (file := _parts(name)[1]):
+    if is_hub_name(name) and (file := split_name(name)[1]):
         commit = commit_of(name)
         if not (path := _cached(name, commit)).is_file():
             _download(name, commit, [glob.escape(file)])
     if not path.is_file():
-        raise UnavailableError(f"{name}: no such file", "Give a file, or owner/name/file on Hugging Face")
+        raise UnavailableError(
+            f"{name.partition(PIN)[0]}: no such file", "Give a file, or owner/name/file on Hugging Face"
+        )
     return path
+
+
+def open_clip_name(name: str, weights: bool = True) -> str:
+    """An open_clip model, `hf-hub:owner/name` or `local-dir:folder`, as a `local-dir:` that exists.
+
+    Raises:
+        UnavailableError: as `local_folder`.
+    """
+    where, _, name = name.partition(":")
+    if where != "hf-hub":
+        return f"local-dir:{local_folder(name, weights=False)}"
+    folder = _snapshot(name, [*_SETTINGS, *(["open_clip*.safetensors"] if weights else [])], "*.json")
+    if weights and not any(folder.glob("open_clip*.safetensors")):  # open_clip unpickles only tensors
+        _snapshot(name, ["open_clip*.bin"], "open_clip*.bin")
+    return f"local-dir:{folder}"
 
 
 def commit_of(name: str) -> str:
@@ -87,44 +115,47 @@ def commit_of(name: str) -> str:
     Raises:
         UnavailableError: as `local_folder`.
     """
-    repository, _, revision = _parts(name)
+    repository, _, revision = split_name(name)
     with _explained(name):
         return resolve_revision(repository, revision=revision).resolved
 
 
-def _parts(name: str) -> tuple[str, str, str | None]:
-    """The repository, the path in it, and the revision of a hub name."""
-    found = _NAME.fullmatch(name)
-    assert found, name
-    return found[1], found[2].lstrip("/"), found[3]
+def split_name(name: str) -> tuple[str, str, str | None]:
+    """The repository, the path in it, and the revision of a hub name.
+
+    Raises:
+        UnavailableError: it is no such name.
+    """
+    if not (found := _NAME.fullmatch(name)):
+        raise UnavailableError(f"{name!r} is no name on Hugging Face", "Write owner/name, or give a path")
+    return found[1], found[2].lstrip("/"), found[4] or found[3]
 
 
 def _cached(name: str, commit: str) -> Path:
-    repository, path, _ = _parts(name)
+    repository, path, _ = split_name(name)
     return Path(constants.HF_HUB_CACHE, f"models--{repository.replace('/', '--')}", "snapshots", commit, path)
 
 
-def _hub_folder(name: str, weights: bool) -> Path:
-    commit, below = commit_of(name), _parts(name)[1]
+def _snapshot(name: str, patterns: Sequence[str], enough: str) -> Path:
+    """The cached folder of a hub name, with the files in it that match the patterns.
+
+    Other programs cache only the files that they read. If the hub fails, one that matches `enough` will do.
+    """
+    commit, below = commit_of(name), split_name(name)[1]
     folder = _cached(name, commit)
-    patterns = [os.path.join(below, one) for one in (*_SETTINGS, *(_WEIGHTS if weights else ()))]
     try:
-        _download(name, commit, patterns)
+        _download(name, commit, [os.path.join(below, one) for one in patterns])
     except UnavailableError:
-        # Other programs cache only the files that they read, which may well be enough.
-        if not any(folder.glob("model*.safetensors" if weights else "*.json")):
+        if not any(folder.glob(enough)):
             raise
     if not folder.is_dir():
-        raise UnavailableError(f"{name} has no files of a model", "Check its name")
-    if weights:
-        repository = _parts(name)[0]
-        _require_whole(folder, name, f"Run `hf download {repository} --revision {commit} --force-download`")
+        raise UnavailableError(f"{name.partition(PIN)[0]} has no files of a model", "Check its name")
     return folder
 
 
 def _download(name: str, commit: str, patterns: Sequence[str]) -> None:
     """Fill the cache. If it has everything, nothing is asked and no progress is shown."""
-    repository, path, _ = _parts(name)
+    repository, path, _ = split_name(name)
     others = [one for one in _NOT_OURS if not path]
     get = partial(
         snapshot_download, repository, revision=commit, allow_patterns=[*patterns], ignore_patterns=others
@@ -141,8 +172,10 @@ def _download(name: str, commit: str, patterns: Sequence[str]) -> None:
 
 @contextmanager
 def _explained(name: str) -> Iterator[None]:
-    """Turn the hub's errors, which are paragraphs, into one line."""
-    repository, _, revision = _parts(name)
+    """Turn the hub's errors, which are paragraphs, into one line, and keep its logs to itself."""
+    repository, _, revision = split_name(name)
+    shown, verbosity = name.partition(PIN)[0], logging.get_verbosity()
+    logging.set_verbosity_error()
     try:
         yield
     except errors.GatedRepoError as error:
@@ -150,19 +183,26 @@ def _explained(name: str) -> Iterator[None]:
         raise UnavailableError(f"{repository} is gated", fix) from error
     except errors.RevisionNotFoundError as error:
         raise UnavailableError(f"{repository} has no revision {revision}", "Check the name") from error
-    except (errors.RepositoryNotFoundError, errors.HFValidationError) as error:
-        what = f"{name} is neither a path nor a model on Hugging Face"
-        raise UnavailableError(what, "Check the name; for a private model, run `hf auth login`") from error
-    except errors.HfHubHTTPError as error:
-        what = f"Hugging Face refused {repository} (HTTP {error.response.status_code})"
-        raise UnavailableError(what, "Check the name and your token, or give a local folder") from error
+    except (errors.HfHubHTTPError, errors.HFValidationError) as error:
+        status = error.response.status_code if isinstance(error, errors.HfHubHTTPError) else 404
+        if status in (401, 404):
+            what = f"{shown} is neither a path nor a model on Hugging Face"
+            raise UnavailableError(what, "Check the name; if it is private, run `hf auth login`") from error
+        what = f"{shown} is no path, and Hugging Face refused it (HTTP {status})"
+        raise UnreachableError(what, "Check the name and your token, or give a local folder") from error
     except Exception as error:  # the transport's errors have no common class
         if isinstance(error, OSError) and error.errno:
             what = f"{repository} cannot be downloaded ({error.strerror})"
             raise UnavailableError(what, f"Check {constants.HF_HUB_CACHE}, or set HF_HOME") from error
-        command = f"hf download {repository}" + (f" --revision {revision}" if revision else "")
-        what = f"{name} is not in the cache, or only in part, and Hugging Face cannot be reached"
-        raise UnavailableError(what, f"Run `{command}` where there is a network") from error
+        what = f"{shown} is no path and not completely in the cache, and Hugging Face cannot be reached"
+        raise UnreachableError(what, f"Run `{_command(name)}` with a network") from error
+    finally:
+        logging.set_verbosity(verbosity)
+
+
+def _command(name: str) -> str:
+    repository, _, revision = split_name(name)
+    return f"hf download {repository}" + (f" --revision {revision}" if revision else "")
 
 
 def _require_whole(folder: Path, name: str, fix: str) -> None:

@@ -29,6 +29,10 @@ MEMORY, ENOUGH = "/dev/shm", 10 << 30
 # Test processes share the cores, and too many threads would block each other. Read when torch is imported.
 os.environ.setdefault("OMP_NUM_THREADS", "1")
 
+# No test waits for the hub or depends on it. `published` fills the cache, if this allowed it before.
+os.environ.setdefault("NEXTSCALE_TESTS_OFFLINE", os.environ.get("HF_HUB_OFFLINE", "0"))
+os.environ["HF_HUB_OFFLINE"] = "1"
+
 # Databases and outputs wait for the disk at every step, so tests write to memory if there is enough of it.
 if os.path.isdir(MEMORY) and shutil.disk_usage(MEMORY).free > ENOUGH:
     os.environ.setdefault("PYTEST_DEBUG_TEMPROOT", MEMORY)

@@ -1,11 +1,13 @@
 """Small published models, which tests load by their names on Hugging Face."""
 
 import os
+import subprocess
+import sys
 from functools import cache
 
 import pytest
 
-from nextscale.model._hub import UnavailableError, commit_of, local_folder
+from nextscale.model._hub import UnavailableError, local_folder
 
 SIGLIP = "google/siglip-base-patch16-224"
 SMOLVLM = "HuggingFaceTB/SmolVLM-256M-Instruct"
@@ -24,7 +26,11 @@ def published(name):
 @cache
 def _why_missing(name):
     try:
-        local_folder(f"{name}@{commit_of(name)}")
-    except UnavailableError as error:
-        return str(error)
+        local_folder(name)
+    except UnavailableError:
+        online = os.environ | {"HF_HUB_OFFLINE": os.environ["NEXTSCALE_TESTS_OFFLINE"]}
+        code = f"from nextscale.model._hub import local_folder; local_folder({name!r})"
+        done = subprocess.run([sys.executable, "-c", code], env=online, capture_output=True, text=True)
+        if done.returncode:
+            return done.stderr.strip().splitlines()[-1].partition("Error: ")[2]
     return None

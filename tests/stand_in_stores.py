@@ -210,6 +210,7 @@ def stand_in_stores(patch):
     downloads = constants.HUGGINGFACE_CO_URL_TEMPLATE.replace(constants.ENDPOINT, server.address)
     patch.setattr(constants, "HUGGINGFACE_CO_URL_TEMPLATE", downloads)
     patch.setattr(constants, "ENDPOINT", server.address)
+    patch.setattr(constants, "HF_HUB_OFFLINE", False)
     patch.setattr(constants, "HF_HUB_DISABLE_IMPLICIT_TOKEN", True)
     _forget_clients()
     threading.Thread(target=server.serve_forever, args=(0.01,), daemon=True).start()

@@ -33,7 +33,7 @@ class Official(Section):
     kind: Literal["official"] = "official"
     python: str = Field(pattern="^[/~]")
     """That environment's interpreter, by its full path."""
-    weights: Annotated[str | None, Weights()] = None
+    weights: Annotated[str | None, Weights("path")] = None
     """For GenEval: the folder with Mask2Former's weights."""
 
 
@@ -61,9 +61,9 @@ class PromptSettings(Section):
     """prompts/<benchmark>, without inputs."""
 
     kind: Kind
-    repository: Annotated[str | None, Weights()] = None
+    repository: Annotated[str | None, Weights("path")] = None
     """A clone of the benchmark's official repository, for its prompts and rubrics."""
-    dataset: Annotated[str | None, Weights()] = None
+    dataset: Annotated[str | None, Weights("dataset")] = None
     """The pictures to edit: a folder, or for OmniContext and GEdit also a name on Hugging Face."""
     official: bool = True
     """False accepts other prompts than those behind the paper's tables."""
@@ -112,7 +112,7 @@ class LmmsEval(Section):
     """By default, those of Table 13. This MMBench needs no judge; the other one guesses if it has none."""
     draws: bool = False
     """Whether the tasks want pictures for answers, as `imgedit` and `gedit_bench` do."""
-    include_path: Annotated[str | None, Weights()] = None
+    include_path: Annotated[str | None, Weights("path")] = None
     """A folder with task files of your own."""
     limit: int | None = Field(default=None, ge=2, multiple_of=2)
     """Questions of each task, in pairs for MME's sake; null: all."""
@@ -131,7 +131,7 @@ class DrawSettings(Section):
     """pictures/<stage>/<benchmark>, inputs prompts/<benchmark>, training/<stage> and tokenizer/decoder."""
 
     level: FrameLevel
-    text_tokenizer: Annotated[str, Weights()]
+    text_tokenizer: Annotated[str, Weights("text")]
     sampling: Sampling
     samples: int | None = None
     think: bool = False
@@ -143,7 +143,7 @@ class ScoreSettings(Section):
     """evaluation/<stage>/<benchmark>, inputs its prompts and pictures, all trainings, earlier scores."""
 
     scorer: ScorerSettings
-    repository: Annotated[str | None, Weights()]
+    repository: Annotated[str | None, Weights("path")]
     min_scored: float
 
 

@@ -27,7 +27,7 @@ class Unet(Section):
     """A published model of Stable Diffusion 1 or 2's shape. Its UNet is trained whole."""
 
     kind: Literal["unet"] = "unet"
-    pretrained: Annotated[str, Weights()]
+    pretrained: Annotated[str, Weights("pipeline")]
     """A folder in diffusers' format, or its name on Hugging Face."""
 
 
@@ -35,7 +35,7 @@ class Flux(Section):
     """A published model of FLUX.1's shape, with any number of layers. It learns in a LoRA."""
 
     kind: Literal["flux"] = "flux"
-    pretrained: Annotated[str, Weights()]
+    pretrained: Annotated[str, Weights("pipeline")]
     """A folder in diffusers' format, or its name on Hugging Face."""
     lora_rank: int = Field(default=64, ge=1)
 
@@ -171,5 +171,5 @@ class DiffusionEvaluationSettings(Section):
     refinement: Refinement
     level: Level
     evaluation: TokenizerEvaluation
-    vgg16: Annotated[str | None, Weights()] = None
+    vgg16: Annotated[str | None, Weights("path")] = None
     forgotten: list[str] = Field(default=[])

@@ -54,7 +54,7 @@ class TokensSettings(Section):
     documents, and no level."""
 
     tokens: Tokens
-    text_tokenizer: Annotated[str, Weights()]
+    text_tokenizer: Annotated[str, Weights("text")]
     context_mode: ContextMode
     """How images that are only read are fed; a document's size in a pack depends on it."""
     read_again: bool = False

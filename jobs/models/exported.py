@@ -64,7 +64,7 @@ class Exported(Section):
     level: str
     """Of the pictures that it draws by default."""
     levels: dict[str, FrameLevel]
-    text_tokenizer: Annotated[str, Weights()]
+    text_tokenizer: Annotated[str, Weights("text")]
     sampling: Sampling
     words: list[str] | None = None
     """Those that it was trained on, if all its data was generated."""

@@ -20,7 +20,7 @@ class Model(Section):
     """`tiny`, `small`, `2b` or `7b`."""
     pretrained: Annotated[str | None, Weights()] = None
     """Local folder or hub name of a Qwen2.5 or Qwen2.5-VL; the first stage starts from its text weights."""
-    text_tokenizer: Annotated[str, Weights()] = Field(
+    text_tokenizer: Annotated[str, Weights("text")] = Field(
         default_factory=lambda known: known.get("pretrained") or "builtin"
     )
     """`builtin`, a local folder, or a hub name that transformers' AutoTokenizer loads. Default: that of

@@ -93,7 +93,7 @@ AnyReward = Annotated[
 class OwnPrompts(Section):
     """Prompts in a file that all workers can read."""
 
-    path: Annotated[str, Weights()]
+    path: Annotated[str, Weights("path")]
     """A text file with one per line; JSONL as GenEval has it; or a folder with `prompts.jsonl` and the
     pictures that its rows name."""
 

@@ -40,4 +40,4 @@ class SemanticSettings(Section):
 
     semantic: SemanticEncoder
     preset: str
-    text_tokenizer: Annotated[str, Weights()]
+    text_tokenizer: Annotated[str, Weights("text")]

@@ -88,7 +88,7 @@ class TokenizerShared(Section):
     ema: float | None = Field(default=None, gt=0, lt=1)
     """Decay of the published moving average of weights, such as 0.9999; null publishes the last weights."""
     losses: TokenizerLosses = TokenizerLosses()
-    vgg16: Annotated[str | None, Weights()] = None
+    vgg16: Annotated[str | None, Weights("path")] = None
     """A local file with torchvision's VGG-16 weights for LPIPS; null: torch's cache or a download."""
     face_oversampling: int = Field(default=1, ge=1)
     """How often a picture with a face is shown per epoch; with 1, faces are not searched for."""
@@ -157,7 +157,7 @@ class TokenizerEvaluation(Section):
     """Measure LPIPS (needs VGG-16, see tokenizer.vgg16)."""
     rfid: bool = False
     """Measure rFID (needs Inception)."""
-    inception: Annotated[str | None, Weights()] = None
+    inception: Annotated[str | None, Weights("path")] = None
     """A local file with torch-fidelity's Inception weights for rFID; null: torch's cache or a download."""
 
 
@@ -189,4 +189,4 @@ class TokenizerEvaluationSettings(Section):
 
     evaluation: TokenizerEvaluation
     levels: dict[str, Level]
-    vgg16: Annotated[str | None, Weights()]
+    vgg16: Annotated[str | None, Weights("path")]

@@ -68,7 +68,7 @@ class LaionAesthetic(Section):
     """LAION's improved aesthetic predictor: human ratings from 1 to 10, predicted from CLIP embeddings."""
 
     kind: Literal["laion"] = "laion"
-    weights: Annotated[str, Weights()]
+    weights: Annotated[str, Weights("path")]
     """A `.safetensors` or `.pth` file in LAION's layout, `layers.0.weight` and so on, or
     `hf-hub:owner/name/file`. Nothing is unpickled."""
     clip: Annotated[str, Weights()] = Field(

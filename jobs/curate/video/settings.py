@@ -23,7 +23,7 @@ class RaftFlow(Section):
 
     kind: Literal["raft"] = "raft"
     model: Literal["small", "large"] = "small"
-    weights: Annotated[str | None, Weights()] = None
+    weights: Annotated[str | None, Weights("path")] = None
     """A `.safetensors` or `.pth` file with torchvision's names. Null: torchvision's own, downloaded once."""
     device: Literal["cpu", "cuda"] = "cpu"
     """GPUs round floats differently, so the measures differ slightly."""
