@@ -30,6 +30,8 @@ from nextscale.infra.errors import UserError
 from nextscale.jobs.recipe import Recipe
 from nextscale.jobs.sources.discover import raw_asset
 
+_SEMANTIC = "tokenizer/semantic"
+
 
 def job_assets(recipe: Recipe) -> list[JobAsset]:
     """Every asset made by a job, inputs first."""
@@ -43,6 +45,8 @@ def job_assets(recipe: Recipe) -> list[JobAsset]:
         *text.assets(recipe),
         *thinking.assets(recipe),
     ]
+    if recipe.tokenizer.pretrained and not any(_SEMANTIC in asset.inputs for asset in curated):
+        curated = [asset for asset in curated if asset.key != _SEMANTIC]
     extracted = tokens.assets(recipe, curated)
     stages = [
         asset

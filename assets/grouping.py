@@ -62,5 +62,9 @@ def _kind(asset: JobAsset) -> str:
         return "read_benchmarks"
     if asset.group == "diffusion":
         return "train_diffusion_decoder"
+    if asset.is_import:
+        return "import_tokenizer"
+    if asset.key == "evaluation/tokenizer" and "tokenizer/pixel" not in asset.inputs:
+        return "evaluate_tokenizer"
     special = {"tokenizer/faces": "find_faces", "tokenizer/semantic": "train_semantic_encoder"}
     return special.get(asset.key, "train_tokenizer")

@@ -69,11 +69,13 @@ class JobAsset:
     of earlier versions stay in use until they are rebuilt."""
     corrections: Mapping[str, str] = field(default_factory=dict)
     """What each version corrected, for those who hold outputs of an earlier one: `{"4": "the loss ..."}`."""
+    is_import: bool = False
+    """Whether it publishes finished weights in place of a training."""
 
     @property
     def is_training(self) -> bool:
         """Whether it trains weights."""
-        return self.area.startswith("checkpoints/")
+        return self.area.startswith("checkpoints/") and not self.is_import
 
     @property
     def earlier_versions(self) -> tuple[str, ...]:

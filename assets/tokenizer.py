@@ -1,4 +1,4 @@
-"""Group `tokenizer`: the image tokenizer, trained on the curated pictures in three stages (paper 3.1)."""
+"""Group `tokenizer`: the image tokenizer, imported, or trained on the curated pictures (paper 3.1)."""
 
 from __future__ import annotations
 
@@ -6,6 +6,7 @@ import math
 from functools import partial
 from typing import Literal
 
+from nextscale.assets._tokenizer_imports import imported
 from nextscale.assets.checks import Check, Published, Verdict, no_problems
 from nextscale.assets.job_asset import JobAsset
 from nextscale.assets.training import GPUS, RESUMABLE
@@ -13,6 +14,7 @@ from nextscale.infra.job import Resources
 from nextscale.infra.manifest import read_manifest
 from nextscale.jobs.recipe import Recipe
 from nextscale.jobs.semantic.settings import SemanticSettings
+from nextscale.jobs.tokenizer._sources import brings_semantic_encoder
 from nextscale.jobs.tokenizer.settings import (
     FaceSettings,
     Level,
@@ -42,6 +44,8 @@ def semantic_assets(recipe: Recipe) -> list[JobAsset]:
     """The small semantic encoder, unless the recipe names a published one."""
     if recipe.tokenizer.semantic.pretrained is not None:
         return []
+    if (name := recipe.tokenizer.pretrained) and brings_semantic_encoder(name):
+        return [imported(name, "semantic")]
     return [
         JobAsset(
             key="tokenizer/semantic",
@@ -52,7 +56,7 @@ def semantic_assets(recipe: Recipe) -> list[JobAsset]:
             drops=recipe.tokenizer.drops,
             settings=lambda recipe, _: SemanticSettings(
                 semantic=recipe.tokenizer.semantic,
-                preset=recipe.tokenizer.preset,
+                preset=recipe.tokenizer.semantic_preset,
                 text_tokenizer=recipe.model.text_tokenizer,
             ),
             description="A small SigLIP2 that learns the meaning of pictures from their captions.",
@@ -65,7 +69,10 @@ def semantic_assets(recipe: Recipe) -> list[JobAsset]:
 
 
 def assets(recipe: Recipe) -> list[JobAsset]:
-    """Face detection, the three trainings, and the evaluation of their reconstructions."""
+    """Imports, or face detection and the three trainings; then the evaluation of their reconstructions."""
+    if name := recipe.tokenizer.pretrained:
+        imports = [imported(name, "joint"), imported(name, "decoder")]
+        return [*imports, _evaluation(recipe, imports)]
     faces: list[JobAsset] = []
     if recipe.tokenizer.face_oversampling > 1:
         faces = [
@@ -104,27 +111,33 @@ def assets(recipe: Recipe) -> list[JobAsset]:
         )
         for stage, description in _DESCRIPTIONS.items()
     ]
-    evaluation = JobAsset(
+    return [*faces, *trainings, _evaluation(recipe, trainings)]
+
+
+def _evaluation(recipe: Recipe, measured: list[JobAsset]) -> JobAsset:
+    is_pretrained = recipe.tokenizer.pretrained is not None
+    return JobAsset(
         key="evaluation/tokenizer",
         group="evaluation",
         job="nextscale.jobs.tokenizer.assess:run",
         area="evals/tokenizer",
-        inputs=("t2i/captioned", *(asset.key for asset in trainings)),
+        inputs=("t2i/captioned", *(asset.key for asset in measured)),
         drops=recipe.tokenizer.drops,
         settings=lambda recipe, _: TokenizerEvaluationSettings(
             evaluation=recipe.tokenizer_evaluation,
             levels={
                 name: recipe.levels[name]
-                for name in recipe.tokenizer_evaluation.levels or recipe.tokenizer.levels
+                for name in recipe.tokenizer_evaluation.levels or recipe.tokenizer_levels
             },
             vgg16=recipe.tokenizer.vgg16,
+            min_psnr=recipe.tokenizer.min_psnr if is_pretrained else None,
         ),
         description="Quality of reconstructed held-out pictures, by stage and resolution (Table 12).",
-        checks=(NO_REGRESSION,),
+        checks=(_SUITS_DATA if is_pretrained else NO_REGRESSION,),
+        thresholds={"min_psnr": True},
         resources=Resources(gpus=GPUS[recipe.device], without_workers=True),
         version="2",
     )
-    return [*faces, *trainings, evaluation]
 
 
 def _settings(stage: Stage, recipe: Recipe, _partition: str | None) -> TokenizerSettings:
@@ -187,6 +200,20 @@ def _no_regression(output: Published) -> Verdict:
     return no_problems(problems, ", ".join(f"{k} {v}" for k, v in figures.items()), **figures)
 
 
+def _suits_data(output: Published) -> Verdict:
+    floor = output.settings.min_psnr
+    psnr = {level: float(row["psnr"]) for level, row in output.manifest.metadata["decoder"].items()}
+    problems = [
+        f"level {level}: {value:.1f} dB is below tokenizer.min_psnr, {floor:g}; this tokenizer may not suit "
+        "these images"
+        for level, value in psnr.items()
+        if not value >= floor
+    ]
+    figures = {f"psnr {level}": f"{value:.2f}" for level, value in psnr.items()}
+    return no_problems(problems, ", ".join(f"{k} {v}" for k, v in figures.items()), **figures)
+
+
+_SUITS_DATA = Check("psnr_floor", "These images survive encoding and decoding.", _suits_data, blocks=False)
 PSNR = Check("psnr_floor", "Held-out pictures survive encoding and decoding.", partial(_at_least, "psnr"))
 CODEBOOK_USE = Check(
     "codebook_use", "Held-out pictures use enough of the codebook.", partial(_at_least, "codebook_use")

@@ -142,7 +142,9 @@ class Recipe(Section):
             raise ValueError(
                 f"diffusion.synthetic names {unknown[0]!r}; parts are {', '.join(sorted(parts))}"
             )
-        if self.levels[self.diffusion.level].cell != self.levels[self.tokenizer.levels[0]].cell:
+        if any(
+            self.levels[self.diffusion.level].cell != self.levels[n].cell for n in self.tokenizer.levels[:1]
+        ):
             raise ValueError("diffusion.level has another `cell` than the tokenizer's level")
         return self
 
@@ -196,7 +198,8 @@ class Recipe(Section):
 
     @model_validator(mode="after")
     def _batches_can_be_shared(self) -> Self:
-        self.tokenizer.batch_sizes([self.levels[name] for name in self.tokenizer.levels])
+        if not self.tokenizer.pretrained:
+            self.tokenizer.batch_sizes([self.levels[name] for name in self.tokenizer.levels])
         return self
 
     # The last validator, so that it wraps all others and only a valid recipe is warned about.
@@ -232,6 +235,19 @@ class Recipe(Section):
     def levels_of(self, family: Family) -> tuple[str, ...]:
         """Levels at which any stage trains on a family, in order of first use."""
         return tuple(dict.fromkeys(level for s in self.stages.values() for level in s.levels_of(family)))
+
+    @property
+    def image_levels(self) -> list[str]:
+        """Levels at which any training reads or generates images, in order of first use."""
+        portions = (one for stage in self.stages.values() for one in stage.portions.values())
+        used = [str(one.level) for one in portions if one.family != "text"]
+        used += [section.level for section in (self.reinforcement, self.diffusion) if section]
+        return list(dict.fromkeys(used))
+
+    @property
+    def tokenizer_levels(self) -> list[str]:
+        """Levels that the tokenizer trains on; for a pretrained one, those in use, else all."""
+        return self.tokenizer.levels or self.image_levels or list(self.levels)
 
     def _parts(self, family: str) -> set[str]:
         """The parts of the mixes that a family's documents come from; none if they may have other names.

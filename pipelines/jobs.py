@@ -21,6 +21,8 @@ _WORDS = {
     "find_faces": "Find the pictures with faces in one drop.",
     "train_semantic_encoder": "Train the small semantic encoder of pictures.",
     "train_tokenizer": "Train and evaluate the image tokenizer.",
+    "import_tokenizer": "Copy the pretrained image tokenizer into the home.",
+    "evaluate_tokenizer": "Measure how well the pretrained image tokenizer reconstructs the curated images.",
     "train_diffusion_decoder": "Train the diffusion decoder, and compare it with the tokenizer's.",
 }
 

@@ -23,9 +23,10 @@ from nextscale.jobs.diffusion.settings import BackboneSettings
 from nextscale.jobs.models.load import load_text, preset_config, transformer_config
 from nextscale.jobs.recipe import Recipe
 from nextscale.jobs.tensors import computing_on
+from nextscale.jobs.tokenizer._pretrained import config_of
 from nextscale.model.scales import ScaleSchedule
 from nextscale.model.semantic import CONTEXT, embed_texts, new_semantic_encoder
-from nextscale.model.tokenizer import ImageTokenizer
+from nextscale.model.tokenizer import ImageTokenizer, TokenizerConfig
 from nextscale.model.tokenizer.losses import PatchDiscriminator
 from nextscale.model.tokenizer.vision import build_vision_tower
 from nextscale.model.transformer.config import TransformerConfig
@@ -81,7 +82,7 @@ def core_flops() -> float:
 
 def shapes_of(recipe: Recipe) -> TransformerConfig:
     """The recipe's transformer. That of the paper is known without asking the hub."""
-    model, tokenizer = recipe.model, preset_config(recipe.tokenizer.preset)
+    model, tokenizer = recipe.model, config_of(recipe.tokenizer)
     if not _QWEN_7B.fullmatch(model.pretrained or ""):
         return transformer_config(model, load_text(model.text_tokenizer), tokenizer)
     preset = model.model_copy(update={"pretrained": None, "preset": "7b"})
@@ -106,16 +107,21 @@ def _transformer_weights(config: TransformerConfig) -> int:
 
 @cache
 def tokenizer_pass(
-    preset: str,
+    preset: str | TokenizerConfig,
     schedule: ScaleSchedule,
     task: Literal["encode", "decode", "pixel", "joint", "decoder"],
     pictures: int = 1,
     judged: bool = False,
     perceptual: bool = False,
 ) -> Pass:
-    """Encoding or decoding pictures, or a step of a training, which may have a discriminator and LPIPS."""
-    config = preset_config(preset)
-    other = {"pixel": config.pixel_branch(), "decoder": config.enhanced(), "decode": config.enhanced()}
+    """Encoding or decoding pictures, or a step of a training, which may have a discriminator and LPIPS.
+
+    A configuration in place of a preset's name is that of a finished tokenizer, and is taken as it is.
+    """
+    config, other = preset, {}
+    if isinstance(config, str):
+        config = preset_config(config)
+        other = {"pixel": config.pixel_branch(), "decoder": config.enhanced(), "decode": config.enhanced()}
 
     def build() -> tuple[nn.Module, Callable[[], Tensor]]:
         tokenizer = ImageTokenizer(other.get(task, config)).requires_grad_(task in ("pixel", "joint"))
@@ -150,7 +156,9 @@ def tokenizer_pass(
 def semantic_step(recipe: Recipe) -> Pass:
     """A step of the small semantic encoder's training."""
     tokenizer, settings = recipe.tokenizer, recipe.tokenizer.semantic
-    return _semantic_step(tokenizer.preset, recipe.model.text_tokenizer, settings.batch_size, settings.side)
+    return _semantic_step(
+        tokenizer.semantic_preset, recipe.model.text_tokenizer, settings.batch_size, settings.side
+    )
 
 
 @cache

@@ -29,6 +29,7 @@ from nextscale.jobs.pack.mixture import wanted_tokens
 from nextscale.jobs.recipe import Recipe
 from nextscale.jobs.scenes.prompts import fixed_prompts
 from nextscale.jobs.sources.discover import raw_asset
+from nextscale.jobs.tokenizer._pretrained import config_of
 from nextscale.jobs.train.settings import Stage
 from nextscale.jobs.vlm.settings import Asked
 from nextscale.model.scales import ScaleSchedule, nearest
@@ -101,6 +102,7 @@ def work_of(
     ways: dict[str, Callable[[Step], Work]] = {
         "semantic.train": flow.semantic,
         "tokenizer.train": flow.tokenizer,
+        "tokenizer._pretrained": Work,
         "tokenizer.assess": flow.assess,
         "diffusion.train": flow.diffusion,
         "diffusion.assess": flow.assess_diffusion,
@@ -125,6 +127,7 @@ class _Flow:
         self._kept = {raw_asset(family): records for family, records in sources.items()}
         self._documents: dict[str, list[Records]] = {}
         self._pack = cache(self._pack_of)
+        self._tokenizer = cache(partial(config_of, recipe.tokenizer))
 
     def curate(self, step: Step) -> Work:
         found, rate = merged([self._kept[key] for key in step.inputs]), self._rates.of(step.job)
@@ -163,7 +166,7 @@ class _Flow:
         sizes, steps = shared.batch_sizes(step.settings.levels), stage.steps / len(shared.levels)
         one = partial(
             tokenizer_pass,
-            shared.preset,
+            str(shared.preset),
             task=step.settings.stage_name,
             judged=stage.adversarial_start is not None,
             perceptual=bool(shared.losses.perceptual),
@@ -177,7 +180,8 @@ class _Flow:
     def assess(self, step: Step) -> Work:
         pictures = min(step.settings.evaluation.pictures, 0.02 * self._kept[step.inputs[0]].count)
         both = [one for level in step.settings.levels for one in (self._encode(level), self._decode(level))]
-        return Work(step, records=pictures, passes=tuple((3 * pictures, one) for one in both))
+        stages = 2 if self._recipe.tokenizer.pretrained else 3
+        return Work(step, records=pictures, passes=tuple((stages * pictures, one) for one in both))
 
     def diffusion(self, step: Step) -> Work:
         assert self._recipe.diffusion is not None
@@ -300,10 +304,10 @@ class _Flow:
         return nearest(self._recipe.levels[level].schedules(), 1, 1)
 
     def _encode(self, level: str) -> Pass:
-        return tokenizer_pass(self._recipe.tokenizer.preset, self._schedule(level), "encode")
+        return tokenizer_pass(self._tokenizer("joint"), self._schedule(level), "encode")
 
     def _decode(self, level: str) -> Pass:
-        return tokenizer_pass(self._recipe.tokenizer.preset, self._schedule(level), "decode")
+        return tokenizer_pass(self._tokenizer("decoder"), self._schedule(level), "decode")
 
     def _pack_of(self, family: str, level: str, copies: int) -> Pass:
         return transformer_step(self._config, self._document(family, level), copies)

@@ -15,7 +15,6 @@ import pyarrow.parquet as pq
 from nextscale.infra import storage
 from nextscale.infra.catalogue import BASE_FIELDS, CATALOGUE, Counts
 from nextscale.infra.document import format_id, parse_id
-from nextscale.infra.errors import UserError
 from nextscale.infra.job import JobSpec
 from nextscale.infra.manifest import Manifest, Output, Receipt, read_manifest
 from nextscale.infra.reporter import Reporter
@@ -26,6 +25,7 @@ from nextscale.jobs.extract.settings import TokensSettings
 from nextscale.jobs.extract.show import decoded_back
 from nextscale.jobs.extract.unit import Extractor
 from nextscale.jobs.models.load import load_text, tokenizer_config
+from nextscale.jobs.tokenizer._check import require_codebook, require_level
 from nextscale.jobs.units import TRIES_IF_COUNTED, Unit, run_units
 
 TOKENIZER = "tokenizer/joint"
@@ -87,12 +87,8 @@ def _check(plan: Plan) -> dict[str, Any]:
         return sizes
     tokenizer = tokenizer_config(plan.tokenizer)
     assert settings.level is not None
-    if settings.level.cell != tokenizer.stride:
-        what = f"{settings.level.cell} pixels, but the tokenizer has a stride of {tokenizer.stride}"
-        raise UserError(what, f"levels.{settings.level_name}.cell", "Set it to the tokenizer's stride")
-    if settings.tokens.self_correction.top_k > tokenizer.codebook_size:
-        what = f"larger than the codebook of {tokenizer.codebook_size} codes"
-        raise UserError(what, "tokens.self_correction.top_k", "Lower it")
+    require_level(tokenizer, str(settings.level_name), settings.level)
+    require_codebook(tokenizer, settings.tokens.self_correction.top_k)
     return sizes | {"codebook_size": tokenizer.codebook_size}
 
 

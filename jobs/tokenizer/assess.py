@@ -62,7 +62,7 @@ Row = dict[str, Any]
 
 
 def run(spec: JobSpec[TokenizerEvaluationSettings], report: Reporter) -> Manifest:
-    """Measure the three stages at each level, on pictures that none of them trained on.
+    """Measure the stages among the inputs at each level, on pictures that none of them trained on.
 
     Raises:
         UserError: no pictures are held out, a tokenizer's stride differs from a level's cell, or the weights
@@ -79,7 +79,7 @@ def run(spec: JobSpec[TokenizerEvaluationSettings], report: Reporter) -> Manifes
     output.picture("psnr", bar_chart(bars, "PSNR on held-out pictures", "decibels"))
     for name, uri in output.pictures().items():
         report.picture(name, uri)
-    figures: dict[str, dict[str, Row]] = {stage: {} for stage in STAGES}
+    figures: dict[str, dict[str, Row]] = {stage: {} for stage in assessment.stages}
     for row in overall:
         figures[row["stage"]][row["level"]] = {name: row[name] for name in QUALITY_SCHEMA.names[3:]}
     files = (quality, *(file for receipt in receipts.values() for file in receipt.files))
@@ -97,6 +97,9 @@ class _Assessment:
         self._levels = dict(sorted(levels.items(), key=lambda named: named[1][0].tokens))
         self._pictures = Pictures(find_pictures(spec.inputs["t2i/captioned"]), self._device)
         _, held_out = hold_out([ref.sample_id for ref in self._pictures.refs])
+        self.stages = [stage for stage in STAGES if f"tokenizer/{stage}" in spec.inputs]
+        if not held_out and "pixel" not in self.stages:  # a pretrained tokenizer has seen none of them
+            held_out = list(range(len(self._pictures.refs)))
         self._chosen = held_out[: self._settings.evaluation.pictures]
         beyond = len(held_out) - len(self._chosen)
         rejected = {"beyond_limit": beyond} if beyond else {}
@@ -107,7 +110,7 @@ class _Assessment:
         if not self._chosen:
             raise UserError("no pictures are held out", "tokenizer evaluation", "Add pictures")
         finished = self._output.receipts()
-        units = {f"{level}-{stage}": (level, stage) for level in self._levels for stage in STAGES}
+        units = {f"{level}-{stage}": (level, stage) for level in self._levels for stage in self.stages}
         total = len(units) * len(self._chosen)
         for number, (name, (level, stage)) in enumerate(units.items()):
             before = number * len(self._chosen)
@@ -156,7 +159,7 @@ class _Assessment:
         for level, schedules in self._levels.items():
             shown = (self._pictures.one(number, schedules)[0] for number in self._chosen[:SHOWN])
             originals = [to_images(original_13HW)[0] for original_13HW in shown]
-            decoded = {stage: self._published(receipts[f"{level}-{stage}"]) for stage in STAGES}
+            decoded = {stage: self._published(receipts[f"{level}-{stage}"]) for stage in self.stages}
             grid = reconstruction_grid(originals, decoded, title=f"Held-out pictures, level {level}")
             self._output.picture(f"reconstructions-{level}", grid)
 

@@ -126,24 +126,45 @@ class TokenizerShared(Section):
 
 
 class Tokenizer(TokenizerShared):
-    """The image tokenizer and its stages: pixel branch alone, both branches, larger pixel decoder."""
+    """The image tokenizer: a finished one, or its three training stages."""
 
+    pretrained: Annotated[str | None, Weights()] = Field(default=None, min_length=1, exclude_if=is_none)
+    """A finished tokenizer, used unchanged: `builtin`, an exported model (folder or hub name), a folder of
+    `import-tokenizer`, or a file of TokenFlow, VAR or Switti (`owner/name/file` on the hub). Then no other
+    key is needed, and those of the three stages are not used."""
+    preset: str | None = None  # type: ignore[assignment]
+    level: str | Annotated[list[str], Field(min_length=1)] | None = None  # type: ignore[assignment]
     drops: list[str] | None = Field(default=None, min_length=1)
     """Drops of pictures to train on, such as `t2i-0000`; null: all, so that new drops require a new training
     and a new extraction of all tokens. Set it once the tokenizer is good."""
     semantic: SemanticEncoder = SemanticEncoder()
-    pixel: TokenizerStage
+    pixel: TokenizerStage | None = None
     """The pixel branch alone, so that the semantic one does not dominate it."""
-    joint: TokenizerStage
+    joint: TokenizerStage | None = None
     """Both branches with one index, everything warm-started."""
-    decoder: TokenizerStage
+    decoder: TokenizerStage | None = None
     """Only a pixel decoder of twice the width and depth; indices do not change."""
 
     @model_validator(mode="after")
-    def _index_is_shared(self) -> Self:
-        if self.joint.start_from and not self.pixel.start_from:
+    def _can_be_trained(self) -> Self:
+        if self.pretrained:
+            return self
+        for name in ("preset", "level", "pixel", "joint", "decoder"):
+            if getattr(self, name) is None:
+                raise ValueError(f"{name!r} is missing. Add it, or name a finished tokenizer in `pretrained`")
+        if self.joint and self.pixel and self.joint.start_from and not self.pixel.start_from:
             raise ValueError("joint.start_from needs pixel.start_from, too: the branches share their index")
         return self
+
+    @property
+    def levels(self) -> list[str]:
+        """Names of all levels that the tokenizer trains on; none if it is pretrained."""
+        return [] if self.pretrained else super().levels
+
+    @property
+    def semantic_preset(self) -> str:
+        """The preset that sizes a semantic encoder which is trained here."""
+        return self.preset or "photo"
 
 
 class TokenizerEvaluation(Section):
@@ -152,7 +173,7 @@ class TokenizerEvaluation(Section):
     pictures: int = Field(default=256, ge=2)
     """Maximum number of held-out pictures."""
     levels: list[str] | None = None
-    """Levels to measure at; null: those it trains on."""
+    """Levels to measure at; null: those it trains on, or for a pretrained one those that the recipe uses."""
     lpips: bool = False
     """Measure LPIPS (needs VGG-16, see tokenizer.vgg16)."""
     rfid: bool = False
@@ -185,8 +206,10 @@ class TokenizerSettings(Section):
 
 
 class TokenizerEvaluationSettings(Section):
-    """evaluation/tokenizer, inputs t2i/captioned (all drops), tokenizer/pixel, joint and decoder."""
+    """evaluation/tokenizer, inputs t2i/captioned (all drops), tokenizer/joint, decoder and any pixel."""
 
     evaluation: TokenizerEvaluation
     levels: dict[str, Level]
     vgg16: Annotated[str | None, Weights("path")]
+    min_psnr: float | None = Field(default=None, exclude_if=is_none)
+    """For a pretrained tokenizer, which has no training to check it."""

@@ -22,6 +22,7 @@ if TYPE_CHECKING:
     from nextscale.pipelines.cli.workspace import Workspace
 
 _TRAINING, _JOINT, _DECODER = "training/", "tokenizer/joint", "tokenizer/decoder"
+_SEMANTIC = "tokenizer/semantic"
 _SHOWN_DIGITS = 8
 
 
@@ -92,9 +93,12 @@ class StoredModel:
 
     @property
     def semantic(self) -> str | None:
-        """The folder of the semantic encoder that its tokenizer was trained with, if the home trained one."""
+        """The folder of the semantic encoder that its tokenizer was trained or imported with, if any."""
         joint = next(one.place for one in self.checkpoints if one.place.folder == self.joint)
-        folders = joint.upstream.get("tokenizer/semantic", [])
+        folders = joint.upstream.get(_SEMANTIC, [])
+        if joint.asset.is_import:
+            own = (one for one in self._finished(_SEMANTIC) if one.recipe == self.stored.recipe)
+            folders = [one.place.folder for one in own]
         return folders[0] if len(folders) == 1 and storage.is_there(folders[0]) else None
 
     @property

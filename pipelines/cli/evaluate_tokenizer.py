@@ -157,7 +157,7 @@ def _find_trained(home: str | None) -> tuple[str, list[Level]]:
 
     workspace = resume(home)
     place = workspace.last_trained("tokenizer", [TOKENIZER], select=TOKENIZER)
-    return place.folder, [workspace.recipe.levels[name] for name in workspace.recipe.tokenizer.levels]
+    return place.folder, [workspace.recipe.levels[name] for name in workspace.recipe.tokenizer_levels]
 
 
 def _print(qualities: Mapping[int, FolderQuality], as_json: bool) -> None:

@@ -227,10 +227,10 @@ def _require_backbone(recipe: Recipe, chosen: Iterable[JobAsset]) -> None:
             import torch
 
             from nextscale.jobs.diffusion.train import require_backbone
-            from nextscale.jobs.models.load import preset_config
+            from nextscale.jobs.tokenizer._pretrained import config_of
 
             on_gpu = recipe.device != "cpu" and torch.cuda.is_available()
-            tokenizer = preset_config(recipe.tokenizer.preset)
+            tokenizer = config_of(recipe.tokenizer)
             require_backbone(
                 settings, tokenizer, torch.device("cuda" if on_gpu else "cpu"), settings.stage.workers
             )

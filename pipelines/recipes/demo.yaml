@@ -150,7 +150,6 @@ tokens:
 # The transformer, which reads text and generates pictures scale by scale.
 model:
   preset: tiny
-  text_tokenizer: builtin
   # The input of each scale is the sum of all coarser scales. With the paper's `residual`, the model must
   # collect these through attention, which takes longer to learn than the demo runs.
   input_features: accumulated

@@ -130,7 +130,7 @@ tokens:
 model:
   preset: tiny          # with a GPU: small, 2b or 7b; null if you set `pretrained`
   # pretrained: Qwen/Qwen2.5-0.5B   # a folder or hub name: start from its text weights and text tokenizer
-  text_tokenizer: builtin   # or a folder, or a hub name such as Qwen/Qwen2.5-7B
+  # text_tokenizer: Qwen/Qwen2.5-7B   # for a preset: a folder or hub name instead of the builtin one
 
 stages:
   alignment:

@@ -40,7 +40,6 @@ diffusion:
 
 model:
   preset: tiny
-  text_tokenizer: builtin
   input_features: accumulated
 
 stages:                 # one step that changes nothing, so that the home has a model to generate with

@@ -96,7 +96,6 @@ tokens:
 
 model:
   preset: tiny
-  text_tokenizer: builtin
   input_features: accumulated
 
 stages:

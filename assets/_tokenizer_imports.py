@@ -1,0 +1,27 @@
+"""Group `tokenizer` with `tokenizer.pretrained`: the parts of a finished tokenizer, in place of trainings."""
+
+from __future__ import annotations
+
+from nextscale.assets.job_asset import JobAsset
+from nextscale.jobs.tokenizer._sources import ImportSettings, Part, located
+
+_DESCRIPTIONS: dict[Part, str] = {
+    "semantic": "The semantic encoder that comes with the pretrained tokenizer, unchanged.",
+    "joint": "The pretrained tokenizer, unchanged: images to token indices, coarse scales first, and back.",
+    "decoder": "The same indices with its best pixel decoder: this one generates images.",
+}
+
+
+def imported(name: str, part: Part) -> JobAsset:
+    """A part of a model, with the key and the folder that its training would have. It reads no data."""
+    settings = ImportSettings(pretrained=located(name, part), part=part)
+    return JobAsset(
+        key=f"tokenizer/{part}",
+        group="tokenizer",
+        job="nextscale.jobs.tokenizer._pretrained:run",
+        area=f"checkpoints/tokenizer/{part}",
+        inputs=("tokenizer/joint",) if part == "decoder" else (),
+        settings=lambda _recipe, _partition: settings,
+        description=_DESCRIPTIONS[part],
+        is_import=True,
+    )

@@ -1,0 +1,63 @@
+"""Refuse a recipe that does not fit its image tokenizer, before anything is trained."""
+
+from __future__ import annotations
+
+from nextscale.infra.errors import UserError
+from nextscale.jobs.recipe import Recipe
+from nextscale.jobs.tokenizer._pretrained import config_of, require_files
+from nextscale.jobs.tokenizer._sources import ImportSettings, located
+from nextscale.jobs.tokenizer.settings import Level
+from nextscale.model.tokenizer import TokenizerConfig
+
+_MOST_CODES = 2**16
+"""Tokens are stored in 16 bits."""
+
+
+def check_tokenizer(recipe: Recipe) -> None:
+    """Check the preset or the pretrained tokenizer, and every level in use. Loads no weights.
+
+    Raises:
+        UserError: the tokenizer is unavailable, incomplete or unsupported, or its stride or codebook does
+            not fit the recipe.
+    """
+    config = config_of(recipe.tokenizer)
+    if name := recipe.tokenizer.pretrained:
+        for part in ("joint", "decoder"):
+            require_files(ImportSettings(pretrained=located(name, part), part=part))
+    for level in (
+        *recipe.tokenizer_levels,
+        *recipe.image_levels,
+        *(recipe.tokenizer_evaluation.levels or ()),
+    ):
+        require_level(config, level, recipe.levels[level])
+    if recipe.stages:
+        require_codebook(config, recipe.tokens.self_correction.top_k)
+
+
+def require_level(config: TokenizerConfig, name: str, level: Level) -> None:
+    """Refuse a level that a tokenizer cannot encode.
+
+    Raises:
+        UserError: names the level's setting.
+    """
+    if level.cell != config.stride:
+        what = f"{level.cell} pixels, but the tokenizer has a stride of {config.stride}"
+        raise UserError(what, f"levels.{name}.cell", "Set it to the tokenizer's stride")
+    try:
+        level.schedules()
+    except ValueError as error:
+        raise UserError(str(error), f"levels.{name}", "Correct it") from error
+
+
+def require_codebook(config: TokenizerConfig, top_k: int) -> None:
+    """Refuse a codebook that is too large to store its indices, or too small for self-correction.
+
+    Raises:
+        UserError: names the setting.
+    """
+    if config.codebook_size > _MOST_CODES:
+        what = f"it has {config.codebook_size:,} codes, but tokens are stored in 16 bits"
+        raise UserError(what, "tokenizer.pretrained", f"Use a tokenizer with at most {_MOST_CODES:,}")
+    if top_k > config.codebook_size:
+        what = f"larger than the codebook of {config.codebook_size} codes"
+        raise UserError(what, "tokens.self_correction.top_k", "Lower it")

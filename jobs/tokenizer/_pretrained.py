@@ -1,0 +1,130 @@
+"""The job behind `tokenizer.pretrained`: publishes a finished model's files where a training would.
+
+Later jobs cannot tell the difference, and a home does not depend on the place that the model came from.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import AbstractContextManager, contextmanager, suppress
+from pathlib import Path
+from typing import Literal
+
+from nextscale.infra import storage
+from nextscale.infra.catalogue import Counts
+from nextscale.infra.job import JobSpec
+from nextscale.infra.manifest import Manifest, Output
+from nextscale.infra.reporter import Reporter
+from nextscale.jobs.curate.catalogue import commit, only_input
+from nextscale.jobs.models._errors import blaming
+from nextscale.jobs.models.load import load_tokenizer, model_folder, preset_config, published_folder
+from nextscale.jobs.tokenizer._sources import EXPORT, ImportSettings, is_file, located
+from nextscale.jobs.tokenizer.settings import Tokenizer
+from nextscale.model._hub import is_hub_name, local_file, local_folder
+from nextscale.model.tokenizer import ImageTokenizer, TokenizerConfig
+from nextscale.model.tokenizer.config import CONFIG_FILE
+from nextscale.model.tokenizer.tokenflow import convert, read_checkpoint
+from nextscale.model.transformer.checkpoint import WEIGHTS_FILE
+
+_JOINT = "tokenizer/joint"
+_MODEL_FILES = (".json", ".safetensors")
+
+
+def run(spec: JobSpec[ImportSettings], _report: Reporter) -> Manifest:
+    """Publish one part of a finished tokenizer under `model/`, with its weights unchanged.
+
+    Raises:
+        UserError: the model is unavailable, damaged or unsupported, or its decoder has other codes.
+    """
+    output = Output(spec.output)
+    with _blamed(), _files(spec) as folder:
+        figures = {} if spec.settings.part == "semantic" else _verified(folder, spec)
+        paths = sorted(path for path in folder.iterdir() if path.suffix in _MODEL_FILES)
+        files = [output.publish(f"model/{path.name}", path.read_bytes()) for path in paths]
+    return commit(spec, files, Counts(), figures)
+
+
+def config_of(tokenizer: Tokenizer, part: Literal["joint", "decoder"] = "joint") -> TokenizerConfig:
+    """The configuration that a recipe's `tokenizer/<part>` will have. Loads no weights.
+
+    Raises:
+        UserError: the preset is unknown, or the pretrained tokenizer is unavailable or unsupported.
+    """
+    if tokenizer.pretrained is None:
+        config = preset_config(str(tokenizer.preset))
+        return config.enhanced() if part == "decoder" else config
+    with _blamed(), _source(located(tokenizer.pretrained, part), part, weights=False) as path:
+        if path.is_dir():
+            return TokenizerConfig.load(path)
+        return convert({name: tensor.to("meta") for name, tensor in read_checkpoint(path).items()}).config
+
+
+def require_files(settings: ImportSettings) -> None:
+    """Download a part if necessary, and refuse one that is missing or incomplete.
+
+    Raises:
+        UserError: says which.
+    """
+    with _blamed(), _source(settings.pretrained, settings.part):
+        pass
+
+
+@contextmanager
+def _files(spec: JobSpec[ImportSettings]) -> Iterator[Path]:
+    """A folder with the part in our format."""
+    with _source(spec.settings.pretrained, spec.settings.part) as path:
+        if path.is_dir():
+            yield path
+        elif _JOINT in spec.inputs:  # a file has one decoder, and is converted once
+            with model_folder(only_input(spec, _JOINT)) as folder:
+                yield folder
+        else:
+            with storage.temporary_folder(spec.output) as converted:
+                convert(read_checkpoint(path)).save(Path(converted))
+                yield Path(converted)
+
+
+@contextmanager
+def _source(name: str, part: str, weights: bool = True) -> Iterator[Path]:
+    """The local folder of a part in our format, or the file of a tokenizer in another project's."""
+    if is_file(name):
+        yield local_file(name)
+        return
+    with published_folder(name) as place:
+        folder = local_folder(place, weights=False)
+        if (folder / EXPORT).is_file():
+            if not (folder / part / CONFIG_FILE).is_file():
+                raise ValueError(f"the exported model {name} has no {part}/")
+            yield local_folder(_below(place, part), weights)
+        elif _is_ours(folder, part):
+            yield local_folder(place, weights)
+        else:
+            yield local_file(_below(place, WEIGHTS_FILE))
+
+
+def _is_ours(folder: Path, part: str) -> bool:
+    """Whether a folder has the configuration of a tokenizer, or of a semantic encoder, not any other."""
+    with suppress(OSError):
+        key = b'"vision_config"' if part == "semantic" else b'"multipliers"'
+        return key in (folder / CONFIG_FILE).read_bytes()
+    return False
+
+
+def _below(name: str, path: str) -> str:
+    """A path in a folder or a repository. Of an export on the hub, only this is downloaded."""
+    root, at, revision = name.partition("@") if is_hub_name(name) else (name, "", "")
+    return f"{root}/{path}{at}{revision}"
+
+
+def _verified(folder: Path, spec: JobSpec[ImportSettings]) -> dict[str, int]:
+    """Load a tokenizer, which checks every weight; return its sizes."""
+    tokenizer = ImageTokenizer.from_pretrained(folder)
+    for joint in spec.inputs.get(_JOINT, ()):
+        if not load_tokenizer(joint).codebook().equal(tokenizer.codebook()):
+            raise ValueError("its joint/ and decoder/ have different codebooks")
+    return {"codebook_size": tokenizer.config.codebook_size, "stride": tokenizer.config.stride}
+
+
+def _blamed() -> AbstractContextManager[None]:
+    fix = "Name builtin, an export, a folder of import-tokenizer, or a file of TokenFlow, VAR or Switti"
+    return blaming("tokenizer.pretrained", fix)
