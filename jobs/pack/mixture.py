@@ -27,11 +27,17 @@ class Cut:
 
 
 def wanted_tokens(
-    available: Mapping[str, int], mixture: Mapping[str, float], repeats: Mapping[str, int]
+    available: Mapping[str, int], mixture: Mapping[str, float], repeats: Mapping[str, float]
 ) -> dict[str, float]:
     """Tokens to use from each portion: as many as the scarcest one allows, in the mixture's proportions."""
     room = min(available[name] * repeats.get(name, 1) / weight for name, weight in mixture.items())
     return {name: weight * room for name, weight in mixture.items()}
+
+
+def needed_repeats(available: Mapping[str, int], mixture: Mapping[str, float]) -> dict[str, float]:
+    """How often each portion has to be used, if all tokens of the most plentiful one are."""
+    room = max(available[name] / weight for name, weight in mixture.items())
+    return {name: weight * room / max(1, available[name]) for name, weight in mixture.items()}
 
 
 def cost_per_token(sums: Mapping[str, Mapping[str, float]], mixture: Mapping[str, float]) -> float:

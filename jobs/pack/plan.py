@@ -24,7 +24,14 @@ from nextscale.jobs.pack.catalogue import list_documents
 from nextscale.jobs.pack.exchange import publish_chunks, work_file
 from nextscale.jobs.pack.inputs import Choice, TokenFile, group
 from nextscale.jobs.pack.measure import measure
-from nextscale.jobs.pack.mixture import Cut, available_tokens, cost_per_token, make_cut, wanted_tokens
+from nextscale.jobs.pack.mixture import (
+    Cut,
+    available_tokens,
+    cost_per_token,
+    make_cut,
+    needed_repeats,
+    wanted_tokens,
+)
 from nextscale.jobs.pack.packers import Limits
 from nextscale.jobs.pack.portions import Mixture
 from nextscale.jobs.pack.records import Cost, Ints
@@ -69,6 +76,9 @@ class Request:
     @property
     def most_copies(self) -> int:
         """An upper limit for the copies of documents in all packs."""
+        if self.packing.repeat_scarce:  # exact only for documents of one length; it just sizes the windows
+            weights = self.mixture.weights.values()
+            return math.ceil(sum(self.documents.values()) * sum(weights) / min(weights))
         often = dict.fromkeys(self.documents, 1)
         for name in self.mixture.weights:
             family = str(self.mixture[name].family)
@@ -174,10 +184,13 @@ def _cuts(request: Request, context: Context, report: Reporter) -> tuple[Cut, ..
     tokens = available_tokens(context)
     sums = {name: int(ranges.sum()) for name, ranges in tokens.items()}
     _require(request, [name for name, total in sums.items() if total])
-    wanted = wanted_tokens(sums, request.mixture.weights, request.packing.repeats)
+    weights, packing = request.mixture.weights, request.packing
+    wanted = wanted_tokens(
+        sums, weights, needed_repeats(sums, weights) if packing.repeat_scarce else packing.repeats
+    )
     used = sum(wanted.values()) / sum(sums.values())
     if used < 1 - LEFT_OUT:
-        repeats = request.packing.repeats
+        repeats = packing.repeats
         scarce = max(sums, key=lambda name: wanted[name] / sums[name] / repeats.get(name, 1))
         more = f"packing.repeats: {{{scarce}: {repeats.get(scarce, 1) + 1}}}"
         report.log(

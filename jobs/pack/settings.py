@@ -52,6 +52,8 @@ class Packing(Section):
     repeats: dict[str, Annotated[int, Field(ge=1)]] = Field(default={})
     """How many times a document of a portion may be packed, so that a scarce one limits the others less.
     Documents repeat only after every document of the portion was packed. The default is 1."""
+    repeat_scarce: bool = False
+    """Instead of `repeats`: repeat scarce portions as often as it takes to pack every document."""
     min_balance: float = Field(default=0.8, ge=0, le=1)
     """Mean over maximum compute of a step's packs, averaged over all steps, below which a check fails."""
 
