@@ -5,6 +5,7 @@ No postponed annotations here: Dagster reads the type of a step's `context` when
 
 import time
 from collections.abc import Iterator, Mapping
+from itertools import dropwhile
 from pathlib import Path
 from typing import Any
 
@@ -13,8 +14,9 @@ import dagster as dg
 from nextscale.assets._first_release.adoption import mark_rebuilt
 from nextscale.assets._first_release.places import is_settled, is_stand_in
 from nextscale.assets._history.causes import why_outdated
-from nextscale.assets._history.origins import record, remember
+from nextscale.assets._history.origins import find_origin, record, remember
 from nextscale.assets._history.repeats import refuse_repeat
+from nextscale.assets._models import check_models_of
 from nextscale.assets._old_checks import old_check_results, old_check_specs
 from nextscale.assets._published import published
 from nextscale.assets.at_launch import form, with_given
@@ -35,6 +37,7 @@ from nextscale.infra.job import JobSpec
 from nextscale.infra.launch import submission_id
 from nextscale.infra.manifest import Manifest, find_manifest
 from nextscale.infra.reporter import Reporter, SilentReporter
+from nextscale.jobs._pins import pin, pinned, revisions
 
 CHECKS_TAG = "nextscale/checks"
 """Tag of a materialization: `passed` or `failed`."""
@@ -116,8 +119,10 @@ def _materialize(
         verdicts = run_checks(place, manifest, project)
     passed = all(verdict.passed for check, verdict in verdicts if check.blocks)
     took = {} if reused else {SECONDS: round(time.monotonic() - start, 2)}
+    origin = find_origin(project, place.folder)
+    models = {f"model: {name}": commit for name, commit in origin.models.items()} if origin else {}
     return dg.MaterializeResult(
-        metadata=output_metadata(asset.key, place.folder, manifest, {REUSED: reused, **took}),
+        metadata=output_metadata(asset.key, place.folder, manifest, {REUSED: reused, **took, **models}),
         data_version=dg.DataVersion(manifest.hash),
         tags={CHECKS_TAG: "passed" if passed else "failed"},
         check_results=[
@@ -147,7 +152,7 @@ def spec_of(place: Place, project: Project) -> JobSpec[Any]:
         inputs=place.inputs,
         output=place.folder,
         cache=storage.join(project.home, "cache"),
-        settings=asset.settings(recipe, place.partition),
+        settings=pinned(project.home, asset.settings(recipe, place.partition)),
         resources=asset.resources,
     )
 
@@ -157,10 +162,16 @@ def _run(place: Place, project: Project, context: dg.AssetExecutionContext) -> t
     asset = place.asset
     watch: Reporter = project.watch(asset.key, place.partition) if project.watch else SilentReporter()
     report = DagsterReporter(context, watch)
-    spec = with_given(asset, spec_of(place, project), context.op_execution_context.op_config)
     refuse_repeat(project, place)
     project.launcher.require_ready(project.home, bool(asset.resources.gpus))
-    record(project, place)
+    if asset.is_training:  # a run from the UI must not train for days before a later step finds a wrong model
+        keys = {key.to_user_string() for key in context.job_def.asset_layer.selected_asset_keys}
+        assets = list(dropwhile(lambda one: one.key != asset.key, job_assets(project.recipe)))
+        check_models_of(project, [one for one in assets if one.key in keys], runs=True)
+    settings = asset.settings(project.recipe, place.partition)
+    pin(project.home, settings)
+    spec = with_given(asset, spec_of(place, project), context.op_execution_context.op_config)
+    record(project, place, revisions(project.home, settings))
     if project.old_home and asset.key in project.rebuild:
         mark_rebuilt(project.home, asset.key)
     context.log.info(f"{describe(asset.key, place.partition)} into {place.folder}")

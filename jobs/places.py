@@ -48,7 +48,10 @@ def map_places(settings: T, source: Callable[[str], str], weights: Callable[[str
             found[name] = prefix + weights(found[name].removeprefix(prefix))
     if isinstance(settings, Listed):
         found["uri"] = source(settings.uri)
-    return settings.model_copy(update=found)
+    # Only what changes, so that `model_fields_set` still tells what the recipe left out.
+    return settings.model_copy(
+        update={name: new for name, new in found.items() if new != getattr(settings, name)}
+    )
 
 
 def as_compared(settings: BaseModel, exclude: dict[str, Any] | None = None) -> dict[str, Any]:
@@ -78,7 +81,7 @@ def content_of(name: str) -> str:
     """A checksum of the files at a local path; the name itself if there are none."""
     place = find_weights(name)
     if f"{name}/" == BUILTIN or not place.exists():  # `builtin` alone is the text tokenizer, not a path
-        return name.partition("@@")[0]  # without the commit that a job is told: see `_named_models`
+        return name.partition("@@")[0]  # without the commit that a job is told: see `_hub.PIN`
     below = sorted(file.relative_to(place) for file in place.rglob("*")) if place.is_dir() else [Path()]
     # Tools that download weights keep timestamps and locks in hidden folders next to them.
     shown = [path for path in below if not any(part.startswith(".") for part in path.parts)]

@@ -1,7 +1,7 @@
 """Find the files of a published model: on disk, or on Hugging Face as `owner/name[/path][@revision]`.
 
 Loaders get a local path from here, so they never use the network, and all fail in the same words.
-huggingface_hub is installed with transformers.
+huggingface_hub comes with transformers. Its parts are imported late, as most commands need none of them.
 """
 
 from __future__ import annotations
@@ -16,9 +16,7 @@ from contextlib import contextmanager, nullcontext, suppress
 from functools import partial
 from pathlib import Path
 
-from huggingface_hub import constants, errors, resolve_revision, snapshot_download
-from huggingface_hub.utils import logging
-from huggingface_hub.utils.tqdm import disable_progress_bars
+import huggingface_hub
 from safetensors import SafetensorError, safe_open
 
 from nextscale.model._lfs import naming_pointers
@@ -117,7 +115,7 @@ def commit_of(name: str) -> str:
     """
     repository, _, revision = split_name(name)
     with _explained(name):
-        return resolve_revision(repository, revision=revision).resolved
+        return huggingface_hub.resolve_revision(repository, revision=revision).resolved
 
 
 def split_name(name: str) -> tuple[str, str, str | None]:
@@ -132,6 +130,8 @@ def split_name(name: str) -> tuple[str, str, str | None]:
 
 
 def _cached(name: str, commit: str) -> Path:
+    from huggingface_hub import constants
+
     repository, path, _ = split_name(name)
     return Path(constants.HF_HUB_CACHE, f"models--{repository.replace('/', '--')}", "snapshots", commit, path)
 
@@ -155,10 +155,17 @@ def _snapshot(name: str, patterns: Sequence[str], enough: str) -> Path:
 
 def _download(name: str, commit: str, patterns: Sequence[str]) -> None:
     """Fill the cache. If it has everything, nothing is asked and no progress is shown."""
+    from huggingface_hub import errors
+    from huggingface_hub.utils.tqdm import disable_progress_bars
+
     repository, path, _ = split_name(name)
     others = [one for one in _NOT_OURS if not path]
     get = partial(
-        snapshot_download, repository, revision=commit, allow_patterns=[*patterns], ignore_patterns=others
+        huggingface_hub.snapshot_download,
+        repository,
+        revision=commit,
+        allow_patterns=[*patterns],
+        ignore_patterns=others,
     )
     # Without the repository's listing, the cache takes any part of it for the whole.
     listing = _cached(repository, commit).parent.with_name("trees") / f"{commit}.json"
@@ -173,6 +180,9 @@ def _download(name: str, commit: str, patterns: Sequence[str]) -> None:
 @contextmanager
 def _explained(name: str) -> Iterator[None]:
     """Turn the hub's errors, which are paragraphs, into one line, and keep its logs to itself."""
+    from huggingface_hub import constants, errors
+    from huggingface_hub.utils import logging
+
     repository, _, revision = split_name(name)
     shown, verbosity = name.partition(PIN)[0], logging.get_verbosity()
     logging.set_verbosity_error()

@@ -20,6 +20,8 @@ MAY_IMPORT: dict[str, set[str]] = {
         "infra",
         "jobs.*.rules",
         "jobs.*.settings",
+        "jobs._model_checks",
+        "jobs._pins",
         "jobs._recipe_formats",
         "jobs.images",
         "jobs.places",

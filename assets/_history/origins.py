@@ -6,6 +6,7 @@ trained with. The files are outside the outputs' folders, whose content may itse
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from typing import Annotated, Any
 
 from pydantic import AfterValidator, BaseModel, Field, ValidationError
@@ -40,6 +41,8 @@ class Origin(BaseModel):
     settings: dict[str, Any]
     inputs: dict[str, list[Annotated[str, AfterValidator(_below_home)]]]
     """Folders below the home, by asset."""
+    models: dict[str, str] = {}
+    """The commit of each model on the hub that its settings name; none if an earlier release made it."""
 
 
 def origin_of(place: Place, recipe: Recipe, home: str) -> Origin:
@@ -82,11 +85,13 @@ def content_at(project: Project, folder: str) -> str:
     return manifest.hash if manifest else folder
 
 
-def record(project: Project, place: Place) -> None:
+def record(project: Project, place: Place, models: Mapping[str, str] | None = None) -> None:
     """Record the origin of an output that is about to be made or used, unless that was done."""
     uri = _uri(project.home, place.folder)
     if not storage.exists(uri):
-        origin = origin_of(place, project.recipe, project.home)
+        origin = origin_of(place, project.recipe, project.home).model_copy(
+            update={"models": dict(models or {})}
+        )
         storage.publish_bytes(uri, origin.model_dump_json(indent=1).encode())
 
 

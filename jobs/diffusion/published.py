@@ -20,6 +20,7 @@ from nextscale.infra._lfs import refuse_pointers
 from nextscale.infra.errors import UserError
 from nextscale.infra.storage import file_info
 from nextscale.jobs.diffusion.settings import Flux, Unet
+from nextscale.model._hub import PIN, split_name
 from nextscale.model.pretrained import load_published, quiet
 
 WHERE = "diffusion.backbone"
@@ -138,7 +139,10 @@ class Published:
             raise self._error(what, "Use a plain text-to-image model")
 
     def _file(self, file: str) -> Path:
-        return Path(self._name, file) if self._is_local else Path(hf_hub_download(self._name, file))
+        if self._is_local:
+            return Path(self._name, file)
+        repository, _, revision = split_name(self._name)
+        return Path(hf_hub_download(repository, file, revision=revision))
 
     def _read(self, file: str) -> dict[str, Any]:
         try:
@@ -155,4 +159,4 @@ class Published:
         return found
 
     def _error(self, what: str, fix: str) -> UserError:
-        return UserError(f"{self._name} {what}", WHERE, fix)
+        return UserError(f"{self._name.partition(PIN)[0]} {what}", WHERE, fix)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from pathlib import Path
 from typing import Any
 
 import torch
@@ -10,10 +9,12 @@ from PIL import Image
 
 from nextscale.infra.errors import UserError
 from nextscale.jobs.curate.pictures.embedders import LOADING_ERRORS, OpenClip
+from nextscale.jobs.models._errors import blaming
 from nextscale.jobs.reinforce.settings import ObjectsReward
 from nextscale.jobs.scenes.find import Found, Region
 from nextscale.jobs.scenes.truth import Truth
 from nextscale.jobs.sources.files import one_line
+from nextscale.model._hub import PIN, local_folder
 
 COLOURS = ("red", "orange", "yellow", "green", "blue", "purple", "pink", "brown", "black", "white")
 """GenEval's."""
@@ -23,6 +24,23 @@ _COCO_NAMES = {"computer mouse": "mouse", "tv remote": "remote", "computer keybo
 
 _SAME_OBJECT = 0.7
 """Intersection over union from which two boxes of a class count once."""
+
+_FIX = "Name an object detector of transformers, or a folder with one"
+
+
+def require_detector(reward: ObjectsReward, where: str) -> None:
+    """Refuse a model that detects no objects, from its configuration.
+
+    Raises:
+        UserError: names the setting below `where`.
+    """
+    from transformers import MODEL_FOR_OBJECT_DETECTION_MAPPING, AutoConfig
+
+    with blaming(f"{where}.detector", _FIX):
+        folder = local_folder(reward.detector, weights=False)
+        config = AutoConfig.from_pretrained(folder, trust_remote_code=False)
+        if type(config) not in MODEL_FOR_OBJECT_DETECTION_MAPPING:
+            raise ValueError(f"a model of type {config.model_type} detects no objects")
 
 
 class Detector:
@@ -36,15 +54,17 @@ class Detector:
         """
         from transformers import AutoImageProcessor, AutoModelForObjectDetection  # takes seconds
 
-        from nextscale.model.pretrained import load_published
+        from nextscale.model.pretrained import load_published, quiet
 
-        name = str(Path(reward.detector).expanduser())
+        with blaming(f"{where}.detector", _FIX):
+            folder = local_folder(reward.detector)
         try:
-            self._processor: Any = AutoImageProcessor.from_pretrained(name, trust_remote_code=False)
-            self._model = load_published(AutoModelForObjectDetection, name).eval()
+            with quiet():
+                self._processor: Any = AutoImageProcessor.from_pretrained(folder, trust_remote_code=False)
+            self._model = load_published(AutoModelForObjectDetection, folder).eval()
         except LOADING_ERRORS as error:
-            fix = "Name an object detector of transformers, or a folder with one"
-            raise UserError(f"cannot load {name}: {one_line(error)}", f"{where}.detector", fix) from error
+            what = f"cannot load {reward.detector.partition(PIN)[0]}: {one_line(error)}"
+            raise UserError(what, f"{where}.detector", _FIX) from error
         self._labels = {name: label for label, name in self._model.config.id2label.items()}
         self._labels |= {new: self._labels[old] for new, old in _COCO_NAMES.items() if old in self._labels}
         self._threshold = reward.min_confidence

@@ -15,11 +15,11 @@ from nextscale.assets.project import Project
 _MOST_NAMED = 6
 
 
-def announce(project: Project, instance: dg.DagsterInstance, keys: Container[str]) -> bool:
+def announce(project: Project, instance: dg.DagsterInstance, keys: Container[str]) -> set[str]:
     """Print to stderr what a run of some assets will reuse, continue and make; nothing if it makes all.
 
     Returns:
-        Whether there is anything to make.
+        The keys of the assets that have anything to make.
     """
     from nextscale.jobs.train.progress import read_standing
 
@@ -30,7 +30,7 @@ def announce(project: Project, instance: dg.DagsterInstance, keys: Container[str
         print("nothing to rebuild: older code made none of these assets in the selection", file=sys.stderr)
     older = sum(one.state == "outdated" for one in reused)
     if not reused or not (left or older):
-        return bool(left)
+        return {one.asset for one in left}
     of_older_code = f" ({older:,} of older code; `nextscale status` says more)" if older else ""
     lines = [f"reusing {len(reused):,} finished outputs{of_older_code}"]
     trainings = {asset.key for asset in job_assets(project.recipe) if asset.is_training}
@@ -44,7 +44,7 @@ def announce(project: Project, instance: dg.DagsterInstance, keys: Container[str
             lines.append(f"continuing {one.asset} from step {standing.step:,}")
     lines += [f"left to do: {_names(left)}"] if left else []
     print("\n".join(lines), file=sys.stderr)
-    return bool(left)
+    return {one.asset for one in left}
 
 
 def explain(outputs: Sequence[StageStatus]) -> Iterator[str]:

@@ -62,9 +62,9 @@ def plan(
 ) -> None:
     """Estimate what a recipe will take: records, tokens, hours of CPUs and GPUs, storage, time and money.
 
-    Lists the sources, reads a few records and times the networks on this machine; nothing is built. What has
-    run in the home is shown beside the estimate. For data that you do not have yet, use the recipe's section
-    `expected`.
+    Checks the models, lists the sources, reads a few records and times the networks on this machine; nothing
+    is built. What has run in the home is shown beside the estimate. For data that you do not have yet, use
+    the recipe's section `expected`.
 
     Examples:
 
@@ -81,11 +81,12 @@ def plan(
         from nextscale.jobs.estimate.hours import ASSUMED_TFLOPS, Cluster, estimate
         from nextscale.jobs.estimate.rates import RATES, Rates
 
+        unchecked = _check_models(workspace)
         rates = Rates.model_validate_json(RATES.read_text())
         works = recipe_work(workspace.recipe, rates)
         cluster = Cluster(*_size(works, cpus, gpus), tflops or ASSUMED_TFLOPS, cpu_price, gpu_price, runs)
         rows, took = [estimate(work, cluster, rates) for work in works], _took(workspace)
-        warnings = _warnings(workspace)
+        warnings = [*unchecked, *_warnings(workspace)]
     total = {name: sum(getattr(row, name) for row in rows) for name in SUMMED}
     monthly = total["bytes"] / 1e12 * storage_price
     if as_json:
@@ -136,6 +137,18 @@ def recipe_work(recipe: Recipe, rates: Rates) -> list[Work]:
     return work_of(
         recipe, steps, {family: survey(recipe, family) for family in recipe.sources.given()}, rates
     )
+
+
+def _check_models(workspace: Workspace) -> list[str]:
+    """Refuse models that a run would refuse; return a warning for each that cannot be checked here."""
+    from nextscale.assets._models import check_models_of
+    from nextscale.assets.graph import job_assets
+    from nextscale.pipelines.cli.workspace import was_begun
+
+    places = workspace.places() if was_begun(workspace.home) else []
+    done = {one.asset.key for one in places} - {one.asset.key for one in places if not one.manifest}
+    left = [asset for asset in job_assets(workspace.recipe) if asset.key not in done]
+    return check_models_of(workspace.project(), left, runs=False)
 
 
 def _size(works: Sequence[Work], cpus: int | None, gpus: int | None) -> tuple[int, int]:

@@ -13,11 +13,10 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from nextscale.infra.errors import UserError
-from nextscale.jobs.diffusion.settings import DiffusionSettings
 from nextscale.pipelines.cli.options import HomeOption, JsonOption, RecipeOption, SetOption
 
 if TYPE_CHECKING:
-    from collections.abc import Container, Iterable, Sequence
+    from collections.abc import Iterable, Sequence
 
     from nextscale.assets.job_asset import JobAsset
     from nextscale.assets.locate import Place
@@ -155,6 +154,7 @@ def _build(
     Returns what was built or reused, in order, a line for each output that lost records, and the warnings,
     which are also printed as they arise. If a problem stops it, assets that were already finished stay so.
     """
+    from nextscale.assets._models import check_models_of
     from nextscale.assets.graph import families_read, job_assets
     from nextscale.assets.graph import select as selected
     from nextscale.assets.locate import Locator, all_places, current_drops
@@ -168,8 +168,6 @@ def _build(
     selection = with_upstream(select, assets) if select is not None else None
     chosen = selected(assets, selection)
     needed = families_read(assets, chosen)
-    _require_markers(workspace.recipe, {asset.key for asset in chosen})
-    _require_backbone(workspace.recipe, chosen)
     again = frozenset(_matches(rebuild, assets, "--rebuild") if rebuild is not None else ())
     named = _matches(select.replace("+", ""), assets, "--select") if select is not None else []
     results: list[StageResult] = []
@@ -177,63 +175,22 @@ def _build(
     with stdout_to_stderr(), make_view() as view, workspace.open_instance() as instance:
         project = replace(workspace.project(view.watch), rebuild=again)
         drops = report_drops(project, instance, needed)
-        # Only once its sources were found: a recipe that cannot even start must not replace the home's own.
+        left = announce(project, instance, {asset.key for asset in chosen})
+        for line in check_models_of(project, [one for one in chosen if one.key in left], runs=True):
+            print(f"warning: {line}", file=sys.stderr, flush=True)
+        # Only now: a recipe that cannot even start must not replace the home's own.
         workspace.keep_recipe()
-        has_work = announce(project, instance, {asset.key for asset in chosen})
         warnings, locator = Warnings(project), Locator(project, drops)
         for result in materialize_stale(project, instance, selection, drops, wanted=named):
             view.finish(result)
             results.append(result)
-            if has_work or not result.counts.kept:  # a run with nothing to do reads no other catalogue
+            if left or not result.counts.kept:  # a run with nothing to do reads no other catalogue
                 for line in warnings.check(locator.place(result.asset, result.partition)):
                     print(f"warning: {line}", file=sys.stderr, flush=True)
         touched = {(result.asset, result.partition) for result in results}
         places = all_places(workspace.project(), current_drops(instance))
         broken = broken_links(p for p in places if (p.asset.key, p.partition) in touched)
         return results, broken, warnings.summary()
-
-
-def _require_markers(recipe: Recipe, chosen: Container[str]) -> None:
-    """Refuse dialogues that the text tokenizer cannot mark before anything is built.
-
-    Raises:
-        UserError: it has no chat template.
-    """
-    from nextscale.model.text import BUILTIN
-
-    stages = [name for name, stage in recipe.stages.items() if stage.dialogue and f"packs/{name}" in chosen]
-    if stages and recipe.model.text_tokenizer != BUILTIN:
-        from nextscale.jobs.models.load import load_text, require_markers  # loads torch
-
-        require_markers(load_text(recipe.model.text_tokenizer), recipe.model.text_tokenizer)
-
-
-def _require_backbone(recipe: Recipe, chosen: Iterable[JobAsset]) -> None:
-    """Refuse a published diffusion backbone before the tokenizer is trained for hours, not after.
-
-    Raises:
-        UserError: it is incomplete, of another shape, or too large for this machine.
-    """
-    # A cluster has other files and memory than this machine; there, the workers look before they load.
-    if (
-        recipe.diffusion is None
-        or recipe.diffusion.backbone.kind == "small"
-        or recipe.launcher != "in_process"
-    ):
-        return
-    for asset in chosen:
-        settings = asset.settings(recipe, None) if asset.group == "diffusion" else None
-        if isinstance(settings, DiffusionSettings):
-            import torch
-
-            from nextscale.jobs.diffusion.train import require_backbone
-            from nextscale.jobs.tokenizer._pretrained import config_of
-
-            on_gpu = recipe.device != "cpu" and torch.cuda.is_available()
-            tokenizer = config_of(recipe.tokenizer)
-            require_backbone(
-                settings, tokenizer, torch.device("cuda" if on_gpu else "cpu"), settings.stage.workers
-            )
 
 
 def broken_links(places: Iterable[Place]) -> list[str]:

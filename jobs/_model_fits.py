@@ -1,0 +1,58 @@
+"""The checks of architectures and sizes that some jobs need. They load torch, so each is imported late."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Mapping
+from functools import partial
+
+from pydantic import BaseModel
+
+from nextscale.jobs.diffusion.settings import DiffusionSettings, Small
+from nextscale.jobs.recipe import Recipe
+from nextscale.jobs.reinforce.settings import ObjectsReward
+from nextscale.jobs.replay.settings import ReplaySettings
+
+Check = Callable[[], object]
+
+
+def fit_checks(recipe: Recipe, jobs: Mapping[str, BaseModel], runs_here: bool) -> Iterator[Check]:
+    """Checks that raise `UserError`, for the settings of jobs by their assets' keys.
+
+    Args:
+        runs_here: whether the jobs run now on this machine, so that its memory counts.
+    """
+    if any(key in ("tokenizer/pixel", "tokenizer/joint") or key.startswith("packs/") for key in jobs):
+        from nextscale.jobs.tokenizer._check import check_tokenizer
+
+        yield partial(check_tokenizer, recipe)
+    for settings in jobs.values():
+        if isinstance(settings, ReplaySettings):
+            from nextscale.jobs.replay.run import read_prompts
+
+            yield partial(read_prompts, settings, recipe.seed)
+        if isinstance(settings, DiffusionSettings) and runs_here and not isinstance(settings.backbone, Small):
+            yield partial(_diffusion_backbone, recipe, settings)
+    yield from _detectors(recipe, jobs)
+
+
+def _diffusion_backbone(recipe: Recipe, settings: DiffusionSettings) -> None:
+    import torch
+
+    from nextscale.jobs.diffusion.train import require_backbone
+    from nextscale.jobs.tokenizer._pretrained import config_of
+
+    device = torch.device("cuda" if recipe.device != "cpu" and torch.cuda.is_available() else "cpu")
+    require_backbone(settings, config_of(recipe.tokenizer), device, settings.stage.workers)
+
+
+def _detectors(recipe: Recipe, jobs: Mapping[str, BaseModel]) -> Iterator[Check]:
+    rewards = recipe.reinforcement.rewards if recipe.reinforcement and "training/rl" in jobs else {}
+    judges: dict[str, object] = {f"reinforcement.rewards.{name}": one for name, one in rewards.items()}
+    for name, benchmark in recipe.benchmarks.items():
+        if any(key.startswith("evaluation/") and key.endswith(f"/{name}") for key in jobs):
+            judges[f"benchmarks.{name}.scorer"] = getattr(benchmark, "scorer", None)
+    for where, judge in judges.items():
+        if isinstance(judge, ObjectsReward):
+            from nextscale.jobs.reinforce.detector import require_detector
+
+            yield partial(require_detector, judge, where)
