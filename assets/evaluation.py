@@ -17,13 +17,15 @@ def assets(recipe: Recipe, stage: str) -> list[JobAsset]:
     if stage not in recipe.evaluation.stages:
         return []
     diffusion = recipe.diffusion if recipe.evaluation.refine else None
+    more = [diffusion.last] if diffusion else []
+    more += ["t2i/captioned"] if recipe.evaluation.prompts == "captions" else []
     return [
         JobAsset(
             key=f"evaluation/{stage}/fixed_prompts",
             group="evaluation",
             job="nextscale.jobs.evaluate.run:run",
             area=f"evals/{stage}/fixed_prompts",
-            inputs=(f"training/{stage}", "tokenizer/decoder", *([diffusion.last] if diffusion else [])),
+            inputs=(f"training/{stage}", "tokenizer/decoder", *more),
             settings=lambda recipe, _: EvaluateSettings(
                 evaluation=recipe.evaluation,
                 level=recipe.levels[recipe.training(stage).level],

@@ -6,6 +6,7 @@ import difflib
 from fnmatch import fnmatchcase
 
 from nextscale.assets import (
+    _replay,
     benchmarks,
     diffusion,
     edit,
@@ -47,6 +48,7 @@ def job_assets(recipe: Recipe) -> list[JobAsset]:
     ]
     if recipe.tokenizer.pretrained and not any(_SEMANTIC in asset.inputs for asset in curated):
         curated = [asset for asset in curated if asset.key != _SEMANTIC]
+    curated += _replay.assets(recipe)
     extracted = tokens.assets(recipe, curated)
     stages = [
         asset

@@ -60,6 +60,8 @@ def _kind(asset: JobAsset) -> str:
         return asset.key.replace("tokens/", "extract_")
     if asset.group == "benchmarks":
         return "read_benchmarks"
+    if asset.group == "replay":
+        return "generate_replay"
     if asset.group == "diffusion":
         return "train_diffusion_decoder"
     if asset.is_import:

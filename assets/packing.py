@@ -58,7 +58,7 @@ def assets(recipe: Recipe, stage: str, tokens: Sequence[JobAsset]) -> list[JobAs
 
 
 def _settings(recipe: Recipe, stage: str) -> PackSettings:
-    section = recipe.stages[stage]
+    section = recipe.replay.mixed_into(recipe.stages[stage]) if recipe.replay else recipe.stages[stage]
     return PackSettings(
         stage_name=stage,
         mixture=section.mixture,
@@ -101,7 +101,7 @@ def _packs(
 
 def _nothing_lost(output: Published) -> Verdict:
     counts, handed_on = output.manifest.counts, output.handed_on()
-    rows = 0
+    rows, allowed = 0, _allowed_repeats(output)
     statuses: Counter[str] = Counter()
     problems: list[str] = []
     listed, packed = np.zeros(3, np.uint64), np.zeros(3, np.uint64)
@@ -110,7 +110,7 @@ def _nothing_lost(output: Published) -> Verdict:
         reasons = np.array([reason or "kept" for reason in batch["reason"].to_pylist()], object)
         rows += len(batch)
         statuses.update(reasons)
-        problems += _wrong_rows(batch, ids, times, output.settings.packing.repeats)
+        problems += _wrong_rows(batch, ids, times, allowed)
         repeats = np.arange(times.sum()) - np.repeat(np.cumsum(times) - times, times)
         packs = batch["packs"].flatten().to_numpy()
         held_out = np.repeat(reasons == "held_out", times)
@@ -129,6 +129,20 @@ def _nothing_lost(output: Published) -> Verdict:
     if statuses != Counter(counts.rejected) + Counter(kept=counts.kept):
         problems.append(f"the catalogue says {dict(statuses)}, the manifest {counts.describe()}")
     return no_problems(problems, counts.describe(), packed=int(packed[0]), handed_on=handed_on)
+
+
+def _allowed_repeats(output: Published) -> dict[str, int]:
+    """How often a document may be packed, by portion: as the recipe says, or once more than the rarest."""
+    packing = output.settings.packing
+    if not packing.repeat_scarce:
+        return dict(packing.repeats)
+    fewest: dict[str, int] = {}
+    for batch in _catalogue(output, "status", "portion", "packs"):
+        kept = batch.filter(pc.equal(batch["status"], "kept"))
+        table = pa.table({"portion": kept["portion"], "times": pc.list_value_length(kept["packs"])})
+        for row in table.group_by("portion").aggregate([("times", "min")]).to_pylist():
+            fewest[row["portion"]] = min(row["times_min"], fewest.get(row["portion"], row["times_min"]))
+    return {name: times + 1 for name, times in fewest.items()}
 
 
 def _wrong_rows(batch: pa.RecordBatch, ids: Values, times: Values, allowed: dict[Any, int]) -> list[str]:
@@ -231,7 +245,7 @@ def _mixture(output: Published) -> Verdict:
 
 def _forgotten(output: Published, column: str) -> float:
     """An upper limit for the `tokens` or the `cost` that the plan counted but no pack holds."""
-    total, repeats = 0.0, output.settings.packing.repeats
+    total, repeats = 0.0, _allowed_repeats(output)
     for batch in _catalogue(output, "reason", "portion", column) if output.settings.forgotten else ():
         for row in batch.filter(pc.equal(batch["reason"], "forgotten")).to_pylist():
             total += row[column] * repeats.get(row["portion"], 1)

@@ -50,7 +50,7 @@ def _settings(recipe: Recipe) -> ReinforceSettings:
     used: dict[str, Any] = {}
     if any(isinstance(reward, VlmReward) for reward in section.rewards.values()):
         used["vlm"] = recipe.vlm
-    if isinstance(section.prompts, int):
+    if isinstance(section.prompts, int) and recipe.evaluation.prompts != "captions":
         used["evaluated"] = recipe.evaluation.prompts
     level = recipe.levels[section.level]
     return ReinforceSettings(reinforcement=section, level=level, model=recipe.model, **used)

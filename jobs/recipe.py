@@ -13,8 +13,9 @@ from pydantic import Field, ModelWrapValidatorHandler, ValidationInfo, model_val
 
 from nextscale.infra._notices import warn
 from nextscale.infra.document import Family
-from nextscale.infra.section import Section
+from nextscale.infra.section import Section, is_none
 from nextscale.infra.yaml_model import load_yaml_model
+from nextscale.jobs._inherited import inherit
 from nextscale.jobs._recipe_formats import FORMAT, upgrade
 from nextscale.jobs.benchmarks.settings import Benchmarks
 from nextscale.jobs.curate.edit.settings import EditCuration
@@ -31,6 +32,7 @@ from nextscale.jobs.extract.settings import FrameLevel, Tokens
 from nextscale.jobs.models.settings import Model
 from nextscale.jobs.reinforce.settings import NAME as RL
 from nextscale.jobs.reinforce.settings import Reinforcement
+from nextscale.jobs.replay.settings import Replay
 from nextscale.jobs.sources.settings import Mix, Sources
 from nextscale.jobs.tokenizer.settings import Tokenizer, TokenizerEvaluation
 from nextscale.jobs.train.settings import Stage
@@ -87,6 +89,8 @@ class Recipe(Section):
     """A second decoder for the tokenizer's codes, which draws sharper detail; null does without."""
     tokens: Tokens = Tokens()
     model: Model
+    replay: Replay | None = Field(default=None, exclude_if=is_none)
+    """Samples of `model.pretrained`, if that is one of our models, which every stage also trains on."""
     stages: dict[str, Stage]
     """In order: each stage starts from the previous one."""
     reinforcement: Reinforcement | None = None
@@ -189,6 +193,12 @@ class Recipe(Section):
         return self
 
     @model_validator(mode="after")
+    def _replay_has_a_model(self) -> Self:
+        if self.replay and self.replay.is_on and self.model.pretrained is None:
+            raise ValueError("replay needs `model.pretrained`, which generates its images")
+        return self
+
+    @model_validator(mode="after")
     def _held_out_by_all(self) -> Self:
         for (before, earlier), (name, one) in pairwise(self.stages.items()):
             if one.packing.held_out > earlier.packing.held_out:
@@ -210,7 +220,8 @@ class Recipe(Section):
     ) -> Self:
         if not isinstance(values, dict):
             return handler(values)
-        values, notices = upgrade(values, info.context or {})
+        context = info.context or {}
+        values, notices = upgrade(inherit(values, context.get("written", {})), context)
         recipe = handler(values)
         for notice in notices:
             warn(notice)

@@ -23,6 +23,7 @@ _WORDS = {
     "train_tokenizer": "Train and evaluate the image tokenizer.",
     "import_tokenizer": "Copy the pretrained image tokenizer into the home.",
     "evaluate_tokenizer": "Measure how well the pretrained image tokenizer reconstructs the curated images.",
+    "generate_replay": "Generate the samples that keep the pretrained model from forgetting.",
     "train_diffusion_decoder": "Train the diffusion decoder, and compare it with the tokenizer's.",
 }
 

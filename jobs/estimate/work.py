@@ -25,6 +25,7 @@ from nextscale.jobs.estimate.networks import (
 from nextscale.jobs.estimate.rates import Rates
 from nextscale.jobs.estimate.settings import Records
 from nextscale.jobs.estimate.sources import merged
+from nextscale.jobs.evaluate.settings import CAPTIONS
 from nextscale.jobs.pack.mixture import wanted_tokens
 from nextscale.jobs.recipe import Recipe
 from nextscale.jobs.scenes.prompts import fixed_prompts
@@ -106,6 +107,7 @@ def work_of(
         "tokenizer.assess": flow.assess,
         "diffusion.train": flow.diffusion,
         "diffusion.assess": flow.assess_diffusion,
+        "replay.run": flow.replay,
         "extract.run": flow.extract,
         "pack.run": flow.pack,
         "train.run": flow.train,
@@ -212,6 +214,11 @@ class _Flow:
         times = pictures * how.steps * sum(map(bool, how.weights))
         return times, diffusion_pass(diffusion.backbone, self._schedule(level), upscale)
 
+    def replay(self, step: Step) -> Work:
+        count, own = step.settings.images, self._kept[raw_asset("t2i")]
+        self._kept[step.key] = own.times(count / max(1, own.count))
+        return self._draw(step, count, next(iter(self._recipe.stages.values())).level)
+
     def extract(self, step: Step) -> Work:
         family, found = step.inputs[0].partition("/")[0], self._kept[step.inputs[0]]
         self._documents.setdefault(family, []).append(found)
@@ -269,7 +276,7 @@ class _Flow:
     def evaluate(self, step: Step) -> Work:
         settings = self._recipe.evaluation
         prompts = fixed_prompts() if settings.prompts == "scenes" else settings.prompts
-        count = prompts if isinstance(prompts, int) else len(prompts)
+        count = CAPTIONS if prompts == "captions" else prompts if isinstance(prompts, int) else len(prompts)
         level = self._recipe.training(step.key.split("/")[1]).level
         return self._draw(step, count * settings.samples_per_prompt, level)
 

@@ -28,8 +28,10 @@ from nextscale.infra.reporter import Reporter
 from nextscale.jobs.charts.bars import bar_chart
 from nextscale.jobs.charts.sheets import SampleRow, contact_sheet, sample_grid
 from nextscale.jobs.curate.catalogue import commit
+from nextscale.jobs.curate.documents import caption_of
+from nextscale.jobs.curated import captioned_units, iter_unit
 from nextscale.jobs.diffusion.settings import Refiner
-from nextscale.jobs.evaluate.settings import EvaluateSettings
+from nextscale.jobs.evaluate.settings import CAPTIONS, EvaluateSettings
 from nextscale.jobs.generate import Generator, sample_seeds
 from nextscale.jobs.scenes.prompts import chance, evaluated_prompts
 from nextscale.jobs.scenes.truth import Truth
@@ -85,8 +87,9 @@ def run(spec: JobSpec[EvaluateSettings], report: Reporter) -> Manifest:
         UserError: an input holds no model, or the model has diverged.
     """
     output, prompts = Output(spec.output), spec.settings.evaluation.prompts
-    if isinstance(prompts, list):
-        cases = [Case(n, text, None) for n, text in enumerate(prompts)]
+    if isinstance(prompts, list) or prompts == "captions":
+        texts = prompts if isinstance(prompts, list) else _captions(spec.inputs["t2i/captioned"])
+        cases = [Case(n, text, None) for n, text in enumerate(texts)]
     else:  # only the embedded world has a ground truth
         cases = [Case(n, p.text, p.truth) for n, p in enumerate(evaluated_prompts(spec.seed, prompts))]
     followed = cases[:: math.ceil(len(cases) / FOLLOWED)]
@@ -101,12 +104,19 @@ def run(spec: JobSpec[EvaluateSettings], report: Reporter) -> Manifest:
     _show(output, rows, summary, stage, report)
     _show_scales(spec, output, followed, report)
     if before:
-        texts = {case.prompt for case in followed}
-        last = [row for row in rows if row["prompt"] in texts and row["sample"] == 0]
+        known = {case.prompt for case in followed}
+        last = [row for row in rows if row["prompt"] in known and row["sample"] == 0]
         _show_steps(output, [*before, *last], stage, report)
     receipts = [*earlier, *receipts]
     files = (scores, *(file for receipt in receipts for file in receipt.files))
     return commit(spec, files, sum((receipt.counts for receipt in receipts), Counts()), summary)
+
+
+def _captions(folders: Sequence[str]) -> list[str]:
+    """Different captions of the first curated images; a tar has them in the random order of their ids."""
+    tars = ((folder, tar) for folder in folders for tar in captioned_units(folder))
+    documents = islice((document for one in tars for document, _ in iter_unit(*one)), 32 * CAPTIONS)
+    return list(dict.fromkeys(map(caption_of, documents)))[:CAPTIONS]
 
 
 def _sample(

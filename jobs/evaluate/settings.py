@@ -37,13 +37,17 @@ class Evaluation(Section):
     """Prompts that are sampled after a stage and, for the embedded world, scored from the pixels."""
 
     stages: list[str] = Field(default_factory=list)
-    prompts: Literal["scenes"] | Annotated[int, Field(ge=1, le=2000)] | list[str] = "scenes"
-    """`scenes`: fixed prompts of the embedded world, with ground truth; a number: so many random ones; or
-    your own texts, unscored."""
+    prompts: Literal["scenes", "captions"] | Annotated[int, Field(ge=1, le=2000)] | list[str] = "scenes"
+    """`scenes`: fixed prompts of the embedded world, with ground truth; a number: so many random ones.
+    Unscored: your own texts, or `captions` for some of those of the curated images."""
     samples_per_prompt: int = Field(default=4, ge=1)
     sampling: Sampling = Sampling()
     refine: bool = Field(default=False, exclude_if=not_)
     """Whether the diffusion decoder draws the pictures."""
+
+
+CAPTIONS = 8
+"""How many prompts `prompts: captions` takes at most."""
 
 
 class EvaluateSettings(Section):

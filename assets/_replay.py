@@ -1,0 +1,32 @@
+"""Group `replay`: samples of the model that a recipe starts from, to train on against forgetting."""
+
+from __future__ import annotations
+
+from nextscale.assets.checks import CONSERVATION, UNIQUE_IDS
+from nextscale.assets.job_asset import JobAsset
+from nextscale.assets.training import GPUS
+from nextscale.infra.job import Resources
+from nextscale.jobs.recipe import Recipe
+from nextscale.jobs.replay.settings import ReplaySettings
+
+
+def assets(recipe: Recipe) -> list[JobAsset]:
+    """The samples, if the recipe asks for any."""
+    replay, model = recipe.replay, recipe.model.pretrained
+    if not (replay and replay.is_on and replay.prompts and model):
+        return []
+    settings = ReplaySettings(model=model, prompts=replay.prompts, images=replay.images)
+    return [
+        JobAsset(
+            key="t2i/replay",
+            group="replay",
+            job="nextscale.jobs.replay.run:run",
+            area="replay",
+            inputs=(),
+            settings=lambda _recipe, _partition: settings,
+            description="What the model generates before training; every stage also trains on it.",
+            checks=(CONSERVATION, UNIQUE_IDS),
+            tokens="replay",
+            resources=Resources(gpus=GPUS[recipe.device]),
+        )
+    ]

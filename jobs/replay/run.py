@@ -1,0 +1,142 @@
+"""t2i/replay: images that a model generates for some prompts, published like curated documents.
+
+A batch of prompts is a unit of work, and each image has a seed of its own, so a resumed run gives the same.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Sequence
+from itertools import cycle, islice
+from pathlib import Path
+
+import pyarrow as pa
+import torch
+from PIL import Image
+
+from nextscale.infra.catalogue import BASE_FIELDS, CATALOGUE, Counts
+from nextscale.infra.document import Document, sample_id
+from nextscale.infra.errors import UserError
+from nextscale.infra.job import JobSpec
+from nextscale.infra.manifest import Manifest, Output, Receipt
+from nextscale.infra.reporter import Reporter
+from nextscale.jobs._prompt_files import read_prompt_file
+from nextscale.jobs.charts.sheets import contact_sheet
+from nextscale.jobs.curate.captions import normalise
+from nextscale.jobs.curate.catalogue import commit
+from nextscale.jobs.curate.documents import caption_of, drawing_document
+from nextscale.jobs.curated import Media, first_picture, iter_unit, tar_bytes
+from nextscale.jobs.generate import Ask, Generator, of_images, sample_seeds
+from nextscale.jobs.models.exported import find_exported, read_exported
+from nextscale.jobs.reinforce.settings import OwnPrompts
+from nextscale.jobs.replay.settings import SOURCE, ReplaySettings
+from nextscale.jobs.scenes.draw import png_bytes
+from nextscale.jobs.scenes.prompts import HELD_OUT, TAGS, random_prompts
+from nextscale.jobs.units import Unit, run_units
+from nextscale.jobs.written import images
+from nextscale.model.transformer.generate import generate
+
+_IMAGES_PER_UNIT = 128
+_TOKENS_AT_ONCE = 8192
+"""Of the images in one batch, which bounds the memory of the attention cache."""
+_SHOWN = 24
+_SCENE_PROMPTS = 2000
+_SCENES_SEED = 4_000_000
+"""Far from the seeds of evaluations."""
+
+Numbered = Sequence[tuple[int, str]]
+"""Prompts with the numbers of their images."""
+
+
+def run(spec: JobSpec[ReplaySettings], report: Reporter) -> Manifest:
+    """Generate the images that earlier runs have not.
+
+    Raises:
+        UserError: the model or the prompts cannot be read, or a prompt is too long.
+    """
+    output, numbered = Output(spec.output), list(enumerate(read_prompts(spec.settings, spec.seed)))
+    groups = (numbered[n : n + _IMAGES_PER_UNIT] for n in range(0, len(numbered), _IMAGES_PER_UNIT))
+    units = [Unit(f"replay-{number:05d}", group, len(group)) for number, group in enumerate(groups)]
+    receipts = run_units(output, units, _Sampler, report, spec.resources, arguments=(spec,), noun="images")
+    tars = [file for receipt in receipts for file in receipt.files]
+    rows = [row | {"status": "kept"} for receipt in receipts for row in receipt.metadata["rows"]]
+    schema = pa.schema([*BASE_FIELDS, ("caption", pa.string()), ("unit", pa.string())])
+    catalogue = output.publish_table(CATALOGUE, pa.Table.from_pylist(rows, schema=schema))
+    shown = list(islice(iter_unit(spec.output, tars[0].path), _SHOWN))
+    sheet = contact_sheet(
+        [first_picture(*one) for one in shown],
+        [caption_of(document) for document, _ in shown],
+        title="What the model generates before training",
+    )
+    report.picture("samples", output.picture("samples", sheet))
+    figures = {"prompts": len({prompt for _, prompt in numbered})}
+    return commit(spec, [catalogue, *tars], sum((one.counts for one in receipts), Counts()), figures)
+
+
+def read_prompts(settings: ReplaySettings, seed: int) -> list[str]:
+    """The prompt of each image.
+
+    Raises:
+        UserError: their file cannot be read, or has none.
+    """
+    given = settings.prompts
+    if isinstance(given, OwnPrompts):
+        entries = (entry for _, entry in read_prompt_file(Path(given.path).expanduser()))
+        found = [entry if isinstance(entry, str) else entry.get("prompt") for entry in entries]
+    elif isinstance(given, list):
+        found = [*given]
+    else:
+        tags, count = [tag for tag in TAGS if tag != HELD_OUT], min(settings.images, _SCENE_PROMPTS)
+        found = [one.text for one in random_prompts(_SCENES_SEED + seed, count, tags)]
+    prompts = [normalise(text) for text in found if isinstance(text, str) and text.strip()]
+    if not prompts:
+        raise UserError("there are no prompts", "replay.prompts", "Give some, or set replay.share=0")
+    # A long file is sampled evenly, as it may be sorted by topic.
+    return list(islice(cycle(prompts[:: max(1, len(prompts) // settings.images)]), settings.images))
+
+
+class _Sampler:
+    """A loaded model, which samples with its own level and settings."""
+
+    def __init__(self, spec: JobSpec[ReplaySettings]) -> None:
+        torch.set_num_threads(1)  # sums depend on their number
+        folder = find_exported(spec.settings.model)
+        found = read_exported(folder)
+        models = f"{folder}/transformer", f"{folder}/decoder"
+        self._generator = Generator.load(*models, found.levels[found.level], found.text_tokenizer)
+        self._spec, self._sampling = spec, of_images(found.sampling)
+
+    def __call__(self, unit: Unit[Numbered]) -> Receipt:
+        at_once = max(1, _TOKENS_AT_ONCE // self._generator.schedule.tokens)
+        batches = (unit.payload[n : n + at_once] for n in range(0, unit.size, at_once))
+        made = (image for batch in batches for image in self._generate(batch))
+        documents = [_document(*one, image) for one, image in zip(unit.payload, made, strict=True)]
+        tar = Output(self._spec.output).publish(f"data/{unit.name}.tar", tar_bytes(documents), unit.size)
+        rows = [
+            {"sample_id": one.sample_id, "caption": caption_of(one), "unit": unit.name, **one.metadata}
+            for one, _ in documents
+        ]
+        counts = Counts(total=unit.size, kept=unit.size)
+        return Receipt(unit=unit.name, files=(tar,), counts=counts, metadata={"rows": rows})
+
+    def _generate(self, batch: Numbered) -> list[Image.Image]:
+        generator, requests = self._generator, []
+        for number, prompt in batch:
+            (seed,) = sample_seeds(f"{self._spec.seed}/replay/{number}", prompt, 1)
+            requests.append(generator.request(generator.context(Ask(prompt)), seed, "picture", 0, 1))
+        try:
+            documents = generate(generator.transformer, requests, self._sampling)
+        except (ValueError, FloatingPointError) as error:
+            raise UserError(
+                str(error), "replay.prompts", "Use other prompts, or set replay.share=0"
+            ) from error
+        return [images(parts)[0] for parts in generator.decode(documents)]
+
+
+def _document(number: int, prompt: str, image: Image.Image) -> tuple[Document, Media]:
+    source, png = f"{SOURCE}/{number:09d}", png_bytes(image)
+    facts = {"format": "png", "width": image.width, "height": image.height}
+    facts["sha256"] = hashlib.sha256(png).hexdigest()
+    # With its name, because a prompt may give the same image twice.
+    identifier = sample_id("t2i", [source.encode(), prompt.encode(), png])
+    return drawing_document(identifier, "t2i", [facts], [png], prompt, {"source": source})
