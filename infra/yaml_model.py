@@ -35,7 +35,8 @@ def load_yaml_model(
         model: the model to fill; it should forbid unknown keys.
         path: a local YAML file.
         overrides: `dotted.key=value` settings, with values in YAML; they override the file.
-        context: for the model's validators. They also get `path`, and as `written` the file's own values.
+        context: for the model's validators. They also get `path`, as `written` the file's own values, and
+            as `overridden` the dotted keys of `overrides`.
 
     Raises:
         UserError: unreadable file, bad YAML, unknown key (with a suggestion), or invalid value. Its
@@ -43,8 +44,8 @@ def load_yaml_model(
     """
     node, written = _parse(_read(path), path)
     data = deepcopy(written)
-    context = {"path": path, "written": deepcopy(written), **(context or {})}
     typed = dict(_split(override) for override in overrides or [])
+    context = {"path": path, "written": deepcopy(written), "overridden": set(typed), **(context or {})}
     for key, text in typed.items():
         _set(data, key, _value(text))
     while True:

@@ -56,22 +56,31 @@ def as_dialogue(document: DocumentTokens, text: TextTokenizer) -> DocumentTokens
         return document
     line_break = text.encode(LINE_BREAK)
     turns = [segment for segment in document.segments if segment.ids.tolist() != line_break]
-    return replace(document, segments=tuple(_marked(turns, text.markers, text.end_id)))
+    return replace(document, segments=tuple(_marked(turns, text.markers, text)))
 
 
-def _marked(segments: Segments, markers: Markers, end_id: int) -> Iterator[SegmentTokens]:
+def _marked(segments: Segments, markers: Markers, text: TextTokenizer) -> Iterator[SegmentTokens]:
     yield _text(markers.begin)
-    was_answer = False
+    was_answer, space = False, markers.question_space
     for segment, is_answer in zip(segments, _answers(segments), strict=True):
         if is_answer and not was_answer:
             yield _text(markers.answer)
+            space = markers.answer_space
         elif was_answer and not is_answer:
             yield _text(markers.end, loss=True)
             yield _text(markers.go_on)
-        yield replace(segment, loss=segment.loss and is_answer)
-        was_answer = is_answer
-    if was_answer and markers.end != (end_id,):  # which ends the document anyway
+            space = markers.question_space
+        yield replace(_after(space, segment, text), loss=segment.loss and is_answer)
+        was_answer, space = is_answer, ""
+    if was_answer and markers.end != (text.end_id,):  # which ends the document anyway
         yield _text(markers.end, loss=True)
+
+
+def _after(space: str, segment: SegmentTokens, text: TextTokenizer) -> SegmentTokens:
+    """The first segment of a turn; a text is encoded again, together with the space that ends its marker."""
+    if not space or segment.kind != "text":
+        return segment
+    return _text(text.encode(space + text.decode(segment.ids.tolist())), segment.loss)
 
 
 def _answers(segments: Segments) -> list[bool]:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import hashlib
 import math
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, Any, Self
 
@@ -217,10 +217,13 @@ class Generator:
         markers = self._markers
         parts: list[Part] = [TextPart(markers.begin, loss=False)] if markers else []
         for number, turn in enumerate(turns):
-            parts += [
-                TextPart(self.text.encode(part), loss=False) if isinstance(part, str) else self._read(part)
-                for part in turn
-            ]
+            space = (markers.answer_space if number % 2 else markers.question_space) if markers else ""
+            for part in turn:
+                if isinstance(part, str):
+                    parts.append(TextPart(self.text.encode(space + part), loss=False))
+                else:
+                    parts.append(self._read(part))
+                space = ""
             text_follows = number + 1 < len(turns) or mode in ("text", "think")
             if markers:
                 ids = (*markers.end, *markers.go_on) if number % 2 else markers.answer
@@ -253,9 +256,14 @@ class Generator:
                 if isinstance(part, ImagePart):
                     found += next(left)
                 else:
-                    found.append(self.text.decode(list(map(int, part.ids))))
+                    found.append(self.decode_text(part.ids, starts_answer=not found))
             written.append(found)
         return written
+
+    def decode_text(self, ids: Iterable[Any], starts_answer: bool) -> str:
+        """The text of written ids. A space at the start of an answer may belong to its marker."""
+        space = self._markers.answer_space if self._markers and starts_answer else ""
+        return self.text.decode(list(map(int, ids))).removeprefix(space)
 
     def pictures(self, codes: Sequence[npt.NDArray[Any]], scales: int) -> list[Image.Image]:
         """Pictures after some scales, from their codes [N]; those of finer scales may be missing."""

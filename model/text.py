@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
@@ -10,14 +9,15 @@ from typing import Any, Protocol
 
 from tokenizers import Tokenizer
 
+from nextscale.model._chat_template import around_turns, processor_template
+from nextscale.model._hub import local_folder
 from nextscale.model._lfs import naming_pointers
 
 BUILTIN = "builtin"
 BUILTIN_FILE = Path(__file__).with_name("builtin-text-tokenizer.json")
 END_TOKEN, USER_TOKEN, ASSISTANT_TOKEN = "<|end|>", "<|user|>", "<|assistant|>"
 
-_SAME_DAY = "{% macro strftime_now(format) %}26 Jul 2024{% endmacro %}"
-"""The date that chat templates write, if any: the same documents always give the same tokens."""
+_VOCABULARY_FILES = ("tokenizer.json", "vocab.json", "*.model")
 
 Ids = tuple[int, ...]
 
@@ -34,6 +34,10 @@ class Markers:
     """The token after each answer; the model learns to write it."""
     go_on: Ids
     """Between that and the next question."""
+    question_space: str = ""
+    """The space that ends a marker like `User: `. It belongs to the token of the question's first word."""
+    answer_space: str = ""
+    """The same before an answer."""
 
 
 class TextTokenizer(Protocol):
@@ -76,6 +80,39 @@ def without_added_markers(text: TextTokenizer) -> TextTokenizer:
     return _BuiltinTokenizer(has_markers=False) if isinstance(text, _BuiltinTokenizer) else text
 
 
+def begin_id_of(text: TextTokenizer) -> int | None:
+    """The beginning-of-text token, if the tokenizer puts one before every text, as Llama's does."""
+    return text.begin_id if isinstance(text, _PretrainedTokenizer) else None
+
+
+def has_vocabulary(folder: Path) -> bool:
+    """Whether a model's folder has the files of a text tokenizer."""
+    return any(any(folder.glob(pattern)) for pattern in _VOCABULARY_FILES)
+
+
+def same_ids(one: TextTokenizer, other: TextTokenizer) -> bool:
+    """Whether two loaded tokenizers give every ordinary token the same id.
+
+    Added tokens do not count: an -Instruct model adds or renames some of those of its base model.
+    """
+    assert isinstance(one, _Loaded)
+    assert isinstance(other, _Loaded)
+    added = one.added_ids() | other.added_ids()
+    first, second = (
+        {token: id_ for token, id_ in text.vocabulary().items() if id_ not in added} for text in (one, other)
+    )
+    return first == second
+
+
+def save_text_tokenizer(name: str, folder: Path) -> None:
+    """Copy a published tokenizer into a folder, with its chat template and without the model's other files.
+
+    Raises:
+        ValueError: it cannot be loaded.
+    """
+    _read_published(name).save_pretrained(folder)
+
+
 class _BuiltinTokenizer:
     """A small byte-level BPE for English captions; lossless for any text without lone surrogates."""
 
@@ -97,23 +134,26 @@ class _BuiltinTokenizer:
         text: str = self._tokenizer.decode(list(ids), skip_special_tokens=True)
         return text
 
+    def vocabulary(self) -> dict[str, int]:
+        return dict(self._tokenizer.get_vocab())
+
+    def added_ids(self) -> set[int]:
+        return set(self._tokenizer.get_added_tokens_decoder())
+
 
 class _PretrainedTokenizer:
     """The tokenizer of a language model, such as Qwen2.5."""
 
     def __init__(self, name: str) -> None:
-        from transformers import AutoTokenizer
-
-        try:
-            with naming_pointers(name):
-                self._tokenizer: Any = AutoTokenizer.from_pretrained(name, trust_remote_code=False)
-        except (OSError, ValueError) as error:
-            raise ValueError(f"cannot load the text tokenizer {name!r}: {error}") from error
+        self._tokenizer = _read_published(name)
         if self._tokenizer.eos_token_id is None:
             raise ValueError(f"the text tokenizer {name!r} has no end-of-document token")
         # Where ids are left out, these are more than the tokens.
-        self.size: int = max(self._tokenizer.get_vocab().values()) + 1
+        self.size: int = max(self.vocabulary().values()) + 1
         self.end_id: int = self._tokenizer.eos_token_id
+        # Many tokenizers name a `bos_token` that they do not use, and their models do worse with it.
+        bos: int | None = self._tokenizer.bos_token_id
+        self.begin_id = bos if self._tokenizer.encode("a")[:1] == [bos] else None
         self.markers: Markers | None = self._markers()
 
     def encode(self, text: str) -> list[int]:
@@ -127,31 +167,29 @@ class _PretrainedTokenizer:
         )
         return text
 
+    def vocabulary(self) -> dict[str, int]:
+        return dict(self._tokenizer.get_vocab())
+
+    def added_ids(self) -> set[int]:
+        return set(self._tokenizer.added_tokens_decoder)
+
     def _markers(self) -> Markers | None:
         """What the chat template writes around the turns of a dialogue; None if it cannot."""
-        if not self._tokenizer.chat_template:
+        if (pieces := around_turns(self._tokenizer)) is None:
             return None
-        turns = ["question1", "answer1", "question2", "answer2"]
-        roles = ["user", "assistant"] * 2
-        messages = [{"role": role, "content": turn} for role, turn in zip(roles, turns, strict=True)]
-        try:
-            template = _SAME_DAY + self._tokenizer.get_chat_template()
-            written: str = self._tokenizer.apply_chat_template(
-                messages, chat_template=template, tokenize=False
-            )
-        except Exception:  # a template is a program, and may want other messages than these
-            return None
-        pieces = re.split("|".join(turns), written)
-        if len(pieces) != len(turns) + 1:
-            return None
-        self._declare_special("".join(pieces[:3]))
+        self._declare_special("".join(pieces))
         begin, answer, between = (
-            tuple(self._tokenizer.encode(piece, add_special_tokens=False)) for piece in pieces[:3]
+            tuple(self._tokenizer.encode(piece.removesuffix(" "), add_special_tokens=False))
+            for piece in pieces
         )
         # An answer ends with the first special token after it. Spaces before that are not worth learning.
         special = {id_ for id_, token in self._tokenizer.added_tokens_decoder.items() if token.special}
         end = next((at for at, id_ in enumerate(between) if id_ in special), None)
-        return None if end is None else Markers(begin, answer, between[end : end + 1], between[end + 1 :])
+        if end is None:
+            return None
+        adds_space = self.encode("a a") == 2 * self.encode("a")  # before every text, as SentencePiece does
+        spaces = (" " if piece.endswith(" ") and not adds_space else "" for piece in pieces[:2])
+        return Markers(begin, answer, between[end : end + 1], between[end + 1 :], *spaces)
 
     def _declare_special(self, markers: str) -> None:
         """Make all added tokens in the markers special, so that no text can contain them and forge a turn."""
@@ -159,3 +197,26 @@ class _PretrainedTokenizer:
             if token.content in markers and not token.special:
                 token.special = True
                 self._tokenizer.add_tokens(token, special_tokens=True)
+
+
+_Loaded = _BuiltinTokenizer | _PretrainedTokenizer
+
+
+def _read_published(name: str) -> Any:
+    """A tokenizer of transformers; without a chat template, it gets that of the model's processor."""
+    from transformers import AutoTokenizer
+
+    from nextscale.model.pretrained import quiet  # loads torch
+
+    folder = local_folder(name, weights=False)
+    try:
+        with quiet(), naming_pointers(folder):
+            tokenizer: Any = AutoTokenizer.from_pretrained(folder, trust_remote_code=False)
+        tokenizer.chat_template = tokenizer.chat_template or processor_template(folder)
+    except Exception as error:  # transformers passes on exceptions of the libraries it uses
+        why = " ".join(str(error).split())
+        raise ValueError(f"cannot load the text tokenizer {name!r}: {why}") from error
+    # Without its files, transformers makes a tokenizer that drops all text.
+    if not has_vocabulary(folder) and not tokenizer.decode(tokenizer.encode("a"), skip_special_tokens=True):
+        raise ValueError(f"cannot load the text tokenizer {name!r}: it has no tokenizer.json")
+    return tokenizer

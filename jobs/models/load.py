@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import replace
 from pathlib import Path, PurePosixPath
 from tempfile import TemporaryDirectory
+from typing import Any
 
 from huggingface_hub import snapshot_download
 
@@ -14,16 +15,20 @@ from nextscale.infra import storage
 from nextscale.infra.errors import UserError
 from nextscale.infra.formats import require_json_format
 from nextscale.infra.manifest import Output, find_manifest, read_manifest
+from nextscale.jobs.models._errors import blaming
+from nextscale.jobs.models._own import own_folder, text_tokenizer_of
 from nextscale.jobs.models.settings import Model
 from nextscale.jobs.places import BUILTIN, content_of, find_weights
 from nextscale.model._format import FORMAT
-from nextscale.model.text import TextTokenizer, load_text_tokenizer, without_added_markers
+from nextscale.model.text import TextTokenizer, begin_id_of, load_text_tokenizer, without_added_markers
 from nextscale.model.tokenizer import ImageTokenizer, TokenizerConfig
+from nextscale.model.transformer.backbone import backbone_config, load_backbone
 from nextscale.model.transformer.config import TransformerConfig
 from nextscale.model.transformer.model import NextScaleTransformer
-from nextscale.model.transformer.qwen import load_qwen, qwen_config
 
 _CONFIG = "config.json"
+_TRANSFORMER = "transformer"
+NAME_A_BACKBONE = "Name another language model, `builtin`, or a folder that `nextscale export` wrote"
 REBUILD = "Remove this folder and run again to rebuild it"
 
 
@@ -180,16 +185,13 @@ def _damage_named(output: str) -> Iterator[None]:
 
 
 def load_text(name: str) -> TextTokenizer:
-    """The text tokenizer that a recipe names.
+    """The text tokenizer that a recipe names; the name of a model stands for that model's.
 
     Raises:
         UserError: it cannot be loaded.
     """
-    try:
-        return load_text_tokenizer(name)
-    except ValueError as error:
-        fix = "Use builtin, a local folder or a hub name"
-        raise UserError(str(error), "model.text_tokenizer", fix) from error
+    with blaming("model.text_tokenizer", "Use builtin, a local folder or a hub name"):
+        return load_text_tokenizer(text_tokenizer_of(name))
 
 
 def require_markers(text: TextTokenizer, name: str) -> None:
@@ -211,28 +213,37 @@ def transformer_config(model: Model, text: TextTokenizer, tokenizer: TokenizerCo
         UserError: the preset or pretrained model is unknown, or cannot read the text tokenizer's ids, or
             its widths do not fit the experts.
     """
-    make: Callable[..., TransformerConfig] = qwen_config if model.pretrained else TransformerConfig.preset
+    config = sized_config(model, text, tokenizer.codebook_size, tokenizer.codebook_width)
+    if not (model.experts and model.active_experts):
+        return config
     try:
-        config = make(
-            model.pretrained or model.preset,
-            text_vocabulary=text.size,
-            codebook_size=tokenizer.codebook_size,
-            codebook_width=tokenizer.codebook_width,
-            end_id=text.end_id,
-        )
-    except ValueError as error:
-        raise _model_error(model, error) from error
-    try:
-        return replace(
-            config,
-            input_features=model.input_features,
-            context_mode=model.context_mode,
-            read_again=model.read_again,
-            experts=model.experts or 0,
-            active_experts=model.active_experts or 0,
-        )
+        return replace(config, experts=model.experts, active_experts=model.active_experts)
     except ValueError as error:
         raise _experts_error(error) from error
+
+
+def sized_config(
+    model: Model, text: TextTokenizer, codebook_size: int, codebook_width: int
+) -> TransformerConfig:
+    """`transformer_config` without the recipe's experts. One of our models keeps its sizes and its inputs."""
+    sizes = {
+        "text_vocabulary": text.size,
+        "codebook_size": codebook_size,
+        "codebook_width": codebook_width,
+        "end_id": text.end_id,
+    }
+    layout: dict[str, Any] = {"context_mode": model.context_mode, "read_again": model.read_again}
+    if model.pretrained is None:
+        with blaming("model.preset", "Change the recipe"):
+            config = TransformerConfig.preset(str(model.preset), **sizes)
+    else:
+        with blaming("model.pretrained", NAME_A_BACKBONE):
+            if own := own_folder(model.pretrained):
+                require_model_format(own / _TRANSFORMER, model.pretrained)
+                with _damage_named(str(own)):
+                    return replace(TransformerConfig.load(own / _TRANSFORMER), **layout)
+            config = backbone_config(model.pretrained, **sizes, begin_id=begin_id_of(text))
+    return replace(config, input_features=model.input_features, **layout)
 
 
 def new_transformer(
@@ -240,21 +251,22 @@ def new_transformer(
 ) -> NextScaleTransformer:
     """The initial transformer of a recipe, with the tokenizer's codebook. Uses torch's global generator.
 
-    A pretrained one is dense, as it was published: see `with_experts_of`. `text` replaces the recipe's
-    text tokenizer.
+    A pretrained one is as it was published: see `with_experts_of`. If it is one of ours, it keeps its own
+    codebook. `text` replaces the recipe's text tokenizer.
 
     Raises:
         UserError: the recipe names an unknown model or text tokenizer.
     """
-    config = transformer_config(model, text or load_text(model.text_tokenizer), tokenizer.config)
+    text = text or load_text(model.text_tokenizer)
     if model.pretrained is None:
-        transformer = NextScaleTransformer(config)
+        transformer = NextScaleTransformer(transformer_config(model, text, tokenizer.config))
         transformer.set_codebook(tokenizer.codebook())
         return transformer
-    try:
-        return load_qwen(model.pretrained, replace(config, experts=0, active_experts=0), tokenizer.codebook())
-    except ValueError as error:
-        raise _model_error(model, error) from error
+    with blaming("model.pretrained", NAME_A_BACKBONE):
+        if own := own_folder(model.pretrained, weights=True):
+            return load_transformer(str(own / _TRANSFORMER))
+        config = sized_config(model, text, tokenizer.config.codebook_size, tokenizer.config.codebook_width)
+        return load_backbone(model.pretrained, config, tokenizer.codebook())
 
 
 def with_experts_of(model: Model, transformer: NextScaleTransformer, seed: int) -> NextScaleTransformer:
@@ -277,8 +289,3 @@ def with_experts_of(model: Model, transformer: NextScaleTransformer, seed: int) 
 
 def _experts_error(error: ValueError) -> UserError:
     return UserError(str(error), "model.active_experts", "Use another number, such as 2")
-
-
-def _model_error(model: Model, error: ValueError) -> UserError:
-    where = "model.pretrained" if model.pretrained else "model.preset"
-    return UserError(str(error), where, "Change the recipe")

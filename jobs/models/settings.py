@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from typing import Annotated, Literal, Self
+from typing import Annotated, Any, Literal, Self
 
-from pydantic import Field, model_validator
+from pydantic import Field, ValidationInfo, model_validator
 
 from nextscale.infra.section import Section, Weights, is_none
 
@@ -14,17 +14,18 @@ the sum of all scales on the last grid."""
 
 
 class Model(Section):
-    """The transformer: fresh weights in the size of a `preset`, or a `pretrained` language model."""
+    """The transformer: fresh weights in the size of a `preset`, or a `pretrained` model."""
 
     preset: str | None = None
     """`tiny`, `small`, `2b` or `7b`."""
     pretrained: Annotated[str | None, Weights()] = None
-    """Local folder or hub name of a Qwen2.5 or Qwen2.5-VL; the first stage starts from its text weights."""
+    """What the first stage starts from, as a local folder or hub name: the text weights of a Llama, Qwen2.5,
+    Qwen3, Qwen2.5-VL, Qwen3-VL or SmolVLM; or all of one of our models, `builtin` or an export."""
     text_tokenizer: Annotated[str, Weights("text")] = Field(
         default_factory=lambda known: known.get("pretrained") or "builtin"
     )
     """`builtin`, a local folder, or a hub name that transformers' AutoTokenizer loads. Default: that of
-    `pretrained`, or else `builtin`."""
+    `pretrained`, which another must equal in its ids, or else `builtin`."""
     input_features: Literal["residual", "accumulated"] = "residual"
     """What a scale reads: only the previous scale's codes (paper 2.2), or the sum of all so far (VAR)."""
     context_mode: ContextMode = "native"
@@ -37,6 +38,21 @@ class Model(Section):
     experts that computes the same at first."""
     active_experts: int | None = Field(default=None, ge=2, exclude_if=is_none)
     """How many of them compute a position, such as 2. Together they are as wide as the dense layer."""
+
+    @model_validator(mode="before")
+    @classmethod
+    def _replace_the_files_model(cls, values: Any, info: ValidationInfo) -> Any:
+        """`--set model.pretrained=NAME` replaces the model of a file, with that model's text tokenizer."""
+        context = info.context or {}
+        overridden, written = context.get("overridden", ()), context.get("written", {}).get("model")
+        if "model.pretrained" not in overridden or "model" in overridden or not isinstance(written, dict):
+            return values
+        if not values["pretrained"]:
+            return values
+        replaced = {"preset"}
+        if written.get("text_tokenizer") == (written.get("pretrained") or "builtin"):
+            replaced.add("text_tokenizer")
+        return {key: v for key, v in values.items() if key not in replaced or f"model.{key}" in overridden}
 
     @model_validator(mode="after")
     def _check(self) -> Self:

@@ -146,7 +146,7 @@ class Engine:
 
     def _tell_text(self, sample: _Sample, writer: Writer) -> None:
         pieces = [*(part.ids for part in writer.parts if isinstance(part, TextPart)), writer.ids]
-        text = "\n".join(self._generator.text.decode(list(ids)) for ids in pieces if len(ids))
+        text = "\n".join(self._generator.decode_text(ids, not n) for n, ids in enumerate(pieces) if len(ids))
         stops = sample.order.stop
         if ends := [text.index(stop) for stop in stops if stop in text]:
             text, writer.finished = text[: min(ends)], True

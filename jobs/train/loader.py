@@ -18,7 +18,7 @@ from nextscale.jobs.documents import to_parts
 from nextscale.jobs.readers import PackReader
 from nextscale.model.transformer.config import TransformerConfig
 from nextscale.model.transformer.cost import document_flops
-from nextscale.model.transformer.layout import PackedBatch, Part, pack, position_count
+from nextscale.model.transformer.layout import PackedBatch, Part, pack, position_count, with_begin
 
 
 @dataclass(frozen=True)
@@ -110,7 +110,7 @@ class PackLoader:
             chance = drop_chance(self.seed, slot.epoch, document.sample_id, document.repeat)
             parts = to_parts(document, schedules, drop=chance < self.caption_dropout)
             if position_count(parts, self.config.context_mode):
-                documents.append(parts)
+                documents.append(list(with_begin(parts, self.config)))
                 families.append(document.family)
         packed = pack(documents, self.config, self._length(documents), self.scale_reweight)
         if slot.is_spare:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import os
 from collections.abc import Callable
-from dataclasses import asdict, dataclass, fields
+from dataclasses import MISSING, asdict, dataclass, fields
 from pathlib import Path
 from typing import Any, Literal, get_args
 
@@ -17,13 +17,22 @@ RopeAxes = Literal["interleaved", "contiguous"]
 PositionOffset = Literal["scale", "none", "all"]
 InputFeatures = Literal["residual", "accumulated"]
 ContextMode = Literal["shifted", "native", "final"]
+AttentionBias = Literal["qkv", "none", "all"]
 
 _OPTIONS = {
     "rope_axes": get_args(RopeAxes),
     "position_offset": get_args(PositionOffset),
     "input_features": get_args(InputFeatures),
     "context_mode": get_args(ContextMode),
+    "attention_bias": get_args(AttentionBias),
 }
+
+_ALWAYS_WRITTEN = (
+    *("rope_theta", "norm_epsilon", "tie_embeddings", "max_scales", "coordinate_range", "rope_axes"),
+    *("position_offset", "input_features", "context_mode", "read_again", "max_positions", "dialogue"),
+    *("prefix_scales", "prefix_rank"),
+)
+"""Later fields are not written at their default, so that earlier releases read the models they can run."""
 
 _ALIGNED = 8
 """Grouped matrix products need rows that start at multiples of 16 bytes: 8 numbers in half precision."""
@@ -78,15 +87,37 @@ class TransformerConfig:
     """Of each feed-forward layer; 0 is a dense one."""
     active_experts: int = 0
     """How many of them compute a position. Together they have `intermediate` channels."""
+    begin_id: int | None = None
+    """Text id that every document starts with, if the language model was trained with one."""
+    head_channels: int | None = None
+    """Width of an attention head, if it is not `hidden / heads`."""
+    attention_bias: AttentionBias = "qkv"
+    """Which of attention's projections have a bias; `all` includes the output's."""
+    qk_norm: bool = False
+    """Whether each head's queries and keys go through an RMSNorm before they are rotated, as in Qwen3."""
+    rope_slowdown: float = 1.0
+    """Llama 3.1's RoPE scaling: long waves turn this many times more slowly."""
+    rope_short_wave: float = 2048.0
+    """Wavelength, in positions, up to which a wave keeps its frequency."""
+    rope_long_wave: float = 8192.0
+    """Wavelength from which a wave is slowed down in full."""
 
     def __post_init__(self) -> None:
-        if self.hidden % self.heads or self.heads % self.kv_heads or self.head_width % 2:
+        if (
+            min(self.heads, self.kv_heads) < 1
+            or (self.head_channels is None and self.hidden % self.heads)
+            or self.heads % self.kv_heads
+            or self.head_width % 2
+        ):
             raise ValueError(
                 f"hidden {self.hidden}, heads {self.heads}, kv_heads {self.kv_heads}: each must divide "
                 "the one before, and the head width must be even"
             )
-        if not 0 <= self.end_id < self.text_vocabulary:
-            raise ValueError(f"end_id {self.end_id} is not one of the {self.text_vocabulary} text ids")
+        for name, id_ in (("end_id", self.end_id), ("begin_id", self.begin_id)):
+            if id_ is not None and not 0 <= id_ < self.text_vocabulary:
+                raise ValueError(f"{name} {id_} is not one of the {self.text_vocabulary} text ids")
+        if not (self.rope_slowdown > 0 and 0 < self.rope_short_wave < self.rope_long_wave):
+            raise ValueError("RoPE scaling needs a positive factor, and short waves shorter than long ones")
         for name, options in _OPTIONS.items():
             if getattr(self, name) not in options:
                 raise ValueError(f"{name} must be one of {options}, not {getattr(self, name)!r}")
@@ -114,7 +145,7 @@ class TransformerConfig:
     @property
     def head_width(self) -> int:
         """Channels of one attention head."""
-        return self.hidden // self.heads
+        return self.head_channels or self.hidden // self.heads
 
     @property
     def boi(self) -> int:
@@ -159,9 +190,8 @@ class TransformerConfig:
 
     def save(self, folder: Path) -> None:
         """Write `config.json` into a folder, atomically."""
-        values = asdict(self)
-        if not self.experts:  # so that versions without experts can read a dense model
-            del values["experts"], values["active_experts"]
+        optional = {f.name: f.default for f in fields(self) if f.name not in _ALWAYS_WRITTEN}
+        values = {name: v for name, v in asdict(self).items() if v != optional.get(name, MISSING)}
         text = json.dumps(values, indent=2, sort_keys=True) + "\n"
         write_atomically(folder / CONFIG_FILE, lambda path: path.write_text(text))
 

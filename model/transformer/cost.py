@@ -14,7 +14,7 @@ import numpy as np
 import numpy.typing as npt
 
 from nextscale.model.transformer.config import ContextMode, TransformerConfig
-from nextscale.model.transformer.layout import Part, position_count, step_lengths
+from nextscale.model.transformer.layout import Part, position_count, step_lengths, with_begin
 
 
 @dataclass(frozen=True)
@@ -37,8 +37,7 @@ class CostModel:
 def flops_per_position(config: TransformerConfig) -> float:
     """`a`: forward FLOPs of the matrices of all layers and of the output head, for one position."""
     c = config
-    keys_and_values = 2 * c.hidden * c.kv_heads * c.head_width
-    layer = 2 * c.hidden * c.hidden + keys_and_values + feed_forward_weights(c)
+    layer = 2 * c.hidden * (c.heads + c.kv_heads) * c.head_width + feed_forward_weights(c)
     return 2.0 * (c.layers * layer + c.hidden * c.vocabulary)
 
 
@@ -49,7 +48,7 @@ def feed_forward_weights(config: TransformerConfig) -> int:
 
 def flops_per_pair(config: TransformerConfig) -> float:
     """`b`: forward FLOPs of the score and the weighted value of one (query, key) pair, in all layers."""
-    return 4.0 * config.hidden * config.layers
+    return 4.0 * config.heads * config.head_width * config.layers
 
 
 def allowed_pairs(parts: Sequence[Part], context_mode: ContextMode) -> int:
@@ -64,5 +63,6 @@ def allowed_pairs(parts: Sequence[Part], context_mode: ContextMode) -> int:
 
 def document_flops(parts: Sequence[Part], config: TransformerConfig, eta: float = 1.0) -> float:
     """Forward FLOPs of one document of a pack."""
+    parts = with_begin(parts, config)
     positions, pairs = (count(parts, config.context_mode) for count in (position_count, allowed_pairs))
     return flops_per_position(config) * positions + eta * flops_per_pair(config) * pairs

@@ -1,4 +1,4 @@
-"""The Qwen2.5 decoder: grouped-query attention with biased projections, RMSNorm, SwiGLU.
+"""The decoder of Qwen2.5, Qwen3 and Llama: grouped-query attention, RMSNorm, SwiGLU.
 
 Parameters are named as in transformers, so that its checkpoints load unchanged. Positions and masks are
 passed in: rotations as cosines and sines, attention as a callable.
@@ -45,17 +45,21 @@ class SelfAttention(nn.Module):
     def __init__(self, config: TransformerConfig) -> None:
         super().__init__()
         self.head_width = config.head_width
-        narrow = config.kv_heads * config.head_width
-        self.q_proj = _linear(config, config.hidden, config.hidden)
-        self.k_proj = _linear(config, config.hidden, narrow)
-        self.v_proj = _linear(config, config.hidden, narrow)
-        self.o_proj = _linear(config, config.hidden, config.hidden, bias=False)
+        wide, narrow = config.heads * config.head_width, config.kv_heads * config.head_width
+        bias = config.attention_bias != "none"
+        self.q_proj = _linear(config, config.hidden, wide, bias)
+        self.k_proj = _linear(config, config.hidden, narrow, bias)
+        self.v_proj = _linear(config, config.hidden, narrow, bias)
+        self.o_proj = _linear(config, wide, config.hidden, bias=config.attention_bias == "all")
+        norm = nn.RMSNorm if config.qk_norm else nn.Identity
+        self.q_norm = norm(config.head_width, config.norm_epsilon)
+        self.k_norm = norm(config.head_width, config.norm_epsilon)
 
     def forward(self, x_TE: Tensor, cos_TD: Tensor, sin_TD: Tensor) -> tuple[Tensor, Tensor, Tensor]:
         """Queries [T, H, D], keys and values [T, G, D]."""
         heads = (-1, self.head_width)
-        queries_THD = rotate(self.q_proj(x_TE).unflatten(-1, heads), cos_TD, sin_TD)
-        keys_TGD = rotate(self.k_proj(x_TE).unflatten(-1, heads), cos_TD, sin_TD)
+        queries_THD = rotate(self.q_norm(self.q_proj(x_TE).unflatten(-1, heads)), cos_TD, sin_TD)
+        keys_TGD = rotate(self.k_norm(self.k_proj(x_TE).unflatten(-1, heads)), cos_TD, sin_TD)
         return queries_THD, keys_TGD, self.v_proj(x_TE).unflatten(-1, heads)
 
 
@@ -99,7 +103,7 @@ class DecoderLayer(nn.Module):
         return heads
 
     def combine(self, x_TE: Tensor, mixed_TE: Tensor) -> Routed:
-        """The part after attention, given the mixed values: [T, E]."""
+        """The part after attention, given the mixed values of all heads, [T, H * D]: [T, E]."""
         x_TE = x_TE + self.self_attn.o_proj(mixed_TE)
         added_TE, routing_TKA = self.mlp(self.post_attention_layernorm(x_TE))
         return x_TE + added_TE, routing_TKA

@@ -6,7 +6,7 @@
 same positions, so nothing is shifted inside a block. Text is predicted one position ahead; the last position
 of a document predicts the end token. An image of N tokens takes N + 1 positions; the layout of an image that
 is read but not predicted depends on `TransformerConfig.context_mode`. A predicted image may be followed by
-itself, to be read.
+itself, to be read. For a model with a `begin_id`, that token comes first in every document.
 
 Shapes: T positions of a pack, I images of one schedule, N tokens of an image, M positions of an image.
 """
@@ -137,6 +137,19 @@ def position_count(parts: Sequence[Part], context_mode: ContextMode) -> int:
     return sum(sum(step_lengths(part, context_mode)) for part in parts)
 
 
+def with_begin(parts: Sequence[Part], config: TransformerConfig) -> Sequence[Part]:
+    """A document that starts with the model's beginning-of-text token, if it has one. Empty ones stay empty.
+
+    The token is never doubled: the markers of a dialogue may have it already.
+    """
+    first = next((part for part in parts if isinstance(part, ImagePart) or len(part.ids)), None)
+    if config.begin_id is None or first is None:
+        return parts
+    if isinstance(first, TextPart) and first.ids[0] == config.begin_id:
+        return parts
+    return [TextPart([config.begin_id], loss=False), *parts]
+
+
 def duration(part: Part) -> int:
     """How far a part advances the time for the next one: K + 2 for an image of K scales."""
     return len(part.ids) if isinstance(part, TextPart) else len(part.schedule.grids) + 2
@@ -165,7 +178,9 @@ def pack(
         ValueError: the documents do not fit, or have no positions, or an id is outside its vocabulary.
     """
     rows = [
-        _document(parts, config, alpha) for parts in documents if position_count(parts, config.context_mode)
+        _document(with_begin(parts, config), config, alpha)
+        for parts in documents
+        if position_count(parts, config.context_mode)
     ]
     starts = np.cumsum([0, *(len(r.tokens) for r in rows)]).tolist()
     used = starts[-1]

@@ -9,6 +9,8 @@ Shapes: T positions, F frequencies (half the width of a head), N cells of a grid
 
 from __future__ import annotations
 
+import math
+
 import numpy as np
 import numpy.typing as npt
 import torch
@@ -56,13 +58,23 @@ def frequency_axes(config: TransformerConfig, device: torch.device | None = None
 
 def rotations(positions_T3: Tensor, config: TransformerConfig) -> tuple[Tensor, Tensor]:
     """Cosine and sine of every angle, in fp32: two tensors [..., T, 2F]."""
-    count = config.head_width // 2
-    exponents_F = torch.arange(count, dtype=torch.float32, device=positions_T3.device) / count
-    frequencies_F = 1.0 / config.rope_theta**exponents_F
+    frequencies_F = _frequencies(config, positions_T3.device)
     axes_F = frequency_axes(config, positions_T3.device)
     angles_TF = positions_T3.float()[..., axes_F] * frequencies_F
     angles = torch.cat([angles_TF, angles_TF], dim=-1)
     return angles.cos(), angles.sin()
+
+
+def _frequencies(config: TransformerConfig, device: torch.device) -> Tensor:
+    """Radians per position. Between short and long waves, Llama 3.1's scaling is linear in the frequency."""
+    count = config.head_width // 2
+    exponents_F = torch.arange(count, dtype=torch.float32, device=device) / count
+    frequencies_F: Tensor = 1.0 / config.rope_theta**exponents_F
+    if config.rope_slowdown == 1:
+        return frequencies_F
+    slow, fast = math.tau / config.rope_long_wave, math.tau / config.rope_short_wave
+    kept_F = ((frequencies_F - slow) / (fast - slow)).clamp(0, 1)
+    return torch.lerp(frequencies_F / config.rope_slowdown, frequencies_F, kept_F)
 
 
 def rotate(x: Tensor, cos: Tensor, sin: Tensor) -> Tensor:

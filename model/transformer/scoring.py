@@ -17,7 +17,7 @@ import torch
 from torch import Tensor
 
 from nextscale.model.scales import ScaleSchedule
-from nextscale.model.transformer.layout import ImagePart, Part, pack, position_count
+from nextscale.model.transformer.layout import ImagePart, Part, pack, position_count, with_begin
 from nextscale.model.transformer.model import NextScaleTransformer
 from nextscale.model.transformer.sampling import Branch, SamplingOptions, scale_progress
 from nextscale.model.transformer.writer import has_images
@@ -47,7 +47,7 @@ def code_log_probabilities(
         raise ValueError("log-probabilities need top_k 0 and top_p 1: other codes could not be drawn")
     total, scored = len(schedule.grids), scales or len(schedule.grids)
     lengths = torch.tensor(schedule.lengths[:scored])
-    documents: list[list[Part]] = []
+    documents: list[Sequence[Part]] = []
     weights_RP: list[Tensor] = []
     owners: list[int] = []
     for number, (context, codes_N) in enumerate(zip(contexts, codes_BN, strict=True)):
@@ -61,7 +61,7 @@ def code_log_probabilities(
         for branch, seen in seen_by.items():
             weight_K = torch.tensor([weights.get(branch, 0.0) for weights in by_scale])
             if weight_K.any():
-                documents.append([*seen, picture])
+                documents.append(with_begin([*seen, picture], model.config))
                 weights_RP.append(weight_K.repeat_interleave(lengths))
                 owners.append(number)
     used = sum(position_count(parts, model.config.context_mode) for parts in documents)

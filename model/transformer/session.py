@@ -19,7 +19,7 @@ from torch import Tensor
 
 from nextscale.model.scales import ScaleSchedule
 from nextscale.model.transformer.attention import PackedAttention, dot_product_attention
-from nextscale.model.transformer.layout import Part, duration, pack
+from nextscale.model.transformer.layout import Part, duration, pack, with_begin
 from nextscale.model.transformer.model import NextScaleTransformer
 from nextscale.model.transformer.positions import Positions, grid_positions, rotations, text_positions
 
@@ -50,7 +50,7 @@ class Session:
 
         for row, parts, (start, stop) in zip(rows, contexts, batch.spans, strict=True):
             self._lengths[row] = stop - start
-            self._times[row] = sum(duration(part) for part in parts)
+            self._times[row] = sum(duration(part) for part in with_begin(parts, self.model.config))
         inputs_TE = self.model.embed(batch).to(self.dtype)
         rotation = rotations(batch.positions_T3, self.model.config)
         hidden_TE: Tensor = self.model.model(inputs_TE, rotation, attend)
@@ -73,6 +73,7 @@ class Session:
         codes_BN = codes_BN.to(self.device, non_blocking=True)
         inputs_BQE = self.model.visual.block(codes_BN, schedule, scale)
         if scale == 1:
+            self._begin(rows)
             positions = [text_positions(self._times[row], 1) for row in rows]
         else:
             grid = schedule.grids[scale - 1]
@@ -97,6 +98,12 @@ class Session:
             self._times[row] += len(schedule.grids) + 1
         nothing = torch.empty(len(rows), 0, dtype=torch.int64, device=self.device)
         return self._append_token(rows, self.model.visual.eoi(nothing))
+
+    def _begin(self, rows: Sequence[int]) -> None:
+        """Give empty rows the model's beginning-of-text token: its training had it without a prompt, too."""
+        begin_id, empty = self.model.config.begin_id, [row for row in rows if not self._lengths[row]]
+        if begin_id is not None and empty:
+            self.append_text(empty, [begin_id] * len(empty))
 
     def _append_token(self, rows: Sequence[int], inputs_BQE: Tensor) -> Tensor:
         positions = [text_positions(self._times[row], 1) for row in rows]

@@ -65,7 +65,7 @@ class Request:
         Raises:
             ValueError: they exceed the model's context.
         """
-        read = position_count(self.context, config.context_mode)
+        read = position_count(self.context, config.context_mode) + (config.begin_id is not None)
         written = self.most_tokens
         if self.schedule:
             codes = np.zeros(self.schedule.tokens, np.int64)

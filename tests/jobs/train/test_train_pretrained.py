@@ -123,10 +123,10 @@ def test_a_preset_or_a_pretrained_model_and_not_both(published: str) -> None:
 
 def test_what_cannot_be_read_names_the_setting(make_spec: Any, published: str, tmp_path: Path) -> None:
     gone = Model(pretrained=str(tmp_path / "gone"), text_tokenizer="builtin")
-    with pytest.raises(UserError, match=r"^model\.pretrained: cannot load Qwen2\.5 from .*: no such folder"):
+    with pytest.raises(UserError, match=r"^model\.pretrained: .*gone: no such folder"):
         transformer_config(gone, TEXT, TokenizerConfig.preset("tiny"))
     Qwen2Config().save_pretrained(tmp_path / "empty")
     (tmp_path / "empty" / "pytorch_model.bin").touch()
     empty = Model(pretrained=str(tmp_path / "empty"), text_tokenizer="builtin")
-    with pytest.raises(UserError, match=r"^model\.pretrained: .*: no safetensors weights"):
+    with pytest.raises(UserError, match=r"^model\.pretrained: .* has no weights in safetensors"):
         start_model(task_of(spec_of(make_spec, "run", empty)), None)

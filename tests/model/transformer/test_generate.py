@@ -30,7 +30,9 @@ READINGS = [
     {"context_mode": "final"},
     {"context_mode": "shifted", "input_features": "accumulated"},
     {"read_again": True},
+    {"begin_id": 5},
 ]
+OTHER_DECODER = {"head_channels": 12, "qk_norm": True, "attention_bias": "none", "rope_slowdown": 8.0}
 
 
 def going_on(model: NextScaleTransformer, parts: Iterable[Part]) -> list[Part]:
@@ -61,7 +63,7 @@ def expected_logits(model: NextScaleTransformer, context: list[Part], part: Imag
 
 
 @pytest.mark.parametrize("schedule", [SMALL, WIDE, SINGLE], ids=lambda s: s.name)
-@pytest.mark.parametrize("changes", READINGS, ids=str)
+@pytest.mark.parametrize("changes", [*READINGS, OTHER_DECODER], ids=str)
 @torch.no_grad()
 def test_cached_logits_are_those_of_the_full_pass(schedule: ScaleSchedule, changes: dict[str, Any]) -> None:
     """At every scale, after contexts of several lengths, with and without images, in one batch."""

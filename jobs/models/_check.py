@@ -1,0 +1,65 @@
+"""What can be known about a recipe's transformer before anything trains, from small files and headers."""
+
+from __future__ import annotations
+
+from nextscale.infra.errors import UserError
+from nextscale.jobs.models._errors import blaming
+from nextscale.jobs.models._own import own_folder, text_tokenizer_of
+from nextscale.jobs.models.load import (
+    MOST_PADDED,
+    NAME_A_BACKBONE,
+    load_text,
+    require_markers,
+    sized_config,
+)
+from nextscale.jobs.models.settings import Model
+from nextscale.jobs.recipe import Recipe
+from nextscale.model._hub import PIN, local_folder
+from nextscale.model.text import has_vocabulary, same_ids
+from nextscale.model.transformer._architectures import decoder_fields
+from nextscale.model.transformer.backbone import check_backbone
+from nextscale.model.transformer.checkpoint import INDEX_FILE, WEIGHTS_FILE
+
+
+def check_transformer(recipe: Recipe) -> None:
+    """Refuse a `model` that cannot be trained as the recipe says. Weights are not downloaded.
+
+    Raises:
+        UserError: the architecture is unsupported, the weights that are there do not fit it, the text
+            tokenizer is not the model's, or a stage needs markers that it lacks.
+    """
+    model = recipe.model
+    require_own_text(model)
+    text = load_text(model.text_tokenizer)
+    if any(stage.dialogue for stage in recipe.stages.values()):
+        require_markers(text, "model.text_tokenizer")
+    config = sized_config(model, text, codebook_size=1, codebook_width=1)  # no text weight depends on them
+    with blaming("model.pretrained", "Download the model again, or name another"):
+        if model.pretrained and not own_folder(model.pretrained):
+            folder = local_folder(model.pretrained, weights=False)
+            if any((folder / file).exists() for file in (WEIGHTS_FILE, INDEX_FILE)):
+                check_backbone(local_folder(model.pretrained), config, model.pretrained)
+
+
+def require_own_text(model: Model) -> None:
+    """Refuse a text tokenizer with other ids than those that the pretrained model was trained on.
+
+    Raises:
+        UserError: they differ, or the model is unsupported.
+    """
+    if model.pretrained is None:
+        return
+    with blaming("model.pretrained", NAME_A_BACKBONE):
+        rows = None if own_folder(model.pretrained) else decoder_fields(model.pretrained)["text_vocabulary"]
+        if model.text_tokenizer == model.pretrained:
+            return
+        given, own = load_text(model.text_tokenizer), text_tokenizer_of(model.pretrained)
+        if rows is None or has_vocabulary(local_folder(own, weights=False)):
+            fits = same_ids(given, load_text(own))
+        else:  # weights without their tokenizer
+            fits = rows <= given.size * MOST_PADDED
+    if not fits:
+        theirs, ours = (name.partition(PIN)[0] for name in (model.text_tokenizer, model.pretrained))
+        what = f"{theirs!r} has other ids than those that {ours!r} was trained on"
+        fix = f"Remove this setting, or use --set model.text_tokenizer={ours}"
+        raise UserError(what, "model.text_tokenizer", fix)
