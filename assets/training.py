@@ -105,6 +105,8 @@ def _coarse_loss_kept(output: Published) -> Verdict:
 
 def _no_rise(output: Published, most: int | None, start: str) -> Verdict:
     """Compare the coarse scales' loss of the last quarter with the first, or its `most` first steps."""
+    if not output.settings.stage.learning_rate:
+        return Verdict(True, "with a learning rate of 0, no weight has changed")
     table = output.table(METRICS)
     measured = (re.fullmatch(r"loss/scale_(\d+)", name) for name in table.column_names)
     names = [f"loss/scale_{scale}" for scale in sorted(int(found[1]) for found in measured if found)]

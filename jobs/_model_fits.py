@@ -25,6 +25,10 @@ def fit_checks(recipe: Recipe, jobs: Mapping[str, BaseModel], runs_here: bool) -
         from nextscale.jobs.tokenizer._check import check_tokenizer
 
         yield partial(check_tokenizer, recipe)
+    if any(key.startswith("training/") for key in jobs):
+        from nextscale.jobs.train._check import check_starts
+
+        yield partial(check_starts, recipe)
     for settings in jobs.values():
         if isinstance(settings, ReplaySettings):
             from nextscale.jobs.replay.run import read_prompts

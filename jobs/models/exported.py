@@ -17,7 +17,6 @@ from collections.abc import Collection, Iterable, Mapping
 from pathlib import Path
 from typing import Annotated, Self
 
-from huggingface_hub import snapshot_download
 from pydantic import Field, ValidationError, model_validator
 from safetensors.torch import load_file, save
 from torch import Tensor
@@ -30,14 +29,19 @@ from nextscale.infra.text import decode_text
 from nextscale.jobs.diffusion.settings import Refinement
 from nextscale.jobs.evaluate.settings import Sampling
 from nextscale.jobs.extract.settings import FrameLevel
+from nextscale.jobs.models._errors import blaming
+from nextscale.jobs.models._own import own_folder
 from nextscale.jobs.models.load import model_folder
-from nextscale.jobs.places import find_weights, is_own_path
+from nextscale.jobs.places import BUILTIN, find_weights, is_own_path
 from nextscale.jobs.words import fold, words
+from nextscale.model._hub import is_hub_name, local_folder
 
 SETTINGS = "generate.json"
 
 _FORMAT = 1
 """Not written while it is 1: release 0.1.1 refuses keys that it does not know."""
+
+_NAME_AN_EXPORT = "Use a folder that `nextscale export` wrote, its name on Hugging Face, or `builtin`"
 
 OWN_TEXT = "text"
 """The folder with the text tokenizer, if it was a local one."""
@@ -91,19 +95,15 @@ def find_exported(name: str) -> str:
         UserError: there is no such model.
     """
     folder = find_weights(f"{name}/{SETTINGS}").absolute().parent
-    if (folder / SETTINGS).is_file():
-        return str(folder)
-    if folder.exists():
+    if not folder.exists():
+        if "/" not in name or not is_hub_name(name):
+            raise UserError("there is no such folder", name, _NAME_AN_EXPORT)
+        with blaming(name, _NAME_AN_EXPORT):
+            folder = own_folder(name, weights=True) or local_folder(name, weights=False)
+    if not (folder / SETTINGS).is_file():
         fix = "Export or copy the model again"
         raise UserError(f"this folder has no {SETTINGS}: it is no exported model, or only a part", name, fix)
-    if "/" not in name:
-        fix = "Use a folder that `nextscale export` wrote, its name on Hugging Face, or `builtin`"
-        raise UserError("there is no such folder", name, fix)
-    try:
-        return snapshot_download(name, allow_patterns=["*.json", "*.safetensors", "*.txt"])
-    except (OSError, ValueError) as error:  # a name that cannot be one is a ValueError
-        fix = "Use a folder that `nextscale export` wrote, its name on Hugging Face, or `builtin`"
-        raise UserError(f"there is no exported model ({type(error).__name__})", name, fix) from error
+    return str(folder)
 
 
 def read_exported(folder: str) -> Exported:
@@ -126,9 +126,34 @@ def read_exported(folder: str) -> Exported:
 
 
 def exported_with(weights: str | None) -> Exported | None:
-    """The settings of the exported model that some weights are a part of; None if they are not."""
-    folder = find_weights(weights).absolute().parent if weights else None
-    return read_exported(str(folder)) if folder and (folder / SETTINGS).is_file() else None
+    """The settings of the exported model that a name means, whole or by its `transformer`; None if none.
+
+    Raises:
+        UserError: it is on Hugging Face, and cannot be had.
+    """
+    if not weights or not (find_weights(weights).exists() or is_hub_name(weights)):
+        return None
+    with blaming(weights, _NAME_AN_EXPORT):
+        name = _export_name(weights)
+        return read_exported(str(own_folder(name))) if name else None
+
+
+def _export_name(name: str) -> str | None:
+    """The name of the export that a name means, whole or by its `transformer`; None for any other model.
+
+    Raises:
+        UnavailableError: there is no such folder or repository.
+    """
+    path, at, revision = name.partition("@") if is_hub_name(name) else (name, "", "")
+    parent, _, part = path.rstrip("/").rpartition("/")
+    if name.startswith(BUILTIN):
+        return parent if part == "transformer" else None
+    if part == "transformer" and (not is_hub_name(name) or "/" in parent):
+        # Not `builtin`, which would be ours.
+        name = (
+            f"{parent}{at}{revision}" if is_hub_name(name) else str(Path(name).expanduser().absolute().parent)
+        )
+    return name if own_folder(name) else None
 
 
 def words_in(texts: Iterable[str]) -> list[str]:

@@ -7,22 +7,19 @@ from contextlib import contextmanager
 
 import torch
 from torch import Tensor, nn
-from torch.nn.functional import cosine_similarity
 
 from nextscale.infra.errors import UserError
 from nextscale.jobs.generate import Generator
 from nextscale.jobs.models.load import load_text, load_tokenizer, load_transformer, require_match
 from nextscale.jobs.reinforce.settings import ReinforceSettings
+from nextscale.jobs.train._base import MIN_LIKENESS as MIN_LIKENESS  # public here since 0.1.1
+from nextscale.jobs.train._base import Base, find_base
 from nextscale.jobs.train.loop import Task
 from nextscale.model.scales import nearest
 from nextscale.model.transformer.model import NextScaleTransformer
 
 Weights = dict[str, Tensor]
 """Those that learn, by name, on the CPU."""
-
-MIN_LIKENESS = 0.3
-"""A transformer's code embeddings start as its tokenizer's codebook. Their mean cosine stays far above this;
-with another codebook, it is about 0."""
 
 
 def start_policy(task: Task[ReinforceSettings]) -> NextScaleTransformer:
@@ -50,19 +47,21 @@ def start_generator(task: Task[ReinforceSettings]) -> Generator:
     model, where = start_policy(task), _start(task)
     tokenizer = load_tokenizer(task.inputs["tokenizer/decoder"][0])
     text = load_text(task.settings.model.text_tokenizer)
+    if base := _base(task):
+        base.require_tokenizers(task.settings.model, tokenizer.config, task.inputs["tokenizer/decoder"][0])
     require_match(where, model.config, text, tokenizer.config.codebook_size)
-    if task.settings.reinforcement.start_from:
-        ours, theirs = (rows - rows.mean(0) for rows in (tokenizer.codebook(), model.visual.codebook.weight))
-        if ours.shape != theirs.shape or cosine_similarity(ours, theirs).mean() < MIN_LIKENESS:
-            fix = "Let the tokenizer's stages start from the same exported model"
-            raise UserError("the model was trained with another image tokenizer", where, fix)
     schedules = task.settings.level.schedules()
     return Generator(model, tokenizer, text, schedules, nearest(schedules, 1, 1), where)
 
 
+def _base(task: Task[ReinforceSettings]) -> Base | None:
+    name = task.settings.reinforcement.start_from
+    return find_base("reinforcement.start_from", name) if name else None
+
+
 def _start(task: Task[ReinforceSettings]) -> str:
     stages = (folders[0] for name, folders in task.inputs.items() if name.startswith("training/"))
-    return task.settings.reinforcement.start_from or next(stages)
+    return base.transformer if (base := _base(task)) else next(stages)
 
 
 def trained(model: nn.Module) -> dict[str, Tensor]:

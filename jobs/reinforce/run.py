@@ -44,6 +44,7 @@ from nextscale.jobs.train.publish import REWARD, Row, commit_training, finish_tr
 from nextscale.jobs.train.run import how_to_compute
 from nextscale.jobs.train.world import Ending, SharedError, World
 from nextscale.jobs.vlm.settings import SPEED_ONLY
+from nextscale.model._hub import PIN
 from nextscale.model.grpo import Objective, PolicyLoss, combined_advantages, policy_loss
 from nextscale.model.transformer.adapter import adapted
 from nextscale.model.transformer.layout import scale_weights
@@ -71,7 +72,7 @@ def run(spec: JobSpec[ReinforceSettings], report: Reporter) -> Manifest:
         settings = as_compared(spec.settings, {"reinforcement": HOW_IT_RUNS | SCHEDULE, "vlm": SPEED_ONLY})
         task, actors = sharing_task(spec, settings), section.rollout_actors
         run_loop(reinforce, task, section.workers, spec.resources, spec.output, report, spare_gpus=actors)
-    figures = {"text_tokenizer": spec.settings.model.text_tokenizer, INPUTS: inputs}
+    figures = {"text_tokenizer": spec.settings.model.text_tokenizer.partition(PIN)[0], INPUTS: inputs}
     return commit_training(spec, report, "Rewards", "mean over the pictures of a step", **figures)
 
 

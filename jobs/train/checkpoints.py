@@ -42,6 +42,7 @@ from nextscale.jobs.train._checkpoint_files import (
     read_receipt,
     receipt_name,
 )
+from nextscale.jobs.train._merged import as_merged
 from nextscale.jobs.train.publish import METRICS, to_rows
 from nextscale.jobs.train.world import ALONE, SharedError, World
 from nextscale.model.transformer.config import TransformerConfig
@@ -270,7 +271,11 @@ def finished_steps(run: str) -> list[int]:
 
 
 def read_checkpoint(
-    run: str, step: int, world: World = ALONE, config: TransformerConfig | None = None
+    run: str,
+    step: int,
+    world: World = ALONE,
+    config: TransformerConfig | None = None,
+    start: Mapping[str, Tensor] | None = None,
 ) -> Saved:
     """The checkpoint that a run kept of a step; all processes of `world` read it together.
 
@@ -282,6 +287,8 @@ def read_checkpoint(
         world: this process and its peers.
         config: of the transformer. Only needed for an unfinished training of release 0.1.0, whose
             checkpoints do not name their tensors.
+        start: the weights that the run started from. Only needed for an unfinished training with LoRA,
+            whose factors are merged into them.
 
     Raises:
         UserError: there is none, it is damaged, or a newer release wrote it.
@@ -294,7 +301,7 @@ def read_checkpoint(
     saved = _open(place, world, config)
     if saved is None:
         raise UserError("the checkpoint is damaged", place.folder, "Choose that of another step")
-    return saved
+    return replace(saved, tensors=as_merged(saved.tensors, run, start))
 
 
 def _find_step(run: str, step: int) -> _Place | None:
@@ -323,14 +330,18 @@ def _same_so_far(run: str, step: int | None = None) -> Iterator[_Place]:
 
 
 def read_checkpoints(
-    run: str, steps: Sequence[int], world: World = ALONE, config: TransformerConfig | None = None
+    run: str,
+    steps: Sequence[int],
+    world: World = ALONE,
+    config: TransformerConfig | None = None,
+    start: Mapping[str, Tensor] | None = None,
 ) -> Saved:
     """The checkpoint that a run kept of a step, or of several steps, their mean weights without moments.
 
     Raises:
         UserError: one is missing or damaged.
     """
-    found = [read_checkpoint(run, step, world, config) for step in steps]
+    found = [read_checkpoint(run, step, world, config, start) for step in steps]
     return found[0] if len(found) == 1 else Saved(found[-1].metrics, _Mean([one.tensors for one in found]))
 
 

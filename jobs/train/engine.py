@@ -22,6 +22,7 @@ from torch.nn import functional
 
 from nextscale.jobs.train.loop import is_sound
 from nextscale.jobs.train.world import World
+from nextscale.model.transformer._lora import merged
 from nextscale.model.transformer.checkpoint import save_model
 from nextscale.model.transformer.decoder import DecoderLayer
 from nextscale.model.transformer.experts import Experts
@@ -73,7 +74,7 @@ class Engine(Protocol):
         ...
 
     def save_model(self, folder: str) -> None:
-        """Gather the fp32 weights and let rank 0 write them, so that the next stage starts from them."""
+        """Gather the fp32 weights and let rank 0 write them, merged with any LoRA, for the next stage."""
         ...
 
 
@@ -327,7 +328,7 @@ class _ZeroEngine:
             if self._world.rank == 0:
                 weights[name] = weight.cpu()
         if self._world.rank == 0:
-            save_model(weights, self._model.config, Path(folder))
+            save_model(merged(weights, self._model.lora_scale), self._model.config, Path(folder))
 
 
 @contextmanager

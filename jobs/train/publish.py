@@ -65,10 +65,18 @@ def publish_folder(output: Output, folder: str) -> list[FileEntry]:
 
 
 def finish_training(
-    output: Output, folder: str, rows: Sequence[Row], counts: Counts, figures: dict[str, Any]
+    output: Output,
+    folder: str,
+    rows: Sequence[Row],
+    counts: Counts,
+    figures: dict[str, Any],
+    others: Sequence[FileEntry] = (),
 ) -> None:
-    """Publish the model in a local folder and the measurements, then the receipt that marks them complete."""
-    files = (*publish_folder(output, folder), output.publish_table(METRICS, to_table(rows)))
+    """Publish the model in a local folder and the measurements, then the receipt that marks them complete.
+
+    The receipt also lists `others`, which are published already.
+    """
+    files = (*publish_folder(output, folder), output.publish_table(METRICS, to_table(rows)), *others)
     output.finish_unit(Receipt(unit=UNIT, files=files, counts=counts, metadata=figures))
 
 

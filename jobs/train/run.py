@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import zlib
 from collections.abc import Generator, Iterator, Sequence
 from dataclasses import replace
 from functools import partial
 
 import torch
+from safetensors.torch import save
 from torch import Tensor
 
 from nextscale.infra import storage
@@ -20,6 +22,7 @@ from nextscale.jobs.pack.records import FAMILIES
 from nextscale.jobs.places import as_compared
 from nextscale.jobs.readers import PackReader
 from nextscale.jobs.tensors import computing_on
+from nextscale.jobs.train._merged import FACTORS
 from nextscale.jobs.train.checkpoints import KEPT
 from nextscale.jobs.train.engine import original_linear, start_engine
 from nextscale.jobs.train.harness import run_loop
@@ -43,7 +46,9 @@ from nextscale.jobs.train.publish import (
 )
 from nextscale.jobs.train.settings import HOW_IT_RUNS, IN_PACKS, SCHEDULE, Stage, TrainSettings
 from nextscale.jobs.train.start import continues_first_release, first_checkpoint, start_model
-from nextscale.jobs.train.world import Ending, World
+from nextscale.jobs.train.world import Ending, SharedError, World
+from nextscale.model._hub import PIN
+from nextscale.model.transformer._lora import SCALE, is_lora
 from nextscale.model.transformer.experts import load_figures
 from nextscale.model.transformer.layout import IGNORED
 from nextscale.model.transformer.loss import LossReport
@@ -86,9 +91,9 @@ def run(spec: JobSpec[TrainSettings], report: Reporter) -> Manifest:
         f"Loss of stage {name}",
         "nats per token",
         tokens_seen=int(sum(tokens.to_pylist())),
-        text_tokenizer=model.text_tokenizer,
+        text_tokenizer=model.text_tokenizer.partition(PIN)[0],
         preset=model.preset,
-        pretrained=model.pretrained,
+        pretrained=model.pretrained and model.pretrained.partition(PIN)[0],
         **{INPUTS: input_hashes(spec.inputs)},
     )
 
@@ -97,11 +102,15 @@ def train(world: World, task: Task[TrainSettings]) -> Ending:
     """Train a stage from its newest checkpoint to its end; rank 0 publishes the model and a receipt.
 
     Returns:
-        An error on every rank if the loss is no longer finite.
+        An error on every rank if the model to start from does not fit, or the loss is no longer finite.
     """
     stage = task.settings.stage
     with original_linear(), computing_on(stage.threads):
-        return train_to_end(world, _Trainer(world, task), stage.steps, stage.checkpoint_every)
+        try:
+            trainer = _Trainer(world, task)
+        except SharedError as error:  # no restart would help
+            return error
+        return train_to_end(world, trainer, stage.steps, stage.checkpoint_every)
 
 
 def how_to_compute(device: torch.device) -> tuple[torch.dtype, int | None]:
@@ -117,6 +126,11 @@ class _Trainer:
         self._world, self._task, self._stage = world, task, stage
         first = first_checkpoint(task, world)
         self.model = start_model(task, first, world)
+        parameters = sum(p.numel() for p in self.model.parameters())
+        if lora := stage.lora:
+            # With the same factors at their start, successive stages would learn in the same subspace.
+            seed = zlib.crc32(f"{task.seed}/{task.settings.stage_name}".encode())
+            self.model.add_lora(lora.rank, lora.alpha or lora.rank, lora.targets, seed)
         self.model.model.set_compilation(world.device.type == "cuda")
         moments = {f"{name}/exp_avg" for name, p in self.model.named_parameters() if p.requires_grad}
         self._first = first if first and moments <= first.tensors.keys() else None
@@ -127,12 +141,14 @@ class _Trainer:
         config, dropout, reweight = self.model.config, stage.caption_dropout, stage.scale_reweight
         self._loader = PackLoader(reader, task.seed, config, dropout, reweight, multiple)
         self._sizes = {  # counted before the engine shards the parameters
-            "parameters": sum(p.numel() for p in self.model.parameters()),
+            "parameters": parameters,
             "trained_parameters": sum(p.numel() for p in self.model.parameters() if p.requires_grad),
         }
         alone = world.size == 1 and world.device.type == "cpu"
         zero_stage = None if alone else stage.zero_stage
-        new_rate = (stage.new_learning_rate or stage.learning_rate) / stage.learning_rate
+        new_rate = 1.0
+        if stage.learning_rate and stage.new_learning_rate is not None:
+            new_rate = stage.new_learning_rate / stage.learning_rate
         self._engine = start_engine(
             self.model,
             world,
@@ -177,7 +193,9 @@ class _Trainer:
         packed = [batch.packed for batch in data]
         weights = torch.stack([batch.weights_T.sum(dtype=torch.float64) for batch in packed]).sum()
         total_weight = float(self._world.sum(weights))
-        reports, norm = self._engine.update(packed, total_weight, rate, most_norm)
+        # No gradient is small enough at a rate of 0: even that update would turn -0 into 0.
+        limit = most_norm if stage.learning_rate else -1.0
+        reports, norm = self._engine.update(packed, total_weight, rate, limit)
         row = {"step": step + 1, "weight": total_weight, "learning_rate": rate, "gradient_norm": norm}
         row |= self._losses(data, reports) | self._loads(reports)
         if self._held_out and is_saved(step, stage.steps, stage.checkpoint_every, self.checkpoints):
@@ -224,8 +242,10 @@ class _Trainer:
         return found
 
     def tensors(self) -> Iterator[tuple[str, Tensor]]:
-        """Weights and moments."""
-        return self._engine.tensors()
+        """The weights that learn and their moments, and the scale of a LoRA."""
+        yield from self._engine.tensors()
+        if self._stage.lora:
+            yield SCALE, torch.tensor(self.model.lora_scale)
 
     def diverged(self, step: int, what: str) -> UserError:
         """The error for a training that no longer learns; it names the packs of the step."""
@@ -247,11 +267,13 @@ class _Trainer:
         packs = self._order.packs
         seen = min(packs, self._stage.steps * self._stage.packs_per_step)
         rejected = {"not_reached": packs - seen} if seen < packs else {}
+        factors = {n: t.detach().cpu() for n, t in self.tensors() if is_lora(n)} if self._stage.lora else {}
         with storage.temporary_folder(self._task.output) as folder:
             self._engine.save_model(folder)
             if self._world.rank == 0:
-                counts = Counts(total=packs, kept=seen, rejected=rejected)
-                finish_training(Output(self._task.output), folder, rows, counts, self._sizes)
+                output, counts = Output(self._task.output), Counts(total=packs, kept=seen, rejected=rejected)
+                others = [output.publish(FACTORS, save(factors))] if factors else []
+                finish_training(output, folder, rows, counts, self._sizes, others)
         self._world.barrier()
 
 

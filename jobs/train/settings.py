@@ -9,7 +9,7 @@ from typing import Annotated, Literal, Self, get_args
 from pydantic import ConfigDict, Field, model_validator
 
 from nextscale.infra.document import Family
-from nextscale.infra.section import Section, Weights
+from nextscale.infra.section import Section, Weights, is_none
 from nextscale.jobs.models.settings import Model
 from nextscale.jobs.pack.settings import Packing, Portion
 
@@ -18,6 +18,18 @@ class Change(Section):
     """What is different from some step of a stage on."""
 
     learning_rate: float = Field(gt=0)
+
+
+class Lora(Section):
+    """Low-rank adaptation (arXiv 2106.09685) of the decoder's layers, whose own weights are frozen."""
+
+    rank: int = Field(default=16, ge=1, le=1024)
+    alpha: float | None = Field(default=None, gt=0)
+    """The update is scaled by alpha / rank. Null: the rank."""
+    targets: list[Literal["attention", "feed_forward"]] = Field(
+        default=["attention", "feed_forward"], min_length=1
+    )
+    """The layers whose projections are adapted. Experts never are."""
 
 
 class Stage(Section):
@@ -44,6 +56,9 @@ class Stage(Section):
     `pretrain_256@4000+4500+5000`; or a model of ours, as a folder or by its name on Hugging Face."""
     trainable: Literal["new", "all"] = "all"
     """`new`: only the weights added for images (connector, embeddings, output rows); the alignment stage."""
+    lora: Lora | None = Field(default=None, exclude_if=is_none)
+    """Train a LoRA, such as `{rank: 16}`, instead of the weights. Those added for images learn beside it with
+    `trainable: new`, or if they were never trained. The stage publishes the merged model."""
     steps: int = Field(default=0, ge=0)
     """How long to train; 0 if `tokens` or `epochs` say so."""
     tokens: float | None = Field(default=None, gt=0)
@@ -64,8 +79,9 @@ class Stage(Section):
     offload_optimizer: bool = False
     """Keep fp32 weights and moments in the CPU's memory and update them there, with `threads`: 12 bytes per
     weight less on the GPUs, over all workers, but slower steps."""
-    learning_rate: float = Field(gt=0)
-    new_learning_rate: float | None = Field(default=None, gt=0)
+    learning_rate: float = Field(ge=0)
+    """With 0, the stage measures its losses and changes no weight."""
+    new_learning_rate: float | None = Field(default=None, ge=0)
     """Of the weights added for images, if they should learn faster than those of a published language model.
     It rises and falls with `learning_rate`."""
     warmup_steps: int = Field(default=20, ge=0)
@@ -116,6 +132,12 @@ class Stage(Section):
             raise ValueError("a stage needs one of steps, tokens and epochs")
         if self.min_workers is not None and self.min_workers > self.workers:
             raise ValueError(f"min_workers is above workers: {self.min_workers} and {self.workers}")
+        return self
+
+    @model_validator(mode="after")
+    def _changes_have_a_rate(self) -> Self:
+        if self.changes and not self.learning_rate:
+            raise ValueError("changes need a learning_rate above 0")
         return self
 
     def on(self, packs: int, tokens: int) -> Self:

@@ -6,6 +6,7 @@ import atexit
 import shutil
 from collections.abc import Callable, Sequence
 from dataclasses import replace
+from functools import partial
 from tempfile import mkdtemp
 from typing import Any
 
@@ -24,18 +25,20 @@ from nextscale.jobs.models.load import (
     load_transformer,
     model_folder,
     new_transformer,
-    require_match,
     tokenizer_config,
     with_experts_of,
 )
+from nextscale.jobs.models.settings import Model
 from nextscale.jobs.models.stored import StoredTensors
 from nextscale.jobs.readers import PackReader
 from nextscale.jobs.schemas import OLDEST_FORMAT
+from nextscale.jobs.train._base import Base, base_of
 from nextscale.jobs.train._checkpoint_files import PT_MARKER, files_by_step
+from nextscale.jobs.train._merged import FACTORS
 from nextscale.jobs.train.checkpoints import Saved, read_checkpoints
 from nextscale.jobs.train.loop import Task, task_of
 from nextscale.jobs.train.publish import publish_folder
-from nextscale.jobs.train.settings import TrainSettings
+from nextscale.jobs.train.settings import Stage, TrainSettings
 from nextscale.jobs.train.world import ALONE, World
 from nextscale.model.text import without_added_markers
 from nextscale.model.transformer.config import TransformerConfig
@@ -60,6 +63,8 @@ def first_checkpoint(task: Task[TrainSettings], world: World = ALONE) -> Saved |
 def start_model(task: Task[TrainSettings], first: Saved | None, world: World = ALONE) -> NextScaleTransformer:
     """The model that the recipe says to start from: of the stage before, or another, or a new one.
 
+    Weights that the stage does not train are frozen. It has no LoRA yet.
+
     Args:
         task: the stage.
         first: its `first_checkpoint`, which all processes of `world` read together.
@@ -68,45 +73,78 @@ def start_model(task: Task[TrainSettings], first: Saved | None, world: World = A
     Raises:
         UserError: there is no such model, or it does not match the tokenizers or the experts.
     """
-    stage, own = task.settings.stage, task.settings.model
-    previous = next((name for name in task.inputs if name.startswith("training/")), None)
-    if previous is None and stage.start_from is None:
-        tokenizer = load_tokenizer(task.inputs["tokenizer/joint"][0])
-        text = load_text(own.text_tokenizer)
-        if continues_first_release(task):  # the size of the vocabulary decides every random weight
-            text = without_added_markers(text)
-        with torch.random.fork_rng(devices=[]):
-            torch.manual_seed(task.seed)
-            model = new_transformer(own, tokenizer, text)
-    else:
-        name = task.inputs[previous][0] if previous else str(stage.start_from)
-        model = load_transformer(name) if find_manifest(name) is None else _read_together(name, world)
-        if previous is None:
-            codes = tokenizer_config(task.inputs["tokenizer/joint"][0]).codebook_size
-            require_match(name, model.config, load_text(own.text_tokenizer), codes)
-        elif first is not None:
+    name, stage, own = task.settings.stage_name, task.settings.stage, task.settings.model
+    previous = next((folders[0] for key, folders in task.inputs.items() if key.startswith("training/")), None)
+    base = None if previous else _fitting_base(task, world)
+    if source := base.transformer if base else previous:
+        model = load_transformer(source) if find_manifest(source) is None else _read_together(source, world)
+        if first is not None:
             overwrite(model, first, world)
-    if model.config.prefix_rank:
-        what = "the model to start from draws its first scales with an adapter, which stages cannot train"
-        fix = "Start from the model that was reinforced"
-        raise UserError(what, f"stages.{task.settings.stage_name}.start_from", fix)
+    else:
+        model = _new_model(task)
+    world.on_first(lambda: _require_trainable(name, stage, own, model.config))
     if stage.dialogue and model.config.text_vocabulary < load_text(own.text_tokenizer).size:
         what = "the model to start from has the vocabulary of release 0.1.0, without markers for dialogues"
         fix = "Set it to false, or train the model again from new tokens"
-        raise UserError(what, f"stages.{task.settings.stage_name}.dialogue", fix)
+        raise UserError(what, f"stages.{name}.dialogue", fix)
     model = with_experts_of(own, model, task.seed)
     # Packs were filled by the recipe's layout, whatever the model to start from was trained on.
     config = replace(model.config, context_mode=own.context_mode, read_again=own.read_again)
     if config != model.config and world.rank == 0:
         was = f"context_mode: {model.config.context_mode}, read_again: {str(model.config.read_again).lower()}"
         world.log(f"the model to start from has `{was}`; it has to learn to read pictures as the recipe says")
-    model.config = replace(config, dialogue=stage.dialogue)
-    if stage.trainable == "new":
+    if world.rank == 0 and (warning := _dialogue_warning(name, stage, config.dialogue)):
+        world.log(warning)
+    model.config = replace(config, dialogue=stage.dialogue if stage.learning_rate else config.dialogue)
+    if stage.trainable == "new" or stage.lora:
         model.requires_grad_(False)
         for parameter in model.new_parameters().values():
-            parameter.requires_grad_(True)
+            parameter.requires_grad_(stage.trainable == "new" or source is None)
     model.model.set_checkpointing(stage.gradient_checkpointing)
     return model.train()
+
+
+def _fitting_base(task: Task[TrainSettings], world: World) -> Base | None:
+    """The model from outside the recipe that a stage starts from, if any. One process checks it for all."""
+    settings, tokenizer = task.settings, task.inputs["tokenizer/joint"][0]
+    find = partial(base_of, settings.stage_name, settings.stage.start_from, settings.model)
+
+    def check() -> None:
+        if base := find():
+            base.require_tokenizers(settings.model, tokenizer_config(tokenizer), tokenizer)
+            base.require_inputs(settings.model)
+
+    world.on_first(check)
+    return find()  # each machine has its own cache
+
+
+def _new_model(task: Task[TrainSettings]) -> NextScaleTransformer:
+    """Random weights, or those of a language model, with new weights for images."""
+    tokenizer = load_tokenizer(task.inputs["tokenizer/joint"][0])
+    text = load_text(task.settings.model.text_tokenizer)
+    if continues_first_release(task):  # the size of the vocabulary decides every random weight
+        text = without_added_markers(text)
+    with torch.random.fork_rng(devices=[]):
+        torch.manual_seed(task.seed)
+        return new_transformer(task.settings.model, tokenizer, text)
+
+
+def _require_trainable(name: str, stage: Stage, model: Model, start: TransformerConfig | None) -> None:
+    """Refuse what experts do not go with; `start` is of the model to start from, if that is known."""
+    has_experts = bool(start and start.experts)
+    if stage.lora and "attention" not in stage.lora.targets and (model.experts or has_experts):
+        raise UserError("LoRA does not apply to experts", f"stages.{name}.lora.targets", "Add attention")
+    if start and start.prefix_rank and model.experts and not has_experts:
+        what = "a model that was reinforced cannot get experts"
+        raise UserError(what, "model.experts", "Set it to null, or start from the model before that")
+
+
+def _dialogue_warning(name: str, stage: Stage, had_dialogue: bool) -> str | None:
+    """What to say if a stage makes a model forget its dialogue format only because that is the default."""
+    if not had_dialogue or stage.dialogue or "dialogue" in stage.model_fields_set or not stage.learning_rate:
+        return None
+    what = "the model to start from was trained on dialogues, but will get its prompts without their markers"
+    return f"stages.{name}.dialogue: {what}. Set it to true, or to false if you mean that"
 
 
 def continues_first_release(task: Task[TrainSettings]) -> bool:
@@ -149,7 +187,7 @@ def _look(output: str) -> tuple[list[FileEntry], TransformerConfig, StoredTensor
     """What all processes have to know of a model: the files with its weights, configuration, tensors."""
     with model_folder(output, ".json") as folder:
         config = TransformerConfig.load(folder)
-    files = [file for file in read_manifest(output).files if file.path.endswith(".safetensors")]
+    files = [f for f in read_manifest(output).files if f.path.endswith(".safetensors") and f.path != FACTORS]
     return files, config, StoredTensors([storage.join(output, file.path) for file in files])
 
 
@@ -190,7 +228,7 @@ def export(
     if find_manifest(folder) is not None:
         return folder
     model = start(spec)
-    overwrite(model, read_checkpoints(spec.output, steps, config=model.config))
+    overwrite(model, read_checkpoints(spec.output, steps, config=model.config, start=model.state_dict()))
     try:
         return _publish_model(model, spec, folder)
     except (OSError, UserError):  # the home is read-only, or full

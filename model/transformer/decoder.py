@@ -10,7 +10,7 @@ a head, K active experts, A choices for each.
 from __future__ import annotations
 
 from collections.abc import Callable
-from functools import cached_property
+from functools import cached_property, partial
 from typing import Any
 
 import torch
@@ -18,7 +18,7 @@ from torch import Tensor, nn
 from torch.nn.functional import silu
 from torch.utils.checkpoint import checkpoint
 
-from nextscale.model.transformer.adapter import AdaptedLinear
+from nextscale.model.transformer.adapter import AdaptedLinear, _checkpoint_contexts
 from nextscale.model.transformer.attention import Attend
 from nextscale.model.transformer.config import TransformerConfig
 from nextscale.model.transformer.experts import Experts
@@ -148,8 +148,9 @@ class Decoder(nn.Module):
         """
         for layer in self.layers:
             if self.checkpointing and torch.is_grad_enabled():
+                contexts = partial(_checkpoint_contexts, layer)
                 x_TE, routing_TKA = checkpoint(
-                    layer, x_TE, rotation, attend, self.pieces, use_reentrant=False
+                    layer, x_TE, rotation, attend, self.pieces, use_reentrant=False, context_fn=contexts
                 )
             else:
                 x_TE, routing_TKA = layer(x_TE, rotation, attend, self.pieces)

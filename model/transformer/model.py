@@ -6,7 +6,7 @@ C width of a code's row, E hidden width, L layers, X experts.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from contextlib import nullcontext
 from dataclasses import replace
 from pathlib import Path
@@ -15,7 +15,8 @@ from typing import Any, Self
 import torch
 from torch import Tensor, nn
 
-from nextscale.model.transformer.adapter import AdaptedLinear, adapter_parameters
+from nextscale.model.transformer._lora import add_factors, merged
+from nextscale.model.transformer.adapter import AdaptedLinear, adapted, adapter_parameters
 from nextscale.model.transformer.attention import pack_attention
 from nextscale.model.transformer.checkpoint import MAX_FILE_BYTES, load_weights, save_model
 from nextscale.model.transformer.config import TransformerConfig
@@ -36,6 +37,9 @@ class NextScaleTransformer(nn.Module):
 
     The output head is `lm_head` (text) followed by `visual_head` (codes, `<boi>`, `<eoi>`).
     """
+
+    lora_scale = 0.0
+    """Alpha / rank, after `add_lora`."""
 
     def __init__(self, config: TransformerConfig, text_device: str | None = None) -> None:
         """`text_device="meta"` leaves text weights unallocated, for when they are loaded from a file."""
@@ -75,7 +79,7 @@ class NextScaleTransformer(nn.Module):
         process has which packs. Its value stays the cross-entropy, as that of a dense model.
         """
         routings: list[Tensor] = []
-        hidden_TE = self.hidden(batch, routings.append)
+        hidden_TE = self._as_generated(batch, routings.append)
         supervised = (batch.targets_T != IGNORED).nonzero().squeeze(1)
         report = weighted_loss(
             hidden_TE[supervised],
@@ -88,6 +92,22 @@ class NextScaleTransformer(nn.Module):
         uneven, loads_LX = balance(torch.stack(routings), batch.document_T != PADDING)
         pull = BALANCE_WEIGHT * report.weight_sum * (uneven - uneven.detach())
         return replace(report, loss_sum=report.loss_sum + pull, loads_LX=loads_LX)
+
+    def _as_generated(self, batch: PackedBatch, note: Callable[[Tensor], None]) -> Tensor:
+        """The hidden states [T, E] from which generation predicts each position's target.
+
+        The adapter of the first scales also reads all that comes before them, and nothing else sees what it
+        computes. So a model that has one needs two passes.
+        """
+        if not self.config.prefix_rank:
+            return self.hidden(batch, note)
+        inputs = self.embed(batch), rotations(batch.positions_T3, self.config), pack_attention(batch)
+        with adapted(self, on=False):
+            plain_TE: Tensor = self.model(*inputs, note)
+        with adapted(self):
+            adapted_TE: Tensor = self.model(*inputs)
+        is_prefix_T = (batch.scale_T > 0) & (batch.scale_T <= self.config.prefix_scales)
+        return adapted_TE.where(is_prefix_T[:, None], plain_TE)
 
     def hidden(self, batch: PackedBatch, note: Callable[[Tensor], None] | None = None) -> Tensor:
         """Last hidden states of a pack: [T, E]. `note` gets the probabilities of each router."""
@@ -138,6 +158,19 @@ class NextScaleTransformer(nn.Module):
         """The parameters added for images, which the alignment stage trains."""
         return {name: p for name, p in self.named_parameters() if name.startswith("visual")}
 
+    def add_lora(self, rank: int, alpha: float, targets: Collection[str], seed: int) -> None:
+        """Add LoRA's factors to the layers of `attention` or `feed_forward`. Saving merges them.
+
+        They change nothing at first. Other weights go on learning unless the caller freezes them.
+
+        Raises:
+            ValueError: it has them already, or the targets are only experts.
+        """
+        if self.lora_scale:
+            raise ValueError("the model has a LoRA already")
+        add_factors(self, rank, alpha / rank, targets, seed)
+        self.lora_scale = alpha / rank
+
     def with_adapter(self, scales: int, rank: int, seed: int) -> Self:
         """This model with a new adapter for the first scales, which alone learns. Other weights are shared.
 
@@ -182,7 +215,8 @@ class NextScaleTransformer(nn.Module):
 
     def save_pretrained(self, folder: Path | str, max_file_bytes: int = MAX_FILE_BYTES) -> None:
         """Write `model.safetensors`, split if larger than `max_file_bytes`, and then `config.json`."""
-        save_model(dict(self.named_parameters()), self.config, Path(folder), max_file_bytes)
+        weights = merged(dict(self.named_parameters()), self.lora_scale)
+        save_model(weights, self.config, Path(folder), max_file_bytes)
 
     @classmethod
     def from_pretrained(cls, folder: Path | str) -> Self:

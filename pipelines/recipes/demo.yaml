@@ -158,6 +158,7 @@ model:
 stages:
   alignment:            # trains only the new weights for pictures: connector, embeddings, output rows
     start_from: builtin/transformer
+    dialogue: false     # as in pretraining; `sft` returns to the dialogues that this model knows
     level: small
     trainable: new
     steps: 20

@@ -22,10 +22,13 @@ from nextscale.infra.manifest import FileEntry, Manifest, Output
 from nextscale.jobs.models.settings import Model
 from nextscale.jobs.pack.settings import Packing
 from nextscale.jobs.schemas import PACKS_SCHEMA, DocumentTokens, SegmentTokens, to_row, with_metadata
+from nextscale.jobs.train.publish import publish_folder
 from nextscale.jobs.train.settings import Stage, TrainSettings
 from nextscale.model.scales import ScaleSchedule, square
 from nextscale.model.text import load_text_tokenizer
 from nextscale.model.tokenizer import ImageTokenizer, TokenizerConfig
+from nextscale.model.transformer.config import TransformerConfig
+from nextscale.model.transformer.model import NextScaleTransformer
 
 SCHEDULES = [square([1, 2, 3], 16), ScaleSchedule("wide", ((1, 1), (1, 2), (2, 3)), 16)]
 """Packs contain one shape or both, so processes that share a step see different ones."""
@@ -71,6 +74,21 @@ def write_packs(folder: Path, files: list[int], held_out: int = 0) -> str:
         first += count
     entries.append(output.publish_table("data/catalogue.parquet", pa.table({"x": [1]})))
     _commit(output, "packs/first", entries)
+    return output.uri
+
+
+def publish_small_model(folder: Path, **changes: Any) -> str:
+    """A finished training of a transformer that trains quickly on the packs. Some weights are -0."""
+    sizes = {"hidden": 32, "layers": 2, "heads": 2, "kv_heads": 1, "intermediate": 48, "codebook_width": 8}
+    vocabularies = {"text_vocabulary": load_text_tokenizer().size, "codebook_size": CODES, "end_id": 0}
+    torch.manual_seed(0)
+    model = NextScaleTransformer(TransformerConfig(**sizes, **vocabularies, **changes))
+    for parameter in model.parameters():
+        parameter.data += 0.02 * torch.randn_like(parameter)
+        parameter.data.view(-1)[:8] = -0.0
+    model.save_pretrained(folder / "saved")
+    output = Output(str(folder))
+    _commit(output, "training/before", publish_folder(output, str(folder / "saved")))
     return output.uri
 
 

@@ -183,13 +183,13 @@ def test_the_model_of_a_checkpoint_is_that_of_a_shorter_training(make_spec: Any,
 
 
 def test_what_cannot_be_started_from_is_one_line(make_spec: Any, tmp_path: Path) -> None:
-    with pytest.raises(UserError, match=r"^pretrain_265: there is no such model .*Give a folder"):
-        weights(make_spec, "pretrain_265")
+    with pytest.raises(UserError, match=r"^stages\.first\.start_from: \./nothing: no such folder"):
+        weights(make_spec, "./nothing")
     other = TransformerConfig.preset(
-        "tiny", text_vocabulary=99, codebook_size=64, codebook_width=40, end_id=0
+        "tiny", text_vocabulary=1026, codebook_size=99, codebook_width=40, end_id=0
     )
     NextScaleTransformer(other).save_pretrained(tmp_path / "other")
-    with pytest.raises(UserError, match=r"other: a model with 99 text ids and 64 codes does not match"):
+    with pytest.raises(UserError, match=r"other was trained with another image tokenizer"):
         weights(make_spec, str(tmp_path / "other"))
 
 

@@ -7,6 +7,7 @@ both heads, on which the fused loss works, the embeddings beside them and the fe
 from __future__ import annotations
 
 import json
+import re
 import subprocess
 import sys
 from dataclasses import dataclass
@@ -47,6 +48,7 @@ CASES: dict[str, tuple[bool, dict[str, Any]]] = {
     "all": (False, {}),
     "new": (False, {"trainable": "new"}),
     "tied": (True, {"gradient_checkpointing": True}),
+    "lora": (False, {"lora": {"rank": 64}, "trainable": "new", "gradient_checkpointing": True}),
     "experts": (False, {"packs_per_step": 3, "model": Model(preset="tiny", experts=4, active_experts=2)}),
 }
 """Whether text rows are tied, and the stage's settings. With 3 packs in a step, a process has a spare one."""
@@ -168,7 +170,8 @@ def test_two_processes_learn_what_one_does(case: str, stages: Stages, tmp_path: 
     before, expected, found = weights_before(two), weights_after(one), weights_after(two)
     assert max(largest(expected[name], found[name]) for name in before) < TOLERANCE
     # A negative control: each parameter that learns went much farther than that.
-    learning = [name for name in before if case != "new" or name.startswith("visual")]
+    learns = {"new": r"visual.*", "lora": r"visual.*|.*_proj\.weight"}.get(case, ".*")
+    learning = [name for name in before if re.fullmatch(learns, name)]
     assert min(largest(before[name], found[name]) for name in learning) > 50 * TOLERANCE
     assert all(torch.equal(before[name], found[name]) for name in before.keys() - set(learning))
 
@@ -178,8 +181,10 @@ def test_each_process_holds_its_half_of_what_is_large(case: str, stages: Stages)
     """A negative control: whole parameters would learn the same, and show nothing."""
     large = {name for name, p in weights_before(stages.cases[case]).items() if p.numel() > WHOLE}
     assert {"model.embed_tokens.weight", "visual_head.weight", "visual.codebook.weight"} <= large
+    wide = ("gate_proj.lora_B", "up_proj.lora_B", "down_proj.lora_A") if case == "lora" else ()
+    factors = {f"model.layers.{layer}.mlp.{name}" for layer in range(2) for name in wide}
     for notes in stages.notes:
-        assert notes[list(CASES).index(case)]["shares"] == dict.fromkeys(large, 0.5)
+        assert notes[list(CASES).index(case)]["shares"] == dict.fromkeys(large | factors, 0.5)
 
 
 def test_a_killed_run_goes_on_from_what_all_processes_can_read_to_the_same_bytes(stages: Stages) -> None:

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 import torch
-from documents import SMALL, WIDE, image, make_model, text
+from documents import SMALL, TEXTS, WIDE, image, make_model, text
 
 from nextscale.model.transformer.adapter import adapted, adapter_parameters
 from nextscale.model.transformer.generate import Request, generate
@@ -85,6 +85,39 @@ def test_the_first_scales_are_scored_with_the_adapter_on() -> None:
     count = sum(WIDE.lengths[:SCALES])
     assert on_BPV[0].argmax(-1).tolist() == drawn.targets[:count].tolist()
     assert off_BPV[0].argmax(-1).tolist() != drawn.targets[:count].tolist()
+
+
+@torch.no_grad()
+def test_the_loss_is_computed_as_in_generation() -> None:
+    """Over the codes of a story's two images: the first scales with the adapter, the others without it."""
+    base, model = trained()
+    model.visual_head.weight[-2] *= 3  # `<boi>` comes sooner
+    requests = [replace(STORY, seed=seed, scored_scales=len(WIDE.grids)) for seed in range(4)]
+    stories = generate(model, requests, SamplingOptions(guidance=1.0))
+    story = next(one for one in stories if sum(isinstance(part, ImagePart) for part in one) == 2)
+    drawn = [p for part in story if isinstance(part, ImagePart) for p in part.log_probabilities.tolist()]
+    batch = pack([[*EDIT, *story]], model.config)
+    is_code_P = batch.scale_T[batch.targets_T >= 0] > 0
+    codes_P1 = batch.targets_T[batch.scale_T > 0, None] - TEXTS
+
+    def scored(one: NextScaleTransformer) -> list[float]:
+        """From what the loss gives to the head: generation chooses among the codes alone."""
+        seen = []
+        with one.lm_head.register_forward_pre_hook(lambda _, inputs: seen.append(inputs[0])):
+            one(batch)
+        return one.code_logits(seen[0][is_code_P]).log_softmax(1).gather(1, codes_P1)[:, 0].tolist()
+
+    assert scored(model) == pytest.approx(drawn, abs=1e-4) != scored(base)
+
+
+def test_gradient_checkpointing_repeats_each_pass_with_its_own_adapter() -> None:
+    _, model = trained()
+    model.requires_grad_(True).add_lora(2, 2.0, ["attention"], seed=0)
+    batch, gradients = pack([[text(5), image(WIDE)]], model.config), []
+    for enabled in (False, True):
+        model.model.set_checkpointing(enabled)
+        gradients.append(torch.autograd.grad(model(batch).loss_sum, list(model.parameters())))
+    torch.testing.assert_close(*gradients)
 
 
 def test_only_the_adapter_learns_and_it_is_saved_with_the_model(tmp_path: Path) -> None:

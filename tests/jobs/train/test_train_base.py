@@ -1,0 +1,167 @@
+"""A stage starts only from a model that was trained with the recipe's tokenizers."""
+
+from __future__ import annotations
+
+import shutil
+import warnings
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+import torch
+from safetensors.torch import load_file, save_file
+from support import commit
+from tokenizers import Tokenizer, models
+from transformers import PreTrainedTokenizerFast
+
+from nextscale.infra._notices import Notice
+from nextscale.infra.errors import UserError
+from nextscale.infra.manifest import Output
+from nextscale.jobs.models.load import load_transformer
+from nextscale.jobs.models.settings import Model
+from nextscale.jobs.places import find_weights
+from nextscale.jobs.recipe import read_recipe
+from nextscale.jobs.train._check import check_starts
+from nextscale.jobs.train.loop import task_of
+from nextscale.jobs.train.publish import publish_folder
+from nextscale.jobs.train.run import train
+from nextscale.jobs.train.start import start_model
+from nextscale.jobs.train.world import ALONE
+
+RECIPES = Path(__file__).parents[3] / "pipelines/recipes"
+BUILTIN = find_weights("builtin/")
+
+
+def publish_tokenizer(folder, change):
+    """The builtin tokenizer as an output, after a change to the rows of its codebook."""
+    shutil.copytree(BUILTIN / "joint", folder / "own")
+    weights = load_file(folder / "own/model.safetensors")
+    torch.manual_seed(0)
+    weights |= {name: change(rows) for name, rows in weights.items() if name.startswith("quantizer.")}
+    save_file(weights, folder / "own/model.safetensors")
+    return commit(folder, "tokenizer/joint", publish_folder(Output(str(folder)), str(folder / "own")))
+
+
+@pytest.fixture(scope="module")
+def tokenizers(tmp_path_factory):
+    changes = {
+        "continued": lambda rows: rows + 0.01 * torch.randn_like(rows),
+        "shuffled": lambda rows: rows.roll(1, 0),
+        "half": lambda rows: torch.cat([rows[:128], rows[128:].roll(1, 0)]),
+    }
+    return {name: publish_tokenizer(tmp_path_factory.mktemp(name), one) for name, one in changes.items()}
+
+
+@pytest.fixture(scope="module")
+def bare(tmp_path_factory):
+    """The builtin transformer without the rest of its export."""
+    return str(shutil.copytree(BUILTIN / "transformer", tmp_path_factory.mktemp("bare") / "model"))
+
+
+@pytest.fixture(scope="module")
+def other_text(tmp_path_factory):
+    """A text tokenizer with the size and the end token of the builtin one."""
+    folder = tmp_path_factory.mktemp("text")
+    words = {"<end>": 0} | {f"w{number}": number for number in range(1, 1026)}
+    core = Tokenizer(models.WordLevel(words, unk_token="w1"))
+    PreTrainedTokenizerFast(tokenizer_object=core, eos_token="<end>").save_pretrained(folder)
+    return str(folder)
+
+
+@pytest.fixture
+def task(make_spec, tokenizers):
+    def make(tokenizer="continued", model=None, **stage):
+        spec = make_spec("run", **stage)
+        spec.inputs["tokenizer/joint"] = [tokenizers[tokenizer]]
+        settings = spec.settings.model_copy(update={"model": Model(**model or {"preset": "tiny"})})
+        return task_of(spec.model_copy(update={"settings": settings}))
+
+    return make
+
+
+@pytest.mark.parametrize("way", ["part", "export", "pretrained", "bare"])
+def test_only_the_models_own_image_tokenizer_is_accepted(task, bare, way):
+    start = {
+        "part": {"start_from": "builtin/transformer"},
+        "export": {"start_from": str(BUILTIN)},
+        "pretrained": {"model": {"pretrained": "builtin"}},
+        "bare": {"start_from": bare},
+    }[way]
+    found = start_model(task(dialogue=True, **start), None)
+    assert found.visual.codebook.weight.equal(load_transformer(bare).visual.codebook.weight)
+    setting = "model.pretrained" if way == "pretrained" else "stages.first.start_from"
+    for other in ["shuffled"] if way == "bare" else ["shuffled", "half"]:
+        error = train(ALONE, task(other, **start))  # returned, so that no worker is restarted
+        assert str(error).startswith(f"{setting}: ")
+        assert "was trained with another image tokenizer. Set tokenizer.pretrained to" in str(error)
+
+
+def test_another_text_tokenizer_of_the_same_size_is_refused(task, other_text, tmp_path):
+    files = publish_folder(Output(str(tmp_path)), str(BUILTIN / "transformer"))
+    stored = commit(tmp_path, "training/sft", files, text_tokenizer="builtin")
+    start_model(task(start_from=stored, dialogue=True), None)
+    other = {"preset": "tiny", "text_tokenizer": other_text}
+    for start in (
+        task(model=other, start_from="builtin/transformer"),
+        task(model=other, start_from=stored),
+        task(model={"pretrained": "builtin", "text_tokenizer": other_text}),
+    ):
+        with pytest.raises(UserError, match="was trained with another text tokenizer"):
+            start_model(start, None)
+
+
+def test_a_dialogue_format_that_is_dropped_by_default_is_warned_of(task):
+    def said(**stage):
+        lines = []
+        start_model(task(start_from="builtin/transformer", **stage), None, replace(ALONE, log=lines.append))
+        return lines
+
+    (line,) = said()
+    assert line.startswith("stages.first.dialogue: the model to start from was trained on dialogues")
+    assert said(dialogue=False) == said(dialogue=True) == said(learning_rate=0) == []
+
+
+def checked(recipe, *overrides):
+    """The warnings about a recipe."""
+    read = read_recipe(str(RECIPES / f"{recipe}.yaml"), list(overrides))
+    with warnings.catch_warnings(record=True) as caught:
+        warnings.simplefilter("always", Notice)
+        check_starts(read)
+    return [str(one.message) for one in caught if one.category is Notice]
+
+
+@pytest.mark.parametrize("recipe", ["demo", "scenes", "scenes-more", "scenes-stories", "scenes-refine"])
+def test_shipped_recipes_pass_without_a_warning(recipe):
+    assert checked(recipe) == []
+
+
+def test_misfits_are_found_before_anything_trains(tokenizers, other_text, tmp_path):
+    def variant(name, **changes):
+        folder = shutil.copytree(BUILTIN / "transformer", tmp_path / name)
+        replace(load_transformer("builtin/transformer").config, **changes).save(folder)
+        return folder
+
+    cut = variant("cut") / "model.safetensors"
+    cut.write_bytes(cut.read_bytes()[:1000])
+    start = "stages.alignment.start_from"
+    refused = {
+        f"{start}={tmp_path}/nothing": rf"^{start}: .*nothing: no such folder",
+        f"{start}=builtin/joint": rf"^{start}: .*unknown keys",
+        f"{start}={cut.parent}": "model.safetensors is incomplete",
+        f"tokenizer.pretrained={tokenizers['shuffled']}": "Set tokenizer.pretrained to builtin$",
+        f"tokenizer.joint.start_from={tokenizers['shuffled']}": "another image tokenizer",
+        "tokenizer.preset=photo": "another image tokenizer",
+        f"model.text_tokenizer={other_text}": "another text tokenizer",
+        f"{start}={variant('residual', input_features='residual')}": r"^model.input_features: .*to residual$",
+        f"{start}={variant('rl', prefix_scales=2, prefix_rank=2)}": "^reinforcement: .* reinforced already",
+    }
+    for override, message in refused.items():
+        with pytest.raises(UserError, match=message):
+            checked("demo", override)
+
+
+def test_defaults_that_differ_from_the_model_are_warned_of():
+    more = "stages.more={level: demo, steps: 1, learning_rate: 1e-4, packing: {max_tokens: 320}}"
+    found = checked("scenes-more", more, "model.input_features=residual", "tokenizer.joint.start_from=null")
+    settings = [warning.partition(":")[0] for warning in found]
+    assert settings == ["model.input_features", "stages.edits.start_from", "stages.more.dialogue"]
