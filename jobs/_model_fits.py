@@ -11,6 +11,7 @@ from nextscale.jobs.diffusion.settings import DiffusionSettings, Small
 from nextscale.jobs.recipe import Recipe
 from nextscale.jobs.reinforce.settings import ObjectsReward
 from nextscale.jobs.replay.settings import ReplaySettings
+from nextscale.jobs.tokenizer._sources import ImportSettings
 
 Check = Callable[[], object]
 
@@ -30,6 +31,10 @@ def fit_checks(recipe: Recipe, jobs: Mapping[str, BaseModel], runs_here: bool) -
 
         yield partial(check_starts, recipe)
     for settings in jobs.values():
+        if isinstance(settings, ImportSettings):
+            from nextscale.jobs.tokenizer._pretrained import require_part
+
+            yield partial(require_part, settings)
         if isinstance(settings, ReplaySettings):
             from nextscale.jobs.replay.run import read_prompts
 

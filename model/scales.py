@@ -120,6 +120,16 @@ def tokenflow(pixels: Literal[224, 256, 384]) -> ScaleSchedule:
     return square((1, 2, 4, 6, 8, 10, 12, 14, 16)[: pixels // 16 // 2 + 1], cell=16)
 
 
+def var(pixels: Literal[256, 512, 1024]) -> ScaleSchedule:
+    """The schedules of VAR's tokenizer, which was trained at 256 pixels, and of Switti's (512 and 1024)."""
+    sides = {
+        256: (1, 2, 3, 4, 5, 6, 8, 10, 13, 16),
+        512: (1, 2, 3, 4, 6, 9, 13, 18, 24, 32),
+        1024: (1, 2, 3, 4, 5, 7, 9, 12, 16, 21, 27, 36, 48, 64),
+    }
+    return square(sides[pixels], cell=16)
+
+
 def level_schedules(
     schedule: Literal["table14"] | Sequence[int], scales: int | None, cell: int, margin: int = 0
 ) -> tuple[ScaleSchedule, ...]:

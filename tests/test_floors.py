@@ -30,6 +30,7 @@ MAY_IMPORT: dict[str, set[str]] = {
         "jobs.sources.discover",
         "jobs.sources.places",
         "jobs.sources.shards",
+        "jobs.tokenizer._sources",
         "jobs.words",
     },
     "pipelines": {"assets", "infra", "jobs.*.settings", "jobs.places", "jobs.recipe"},

@@ -213,13 +213,18 @@ def transformer_config(model: Model, text: TextTokenizer, tokenizer: TokenizerCo
         UserError: the preset or pretrained model is unknown, or cannot read the text tokenizer's ids, or
             its widths do not fit the experts.
     """
-    config = sized_config(model, text, tokenizer.codebook_size, tokenizer.codebook_width)
+    config = _dense_config(model, text, tokenizer)
     if not (model.experts and model.active_experts):
         return config
     try:
         return replace(config, experts=model.experts, active_experts=model.active_experts)
     except ValueError as error:
         raise _experts_error(error) from error
+
+
+def _dense_config(model: Model, text: TextTokenizer, tokenizer: TokenizerConfig) -> TransformerConfig:
+    config = sized_config(model, text, tokenizer.codebook_size, tokenizer.codebook_width)
+    return replace(config, residual_convolutions=tokenizer.residual_convolutions)
 
 
 def sized_config(
@@ -261,12 +266,14 @@ def new_transformer(
     if model.pretrained is None:
         transformer = NextScaleTransformer(transformer_config(model, text, tokenizer.config))
         transformer.set_codebook(tokenizer.codebook())
-        return transformer
-    with blaming("model.pretrained", NAME_A_BACKBONE):
-        if own := own_folder(model.pretrained, weights=True):
-            return load_transformer(str(own / _TRANSFORMER))
-        config = sized_config(model, text, tokenizer.config.codebook_size, tokenizer.config.codebook_width)
-        return load_backbone(model.pretrained, config, tokenizer.codebook())
+    else:
+        with blaming("model.pretrained", NAME_A_BACKBONE):
+            if own := own_folder(model.pretrained, weights=True):
+                return load_transformer(str(own / _TRANSFORMER))
+            config = _dense_config(model, text, tokenizer.config)
+            transformer = load_backbone(model.pretrained, config, tokenizer.codebook())
+    transformer.visual.set_filters(tokenizer.quantizer.filters_LF)
+    return transformer
 
 
 def with_experts_of(model: Model, transformer: NextScaleTransformer, seed: int) -> NextScaleTransformer:

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+from nextscale.infra._notices import Notice, warn
 from nextscale.infra.errors import UserError
 from nextscale.jobs.recipe import Recipe
-from nextscale.jobs.tokenizer._pretrained import config_of, require_files
-from nextscale.jobs.tokenizer._sources import ImportSettings, located
+from nextscale.jobs.tokenizer._pretrained import config_of
 from nextscale.jobs.tokenizer.settings import Level
+from nextscale.model.scales import var
 from nextscale.model.tokenizer import TokenizerConfig
 
 _MOST_CODES = 2**16
@@ -17,20 +18,15 @@ def check_tokenizer(recipe: Recipe) -> None:
     """Check the preset or the pretrained tokenizer, and every level in use. Loads no weights.
 
     Raises:
-        UserError: the tokenizer is unavailable, incomplete or unsupported, or its stride or codebook does
-            not fit the recipe.
+        UserError: the tokenizer is unavailable or unsupported, or its stride or codebook does not fit.
     """
     config = config_of(recipe.tokenizer)
-    if name := recipe.tokenizer.pretrained:
-        for part in ("joint", "decoder"):
-            require_files(ImportSettings(pretrained=located(name, part), part=part))
-    for level in (
-        *recipe.tokenizer_levels,
-        *recipe.image_levels,
-        *(recipe.tokenizer_evaluation.levels or ()),
-    ):
+    measured = recipe.tokenizer_evaluation.levels or ()
+    for level in dict.fromkeys([*recipe.tokenizer_levels, *recipe.image_levels, *measured]):
         require_level(config, level, recipe.levels[level])
-    if recipe.stages:
+        if config.residual_convolutions:
+            _warn_of_other_schedules(level, recipe.levels[level])
+    if recipe.image_levels:
         require_codebook(config, recipe.tokens.self_correction.top_k)
 
 
@@ -61,3 +57,13 @@ def require_codebook(config: TokenizerConfig, top_k: int) -> None:
     if top_k > config.codebook_size:
         what = f"larger than the codebook of {config.codebook_size} codes"
         raise UserError(what, "tokens.self_correction.top_k", "Lower it")
+
+
+def _warn_of_other_schedules(name: str, level: Level) -> None:
+    """VAR's residual convolutions were trained for fixed scales. Others work, as far as they generalise."""
+    own = (var(256), var(512), var(1024))
+    if not {one.grids for one in level.schedules()} <= {one.grids for one in own}:
+        nearest = min(own, key=lambda one: abs(one.width * one.height - level.pixels))
+        what = "VAR's and Switti's tokenizers were trained on other scales, and may reconstruct these worse"
+        fix = f"Use `schedule: {[side for side, _ in nearest.grids]}`, or look at evaluation/tokenizer"
+        warn(Notice(f"levels.{name}: {what}. {fix}"))

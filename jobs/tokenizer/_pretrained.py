@@ -12,6 +12,7 @@ from typing import Literal
 
 from nextscale.infra import storage
 from nextscale.infra.catalogue import Counts
+from nextscale.infra.errors import UserError
 from nextscale.infra.job import JobSpec
 from nextscale.infra.manifest import Manifest, Output
 from nextscale.infra.reporter import Reporter
@@ -22,10 +23,12 @@ from nextscale.jobs.tokenizer._sources import EXPORT, ImportSettings, is_file, l
 from nextscale.jobs.tokenizer.settings import Tokenizer
 from nextscale.model._hub import is_hub_name, local_file, local_folder
 from nextscale.model.tokenizer import ImageTokenizer, TokenizerConfig
+from nextscale.model.tokenizer._conversion import read_checkpoint
+from nextscale.model.tokenizer._published import convert
 from nextscale.model.tokenizer.config import CONFIG_FILE
-from nextscale.model.tokenizer.tokenflow import convert, read_checkpoint
 from nextscale.model.transformer.checkpoint import WEIGHTS_FILE
 
+_SETTING = "tokenizer.pretrained"
 _JOINT = "tokenizer/joint"
 _MODEL_FILES = (".json", ".safetensors")
 
@@ -59,13 +62,13 @@ def config_of(tokenizer: Tokenizer, part: Literal["joint", "decoder"] = "joint")
         return convert({name: tensor.to("meta") for name, tensor in read_checkpoint(path).items()}).config
 
 
-def require_files(settings: ImportSettings) -> None:
-    """Download a part if necessary, and refuse one that is missing or incomplete.
+def require_part(settings: ImportSettings) -> None:
+    """Refuse an export that lacks a part. Loads no weights.
 
     Raises:
-        UserError: says which.
+        UserError: names the part.
     """
-    with _blamed(), _source(settings.pretrained, settings.part):
+    with _blamed(), _source(settings.pretrained, settings.part, weights=False):
         pass
 
 
@@ -94,7 +97,8 @@ def _source(name: str, part: str, weights: bool = True) -> Iterator[Path]:
         folder = local_folder(place, weights=False)
         if (folder / EXPORT).is_file():
             if not (folder / part / CONFIG_FILE).is_file():
-                raise ValueError(f"the exported model {name} has no {part}/")
+                fix = "Set tokenizer.semantic.pretrained" if part == "semantic" else "Export or copy it again"
+                raise UserError(f"the exported model has no {part}/", _SETTING, fix)
             yield local_folder(_below(place, part), weights)
         elif _is_ours(folder, part):
             yield local_folder(place, weights)
@@ -127,4 +131,4 @@ def _verified(folder: Path, spec: JobSpec[ImportSettings]) -> dict[str, int]:
 
 def _blamed() -> AbstractContextManager[None]:
     fix = "Name builtin, an export, a folder of import-tokenizer, or a file of TokenFlow, VAR or Switti"
-    return blaming("tokenizer.pretrained", fix)
+    return blaming(_SETTING, fix)

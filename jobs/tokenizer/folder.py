@@ -23,7 +23,7 @@ from nextscale.jobs.sources.names import DATA, split
 from nextscale.jobs.tensors import to_images, to_tensor
 from nextscale.jobs.tokenizer.assess import SHOWN
 from nextscale.jobs.tokenizer.metrics import ALL, Figures, ReconstructionMetrics, reconstruct
-from nextscale.model.scales import TABLE_14_STEPS, ScaleSchedule, nearest, square, table14, tokenflow
+from nextscale.model.scales import TABLE_14_STEPS, ScaleSchedule, nearest, square, table14, tokenflow, var
 from nextscale.model.tokenizer import ImageTokenizer
 
 if TYPE_CHECKING:
@@ -34,6 +34,8 @@ TABLE_14_SCALES = {256: 12, 512: 16, 1024: 18}
 
 TOKENFLOW = {"clip": (tokenflow(224), tokenflow(256)), "siglip": (tokenflow(384),)}
 """Schedules of TokenFlow's tokenizers, by their semantic encoder."""
+
+_VAR = (var(256), var(512), var(1024))
 
 LEAST_CELL = 128
 """Minimum size of a picture's cell on the sheet, in pixels per side."""
@@ -88,8 +90,8 @@ def schedules_of_size(
 ) -> tuple[ScaleSchedule, ...]:
     """The schedules of a tokenizer whose square picture has `size` pixels per side.
 
-    These are the schedules of a level it was `trained` on if one has that size, and TokenFlow's for its
-    tokenizers. Others use Table 14's rows if it has a level of that size and cells have 16 pixels, and
+    These are the schedules of a level it was `trained` on if one has that size, and TokenFlow's or VAR's for
+    their tokenizers. Others use Table 14's rows if it has a level of that size and cells have 16 pixels, and
     otherwise a square with the table's grid sides.
 
     Raises:
@@ -98,8 +100,8 @@ def schedules_of_size(
     for schedules in trained:
         if size_of(schedules) == size:
             return schedules
-    if config.vision in TOKENFLOW:
-        by_size = {schedule.width: schedule for schedule in TOKENFLOW[config.vision]}
+    if own := _VAR if config.residual_convolutions else TOKENFLOW.get(config.vision):
+        by_size = {schedule.width: schedule for schedule in own}
         if size in by_size:
             return (by_size[size],)
         fix = f"Choose one of {sorted(by_size)}"

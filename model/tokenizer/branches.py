@@ -26,7 +26,7 @@ class PixelEncoder(nn.Module):
 
     def __init__(self, config: TokenizerConfig) -> None:
         super().__init__()
-        groups = config.norm_groups
+        groups, kernel = config.norm_groups, config.projection_kernel
         widths = [config.encoder_channels * multiplier for multiplier in config.multipliers]
         self.enter = nn.Sequential(
             nn.PixelUnshuffle(config.stem),
@@ -43,7 +43,7 @@ class PixelEncoder(nn.Module):
             nn.SiLU(),
             nn.Conv2d(widths[-1], config.latent_channels, 3, padding=1),
         )
-        self.project = nn.Conv2d(config.latent_channels, config.pixel_width, 1)
+        self.project = nn.Conv2d(config.latent_channels, config.pixel_width, kernel, padding=kernel // 2)
         stride = config.cnn_stride
         self.linear = nn.Conv2d(3, config.pixel_width, stride, stride) if config.linear_path else None
 
@@ -61,9 +61,9 @@ class PixelDecoder(nn.Module):
 
     def __init__(self, config: TokenizerConfig) -> None:
         super().__init__()
-        groups = config.norm_groups
+        groups, kernel = config.norm_groups, config.projection_kernel
         widths = [config.decoder_channels * multiplier for multiplier in reversed(config.multipliers)]
-        self.project = nn.Conv2d(config.pixel_width, config.latent_channels, 1)
+        self.project = nn.Conv2d(config.pixel_width, config.latent_channels, kernel, padding=kernel // 2)
         self.enter = nn.Conv2d(config.latent_channels, widths[0], 3, padding=1)
         self.middle = _middle(widths[0], groups)
         self.levels = nn.ModuleList()

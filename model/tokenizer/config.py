@@ -37,7 +37,7 @@ class TokenizerConfig:
     """Pixels per side that the CNNs fold into channels; 1 as in the paper, more is cheaper."""
     multipliers: tuple[int, ...] = (1, 1, 2, 2, 4)
     latent_channels: int = 256
-    """Channels between a CNN and the 1x1 convolution from or to the codes."""
+    """Channels between a CNN and the convolution from or to the codes."""
     encoder_channels: int = 128
     encoder_blocks: int = 2
     decoder_channels: int = 128
@@ -74,6 +74,12 @@ class TokenizerConfig:
     seed: int = 0
     """Seed of the random initialisation."""
 
+    # Later releases added the fields below. Earlier ones refuse them, so `save` omits them at their defaults.
+    projection_kernel: int = 1
+    """Side of the convolutions from and to the pixel codes; VAR's is 3."""
+    residual_convolutions: int = 0
+    """Convolutions that the scales share, between a scale's enlarged codes and the sum; VAR has 4."""
+
     def __post_init__(self) -> None:
         if self.codebook_size < 2 or not self.multipliers:
             raise ValueError(
@@ -102,7 +108,7 @@ class TokenizerConfig:
     @property
     def code_features(self) -> int:
         """Channels of `ImageTokenizer.code_features`."""
-        return self.codebook_width + self.teacher_width
+        return self.codebook_width + (self.teacher_width if self.semantic_width else 0)
 
     @classmethod
     def preset(cls, name: str) -> Self:
@@ -136,7 +142,11 @@ class TokenizerConfig:
 
     def save(self, folder: Path) -> None:
         """Write `config.json`."""
-        text = json.dumps(dataclasses.asdict(self), indent=2, sort_keys=True)
+        values, fields = dataclasses.asdict(self), dataclasses.fields(self)
+        for added in fields[list(values).index("seed") + 1 :]:
+            if getattr(self, added.name) == added.default:
+                del values[added.name]
+        text = json.dumps(values, indent=2, sort_keys=True)
         (folder / CONFIG_FILE).write_text(text + "\n", encoding="utf-8")
 
     @classmethod

@@ -4,6 +4,7 @@ For each grid, coarse to fine, the residual is averaged down to the grid, each h
 length, and the nearest codebook row (whose halves have unit length, too) is looked up. The row is enlarged
 bicubically and subtracted from the residual before the next scale. Without `unit_codes` nothing is
 normalised, as in VAR: rows have different lengths, and one near zero means that nothing is left to explain.
+VAR's tokenizer also convolves each enlarged scale (`residual_convolutions`).
 Everything runs in full float32, since rounded distances would select different codes.
 
 The nearest codes are searched block by block, without storing all distances. `argmin |z - e|^2` is
@@ -12,7 +13,7 @@ at once.
 
 Shapes: B batch, C codebook width (semantic + pixel), h w cells of the finest grid, n cells of one grid,
 N cells of all grids, V codebook rows, S semantic width, P pixel width, M any number of vectors, m vectors of
-a block, K = C + 1.
+a block, K = C + 1, L residual convolutions, F numbers of one.
 """
 
 from __future__ import annotations
@@ -25,6 +26,7 @@ import torch
 from torch import Tensor, nn
 from torch.nn import functional
 
+from nextscale.model._residual import convolve, filter_width
 from nextscale.model.scales import Grid
 from nextscale.model.tokenizer.config import TokenizerConfig
 
@@ -61,6 +63,10 @@ class SharedQuantizer(nn.Module):
             semantic_VS = unit(torch.randn(config.codebook_size, config.semantic_width))
             self.semantic_VS = nn.Parameter(semantic_VS)
         self.pixel_VP = nn.Parameter(unit(torch.randn(config.codebook_size, config.pixel_width)))
+        self.filters_LF: nn.Parameter | None = None
+        if config.residual_convolutions:
+            shape = config.residual_convolutions, filter_width(config.codebook_width)
+            self.filters_LF = nn.Parameter(torch.zeros(shape))
 
     def codebook(self) -> Tensor:
         """Rows [V, C]: [semantic | pixel], each half of unit length with `unit_codes`."""
@@ -98,7 +104,7 @@ class SharedQuantizer(nn.Module):
             rows_VK = ranking_rows(codebook_VC.detach(), weights_C)
             result = Quantized(torch.zeros_like(residual_BChw), [], [], [], [])
             start = 0
-            for grid in grids:
+            for scale, grid in enumerate(grids):
                 vectors_BnC = self.prepare(shrink(residual_BChw, grid))
                 place = slice(start, start := start + vectors_BnC.shape[1])
                 ranks_M = None if ranks_BN is None else ranks_BN[:, place].flatten()
@@ -106,7 +112,7 @@ class SharedQuantizer(nn.Module):
                 nearest_Bn, chosen_Bn = (indices_M.reshape(vectors_BnC.shape[:2]) for indices_M in found)
                 codes_BnC = functional.embedding(chosen_Bn, codebook_VC)
                 straight_BnC = vectors_BnC + (codes_BnC - vectors_BnC).detach()
-                explained_BChw = enlarge(straight_BnC, grid, grids[-1])
+                explained_BChw = self._contribution(straight_BnC, grids, scale)
                 residual_BChw = residual_BChw - explained_BChw.detach()
                 result.features = result.features + explained_BChw
                 result.vectors.append(vectors_BnC)
@@ -121,10 +127,14 @@ class SharedQuantizer(nn.Module):
             codebook_VC = self.codebook()
             parts = torch.split(indices_BN, [height * width for height, width in grids], dim=1)
             enlarged = [
-                enlarge(codebook_VC[indices_Bn], grid, grids[-1])
-                for indices_Bn, grid in list(zip(parts, grids, strict=True))[:scales]
+                self._contribution(codebook_VC[indices_Bn], grids, scale)
+                for scale, indices_Bn in enumerate(parts[:scales])
             ]
             return torch.stack(enlarged).sum(dim=0)
+
+    def _contribution(self, codes_BnC: Tensor, grids: Sequence[Grid], scale: int) -> Tensor:
+        """What the codes of a scale, counted from 0, add to the feature map: [B, C, h, w]."""
+        return convolve(enlarge(codes_BnC, grids[scale], grids[-1]), self.filters_LF, scale, len(grids))
 
 
 def ranking_rows(codebook_VC: Tensor, weights_C: Tensor) -> Tensor:
@@ -193,11 +203,13 @@ def enlarge(vectors_BnC: Tensor, grid: Grid, size: Grid) -> Tensor:
 
 @contextmanager
 def full_float32(device: torch.device) -> Iterator[None]:
-    """Disable autocast and reduced-precision float32 matrix products (TF32)."""
-    precision = torch.get_float32_matmul_precision()
+    """Disable autocast and reduced-precision float32 matrix products and convolutions (TF32)."""
+    precision, convolutions = torch.get_float32_matmul_precision(), torch.backends.cudnn.allow_tf32
     torch.set_float32_matmul_precision("highest")
+    torch.backends.cudnn.allow_tf32 = False
     try:
         with torch.autocast(device.type, enabled=False):
             yield
     finally:
         torch.set_float32_matmul_precision(precision)
+        torch.backends.cudnn.allow_tf32 = convolutions

@@ -1,19 +1,19 @@
 """Which of TokenFlow's tensors each of our weights is built from, and why some are not used.
 
-In patterns, `#` is a number, `@` is `weight` or `bias` and `*` is any remainder; each is a group that
-TokenFlow's names refer to by number. SigLIP's names are those of transformers 5.
+Patterns are those of `match_name`; TokenFlow's names refer to their groups by number. SigLIP's
+names are those of transformers 5.
 
 Shapes: D width, S semantic width, N patches.
 """
 
 from __future__ import annotations
 
-import re
 from collections.abc import Callable
 
 import torch
 from torch import Tensor
 
+from nextscale.model.tokenizer._conversion import match_name
 from nextscale.model.tokenizer.config import TokenizerConfig
 
 Make = Callable[..., Tensor]
@@ -117,7 +117,7 @@ def source_of(name: str, config: TokenizerConfig) -> tuple[list[str], Make]:
     """The names of the tensors that our weight of this name is built from, and how."""
     semantic_encoder = _CLIP if config.vision == "clip" else _SIGLIP
     for ours, theirs in (_PIXEL_BRANCH | semantic_encoder | _SEMANTICS_AND_CODES).items():
-        if found := _match(ours, name):
+        if found := match_name(ours, name):
             return found.expand(theirs).split(), _MADE.get(ours, lambda tensor: tensor)
     raise AssertionError(f"no rule for {name}")
 
@@ -126,12 +126,8 @@ def reason_unused(name: str, config: TokenizerConfig) -> str:
     """Why TokenFlow's tensor of this name is not used; empty for unknown names."""
     known = _UNUSED | (_UNUSED_SIGLIP if config.vision == "siglip" else {})
     reasons = (
-        reason for theirs, reason in known.items() if _match(theirs.format(last=config.vision_layers), name)
+        reason
+        for theirs, reason in known.items()
+        if match_name(theirs.format(last=config.vision_layers), name)
     )
     return next(reasons, "")
-
-
-def _match(pattern: str, name: str) -> re.Match[str] | None:
-    for sign, expression in {".": r"\.", "#": r"(\d+)", "@": "(weight|bias)", "*": "(.+)"}.items():
-        pattern = pattern.replace(sign, expression)
-    return re.fullmatch(pattern, name)

@@ -164,9 +164,11 @@ class ImageTokenizer(nn.Module):
         """What a diffusion decoder draws from, [B, C + D, h, w] (paper 2.3).
 
         The semantic and the pixel embeddings, summed over the scales, then the decoded semantic features.
-        These have unit length, since training determines only their direction.
+        These have unit length, since training determines only their direction. D is 0 without that branch.
         """
         embeddings_BChw = self._quantized_features(indices_BN, schedule)
+        if self.semantic_decoder is None:
+            return embeddings_BChw
         decoded_BND = functional.normalize(self.decode_semantics(indices_BN, schedule), dim=-1)
         decoded_BDhw = decoded_BND.mT.reshape(len(decoded_BND), -1, *schedule.grids[-1])
         return torch.cat([embeddings_BChw, decoded_BDhw], dim=1)

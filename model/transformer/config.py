@@ -101,6 +101,8 @@ class TransformerConfig:
     """Wavelength, in positions, up to which a wave keeps its frequency."""
     rope_long_wave: float = 8192.0
     """Wavelength from which a wave is slowed down in full."""
+    residual_convolutions: int = 0
+    """Of the image tokenizer, as in VAR's: they are part of every sum of scales."""
 
     def __post_init__(self) -> None:
         if (

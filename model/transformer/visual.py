@@ -1,7 +1,8 @@
 """The image inputs of the language model: embeddings of codes, scales and markers.
 
 Shapes: I images of one schedule, N tokens of an image, M positions of an image, P positions of several
-images, L labels, H x W cells of a grid, C width of a code's row, E hidden width.
+images, L labels, H x W cells of a grid, C width of a code's row, E hidden width, K residual
+convolutions of the tokenizer, F numbers of one.
 """
 
 from __future__ import annotations
@@ -12,6 +13,7 @@ import torch
 from torch import Tensor, nn
 from torch.nn.functional import gelu, interpolate
 
+from nextscale.model._residual import convolve, filter_width
 from nextscale.model.scales import ScaleSchedule
 from nextscale.model.transformer.config import ContextMode, TransformerConfig
 from nextscale.model.transformer.layout import ImageGroup
@@ -25,7 +27,8 @@ class VisualEmbedding(nn.Module):
 
     In a predicted image, the input of block s is connector(bicubic upsampling of the code rows of scale s - 1
     to grid s). An image that is only read may use each scale's own codes, or the sum of all on the last grid.
-    `<boi>` and the blocks also carry embeddings of their scale and of the image's number of scales.
+    `<boi>` and the blocks also carry embeddings of their scale and of the image's number of scales. Sums
+    are those of the tokenizer: if it has residual convolutions, they are copied here as its codebook is.
     """
 
     def __init__(self, config: TransformerConfig) -> None:
@@ -37,11 +40,21 @@ class VisualEmbedding(nn.Module):
         self.markers = nn.Embedding(2, config.hidden)
         self.scale = nn.Embedding(config.max_scales, config.hidden)
         self.scale_count = nn.Linear(config.hidden, config.hidden, bias=False)
+        self.filters: nn.Embedding | None = None
+        if config.residual_convolutions:
+            self.filters = nn.Embedding(config.residual_convolutions, filter_width(config.codebook_width))
 
     def reset_parameters(self) -> None:
         """Initialise to features of unit size, and ignore the number of scales at first."""
         nn.init.normal_(self.widen.weight, std=self.widen.in_features**-0.5)
         nn.init.zeros_(self.scale_count.weight)
+
+    @torch.no_grad()
+    def set_filters(self, filters_KF: Tensor | None) -> None:
+        """Copy the tokenizer's residual convolutions, if it has any."""
+        if self.filters is not None:
+            assert filters_KF is not None
+            self.filters.weight.copy_(filters_KF)
 
     def forward(self, images: Sequence[ImageGroup]) -> Tensor:
         """Inputs at all positions of a pack's images, group after group: [P, E].
@@ -51,9 +64,16 @@ class VisualEmbedding(nn.Module):
         """
         none = torch.empty(0, dtype=torch.int64, device=self.markers.weight.device)
         *rows, no_rows = _in_one_call(self.codebook, [*(group.inputs_IN.flatten() for group in images), none])
+        filters_KF = self._filters()
+        if filters_KF is not None:  # they get a gradient even if nothing is summed
+            no_rows = no_rows + filters_KF[:0, :1]
         blocks = [
             self._blocks(
-                rows_PC.reshape(*group.inputs_IN.shape, -1), group.schedule, group.mode, group.scales
+                rows_PC.reshape(*group.inputs_IN.shape, -1),
+                filters_KF,
+                group.schedule,
+                group.mode,
+                group.scales,
             )
             for group, rows_PC in zip(images, rows, strict=True)
         ]
@@ -67,15 +87,20 @@ class VisualEmbedding(nn.Module):
         return torch.cat([*inputs, nothing + labels_LE[:0] + markers_2E[:0]])
 
     def _blocks(
-        self, rows_INC: Tensor, schedule: ScaleSchedule, mode: ContextMode, scales: int | None = None
+        self,
+        rows_INC: Tensor,
+        filters_KF: Tensor | None,
+        schedule: ScaleSchedule,
+        mode: ContextMode,
+        scales: int | None = None,
     ) -> Blocks:
         """The blocks of images, from the rows of all their codes; only of the first `scales`, if given."""
         last = scales or len(schedule.grids)
         if mode == "final":
-            return {last: _cells(self._sum(rows_INC, schedule, last)).flatten(0, 1)}
+            return {last: _cells(_sum(rows_INC, filters_KF, schedule, last)).flatten(0, 1)}
         behind = 1 if mode == "shifted" else 0
         return {
-            scale: _cells(self._features(rows_INC, schedule, scale - behind, scale)).flatten(0, 1)
+            scale: _cells(self._features(rows_INC, filters_KF, schedule, scale - behind, scale)).flatten(0, 1)
             for scale in range(1 + behind, last + 1)
         }
 
@@ -87,14 +112,14 @@ class VisualEmbedding(nn.Module):
         label_1E = self._labels([(scale, len(schedule.grids))])
         if scale == 1:
             return self._marker(0, codes_IN) + label_1E
-        features_ICHW = self._features(self.codebook(codes_IN), schedule, scale - 1, scale)
+        features_ICHW = self._features(self.codebook(codes_IN), self._filters(), schedule, scale - 1, scale)
         return self._connect(_cells(features_ICHW)) + label_1E
 
     def context(
         self, codes_IN: Tensor, schedule: ScaleSchedule, mode: ContextMode
     ) -> Iterator[tuple[int, Tensor]]:
         """Inputs of images that are read, between `<boi>` and `<eoi>`: scales with their [I, H * W, E]."""
-        for scale, cells_PC in self._blocks(self.codebook(codes_IN), schedule, mode).items():
+        for scale, cells_PC in self._blocks(self.codebook(codes_IN), self._filters(), schedule, mode).items():
             inputs_PE = self._connect(cells_PC) + self._labels([(scale, len(schedule.grids))])
             yield scale, inputs_PE.view(len(codes_IN), -1, inputs_PE.shape[-1])
 
@@ -123,18 +148,29 @@ class VisualEmbedding(nn.Module):
         embedded: Tensor = self.scale(scales_L) + self.scale_count(counts_LE)
         return embedded
 
-    def _features(self, rows_INC: Tensor, schedule: ScaleSchedule, last: int, scale: int) -> Tensor:
+    def _features(
+        self, rows_INC: Tensor, filters_KF: Tensor | None, schedule: ScaleSchedule, last: int, scale: int
+    ) -> Tensor:
         """Code rows of scale `last`, or the sum up to it, on the grid of `scale`: [I, C, H, W]."""
         grid = schedule.grids[scale - 1]
         if self.accumulated:
-            return interpolate(self._sum(rows_INC, schedule, last), grid, mode="area")
+            return interpolate(_sum(rows_INC, filters_KF, schedule, last), grid, mode="area")
         return _resample(_on_grid(rows_INC, schedule, last), grid)
 
-    def _sum(self, rows_INC: Tensor, schedule: ScaleSchedule, last: int) -> Tensor:
-        """The sum of the code rows of scales 1 to `last` on the last grid: [I, C, H, W]."""
-        grid = schedule.grids[-1]
-        rows = [_resample(_on_grid(rows_INC, schedule, s), grid) for s in range(1, last + 1)]
-        return torch.stack(rows).sum(0)
+    def _filters(self) -> Tensor | None:
+        """All residual convolutions [K, F], through a call of their layer, which gathers sharded weights."""
+        if self.filters is None:
+            return None
+        every_K = torch.arange(self.filters.num_embeddings, device=self.filters.weight.device)
+        filters_KF: Tensor = self.filters(every_K)
+        return filters_KF
+
+
+def _sum(rows_INC: Tensor, filters_KF: Tensor | None, schedule: ScaleSchedule, last: int) -> Tensor:
+    """What the code rows of scales 1 to `last` add up to on the last grid: [I, C, H, W]."""
+    grids = schedule.grids
+    rows = [_resample(_on_grid(rows_INC, schedule, s), grids[-1]) for s in range(1, last + 1)]
+    return torch.stack([convolve(one, filters_KF, s, len(grids)) for s, one in enumerate(rows)]).sum(0)
 
 
 def _in_one_call(layer: Callable[[Tensor], Tensor], pieces: Sequence[Tensor]) -> tuple[Tensor, ...]:

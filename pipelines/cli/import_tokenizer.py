@@ -1,4 +1,4 @@
-"""`nextscale import-tokenizer`: convert TokenFlow's published tokenizers for use here."""
+"""`nextscale import-tokenizer`: convert the published tokenizers of TokenFlow, VAR and Switti."""
 
 from __future__ import annotations
 
@@ -16,14 +16,18 @@ from nextscale.infra.errors import UserError
 from nextscale.pipelines.cli.output_file import require_new_folder, require_writable
 
 STEPS = ("read", "converted", "written")
-KNOWN = "Use TokenFlow's tokenflow_clipb_32k_enhanced.pt or tokenflow_siglip_32k.pt, or one trained like them"
+KNOWN = (
+    "Use TokenFlow's tokenflow_clipb_32k_enhanced.pt or tokenflow_siglip_32k.pt, "
+    "VAR's vae_ch160v4096z32.pth, Switti's VQVAE, or one trained like them"
+)
 
 
 def import_tokenizer(
     file: Annotated[
         Path,
         typer.Argument(
-            help="TokenFlow's training checkpoint (`.pt`), or only its weights (`.safetensors`).",
+            help="A checkpoint (`.pt`, `.pth`) or its weights (`.safetensors`), on disk or as "
+            "`owner/name/file` on Hugging Face.",
             metavar="FILE",
         ),
     ],
@@ -35,15 +39,17 @@ def import_tokenizer(
         Path | None, typer.Option(help="JSON file to write: how each tensor was used.", metavar="FILE")
     ] = None,
 ) -> None:
-    """Import a tokenizer published by TokenFlow. It gives the same indices and pictures as TokenFlow's code.
+    """Import a tokenizer of TokenFlow, VAR or Switti. It gives the same indices and pictures as their code.
 
-    The CLIP file works at 224 and 256 pixels, the SigLIP file at 384. Every tensor in the file is accounted
-    for; a missing or unknown tensor or a wrong shape is an error. No code from the file is executed.
+    TokenFlow's CLIP file works at 224 and 256 pixels, its SigLIP file at 384, VAR's at 256, and Switti's at
+    512 and 1024. Every tensor in the file is accounted for; a missing or unknown tensor or a wrong shape is
+    an error. No code from the file is executed. A recipe needs no import: see `tokenizer.pretrained`.
 
     Examples:
 
     - `nextscale import-tokenizer tokenflow_clipb_32k_enhanced.pt -o tokenflow-clipb`
     - `nextscale import-tokenizer tokenflow_siglip_32k.pt -o tokenflow-siglip --report tensors.json`
+    - `nextscale import-tokenizer FoundationVision/var/vae_ch160v4096z32.pth -o var`
     """
     require_new_folder(out)
     if report is not None:
@@ -51,13 +57,15 @@ def import_tokenizer(
 
     from safetensors import SafetensorError  # torch, too, is loaded here, not earlier
 
-    from nextscale.model.tokenizer.tokenflow import convert, read_checkpoint
+    from nextscale.model.tokenizer._conversion import read_checkpoint
+    from nextscale.model.tokenizer._published import convert
     from nextscale.pipelines.cli.console import make_console, make_view, start_table
 
+    path = _local(file)
     with make_view() as view:
         progress = view.watch("import-tokenizer", None).progress
         try:
-            state = read_checkpoint(file)
+            state = read_checkpoint(path)
             progress(1, len(STEPS), STEPS[0])
             converted = convert(state)
             progress(2, len(STEPS), STEPS[1])
@@ -94,3 +102,15 @@ def import_tokenizer(
         table.add_row(module, f"{count:,}", f"{values[module, loaded]:,}", loaded)
     make_console().print(table)
     print(out)
+
+
+def _local(file: Path) -> Path:
+    """The file itself, the weights in a downloaded repository, or a file from the hub."""
+    from nextscale.jobs.models._errors import blaming
+    from nextscale.model._hub import is_hub_name, local_file, split_name
+    from nextscale.model.transformer.checkpoint import WEIGHTS_FILE
+
+    if is_hub_name(str(file)) and split_name(str(file))[1]:
+        with blaming("FILE", KNOWN):
+            return local_file(file)
+    return file / WEIGHTS_FILE if file.is_dir() else file
