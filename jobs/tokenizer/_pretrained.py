@@ -6,7 +6,7 @@ Later jobs cannot tell the difference, and a home does not depend on the place t
 from __future__ import annotations
 
 from collections.abc import Iterator
-from contextlib import AbstractContextManager, contextmanager, suppress
+from contextlib import AbstractContextManager, contextmanager
 from pathlib import Path
 from typing import Literal
 
@@ -19,8 +19,10 @@ from nextscale.infra.reporter import Reporter
 from nextscale.jobs.curate.catalogue import commit, only_input
 from nextscale.jobs.models._errors import blaming
 from nextscale.jobs.models.load import load_tokenizer, model_folder, preset_config, published_folder
+from nextscale.jobs.places import BUILTIN
 from nextscale.jobs.tokenizer._sources import EXPORT, ImportSettings, is_file, located
 from nextscale.jobs.tokenizer.settings import Tokenizer
+from nextscale.model._format import read_config
 from nextscale.model._hub import is_hub_name, local_file, local_folder
 from nextscale.model.tokenizer import ImageTokenizer, TokenizerConfig
 from nextscale.model.tokenizer._conversion import read_checkpoint
@@ -29,6 +31,7 @@ from nextscale.model.tokenizer.config import CONFIG_FILE
 from nextscale.model.transformer.checkpoint import WEIGHTS_FILE
 
 _SETTING = "tokenizer.pretrained"
+_NAME_AN_ENCODER = "Set tokenizer.semantic.pretrained"
 _JOINT = "tokenizer/joint"
 _MODEL_FILES = (".json", ".safetensors")
 
@@ -63,7 +66,7 @@ def config_of(tokenizer: Tokenizer, part: Literal["joint", "decoder"] = "joint")
 
 
 def require_part(settings: ImportSettings) -> None:
-    """Refuse an export that lacks a part. Loads no weights.
+    """Refuse a model that lacks a part. Loads no weights.
 
     Raises:
         UserError: names the part.
@@ -97,25 +100,24 @@ def _source(name: str, part: str, weights: bool = True) -> Iterator[Path]:
         folder = local_folder(place, weights=False)
         if (folder / EXPORT).is_file():
             if not (folder / part / CONFIG_FILE).is_file():
-                fix = "Set tokenizer.semantic.pretrained" if part == "semantic" else "Export or copy it again"
+                fix = _NAME_AN_ENCODER if part == "semantic" else "Export or copy it again"
                 raise UserError(f"the exported model has no {part}/", _SETTING, fix)
             yield local_folder(_below(place, part), weights)
-        elif _is_ours(folder, part):
+        elif part == "semantic" and not name.startswith(BUILTIN):
+            raise UserError("it has no semantic encoder, which curation needs", _SETTING, _NAME_AN_ENCODER)
+        elif part == "semantic" or _is_tokenizer(folder):
             yield local_folder(place, weights)
         else:
             yield local_file(_below(place, WEIGHTS_FILE))
 
 
-def _is_ours(folder: Path, part: str) -> bool:
-    """Whether a folder has the configuration of a tokenizer, or of a semantic encoder, not any other."""
-    with suppress(OSError):
-        key = b'"vision_config"' if part == "semantic" else b'"multipliers"'
-        return key in (folder / CONFIG_FILE).read_bytes()
-    return False
+def _is_tokenizer(folder: Path) -> bool:
+    """Whether a folder has a tokenizer's configuration in our format. Switti's has another."""
+    return (folder / CONFIG_FILE).is_file() and "multipliers" in read_config(folder / CONFIG_FILE)
 
 
 def _below(name: str, path: str) -> str:
-    """A path in a folder or a repository. Of an export on the hub, only this is downloaded."""
+    """A path in a folder or a repository."""
     root, at, revision = name.partition("@") if is_hub_name(name) else (name, "", "")
     return f"{root}/{path}{at}{revision}"
 

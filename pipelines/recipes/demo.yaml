@@ -104,6 +104,7 @@ levels:
 # small encoder that learns from the captions what pictures mean.
 # `start_from: builtin/...` continues from the model that comes with nextscale, so a few steps are enough.
 # `nextscale demo --from-scratch` starts from new weights instead, with more steps and higher learning rates.
+# `--set tokenizer.pretrained=builtin` uses that tokenizer as it is, without any training.
 tokenizer:
   preset: scenes
   level: demo

@@ -98,6 +98,7 @@ levels:
 #   losses: {}                    # TokenFlow's weights
 #   semantic: {pretrained: google/siglip2-so400m-patch16-naflex}
 #   pixel: {steps: 500_000, adversarial_start: 20_000}
+# Or train none: `pretrained` alone names a finished one, such as ./tokenflow_clipb_32k_enhanced.pt.
 tokenizer:
   preset: photo
   level: "256"

@@ -20,7 +20,9 @@ curation:
 levels:
   demo: {schedule: [1, 2, 3, 4, 6, 8], cell: 8}
 
-tokenizer:              # the codes stay as they are
+# In a recipe of your own, write `tokenizer: {pretrained: builtin}`. These trainings change nothing; they stay
+# so that homes which began with this recipe keep their results.
+tokenizer:
   preset: scenes
   level: demo
   workers: 1

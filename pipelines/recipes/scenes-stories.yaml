@@ -52,7 +52,9 @@ levels:
     cell: 8
     max_frames: 3
 
-tokenizer:              # the codes stay as they are
+# In a recipe of your own, write `tokenizer: {pretrained: builtin}`. These trainings change nothing; they stay
+# so that homes which began with this recipe keep their results.
+tokenizer:
   preset: scenes
   level: demo
   workers: 1

@@ -237,6 +237,13 @@ def test_half_an_export_is_refused(export, file, size, message, tmp_path):
         check_before_a_run(recipe_with(export, curation={"t2i": {"embedding": {}}}), tmp_path)
 
 
+def test_a_repository_with_only_a_tokenizer_is_not_taken_for_an_encoder(repository, tmp_path):
+    shutil.copytree(BUILTIN / "joint", repository, dirs_exist_ok=True)
+    check_before_a_run(recipe_with("owner/name"), tmp_path)
+    with pytest.raises(UserError, match=r"no semantic encoder.* Set tokenizer\.semantic\.pretrained"):
+        check_before_a_run(recipe_with("owner/name", curation={"t2i": {"embedding": {}}}), tmp_path)
+
+
 def test_a_decoder_of_other_codes_is_refused(export, tmp_path):
     weights = {name: one.clone() for name, one in load_file(export / "decoder/model.safetensors").items()}
     weights["quantizer.pixel_VP"] += 1
