@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from pathlib import Path
+
 from nextscale.infra.errors import UserError
 from nextscale.jobs.models._errors import blaming
 from nextscale.jobs.models._own import own_folder, text_tokenizer_of
@@ -18,7 +20,7 @@ from nextscale.model._hub import PIN, local_folder
 from nextscale.model.text import has_vocabulary, same_ids
 from nextscale.model.transformer._architectures import decoder_fields
 from nextscale.model.transformer.backbone import check_backbone
-from nextscale.model.transformer.checkpoint import INDEX_FILE, WEIGHTS_FILE
+from nextscale.model.transformer.checkpoint import in_folder, weight_files
 
 
 def check_transformer(recipe: Recipe) -> None:
@@ -37,8 +39,16 @@ def check_transformer(recipe: Recipe) -> None:
     with blaming("model.pretrained", "Download the model again, or name another"):
         if model.pretrained and not own_folder(model.pretrained):
             folder = local_folder(model.pretrained, weights=False)
-            if any((folder / file).exists() for file in (WEIGHTS_FILE, INDEX_FILE)):
-                check_backbone(local_folder(model.pretrained), config, model.pretrained)
+            if _has_weights(folder):
+                check_backbone(folder, config, model.pretrained)
+
+
+def _has_weights(folder: Path) -> bool:
+    """Whether all files of weights are there. The cache may have only their index so far."""
+    try:
+        return bool(weight_files(in_folder(folder), str(folder)))
+    except ValueError:
+        return False
 
 
 def require_own_text(model: Model) -> None:

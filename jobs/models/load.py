@@ -9,8 +9,6 @@ from pathlib import Path, PurePosixPath
 from tempfile import TemporaryDirectory
 from typing import Any
 
-from huggingface_hub import snapshot_download
-
 from nextscale.infra import storage
 from nextscale.infra.errors import UserError
 from nextscale.infra.formats import require_json_format
@@ -20,6 +18,7 @@ from nextscale.jobs.models._own import own_folder, text_tokenizer_of
 from nextscale.jobs.models.settings import Model
 from nextscale.jobs.places import BUILTIN, content_of, find_weights
 from nextscale.model._format import FORMAT
+from nextscale.model._hub import UnavailableError, local_folder
 from nextscale.model.text import TextTokenizer, begin_id_of, load_text_tokenizer, without_added_markers
 from nextscale.model.tokenizer import ImageTokenizer, TokenizerConfig
 from nextscale.model.transformer.backbone import backbone_config, load_backbone
@@ -144,12 +143,11 @@ def _downloaded(name: str) -> str:
     if Path(name).is_dir():
         return name
     try:
-        folder = snapshot_download(name, allow_patterns=["*.json", "*.safetensors"])
-    except (OSError, ValueError) as error:  # a wrong name is a ValueError
-        fix = "Give a folder with a model, or its name on Hugging Face"
-        raise UserError(f"there is no such model ({type(error).__name__})", name, fix) from error
-    require_model_format(Path(folder), name)
-    return folder
+        folder = local_folder(name)
+    except UnavailableError as error:
+        raise UserError(f"there is no such model ({error.what})", name, error.fix) from error
+    require_model_format(folder, name)
+    return str(folder)
 
 
 MOST_PADDED = 1.1

@@ -118,6 +118,15 @@ def test_weights_without_a_tokenizer_need_one_of_their_size(recipe, tmp_path):
         check(recipe, save_llama(bare, rows=2000), "model.text_tokenizer=builtin")
 
 
+def test_the_check_needs_no_weights(recipe, llama):
+    (llama / "model.safetensors").unlink()
+    index = {"weight_map": {"lm_head.weight": "model-00001-of-00002.safetensors"}}
+    (llama / "model.safetensors.index.json").write_text(json.dumps(index))
+    check(recipe, llama)
+    with pytest.raises(UserError, match="has other ids"):
+        check(recipe, llama, "model.text_tokenizer=builtin")
+
+
 def test_what_cannot_train_is_one_line(recipe, llama):
     with pytest.raises(UserError, match="does not say how to mark the turns"):
         check(recipe, llama, "stages.first.dialogue=true")
@@ -151,7 +160,7 @@ def test_an_export_brings_its_text_tokenizer(recipe, tmp_path):
     check(recipe, export, "model.text_tokenizer=builtin")
     (export / "generate.json").write_text(json.dumps(settings | {"text_tokenizer": "text"}))
     save_tokenizer(export / "text", swapped=True)
-    check(recipe, export)
+    check(recipe, export, "stages.first.dialogue=false")
     text = load_text(Model(pretrained=str(export)).text_tokenizer)
     assert text.encode("b") == load_text(str(export / "text")).encode("b") != load_text("builtin").encode("b")
     with pytest.raises(UserError, match="has other ids"):

@@ -16,9 +16,11 @@ from torch.utils.flop_counter import FlopCounterMode
 
 from nextscale.model import flops
 from nextscale.model.scales import table14
+from nextscale.model.transformer.attention import PackedAttention
 from nextscale.model.transformer.config import TransformerConfig
-from nextscale.model.transformer.cost import flops_per_position
+from nextscale.model.transformer.cost import flops_per_pair, flops_per_position
 from nextscale.model.transformer.generate import SamplingOptions, generate_indices
+from nextscale.model.transformer.layout import TextPart, pack
 from nextscale.model.transformer.positions import rotations, text_positions
 
 SIDES = (1, 2, 3, 4, 5, 6, 7, 8, 10, 12, 14, 16, 20, 24, 28, 32, 48, 64)
@@ -162,6 +164,17 @@ def test_guidance_adds_an_image_without_a_prompt(guidance: float, rows: list[int
     images = [flops.generation_flops(model.config, WIDE, prompt, codes_only=True) for prompt in rows]
     counted = sum(image.total for image in images)
     assert counted <= counter.get_total_flops() <= 1.05 * counted
+
+
+def test_heads_that_are_wider_than_their_share_cost_more() -> None:
+    model = make_model(head_channels=20)
+    batch = pack([[TextPart([1] * 7)]], model.config)
+    with FlopCounterMode(display=False) as counter, sdpa_kernel(SDPBackend.MATH), torch.no_grad():
+        rotation = rotations(batch.positions_T3, model.config)
+        model.logits(model.model(torch.randn(7, CONFIG.hidden), rotation, PackedAttention(batch)))
+    assert counter.get_total_flops() == 7 * flops_per_position(model.config) + 49 * flops_per_pair(
+        model.config
+    )
 
 
 def test_training_is_three_times_forward() -> None:

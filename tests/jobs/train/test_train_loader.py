@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import shutil
+from dataclasses import replace
 from pathlib import Path
 
 import numpy as np
@@ -90,6 +91,12 @@ def test_batches_are_padded_to_a_multiple_where_one_is_given(packs_folder: str) 
     ]
     assert [-(-length // 32) * 32 for length in lengths] == padded
     assert len(set(padded)) > 1
+
+
+def test_a_beginning_of_text_token_outlasts_the_caption_and_has_room(packs_folder: str) -> None:
+    packs = replace(loader(packs_folder, dropout=1.0, multiple=1), config=replace(CONFIG, begin_id=7))
+    for batch in read(packs, 0):
+        assert {tuple(batch.tokens_T[start:][:2].tolist()) for start, _ in batch.spans} == {(7, CONFIG.boi)}
 
 
 def test_processes_that_share_packs_unevenly_have_as_many_batches(packs_folder: str) -> None:

@@ -49,7 +49,7 @@ def drawn(
 
 @pytest.mark.parametrize("scales", [1, 2, None])
 @pytest.mark.parametrize(
-    "changes", [{}, {"input_features": "accumulated"}, {"context_mode": "final"}], ids=str
+    "changes", [{}, {"input_features": "accumulated"}, {"context_mode": "final"}, {"begin_id": 5}], ids=str
 )
 @torch.no_grad()
 def test_scores_are_what_codes_were_drawn_with(

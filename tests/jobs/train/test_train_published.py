@@ -1,0 +1,39 @@
+"""Real language models, as they are published, predict text as in transformers."""
+
+import torch
+from tests.published import SMOLLM, SMOLVLM, published
+from transformers import AutoModelForCausalLM, AutoModelForImageTextToText
+
+from nextscale.jobs.models.load import load_text, load_tokenizer, new_transformer
+from nextscale.jobs.models.settings import Model
+from nextscale.jobs.train.loop import task_of
+from nextscale.jobs.train.run import train
+from nextscale.jobs.train.world import alone
+from nextscale.model.pretrained import load_published
+from nextscale.model.transformer.layout import TextPart, pack
+from nextscale.model.transformer.model import NextScaleTransformer
+
+
+@torch.no_grad()
+def require_same_text(ours, kind, name):
+    ids = load_text(name).encode("The capital of France is")
+    logits = ours.lm_head(ours.hidden(pack([[TextPart(ids)]], ours.config)))
+    torch.testing.assert_close(
+        logits, load_published(kind, name)(torch.tensor([ids])).logits[0], atol=1e-4, rtol=0
+    )
+
+
+def test_smollm2_after_alignment(make_spec):
+    """Its embeddings are tied, and weight decay must not reach them."""
+    spec = make_spec("run", trainable="new", steps=1, packs_per_step=1, warmup_steps=0, decay_embeddings=True)
+    settings = spec.settings.model_copy(update={"model": Model(pretrained=published(SMOLLM))})
+    with alone(lambda done, steps, figures: None) as world:
+        assert train(world, task_of(spec.model_copy(update={"settings": settings}))) is None
+    aligned = NextScaleTransformer.from_pretrained(f"{spec.output}/model")
+    assert aligned.visual.scale_count.weight.any()  # which starts at zero
+    require_same_text(aligned, AutoModelForCausalLM, SMOLLM)
+
+
+def test_the_language_model_of_smolvlm(tokenizer_folder):
+    ours = new_transformer(Model(pretrained=published(SMOLVLM)), load_tokenizer(tokenizer_folder))
+    require_same_text(ours, AutoModelForImageTextToText, SMOLVLM)
