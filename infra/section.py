@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from typing import Literal, Self
 
 from pydantic import BaseModel, ConfigDict, model_validator
@@ -37,6 +37,6 @@ class Weights:
     If it is a local path, the files there affect the output as much as the path does.
     """
 
-    kind: Literal["model", "text", "pipeline", "path", "dataset"] = field(default="model", compare=False)
+    kind: Literal["model", "text", "pipeline", "path", "dataset"] = "model"
     """What is named. `model`, `text` (a text tokenizer) and `pipeline` (of diffusers) may be on the hub; a
     `path` only after `hf-hub:`."""

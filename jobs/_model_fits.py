@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping
 from functools import partial
 
 from pydantic import BaseModel
@@ -22,26 +22,39 @@ def fit_checks(recipe: Recipe, jobs: Mapping[str, BaseModel], runs_here: bool) -
     Args:
         runs_here: whether the jobs run now on this machine, so that its memory counts.
     """
-    if any(key in ("tokenizer/pixel", "tokenizer/joint") or key.startswith("packs/") for key in jobs):
+    yield from _of_recipe(recipe, jobs)
+    for settings in jobs.values():
+        yield from _of_job(recipe, settings, runs_here)
+    yield from _detectors(recipe, jobs)
+
+
+def _of_recipe(recipe: Recipe, keys: Collection[str]) -> Iterator[Check]:
+    areas = {key.partition("/")[0] for key in keys}
+    if "packs" in areas or "tokenizer/pixel" in keys or "tokenizer/joint" in keys:
         from nextscale.jobs.tokenizer._check import check_tokenizer
 
         yield partial(check_tokenizer, recipe)
-    if any(key.startswith("training/") for key in jobs):
+    if areas & {"packs", "training"}:
+        from nextscale.jobs.models._check import check_transformer
+
+        yield partial(check_transformer, recipe)
+    if "training" in areas:
         from nextscale.jobs.train._check import check_starts
 
         yield partial(check_starts, recipe)
-    for settings in jobs.values():
-        if isinstance(settings, ImportSettings):
-            from nextscale.jobs.tokenizer._pretrained import require_part
 
-            yield partial(require_part, settings)
-        if isinstance(settings, ReplaySettings):
-            from nextscale.jobs.replay.run import read_prompts
 
-            yield partial(read_prompts, settings, recipe.seed)
-        if isinstance(settings, DiffusionSettings) and runs_here and not isinstance(settings.backbone, Small):
-            yield partial(_diffusion_backbone, recipe, settings)
-    yield from _detectors(recipe, jobs)
+def _of_job(recipe: Recipe, settings: BaseModel, runs_here: bool) -> Iterator[Check]:
+    if isinstance(settings, ImportSettings):
+        from nextscale.jobs.tokenizer._pretrained import require_part
+
+        yield partial(require_part, settings)
+    if isinstance(settings, ReplaySettings):
+        from nextscale.jobs.replay.run import read_prompts
+
+        yield partial(read_prompts, settings, recipe.seed)
+    if isinstance(settings, DiffusionSettings) and runs_here and not isinstance(settings.backbone, Small):
+        yield partial(_diffusion_backbone, recipe, settings)
 
 
 def _diffusion_backbone(recipe: Recipe, settings: DiffusionSettings) -> None:

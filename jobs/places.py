@@ -43,7 +43,7 @@ def map_places(settings: T, source: Callable[[str], str], weights: Callable[[str
         name: map_places(getattr(settings, name), source, weights) for name in type(settings).model_fields
     }
     for name, field in type(settings).model_fields.items():
-        if Weights() in field.metadata and found[name] is not None:
+        if any(isinstance(mark, Weights) for mark in field.metadata) and found[name] is not None:
             prefix = _LOCAL if found[name].startswith(_LOCAL) else ""
             found[name] = prefix + weights(found[name].removeprefix(prefix))
     if isinstance(settings, Listed):

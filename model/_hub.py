@@ -28,6 +28,7 @@ _PART = r"\w[\w.+-]*"
 _NAME = re.compile(rf"({_PART}(?:/{_PART})?)((?:/{_PART})*)(?:@(\w[\w./-]*))?(?:{PIN}([0-9a-f]{{40}}))?")
 _SETTINGS = ("*.json", "*.txt", "*.model", "*.jinja")
 _WEIGHTS = ("model*.safetensors", "*/model*.safetensors", "adapter*.safetensors")
+_BOT = "SFconvertbot"
 _NOT_OURS = ("onnx/*", "openvino/*", "coreml/*", "original/*", "runs/*", "checkpoint-*/*")
 
 
@@ -66,6 +67,8 @@ def local_folder(name: str | Path, weights: bool = True) -> Path:
         folder = _snapshot(name, _SETTINGS, "*.json")
         if weights:
             _snapshot(name, _WEIGHTS, "**/model*.safetensors")
+            if not any(folder.glob("**/*.safetensors")) and (converted := _conversion(name)):
+                return local_folder(converted)
             fix = f"Run `{_command(name)} --force-download`, or name a revision with safetensors after @"
     elif not (folder := Path(name).expanduser()).is_dir():
         raise UnavailableError(f"{name}: no such folder", "Give a folder, or a name on Hugging Face")
@@ -151,6 +154,23 @@ def _snapshot(name: str, patterns: Sequence[str], enough: str) -> Path:
     if not folder.is_dir():
         raise UnavailableError(f"{name.partition(PIN)[0]} has no files of a model", "Check its name")
     return folder
+
+
+def _conversion(name: str) -> str | None:
+    """The name of the safetensors that the hub's bot made of an older model, which transformers also uses."""
+    (repository, path, _), commit = split_name(name), commit_of(name)
+    if path:
+        return None
+    try:
+        with _explained(name):
+            proposed = huggingface_hub.get_repo_discussions(repository, author=_BOT, discussion_status="open")
+            branches = [one.git_reference for one in proposed if one.is_pull_request and one.author == _BOT]
+            history = partial(huggingface_hub.list_repo_commits, repository)
+            branches = [one for one in branches if history(revision=one)[1].commit_id == commit]
+    except UnavailableError:
+        references = _cached(repository, commit).parent.with_name("refs")
+        branches = [one.relative_to(references).as_posix() for one in references.glob("refs/pr/*")]
+    return f"{repository}@{branches[0]}" if branches and "@refs/pr/" not in name else None
 
 
 def _download(name: str, commit: str, patterns: Sequence[str]) -> None:

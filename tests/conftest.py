@@ -21,6 +21,7 @@ from hypothesis import settings
 from tests.dagster_databases import close_connections, reuse_databases
 from tests.forked_workers import forked_workers
 from tests.remembered_charts import remember_charts
+from tests.stand_in_hub import Hub, stand_in_hub
 from xdist.scheduler import LoadScopeScheduling
 
 TESTS = Path(__file__).parent
@@ -189,6 +190,13 @@ def s3_root(s3_server: str, monkeypatch: pytest.MonkeyPatch) -> str:
     bucket = f"bucket-{uuid.uuid4().hex}"
     boto3.client("s3").create_bucket(Bucket=bucket)
     return f"s3://{bucket}"
+
+
+@pytest.fixture
+def hub(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Iterator[Hub]:
+    """A stand-in for Hugging Face without any models, and an empty cache."""
+    with stand_in_hub(monkeypatch, tmp_path / "hub-cache") as server:
+        yield server
 
 
 @pytest.fixture
