@@ -10,13 +10,14 @@ from nextscale.infra.section import Section, Weights, is_none
 
 
 class SemanticEncoder(Section):
-    """The encoder behind semantic codes and zero-shot topics, with SigLIP2's architecture.
+    """The encoder behind semantic codes and zero-shot topics.
 
-    Without `pretrained`, one in the tokenizer preset's size is trained on captioned pictures (sigmoid loss).
+    Without `pretrained`, a SigLIP2 in the preset's size is trained on captioned pictures (sigmoid loss).
     """
 
     pretrained: Annotated[str | None, Weights()] = None
-    """Local folder or hub name of a SigLIP2 NaFlex model; if set, nothing is trained."""
+    """Folder or hub name of SigLIP, SigLIP 2, CLIP or DINOv2. If set, no encoder is trained, and the
+    tokenizer's semantic branch has the type and size of this one."""
     start_from: Annotated[str | None, Weights()] = Field(default=None, exclude_if=is_none)
     """A folder with an encoder of the same preset to continue from, instead of new weights;
     `builtin/semantic` comes with this package."""

@@ -8,11 +8,15 @@ import torch
 from torch import Tensor, nn
 
 from nextscale.infra.errors import UserError
+from nextscale.jobs.models._errors import blaming
 from nextscale.jobs.models.load import load_tokenizer, preset_config, published_folder
+from nextscale.jobs.semantic._published import FIX, SEMANTIC_SETTING
 from nextscale.jobs.tokenizer.settings import TokenizerSettings
 from nextscale.jobs.train.loop import Task
+from nextscale.model._encoder_config import read_encoder_config
 from nextscale.model.scales import ScaleSchedule
 from nextscale.model.tokenizer import ImageTokenizer, TokenizerConfig
+from nextscale.model.tokenizer._teacher_size import sized_for
 from nextscale.model.tokenizer.codebook import initialize_codebook
 from nextscale.model.tokenizer.losses import LossWeights, Perceptual, TokenizerLoss
 from nextscale.model.tokenizer.vision import VisionTower, frozen_teacher, load_vision_tower
@@ -22,8 +26,10 @@ from nextscale.model.tokenizer.warm_start import enhanced_tokenizer, start_joint
 def configure(settings: TokenizerSettings, seed: int) -> TokenizerConfig:
     """The recipe's preset, seeded; without the semantic branch if the pixel branch trains alone.
 
+    With a published semantic encoder, the semantic branch has its type and sizes.
+
     Raises:
-        UserError: the preset is unknown, or its stride differs from a level's cell.
+        UserError: the preset is unknown, its stride differs from a level's cell, or the encoder is unusable.
     """
     tokenizer = settings.tokenizer
     config = preset_config(tokenizer.preset)
@@ -36,6 +42,9 @@ def configure(settings: TokenizerSettings, seed: int) -> TokenizerConfig:
                 f"Set the level's cell to {config.stride}",
             )
     config = dataclasses.replace(config, seed=seed)
+    if settings.pretrained:
+        with blaming(SEMANTIC_SETTING, FIX), published_folder(settings.pretrained) as name:
+            config = sized_for(config, read_encoder_config(name))
     return config.pixel_branch() if settings.stage_name == "pixel" else config
 
 
@@ -122,14 +131,11 @@ def load_semantics(encoder: VisionTower, name: str | None) -> nn.Module:
     """Load the semantic encoder and return its frozen teacher; without a name both stay random.
 
     Raises:
-        UserError: the encoder cannot be loaded, or its size differs from the preset's.
+        UserError: the encoder cannot be loaded, or has other sizes.
     """
-    try:
+    with blaming(SEMANTIC_SETTING, FIX):
         if name is None:
             return frozen_teacher(encoder, None)
         with published_folder(name) as folder:
             load_vision_tower(encoder, folder)
             return frozen_teacher(encoder, folder)
-    except ValueError as error:
-        fix = "Name a model of the preset's size, or leave it out to train one"
-        raise UserError(str(error), "tokenizer.semantic.pretrained", fix) from error

@@ -49,7 +49,7 @@ class TokenizerConfig:
     linear_path: bool = False
     """Add a linear path around both CNNs, initialised with principal components; for short trainings."""
 
-    vision: Literal["siglip2", "siglip", "clip"] = "siglip2"
+    vision: Literal["siglip2", "siglip", "clip", "dinov2"] = "siglip2"
     """Type of the semantic encoder. SigLIP2 NaFlex accepts any width and height."""
     vision_patch: int | None = None
     """Pixels per side of its patches; null: the CNN's stride. With another value, such as SigLIP's 14, the
@@ -79,6 +79,14 @@ class TokenizerConfig:
     """Side of the convolutions from and to the pixel codes; VAR's is 3."""
     residual_convolutions: int = 0
     """Convolutions that the scales share, between a scale's enlarged codes and the sum; VAR has 4."""
+    vision_resized_patch: int | None = None
+    """Pixels per side of the semantic encoder's patches, if it sees the image resized to a patch per cell."""
+    vision_activation: str | None = None
+    """As transformers names it, or `swiglu`; null: the usual one of its type."""
+    vision_norm_eps: float | None = None
+    vision_mean: tuple[float, ...] | None = None
+    """With `vision_std`, the normalisation of its input, by channel; null: images stay in [-1, 1]."""
+    vision_std: tuple[float, ...] | None = None
 
     def __post_init__(self) -> None:
         if self.codebook_size < 2 or not self.multipliers:
@@ -161,7 +169,7 @@ class TokenizerConfig:
         unknown = sorted(values.keys() - {field.name for field in dataclasses.fields(cls)})
         if unknown or "multipliers" not in values:
             raise ValueError(f"{path} is not the configuration of an image tokenizer: unknown keys {unknown}")
-        return cls(**{**values, "multipliers": tuple(values["multipliers"])})
+        return cls(**{name: tuple(one) if isinstance(one, list) else one for name, one in values.items()})
 
 
 _SHORT_TRAINING: dict[str, Any] = {

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import copy
 import math
+from collections.abc import Sequence
 from typing import Any
 
 import torch
@@ -14,13 +15,16 @@ import transformers  # loads a model's code on first access, which takes seconds
 from torch import Tensor, nn
 from torch.nn import functional
 
+from nextscale.model._encoder_config import read_encoder_config
 from nextscale.model.pretrained import load_published
 from nextscale.model.tokenizer.branches import learned_positions
 from nextscale.model.tokenizer.config import TokenizerConfig
 
 
 class VisionTower(nn.Module):
-    """Images [B, 3, H, W] in [-1, 1] to states [B, N, D], one per patch.
+    """Images [B, 3, H, W] in [-1, 1] to states [B, N, D], one per cell of the tokenizer's finest grid.
+
+    If the encoder's patches differ from the cells in size, it sees the image resized to a patch per cell.
 
     `core` is the transformer without the wrapper that some versions of transformers add, so that weight names
     stay the same.
@@ -29,30 +33,41 @@ class VisionTower(nn.Module):
     family: str
     """How the names of its classes in transformers begin."""
 
+    _final_norm = "post_layernorm"
+
     def __init__(self, config: TokenizerConfig, **settings: Any) -> None:
         super().__init__()
-        published_config = getattr(transformers, f"{self.family}Config")(
-            hidden_size=config.vision_width,
-            intermediate_size=config.vision_intermediate,
-            num_hidden_layers=config.vision_layers,
-            num_attention_heads=config.vision_heads,
-            patch_size=config.stride,
-            **settings,
-        )
+        self.patch = config.vision_resized_patch or config.stride
+        self._stride, self._mean, self._std = config.stride, config.vision_mean, config.vision_std
+        unusual = {"hidden_act": config.vision_activation, "layer_norm_eps": config.vision_norm_eps}
+        sizes = {
+            "hidden_size": config.vision_width,
+            "intermediate_size": config.vision_intermediate,
+            "num_hidden_layers": config.vision_layers,
+            "num_attention_heads": config.vision_heads,
+            "patch_size": self.patch,
+        }
+        settings = sizes | {name: value for name, value in unusual.items() if value} | settings
+        published_config = getattr(transformers, f"{self.family}Config")(**settings)
         model = getattr(transformers, f"{self.family}Model")(published_config)
-        self.patch = config.stride
         self.core: Any = getattr(model, "vision_model", model)
         # Positions are embedded here (`_embed`), without the list that some models compute and do not store.
         self.core.embeddings.position_ids = None
         if not config.vision_final_norm:
-            self.core.post_layernorm = nn.Identity()
+            setattr(self.core, self._final_norm, nn.Identity())
 
     def forward(self, images_BCHW: Tensor) -> Tensor:
-        """States of all patches; pixels beyond the last whole patch are ignored."""
-        rows, columns = images_BCHW.shape[-2] // self.patch, images_BCHW.shape[-1] // self.patch
+        """States of all cells; pixels beyond the last whole one are ignored."""
+        rows, columns = images_BCHW.shape[-2] // self._stride, images_BCHW.shape[-1] // self._stride
+        if self.patch != self._stride:
+            whole_BCHW = images_BCHW[..., : rows * self._stride, : columns * self._stride]
+            size = (rows * self.patch, columns * self.patch)
+            images_BCHW = functional.interpolate(whole_BCHW, size, mode="bicubic", antialias=True)
+        if self._mean and self._std:
+            images_BCHW = _normalized(images_BCHW, self._mean, self._std)
         embedded_BND = self._embed(images_BCHW, rows, columns)
-        hidden_BND = self.core.encoder(inputs_embeds=embedded_BND, attention_mask=None).last_hidden_state
-        states_BND: Tensor = self.core.post_layernorm(hidden_BND)
+        hidden_BND = self.core.encoder(embedded_BND, attention_mask=None).last_hidden_state
+        states_BND: Tensor = getattr(self.core, self._final_norm)(hidden_BND)
         return states_BND
 
     def _embed(self, images_BCHW: Tensor, rows: int, columns: int) -> Tensor:
@@ -89,12 +104,14 @@ class SiglipTower(VisionTower):
 
 
 class ClipTower(VisionTower):
-    """OpenAI's CLIP, with a class token and QuickGELU. As in TokenFlow, images stay in [-1, 1]."""
+    """CLIP, with a class token. Without a `vision_mean`, images stay in [-1, 1], as in TokenFlow."""
 
     family = "CLIPVision"
 
     def __init__(self, config: TokenizerConfig) -> None:
-        super().__init__(config, image_size=_table_side(config), hidden_act="quick_gelu")
+        super().__init__(
+            config, image_size=_table_side(config), hidden_act=config.vision_activation or "quick_gelu"
+        )
 
     def forward(self, images_BCHW: Tensor) -> Tensor:
         """States of all patches."""
@@ -110,14 +127,42 @@ class ClipTower(VisionTower):
         return embedded_BND
 
 
+class _Dinov2Tower(VisionTower):
+    """DINOv2, with a class token."""
+
+    family = "Dinov2"
+    _final_norm = "layernorm"
+
+    def __init__(self, config: TokenizerConfig) -> None:
+        gated = {"use_swiglu_ffn": True, "hidden_act": "silu"} if config.vision_activation == "swiglu" else {}
+        ratio = config.vision_intermediate // config.vision_width
+        # Nothing is masked, and training on several workers refuses weights without a gradient.
+        super().__init__(
+            config, image_size=_table_side(config), mlp_ratio=ratio, use_mask_token=False, **gated
+        )
+
+    def forward(self, images_BCHW: Tensor) -> Tensor:
+        return super().forward(images_BCHW)[:, 1:]  # without the class token
+
+    def _embed(self, images_BCHW: Tensor, rows: int, columns: int) -> Tensor:  # noqa: ARG002
+        embedded_BND: Tensor = self.core.embeddings(images_BCHW)
+        return embedded_BND
+
+
+def _normalized(images_BCHW: Tensor, mean: Sequence[float], std: Sequence[float]) -> Tensor:
+    """From [-1, 1] to a processor's range. With plain numbers, nothing is copied to a GPU."""
+    channels = zip(((images_BCHW + 1) / 2).unbind(dim=1), mean, std, strict=True)
+    return torch.stack([(channel_BHW - shift) / scale for channel_BHW, shift, scale in channels], dim=1)
+
+
 def _table_side(config: TokenizerConfig) -> int:
     """Pixels per side of a picture with one patch per entry of the encoder's position table."""
-    return math.isqrt(config.vision_patches) * config.stride
+    return math.isqrt(config.vision_patches) * (config.vision_resized_patch or config.stride)
 
 
 def build_vision_tower(config: TokenizerConfig) -> VisionTower:
     """The semantic encoder of a config, with random weights."""
-    towers = {"siglip2": Siglip2Tower, "siglip": SiglipTower, "clip": ClipTower}
+    towers = {"siglip2": Siglip2Tower, "siglip": SiglipTower, "clip": ClipTower, "dinov2": _Dinov2Tower}
     return towers[config.vision](config)
 
 
@@ -144,7 +189,7 @@ def load_vision_tower(tower: VisionTower, name: str) -> None:
 def frozen_teacher(tower: VisionTower, name: str | None) -> nn.Module:
     """The semantic decoder's training target: a frozen module, [B, 3, H, W] -> [B, N, D].
 
-    For SigLIP and SigLIP2 this is a copy of the initial encoder; CLIP's patches go through its projection
+    It is a copy of the initial encoder, except that CLIP's patches go through its projection
     (TokenFlow), which is loaded from the published model `name`.
 
     Raises:
@@ -163,14 +208,17 @@ class ClipTeacher(nn.Module):
     def __init__(self, tower: ClipTower, name: str) -> None:
         super().__init__()
         self.tower = copy.deepcopy(tower)
-        model = load_published(transformers.CLIPVisionModelWithProjection, name)
-        self.projection = model.visual_projection
+        self.tower._mean = tower._mean or transformers.image_utils.OPENAI_CLIP_MEAN
+        self.tower._std = tower._std or transformers.image_utils.OPENAI_CLIP_STD
+        # Not always as a vision model: in a whole CLIP, the vision part's own `projection_dim` may be wrong.
+        architecture = getattr(transformers, read_encoder_config(name).architecture)
+        self.projection: Any = getattr(load_published(architecture, name), "visual_projection", None)
+        if self.projection is None:
+            raise ValueError(f"{name!r} lacks CLIP's projection, so it cannot be a teacher")
 
     def forward(self, images_BCHW: Tensor) -> Tensor:
         """Projected states [B, N, D]."""
-        mean_31 = images_BCHW.new_tensor(transformers.image_utils.OPENAI_CLIP_MEAN)[:, None, None]
-        deviation_31 = images_BCHW.new_tensor(transformers.image_utils.OPENAI_CLIP_STD)[:, None, None]
-        states_BND: Tensor = self.projection(self.tower(((images_BCHW + 1) / 2 - mean_31) / deviation_31))
+        states_BND: Tensor = self.projection(self.tower(images_BCHW))
         return states_BND
 
 

@@ -28,8 +28,10 @@ def take_pixel_branch(joint: ImageTokenizer, pixel: ImageTokenizer) -> None:
         ValueError: `pixel` does not have the configuration of `joint`'s pixel branch.
     """
     wanted, found = dataclasses.asdict(joint.config.pixel_branch()), dataclasses.asdict(pixel.config)
-    differ = {name: (wanted[name], found[name]) for name in wanted if wanted[name] != found[name]}
-    differ.pop("seed", None)
+    # The semantic encoder is sized by its checkpoint, of which the pixel branch's training knew nothing.
+    semantic = {name for name in wanted if name.startswith(("vision", "teacher"))} - {"vision_patch"}
+    compared = (name for name in wanted if name not in {"seed", *semantic})
+    differ = {name: (wanted[name], found[name]) for name in compared if wanted[name] != found[name]}
     if differ:
         raise ValueError(f"the pixel branch has another configuration; (expected, found): {differ}")
     joint.pixel_encoder.load_state_dict(pixel.pixel_encoder.state_dict())

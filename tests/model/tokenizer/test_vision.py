@@ -133,5 +133,5 @@ def test_models_of_other_sizes_and_none_at_all_are_refused(tmp_path: Path) -> No
     other = build_vision_tower(replace(PENULTIMATE, vision_width=64))
     with pytest.raises(ValueError, match=r"patch_embedding\.\w+ is \(32.*\), .* preset has \(64"):
         load_vision_tower(other, str(tmp_path))
-    with pytest.raises(ValueError, match="cannot load Siglip2VisionModel from"):
+    with pytest.raises(ValueError, match="no such folder"):
         load_vision_tower(build_vision_tower(PENULTIMATE), str(tmp_path / "nothing"))
