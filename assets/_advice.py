@@ -18,6 +18,7 @@ import pyarrow.compute as pc
 from pydantic import BaseModel, ValidationError
 
 from nextscale.assets.checks import Published, ThresholdCheck
+from nextscale.jobs.curate.pictures._thresholds import with_thresholds
 from nextscale.jobs.curate.rules import Rule
 from nextscale.jobs.curate.video.rules import SOURCE_RULES
 from nextscale.jobs.recipe import Recipe
@@ -117,7 +118,8 @@ def advise(output: Published, reason: str | None) -> str:
     for section, rules in (*sections.items(), *_OTHER_RULES.get(asset.key, {}).items()):
         if any(rule.reason == reason for rule in rules):
             path = f"curation.{asset.key.partition('/')[0]}.{section}".removesuffix(".")
-            if changes := _limits_for(rows, reason, rules, present(recipe, path)):
+            limits = with_thresholds(present(recipe, path), output.manifest.metadata)
+            if changes := _limits_for(rows, reason, rules, limits):
                 return "Set " + " and ".join(change(recipe, f"{path}.{k}", v) for k, v in changes.items())
     keys = (f"{asset.key} {reason}", re.sub("(?<=^vlm_).*", "", reason or ""), asset.key)
     setting, inspect = _source(recipe, asset.family, rows["source"][0].as_py() if len(rows) else "")

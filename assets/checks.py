@@ -24,6 +24,7 @@ import pyarrow.compute as pc
 from nextscale.infra import storage
 from nextscale.infra.catalogue import CATALOGUE
 from nextscale.infra.manifest import Manifest, read_manifest, read_table
+from nextscale.jobs.curate.pictures._thresholds import with_thresholds
 from nextscale.jobs.curate.rules import Rule
 from nextscale.jobs.sources._uncounted import files_without_records, lost_records
 from nextscale.jobs.sources.shards import SHARDS, Shard, read_shards
@@ -236,7 +237,7 @@ def thresholds_hold(rules: Sequence[Rule], section: str = "") -> Check:
 
     def run(output: Published) -> Verdict:
         limits = getattr(output.settings, section) if section else output.settings
-        records = output.kept()
+        limits, records = with_thresholds(limits, output.manifest.metadata), output.kept()
         sources = records["source"].to_pylist()
         problems: list[str] = []
         for rule in rules:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 
+from nextscale.assets._embedding import Encoder
 from nextscale.assets._readers import reading_version
 from nextscale.assets.checks import (
     ANSWERED,
@@ -18,12 +19,12 @@ from nextscale.assets.checks import (
     thresholds_hold,
 )
 from nextscale.assets.job_asset import JobAsset, stage
-from nextscale.assets.tokenizer import semantic_assets
 from nextscale.infra import storage
 from nextscale.infra.catalogue import CATALOGUE
 from nextscale.infra.manifest import read_table
+from nextscale.jobs.curate.pictures._thresholds import ENCODER, OWN, with_thresholds
 from nextscale.jobs.curate.pictures.rules import RULES as PICTURE_RULES
-from nextscale.jobs.curate.pictures.settings import Embedding, EmbedSettings, ScoreSettings
+from nextscale.jobs.curate.pictures.settings import EmbedSettings, ScoreSettings
 from nextscale.jobs.curate.subject.rules import RULES
 from nextscale.jobs.curate.subject.settings import CandidateSettings, ConfirmSettings, GroupSettings
 from nextscale.jobs.recipe import Recipe
@@ -42,7 +43,10 @@ def assets(recipe: Recipe, listed: str) -> list[JobAsset]:
     if given is None:
         return []
     source, curation = without_fetch(given), recipe.curation.subject
-    limits = curation.filters
+    limits, embedding = curation.filters, curation.embedding(recipe.curation.t2i.embedding)
+    encoder = Encoder.of(recipe, embedding)
+    if encoder.inputs:  # known to be our own, so `auto` and its value give one fingerprint
+        curation = with_thresholds(curation, {ENCODER: OWN})
     return [
         stage(
             "subject/scored",
@@ -55,16 +59,16 @@ def assets(recipe: Recipe, listed: str) -> list[JobAsset]:
         stage(
             "subject/embedded",
             "curate.pictures.embed",
-            ("subject/scored", *(asset.key for asset in semantic_assets(recipe))),
+            ("subject/scored", *encoder.inputs),
             EmbedSettings(
                 source=source,
                 max_pixels=limits.max_pixels,
-                embedding=Embedding(),
-                pretrained=recipe.tokenizer.semantic.pretrained,
+                embedding=embedding,
+                pretrained=encoder.pretrained,
             ),
             "An embedding and an aesthetic score for each usable picture.",
             (EMBEDDINGS,),
-            version="3",
+            **encoder.embedding_job("3", "4"),
         ),
         stage(
             "subject/grouped",
@@ -87,7 +91,15 @@ def assets(recipe: Recipe, listed: str) -> list[JobAsset]:
             ),
             "Pairs of pictures from one group, neither too different nor too similar. "
             "From here on, a record is a pair.",
-            (UNIQUE_IDS, thresholds_hold(RULES), PAIRS_PER_PICTURE, EVERY_PAIR, NO_PAIR_TWICE, SAME_GROUP),
+            (
+                UNIQUE_IDS,
+                thresholds_hold(RULES),
+                PAIRS_PER_PICTURE,
+                EVERY_PAIR,
+                NO_PAIR_TWICE,
+                SAME_GROUP,
+                *encoder.threshold_checks("curation.subject"),
+            ),
             records_from=(),
             version="2",
             only_decides=True,
@@ -103,7 +115,8 @@ def assets(recipe: Recipe, listed: str) -> list[JobAsset]:
             (UNIQUE_IDS, ANSWERED, NO_PAIR_TWICE, SAME_GROUP, DOCUMENTS, PAIR_DOCUMENTS, DECODABLE),
             thresholds={"vlm": SPEED_ONLY},
             tokens="subject",
-            version="3",
+            version="4",
+            corrections={"4": "pairs without captions are not rejected as `dissimilar_captions`"},
         ),
     ]
 

@@ -7,6 +7,7 @@ from collections import Counter
 
 import pyarrow as pa
 
+from nextscale.assets._embedding import Encoder
 from nextscale.assets._readers import reading_version
 from nextscale.assets.checks import (
     ANSWERED,
@@ -28,6 +29,7 @@ from nextscale.assets.job_asset import JobAsset, stage
 from nextscale.assets.tokenizer import semantic_assets
 from nextscale.infra import storage
 from nextscale.infra.manifest import read_table
+from nextscale.jobs.curate.pictures._thresholds import with_thresholds
 from nextscale.jobs.curate.pictures.rules import RULES
 from nextscale.jobs.curate.pictures.settings import EmbedSettings, ScoreSettings
 from nextscale.jobs.curate.t2i.rules import SELECTION
@@ -63,10 +65,7 @@ def assets(recipe: Recipe, listed: str) -> list[JobAsset]:
     limits, embedding = curation.filters, curation.embedded
     # What is required of the source's captions, if they are used.
     captions = curation.captions if curation.captions.by == "source" else None
-    semantic = semantic_assets(recipe)
-    embeds_itself = embedding is not None and embedding.encoder.kind == "semantic"
-    encoder = tuple(asset.key for asset in semantic) if embeds_itself else ()
-    pretrained = recipe.tokenizer.semantic.pretrained if embeds_itself else None
+    encoder = Encoder.of(recipe, embedding)
     stages = [
         stage(
             "t2i/scored",
@@ -87,23 +86,23 @@ def assets(recipe: Recipe, listed: str) -> list[JobAsset]:
             version="2",
             only_decides=True,
         ),
-        *semantic,
+        *semantic_assets(recipe),
     ]
     if embedding is not None:
         stages += [
             stage(
                 "t2i/embedded",
                 "curate.pictures.embed",
-                ("t2i/scored", *encoder),
+                ("t2i/scored", *encoder.inputs),
                 EmbedSettings(
                     source=source,
                     max_pixels=limits.max_pixels,
                     embedding=embedding,
-                    pretrained=pretrained,
+                    pretrained=encoder.pretrained,
                 ),
                 "An embedding and an aesthetic score for each decodable picture.",
                 (EMBEDDINGS,),
-                version="2",
+                **encoder.embedding_job("2", "3"),
             ),
             stage(
                 "t2i/selected",
@@ -111,7 +110,13 @@ def assets(recipe: Recipe, listed: str) -> list[JobAsset]:
                 ("t2i/filtered", "t2i/embedded", "t2i/scored"),
                 SelectSettings(selection=curation.selection, captions=captions),
                 "Pictures selected by aesthetic score and by meaning.",
-                (UNIQUE_IDS, thresholds_hold(SELECTION, "selection"), MEANINGS, DUPLICATES),
+                (
+                    UNIQUE_IDS,
+                    thresholds_hold(SELECTION, "selection"),
+                    MEANINGS,
+                    DUPLICATES,
+                    *encoder.threshold_checks("curation.t2i.selection"),
+                ),
                 version="3",
                 only_decides=True,
             ),
@@ -124,13 +129,13 @@ def assets(recipe: Recipe, listed: str) -> list[JobAsset]:
             "curate.t2i.topics",
             (
                 "t2i/filtered" if embedding is None else "t2i/selected",
-                *(("t2i/embedded", *encoder) if by_picture else ()),
+                *(("t2i/embedded", *encoder.inputs) if by_picture else ()),
             ),
             TopicSettings(
                 topics=curation.topics,
                 order=list(curation.topics.taxonomy),
                 embedding=embedding if by_picture else None,
-                pretrained=pretrained if by_picture else None,
+                pretrained=encoder.pretrained if by_picture else None,
             ),
             "A topic for each picture.",
             (UNIQUE_IDS, TOPICS),
@@ -213,7 +218,8 @@ def _earlier_copies(output: Published) -> Verdict:
 
 def _meanings(output: Published) -> Verdict:
     """Only some kept pictures, spread evenly, are compared with all others."""
-    limit, sources = output.settings.selection.min_similarity, output.kept()["source"].to_pylist()
+    limit = with_thresholds(output.settings.selection, output.manifest.metadata).min_similarity
+    sources = output.kept()["source"].to_pylist()
     problems: list[str] = []
     if limit is not None:
         (folder,) = output.inputs["t2i/embedded"]

@@ -20,7 +20,7 @@ class Section(BaseModel):
         for name, least in limits.items():
             other = name.replace("min_", "max_", 1)
             most = limits.get(other)
-            if least is not None and most is not None and least > most:
+            if isinstance(least, int | float) and isinstance(most, int | float) and least > most:
                 raise ValueError(f"{name} is above {other}: {least:g} and {most:g}")
         return self
 

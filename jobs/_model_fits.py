@@ -7,11 +7,14 @@ from functools import partial
 
 from pydantic import BaseModel
 
+from nextscale.jobs.curate.pictures.settings import EmbedSettings
+from nextscale.jobs.curate.t2i.settings import TopicSettings
 from nextscale.jobs.diffusion.settings import DiffusionSettings, Small
 from nextscale.jobs.recipe import Recipe
 from nextscale.jobs.reinforce.settings import ObjectsReward
 from nextscale.jobs.replay.settings import ReplaySettings
 from nextscale.jobs.tokenizer._sources import ImportSettings
+from nextscale.jobs.tokenizer.settings import TokenizerSettings
 
 Check = Callable[[], object]
 
@@ -49,12 +52,26 @@ def _of_job(recipe: Recipe, settings: BaseModel, runs_here: bool) -> Iterator[Ch
         from nextscale.jobs.tokenizer._pretrained import require_part
 
         yield partial(require_part, settings)
+    if isinstance(settings, EmbedSettings | TopicSettings) and _is_published(settings):
+        from nextscale.jobs.semantic._check import check_encoder
+
+        yield partial(check_encoder, recipe, settings)
+    if isinstance(settings, TokenizerSettings) and settings.pretrained:
+        from nextscale.jobs.tokenizer.start import configure
+
+        yield partial(configure, settings, recipe.seed)
     if isinstance(settings, ReplaySettings):
         from nextscale.jobs.replay.run import read_prompts
 
         yield partial(read_prompts, settings, recipe.seed)
     if isinstance(settings, DiffusionSettings) and runs_here and not isinstance(settings.backbone, Small):
         yield partial(_diffusion_backbone, recipe, settings)
+
+
+def _is_published(settings: EmbedSettings | TopicSettings) -> bool:
+    return bool(
+        settings.pretrained or (settings.embedding and settings.embedding.encoder.kind == "transformers")
+    )
 
 
 def _diffusion_backbone(recipe: Recipe, settings: DiffusionSettings) -> None:

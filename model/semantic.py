@@ -1,8 +1,8 @@
 """The semantic encoder: joint embeddings of pictures and texts, as in SigLIP2 NaFlex (arXiv 2502.14786).
 
 The vision tower has the size of the tokenizer's semantic branch, and the text tower the same width, layers
-and heads, so a small encoder can be trained if no published weights are available. Trained and published
-encoders are both a transformers `Siglip2Model` and load the same way.
+and heads, so a small encoder can be trained if no published weights are available. It is a transformers
+`Siglip2Model`.
 
 Shapes: B batch, H W pixels, N patches of a picture, M patches of all pictures, K values of a patch, T
 positions of a text, D width of an embedding.
@@ -20,7 +20,8 @@ from torch import Tensor, nn
 from torch.nn import functional
 from transformers import Siglip2Config, Siglip2Model
 
-from nextscale.model.pretrained import load_published
+from nextscale.model._hub import local_folder
+from nextscale.model.pretrained import load_published, quiet
 from nextscale.model.text import TextTokenizer
 from nextscale.model.tokenizer.config import TokenizerConfig
 from nextscale.model.tokenizer.vision import patches
@@ -72,7 +73,8 @@ def load_semantic_encoder(name: str | Path) -> Siglip2Model:
         ValueError: the model does not exist, or is not a complete SigLIP2 with its pooling head.
     """
     try:
-        found = Siglip2Config.get_config_dict(name)[0].get("model_type")
+        with quiet():
+            found = Siglip2Config.get_config_dict(local_folder(name, weights=False))[0].get("model_type")
     except OSError as error:
         raise ValueError(f"cannot load Siglip2Model from {str(name)!r}: {error}") from error
     if found != "siglip2":

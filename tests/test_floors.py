@@ -23,6 +23,7 @@ MAY_IMPORT: dict[str, set[str]] = {
         "jobs._model_checks",
         "jobs._pins",
         "jobs._recipe_formats",
+        "jobs.curate.pictures._thresholds",
         "jobs.images",
         "jobs.places",
         "jobs.recipe",

@@ -144,7 +144,7 @@ class _Flow:
         searches = step.job == "curate.t2i.deduplicate" and self._recipe.curation.t2i.across_drops
         embedding = getattr(step.settings, "embedding", None) if step.job == "curate.pictures.embed" else None
         published = embedding and (
-            embedding.encoder.kind == "open_clip" or self._recipe.tokenizer.semantic.pretrained
+            embedding.encoder.kind != "semantic" or self._recipe.tokenizer.semantic.pretrained
         )
         return Work(
             step,

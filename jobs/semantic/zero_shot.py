@@ -21,6 +21,7 @@ from nextscale.jobs.curate.pictures.embedders import Embedder, open_embedder
 from nextscale.jobs.curate.pictures.embeddings import read_embeddings
 from nextscale.jobs.curate.pictures.settings import Topics
 from nextscale.jobs.curate.t2i.settings import TopicSettings
+from nextscale.jobs.models._errors import blaming
 from nextscale.jobs.tensors import computing_on
 
 
@@ -40,9 +41,9 @@ class PictureClassifier:
         self._topics = topics
         words = {name: words for name, words in topics.taxonomy.items() if words}
         self._names = list(words)
-        self._scale = embedder.scale
         places_D = [_embed_topic(embedder, topics.prompt, words[name]) for name in self._names]
         self._topics_KD = torch.stack(places_D).double() if places_D else torch.empty(0, 0)
+        self._scale = embedder.scale if places_D else 1.0
 
     def __call__(self, embedding_D: Tensor) -> Verdict:
         """The topic of a picture's embedding."""
@@ -67,7 +68,8 @@ def classify_pictures(spec: JobSpec[TopicSettings], sources: Sequence[str]) -> l
     vectors_ND = read_embeddings(only_input(spec, "t2i/embedded"), sources)
     with computing_on(threads=1):
         embedder = open_embedder(settings.embedding, settings.pretrained, trained)
-        classify = PictureClassifier(embedder, settings.topics)
+        with blaming("curation.t2i.topics.by", "Use SigLIP or CLIP with its tokenizer, or set it to caption"):
+            classify = PictureClassifier(embedder, settings.topics)
         return [classify(torch.from_numpy(vector_D)) for vector_D in vectors_ND]
 
 

@@ -216,11 +216,15 @@ def _shipped(name: str, stored: Workspace | None) -> Path:
 
 def _as_begun(name: str, stored: Workspace | None) -> list[str]:
     """Overrides that undo what a shipped recipe has gained within its format since a home began with it."""
-    if stored is None or not stored.recipe.name == name == "folder" or stored.recipe.sources.video is None:
+    if stored is None or not stored.recipe.name == name == "folder":
         return []
+    curation, overrides = stored.recipe.curation, []
     # Before 0.2.0, `folder` had no section for videos; today's crops bars and has no classes.
-    video = stored.recipe.curation.video
-    return ["curation.video={}"] if video.classes and not video.crop_bars else []
+    if stored.recipe.sources.video is not None and curation.video.classes and not curation.video.crop_bars:
+        overrides.append("curation.video={}")
+    if curation.subject.min_similarity == 0.3:  # today's is `auto`, which differs for a published encoder
+        overrides.append("curation.subject.min_similarity=0.3")
+    return overrides
 
 
 def begin(home: str | None, recipe: str | None, overrides: list[str] | None = None) -> Workspace:

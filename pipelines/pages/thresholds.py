@@ -8,7 +8,7 @@ from __future__ import annotations
 import threading
 from collections import Counter
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import lru_cache, reduce
 from typing import Annotated, Any, get_args
 
@@ -26,6 +26,7 @@ from nextscale.assets.checks import ThresholdCheck
 from nextscale.infra.catalogue import Counts
 from nextscale.infra.errors import UserError
 from nextscale.infra.section import Section
+from nextscale.jobs.curate.pictures._thresholds import with_thresholds
 from nextscale.jobs.curate.rules import Rule
 from nextscale.jobs.recipe import Recipe
 from nextscale.pipelines.cli.workspace import Workspace, resume
@@ -53,10 +54,13 @@ class Limits:
 
     rules: tuple[Rule, ...]
     path: tuple[str, ...]
+    metadata: Mapping[str, Any] = field(default_factory=dict, compare=False)
+    """Of an output: it says what `auto` stands for."""
 
     def of(self, recipe: Recipe) -> Section:
-        """The section."""
-        return reduce(getattr, self.path, recipe)
+        """The section, with numbers for its limits."""
+        section: Section = reduce(getattr, self.path, recipe)
+        return with_thresholds(section, self.metadata)
 
     def change(self, recipe: Recipe, typed: Mapping[str, str]) -> Recipe:
         """The recipe with the limits in a form; an empty field means no limit.
@@ -80,7 +84,8 @@ def limits_of(stage: Stage) -> Limits | None:
     """None unless a stage has rules over stored measures; those that judge a model's answers have not."""
     for check in stage.asset.checks:
         if isinstance(check, ThresholdCheck) and stage.family == stage.asset.family and stage.outputs:
-            return Limits(check.rules, tuple(filter(None, ("curation", stage.family, check.section))))
+            path = tuple(filter(None, ("curation", stage.family, check.section)))
+            return Limits(check.rules, path, next(iter(stage.outputs.values())).manifest.metadata)
     return None
 
 
@@ -133,8 +138,8 @@ class Slider:
 
 def slider(rule: Rule, values_N: Floats, limits: Section) -> Slider:
     """A slider that reaches from keeping every record to keeping almost none."""
-    limit, field = getattr(limits, rule.setting), type(limits).model_fields[rule.setting]
-    whole = int in (field.annotation, *get_args(field.annotation))
+    limit, info = getattr(limits, rule.setting), type(limits).model_fields[rule.setting]
+    whole = int in (info.annotation, *get_args(info.annotation))
     finite_N = values_N[np.isfinite(values_N)]
     low, high = (finite_N.min(), finite_N.max()) if len(finite_N) else (0.0, 1.0)
     if low == high:

@@ -38,8 +38,10 @@ curation:
       max_distance: 10
       max_colour_difference: 24
     # Select by meaning and looks, with published models:
-    # embedding: {encoder: {kind: open_clip}, aesthetic: {kind: laion, weights: sac+logos+ava1-l14-linearMSE.pth}}
-    # selection: {min_aesthetic: 5, min_similarity: 0.95}
+    # embedding:
+    #   encoder: {kind: transformers, model: google/siglip-base-patch16-224}   # also for subjects
+    #   aesthetic: {kind: laion, weights: sac+logos+ava1-l14-linearMSE.pth}
+    # selection: {min_aesthetic: 5, min_similarity: auto}
     topics:
       taxonomy:                  # words in the caption, case-insensitive; the first matching topic wins
         people: [person, people, man, woman, child, girl, boy, family, portrait]
@@ -67,7 +69,7 @@ curation:
       per_picture: 1.0
   subject:
     filters: {min_side: 64, max_border: 0.6}
-    min_similarity: 0.3        # for the small encoder; a published one needs about 0.6
+    min_similarity: auto       # the encoder's own threshold
   video:                       # the defaults select from millions of web videos; these keep your own
     crop_bars: true            # letterboxes and pillarboxes
     filters: {max_looks_rank: 1, max_clarity_rank: 1}   # 0.3 and 0.5 keep only the best looking and sharpest

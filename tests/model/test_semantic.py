@@ -190,14 +190,14 @@ def test_a_model_of_another_kind_is_no_encoder(folder: Path) -> None:
 def test_pickled_weights_are_not_read(encoder: Siglip2Model, folder: Path) -> None:
     (folder / "model.safetensors").unlink()
     torch.save(encoder.state_dict(), folder / "pytorch_model.bin")
-    with pytest.raises(ValueError, match="cannot load Siglip2Model from"):
+    with pytest.raises(ValueError, match="no weights in safetensors"):
         load_semantic_encoder(folder)
 
 
 def test_cut_off_weights_are_no_encoder(folder: Path) -> None:
     data = (folder / "model.safetensors").read_bytes()
     (folder / "model.safetensors").write_bytes(data[:-100])
-    with pytest.raises(ValueError, match="cannot load Siglip2Model from"):
+    with pytest.raises(ValueError, match="incomplete or damaged"):
         load_semantic_encoder(folder)
 
 

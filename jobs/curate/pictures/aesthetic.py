@@ -12,7 +12,6 @@ from collections.abc import Mapping
 from pathlib import Path
 
 import torch
-from huggingface_hub import hf_hub_download
 from PIL import Image
 from safetensors.torch import load_file
 from torch import Tensor, nn
@@ -21,6 +20,7 @@ from nextscale.infra.errors import UserError
 from nextscale.jobs.curate.pictures.embedders import LOADING_ERRORS, OpenClip
 from nextscale.jobs.curate.pictures.settings import LaionAesthetic
 from nextscale.jobs.sources.files import one_line
+from nextscale.model._hub import UnavailableError, local_file, split_name
 from nextscale.model._lfs import naming_pointers
 
 _HUB = "hf-hub:"
@@ -52,14 +52,14 @@ class AestheticPredictor(nn.Module):
 class LaionScorer:
     """CLIP and the predictor on its embeddings."""
 
-    def __init__(self, settings: LaionAesthetic) -> None:
-        """Load both models.
+    def __init__(self, settings: LaionAesthetic, device: str = "cpu") -> None:
+        """Load both models; CLIP runs on `device`.
 
         Raises:
             UserError: one of them cannot be loaded.
         """
         self._predict = load_predictor(settings.weights)
-        self._clip = OpenClip(settings.clip, f"{_SETTING}.clip")
+        self._clip = OpenClip(settings.clip, f"{_SETTING}.clip", device)
 
     @torch.no_grad()
     def __call__(self, picture: Image.Image, _measures: Mapping[str, float], /) -> float:
@@ -82,6 +82,8 @@ def load_predictor(weights: str) -> AestheticPredictor:
         state = _read(weights)
         predictor = AestheticPredictor(state["layers.0.weight"].shape[1])
         predictor.load_state_dict(state)
+    except UnavailableError as error:
+        raise UserError(error.what, f"{_SETTING}.weights", error.fix) from error
     except LOADING_ERRORS as error:
         what = f"not weights in LAION's layout: {one_line(error)}"
         raise UserError(what, f"{_SETTING}.weights: {weights}", "Use sac+logos+ava1-l14-linearMSE") from error
@@ -89,12 +91,9 @@ def load_predictor(weights: str) -> AestheticPredictor:
 
 
 def _read(weights: str) -> dict[str, Tensor]:
-    if weights.startswith(_HUB):
-        *repository, file = weights.removeprefix(_HUB).split("/", 2)
-        if len(repository) < 2 or not file:
-            raise ValueError(f"expected {_HUB}owner/name/file")
-        weights = str(hf_hub_download("/".join(repository), file))
-    path = Path(weights).expanduser()
+    if weights.startswith(_HUB) and not split_name(weights.removeprefix(_HUB))[1]:
+        raise ValueError(f"expected {_HUB}owner/name/file")
+    path = local_file(weights.removeprefix(_HUB)) if weights.startswith(_HUB) else Path(weights).expanduser()
     with naming_pointers(path):
         if path.suffix == ".safetensors":
             return load_file(path)

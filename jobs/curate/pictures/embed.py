@@ -2,18 +2,19 @@
 
 The inputs are the measures, the encoder and the original bytes from the source. No threshold decides what is
 embedded, so changing one embeds nothing again. The exception is a trained encoder, which learns from the
-filtered pictures: changed filters retrain it and embed everything again. Pictures are embedded one at a time
-on one CPU thread, so an embedding is a pure function of the picture and the encoder.
+filtered pictures: changed filters retrain it and embed everything again. A worker has one CPU thread,
+and a batch never spans two units, so the embeddings of a unit are a pure function of its pictures and the
+encoder.
 """
 
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Mapping
+from functools import cached_property
 
+import numpy as np
 import pyarrow as pa
 import torch
-from PIL import Image
 
 from nextscale.infra.catalogue import Counts
 from nextscale.infra.errors import UserError
@@ -32,9 +33,11 @@ from nextscale.jobs.curate.catalogue import (
     read_parts,
 )
 from nextscale.jobs.curate.originals import Row, ShardRows, plan_units, read_originals
+from nextscale.jobs.curate.pictures._embedding_cache import EmbeddingCache
+from nextscale.jobs.curate.pictures._thresholds import ENCODER, OWN
 from nextscale.jobs.curate.pictures.aesthetic import LaionScorer
-from nextscale.jobs.curate.pictures.embedders import open_embedder
-from nextscale.jobs.curate.pictures.embeddings import SCHEMA, SUFFIX
+from nextscale.jobs.curate.pictures.embedders import Embedder, identify, open_embedder
+from nextscale.jobs.curate.pictures.embeddings import SCHEMA, SUFFIX, Halves
 from nextscale.jobs.curate.pictures.measures import RATED, measured_score
 from nextscale.jobs.curate.pictures.settings import EmbedSettings, LaionAesthetic, SemanticEmbedder
 from nextscale.jobs.curate.pictures.thumbnails import thumbnails_of
@@ -62,8 +65,11 @@ def run(spec: JobSpec[EmbedSettings], report: Reporter) -> Manifest:
     trained = spec.inputs.get(SEMANTIC, [])
     (folder,) = (place for key, places in spec.inputs.items() if key != SEMANTIC for place in places)
     kept = kept_rows(read_catalogue(folder))
+    identity, encoder = identify(spec.settings.embedding, spec.settings.pretrained, trained)
+    # The small encoder is faster than a cache on S3.
+    cache = (spec.cache, identity) if spec.cache and encoder != OWN else None
     units = plan_units(kept.select(_ROW).to_pylist(), read_shards(folder))
-    arguments = (output, spec.settings, trained)
+    arguments = (output, spec.settings, trained, cache, spec.resources.gpus != 0)
     receipts = run_units(
         output, units, EmbedWorker, report, spec.resources, arguments=arguments, noun="pictures"
     )
@@ -73,33 +79,54 @@ def run(spec: JobSpec[EmbedSettings], report: Reporter) -> Manifest:
     catalogue = kept.select(_COLUMNS).append_column("aesthetic", pa.array(aesthetic, pa.float64()))
     _show(output, report, catalogue, folder)
     files.insert(0, output.publish_table(CATALOGUE, catalogue))
-    return commit(spec, files, count_rows(catalogue), {"aesthetic": quantiles(catalogue["aesthetic"])})
+    figures = {"aesthetic": quantiles(catalogue["aesthetic"]), ENCODER: encoder}
+    return commit(spec, files, count_rows(catalogue), figures)
 
 
 class EmbedWorker:
-    """A worker that loads the models once and then embeds unit after unit."""
+    """A worker that loads each model once, when it first needs it, and embeds unit after unit."""
 
-    def __init__(self, output: Output, settings: EmbedSettings, trained: list[str]) -> None:
+    def __init__(
+        self,
+        output: Output,
+        settings: EmbedSettings,
+        trained: list[str],
+        cache: tuple[str, str] | None = None,
+        may_use_gpu: bool = False,
+    ) -> None:
+        """`cache` is the folder of the home's cache, and the encoder's hash."""
         torch.set_num_threads(1)
-        self._output, self._settings = output, settings
-        self._embed = open_embedder(settings.embedding, settings.pretrained, trained)
-        aesthetic = settings.embedding.aesthetic
-        self._score: Callable[[Image.Image, Mapping[str, float]], float] = (
-            LaionScorer(aesthetic) if isinstance(aesthetic, LaionAesthetic) else measured_score
-        )
+        self._output, self._settings, self._trained = output, settings, trained
+        self._device = "cuda" if may_use_gpu and torch.cuda.is_available() else "cpu"
+        self._cache = EmbeddingCache(*cache, self._device) if cache else None
 
     def __call__(self, unit: Unit[ShardRows]) -> Receipt:
         """Publish the embeddings of one unit."""
-        rows = [self._row(row, image) for row, image in read_originals(unit.payload, self._settings.source)]
+        originals = list(read_originals(unit.payload, self._settings.source))
+        rows = [
+            self._row(row, image, vector_D)
+            for (row, image), vector_D in zip(originals, self._embed(originals), strict=True)
+        ]
         table = pa.Table.from_pylist(rows, schema=SCHEMA)
         entry = self._output.publish_table(f"data/{unit.name}{SUFFIX}", table)
         return Receipt(unit=unit.name, files=(entry,), counts=Counts(total=unit.size, kept=unit.size))
 
-    def _row(self, row: Row, image: bytes) -> Row:
-        picture = decode(image, self._settings.max_pixels)
-        vector_D = self._embed.images([picture])[0]
-        aesthetic = self._score(picture, row)
-        if not (torch.isfinite(vector_D).all() and math.isfinite(aesthetic)):
+    def _embed(self, originals: list[tuple[Row, bytes]]) -> Halves:
+        rows = [row for row, _ in originals]
+        if self._cache and (stored_ND := self._cache.read(rows)) is not None:
+            return stored_ND
+        pictures = (decode(image, self._settings.max_pixels) for _, image in originals)
+        vectors_ND: Halves = self._embedder.images(pictures).numpy().astype("<f2")
+        if self._cache and np.isfinite(vectors_ND).all():
+            self._cache.store(rows, vectors_ND)
+        return vectors_ND
+
+    def _row(self, row: Row, image: bytes, vector_D: Halves) -> Row:
+        if self._predictor:
+            aesthetic = self._predictor(decode(image, self._settings.max_pixels), row)
+        else:
+            aesthetic = measured_score(None, row)
+        if not (np.isfinite(vector_D).all() and math.isfinite(aesthetic)):
             what = f"the embedding of {row['source']} is not finite"
             semantic = isinstance(self._settings.embedding.encoder, SemanticEmbedder)
             place = "tokenizer.semantic" if semantic else "curation.t2i.embedding"
@@ -107,9 +134,18 @@ class EmbedWorker:
         return {
             "sample_id": row["sample_id"],
             "source": row["source"],
-            "embedding": vector_D.numpy().astype("<f2").tobytes(),
+            "embedding": vector_D.tobytes(),
             "aesthetic": aesthetic,
         }
+
+    @cached_property
+    def _embedder(self) -> Embedder:
+        return open_embedder(self._settings.embedding, self._settings.pretrained, self._trained, self._device)
+
+    @cached_property
+    def _predictor(self) -> LaionScorer | None:
+        aesthetic = self._settings.embedding.aesthetic
+        return LaionScorer(aesthetic, self._device) if isinstance(aesthetic, LaionAesthetic) else None
 
 
 def _show(output: Output, report: Reporter, catalogue: pa.Table, scored: str) -> None:

@@ -150,7 +150,7 @@ def _border(pixels_hwc: Pixels) -> float:
     return float(1 - inside / differs_hw.size)
 
 
-def measured_score(_picture: Image.Image, measures: Mapping[str, float], /) -> float:
+def measured_score(_picture: Image.Image | None, measures: Mapping[str, float], /) -> float:
     """A score from 0 to 10: the mean of colourfulness, contrast and sharpness, each capped.
 
     Sharpness counts by its logarithm. The score tells lively pictures from dull ones, which is only a rough

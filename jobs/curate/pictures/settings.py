@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
-from typing import Annotated, Literal, Self
+from typing import Annotated, Final, Literal, Self
 
 from pydantic import Field, model_validator
 
 from nextscale.infra.section import Section, Weights
 from nextscale.jobs.sources.settings import Source
+
+AUTO: Final = "auto"
+"""In place of a threshold on cosines: the one that suits the encoder."""
 
 
 class Filters(Section):
@@ -57,6 +60,21 @@ class OpenClipEmbedder(Section):
     """`hf-hub:owner/name`, or `local-dir:` and a folder that contains such a model."""
 
 
+class TransformersEmbedder(Section):
+    """A published SigLIP, SigLIP 2, CLIP or DINOv2, for curation alone. DINOv2 embeds no text."""
+
+    kind: Literal["transformers"] = "transformers"
+    model: Annotated[str, Weights()]
+    """A folder or hub name."""
+    precision: Literal["full", "int8"] = "full"
+    """`int8`: on x86 CPUs, multiply in 8 bits, which is faster and a little less exact. GPUs ignore it."""
+
+
+AnyEmbedder = Annotated[
+    SemanticEmbedder | OpenClipEmbedder | TransformersEmbedder, Field(discriminator="kind")
+]
+
+
 class MeasuredAesthetic(Section):
     """A score from 0 to 10: how colourful, contrasty and sharp a picture is. It needs no download, ignores
     composition, subject and taste, and is not comparable with the scores of a trained predictor."""
@@ -80,7 +98,7 @@ class LaionAesthetic(Section):
 class Embedding(Section):
     """The encoder that embeds pictures, and the model that gives their aesthetic scores."""
 
-    encoder: Annotated[SemanticEmbedder | OpenClipEmbedder, Field(discriminator="kind")] = SemanticEmbedder()
+    encoder: AnyEmbedder = SemanticEmbedder()
     aesthetic: Annotated[MeasuredAesthetic | LaionAesthetic, Field(discriminator="kind")] = (
         MeasuredAesthetic()
     )

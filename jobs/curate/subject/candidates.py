@@ -34,6 +34,7 @@ from nextscale.jobs.curate.catalogue import (
     read_catalogue,
     reject,
 )
+from nextscale.jobs.curate.pictures._thresholds import encoder_figures, with_thresholds
 from nextscale.jobs.curate.pictures.embeddings import read_embeddings
 from nextscale.jobs.curate.rules import Verdicts, judge
 from nextscale.jobs.curate.subject.rules import RULES
@@ -55,9 +56,11 @@ _DIGITS = 6
 def run(spec: JobSpec[CandidateSettings], report: Reporter) -> Manifest:
     """Consider every pair of the drop once."""
     output = Output(spec.output)
-    folder = only_input(spec, "subject/grouped")
+    folder, embedded = only_input(spec, "subject/grouped"), only_input(spec, "subject/embedded")
+    figures = encoder_figures(embedded, spec.settings)
+    limits = with_thresholds(spec.settings, figures)
     pictures = kept_rows(read_catalogue(folder)).sort_by([("group", "ascending"), ("source", "ascending")])
-    embeddings_ND = read_embeddings(only_input(spec, "subject/embedded"), pictures["source"].to_pylist())
+    embeddings_ND = read_embeddings(embedded, pictures["source"].to_pylist())
     pairs = pairs_within(pictures["group"].to_pylist(), pictures["sha256"].to_pylist(), embeddings_ND)
     reference, target = pa.array(pairs.reference_P), pa.array(pairs.target_P)
     sources = [pictures["source"].take(side).combine_chunks() for side in (reference, target)]
@@ -71,12 +74,12 @@ def run(spec: JobSpec[CandidateSettings], report: Reporter) -> Manifest:
             "similarity": pa.array(pairs.similarity_P),
         }
     )
-    catalogue = in_order(reject(table, *judge_pairs(pairs, spec.settings))).sort_by("source")
+    catalogue = in_order(reject(table, *judge_pairs(pairs, limits))).sort_by("source")
     report.progress(len(catalogue), len(catalogue), "pairs")
     files = [output.publish_table(CATALOGUE, catalogue), publish_shards(output, read_shards(folder))]
     show_candidates(output, report, catalogue, only_input(spec, "subject/scored"), pictures)
     kept = kept_rows(catalogue)
-    figures = {
+    figures |= {
         "groups": len(set(kept["group"].to_pylist())),
         "pictures": len({*kept["reference"].to_pylist(), *kept["target"].to_pylist()}),
     }

@@ -7,6 +7,7 @@ that `candidates` rejected.
 
 from __future__ import annotations
 
+import math
 from collections import Counter
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
@@ -18,7 +19,7 @@ import pyarrow.compute as pc
 
 from nextscale.infra.document import format_id
 from nextscale.infra.job import JobSpec
-from nextscale.infra.manifest import Manifest, Output, Receipt
+from nextscale.infra.manifest import Manifest, Output, Receipt, read_manifest
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.curate.captions import judge_caption, normalise
 from nextscale.jobs.curate.catalogue import (
@@ -36,6 +37,7 @@ from nextscale.jobs.curate.catalogue import (
     with_stage,
 )
 from nextscale.jobs.curate.originals import UNIT_BYTES, ShardRows, read_originals
+from nextscale.jobs.curate.pictures._thresholds import ENCODER, OWN, thresholds_of
 from nextscale.jobs.curate.pictures.settings import Captions
 from nextscale.jobs.curate.subject.documents import SIDES, Likeness, instruction, pair_document
 from nextscale.jobs.curate.subject.own import Own, SubjectWords, Told, own_verdict
@@ -76,7 +78,10 @@ def run(spec: JobSpec[ConfirmSettings], report: Reporter) -> Manifest:
     candidates = kept_rows(read_catalogue(folder))
     pictures = kept_rows(read_catalogue(only_input(spec, "subject/grouped")))
     units = plan_units(candidates.to_pylist(), pictures, read_shards(folder), UNIT_BYTES)
-    arguments = (output, spec.settings, spec.cache)
+    encoder = read_manifest(folder).metadata.get(ENCODER, OWN)
+    # The small encoder that a project trains knows too little to vouch for a pair.
+    alike_from = math.inf if encoder == OWN else thresholds_of(encoder).subject
+    arguments = (output, spec.settings, spec.cache, alike_from)
     receipts = run_units(
         output, units, ConfirmWorker, report, spec.resources, arguments=arguments, noun="pairs"
     )
@@ -146,8 +151,11 @@ def _cut(pairs: Iterable[Row], known: dict[str, Row], unit_bytes: int) -> Iterat
 class ConfirmWorker:
     """A worker that keeps its connection to the model between units."""
 
-    def __init__(self, output: Output, settings: ConfirmSettings, cache: str | None) -> None:
-        self._output, self._settings = output, settings
+    def __init__(
+        self, output: Output, settings: ConfirmSettings, cache: str | None, alike_from: float = math.inf
+    ) -> None:
+        """`alike_from` is the cosine from which a pair without captions shows one kind of subject."""
+        self._output, self._settings, self._alike_from = output, settings, alike_from
         self._vlm = open_vlm(settings.vlm, cache)
         self._words = SubjectWords(settings.words)
 
@@ -191,7 +199,8 @@ class ConfirmWorker:
             pixels = row["width"] * row["height"]
             told.append(Told(images[source], pixels, row["caption"], row["truth"], row["group"]))
         is_asked = not isinstance(self._settings.vlm, SourceText)
-        own = None if is_asked else own_verdict(told[0], told[1], self._words)
+        look_alike = pair.get("similarity", -1.0) >= self._alike_from
+        own = None if is_asked else own_verdict(told[0], told[1], self._words, look_alike)
         question = Question(
             format_id(pair["sample_id"]),
             "subject_match",

@@ -3,7 +3,7 @@
 The truth of scenes is verified: the subject must be visible in the pixels of both pictures. For a picture
 without a caption, the last part of its group's name is used, as in folders `dog/`, `backpack/`. Words, from a
 small taxonomy (`curation.subject.words`), identify the class, not the individual: two captions that say
-`a dog` need not show the same dog.
+`a dog` need not show the same dog. If a caption is missing and no word is shared, the encoder decides.
 """
 
 from __future__ import annotations
@@ -50,18 +50,22 @@ class Own:
     detail: str | None = None
 
 
-def own_verdict(reference: Told, target: Told, words: SubjectWords) -> Own:
-    """The source's verdict on a pair."""
+def own_verdict(reference: Told, target: Told, words: SubjectWords, look_alike: bool = False) -> Own:
+    """The source's verdict on a pair; `look_alike` is whether a published encoder finds one kind in both."""
     told = (reference, target)
     truths = [_album_truth(one.truth) for one in told]
     if truths[0] is not None and truths[1] is not None:
         return _by_scene(told, truths[0], truths[1])
     # The last part of the name of a folder or page; empty for the source's own folder.
     texts = [one.caption or PurePosixPath(one.group).name.replace("_", " ") for one in told]
-    if not all(texts):
-        return _nothing("no_caption", "and no name of a folder")
-    shared = words(*texts)
-    return Own(shared) if shared else _nothing("dissimilar_captions", "no word of the taxonomy is in both")
+    if shared := words(*texts):
+        return Own(shared)
+    if all(one.caption for one in told):
+        return _nothing("dissimilar_captions", "no word of the taxonomy is in both")
+    if not look_alike:
+        return _nothing("no_caption", "and no word of the taxonomy in the name of its folder")
+    either = " ".join(texts)
+    return Own(words(either, either) or SubjectVerdict(shared=True, kind="object", subject="subject"))
 
 
 def _by_scene(told: Sequence[Told], reference: AlbumTruth, target: AlbumTruth) -> Own:

@@ -2,12 +2,18 @@
 
 from __future__ import annotations
 
-from typing import Literal
+from typing import Annotated, Literal
 
 from pydantic import Field
 
-from nextscale.infra.section import Section
-from nextscale.jobs.curate.pictures.settings import Duplicates, Filters
+from nextscale.infra.section import Section, is_none
+from nextscale.jobs.curate.pictures.settings import (
+    AnyEmbedder,
+    Duplicates,
+    Embedding,
+    Filters,
+    TransformersEmbedder,
+)
 from nextscale.jobs.sources.settings import Source
 from nextscale.jobs.vlm.settings import VlmSettings
 
@@ -41,6 +47,8 @@ _WORDS: dict[SubjectType, str] = {
 
 WORDS: dict[SubjectType, list[str]] = {kind: words.split() for kind, words in _WORDS.items()}
 
+_Cosine = Annotated[float, Field(ge=-1, le=1)] | Literal["auto"]
+
 
 class SubjectCuration(Section):
     """Which pictures of a group become pairs."""
@@ -50,15 +58,22 @@ class SubjectCuration(Section):
     """Within a group: a pair of near copies teaches copying."""
     max_group: int = Field(default=32, ge=2)
     """Pictures per group; from a larger group this many are drawn. Pairs grow with the square."""
-    min_similarity: float = Field(default=0.6, ge=-1, le=1)
-    """Cosine of two pictures' embeddings below which the pair is not a candidate."""
-    max_similarity: float = Field(default=0.97, ge=-1, le=1)
-    """Cosine above which two pictures count as near copies."""
+    min_similarity: _Cosine = 0.6
+    """Cosine of two pictures' embeddings below which the pair is no candidate. `auto`: the encoder's own."""
+    max_similarity: _Cosine = 0.97
+    """Cosine above which two pictures count as near copies. `auto`: the encoder's own."""
     pairs_per_picture: int = Field(default=3, ge=1)
     """Maximum number of candidates with the same picture; the most similar are taken first."""
     words: dict[SubjectType, list[str]] = WORDS
     """Words that name a subject in captions, by its type: for `vlm.kind: source`, which reads no pictures.
     If captions share several, one of the first type counts, in the order of types above."""
+    encoder: AnyEmbedder | None = Field(default=None, exclude_if=is_none)
+    """Null: that of `curation.t2i.embedding` if it is of kind `transformers`, else the semantic encoder."""
+
+    def embedding(self, of_t2i: Embedding | None) -> Embedding:
+        """How the pictures are embedded, given `curation.t2i.embedding`."""
+        shared = of_t2i.encoder if of_t2i and isinstance(of_t2i.encoder, TransformersEmbedder) else None
+        return Embedding(encoder=encoder) if (encoder := self.encoder or shared) else Embedding()
 
 
 class GroupSettings(Section):
@@ -72,8 +87,8 @@ class GroupSettings(Section):
 class CandidateSettings(Section):
     """subject/candidates, inputs subject/grouped, subject/embedded and subject/scored (thumbnails)."""
 
-    min_similarity: float
-    max_similarity: float
+    min_similarity: float | Literal["auto"]
+    max_similarity: float | Literal["auto"]
     pairs_per_picture: int
 
 

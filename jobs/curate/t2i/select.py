@@ -21,6 +21,7 @@ from nextscale.jobs.curate.catalogue import (
     reject,
     set_column,
 )
+from nextscale.jobs.curate.pictures._thresholds import encoder_figures, with_thresholds
 from nextscale.jobs.curate.pictures.decisions import by_worth
 from nextscale.jobs.curate.pictures.duplicates import embedding_duplicates
 from nextscale.jobs.curate.pictures.embeddings import Halves, read_embeddings
@@ -40,10 +41,11 @@ def run(spec: JobSpec[SelectSettings], report: Reporter) -> Manifest:
     catalogue = catalogue.append_column("aesthetic", rated["aesthetic"])
     vectors_ND = read_embeddings(embedded, catalogue["source"].to_pylist())
     order = by_worth(catalogue, spec.settings.captions)
-    catalogue = select(catalogue, vectors_ND, spec.settings.selection, order)
+    figures = encoder_figures(embedded, spec.settings.selection)
+    catalogue = select(catalogue, vectors_ND, with_thresholds(spec.settings.selection, figures), order)
     scored = only_input(spec, "t2i/scored")
     show_decided(Output(spec.output), report, catalogue, scored, lambda row: f"{row['aesthetic']:.2f}")
-    figures = {"aesthetic": quantiles(kept_rows(catalogue)["aesthetic"])}
+    figures |= {"aesthetic": quantiles(kept_rows(catalogue)["aesthetic"])}
     return publish_decided(spec, report, catalogue, folder, figures, "pictures")
 
 
@@ -53,7 +55,7 @@ def select(catalogue: pa.Table, vectors_ND: Halves, selection: Selection, order:
     Args:
         catalogue: kept rows with `aesthetic`, sorted by source.
         vectors_ND: their embeddings.
-        selection: the thresholds.
+        selection: the thresholds, as numbers.
         order: the rows, most useful first; of several that mean the same, the first is kept.
     """
     reasons, details = judge(catalogue, SELECTION, selection)
@@ -62,7 +64,7 @@ def select(catalogue: pa.Table, vectors_ND: Halves, selection: Selection, order:
     similarities: list[float | None] = [None] * len(ids)
     if selection.min_similarity is not None:
         rows = [row for row in order if reasons[row] is None]
-        found = embedding_duplicates(vectors_ND[rows], selection.min_similarity)
+        found = embedding_duplicates(vectors_ND[rows], float(selection.min_similarity))
         for row, match in zip(rows, found, strict=True):
             if match is not None:
                 first, similarity = ids[rows[match[0]]], match[1]

@@ -17,8 +17,9 @@ class Selection(Section):
 
     min_aesthetic: float | None = None
     """Minimum aesthetic score, on the scale of `embedding.aesthetic`."""
-    min_similarity: float | None = Field(default=None, gt=0, le=1)
-    """Cosine of two pictures' embeddings from which they count as duplicates; one per drop is kept."""
+    min_similarity: Annotated[float, Field(gt=0, le=1)] | Literal["auto"] | None = None
+    """Cosine of two pictures' embeddings from which they count as duplicates; one per drop is kept.
+    `auto`: the encoder's own threshold."""
 
 
 class Balance(Section):

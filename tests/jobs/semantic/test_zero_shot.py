@@ -199,10 +199,10 @@ def test_an_encoder_without_its_tokenizer_is_one_line(tmp_path: Path) -> None:
     """transformers then makes up one without a word, to which all texts are equal."""
     encoder = new_semantic_encoder(TokenizerConfig.preset("tiny"), load_text_tokenizer(), 0)
     save_semantic_encoder(encoder, tmp_path)
-    with pytest.raises(UserError, match="no tokenizer with a vocabulary at"):
-        load_encoder(str(tmp_path))
+    with pytest.raises(ValueError, match="no tokenizer with a vocabulary at"):
+        load_encoder(str(tmp_path)).texts(["a square"])
 
 
 def test_no_encoder_at_a_place_is_one_line(tmp_path: Path) -> None:
-    with pytest.raises(UserError, match="cannot load Siglip2Model from"):
+    with pytest.raises(UserError, match=r"cannot read config\.json of"):
         load_encoder(str(tmp_path))

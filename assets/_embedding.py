@@ -1,0 +1,71 @@
+"""What the stages of text-to-image data and of subject pairs that use an encoder have in common."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import Any
+
+from nextscale.assets.checks import Check, Published, Verdict, no_problems
+from nextscale.assets.tokenizer import semantic_assets
+from nextscale.assets.training import GPUS
+from nextscale.infra.job import Resources
+from nextscale.jobs.curate.pictures._thresholds import ENCODER, OWN, thresholds_of, with_thresholds
+from nextscale.jobs.curate.pictures.settings import AUTO, Embedding
+from nextscale.jobs.places import BUILTIN
+from nextscale.jobs.recipe import Recipe
+
+_MARGIN = 0.1
+"""How far a threshold may lie below the encoder's own without a warning."""
+
+
+@dataclass(frozen=True)
+class Encoder:
+    """Where the encoder of a stage comes from."""
+
+    inputs: tuple[str, ...] = ()
+    """The asset that makes it, if any."""
+    pretrained: str | None = None
+    """`tokenizer.semantic.pretrained`, if it is that one."""
+    resources: Resources = Resources()  # noqa: RUF009  (frozen)
+
+    @classmethod
+    def of(cls, recipe: Recipe, embedding: Embedding | None) -> Encoder:
+        """The encoder of a section. The small one that a project trains gains nothing from a GPU."""
+        if embedding is None:
+            return cls()
+        is_semantic = embedding.encoder.kind == "semantic"
+        if is_semantic and (made := semantic_assets(recipe)):
+            return cls(inputs=tuple(asset.key for asset in made))
+        pretrained = recipe.tokenizer.semantic.pretrained if is_semantic else None
+        return cls(pretrained=pretrained, resources=Resources(gpus=GPUS[recipe.device]))
+
+    def embedding_job(self, before: str, corrected: str) -> dict[str, Any]:
+        """Fields of the stage that embeds; its version is `corrected` where 0.1.1 embedded wrongly."""
+        if self.pretrained is None or self.pretrained.startswith(BUILTIN):
+            return {"resources": self.resources, "version": before}
+        correction = "a published encoder sees images as its own processor prepares them, not cropped"
+        return {"resources": self.resources, "version": corrected, "corrections": {corrected: correction}}
+
+    def threshold_checks(self, section: str) -> tuple[Check, ...]:
+        """For a published encoder, the warning about a `min_similarity` at this path of the recipe."""
+
+        def run(output: Published) -> Verdict:
+            limits = getattr(output.settings, "selection", output.settings)
+            return _fits(limits, output.manifest.metadata, f"{section}.min_similarity")
+
+        check = Check("threshold_fits", "The threshold suits the encoder's cosines.", run, blocks=False)
+        return () if self.inputs else (check,)
+
+
+def _fits(limits: Any, metadata: dict[str, Any], setting: str) -> Verdict:
+    encoder, given = metadata.get(ENCODER, OWN), limits.min_similarity
+    own = with_thresholds(limits.model_copy(update={"min_similarity": AUTO}), metadata).min_similarity
+    is_measured = thresholds_of(encoder).is_measured
+    problems = []
+    if given == AUTO and not is_measured and encoder != OWN:
+        guess = f"{setting}=auto is {own:g}, but was not measured for this encoder"
+        problems.append(f"{guess}. Look at the stage's sheets, then set a number")
+    elif given not in (AUTO, None) and is_measured and given < own - _MARGIN:
+        low = f"with this encoder, unrelated images reach a cosine of {given:g}"
+        problems.append(f"{low}. Set {setting}=auto, which is {own:g}")
+    return no_problems(problems, f"{setting} is {own if given == AUTO else given}")

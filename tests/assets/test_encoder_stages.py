@@ -1,0 +1,95 @@
+"""Which encoder each stage gets, what is refused before anything runs, and the warning about thresholds."""
+
+import pytest
+from tiny_encoders import publish_encoder
+
+from nextscale.assets.checks import Published
+from nextscale.assets.graph import job_assets
+from nextscale.infra.catalogue import Counts
+from nextscale.infra.errors import UserError
+from nextscale.infra.manifest import Manifest
+from nextscale.jobs._model_checks import check_models
+from nextscale.jobs.recipe import read_recipe
+from nextscale.pipelines.cli.workspace import SHIPPED, begin, draft
+
+SIGLIP = "siglip/768x12/16/224/32000"
+BY_PICTURE = "curation.t2i.topics.by=picture"
+
+
+def named(model, where="t2i.embedding"):
+    return f"curation.{where}.encoder={{kind: transformers, model: {model}}}"
+
+
+def folder_recipe(*overrides):
+    recipe = read_recipe(str(SHIPPED / "folder.yaml"), list(overrides))
+    return recipe, {asset.key: asset for asset in job_assets(recipe)}
+
+
+def test_an_encoder_for_curation_serves_subjects_too_but_teaches_no_tokenizer():
+    recipe, assets = folder_recipe(named("a/b"), BY_PICTURE)
+    for family in ("t2i", "subject"):
+        asset = assets[f"{family}/embedded"]
+        assert asset.inputs == (f"{family}/scored",)
+        assert asset.settings(recipe, None).embedding.encoder.model == "a/b"
+        assert asset.resources.gpus is None
+    assert "tokenizer/semantic" in assets["tokenizer/joint"].inputs
+    recipe, assets = folder_recipe(named("a/b"), named("c/d", "subject"))
+    assert assets["subject/embedded"].settings(recipe, None).embedding.encoder.model == "c/d"
+
+
+@pytest.mark.parametrize(("name", "corrected"), [("a/b", True), ("builtin/semantic", False), ("null", False)])
+def test_only_embeddings_of_published_encoders_are_outdated(name, corrected):
+    _, assets = folder_recipe(f"tokenizer.semantic.pretrained={name}", BY_PICTURE)
+    assert [bool(assets[f"{one}/embedded"].corrections) for one in ("t2i", "subject")] == [corrected] * 2
+
+
+def test_a_home_keeps_the_threshold_that_it_began_with(tmp_path):
+    assert draft(str(tmp_path), "folder").recipe.curation.subject.min_similarity == "auto"
+    begin(str(tmp_path), "folder", ["curation.subject.min_similarity=0.3"])
+    assert draft(str(tmp_path), "folder").recipe.curation.subject.min_similarity == 0.3
+
+
+@pytest.mark.parametrize(
+    ("encoder", "value", "warning"),
+    [
+        (SIGLIP, "auto", None),
+        (SIGLIP, "0.8", None),
+        (SIGLIP, "0.6", "Set curation.subject.min_similarity=auto, which is 0.85"),
+        ("clip/768x12/32/224/49408", "auto", "was not measured for this encoder"),
+        ("clip/768x12/32/224/49408", "0.8", None),
+    ],
+)
+def test_a_threshold_that_may_not_suit_the_encoder_is_a_warning(encoder, value, warning):
+    recipe, assets = folder_recipe(named("a/b"), f"curation.subject.min_similarity={value}")
+    asset = assets["subject/candidates"]
+    (check,) = (one for one in asset.checks if one.name == "threshold_fits")
+    manifest = Manifest(
+        asset="", partition=None, fingerprint="", files=(), counts=Counts(), metadata={"encoder": encoder}
+    )
+    verdict = check.run(Published("", manifest, {}, asset.settings(recipe, None)))
+    assert not check.blocks
+    assert verdict.passed if warning is None else not verdict.passed and warning in verdict.why
+
+
+@pytest.mark.parametrize(
+    ("family", "setting", "overrides", "words"),
+    [
+        ("dinov2", named("{}"), [], None),
+        ("dinov2", named("{}"), [BY_PICTURE], "curation.t2i.embedding.encoder.model: .* embeds no text"),
+        ("dinov2", "tokenizer.semantic.pretrained={}", [], None),
+        ("dinov2", "tokenizer.semantic.pretrained={}", [BY_PICTURE], "pretrained: .* embeds no text"),
+        ("clip", "tokenizer.semantic.pretrained={}", [BY_PICTURE], None),
+        ("dinov2-registers", "tokenizer.semantic.pretrained={}", [], "pretrained: .* cannot be a teacher"),
+    ],
+)
+def test_a_misfit_is_one_line_before_anything_runs(tmp_path, family, setting, overrides, words):
+    publish_encoder(tmp_path / "encoder", family)
+    recipe, assets = folder_recipe(setting.replace("{}", str(tmp_path / "encoder")), *overrides)
+    keys = assets.keys() & {"t2i/embedded", "t2i/topics", "subject/embedded", "tokenizer/joint"}
+    jobs = {key: assets[key].settings(recipe, None) for key in sorted(keys)}
+    if words is None:
+        assert check_models(str(tmp_path), recipe, jobs, runs=False) == []
+        return
+    with pytest.raises(UserError, match=words) as error:
+        check_models(str(tmp_path), recipe, jobs, runs=False)
+    assert "\n" not in str(error.value)
