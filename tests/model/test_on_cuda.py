@@ -72,8 +72,9 @@ def write(model: NextScaleTransformer, requests: list[Request], **more: Any) -> 
     return [[described(part) for part in parts] for parts in written]
 
 
-def test_documents_are_written_as_on_the_cpu() -> None:
-    model = make_model()
+@pytest.mark.parametrize("changes", [{}, {"begin_id": 5, "qk_norm": True, "rope_slowdown": 8.0}], ids=str)
+def test_documents_are_written_as_on_the_cpu(changes: dict[str, Any]) -> None:
+    model = make_model(**changes)
     expected = write(model, [PICTURE, STORY])
     with pretend_cuda():
         assert write(on_gpu(model), [PICTURE, STORY]) == expected
