@@ -7,9 +7,14 @@ from pathlib import Path
 from nextscale.jobs.places import BUILTIN, find_weights
 from nextscale.model._hub import local_folder
 
+LORA_CONFIG = "adapter_config.json"
+"""The file by which an export is a LoRA alone."""
+
 
 def own_folder(name: str, weights: bool = False) -> Path | None:
     """The folder of `builtin`, an export or an export's hub name; None for another kind of model.
+
+    With `weights`, a LoRA alone gives the folder of the merged model.
 
     Raises:
         UnavailableError: as `local_folder`.
@@ -18,8 +23,22 @@ def own_folder(name: str, weights: bool = False) -> Path | None:
 
     if f"{name}/" == BUILTIN:
         return find_weights(BUILTIN)
-    is_own = (local_folder(name, weights=False) / SETTINGS).is_file()
-    return local_folder(name, weights) if is_own else None
+    if not ((folder := local_folder(name, weights=False)) / SETTINGS).is_file():
+        return None
+    return merged_if_lora(local_folder(name)) if weights else folder
+
+
+def merged_if_lora(folder: Path) -> Path:
+    """An export with all its weights: one that is a LoRA alone is merged with its base.
+
+    Raises:
+        UserError: that base is missing or has other weights.
+    """
+    if not (folder / LORA_CONFIG).is_file():
+        return folder
+    from nextscale.jobs.models._lora_export import whole_export  # as above
+
+    return whole_export(folder)
 
 
 def text_tokenizer_of(name: str) -> str:

@@ -14,10 +14,12 @@ from nextscale import __version__
 from nextscale.infra import storage
 from nextscale.infra.manifest import read_manifest, read_table
 from nextscale.jobs.models.exported import Exported, Training
+from nextscale.jobs.places import BUILTIN
 from nextscale.jobs.recipe import Recipe
 from nextscale.jobs.train.checkpoints import continued_runs
 from nextscale.jobs.train.progress import read_progress
 from nextscale.jobs.train.publish import METRICS
+from nextscale.model._hub import is_hub_name, split_name
 
 PICTURES = ("tokens/scale_1", "pictures")
 """What counts the pictures of a step, each of which has one token of the first scale."""
@@ -35,6 +37,10 @@ _TEMPLATE = """\
 A transformer that reads and writes text token by token and pictures scale by scale, with its image tokenizer.
 Trained with nextscale {{ version }}, recipe `{{ recipe }}`. Its data: {{ sources | join(", ") }}.
 {%- if start %} The first stage started from {{ start }}.{% endif %}
+{%- if base %}
+
+This folder holds a LoRA alone. It needs its base, {{ base }}, which `adapter_config.json` names.
+{%- endif %}
 
 ```
 nextscale generate "a red circle" --model {{ folder }}
@@ -73,15 +79,21 @@ Accuracy is the share of pictures that show exactly what their prompt asks for, 
 """
 
 
-def model_card(name: str, recipe: Recipe, settings: Exported, evaluation: str | None) -> str:
+def model_card(
+    name: str, recipe: Recipe, settings: Exported, evaluation: str | None, base: str | None = None
+) -> str:
     """The text of a card, in Markdown with metadata for Hugging Face.
 
     Args:
         evaluation: that of `evaluation/<stage>/fixed_prompts`, if there is one.
+        base: the model that it needs, if the export is a LoRA alone.
     """
     figures = read_manifest(evaluation).metadata if evaluation else {}
     accuracy: dict[str, float] = figures.get("accuracy", {})
     data = ModelCardData(library_name="nextscale", pipeline_tag="text-to-image", tags=["next-scale"])
+    start = base or _start(recipe)
+    if start and "/" in start and not start.startswith(BUILTIN) and is_hub_name(start):
+        data.base_model = split_name(start)[0]
     card = ModelCard.from_template(
         data,
         template_str=_TEMPLATE,
@@ -90,7 +102,8 @@ def model_card(name: str, recipe: Recipe, settings: Exported, evaluation: str | 
         version=__version__,
         recipe=recipe.name,
         sources=sorted({f"`{source.kind}`" for source in recipe.sources.given().values()}),
-        start=_start(recipe),
+        start=_named(_start(recipe)),
+        base=_named(base),
         trainings=[_row(training) for training in settings.trainings],
         side=math.isqrt(settings.levels[settings.level].pixels),
         refines=settings.refinement is not None,
@@ -104,15 +117,20 @@ def model_card(name: str, recipe: Recipe, settings: Exported, evaluation: str | 
     return str(card.content)
 
 
-def _start(recipe: Recipe) -> str:
+def _start(recipe: Recipe) -> str | None:
     """What the first stage started from."""
     first = next(iter(recipe.stages.values()))
-    return _named(first.start_from or recipe.model.pretrained)
+    return first.start_from or recipe.model.pretrained
 
 
 def _named(name: str | None) -> str:
     """Weights by name: paths of this machine tell others nothing."""
-    return f"`{name.rstrip('/').rpartition('/')[2] if Path(name).is_absolute() else name}`" if name else ""
+    if not name:
+        return ""
+    path = Path(name)
+    return (
+        f"`{Path(*path.parts[-2 if path.name == 'transformer' else -1 :]) if path.is_absolute() else name}`"
+    )
 
 
 def read_training(folder: str) -> Training:

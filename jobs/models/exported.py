@@ -2,15 +2,17 @@
 
     transformer/  joint/  decoder/  semantic/    config.json and model.safetensors, in fp16
     diffusion/                                   the same, if there is one; without its frozen backbone
+    text/                                        the text tokenizer, unless it is the builtin one
     generate.json                                levels, text tokenizer, sampling
     README.md                                    the model card
 
 `joint` and `decoder` are the image tokenizer after the two trainings with these names. `semantic` is missing
-if the recipe names a published encoder.
+if the recipe names a published encoder. For an export that is a LoRA alone, see `_lora_export`.
 """
 
 from __future__ import annotations
 
+import re
 import shutil
 import string
 from collections.abc import Collection, Iterable, Mapping
@@ -20,7 +22,6 @@ from typing import Annotated, Self
 from pydantic import Field, ValidationError, model_validator
 from safetensors.torch import load_file, save
 from torch import Tensor
-from transformers import AutoTokenizer
 
 from nextscale.infra.errors import UserError
 from nextscale.infra.formats import require_json_format
@@ -30,11 +31,12 @@ from nextscale.jobs.diffusion.settings import Refinement
 from nextscale.jobs.evaluate.settings import Sampling
 from nextscale.jobs.extract.settings import FrameLevel
 from nextscale.jobs.models._errors import blaming
-from nextscale.jobs.models._own import own_folder
+from nextscale.jobs.models._own import merged_if_lora, own_folder, text_tokenizer_of
 from nextscale.jobs.models.load import model_folder
-from nextscale.jobs.places import BUILTIN, find_weights, is_own_path
+from nextscale.jobs.places import BUILTIN, find_weights
 from nextscale.jobs.words import fold, words
 from nextscale.model._hub import is_hub_name, local_folder
+from nextscale.model.text import save_text_tokenizer
 
 SETTINGS = "generate.json"
 
@@ -44,7 +46,7 @@ _FORMAT = 1
 _NAME_AN_EXPORT = "Use a folder that `nextscale export` wrote, its name on Hugging Face, or `builtin`"
 
 OWN_TEXT = "text"
-"""The folder with the text tokenizer, if it was a local one."""
+"""The folder with the text tokenizer. Release 0.1.1 wrote it only for a local one."""
 
 
 class Training(Section):
@@ -85,7 +87,7 @@ class Exported(Section):
 
 
 def find_exported(name: str) -> str:
-    """The folder of an exported model.
+    """The folder of an exported model; for a LoRA alone, that of its merger with its base.
 
     Args:
         name: the folder; `builtin` for the model that comes with this package; or a name on Hugging Face,
@@ -103,7 +105,7 @@ def find_exported(name: str) -> str:
     if not (folder / SETTINGS).is_file():
         fix = "Export or copy the model again"
         raise UserError(f"this folder has no {SETTINGS}: it is no exported model, or only a part", name, fix)
-    return str(folder)
+    return str(merged_if_lora(folder))
 
 
 def read_exported(folder: str) -> Exported:
@@ -126,16 +128,20 @@ def read_exported(folder: str) -> Exported:
 
 
 def exported_with(weights: str | None) -> Exported | None:
-    """The settings of the exported model that a name means, whole or by its `transformer`; None if none.
+    """The settings of the exported model that some weights are, or are a part of; None if they are not.
 
     Raises:
-        UserError: it is on Hugging Face, and cannot be had.
+        UserError: they are on Hugging Face, and cannot be had.
     """
-    if not weights or not (find_weights(weights).exists() or is_hub_name(weights)):
+    if not weights:
         return None
-    with blaming(weights, _NAME_AN_EXPORT):
-        name = _export_name(weights)
-        return read_exported(str(own_folder(name))) if name else None
+    place = find_weights(f"{weights}/").absolute()
+    if "/" in weights and not place.exists() and is_hub_name(weights):
+        with blaming(weights, _NAME_AN_EXPORT):
+            name = _export_name(weights)
+            return read_exported(str(own_folder(name))) if name else None
+    folders = (place, place.parent) if place.exists() else ()
+    return next((read_exported(str(one)) for one in folders if (one / SETTINGS).is_file()), None)
 
 
 def _export_name(name: str) -> str | None:
@@ -144,15 +150,12 @@ def _export_name(name: str) -> str | None:
     Raises:
         UnavailableError: there is no such folder or repository.
     """
-    path, at, revision = name.partition("@") if is_hub_name(name) else (name, "", "")
-    parent, _, part = path.rstrip("/").rpartition("/")
     if name.startswith(BUILTIN):
-        return parent if part == "transformer" else None
-    if part == "transformer" and (not is_hub_name(name) or "/" in parent):
-        # Not `builtin`, which would be ours.
-        name = (
-            f"{parent}{at}{revision}" if is_hub_name(name) else str(Path(name).expanduser().absolute().parent)
-        )
+        return BUILTIN.rstrip("/") if name.rstrip("/") == f"{BUILTIN}transformer" else None
+    if is_hub_name(name):
+        name = re.sub(r"^([^/@]+/[^@]+)/transformer(?=@|$)", r"\1", name)
+    elif (path := Path(name).expanduser().absolute()).name == "transformer" and path.is_dir():
+        name = str(path.parent)
     return name if own_folder(name) else None
 
 
@@ -188,10 +191,11 @@ def write_exported(folder: Path, settings: Exported, card: str, parts: Mapping[s
                     (folder / part / path.name).write_bytes(save(_halved(load_file(path)), {"format": "pt"}))
                 else:
                     shutil.copyfile(path, folder / part / path.name)
-    if is_own_path(settings.text_tokenizer):
-        text = AutoTokenizer.from_pretrained(settings.text_tokenizer, trust_remote_code=False)
-        text.save_pretrained(folder / OWN_TEXT)
-        settings = settings.model_copy(update={"text_tokenizer": OWN_TEXT})
+    with blaming("model.text_tokenizer", "Restore it: the export needs a copy"):
+        if f"{(text := text_tokenizer_of(settings.text_tokenizer))}/" != BUILTIN:
+            save_text_tokenizer(text, folder / OWN_TEXT)
+            text = OWN_TEXT
+    settings = settings.model_copy(update={"text_tokenizer": text})
     (folder / SETTINGS).write_text(settings.model_dump_json(indent=2) + "\n", encoding="utf-8")
     (folder / "README.md").write_text(card, encoding="utf-8")
 

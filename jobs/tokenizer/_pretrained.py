@@ -18,6 +18,7 @@ from nextscale.infra.manifest import Manifest, Output
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.curate.catalogue import commit, only_input
 from nextscale.jobs.models._errors import blaming
+from nextscale.jobs.models._own import LORA_CONFIG, merged_if_lora
 from nextscale.jobs.models.load import load_tokenizer, model_folder, preset_config, published_folder
 from nextscale.jobs.places import BUILTIN
 from nextscale.jobs.tokenizer._sources import EXPORT, ImportSettings, is_file, located
@@ -98,6 +99,8 @@ def _source(name: str, part: str, weights: bool = True) -> Iterator[Path]:
         return
     with published_folder(name) as place:
         folder = local_folder(place, weights=False)
+        if weights and (folder / EXPORT).is_file() and (folder / LORA_CONFIG).is_file():
+            place = str(merged_if_lora(local_folder(place)))
         if (folder / EXPORT).is_file():
             if not (folder / part / CONFIG_FILE).is_file():
                 fix = _NAME_AN_ENCODER if part == "semantic" else "Export or copy it again"

@@ -3,18 +3,14 @@
 from __future__ import annotations
 
 import shutil
-from collections.abc import Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated
+from typing import Annotated
 
 import typer
 
+from nextscale.infra.errors import UserError
 from nextscale.pipelines.cli.options import HomeOption
 from nextscale.pipelines.cli.output_file import UNFINISHED, require_new_folder
-
-if TYPE_CHECKING:
-    from nextscale.jobs.models.exported import Exported
-    from nextscale.jobs.recipe import Recipe
 
 
 def export(
@@ -26,6 +22,13 @@ def export(
     model: Annotated[
         str | None, typer.Option(help="A model of the home as `nextscale models` names it, stale or not.")
     ] = None,
+    lora: Annotated[
+        bool, typer.Option("--lora", help="Write the LoRA alone, which needs its base. Default: merged.")
+    ] = False,
+    base: Annotated[
+        str | None,
+        typer.Option(help="With --lora: that export or language model. Default: what training started from."),
+    ] = None,
 ) -> None:
     """Export a home's trained model as a folder: transformer, image tokenizer, semantic encoder, model card.
 
@@ -36,46 +39,39 @@ def export(
 
     - `nextscale export -o my-model`
     - `nextscale export --model pretrain_256/4f0c2a19 -o last-month`
+    - `nextscale export --lora -o my-lora`
     - `nextscale generate "a red circle" --model my-model`
-    - `nextscale run --set stages.alignment.start_from=./my-model/transformer`
+    - `nextscale run --recipe finetune --set model.pretrained=./my-model --set sources.t2i.uri=./mine`
     """
+    if base and not lora:
+        raise UserError("belongs to a LoRA alone", "--base", "Add --lora, or leave it out")
     require_new_folder(out)
     from nextscale.pipelines.cli._choose_model import choose_model, home_of
     from nextscale.pipelines.cli.workspace import resume
 
     stored = choose_model(resume(home or home_of(model or "")), model, stage)
-    recipe, name = stored.recipe, stored.stage
 
-    from nextscale.jobs.models.card import model_card, read_training  # loads torch, which takes seconds
-    from nextscale.jobs.models.exported import SETTINGS, Exported, exported_with, write_exported
+    from nextscale.jobs.models._lora_export import reduce_to_lora  # loads torch, which takes seconds
+    from nextscale.jobs.models.card import model_card
+    from nextscale.jobs.models.exported import SETTINGS, write_exported
+    from nextscale.pipelines.cli._export_contents import base_of, factors_of, settings_of, with_commits
 
+    factors, base = (factors_of(stored), base_of(stored, base)) if lora else ([], None)
     parts = {"transformer": stored.place.folder, "joint": stored.joint, "decoder": stored.decoder}
     if stored.semantic:
         parts["semantic"] = stored.semantic
     if refiner := stored.refiner:
         parts["diffusion"] = refiner.weights
-    trainings = stored.trainings()
-    first = trainings[0].stage
-    earlier = exported_with(recipe.training(first).start_from if first in recipe.trainings else None)
-    settings = Exported(
-        level=recipe.training(name).level,
-        levels=recipe.levels,
-        text_tokenizer=recipe.model.text_tokenizer,
-        sampling=recipe.evaluation.sampling,
-        refinement=refiner.refinement if refiner else None,
-        words=_words(recipe, stored.documents(), earlier),
-        trainings=[
-            *(earlier.trainings if earlier else []),
-            *(read_training(one.place.folder) for one in trainings),
-        ],
-    )
-    card = model_card(out.absolute().name, recipe, settings, stored.evaluation())
+    settings, recipe = settings_of(stored), with_commits(stored, stored.recipe)
+    card = model_card(out.absolute().name, recipe, settings, stored.evaluation(), base)
     # An empty folder that is there may be a link, mounted, or the current one, so it is filled, not replaced.
     target = out.resolve()
     unfinished = target / UNFINISHED
     shutil.rmtree(unfinished, ignore_errors=True)
     try:
         write_exported(unfinished, settings, card, parts)
+        if base:
+            reduce_to_lora(unfinished, base, factors, target)
     except BaseException:
         shutil.rmtree(unfinished, ignore_errors=True)  # a full disk must not stay full
         raise
@@ -87,19 +83,3 @@ def export(
         path.replace(place)
     unfinished.rmdir()
     print(out)
-
-
-def _words(recipe: Recipe, folders: Sequence[str], earlier: Exported | None) -> list[str] | None:
-    """All words that a model has read, if all its data is generated: other texts may be private."""
-    from nextscale.infra.document import TextSegment
-    from nextscale.jobs.curated import captioned_units, iter_unit
-    from nextscale.jobs.models.exported import words_in
-    from nextscale.jobs.sources.settings import Drawn, SceneTextsSource
-
-    generated = all(isinstance(one, Drawn | SceneTextsSource) for one in recipe.sources.given().values())
-    before = earlier.words if earlier else []
-    if recipe.model.pretrained or not generated or before is None or not folders:
-        return None
-    units = (iter_unit(folder, tar) for folder in folders for tar in captioned_units(folder))
-    segments = (segment for unit in units for document, _ in unit for segment in document.segments)
-    return words_in({*before, *(one.text for one in segments if isinstance(one, TextSegment))})

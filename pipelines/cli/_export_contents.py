@@ -1,0 +1,107 @@
+"""What an export says of a stored model: its settings, and for a LoRA alone, its factors and its base."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, TypeVar
+
+from pydantic import BaseModel
+
+from nextscale.infra import storage
+from nextscale.infra.document import TextSegment
+from nextscale.infra.errors import UserError
+from nextscale.infra.manifest import find_manifest
+from nextscale.jobs.evaluate.settings import Evaluation
+from nextscale.jobs.places import map_places
+from nextscale.jobs.recipe import Recipe
+from nextscale.jobs.sources.settings import Drawn, SceneTextsSource
+from nextscale.pipelines.cli._stored_model import StoredModel
+
+if TYPE_CHECKING:
+    from nextscale.jobs.models.exported import Exported
+    from nextscale.jobs.models.stored import StoredTensors
+
+S = TypeVar("S", bound=BaseModel)
+
+
+def with_commits(stored: StoredModel, settings: S) -> S:
+    """Settings that name each model on the hub as `owner/name@commit`, with the commit that the home used."""
+    from nextscale.jobs._pins import revisions
+
+    commits = revisions(stored.workspace.home, settings)
+    return map_places(settings, str, lambda n: f"{n.partition('@')[0]}@{commits[n]}" if n in commits else n)
+
+
+def settings_of(stored: StoredModel) -> Exported:
+    """How to generate with a model; what its recipe does not say is taken from the export it started from."""
+    from nextscale.jobs.models.card import read_training
+    from nextscale.jobs.models.exported import Exported, exported_with
+
+    recipe, refiner = with_commits(stored, stored.recipe), stored.refiner
+    earlier, sampling = exported_with(_start(stored)), recipe.evaluation.sampling
+    return Exported(
+        level=recipe.training(stored.stage).level,
+        levels=(earlier.levels if earlier else {}) | recipe.levels,
+        text_tokenizer=recipe.model.text_tokenizer,
+        sampling=earlier.sampling if earlier and sampling == Evaluation().sampling else sampling,
+        refinement=with_commits(stored, refiner.refinement) if refiner else None,
+        words=_words(recipe, stored.documents(), earlier),
+        trainings=[
+            *(earlier.trainings if earlier else []),
+            *(read_training(one.place.folder) for one in stored.trainings()),
+        ],
+    )
+
+
+def factors_of(stored: StoredModel) -> list[StoredTensors]:
+    """LoRA's factors of each training of a model that has some, in order.
+
+    Raises:
+        UserError: none has.
+    """
+    from nextscale.jobs.models.stored import StoredTensors
+    from nextscale.jobs.train._merged import FACTORS
+
+    uris = [storage.join(one.place.folder, FACTORS) for one in stored.trainings()]
+    if found := [StoredTensors([uri]) for uri in uris if storage.exists(uri)]:
+        return found
+    fix = "Leave it out, or train a stage with `lora: {rank: 16}`"
+    raise UserError(f"{stored.name} was trained without a LoRA", "--lora", fix)
+
+
+def base_of(stored: StoredModel, given: str | None) -> str:
+    """The name of a LoRA's base, an export or a language model: the given one, or what training started from.
+
+    Raises:
+        UserError: there is none outside the home.
+    """
+    from nextscale.jobs.models._errors import blaming
+    from nextscale.jobs.models.exported import _export_name
+
+    name = given or _start(stored)
+    if name is None or find_manifest(name):
+        fix = "Export the model that the LoRA was trained on, and name that folder with --base"
+        raise UserError("the base of this LoRA is only in a home", "--lora", fix)
+    with blaming("--base", "Name an export or a language model"):
+        return _export_name(name) or name
+
+
+def _start(stored: StoredModel) -> str | None:
+    """The model from outside the recipe that the first training started from."""
+    recipe, first = with_commits(stored, stored.recipe), stored.trainings()[0].stage
+    named = recipe.training(first).start_from if first in recipe.trainings else None
+    return named or recipe.model.pretrained
+
+
+def _words(recipe: Recipe, folders: Sequence[str], earlier: Exported | None) -> list[str] | None:
+    """All words that a model has read, if all its data is generated: other texts may be private."""
+    from nextscale.jobs.curated import captioned_units, iter_unit
+    from nextscale.jobs.models.exported import words_in
+
+    generated = all(isinstance(one, Drawn | SceneTextsSource) for one in recipe.sources.given().values())
+    before = earlier.words if earlier else None if recipe.model.pretrained else []
+    if not generated or before is None or not folders:
+        return None
+    units = (iter_unit(folder, tar) for folder in folders for tar in captioned_units(folder))
+    segments = (segment for unit in units for document, _ in unit for segment in document.segments)
+    return words_in({*before, *(one.text for one in segments if isinstance(one, TextSegment))})
