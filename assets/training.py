@@ -27,6 +27,9 @@ TOLERANCE = 0.02
 STANDARD_ERRORS = 3.0
 """It may also rise by this many, of the difference of the two means, because steps see different pictures."""
 
+_FEW_STEPS = 5
+"""In a quarter of a stage."""
+
 FIRST_STEPS = 20
 """While the learning rate is still low, the weights are nearly those of the stage before."""
 
@@ -119,8 +122,11 @@ def _no_rise(output: Published, most: int | None, start: str) -> Verdict:
     compared = loss[: min(window, most or window)], loss[-window:]
     first, last = (float(part.mean()) for part in compared)
     noise = float(np.sqrt(sum(part.var() / len(part) for part in compared)))
-    passed = last - first <= max(TOLERANCE * first, STANDARD_ERRORS * noise)
+    if 1 < window < _FEW_STEPS:  # too few to show their own variance; that from step to step has no trend
+        noise += float(np.diff(loss).std(ddof=1) / np.sqrt(window))
+    passed = window == 1 or last - first <= max(TOLERANCE * first, STANDARD_ERRORS * noise)
     why = f"loss of the {len(names)} coarsest scales: {first:.4f} {start}, {last:.4f} at the end"
+    why += " (too few steps to tell)" if window == 1 else ""
     return Verdict(passed, why, {"first": str(first), "last": str(last)})
 
 

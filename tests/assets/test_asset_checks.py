@@ -767,6 +767,14 @@ def test_a_rising_coarse_loss_fails(tmp_path: Path) -> None:
     assert not verdict(COARSE_LOSS, trained(tmp_path, unmeasured))
 
 
+@pytest.mark.parametrize("count", [1, 4, 8, 12])
+def test_the_noise_of_a_short_stage_is_no_rise(tmp_path: Path, count: int) -> None:
+    for seed in range(10):
+        noisy = np.random.default_rng(seed).normal(1.5, 0.3, count)
+        rows = [{"step": n + 1, "loss": 1.0, "loss/scale_1": x} for n, x in enumerate(noisy)]
+        assert verdict(COARSE_LOSS, trained(tmp_path / str(seed), rows))
+
+
 def larger_pictures(folder: Path, start: float, jump: float, end: float, seed: int = 0) -> Published:
     """A stage whose coarse loss is `start` in the first steps, jumps up, and falls to `end`."""
     course = np.concatenate([np.full(20, start), np.linspace(jump, end, 280), np.full(100, end)])

@@ -1,0 +1,68 @@
+"""From a LoRA and GRPO to an export, and from that export, on the hub, to the next training."""
+
+from __future__ import annotations
+
+import json
+import shutil
+
+import pytest
+
+pytestmark = pytest.mark.chaos  # two whole runs
+
+COMMIT = "1" * 40
+FINETUNE = [
+    "replay=null",
+    "sources.t2i={kind: scenes, count: 24, size: 64}",
+    "stages.finetune.steps=4",
+    "stages.finetune.workers=1",
+    "stages.finetune.keep_every=2",
+    "evaluation.prompts=2",
+    "evaluation.samples_per_prompt=1",
+]
+GRPO = (
+    "reinforcement={level: demo, steps: 2, prompts_per_step: 2, scales: 4, learning_rate: 1e-2, "
+    "sampling: {guidance: 1, temperature: 2}, rewards: {claims: {kind: scenes}}}"
+)
+
+
+def test_a_lora_is_exported_alone_and_fine_tuned_further(nextscale, tmp_path, monkeypatch):
+    monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path / "cache"))
+    monkeypatch.setenv("HF_HUB_CACHE", str(tmp_path / "hub"))
+    monkeypatch.setenv("HF_HUB_OFFLINE", "1")
+
+    def call(*arguments):
+        done = nextscale(*arguments)
+        assert done.returncode == 0, done.stderr
+
+    def finetune(home, *settings):
+        call(
+            "run", "--recipe=finetune", f"--home={home}", *(f"--set={one}" for one in (*FINETUNE, *settings))
+        )
+
+    def image(*model):
+        call("generate", "a red circle", "--n=1", "-o", "out.png", *model)
+        return (tmp_path / "out.png").read_bytes()
+
+    finetune("first", "stages.finetune.lora={rank: 2}", "stages.finetune.learning_rate=1e-3", GRPO)
+    call("export", "--home=first", "-o", "merged")
+    call("export", "--home=first", "--lora", "-o", "lora")
+    assert [path.name for path in (tmp_path / "lora").rglob("*.safetensors")] == ["adapter_model.safetensors"]
+    assert "It needs its base, `builtin`" in (tmp_path / "lora/README.md").read_text()
+    repository = tmp_path / "hub/models--team--lora"
+    shutil.copytree(tmp_path / "lora", repository / "snapshots" / COMMIT)
+    (repository / "refs").mkdir()
+    (repository / "refs/main").write_text(COMMIT)
+    wanted = image("--model=merged")
+    assert image("--model=team/lora") == wanted != image("--model=builtin")
+
+    finetune("second", "model.pretrained=team/lora", "stages.finetune.learning_rate=0")
+    assert image("--home=second") == wanted
+    assert "was trained without a LoRA" in nextscale("export", "--home=second", "--lora", "-o", "no").stderr
+    call("export", "--home=second", "-o", "again")
+    before, after = (
+        json.loads((tmp_path / one / "generate.json").read_text()) for one in ("merged", "again")
+    )
+    assert [one["stage"] for one in after.pop("trainings")][-4:] == ["stories", "finetune", "rl", "finetune"]
+    assert "story" in after["words"]
+    assert after.items() <= before.items()
+    assert f"started from `team/lora@{COMMIT}`" in (tmp_path / "again/README.md").read_text()
