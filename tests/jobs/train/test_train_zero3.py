@@ -79,7 +79,7 @@ def stages(tmp_path_factory: pytest.TempPathFactory, packs_folder: str) -> Stage
     return Stages(cases, killed, run_processes(folder, plan))
 
 
-def publish_model(folder: Path, tied: bool) -> str:
+def publish_model(folder: Path, tied: bool, **changes: Any) -> str:
     """A model whose vocabularies are larger than those of the packs, so that both heads are sharded."""
     torch.manual_seed(0)
     config = TransformerConfig(
@@ -94,6 +94,7 @@ def publish_model(folder: Path, tied: bool) -> str:
         end_id=0,
         rope_theta=100.0,
         tie_embeddings=tied,
+        **changes,
     )
     NextScaleTransformer(config).save_pretrained(folder / "saved")
     files = publish_folder(Output(str(folder)), f"{folder}/saved")
@@ -105,12 +106,11 @@ def make_spec(output: Path, packs: str, previous: str, model: Model = DENSE, **s
         level="test",
         steps=STEPS,
         workers=PROCESSES,
-        zero_stage=3,
         learning_rate=1e-3,
         warmup_steps=2,
         checkpoint_every=2,
         packing=Packing(max_tokens=64),
-        **{"packs_per_step": 4} | stage,
+        **{"packs_per_step": 4, "zero_stage": 3} | stage,
     )
     return Spec(
         asset="training/first",
@@ -174,6 +174,24 @@ def test_two_processes_learn_what_one_does(case: str, stages: Stages, tmp_path: 
     learning = [name for name in before if re.fullmatch(learns, name)]
     assert min(largest(before[name], found[name]) for name in learning) > 50 * TOLERANCE
     assert all(torch.equal(before[name], found[name]) for name in before.keys() - set(learning))
+
+
+def test_lora_and_reinforced_models_train_with_every_zero_stage(tmp_path: Path, packs_folder: str) -> None:
+    """Such a model goes through its layers twice. Each training is killed once."""
+    before = publish_model(tmp_path / "before", tied=True, prefix_scales=2, prefix_rank=64)
+    lora = {"lora": {"rank": 64}}
+    cases = [lora | {"zero_stage": 1}, lora | {"zero_stage": 2, "offload_optimizer": True}, lora, {}]
+    specs = [
+        make_spec(tmp_path / str(number) / "run", packs_folder, before, gradient_checkpointing=True, **case)
+        for number, case in enumerate(cases)
+    ]
+    run_processes(tmp_path, [(spec, at) for spec in specs for at in (5, None)])
+    with_lora, without = (weights_after(train_alone(specs[n], tmp_path / f"one{n}" / "run")) for n in (0, 3))
+    for spec in specs:
+        expected = with_lora if spec.settings.stage.lora else without
+        torch.testing.assert_close(weights_after(spec), expected, atol=5 * TOLERANCE, rtol=0)
+    name = "model.layers.0.mlp.up_proj.weight"
+    assert largest(weights_before(specs[0])[name], with_lora[name]) > 50 * TOLERANCE
 
 
 @pytest.mark.parametrize("case", CASES)

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import json
-import shutil
+import sys
 
 import pytest
 
+from nextscale.pipelines.cli.main import main
+
 pytestmark = pytest.mark.chaos  # two whole runs
 
-COMMIT = "1" * 40
 FINETUNE = [
     "replay=null",
     "sources.t2i={kind: scenes, count: 24, size: 64}",
@@ -25,19 +26,24 @@ GRPO = (
 )
 
 
-def test_a_lora_is_exported_alone_and_fine_tuned_further(nextscale, tmp_path, monkeypatch):
-    monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path / "cache"))
-    monkeypatch.setenv("HF_HUB_CACHE", str(tmp_path / "hub"))
-    monkeypatch.setenv("HF_HUB_OFFLINE", "1")
+@pytest.fixture
+def ray_python():
+    """Not a fork of a process that has read Hugging Face's address already."""
+    return sys.executable
 
-    def call(*arguments):
-        done = nextscale(*arguments)
-        assert done.returncode == 0, done.stderr
+
+def test_a_lora_is_exported_alone_and_fine_tuned_further(nextscale, hub, tmp_path, monkeypatch, capsys):
+    monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path / "cache"))
+    monkeypatch.chdir(tmp_path)
+
+    def call(*arguments, code=0):
+        monkeypatch.setattr(sys, "argv", ["nextscale", *arguments])
+        assert main() == code, capsys.readouterr().err
 
     def finetune(home, *settings):
-        call(
-            "run", "--recipe=finetune", f"--home={home}", *(f"--set={one}" for one in (*FINETUNE, *settings))
-        )
+        overrides = (f"--set={one}" for one in (*FINETUNE, *settings))
+        done = nextscale("run", "--recipe=finetune", f"--home={home}", *overrides)
+        assert done.returncode == 0, done.stderr
 
     def image(*model):
         call("generate", "a red circle", "--n=1", "-o", "out.png", *model)
@@ -48,16 +54,14 @@ def test_a_lora_is_exported_alone_and_fine_tuned_further(nextscale, tmp_path, mo
     call("export", "--home=first", "--lora", "-o", "lora")
     assert [path.name for path in (tmp_path / "lora").rglob("*.safetensors")] == ["adapter_model.safetensors"]
     assert "It needs its base, `builtin`" in (tmp_path / "lora/README.md").read_text()
-    repository = tmp_path / "hub/models--team--lora"
-    shutil.copytree(tmp_path / "lora", repository / "snapshots" / COMMIT)
-    (repository / "refs").mkdir()
-    (repository / "refs/main").write_text(COMMIT)
+    commit = hub.push("team/lora", tmp_path / "lora")
     wanted = image("--model=merged")
     assert image("--model=team/lora") == wanted != image("--model=builtin")
 
     finetune("second", "model.pretrained=team/lora", "stages.finetune.learning_rate=0")
     assert image("--home=second") == wanted
-    assert "was trained without a LoRA" in nextscale("export", "--home=second", "--lora", "-o", "no").stderr
+    call("export", "--home=second", "--lora", "-o", "no", code=1)
+    assert "was trained without a LoRA" in capsys.readouterr().err
     call("export", "--home=second", "-o", "again")
     before, after = (
         json.loads((tmp_path / one / "generate.json").read_text()) for one in ("merged", "again")
@@ -65,4 +69,4 @@ def test_a_lora_is_exported_alone_and_fine_tuned_further(nextscale, tmp_path, mo
     assert [one["stage"] for one in after.pop("trainings")][-4:] == ["stories", "finetune", "rl", "finetune"]
     assert "story" in after["words"]
     assert after.items() <= before.items()
-    assert f"started from `team/lora@{COMMIT}`" in (tmp_path / "again/README.md").read_text()
+    assert f"started from `team/lora@{commit}`" in (tmp_path / "again/README.md").read_text()
