@@ -23,6 +23,7 @@ from nextscale.jobs.curate.rules import Rule
 from nextscale.jobs.curate.video.rules import SOURCE_RULES
 from nextscale.jobs.recipe import Recipe
 from nextscale.jobs.sources.settings import Listed, Mix
+from nextscale.jobs.vlm.settings import SUGGESTED_MODEL, Asked
 from nextscale.jobs.words import letters
 
 
@@ -71,16 +72,18 @@ _OTHER_RULES: dict[str, dict[str, Sequence[Rule]]] = {
 }
 """Limits that no `ThresholdCheck` has, by asset and by section below `curation.<family>`."""
 
-_MODEL = "Set {vlm.kind=openai}, with the vlm.base_url and vlm.model of a vision-language model"
+_MODEL = (
+    f"Set {{vlm.kind=transformers}} and vlm.model={SUGGESTED_MODEL} or a larger model; or, for a server, "
+    "vlm.kind=openai with its vlm.base_url and vlm.model"
+)
 _SHARES = "Set {curation.understanding.rewritten=1}, and the shares knowledge and inverted to 0"
 _TASKS = "Give a weight in curation.edit.target to a task that these images allow, such as lighting"
 _HINTS = {
-    "no_caption": "Add captions, or name their column or key in {source}: {inspect}. Or let a model write "
-    "them with {curation.t2i.captions.by=vlm}",
     "caption_not_utf8": "Save the captions as UTF-8",
     "in_earlier_drop": "Nothing is wrong if this drop repeats earlier ones; to keep such copies, set "
     "{curation.t2i.across_drops=false}",
     "t2i/balanced over_quota": "Give these topics a weight, or set {curation.t2i.balance.target=even}",
+    "no_caption": "Add captions, or name their column or key in {source}: {inspect}",
     "no_answer": _MODEL,
     "vlm_": "Check the model that the recipe's section vlm names, and its limit on tokens",
     "understanding/written not_chosen": _SHARES,
@@ -121,6 +124,8 @@ def advise(output: Published, reason: str | None) -> str:
             limits = with_thresholds(present(recipe, path), output.manifest.metadata)
             if changes := _limits_for(rows, reason, rules, limits):
                 return "Set " + " and ".join(change(recipe, f"{path}.{k}", v) for k, v in changes.items())
+    if reason == "no_caption" and asset.key == "t2i/captioned":
+        return for_captions(recipe, rows["source"][0].as_py())
     keys = (f"{asset.key} {reason}", re.sub("(?<=^vlm_).*", "", reason or ""), asset.key)
     setting, inspect = _source(recipe, asset.family, rows["source"][0].as_py() if len(rows) else "")
 
@@ -129,6 +134,16 @@ def advise(output: Published, reason: str | None) -> str:
         return words.get(found["path"]) or change(recipe, found["path"], found["value"])
 
     return _PLACEHOLDER.sub(fill, next((_HINTS[key] for key in keys if key in _HINTS), _DATA))
+
+
+def for_captions(recipe: Recipe, record: str = "") -> str:
+    """How to get captions for text-to-image records that have none, such as the one with this name."""
+    setting, inspect = _source(recipe, "t2i", record)
+    model = f"--set vlm.kind=transformers --set vlm.model={SUGGESTED_MODEL}"
+    if isinstance(recipe.vlm, Asked):
+        model = "--set vlm.fill_captions=true"
+    existing = f"If there are captions, name their column or key in {setting}: {inspect}"
+    return f"Let a model write them: {model}. {existing}"
 
 
 def change(recipe: Recipe, path: str, value: object = None) -> str:

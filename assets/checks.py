@@ -28,6 +28,7 @@ from nextscale.jobs.curate.pictures._thresholds import with_thresholds
 from nextscale.jobs.curate.rules import Rule
 from nextscale.jobs.sources._uncounted import files_without_records, lost_records
 from nextscale.jobs.sources.shards import SHARDS, Shard, read_shards
+from nextscale.jobs.vlm._review import review
 from nextscale.jobs.vlm.settings import Asked
 
 if TYPE_CHECKING:
@@ -262,17 +263,12 @@ def _answered(output: Published) -> Verdict:
     if not models:
         return Verdict(True, "no model was asked")
     said = output.manifest.metadata["vlm"]
-    asked, lost = said["asked"], said["unreachable"]
-    limit = max(model.min_answered for model in models)
-    problems = []
-    if asked - lost < limit * asked:
-        share = f"{lost} of {asked} questions did not reach the model"
-        problems.append(f"{share}, but {limit:.0%} must reach it: raise vlm.round to ask them again")
-    fine = f"{asked - lost} of {asked} questions reached the model"
-    return no_problems(problems, fine, asked=asked, unreachable=lost)
+    problems = review(output.folder, output.manifest, models[0])
+    fine = f"{said['asked'] - said['unreachable']} of {said['asked']} questions reached the model"
+    return no_problems(problems, fine, asked=said["asked"], unreachable=said["unreachable"])
 
 
-ANSWERED = Check("enough_answered", "Enough of the questions reached the model.", _answered)
+ANSWERED = Check("enough_answered", "Enough questions reached the model, and got usable answers.", _answered)
 
 
 # Documents: they match the kept records, and their pictures decode ---------------------------

@@ -7,6 +7,7 @@ from collections import Counter
 from fractions import Fraction
 from typing import Any
 
+from nextscale.assets._asking import asking
 from nextscale.assets._readers import reading_version
 from nextscale.assets.checks import (
     ANSWERED,
@@ -132,7 +133,7 @@ def _found(curation: EditCuration, source: Source, vlm: VlmSettings) -> list[Job
             "Whether each edit follows its instruction, and which task it belongs to.",
             (UNIQUE_IDS, ANSWERED, JUDGED),
             thresholds={"judge": SPEED_ONLY, "tasks": SPEED_ONLY},
-            version="3",
+            **asking("3", vlm if "vlm" in (curation.judge, curation.tasks) else None),
         ),
         JobAsset(
             key="edit/subsets",

@@ -16,6 +16,7 @@ from typing import Literal
 import dagster as dg
 from dagster._core.definitions.assets.graph.asset_graph import AssetGraph
 
+from nextscale.assets._captionless import require_captions
 from nextscale.assets._first_release import VERSION as FIRST_RELEASE
 from nextscale.assets._first_release.places import is_settled
 from nextscale.assets._history.causes import why_outdated, why_stale
@@ -97,6 +98,8 @@ def materialize_stale(
     end_killed_runs(instance)
     drops = drops or report_drops(project, instance, families_read(everything, assets))
     locator = Locator(project, current_drops(instance))
+    if any(asset.key == "t2i/captioned" for asset in assets):
+        require_captions(project.recipe, project.home)
     # Neighbouring assets with the same partitioning are made in one run for each partition and Dagster job.
     groups = groupby(assets, key=lambda asset: (asset.partitioning, asset.family, asset.levels))
     for (kind, family, levels), neighbours in groups:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 
+from nextscale.assets._asking import asking
 from nextscale.assets._embedding import Encoder
 from nextscale.assets._readers import reading_version
 from nextscale.assets.checks import (
@@ -115,8 +116,9 @@ def assets(recipe: Recipe, listed: str) -> list[JobAsset]:
             (UNIQUE_IDS, ANSWERED, NO_PAIR_TWICE, SAME_GROUP, DOCUMENTS, PAIR_DOCUMENTS, DECODABLE),
             thresholds={"vlm": SPEED_ONLY},
             tokens="subject",
-            version="4",
-            corrections={"4": "pairs without captions are not rejected as `dissimilar_captions`"},
+            **asking(
+                "4", recipe.vlm, {"4": "pairs without captions are not rejected as `dissimilar_captions`"}
+            ),
         ),
     ]
 

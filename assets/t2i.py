@@ -7,6 +7,7 @@ from collections import Counter
 
 import pyarrow as pa
 
+from nextscale.assets._asking import asking
 from nextscale.assets._embedding import Encoder
 from nextscale.assets._readers import reading_version
 from nextscale.assets.checks import (
@@ -44,7 +45,7 @@ from nextscale.jobs.curate.t2i.settings import (
 )
 from nextscale.jobs.recipe import Recipe
 from nextscale.jobs.sources.settings import without_fetch
-from nextscale.jobs.vlm.settings import SPEED_ONLY
+from nextscale.jobs.vlm.settings import SPEED_ONLY, fills_captions
 from nextscale.jobs.words import letters
 
 COMPARED = 128
@@ -65,6 +66,7 @@ def assets(recipe: Recipe, listed: str) -> list[JobAsset]:
     limits, embedding = curation.filters, curation.embedded
     # What is required of the source's captions, if they are used.
     captions = curation.captions if curation.captions.by == "source" else None
+    captioner = recipe.vlm if captions is None or fills_captions(recipe.vlm) else None
     encoder = Encoder.of(recipe, embedding)
     stages = [
         stage(
@@ -155,7 +157,7 @@ def assets(recipe: Recipe, listed: str) -> list[JobAsset]:
             "t2i/deduplicated",
             "curate.t2i.deduplicate",
             ("t2i/balanced", "t2i/scored"),
-            DeduplicateSettings(duplicates=curation.duplicates, captions=captions),
+            DeduplicateSettings(duplicates=curation.duplicates, captions=None if captioner else captions),
             "Pictures that are in no earlier drop.",
             (UNIQUE_IDS, EARLIER_COPIES),
             earlier_drops=curation.across_drops,
@@ -165,14 +167,12 @@ def assets(recipe: Recipe, listed: str) -> list[JobAsset]:
             "t2i/captioned",
             "curate.t2i.caption",
             ("t2i/deduplicated",),
-            CaptionSettings(
-                source=source, captions=curation.captions, vlm=recipe.vlm if captions is None else None
-            ),
+            CaptionSettings(source=source, captions=curation.captions, vlm=captioner),
             "The curated documents: pictures with clean captions, as WebDataset tars.",
             (UNIQUE_IDS, ANSWERED, DECODABLE, DOCUMENTS, CAPTIONS),
             thresholds={"vlm": SPEED_ONLY},
             tokens="t2i",
-            version="4",
+            **asking("4", captioner),
         ),
     ]
 

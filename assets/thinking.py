@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from nextscale.assets._asking import asking
 from nextscale.assets._readers import reading_version
 from nextscale.assets.checks import (
     ANSWERED,
@@ -40,6 +41,7 @@ def assets(recipe: Recipe) -> list[JobAsset]:
                 family="t2i",
                 thresholds={"vlm": SPEED_ONLY, "filters": set(Filters.model_fields)},
                 tokens="thinking",
+                **asking("1", recipe.vlm),
             )
         )
     if source is None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 from collections import Counter
 
+from nextscale.assets._asking import asking
 from nextscale.assets._readers import reading_version
 from nextscale.assets.checks import (
     ANSWERED,
@@ -68,7 +69,7 @@ def assets(recipe: Recipe) -> list[JobAsset]:
             family="t2i",
             thresholds={"vlm": SPEED_ONLY},
             tokens="understanding",
-            version="5",
+            **asking("5", recipe.vlm),
         )
     )
     if source is None:

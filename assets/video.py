@@ -6,6 +6,7 @@ import json
 import math
 from collections import Counter
 
+from nextscale.assets._asking import asking
 from nextscale.assets._readers import reading_version
 from nextscale.assets.checks import (
     ANSWERED,
@@ -101,7 +102,7 @@ def assets(recipe: Recipe) -> list[JobAsset]:
             (UNIQUE_IDS, SOMETHING_KEPT, ANSWERED, DOCUMENTS, FRAMES, DECODABLE),
             thresholds={"vlm": SPEED_ONLY},
             tokens="video",
-            version="2",
+            **asking("2", recipe.vlm),
         ),
     ]
 

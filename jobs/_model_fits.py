@@ -15,6 +15,7 @@ from nextscale.jobs.reinforce.settings import ObjectsReward
 from nextscale.jobs.replay.settings import ReplaySettings
 from nextscale.jobs.tokenizer._sources import ImportSettings
 from nextscale.jobs.tokenizer.settings import TokenizerSettings
+from nextscale.jobs.vlm.settings import TransformersModel
 
 Check = Callable[[], object]
 
@@ -60,6 +61,10 @@ def _of_job(recipe: Recipe, settings: BaseModel, runs_here: bool) -> Iterator[Ch
         from nextscale.jobs.tokenizer.start import configure
 
         yield partial(configure, settings, recipe.seed)
+    for model in {value.model for _, value in settings if isinstance(value, TransformersModel)}:
+        from nextscale.jobs.vlm._model import require_supported
+
+        yield partial(require_supported, model)
     if isinstance(settings, ReplaySettings):
         from nextscale.jobs.replay.run import read_prompts
 

@@ -38,6 +38,9 @@ from nextscale.jobs.scenes.find import find_shapes
 from nextscale.jobs.scenes.truth import Truth
 from nextscale.jobs.scenes.verify import judge
 from nextscale.jobs.vlm import question as vlm
+from nextscale.jobs.vlm._faults import ECHO, EMPTY, is_copied
+from nextscale.jobs.vlm._form import without_thoughts
+from nextscale.jobs.vlm._watch import Watch
 from nextscale.jobs.vlm.client import Client
 from nextscale.jobs.vlm.request import Message, Request
 from nextscale.jobs.vlm.server import read_key
@@ -52,6 +55,9 @@ print(json.dumps({str(one.metadata["Name"]).lower().replace("_", "-"): one.versi
 
 _FORMAT = 1
 """Of a stored answer. Not written while it is 1: release 0.1.1 would ask again if it saw an unknown key."""
+
+_SHORTEST_ECHO = 400
+"""Characters. A rubric may list the short answers that it allows."""
 
 _NO_PART_OF_AN_ANSWER = {*SPEED_ONLY, "round", "attempts", "python"}
 
@@ -253,12 +259,18 @@ class _AsPublished(Request[Answer]):
         ]
 
     def parse(self, text: str) -> Answer | None:
-        said = text.rpartition("</think>")[2].partition("<think>")[0].strip()
-        return Answer(text=said) if said else None
+        said = without_thoughts(text)
+        # A judge copies the rubric's format, but not the rubric. A rewriter may leave a prompt as it is.
+        is_echo = self.query.pictures and len(said) > _SHORTEST_ECHO and is_copied(said, self.text, 0.95)
+        return Answer(text=said) if said and not is_echo else None
+
+    def explain(self, text: str) -> tuple[vlm.Problem, str]:
+        return "malformed", ECHO if without_thoughts(text) else EMPTY
 
 
 async def _ask_judge(settings: Judge, queries: Sequence[Query], keep: Keep) -> None:
     client, left = Client(settings, read_key(settings.api_key, "benchmarks")), iter(queries)
+    watch = Watch(settings, "scorer")
 
     async def ask_in_turn() -> None:
         for query in left:
@@ -266,6 +278,7 @@ async def _ask_judge(settings: Judge, queries: Sequence[Query], keep: Keep) -> N
                 _AsPublished(vlm.Question(query.key, "", Answer), query.question.text, {}, "", query)
             )
             keep(query, reply.answer or Answer(problem=reply.problem), reply.model)
+            watch.count(reply)
 
     try:
         await asyncio.gather(*(ask_in_turn() for _ in range(settings.concurrency)))

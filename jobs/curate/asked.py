@@ -19,10 +19,12 @@ from nextscale.jobs.curate.catalogue import CATALOGUE, count_rows, only_input, r
 from nextscale.jobs.curate.originals import tar_units
 from nextscale.jobs.curated import Media, iter_unit, tar_bytes
 from nextscale.jobs.units import Unit, run_units
+from nextscale.jobs.vlm._transcript import Transcript
+from nextscale.jobs.vlm._workers import within_memory
 from nextscale.jobs.vlm.open import open_vlm
 from nextscale.jobs.vlm.question import Question
 from nextscale.jobs.vlm.settings import VlmSettings
-from nextscale.jobs.vlm.usage import check_reached, merge_usage, usage
+from nextscale.jobs.vlm.usage import merge_usage
 
 Row = dict[str, Any]
 
@@ -67,8 +69,8 @@ class Asker(ABC):
             plan = self.plan(parent, next(iter(media.values())))
             pictures.append((parent, media if plan else {}, plan))
         questions = (plan.question for *_, plan in pictures if plan and plan.question)
-        replies = {reply.key: reply for reply in self._vlm.ask(questions)}
-        check_reached(list(replies.values()), self._model)
+        transcript = Transcript(self._output, unit.name)
+        replies = {reply.key: reply for reply in transcript.ask(self._vlm, self._model, questions)}
         documents: list[tuple[Document, Media]] = []
         rows: list[Row] = []
         for parent, media, plan in pictures:
@@ -92,8 +94,9 @@ class Asker(ABC):
         entries = (
             self._output.publish(f"data/{unit.name}.tar", tar_bytes(documents), len(documents)),
             self._output.publish_table(f"data/{unit.name}.rows.parquet", table),
+            *transcript.publish(),
         )
-        spent = usage(replies.values(), self._model)
+        spent = transcript.usage
         return Receipt(unit=unit.name, files=entries, counts=count_rows(table), metadata={"vlm": spent})
 
 
@@ -117,7 +120,7 @@ def ask_about_pictures(
         tar_units(captioned),
         asker,
         report,
-        spec.resources,
+        within_memory(spec.resources, spec.settings.vlm),
         arguments=(output, captioned, spec.settings.vlm, spec.cache, *arguments),
         noun="pictures",
     )

@@ -21,6 +21,8 @@ from nextscale.infra.job import JobSpec
 from nextscale.infra.manifest import FileEntry, Manifest, Output, read_manifest, read_table
 from nextscale.jobs.attempts import UNEXPECTED, WORKER_DIED
 from nextscale.jobs.sources.shards import publish_shards, read_shards
+from nextscale.jobs.vlm._transcript import REPLIES
+from nextscale.jobs.vlm._watch import excerpt
 from nextscale.jobs.vlm.question import Reply
 
 EARLIER = "data/earlier.parquet"
@@ -95,8 +97,11 @@ def count_rows(catalogue: pa.Table) -> Counts:
 
 
 def read_parts(folder: str, files: Iterable[FileEntry], schema: pa.Schema) -> pa.Table:
-    """The tables among some files of a folder, as one table with the schema's columns, sorted by source."""
-    paths = [file.path for file in files if file.path.endswith(".parquet")]
+    """The tables among some files of a folder, as one table with the schema's columns, sorted by source.
+
+    A model's replies are not among them.
+    """
+    paths = [one.path for one in files if one.path.endswith(".parquet") and not one.path.startswith(REPLIES)]
     tables = [read_table(storage.join(folder, path), schema.names) for path in paths]
     return pa.concat_tables(tables or [schema.empty_table()]).sort_by("source")
 
@@ -105,7 +110,9 @@ def unanswered(reply: Reply[Any]) -> dict[str, str]:
     """The status, reason and detail of a record about which a model was asked in vain."""
     if reply.problem == "unreachable":
         return {"status": "errored", "reason": "vlm_unreachable", "detail": f"{reply.attempts} attempts"}
-    return {"status": "rejected", "reason": f"vlm_{reply.problem}"}
+    said = excerpt(reply.raw[-1]) if reply.raw and reply.raw[-1] else ""
+    detail = ": ".join(filter(None, (reply.detail, said)))
+    return {"status": "rejected", "reason": f"vlm_{reply.problem}"} | ({"detail": detail} if detail else {})
 
 
 def in_order(table: pa.Table, without: Sequence[str] = ()) -> pa.Table:

@@ -279,7 +279,7 @@ class VlmJudge(Judge):
         return [
             Score(
                 reply.answer.score / 10 if reply.answer else math.nan,
-                problem=reply.problem or "",
+                problem=": ".join(filter(None, (reply.problem, reply.detail))),
             )
             for reply in self._vlm.ask(questions)
         ]

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import asyncio
+import logging
 import math
 import random
+import re
 import ssl
 import time
 from collections.abc import Mapping
@@ -20,6 +22,8 @@ from pydantic import BaseModel, ValidationError
 
 from nextscale.infra.errors import UserError
 from nextscale.jobs.images import DecodeError
+from nextscale.jobs.vlm._faults import CUT_OFF, THINKING
+from nextscale.jobs.vlm._form import without_thoughts
 from nextscale.jobs.vlm.question import A, Problem, Reply
 from nextscale.jobs.vlm.request import Message, Request
 from nextscale.jobs.vlm.settings import OpenAiEndpoint
@@ -39,7 +43,23 @@ _DECODED = 2
 """Pictures decoded at once, however many questions wait: the largest take 300 MB each."""
 
 _LATER = (408, 409, 425, 429)
-_FILTERED = ("content_filter", "content_policy_violation")
+_FILTERED = ("content_filter", "content_policy_violation", "safety", "recitation")
+_CUT_OFF = ("length", "model_length", "max_tokens", "repetition")
+_ABORTED = ("abort", "aborted", "cancelled", "error", "insufficient_system_resource")
+
+_LONGEST_RAW = 1 << 14
+"""Characters of a reply that are kept."""
+
+_REJECTED = {
+    "max_tokens": "max_completion_tokens",
+    "temperature": "temperature",
+    "seed": "seed",
+    # Servers have many words for this, so any invalid request is tried without.
+    "response_format": "^HTTP (400|422)|response_format|schema|grammar",
+}
+"""Parameters that not every server accepts, and how its error shows that."""
+
+_LOG = logging.getLogger(__name__)
 
 
 class _TooLongError(Exception):
@@ -57,6 +77,8 @@ class Outcome(Generic[A]):
     wait: float | None = None
     detail: str = ""
     model: str = ""
+    raw: str | None = None
+    """What the model wrote, with its thoughts."""
 
 
 @cache
@@ -68,10 +90,11 @@ def _tls_context() -> ssl.SSLContext:
 class Client:
     """Asks one server, within the recipe's limits on rate and concurrency.
 
-    Everything here runs in one event loop.
+    Everything here runs in one event loop. `rejected` collects the parameters that the server does not
+    accept, for later clients.
     """
 
-    def __init__(self, settings: OpenAiEndpoint, key: str) -> None:
+    def __init__(self, settings: OpenAiEndpoint, key: str, rejected: set[str] | None = None) -> None:
         self._settings = settings
         self._key = key
         self._decoding = asyncio.Semaphore(_DECODED)
@@ -91,7 +114,7 @@ class Client:
         self._next_at = time.monotonic() + self._interval
         self._unanswered = 0
         self._answered = False
-        self._length_key = "max_tokens"
+        self._rejected = set() if rejected is None else rejected
 
     async def close(self) -> None:
         """Close the connections."""
@@ -114,13 +137,16 @@ class Client:
             async with self._decoding:
                 messages = await asyncio.to_thread(request.messages, settings.max_side)
         except DecodeError:
-            return Reply(request.question.key, None, "no_answer")
+            return Reply(request.question.key, None, "no_answer", detail="an image cannot be decoded")
         outcomes: list[Outcome[A]] = []
         while True:
             reasked = sum(outcome.problem in ("refused", "malformed") for outcome in outcomes)
-            outcome = await self._send(request, messages, reasked)
+            async with self._places:
+                outcome = await self._send(request, messages, reasked)
             outcomes.append(outcome)
-            if outcome.problem in (None, "no_answer") or len(outcomes) == settings.attempts:
+            # A model that thought up to the limit would do so again, at the same price.
+            is_final = outcome.problem in (None, "no_answer") or outcome.detail == THINKING
+            if is_final or len(outcomes) == settings.attempts:
                 break
             if outcome.problem == "unreachable":  # wait twice as long after each error, with jitter
                 errors = len(outcomes) - reasked
@@ -141,45 +167,55 @@ class Client:
             prompt_tokens=sum(outcome.prompt_tokens for outcome in outcomes),
             completion_tokens=sum(outcome.completion_tokens for outcome in outcomes),
             model=outcome.model,
+            # The words of a network's errors differ from run to run, and must not enter an output.
+            detail="" if outcome.problem == "unreachable" else outcome.detail,
+            raw=tuple(outcome.raw for outcome in outcomes if outcome.raw is not None),
         )
 
     async def _send(self, request: Request[A], messages: list[Message], reasked: int) -> Outcome[A]:
-        """Send one request, when its turn has come.
+        """Send one request; if the server rejects one of our parameters, send it again without that.
 
         Args:
             request: the question to ask.
             messages: to send, including pictures.
             reasked: how many answers to this question were refused or malformed, which changes the sampling.
         """
+        rejected = set(self._rejected)
+        while True:
+            body = _body(self._settings, request, reasked, rejected)
+            outcome = await self._in_turn(
+                {"model": self._settings.model, "messages": messages}, body, request
+            )
+            ours = [name for name in _REJECTED if name in body and name not in self._settings.extra_body]
+            blamed = [name for name in ours if re.search(_REJECTED[name], outcome.detail)]
+            if not blamed or not outcome.detail.startswith("HTTP"):
+                break
+            rejected.add(blamed[0])
+        # Only an answer shows that the parameters were to blame, and not the question.
+        if outcome.raw is not None and (new := rejected - self._rejected):
+            _LOG.info("the server does not accept %s", ", ".join(sorted(new)))
+            self._rejected |= new
+        return outcome
+
+    async def _in_turn(
+        self, messages: dict[str, Any], body: dict[str, Any], request: Request[A]
+    ) -> Outcome[A]:
         settings = self._settings
-        schema = {"name": request.question.answer.__name__, "schema": request.schema, "strict": True}
-        body = {
-            "model": settings.model,
-            "messages": messages,
-            self._length_key: settings.max_tokens,
-            **sampling(settings.temperature, reasked),
-        }
-        if request.schema:
-            body["response_format"] = {"type": "json_schema", "json_schema": schema}
-        async with self._places:
-            while (wait := self._next_at - time.monotonic()) > 0:
-                await asyncio.sleep(wait)
-            self._next_at = time.monotonic() + self._interval
+        while (wait := self._next_at - time.monotonic()) > 0:
+            await asyncio.sleep(wait)
+        self._next_at = time.monotonic() + self._interval
+        try:
+            async with asyncio.timeout(settings.timeout):
+                received = await self._post(messages | {"extra_body": body})
+        except _TooLongError:
+            return Outcome(problem="malformed", detail=f"more than {MAX_REPLY} bytes")
+        except (OpenAIError, httpx2.RequestError, TimeoutError) as error:
             try:
-                async with asyncio.timeout(settings.timeout):
-                    received = await self._post(body)
-            except _TooLongError:
-                return Outcome(problem="malformed", detail=f"more than {MAX_REPLY} bytes")
-            except (OpenAIError, httpx2.RequestError, TimeoutError) as error:
-                try:
-                    outcome: Outcome[A] = read_error(error, settings, self._key)
-                except UserError as fatal:
-                    raise fatal from None  # its cause may hold the request, and with it the key
-            else:
-                outcome = read_completion(received, request)
-        if "max_tokens" in body and "max_completion_tokens" in outcome.detail:
-            self._length_key = "max_completion_tokens"  # OpenAI's newer models insist on this name
-            return await self._send(request, messages, reasked)
+                outcome: Outcome[A] = read_error(error, settings, self._key)
+            except UserError as fatal:
+                raise fatal from None  # its cause may hold the request, and with it the key
+        else:
+            outcome = read_completion(received, request)
         if outcome.wait is not None:
             self._next_at = max(self._next_at, time.monotonic() + outcome.wait)
         if outcome.problem in (None, "refused", "malformed"):
@@ -198,6 +234,20 @@ class Client:
         return received
 
 
+def _body(
+    settings: OpenAiEndpoint, request: Request[Any], reasked: int, rejected: set[str]
+) -> dict[str, Any]:
+    """The parameters of a request, without those that the server has rejected."""
+    is_renamed = "max_tokens" in rejected or "max_completion_tokens" in settings.extra_body
+    body = {"max_completion_tokens" if is_renamed else "max_tokens": settings.max_tokens}
+    ours: dict[str, Any] = body | sampling(settings.temperature, reasked)
+    if request.schema:
+        schema = {"name": request.question.answer.__name__, "schema": request.schema, "strict": True}
+        ours["response_format"] = {"type": "json_schema", "json_schema": schema}
+    merged = {name: value for name, value in ours.items() if name not in rejected} | settings.extra_body
+    return {name: value for name, value in merged.items() if value is not None}
+
+
 def sampling(temperature: float, reasked: int) -> dict[str, Any]:
     """The sampling parameters of a request.
 
@@ -212,9 +262,28 @@ def sampling(temperature: float, reasked: int) -> dict[str, Any]:
 # Only the fields of a completion that are read here; servers differ in the rest.
 
 
+class _Part(BaseModel):
+    type: str = "text"
+    text: str = ""
+
+
 class _Message(BaseModel):
-    content: str | None = None
+    content: str | list[_Part] | None = None
     refusal: str | None = None
+    reasoning: Any = None
+    reasoning_content: Any = None
+
+    @property
+    def text(self) -> str:
+        if isinstance(self.content, list):
+            return "".join(part.text for part in self.content if part.type == "text")
+        return self.content or ""
+
+    @property
+    def thoughts(self) -> str:
+        return next(
+            (one for one in (self.reasoning_content, self.reasoning) if one and isinstance(one, str)), ""
+        )
 
 
 class _Choice(BaseModel):
@@ -223,8 +292,8 @@ class _Choice(BaseModel):
 
 
 class _Tokens(BaseModel):
-    prompt_tokens: int = 0
-    completion_tokens: int = 0
+    prompt_tokens: int | None = None
+    completion_tokens: int | None = None
 
 
 class _Completion(BaseModel):
@@ -239,20 +308,38 @@ def read_completion(body: bytes, request: Request[A]) -> Outcome[A]:
         completion = _Completion.model_validate_json(body)
     except ValidationError:
         return Outcome(problem="unreachable", detail="the reply is not a chat completion")
-    answer: A | None = None
-    problem: Problem | None = "malformed"
-    if completion.choices:
-        message, reason = completion.choices[0].message, completion.choices[0].finish_reason
-        if message.refusal or reason == "content_filter":
-            problem = "refused"
-        elif reason == "length" and not request.schema:  # nothing else would tell that free text is cut off
-            problem = "malformed"
-        elif (answer := request.parse(message.content or "")) is not None:
-            problem = None
-    tokens = completion.usage or _Tokens()
-    return Outcome(
-        answer, problem, tokens.prompt_tokens, tokens.completion_tokens, model=completion.model or ""
+    choice = completion.choices[0] if completion.choices else _Choice(message=_Message())
+    message, tokens = choice.message, completion.usage or _Tokens()
+    answer, problem, detail = _read_choice(choice, request)
+    raw = (f"<think>{message.thoughts}</think>" if message.thoughts else "") + (
+        message.refusal or message.text
     )
+    return Outcome(
+        answer,
+        problem,
+        tokens.prompt_tokens or 0,
+        tokens.completion_tokens or 0,
+        detail=detail,
+        model=completion.model or "",
+        raw=raw[-_LONGEST_RAW:],
+    )
+
+
+def _read_choice(choice: _Choice, request: Request[A]) -> tuple[A | None, Problem | None, str]:
+    """The answer, or the problem and its detail."""
+    message, reason = choice.message, (choice.finish_reason or "").lower()
+    text = message.text
+    if message.refusal or reason in _FILTERED:
+        return None, "refused", ""
+    if reason in _ABORTED:
+        return None, "unreachable", f"the server stopped with finish_reason {reason}"
+    if reason in _CUT_OFF:  # hosted models do not show their thoughts: there is just no text
+        return None, "malformed", CUT_OFF if without_thoughts(text) else THINKING
+    if not text and request.schema and re.fullmatch(r"(?s)\s*\{.*\}\s*", message.thoughts):
+        text = message.thoughts  # a schema leaves no room to end a thought, so some servers call it all one
+    if (answer := request.parse(text)) is not None:
+        return answer, None, ""
+    return None, *request.explain(text)
 
 
 def read_error(error: Exception, settings: OpenAiEndpoint, key: str) -> Outcome[A]:

@@ -1,7 +1,7 @@
 """Answers from vLLM engines on the cluster's own GPUs, through `ray.data.llm`.
 
 All questions of one call go through one Ray dataset, so that the engines, which take minutes to load, load
-once per call. Waiting pictures are in Ray's object store, which spills to disk, and not in this process.
+once per call. Scaled images wait in Ray's object store, which spills to disk.
 """
 
 from __future__ import annotations
@@ -9,7 +9,6 @@ from __future__ import annotations
 import importlib.util
 import json
 from collections.abc import Callable, Iterable, Iterator
-from dataclasses import replace
 from functools import partial
 from itertools import islice
 from typing import Any
@@ -22,12 +21,16 @@ from ray.data.llm import build_processor, vLLMEngineProcessorConfig
 from nextscale.infra.errors import UserError
 from nextscale.infra.local_ray import ensure_ray
 from nextscale.jobs.images import DecodeError
-from nextscale.jobs.vlm.cache import read_answer, store_answer
+from nextscale.jobs.vlm._faults import CUT_OFF, THINKING
+from nextscale.jobs.vlm._form import without_thoughts
+from nextscale.jobs.vlm._watch import Watch
+from nextscale.jobs.vlm.cache import recall, store_answer
 from nextscale.jobs.vlm.client import sampling
 from nextscale.jobs.vlm.prompts import check_prompts
-from nextscale.jobs.vlm.question import A, Question, Reply
+from nextscale.jobs.vlm.question import A, Problem, Question, Reply
 from nextscale.jobs.vlm.request import Request, prepare
 from nextscale.jobs.vlm.settings import InClusterVllm
+from nextscale.model._hub import is_hub_name, split_name
 
 Row = dict[str, Any]
 Map = Callable[[Row], Row]
@@ -47,16 +50,23 @@ def vllm_processor(settings: InClusterVllm) -> Build:
         UserError: vLLM is not installed.
     """
     if importlib.util.find_spec("vllm") is None:
-        fix = "pip install 'ray[llm]' on every node, or use `vlm: {kind: openai}` with a server"
+        fix = (
+            "Install it in an environment of its own and set vlm.command to `<environment>/bin/vllm serve`, "
+            "or use `kind: transformers`, or `kind: openai` with a server"
+        )
         raise UserError("vLLM is not installed", "vlm.kind", fix)
     return partial(build_processor, engine_config(settings))
 
 
 def engine_config(settings: InClusterVllm) -> vLLMEngineProcessorConfig:
     """The configuration with which `ray.data.llm` runs vLLM."""
+    model, revision = settings.model, None
+    if is_hub_name(model):  # each node downloads for itself
+        model, _, revision = split_name(model)
     return vLLMEngineProcessorConfig(
-        model_source=settings.model,
+        model_source=model,
         engine_kwargs={
+            **({"revision": revision, "tokenizer_revision": revision} if revision else {}),
             "max_model_len": settings.max_model_len,
             "limit_mm_per_prompt": {"image": _MAX_IMAGES},
         },
@@ -71,13 +81,10 @@ def engine_config(settings: InClusterVllm) -> vLLMEngineProcessorConfig:
 
 
 def to_engine(row: Row, settings: InClusterVllm) -> Row:
-    """Convert a row to the engine's input: messages, and sampling parameters that enforce the schema."""
-    params = {
-        "max_tokens": settings.max_tokens,
-        # As text: in a table, every schema would get the keys of all others.
-        "structured_outputs": {"json": row["schema"]},
-        **sampling(settings.temperature, 0),
-    }
+    """Convert a row to the engine's input: messages, and sampling parameters with its schema, if any."""
+    params = {"max_tokens": settings.max_tokens, **sampling(settings.temperature, 0)}
+    if row["schema"] != "{}":  # as text: in a table, every schema would get the keys of all others
+        params["structured_outputs"] = {"json": row["schema"]}
     return {"messages": json.loads(row["messages"]), "sampling_params": params}
 
 
@@ -99,23 +106,25 @@ class EngineVlm:
         self._settings = settings
         self._cache = cache
         self._build = build
+        self._watch = Watch(settings)
 
     def ask(self, questions: Iterable[Question[A]]) -> Iterator[Reply[A]]:
         """Answer questions in order. All are read before the first is answered."""
         ensure_ray()
         ready: dict[int, Reply[A]] = {}
         asked: dict[int, Request[A]] = {}
+        questions = list(questions)
         rows = self._rows(questions, ready, asked)
         blocks = []
         while block := list(islice(rows, self._settings.batch_size)):
             blocks.append(ray.put(pa.Table.from_pylist(block)))
-        total = len(ready) + len(asked)
         answers = self._run(blocks, asked) if blocks else iter(())
-        for index in range(total):
+        for index, question in enumerate(questions):
             while index not in ready:
                 arrived, reply = next(answers)
                 ready[arrived] = reply
-            yield ready.pop(index)
+            yield ready[index]
+            self._watch.see(question, ready.pop(index))
 
     def _rows(
         self, questions: Iterable[Question[A]], ready: dict[int, Reply[A]], asked: dict[int, Request[A]]
@@ -123,7 +132,7 @@ class EngineVlm:
         """The rows of the questions to ask; replies to the others are put into `ready`."""
         for index, question in enumerate(questions):
             request = prepare(question, self._settings)
-            stored = read_answer(self._cache, request.name, question)
+            stored = recall(self._cache, request)
             if stored is not None:
                 ready[index] = stored
                 continue
@@ -132,7 +141,7 @@ class EngineVlm:
             except DecodeError:
                 ready[index] = Reply(question.key, None, "no_answer")
                 continue
-            asked[index] = replace(request, question=replace(question, images=()))
+            asked[index] = request
             yield {"index": index, "messages": messages, "schema": json.dumps(request.schema)}
 
     def _run(self, blocks: list[Any], asked: dict[int, Request[A]]) -> Iterator[tuple[int, Reply[A]]]:
@@ -150,14 +159,26 @@ class EngineVlm:
             if row.get(_ERROR):
                 yield index, Reply(request.question.key, None, "unreachable", attempts=1)
                 continue
-            answer = request.parse(row["text"])
-            reply = Reply(
-                key=request.question.key,
-                answer=answer,
-                problem=None if answer is not None else "malformed",
-                attempts=1,
-                prompt_tokens=int(row["prompt_tokens"]),
-                completion_tokens=int(row["completion_tokens"]),
-            )
+            reply = _reply(request, row, self._settings.max_tokens)
             store_answer(self._cache, request.name, reply)
             yield index, reply
+
+
+def _reply(request: Request[A], row: Row, max_tokens: int) -> Reply[A]:
+    text, written = row["text"], int(row["completion_tokens"])
+    problem: Problem | None
+    if written >= max_tokens:
+        answer, problem, detail = None, "malformed", CUT_OFF if without_thoughts(text) else THINKING
+    else:
+        answer = request.parse(text)
+        problem, detail = (None, "") if answer is not None else request.explain(text)
+    return Reply(
+        key=request.question.key,
+        answer=answer,
+        problem=problem,
+        attempts=1,
+        prompt_tokens=int(row["prompt_tokens"]),
+        completion_tokens=written,
+        detail=detail,
+        raw=(text,),
+    )

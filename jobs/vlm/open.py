@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 
 from nextscale.jobs.vlm.question import A, Problem, Question, Reply, Vlm
-from nextscale.jobs.vlm.settings import OpenAiEndpoint, SourceText, VlmSettings
+from nextscale.jobs.vlm.settings import OpenAiEndpoint, SourceText, TransformersModel, VlmSettings
 
 
 class SourceVlm:
@@ -35,6 +35,14 @@ def open_vlm(settings: VlmSettings, cache: str | None) -> Vlm:
         from nextscale.jobs.vlm.server import ServerVlm
 
         return ServerVlm(settings, cache)
+    if isinstance(settings, TransformersModel):
+        from nextscale.jobs.vlm._local import LocalVlm
+
+        return LocalVlm(settings, cache)
+    if settings.command is not None:
+        from nextscale.jobs.vlm._started import StartedVlm
+
+        return StartedVlm(settings, cache)
     from nextscale.jobs.vlm.engine import EngineVlm, vllm_processor
 
     return EngineVlm(settings, cache, vllm_processor(settings))

@@ -15,7 +15,8 @@ A = TypeVar("A", bound=BaseModel)
 Problem = Literal["refused", "malformed", "unreachable", "no_answer"]
 """Why a question has no answer, after all attempts.
 
-`refused`: the model or its content filter declined. `malformed`: the reply does not fit the schema.
+`refused`: the model or its content filter declined. `malformed`: the reply is cut off, does not fit the
+schema, echoes the prompt or contradicts itself.
 `unreachable`: the server did not answer; asking later may help. `no_answer`: no answer is possible, because
 the source has no text for it, the picture cannot be decoded, or the server does not accept the question.
 """
@@ -61,6 +62,10 @@ class Reply(Generic[A]):
     completion_tokens: int = 0
     model: str = field(default="", compare=False)
     """The exact version that a server says has answered just now."""
+    detail: str = field(default="", compare=False)
+    """What exactly the problem is."""
+    raw: tuple[str, ...] = field(default=(), compare=False)
+    """What the model wrote in each attempt."""
 
 
 class Vlm(Protocol):

@@ -5,22 +5,39 @@ from __future__ import annotations
 import base64
 import hashlib
 import io
-from dataclasses import dataclass
+import re
+from dataclasses import dataclass, field
 from typing import Any, Generic
 
 from openai import pydantic_function_tool
 from PIL import Image
-from pydantic import ValidationError
 
 from nextscale.infra.manifest import digest
 from nextscale.jobs.images import decode, picture_format
 from nextscale.jobs.places import as_compared
-from nextscale.jobs.vlm.prompts import fill_prompt
-from nextscale.jobs.vlm.question import A, Question
-from nextscale.jobs.vlm.settings import Asked
+from nextscale.jobs.vlm._faults import EMPTY, MISFIT, fault_of, is_refusal
+from nextscale.jobs.vlm._form import find_answer, instruction, is_free, without_thoughts
+from nextscale.jobs.vlm.prompts import fill_prompt, template
+from nextscale.jobs.vlm.prompts._released import released_ending
+from nextscale.jobs.vlm.prompts._short import SHORT_PROMPTS
+from nextscale.jobs.vlm.question import A, Problem, Question
+from nextscale.jobs.vlm.settings import Asked, TransformersModel
+from nextscale.model._hub import PIN
 
 _LOSSLESS = ("png", "gif", "bmp", "tif")
 _QUALITY = 95
+
+_NO_HINT = re.compile(r"\n\nThe text between the marks[^\n]*\n\n<<<\n\n>>>")
+_DECISIVE = {
+    "model",
+    "temperature",
+    "max_tokens",
+    "max_side",
+    "extra_body",
+    "split_images",
+    "repetition_penalty",
+}
+"""Settings that an answer depends on. Those that are newer than 0.1.1 count only if they are changed."""
 
 Message = dict[str, Any]
 
@@ -33,9 +50,24 @@ class Request(Generic[A]):
     text: str
     """The prompt, filled."""
     schema: dict[str, Any]
-    """JSON schema of the answer, as strict servers require it: no optional and no extra fields."""
+    """JSON schema of the answer, as strict servers require it: no optional and no extra fields.
+    Empty if the answer is to be plain text."""
     name: str
     """SHA-256 of everything that determines the answer, but not of what runs the model, or where."""
+    template: str = field(default="", kw_only=True)
+    """The words of the prompt that an answer must not just repeat."""
+
+    def images(self, max_side: int) -> list[Image.Image]:
+        """The images in RGB, scaled down to a longer side of at most `max_side` pixels.
+
+        Raises:
+            DecodeError: an image cannot be decoded.
+        """
+        found = []
+        for data in self.question.images:
+            found.append(decode(data, self.question.max_pixels))
+            found[-1].thumbnail((max_side, max_side), Image.Resampling.LANCZOS)
+        return found
 
     def messages(self, max_side: int) -> list[Message]:
         """A single user message: the pictures, then the text. Several pictures are numbered.
@@ -49,11 +81,10 @@ class Request(Generic[A]):
             DecodeError: a picture cannot be decoded.
         """
         parts: list[Message] = []
-        for number, data in enumerate(self.question.images, start=1):
+        pictures = zip(self.question.images, self.images(max_side), strict=True)
+        for number, (data, picture) in enumerate(pictures, start=1):
             if len(self.question.images) > 1:
                 parts.append({"type": "text", "text": f"Picture {number}:"})
-            picture = decode(data, self.question.max_pixels)
-            picture.thumbnail((max_side, max_side), Image.Resampling.LANCZOS)
             buffer = io.BytesIO()
             kind = "png" if picture_format(data) in _LOSSLESS else "jpeg"
             picture.save(buffer, kind.upper(), quality=_QUALITY)
@@ -63,35 +94,46 @@ class Request(Generic[A]):
         return [{"role": "user", "content": content}]
 
     def parse(self, text: str) -> A | None:
-        """Find the answer in what a model wrote; None if nothing fits the schema.
+        """Find the answer in what a model wrote, as plain text, labelled lines or JSON; else None."""
+        said = without_thoughts(text)
+        answer = find_answer(said, self.question.answer)
+        is_refused = is_refusal(said) and "{" not in said
+        return None if answer is None or is_refused or fault_of(answer, self.template) else answer
 
-        If a server does not enforce the schema, the JSON may be in a fence, between sentences or after the
-        model's reasoning.
-        """
-        said = text.rpartition("</think>")[2]
-        found = said[said.find("{") : said.rfind("}") + 1]
-        try:
-            return self.question.answer.model_validate_json(found)
-        except ValidationError:
-            return None
+    def explain(self, text: str) -> tuple[Problem, str]:
+        """Why `parse` finds no answer in a text: the problem and its detail."""
+        if is_refusal(said := without_thoughts(text)):
+            return "refused", ""
+        answer = find_answer(said, self.question.answer)
+        fault = fault_of(answer, self.template) if answer is not None else None
+        return "malformed", fault or (MISFIT if said else EMPTY)
 
 
 def prepare(question: Question[A], settings: Asked) -> Request[A]:
-    """Fill a question's prompt.
+    """Fill a question's prompt, and ask for the form of its answer.
 
     Raises:
         UserError: there is no such prompt, or a placeholder has no value.
     """
-    text = fill_prompt(question.prompt, question.values, settings.prompts)
+    prompts = (SHORT_PROMPTS if settings.short_prompts else {}) | settings.prompts
+    text, wording = fill_prompt(question.prompt, question.values, prompts), template(question.prompt, prompts)
     function: dict[str, Any] = dict(pydantic_function_tool(question.answer)["function"])
     schema: dict[str, Any] = function["parameters"]
     # The docstring of the class is for readers of the code: it must not change names in the cache.
     schema.pop("description", None)
-    asked = as_compared(settings)
+    ending = "" if question.prompt in prompts else released_ending(question.prompt)
     content = {
         "images": [hashlib.sha256(data).hexdigest() for data in question.images],
-        "text": text,
+        "text": text + ending,
         "schema": schema,
-        **{name: asked[name] for name in ("model", "temperature", "max_tokens", "max_side")},
+        **{name: value for name, value in as_compared(settings).items() if name in _DECISIVE},
     }
-    return Request(question, text, schema, digest(content))
+    if is_local := isinstance(settings, TransformersModel):
+        content |= {"kind": settings.kind, "commit": settings.model.partition(PIN)[2]}
+    # A recipe's prompt that asks for JSON describes it, too. A local model's answer is constrained to lines.
+    wants_json = "json" in wording.lower()
+    as_json = not is_local and (wants_json or not is_free(question.answer))
+    form = "" if wants_json else instruction(question.answer, as_json)
+    sent = f"{_NO_HINT.sub('', text)}\n\n{form}".strip()
+    echoed = f"{wording}{released_ending(question.prompt)} {form}"
+    return Request(question, sent, schema if as_json else {}, digest(content), template=echoed)

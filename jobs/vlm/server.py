@@ -18,12 +18,13 @@ from concurrent.futures import Future
 from contextlib import contextmanager
 
 from nextscale.infra.errors import UserError
-from nextscale.jobs.vlm.cache import read_answer, store_answer
+from nextscale.jobs.vlm._watch import Watch
+from nextscale.jobs.vlm.cache import recall, store_answer
 from nextscale.jobs.vlm.client import Client
 from nextscale.jobs.vlm.prompts import check_prompts
 from nextscale.jobs.vlm.question import A, Question, Reply
 from nextscale.jobs.vlm.request import prepare
-from nextscale.jobs.vlm.settings import OpenAiEndpoint
+from nextscale.jobs.vlm.settings import Asked, OpenAiEndpoint
 
 
 @contextmanager
@@ -59,49 +60,57 @@ _AHEAD = 2
 
 
 class ServerVlm:
-    """Asks a server, and stores its answers in the folder `cache` if there is one."""
+    """Asks a server, and stores its answers in the folder `cache` if there is one.
 
-    def __init__(self, settings: OpenAiEndpoint, cache: str | None) -> None:
+    `named_by` is the recipe's section if that is not `settings`, because the server was started for it.
+    """
+
+    def __init__(self, settings: OpenAiEndpoint, cache: str | None, *, named_by: Asked | None = None) -> None:
         check_prompts(settings.prompts)
         self._settings = settings
+        self._section = named_by or settings
         self._cache = cache
+        self._watch = Watch(settings)
+        self._rejected: set[str] = set()
         read_key(settings.api_key)  # fail now, not after reading the first pictures
 
     def ask(self, questions: Iterable[Question[A]]) -> Iterator[Reply[A]]:
         """Answer questions in order, with at most a few times `concurrency` of them in memory.
 
         Raises:
-            UserError: the server refuses the key or the model, or has stopped answering.
+            UserError: the server refuses the key or the model, has stopped answering, or answers nonsense.
         """
         # The key is not part of this object, which may be sent to workers.
-        client = Client(self._settings, read_key(self._settings.api_key))
-        waiting: deque[Future[Reply[A]]] = deque()
+        client = Client(self._settings, read_key(self._settings.api_key), self._rejected)
+        waiting: deque[tuple[Question[A], Future[Reply[A]]]] = deque()
         history: Counter[str] = Counter()
 
-        def take() -> Reply[A]:
-            reply = waiting.popleft().result()
+        def take() -> Iterator[Reply[A]]:
+            question, future = waiting.popleft()
+            reply = future.result()
             history.update(questions=1, cached=reply.cached, attempts=reply.attempts)
-            return reply
+            yield reply
+            self._watch.see(question, reply)
 
         with loop_beside(client.close) as loop:
             try:
                 for question in questions:
                     reply = self._reply(client, question)
-                    waiting.append(asyncio.run_coroutine_threadsafe(reply, loop))
+                    waiting.append((question, asyncio.run_coroutine_threadsafe(reply, loop)))
                     if len(waiting) == _AHEAD * self._settings.concurrency:
-                        yield take()
+                        yield from take()
                 while waiting:
-                    yield take()
+                    yield from take()
             finally:
-                for future in waiting:
+                for _, future in waiting:
                     future.cancel()
         # These depend on the run, so they are in no receipt: another run finds more in the cache.
         totals = (history["questions"], history["cached"], history["attempts"])
         _LOG.info("%d questions: %d from the cache, %d requests", *totals)
 
     async def _reply(self, client: Client, question: Question[A]) -> Reply[A]:
-        request = await asyncio.to_thread(prepare, question, self._settings)
-        stored = await asyncio.to_thread(read_answer, self._cache, request.name, question)
+        request = await asyncio.to_thread(prepare, question, self._section)
+        stored = await asyncio.to_thread(recall, self._cache, request)
         if stored is not None:
             client.count_answered()
             return stored

@@ -16,8 +16,8 @@ from nextscale.jobs.vlm.settings import OpenAiEndpoint, VlmSettings
 class Usage(BaseModel):
     """Counts of replies. `asked` is the sum of `answered` and the four problems.
 
-    Tokens and cost are those of all answers, new or cached, so that a run that was killed and resumed
-    publishes the same figures.
+    Tokens and cost are those of all requests, also failed ones and those behind cached answers, so that a
+    run that was killed and resumed publishes the same figures.
     """
 
     model_config = ConfigDict(frozen=True, extra="forbid")
@@ -46,9 +46,8 @@ def usage(replies: Iterable[Reply[Any]], settings: VlmSettings | None = None) ->
     for reply in replies:
         counts[reply.problem or "answered"] += 1
         counts["asked"] += 1
-        if reply.answer is not None:
-            counts["prompt_tokens"] += reply.prompt_tokens
-            counts["completion_tokens"] += reply.completion_tokens
+        counts["prompt_tokens"] += reply.prompt_tokens
+        counts["completion_tokens"] += reply.completion_tokens
     cost = 0.0
     if isinstance(settings, OpenAiEndpoint):
         of_prompts = counts["prompt_tokens"] * settings.input_price

@@ -97,11 +97,11 @@ def advice(tmp_path, key, rows, recipe=RECIPE):
         (
             "thinking/written",
             [{"reason": "not_chosen"}] * 9 + [{"reason": "no_answer"}],
-            "vlm.kind=openai (now source)",
+            "vlm.kind=transformers (now source)",
         ),
         ("video/scored", [{"reason": "not_a_video"}], "sources.video: `nextscale inspect 'my videos'`"),
         ("subject/scored", [{"reason": "corrupt"}], "sources.t2i: `nextscale inspect ./pictures`"),
-        ("t2i/captioned", [{"reason": "no_caption"}], "Add captions"),
+        ("t2i/captioned", [{"reason": "no_caption"}], "--set vlm.kind=transformers --set vlm.model="),
         ("t2i/scored", [], "there is no record. Correct the data or sources.t2i"),
         # No allowed value would keep these.
         ("edit/size_matched", [EDIT | {"reason": "no_instruction", "instruction": ""}], "inspect edits`"),

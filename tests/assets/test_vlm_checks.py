@@ -9,11 +9,15 @@ import pytest
 from nextscale.assets.checks import ANSWERED, Published, Verdict
 from nextscale.assets.graph import job_assets
 from nextscale.infra.catalogue import Counts
-from nextscale.infra.manifest import Manifest
+from nextscale.infra.manifest import Manifest, Output
 from nextscale.jobs.curate.pictures.settings import Captions
 from nextscale.jobs.curate.t2i.settings import CaptionSettings
 from nextscale.jobs.recipe import Recipe
 from nextscale.jobs.sources.settings import FolderSource
+from nextscale.jobs.vlm._transcript import Transcript
+from nextscale.jobs.vlm.answers import Caption
+from nextscale.jobs.vlm.open import SourceVlm
+from nextscale.jobs.vlm.question import Question
 from nextscale.jobs.vlm.settings import OpenAiEndpoint, SourceText, VlmSettings
 from nextscale.pipelines.project import DEMO_RECIPE, load_recipe
 
@@ -32,9 +36,14 @@ RECIPE = [
 ]
 
 
-def check(vlm: VlmSettings | None, asked: int = 0, unreachable: int = 0) -> Verdict:
+def check(vlm: VlmSettings | None, asked: int = 0, unreachable: int = 0, **more: int) -> Verdict:
     settings = CaptionSettings(source=FolderSource(uri="/in"), captions=Captions(), vlm=vlm)
-    metadata: dict[str, Any] = {} if vlm is None else {"vlm": {"asked": asked, "unreachable": unreachable}}
+    counts = {
+        "asked": asked,
+        "unreachable": unreachable,
+        "answered": asked - unreachable - sum(more.values()),
+    } | more
+    metadata: dict[str, Any] = {} if vlm is None else {"vlm": counts}
     manifest = Manifest(
         asset="t2i/captioned", partition="d", fingerprint="f", files=(), counts=Counts(), metadata=metadata
     )
@@ -72,6 +81,42 @@ def test_a_drop_of_which_too_little_was_answered_fails(
     assert not verdict.passed
     assert f"{unreachable} of {asked} questions" in verdict.why
     assert "raise vlm.round" in verdict.why
+
+
+def test_a_drop_without_usable_answers_fails() -> None:
+    assert "40 of 40 answers cannot be used" in check(server(), 40, malformed=40).why
+    assert "none of 9 questions was answered" in check(server(), 9, refused=5, no_answer=4).why
+    assert not check(server(), 40, malformed=11).passed
+    assert check(server(), 40, malformed=10, refused=29).passed
+
+
+@pytest.mark.parametrize(("captions", "passes"), [("aaaaaaa", False), ("aaaaaab", True), ("aaa", True)])
+def test_a_small_drop_with_one_caption_for_all_fails(tmp_path, captions, passes) -> None:
+    transcript = Transcript(Output(str(tmp_path)), "unit")
+    asked = [
+        Question(str(n), "caption", Caption, (bytes(n),), own=Caption(caption=text))
+        for n, text in enumerate(captions)
+    ]
+    transcript.ask(SourceVlm(), server(), asked)
+    manifest = Manifest(
+        asset="a",
+        partition="d",
+        fingerprint="f",
+        files=transcript.publish(),
+        counts=Counts(),
+        metadata={"vlm": transcript.usage},
+    )
+    settings = CaptionSettings(source=FolderSource(uri="/in"), captions=Captions(), vlm=server())
+    assert ANSWERED.run(Published(str(tmp_path), manifest, {}, settings)).passed == passes
+
+
+def test_only_stages_that_ask_a_model_are_outdated_and_only_a_local_one_takes_gpus() -> None:
+    def captioned(*settings: str) -> Any:
+        return next(one for one in job_assets(load_recipe(DEMO_RECIPE, [*settings])) if one.key == ASKING[0])
+
+    assert int(captioned(*RECIPE).version) == int(captioned().version) + 1
+    assert captioned(*RECIPE).resources.gpus == 0
+    assert captioned("vlm={kind: transformers, model: m, device: cuda}").resources.gpus == 1
 
 
 def fingerprints(recipe: Recipe) -> dict[str, str]:

@@ -34,11 +34,14 @@ from nextscale.jobs.curate.edit.tasks import task_by_words
 from nextscale.jobs.curate.originals import Row, ShardRows, plan_units
 from nextscale.jobs.sources.shards import read_shards
 from nextscale.jobs.units import Unit, run_units
+from nextscale.jobs.vlm._transcript import Transcript
+from nextscale.jobs.vlm._workers import within_memory
 from nextscale.jobs.vlm.answers import EditTask, EditVerdict
 from nextscale.jobs.vlm.open import open_vlm
-from nextscale.jobs.vlm.question import Question, Reply
+from nextscale.jobs.vlm.question import A, Question, Reply, Vlm
 from nextscale.jobs.vlm.settings import SourceText, VlmSettings
-from nextscale.jobs.vlm.usage import check_reached, merge_usage, usage
+from nextscale.jobs.vlm.usage import merge_usage
+from nextscale.model._hub import PIN
 
 OTHER = "other"
 """The task of edits whose task is unknown."""
@@ -66,7 +69,8 @@ def run(spec: JobSpec[EditJudgeSettings], report: Reporter) -> Manifest:
     catalogue = kept_rows(read_catalogue(folder))
     units = plan_units(catalogue.to_pylist(), read_shards(folder), None)
     arguments = (output, spec.settings, spec.cache)
-    receipts = run_units(output, units, Judge, report, spec.resources, arguments=arguments, noun="edits")
+    resources = within_memory(spec.resources, spec.settings.judge, spec.settings.tasks)
+    receipts = run_units(output, units, Judge, report, resources, arguments=arguments, noun="edits")
     made = [file for receipt in receipts for file in receipt.files]
     verdicts = read_parts(spec.output, made, VERDICTS_SCHEMA)
     assert verdicts["source"].equals(catalogue["source"])
@@ -89,22 +93,22 @@ class Judge:
     def __init__(self, output: Output, settings: EditJudgeSettings, cache: str | None) -> None:
         self._output, self._settings = output, settings
         self._judge = open_vlm(settings.judge, cache)
-        self._classify = open_vlm(settings.tasks, cache)
+        self._classify = self._judge if settings.tasks == settings.judge else open_vlm(settings.tasks, cache)
 
     def __call__(self, unit: Unit[ShardRows]) -> Receipt:
         """Publish `data/<shard>.verdicts.parquet`."""
-        tasks, task_usage = self._tasks(unit.payload.rows)
-        replies = list(self._judge.ask(self._questions(unit.payload)))
-        check_reached(replies, self._settings.judge)
+        transcript = Transcript(self._output, unit.name)
+        tasks = self._tasks(unit.payload.rows, transcript)
+        replies = _ask(self._judge, self._settings.judge, self._questions(unit.payload), transcript)
         by_key = {format_id(row["sample_id"]): row for row in unit.payload.rows}
         rows = [self._row(by_key[reply.key], tasks[reply.key], reply) for reply in replies]
         table = pa.Table.from_pylist(rows, schema=VERDICTS_SCHEMA).sort_by("source")
         entry = self._output.publish_table(f"data/{unit.name}.verdicts.parquet", table)
-        spent = merge_usage([task_usage, _spent(replies, self._settings.judge)])
-        return Receipt(unit=unit.name, files=(entry,), counts=count_rows(table), metadata={"usage": spent})
+        files, spent = (entry, *transcript.publish()), {"usage": transcript.usage}
+        return Receipt(unit=unit.name, files=files, counts=count_rows(table), metadata=spent)
 
-    def _tasks(self, rows: tuple[Row, ...]) -> tuple[dict[str, tuple[str, str]], dict[str, Any]]:
-        """The task of each edit by key, with where it comes from, and the usage."""
+    def _tasks(self, rows: tuple[Row, ...], transcript: Transcript) -> dict[str, tuple[str, str]]:
+        """The task of each edit by key, with where it comes from."""
         found: dict[str, tuple[str, str]] = {}
         unknown: dict[str, str] = {}
         for row in rows:
@@ -115,14 +119,13 @@ class Judge:
                 found[key] = task, "truth"
             else:
                 unknown[key] = row["instruction"]
-        replies = list(self._classify.ask(_task_question(key, text) for key, text in unknown.items()))
-        check_reached(replies, self._settings.tasks)
-        for reply in replies:
+        questions = (_task_question(key, text) for key, text in unknown.items())
+        for reply in _ask(self._classify, self._settings.tasks, questions, transcript):
             if reply.answer is not None:
                 found[reply.key] = reply.answer.task, _name(self._settings.tasks, "words")
             else:
                 found[reply.key] = task_by_words(unknown[reply.key]) or OTHER, "words"
-        return found, _spent(replies, self._settings.tasks)
+        return found
 
     def _questions(self, part: ShardRows) -> Iterator[Question[EditVerdict]]:
         measures = isinstance(self._settings.judge, SourceText)  # a model judges without seeing them
@@ -156,10 +159,14 @@ def _task_question(key: str, instruction: str) -> Question[EditTask]:
     return Question(key, "edit_task", EditTask, values={"instruction": instruction}, own=own)
 
 
-def _spent(replies: list[Reply[Any]], settings: VlmSettings) -> dict[str, Any]:
-    """The usage of the model; zero if none was asked."""
-    return usage([] if isinstance(settings, SourceText) else replies, settings)
+def _ask(
+    vlm: Vlm, settings: VlmSettings, questions: Iterator[Question[A]], kept: Transcript
+) -> list[Reply[A]]:
+    """The replies. Only those of a model count towards the usage, as the other question may go to one."""
+    return (
+        list(vlm.ask(questions)) if isinstance(settings, SourceText) else kept.ask(vlm, settings, questions)
+    )
 
 
 def _name(settings: VlmSettings, own: str) -> str:
-    return own if isinstance(settings, SourceText) else settings.model
+    return own if isinstance(settings, SourceText) else settings.model.partition(PIN)[0]

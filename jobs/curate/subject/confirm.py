@@ -46,11 +46,13 @@ from nextscale.jobs.curate.subject.show import show_confirmed
 from nextscale.jobs.curated import tar_bytes
 from nextscale.jobs.sources.shards import Shard, read_shards
 from nextscale.jobs.units import Unit, run_units
+from nextscale.jobs.vlm._transcript import Transcript
+from nextscale.jobs.vlm._workers import within_memory
 from nextscale.jobs.vlm.answers import SubjectVerdict
 from nextscale.jobs.vlm.open import open_vlm
 from nextscale.jobs.vlm.question import Question, Reply
 from nextscale.jobs.vlm.settings import SourceText
-from nextscale.jobs.vlm.usage import check_reached, merge_usage, usage
+from nextscale.jobs.vlm.usage import merge_usage
 
 Row = dict[str, Any]
 
@@ -82,9 +84,8 @@ def run(spec: JobSpec[ConfirmSettings], report: Reporter) -> Manifest:
     # The small encoder that a project trains knows too little to vouch for a pair.
     alike_from = math.inf if encoder == OWN else thresholds_of(encoder).subject
     arguments = (output, spec.settings, spec.cache, alike_from)
-    receipts = run_units(
-        output, units, ConfirmWorker, report, spec.resources, arguments=arguments, noun="pairs"
-    )
+    resources = within_memory(spec.resources, spec.settings.vlm)
+    receipts = run_units(output, units, ConfirmWorker, report, resources, arguments=arguments, noun="pairs")
     files = [file for receipt in receipts for file in receipt.files]
     # The verdicts replace the earlier status.
     known = candidates.drop_columns(["status", "reason", "detail"])
@@ -172,8 +173,8 @@ class ConfirmWorker:
             originals = read_originals(ShardRows(shard, rows), self._settings.source)
             images |= {row["source"]: image for row, image in originals}
         asked = [self._ask(pair, part, images) for pair in part.pairs]
-        replies = list(self._vlm.ask(question for question, _ in asked))
-        check_reached(replies, vlm)
+        transcript = Transcript(self._output, unit.name)
+        replies = transcript.ask(self._vlm, vlm, (question for question, _ in asked))
         verdicts, documents = [], []
         for pair, reply, (_, own) in zip(part.pairs, replies, asked, strict=True):
             row = judge_pair(pair, part.pictures[pair["target"]], reply, own)
@@ -186,7 +187,8 @@ class ConfirmWorker:
         if documents:
             data = tar_bytes(documents)
             files.append(self._output.publish(f"data/{unit.name}.tar", data, len(documents)))
-        spent = usage(replies, vlm)
+        files += transcript.publish()
+        spent = transcript.usage
         return Receipt(unit=unit.name, files=tuple(files), counts=count_rows(table), metadata=spent)
 
     def _ask(

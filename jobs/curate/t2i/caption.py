@@ -1,7 +1,8 @@
 """t2i/captioned: clean the captions, from the source or a model, and write the curated documents.
 
 A vision-language model receives the original picture and the source's caption, which may name what cannot be
-seen. Its answer is judged like any caption.
+seen. Its answer is judged like any caption. With `vlm.fill_captions`, it gets only the pictures without a
+usable caption.
 
 Each unit re-reads the original bytes of its kept pictures from the source and publishes one tar. The
 catalogue has one row per input record of the drop, including those that earlier stages rejected.
@@ -46,11 +47,13 @@ from nextscale.jobs.curated import LARGEST_SQUARE, Media
 from nextscale.jobs.sources.settings import Source
 from nextscale.jobs.sources.shards import read_shards
 from nextscale.jobs.units import Unit, run_units
+from nextscale.jobs.vlm._transcript import Transcript
+from nextscale.jobs.vlm._workers import within_memory
 from nextscale.jobs.vlm.answers import Caption
 from nextscale.jobs.vlm.open import open_vlm
 from nextscale.jobs.vlm.question import Question, Reply
-from nextscale.jobs.vlm.settings import VlmSettings
-from nextscale.jobs.vlm.usage import check_reached, merge_usage, usage
+from nextscale.jobs.vlm.settings import VlmSettings, fills_captions
+from nextscale.jobs.vlm.usage import merge_usage
 
 _ANSWERS = pa.schema(
     [
@@ -73,20 +76,24 @@ def run(spec: JobSpec[CaptionSettings], report: Reporter) -> Manifest:
     rows = catalogue.to_pylist()
     asked: list[FileEntry] = []
     figures: dict[str, Any] = {}
-    if settings.vlm is None:
-        verdicts = [judge_caption(row["caption"], row["caption_problem"], settings.captions) for row in rows]
-    else:
-        units = plan_units(rows, read_shards(folder))
+    verdicts = [judge_caption(row["caption"], row["caption_problem"], settings.captions) for row in rows]
+    if settings.vlm is not None:
+        only_fills = settings.captions.by == "source" and fills_captions(settings.vlm)
+        wanted = [row for row, (text, *_) in zip(rows, verdicts, strict=True) if not (only_fills and text)]
+        units = plan_units(wanted, read_shards(folder))
         units = [Unit(f"asked-{unit.name}", unit.payload, unit.size) for unit in units]
         arguments = (output, settings, settings.vlm, spec.cache)
+        resources = within_memory(spec.resources, settings.vlm) if units else spec.resources
         receipts = run_units(
-            output, units, Describer, report, spec.resources, arguments=arguments, noun="captions"
+            output, units, Describer, report, resources, arguments=arguments, noun="captions"
         )
         asked = [file for receipt in receipts for file in receipt.files]
         figures["vlm"] = merge_usage(receipt.metadata for receipt in receipts)
-        answers = {row["source"]: row for row in read_parts(spec.output, asked, _ANSWERS).to_pylist()}
-        found = [answers[row["source"]] for row in rows]
-        verdicts = [(row["text"], row["reason"], row["detail"]) for row in found]
+        answers = {
+            row["source"]: (row["text"], row["reason"], row["detail"])
+            for row in read_parts(spec.output, asked, _ANSWERS).to_pylist()
+        }
+        verdicts = [answers.get(row["source"], own) for row, own in zip(rows, verdicts, strict=True)]
     texts, reasons, details = ([verdict[part] for verdict in verdicts] for part in range(3))
     own = reject(set_column(catalogue, "text", texts, pa.string()), reasons, details)
     documents = partial(_documents, source=settings.source)
@@ -131,9 +138,9 @@ class Describer:
         self._vlm = open_vlm(model, cache)
 
     def __call__(self, unit: Unit[ShardRows]) -> Receipt:
-        """Publish `data/<unit>.parquet`."""
-        replies = list(self._vlm.ask(self._questions(unit.payload)))
-        check_reached(replies, self._model)
+        """Publish `data/<unit>.parquet` and the model's replies."""
+        transcript = Transcript(self._output, unit.name)
+        replies = transcript.ask(self._vlm, self._model, self._questions(unit.payload))
         by_id = {format_id(row["sample_id"]): row for row in unit.payload.rows}
         answers = []
         for reply in replies:
@@ -143,8 +150,8 @@ class Describer:
         table = pa.Table.from_pylist(answers, schema=_ANSWERS)
         entry = self._output.publish_table(f"data/{unit.name}.parquet", table)
         counts = Counts(total=unit.size, kept=unit.size)
-        spent = usage(replies, self._model)
-        return Receipt(unit=unit.name, files=(entry,), counts=counts, metadata=spent)
+        files = (entry, *transcript.publish())
+        return Receipt(unit=unit.name, files=files, counts=counts, metadata=transcript.usage)
 
     def _questions(self, part: ShardRows) -> Iterator[Question[Caption]]:
         for row, image in read_originals(part, self._settings.source):
@@ -163,7 +170,7 @@ def judge_reply(reply: Reply[Caption], row: Row, limits: Captions) -> Verdict:
     """The caption in a reply, or why there is none."""
     if reply.answer is not None:
         return judge_caption(reply.answer.caption, None, limits)
-    if reply.problem == "no_answer":  # from the source: its own caption is unusable
+    if reply.problem == "no_answer" and not reply.attempts:  # from the source: its own caption is unusable
         _, reason, detail = judge_caption(row["caption"], row["caption_problem"], limits)
         return None, reason or "vlm_no_answer", detail
     problem = unanswered(reply)

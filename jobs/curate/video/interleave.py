@@ -39,9 +39,11 @@ from nextscale.jobs.curated import tar_bytes
 from nextscale.jobs.sources import VideoRecord
 from nextscale.jobs.sources.shards import read_shards
 from nextscale.jobs.units import Unit, run_units
+from nextscale.jobs.vlm._transcript import Transcript
+from nextscale.jobs.vlm._workers import within_memory
 from nextscale.jobs.vlm.open import open_vlm
 from nextscale.jobs.vlm.question import Reply
-from nextscale.jobs.vlm.usage import check_reached, merge_usage, usage
+from nextscale.jobs.vlm.usage import merge_usage
 
 OUTCOMES = pa.schema([(name, pa.string()) for name in ("source", "status", "reason", "detail", "unit")])
 """One row per clip; `unit` names the tar with its document."""
@@ -60,9 +62,8 @@ def run(spec: JobSpec[InterleaveSettings], report: Reporter) -> Manifest:
     clips = kept_rows(read_catalogue(folder))
     units = plan_units([_weighed(row) for row in rows_of(clips, _CLIP)], read_shards(folder))
     arguments = (output, spec.settings, spec.cache)
-    receipts = run_units(
-        output, units, Interleaver, report, spec.resources, arguments=arguments, noun="clips"
-    )
+    resources = within_memory(spec.resources, spec.settings.vlm)
+    receipts = run_units(output, units, Interleaver, report, resources, arguments=arguments, noun="clips")
     files = [file for receipt in receipts for file in receipt.files]
     outcomes = read_parts(spec.output, files, OUTCOMES)
     assert outcomes["source"].equals(clips["source"]), "some clips have no outcome"
@@ -104,8 +105,8 @@ class Interleaver:
         clips = read_again(unit.payload, self._settings.source, self._settings.max_bytes)
         shown = [(row, _stills(clip, row["frames"])) for row, clip in clips]
         asked = [questions(row, stills) if stills else [] for row, stills in shown]
-        replies = list(self._vlm.ask(question for some in asked for question in some))
-        check_reached(replies, self._settings.vlm)
+        transcript = Transcript(self._output, unit.name)
+        replies = transcript.ask(self._vlm, self._settings.vlm, (one for some in asked for one in some))
         left, outcomes, documents = iter(replies), [], []
         for (row, stills), some in zip(shown, asked, strict=True):
             answers = [next(left) for _ in some]
@@ -119,7 +120,8 @@ class Interleaver:
         files = [self._output.publish_table(f"data/{unit.name}.outcomes.parquet", table)]
         if documents:
             files.append(self._output.publish(f"data/{unit.name}.tar", tar_bytes(documents), len(documents)))
-        spent = usage(replies, self._settings.vlm)
+        files += transcript.publish()
+        spent = transcript.usage
         return Receipt(unit=unit.name, files=tuple(files), counts=count_rows(table), metadata=spent)
 
 

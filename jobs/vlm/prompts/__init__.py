@@ -1,5 +1,6 @@
 """The prompts, one file each, `<name>.md`, with `{placeholders}` for what a question brings along.
 
+They say what to answer; the form of the answer is added when they are sent.
 A recipe may replace any of them by a text of its own (`vlm.prompts`).
 """
 
@@ -20,6 +21,19 @@ def prompt_names() -> list[str]:
     return sorted(name.removesuffix(".md") for name in found if name.endswith(".md"))
 
 
+def template(name: str, own: Mapping[str, str]) -> str:
+    """A prompt with its placeholders: one of `own`, else the file.
+
+    Raises:
+        UserError: there is no such prompt.
+    """
+    if name in own:
+        return own[name]
+    if name not in prompt_names():
+        raise UserError(f"no prompt {name!r}", "", f"Prompts are {', '.join(prompt_names())}")
+    return (files(__name__) / f"{name}.md").read_text(encoding="utf-8")
+
+
 def fill_prompt(name: str, values: Mapping[str, str], own: Mapping[str, str]) -> str:
     """The text that is sent: a prompt with its placeholders filled.
 
@@ -33,12 +47,7 @@ def fill_prompt(name: str, values: Mapping[str, str], own: Mapping[str, str]) ->
     Raises:
         UserError: there is no such prompt, or a placeholder has no value.
     """
-    if name in own:
-        where, text = f"vlm.prompts.{name}", own[name]
-    elif name in prompt_names():
-        where, text = f"prompt {name}.md", (files(__name__) / f"{name}.md").read_text(encoding="utf-8")
-    else:
-        raise UserError(f"no prompt {name!r}", "", f"Prompts are {', '.join(prompt_names())}")
+    where, text = f"vlm.prompts.{name}" if name in own else f"prompt {name}.md", template(name, own)
     missing = sorted(set(_PLACEHOLDER.findall(text)) - set(values))
     if missing:
         given = ", ".join(sorted(values)) or "none"

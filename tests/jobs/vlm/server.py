@@ -34,7 +34,7 @@ class Seen:
     pictures: tuple[bytes, ...]
     text: str
     answer: str
-    """Name of the answer's model."""
+    """Name of the answer's model, if its schema was sent."""
     body: dict[str, Any]
 
 
@@ -55,6 +55,7 @@ class Message:
     content: str | None = None
     refusal: str | None = None
     finish_reason: str = "stop"
+    reasoning: str | None = None
 
 
 @dataclass(frozen=True)
@@ -222,6 +223,7 @@ def _completion(answer: Mapping[str, Any] | BaseModel | str | Message) -> dict[s
     if isinstance(answer, str):
         answer = Message(answer)
     message = {"role": "assistant", "content": answer.content, "refusal": answer.refusal}
+    message["reasoning_content"] = answer.reasoning
     choice = {"index": 0, "message": message, "finish_reason": answer.finish_reason}
     return {
         "id": "one",

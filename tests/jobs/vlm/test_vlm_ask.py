@@ -122,13 +122,13 @@ def test_a_process_that_fails_while_it_asks_ends() -> None:
     assert (done.returncode, done.stderr.strip()) == (1, "something else failed")
 
 
-def test_a_server_gets_the_text_the_schema_and_how_to_sample() -> None:
+def test_a_server_gets_the_text_and_how_to_sample() -> None:
     with VlmServer(script(GOOD)) as server:
         reply = ask_one(open_vlm(server.settings(temperature=0.5, max_tokens=99), None), question(7))
     (seen,) = server.seen
     assert "hint 7" in seen.text
-    assert seen.answer == "Caption"
-    assert seen.body["response_format"]["json_schema"]["schema"]["required"] == ["caption"]
+    assert "response_format" not in seen.body
+    assert "JSON" not in seen.text
     assert (seen.body["temperature"], seen.body["seed"], seen.body["max_tokens"]) == (0.5, 0, 99)
     assert (reply.attempts, reply.prompt_tokens, reply.completion_tokens) == (1, 100, 10)
 
@@ -184,7 +184,7 @@ def test_a_missing_key_is_one_clear_line(monkeypatch: pytest.MonkeyPatch) -> Non
 
 
 def test_asked_again_after_answers_that_do_not_serve_the_model_samples_more_freely() -> None:
-    with VlmServer(script(Message(refusal="no"), "nonsense", GOOD)) as server:
+    with VlmServer(script(Message(refusal="no"), "...", GOOD)) as server:
         reply = ask_one(open_vlm(server.settings(), None))
     assert (reply.problem, reply.attempts, reply.prompt_tokens) == (None, 3, 300)
     sampled = [(seen.body["temperature"], seen.body.get("seed")) for seen in server.seen]

@@ -116,7 +116,7 @@ def test_a_damaged_entry_is_asked_anew_and_mended(content: bytes, tmp_path: Path
 
 
 @pytest.mark.parametrize(
-    "fault", [Message(refusal="no"), "nonsense", Status(500), Status(413), '{"caption": ""}'], ids=str
+    "fault", [Message(refusal="no"), "...", Status(500), Status(413), '{"caption": ""}'], ids=str
 )
 def test_only_answers_are_kept(fault: Answer, tmp_path: Path) -> None:
     with VlmServer(script(fault)) as server:
@@ -133,6 +133,7 @@ def test_no_entry_holds_the_key(tmp_path: Path, monkeypatch: pytest.MonkeyPatch)
         "answer": {"caption": "a red square"},
         "prompt_tokens": 100,
         "completion_tokens": 10,
+        "raw": ['{"caption": "a red square"}'],
     }
     assert KEY not in str(entry)
 

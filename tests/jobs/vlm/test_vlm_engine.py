@@ -53,9 +53,8 @@ def post(row: dict[str, Any], before: Map) -> dict[str, Any]:
     """What the engine would be given, as a request to the server."""
     row = before(row)
     params = row["sampling_params"]
-    schema = json.loads(params["structured_outputs"]["json"])
-    form = {"type": "json_schema", "json_schema": {"name": schema["title"], "schema": schema}}
-    return {"payload": {"model": "judge", "messages": row["messages"], "response_format": form}}
+    assert "structured_outputs" not in params, "a caption is plain text"
+    return {"payload": {"model": "judge", "messages": row["messages"]}}
 
 
 def take(row: dict[str, Any], after: Map) -> dict[str, Any]:
@@ -160,5 +159,5 @@ def test_ray_builds_the_processor_of_a_vllm_engine(tmp_path: Path) -> None:
 
 def test_without_vllm_the_user_is_told_so(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(sys.modules, "vllm", None)
-    with pytest.raises(UserError, match=r"vLLM is not installed.*kind: openai"):
+    with pytest.raises(UserError, match=r"vLLM is not installed.*vlm.command.*kind: openai"):
         open_vlm(SETTINGS, None)

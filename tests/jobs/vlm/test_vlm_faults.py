@@ -27,6 +27,8 @@ UNREACHABLE: list[Answer] = [
     Status(500),
     Status(502),
     Status(503),
+    Message("A red square.", finish_reason="abort"),
+    Message('{"caption": "a red square"}', finish_reason="error"),
     Reset(),
     Body(b'{"choices": [', declared=400),
     Body(b"<html>welcome</html>"),
@@ -34,14 +36,18 @@ UNREACHABLE: list[Answer] = [
 ]
 REFUSED: list[Answer] = [
     Message(refusal="I cannot help with that."),
-    Message(None, finish_reason="content_filter"),
+    Message("A red", finish_reason="content_filter"),
+    "I'm sorry, but I can't describe this image.",
     Status(400, "filtered", error_code="content_filter"),
 ]
 MALFORMED: list[Answer] = [
     Message('{"caption": "a red squ', finish_reason="length"),
     Message(None),
     Body(b'{"choices": []}'),
-    "I see a red square.",
+    Message('{"caption": "a red square"}', finish_reason="length"),
+    Message("A red square. It is", finish_reason="length"),
+    "<think>A red square",
+    '{"caption": "the description"}',
     '{"description": "a red square"}',
     '{"caption": "a red square", "mood": "calm"}',
     '{"caption": "  "}',
@@ -183,9 +189,9 @@ def test_failures_between_answers_of_the_cache_are_no_error(tmp_path: Path) -> N
 
 
 def test_a_server_that_takes_no_question_is_an_error() -> None:
-    with VlmServer(script(Status(400, "response_format is not supported"))) as server:
+    with VlmServer(script(Status(400, "images are not supported"))) as server:
         vlm = open_vlm(server.settings(), None)
-        with pytest.raises(UserError, match="response_format is not supported"):
+        with pytest.raises(UserError, match="images are not supported"):
             list(vlm.ask(map(question, range(500))))
 
 

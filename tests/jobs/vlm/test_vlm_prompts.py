@@ -22,6 +22,9 @@ from nextscale.jobs.vlm.answers import (
 )
 from nextscale.jobs.vlm.open import open_vlm
 from nextscale.jobs.vlm.prompts import fill_prompt, prompt_names
+from nextscale.jobs.vlm.question import Question
+from nextscale.jobs.vlm.request import prepare
+from nextscale.jobs.vlm.settings import Asked
 
 ANSWERS: dict[str, tuple[type[Answer], set[str]]] = {
     "caption": (Caption, {"caption"}),
@@ -42,13 +45,17 @@ def test_every_prompt_has_an_answer() -> None:
 
 
 @pytest.mark.parametrize("name", ANSWERS)
-def test_a_prompt_takes_its_values_and_asks_for_the_fields_of_its_answer_in_order(name: str) -> None:
+def test_a_prompt_takes_its_values_and_asks_for_its_form_without_an_example(name: str) -> None:
     answer, placeholders = ANSWERS[name]
     values = {placeholder: f"value of {placeholder}" for placeholder in placeholders}
-    text = fill_prompt(name, values, {})
-    assert all(value in text for value in values.values())
-    places = [text.rindex(f'"{field}":') for field in answer.model_fields]
-    assert places == sorted(places)
+    request = prepare(Question("k", name, answer, values=values), Asked(model="m"))
+    assert all(value in request.text for value in values.values())
+    assert "{" not in request.text
+    assert bool(request.schema) == (answer in (EditVerdict, EditTask, PictureScore, SubjectVerdict))
+    if len(answer.model_fields) > 1:
+        places = [request.text.lower().rindex(f'"{field}') for field in answer.model_fields]
+        assert places == sorted(places)
+    assert prepare(request.question, Asked(model="m", short_prompts=True)).name != request.name
     for placeholder in placeholders:
         with pytest.raises(UserError, match=f"prompt {name}.md: no value for {{{placeholder}}}"):
             fill_prompt(name, {}, {})

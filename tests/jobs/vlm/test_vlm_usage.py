@@ -28,7 +28,7 @@ def test_the_source_answers_with_what_it_has() -> None:
 
 
 def test_every_question_is_counted_by_what_became_of_it() -> None:
-    faults = {1: Message(refusal="no"), 2: "nonsense", 3: Status(500), 4: Status(413)}
+    faults = {1: Message(refusal="no"), 2: "...", 3: Status(500), 4: Status(413)}
 
     def answer(seen: Seen) -> Any:
         return faults.get(number_of(seen), GOOD)
@@ -36,7 +36,7 @@ def test_every_question_is_counted_by_what_became_of_it() -> None:
     with VlmServer(answer) as server:
         settings = server.settings(attempts=2, input_price=2, output_price=10)
         found = usage(open_vlm(settings, None).ask(map(question, range(6))), settings)
-    # Twice 100 tokens in and 10 out: of the two answers.
+    # 100 tokens in and 10 out for each completion: two answers, and twice two that failed.
     assert found == {
         "asked": 6,
         "answered": 2,
@@ -44,14 +44,14 @@ def test_every_question_is_counted_by_what_became_of_it() -> None:
         "malformed": 1,
         "unreachable": 1,
         "no_answer": 1,
-        "prompt_tokens": 200,
-        "completion_tokens": 20,
-        "cost": pytest.approx(0.0006),
+        "prompt_tokens": 600,
+        "completion_tokens": 60,
+        "cost": pytest.approx(0.0018),
     }
 
 
 def test_figures_are_the_same_whether_answers_were_stored_or_not(tmp_path: Any) -> None:
-    faults = iter(["nonsense", Status(500)])
+    faults = iter(["...", Status(500)])
     with VlmServer(lambda seen: next(faults, GOOD)) as server:
         settings = server.settings(input_price=2)
         first = usage(open_vlm(settings, str(tmp_path)).ask(map(question, range(3))), settings)

@@ -250,7 +250,7 @@ def test_a_judge_who_does_not_look_or_does_not_answer(ray_session: None, tmp_pat
         return odd.get(instruction) or {"reason": "It looks fine.", "score": 9, "follows": True}
 
     with VlmServer(agree) as server:
-        model = server.settings(attempts=2)
+        model = server.settings(attempts=2, max_identical=None)
         folders = run_stages(source, tmp_path / "home", judge_by=model, tasks_by=model, until="judged")
     manifest = read_manifest(folders["judged"])
     assert manifest.counts.rejected == {"vlm_malformed": 1, "vlm_refused": 1}

@@ -139,14 +139,14 @@ def test_what_no_model_answers_is_rejected_or_errored(curated: Folders, tmp_path
         Status(503),
         "no",
         {"shared": True, "kind": "object", "subject": " "},
-        {"shared": True, "kind": "none", "subject": "a dog"},
+        {"shared": False, "kind": "none", "subject": ""},
     ]
 
     def answer(seen: Seen) -> Any:
         return wrong[int(hashlib.sha256(b"".join(seen.pictures)).hexdigest(), 16) % len(wrong)]
 
     with VlmServer(answer) as server:
-        receipts = confirm_here(curated, tmp_path, 6, vlm=server.settings(attempts=1))
+        receipts = confirm_here(curated, tmp_path, 6, vlm=server.settings(attempts=1, max_malformed=1))
     counts = sum((receipt.counts for receipt in receipts), Counts())
     assert counts.total == len(some_pairs(curated, 6))
     assert (counts.kept, [file for r in receipts for file in r.files if file.path.endswith(".tar")]) == (

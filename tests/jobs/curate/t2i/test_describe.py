@@ -12,7 +12,7 @@ from support import iter_documents
 from vlm.server import Answer, Message, Seen, Status, VlmServer
 
 from nextscale.infra.errors import UserError
-from nextscale.infra.manifest import read_manifest
+from nextscale.infra.manifest import read_manifest, read_table
 from nextscale.jobs.curate.catalogue import read_catalogue
 from nextscale.jobs.curate.pictures.settings import Captions
 from nextscale.jobs.curate.t2i.settings import T2ICuration
@@ -40,7 +40,7 @@ def answer(seen: Seen) -> Answer:
     answers: dict[str, Answer] = {
         "answered": {"caption": "A blurred pattern of many colours."},
         "refused": Message(refusal="I will not describe this."),
-        "malformed": "a picture",
+        "malformed": "the description",
         "unreachable": Status(503),
         "long": {"caption": "x" * 61},
         "unclean": {"caption": "a\tpattern \n of cafe\u0301 colours\u0007"},
@@ -84,6 +84,13 @@ def test_captions_are_the_models_or_have_a_reason(
     assert spent["cost"] > 0
     assert {decode(picture).size for question in seen for picture in question.pictures} == {(96, 80)}
     assert all(len(question.pictures) == 1 for question in seen)
+    (path,) = (path for path in manifest.paths(".parquet") if path.startswith("replies/"))
+    replies = {row["sample_id"]: row for row in read_table(f"{folders['captioned']}/{path}").to_pylist()}
+    (echo,) = (
+        row for row in read_catalogue(folders["captioned"]).to_pylist() if row["reason"] == "vlm_malformed"
+    )
+    assert echo["detail"] == "an echo of the prompt: 'the description'"
+    assert replies[echo["sample_id"]]["raw"] == ["the description"] * 2
     documents = {document.segments[0].text for document, _ in iter_documents(folders["captioned"])}
     assert documents == {fate[2] for fate in fates(folders["captioned"]).values() if fate[0] == "kept"}
 
@@ -95,6 +102,19 @@ def test_the_source_answers_where_no_model_is_named(
     folders = curate(source, tmp_path / "home", CURATION, vlm=SourceText())
     found = fates(folders["captioned"])
     assert found.pop("wordless") == ("rejected", "no_caption", None)
+    assert found == {name: ("kept", None, f"{SOURCE_CAPTION} {name}") for name in NAMES}
+
+
+def test_a_model_may_write_only_the_captions_that_are_missing(
+    curate: Callable[..., dict[str, str]], tmp_path: Path
+) -> None:
+    with VlmServer(answer) as server:
+        vlm = server.settings(fill_captions=True)
+        found = fates(
+            curate(write(tmp_path / "pictures"), tmp_path / "home", T2ICuration(), vlm=vlm)["captioned"]
+        )
+    assert len(server.seen) == 1
+    assert found.pop("wordless") == ("kept", None, "A pattern that came without words.")
     assert found == {name: ("kept", None, f"{SOURCE_CAPTION} {name}") for name in NAMES}
 
 

@@ -101,7 +101,7 @@ def test_a_killed_run_that_asks_a_model_continues_to_the_same_bytes(
             settings=CaptionSettings(
                 source=source,
                 captions=curation.captions,
-                vlm=server.settings(concurrency=1, input_price=0.5, output_price=2.0),
+                vlm=server.settings(concurrency=1, max_identical=None, input_price=0.5, output_price=2.0),
             ),
         )
         kill_in_the_middle(job, spec, killed, units=24)

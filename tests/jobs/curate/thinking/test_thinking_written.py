@@ -108,7 +108,8 @@ ANSWERS: dict[str, tuple[Answer, str | None]] = {
     "empty": ({"instruction": INSTRUCTION, "reasoning": " \n"}, "vlm_malformed"),
     "hardly any": ({"instruction": INSTRUCTION, "reasoning": "A panda."}, "no_reasoning"),
     "the instruction": ({"instruction": INSTRUCTION, "reasoning": INSTRUCTION.upper()}, "only_repeats"),
-    "endless": ({"instruction": INSTRUCTION, "reasoning": REASONING * 9}, "reasoning_long"),
+    "endless": ({"instruction": INSTRUCTION, "reasoning": " ".join(map(str, range(200)))}, "reasoning_long"),
+    "in circles": ({"instruction": INSTRUCTION, "reasoning": REASONING * 9}, "vlm_malformed"),
     "refused": (Message(refusal="I cannot help with that."), "vlm_refused"),
 }
 

@@ -172,7 +172,7 @@ def asked(curate: Curate, recipe: Recipe, curated: Stages, home: Path, answer: A
     shutil.copytree(Path(curated["scored"].folder).parent, home)
     shutil.rmtree(home / "interleaved")
     with VlmServer(answer) as server:
-        vlm = server.settings(attempts=1)
+        vlm = server.settings(attempts=1, max_identical=None, max_malformed=1)
         return curate(recipe.model_copy(update={"vlm": vlm}), home)
 
 
@@ -180,7 +180,7 @@ def test_a_model_is_asked_about_the_first_frame_and_each_change(
     curate: Curate, recipe: Recipe, curated: Stages, tmp_path: Path
 ) -> None:
     def answer(seen: Seen) -> dict[str, str]:
-        if seen.answer == "Caption":
+        if "one video" not in seen.text:
             return {"caption": f"{len(seen.pictures)} picture"}
         return {"text": f"{len(seen.pictures)} pictures, {'2.0 seconds' in seen.text}"}
 
@@ -195,6 +195,6 @@ def test_a_model_is_asked_about_the_first_frame_and_each_change(
 def test_a_clip_that_a_model_does_not_describe_is_rejected(
     curate: Curate, recipe: Recipe, curated: Stages, tmp_path: Path
 ) -> None:
-    stages = asked(curate, recipe, curated, tmp_path / "home", lambda _: "no")
+    stages = asked(curate, recipe, curated, tmp_path / "home", lambda _: "...")
     counts = stages["interleaved"].manifest.counts
     assert counts.rejected == {"vlm_malformed": counts.total}

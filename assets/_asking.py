@@ -1,0 +1,34 @@
+"""What all stages that may ask a model have in common."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+from nextscale.infra.job import Resources
+from nextscale.jobs.vlm.settings import Asked, InClusterVllm, TransformersModel, VlmSettings
+
+_CORRECTED = (
+    "echoes of the prompt, contradictions and aborted replies are no answers, plain text is one, and failed "
+    "requests count towards the cost; a rebuild takes all other answers from the cache"
+)
+
+
+def asking(version: str, model: VlmSettings | None, corrections: Mapping[str, str] = {}) -> dict[str, Any]:
+    """Fields of a stage's `JobAsset`. If it asks a model, it has the next version, and that model's needs."""
+    if not isinstance(model, Asked):
+        return {"version": version, "corrections": corrections}
+    later = str(int(version) + 1)
+    return {
+        "version": later,
+        "corrections": {**corrections, later: _CORRECTED},
+        "resources": _resources(model),
+    }
+
+
+def _resources(model: Asked) -> Resources:
+    if isinstance(model, TransformersModel):
+        return Resources(workers=model.workers, gpus={"auto": None, "cpu": 0.0, "cuda": 1.0}[model.device])
+    if isinstance(model, InClusterVllm) and model.command is not None:
+        return Resources(workers=model.engines, gpus=model.gpus)
+    return Resources()

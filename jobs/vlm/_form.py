@@ -1,0 +1,128 @@
+"""The form of an answer: how a prompt asks for it, and how it is found in what a model wrote.
+
+One text is asked for as it is, several as labelled lines, and anything with a closed field as JSON. No form
+is shown by an example, because small models answer with the example. Every form is read, whichever was asked.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Iterator
+from contextlib import suppress
+from itertools import islice
+from typing import Any, Literal, get_args, get_origin
+
+from pydantic import BaseModel, ValidationError
+from pydantic.fields import FieldInfo
+
+from nextscale.jobs.vlm.question import A
+
+_MOST_OBJECTS = 32
+"""How many opening braces are tried as the start of the JSON."""
+
+_THOUGHT_END = re.compile(r"</think(?:ing)?>|\[/THINK]|◁/think▷")
+_THOUGHT_START = re.compile(r"<think(?:ing)?>|\[THINK]|◁think▷")
+_WRAPPER = re.compile(r"</?answer>|<\|(?:begin|end)_of_box\|>|^```\w*$|\*\*", re.MULTILINE)
+_PREAMBLE = re.compile(
+    r"(?:(?:sure|certainly|okay|of course)[,.!]\s+)?(?:here(?:['\u2019]s| is| are)\b[^:\n]{0,120}:\s+)?", re.I
+)
+_JSON = re.compile(r"""^[{\[]|\{\s*["']\w+["']\s*:""")
+_QUOTED = re.compile(r'["“]([^"“”]*)["”]')
+
+
+def text_fields(answer: type[BaseModel]) -> list[str]:
+    """The fields of free text."""
+    return [name for name, field in answer.model_fields.items() if field.annotation is str]
+
+
+def is_free(answer: type[BaseModel]) -> bool:
+    """Whether an answer is nothing but free text."""
+    return text_fields(answer) == list(answer.model_fields)
+
+
+def options(field: FieldInfo) -> list[Any]:
+    """The values of a closed field: a choice, a flag, or a whole number between limits. Else none."""
+    if get_origin(field.annotation) is Literal:
+        return list(get_args(field.annotation))
+    if field.annotation is bool:
+        return [True, False]
+    low, high = (
+        next((getattr(m, end) for m in field.metadata if hasattr(m, end)), None) for end in ("ge", "le")
+    )
+    return (
+        list(range(low, high + 1)) if field.annotation is int and low is not None and high is not None else []
+    )
+
+
+def label(name: str) -> str:
+    """What begins the line of a field."""
+    return f"{name.replace('_', ' ').capitalize()}:"
+
+
+def instruction(answer: type[BaseModel], as_json: bool) -> str:
+    """The sentence that asks for the form of an answer; none for a single text."""
+    fields = answer.model_fields
+    if as_json:
+        keys = ", ".join(f'"{name}"{_allowed(field, "true or false")}' for name, field in fields.items())
+        return f"Answer with one JSON object that has these keys: {keys}."
+    if is_free(answer) and len(fields) == 1:
+        return ""
+    starts = ", then ".join(
+        f'"{label(name)}"{_allowed(field, "yes or no")}' for name, field in fields.items()
+    )
+    return f"Begin the lines of your reply with {starts}."
+
+
+def _allowed(field: FieldInfo, flag: str) -> str:
+    if not (values := options(field)):
+        return ""
+    if field.annotation is int:
+        return f" (a whole number from {values[0]} to {values[-1]})"
+    return f" ({flag})" if field.annotation is bool else f" (one of {', '.join(map(str, values))})"
+
+
+def without_thoughts(text: str) -> str:
+    """What a reasoning model says after it has thought. Its template may have opened the thought for it."""
+    return _THOUGHT_START.split(_THOUGHT_END.split(text)[-1], maxsplit=1)[0].strip()
+
+
+def find_answer(text: str, answer: type[A]) -> A | None:
+    """The answer in a model's text without its thoughts; None if nothing fits its schema."""
+    text = _WRAPPER.sub("", text).strip()
+    for found in _objects(text):
+        with suppress(ValidationError):
+            return answer.model_validate_json(found)
+    if _JSON.search(text):  # broken JSON is not prose
+        return None
+    values = _lines(_PREAMBLE.sub("", text, count=1), answer)
+    with suppress(ValidationError):
+        return answer.model_validate({name: _value(said, answer.model_fields[name]) for name, said in values})
+    return None
+
+
+def _objects(text: str) -> Iterator[str]:
+    for brace in islice(re.finditer(r"\{", text), _MOST_OBJECTS):
+        with suppress(ValueError, RecursionError):
+            yield text[brace.start() : json.JSONDecoder().raw_decode(text, brace.start())[1]]
+
+
+def _lines(text: str, answer: type[BaseModel]) -> list[tuple[str, str]]:
+    """Each field with the text after its first label. A single field needs no label."""
+    names = list(answer.model_fields)
+    if len(names) == 1:
+        return [(names[0], re.sub(rf"(?i)^#* ?(?:{label(names[0])}|description:)", "", text))]
+    labels = {
+        name: re.search(rf"(?i)(?:^[-*# \d.]{{0,6}}|(?<=[.?!,] )){label(name)}", text, re.M) for name in names
+    }
+    found = sorted((one.start(), one.end(), name) for name, one in labels.items() if one)
+    ends = [start for start, *_ in found[1:]] + [len(text)]
+    return [(name, text[begin:end]) for (_, begin, name), end in zip(found, ends, strict=False)]
+
+
+def _value(said: str, field: FieldInfo) -> str:
+    said = said.strip()
+    if field.annotation is str:
+        return quoted[1] if (quoted := _QUOTED.fullmatch(said)) else said
+    word = said.partition("\n")[0].strip("\"'`., ").lower()
+    return word.removesuffix(f"/{values[-1]}") if (values := options(field)) else said

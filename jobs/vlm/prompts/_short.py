@@ -1,0 +1,16 @@
+"""Prompts for small models, which follow one plain sentence and repeat anything longer."""
+
+SHORT_PROMPTS = {
+    "caption": "Describe this image in one sentence.",
+    "rewrite_caption": "Describe this image in one sentence.",
+    "edit_judge": "The first image was edited with the instruction: {instruction}\n"
+    "Does the second image follow it? Give a reason, then a score from 0 to 10.",
+    "edit_task": "Which kind of image edit does this instruction ask for? {instruction}",
+    "knowledge_question": "Ask one question about the main subject of this image, and answer it.",
+    "ocr_question": "Ask one question about the text in this image, and answer it.",
+    "picture_score": "How well does this image show: {prompt}\nGive a reason, then a score from 0 to 10.",
+    "subject_match": "Do both images show the very same person, animal or object? If so, name it.",
+    "thinking": "Write an instruction that asks for this image without naming its subject. "
+    "Then explain what it means.",
+    "transition": "What changes from the first image to the second? Answer in one sentence.",
+}

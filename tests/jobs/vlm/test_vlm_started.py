@@ -1,0 +1,120 @@
+"""A server that is started from another environment; a small program stands in for vLLM."""
+
+import json
+import subprocess
+import sys
+import time
+
+import numpy as np
+import psutil
+import pytest
+from safetensors.numpy import save_file
+from vlm.questions import ask_one, question
+
+from nextscale.infra.errors import UserError
+from nextscale.jobs.vlm.open import open_vlm
+from nextscale.jobs.vlm.request import prepare
+from nextscale.jobs.vlm.settings import InClusterVllm
+
+STAND_IN = """
+import json, os, subprocess, sys
+from http.server import BaseHTTPRequestHandler, HTTPServer
+
+flags = dict(zip(sys.argv[3::2], sys.argv[4::2]))
+engine = subprocess.Popen(["sleep", "600"])
+facts = {"pids": [os.getpid(), engine.pid], "arguments": sys.argv[1:], "path": os.environ.get("PYTHONPATH")}
+
+
+class Handler(BaseHTTPRequestHandler):
+    def do_GET(self):
+        self.send({"data": [{"id": flags["--served-model-name"]}]})
+
+    def do_POST(self):
+        body = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
+        assert body["model"] == flags["--served-model-name"]
+        self.send({"choices": [{"message": {"content": f"A cat, of the top {body.get('top_k')}."}}]})
+
+    def send(self, body):
+        self.send_response(200)
+        self.end_headers()
+        self.wfile.write(json.dumps(body).encode())
+
+
+with open(f"{sys.argv[0]}.json", "w") as file:
+    json.dump(facts, file)
+HTTPServer((flags["--host"], int(flags["--port"])), Handler).serve_forever()
+"""
+
+STARTS = """
+import sys
+from nextscale.jobs.vlm.open import open_vlm
+from nextscale.jobs.vlm.settings import InClusterVllm
+
+vlm = open_vlm(InClusterVllm.model_validate_json(sys.argv[1]), None)
+print("ready", flush=True)
+sys.stdin.read()
+"""
+
+
+@pytest.fixture
+def settings(tmp_path):
+    (tmp_path / "model").mkdir()
+    save_file({"weight": np.zeros(1)}, tmp_path / "model/model.safetensors")
+    (tmp_path / "vllm").write_text(STAND_IN)
+    return InClusterVllm(
+        model=str(tmp_path / "model"), command=f"{sys.executable} {tmp_path}/vllm serve --seed 1"
+    )
+
+
+def facts(tmp_path):
+    return json.loads((tmp_path / "vllm.json").read_text())
+
+
+def wait_until_gone(pids):
+    def runs(pid):
+        try:
+            return psutil.Process(pid).status() != psutil.STATUS_ZOMBIE
+        except psutil.NoSuchProcess:
+            return False
+
+    while any(map(runs, pids)):
+        time.sleep(0.02)
+
+
+def test_a_server_is_started_on_loopback_asked_and_ended(settings, tmp_path, monkeypatch):
+    monkeypatch.setenv("PYTHONPATH", "ours")
+    settings = settings.model_copy(update={"extra_body": {"top_k": 3}})
+    vlm = open_vlm(settings, str(tmp_path))
+    assert ask_one(vlm).answer.caption == "A cat, of the top 3."
+    assert facts(tmp_path)["arguments"][:6] == ["serve", settings.model, "--seed", "1", "--host", "127.0.0.1"]
+    assert facts(tmp_path)["path"] is None
+    assert next(tmp_path.glob("vlm/*/*")).stem == prepare(question(), settings).name
+    del vlm
+    wait_until_gone(facts(tmp_path)["pids"])
+
+
+@pytest.mark.chaos
+def test_a_server_ends_when_its_worker_is_killed(settings, tmp_path):
+    command = [sys.executable, "-c", STARTS, settings.model_dump_json()]
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as worker:
+        assert worker.stdout.readline() == b"ready\n"
+        worker.kill()
+    wait_until_gone(facts(tmp_path)["pids"])
+
+
+@pytest.mark.parametrize(
+    ("command", "error"),
+    [
+        ("/missing/vllm serve", "ended with code 1: /missing/vllm: No such file"),
+        ("sh -c 'echo out of memory; exit 3'", "ended with code 3: out of memory"),
+        ("vllm 'serve", "No closing quotation"),
+    ],
+)
+def test_a_server_that_does_not_start_is_one_line(settings, command, error):
+    with pytest.raises(UserError, match=f"^vlm.command: .*{error}"):
+        open_vlm(settings.model_copy(update={"command": command}), None)
+
+
+def test_a_server_that_never_gets_ready_is_ended(settings):
+    with pytest.raises(UserError, match=r"not ready after 0\.1 seconds"):
+        open_vlm(settings.model_copy(update={"command": "sh -c 'sleep 600'", "start_timeout": 0.1}), None)
