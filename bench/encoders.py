@@ -2,19 +2,23 @@
 
 IMAGES has a folder for each topic, whose name is the label. Both sides start from the files' bytes, decode
 them with our function, and have one thread, as each of our workers has. Ours is what `t2i/embedded` and
-`t2i/topics` compute. Speed is measured on some of the images, by CPU time, in rounds in which all take turns;
-what ours spends once on the labels counts in proportion.
+`t2i/topics` compute. The images are split into rounds. In each, all take turns on the same images, the
+pipeline with the next of its batch sizes. Speed is by CPU time; what ours spends once on the labels counts in
+proportion.
 
-    python bench/encoders.py IMAGES [--model NAME] [--timed 32] [--rounds 3] [--batch-sizes 8 16 32]
+    python bench/encoders.py IMAGES [--model NAME] [--batch-sizes 16 32 64] [--limit N]
 """
 
 from __future__ import annotations
 
 import argparse
+import random
 import statistics
 import time
-from collections.abc import Callable, Sequence
+from collections import defaultdict
+from collections.abc import Iterator, Sequence
 from functools import partial
+from itertools import cycle
 from pathlib import Path
 from typing import Any
 
@@ -32,7 +36,7 @@ from nextscale.model.pretrained import quiet
 PROMPT = "This is a photo of {}."
 """The pipeline's default."""
 
-Classify = Callable[[Sequence[bytes]], list[str]]
+LEAST_PER_ROUND = 32
 
 
 class Ours:
@@ -45,12 +49,13 @@ class Ours:
         start = time.process_time()
         self._classify = PictureClassifier(self._embedder, topics)
         self.label_seconds = time.process_time() - start
-        self.vectors_ND = torch.empty(0)
+        self.vectors: list[torch.Tensor] = []
 
     def __call__(self, files: Sequence[bytes]) -> list[str]:
         """The topics."""
-        self.vectors_ND = self._embedder.images(map(decode, files))
-        return [self._classify(vector_D).topic for vector_D in self.vectors_ND.half()]
+        vectors_ND = self._embedder.images(map(decode, files))
+        self.vectors += vectors_ND
+        return [self._classify(vector_D).topic for vector_D in vectors_ND.half()]
 
 
 def theirs(classify: Any, labels: list[str], batch_size: int, files: Sequence[bytes]) -> list[str]:
@@ -65,60 +70,55 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("images", type=Path)
     parser.add_argument("--model", default="google/siglip-base-patch16-224")
-    parser.add_argument("--timed", type=int, default=32)
-    parser.add_argument("--rounds", type=int, default=3)
-    parser.add_argument("--batch-sizes", type=int, nargs="+", default=[8, 16, 32])
+    parser.add_argument("--batch-sizes", type=int, nargs="+", default=[16, 32, 64])
+    parser.add_argument("--limit", type=int)
     options = parser.parse_args()
     torch.set_num_threads(1)
     paths = sorted(path for path in options.images.glob("*/**/*") if path.suffix in (".png", ".jpg"))
-    files, truth = (
-        [path.read_bytes() for path in paths],
-        [p.relative_to(options.images).parts[0] for p in paths],
-    )
-    labels = sorted(set(truth))
+    random.Random(0).shuffle(paths)
+    truth = [path.relative_to(options.images).parts[0] for path in paths]
+    labels, files = sorted(set(truth)), [path.read_bytes() for path in paths[: options.limit]]
     with quiet():
         loaded = pipeline("zero-shot-image-classification", str(local_folder(options.model)), device="cpu")
     ours = {precision: Ours(options.model, precision, labels) for precision in ("full", "int8")}
-    pipelines = {
-        f"pipeline, batch {size}": partial(theirs, loaded, labels, size) for size in options.batch_sizes
-    }
+    for warm_up in (*ours.values(), partial(theirs, loaded, labels[:1], 1)):
+        warm_up(files[:1])
 
-    sample = files[:: max(1, len(files) // options.timed)][: options.timed]
-    seconds = seconds_per_image(ours | pipelines, sample, options.rounds)
-    for name, one in ours.items():
-        seconds[name] = [value + one.label_seconds / len(files) for value in seconds[name]]
-    best = min(pipelines, key=lambda name: statistics.median(seconds[name]))
-    found = {name: call(files) for name, call in (ours | {"pipeline": pipelines[best]}).items()}
-    cosines_N = (ours["full"].vectors_ND * ours["int8"].vectors_ND).sum(dim=1)
+    found: dict[str, list[str]] = defaultdict(list)
+    seconds: dict[int, dict[str, list[float]]] = defaultdict(lambda: defaultdict(list))
+    for size, some in rounds(files, options.batch_sizes):
+        for name, call in (ours | {"pipeline": partial(theirs, loaded, labels, size)}).items():
+            start = time.process_time()
+            found[name] += call(some)
+            labelling = ours[name].label_seconds / len(files) if name in ours else 0
+            seconds[size][name].append(round((time.process_time() - start) / len(some) + labelling, 4))
+        print(size, dict(seconds[size]), flush=True)
+
+    ratios = {
+        name: {size: round(sum(own["pipeline"]) / sum(own[name]), 2) for size, own in seconds.items()}
+        for name in ours
+    }
+    cosines_N = (torch.stack(ours["full"].vectors) * torch.stack(ours["int8"].vectors)).sum(dim=1)
     figures = {
-        "settings": {"model": options.model, "images": len(files), "timed": len(sample), "labels": labels},
-        "accuracy": {name: share_equal(topics, truth) for name, topics in found.items()},
+        "settings": {"model": options.model, "images": len(files), "labels": labels},
+        "accuracy": {name: share_equal(topics, truth[: len(files)]) for name, topics in found.items()},
         "agreement_with_pipeline": {name: share_equal(found[name], found["pipeline"]) for name in ours},
         "int8_cosine": {"mean": round(float(cosines_N.mean()), 4), "least": round(float(cosines_N.min()), 4)},
-        "images_per_cpu_second": {
-            name: [round(1 / one, 2) for one in all_] for name, all_ in seconds.items()
-        },
-        "best_pipeline": best,
-        "times_best_pipeline": {
-            name: round(statistics.median(seconds[best]) / statistics.median(seconds[name]), 2)
-            for name in ours
-        },
+        "cpu_seconds_per_image_by_batch_size": seconds,
+        "times_pipeline_by_batch_size": ratios,
+        "times_best_pipeline": {name: min(by_size.values()) for name, by_size in ratios.items()},
     }
     write_result("encoders", figures, ["torch", "transformers"])
 
 
-def seconds_per_image(calls: dict[str, Classify], files: list[bytes], rounds: int) -> dict[str, list[float]]:
-    """CPU seconds of each call in each round, after a warm-up."""
-    seconds: dict[str, list[float]] = {name: [] for name in calls}
-    for call in calls.values():
-        call(files[:1])
-    for _ in range(rounds):
-        for name, call in calls.items():
-            start = time.process_time()
-            call(files)
-            seconds[name].append((time.process_time() - start) / len(files))
-            print(name, seconds[name][-1], flush=True)
-    return seconds
+def rounds(files: list[bytes], batch_sizes: list[int]) -> Iterator[tuple[int, list[bytes]]]:
+    """The pipeline's batch size and the images of each round."""
+    sizes = cycle(batch_sizes)
+    while files:
+        size = next(sizes)
+        count = max(size, LEAST_PER_ROUND)
+        yield size, files[:count]
+        files = files[count:]
 
 
 def share_equal(one: list[str], other: list[str]) -> float:
