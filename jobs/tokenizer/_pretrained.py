@@ -21,13 +21,16 @@ from nextscale.jobs.models._errors import blaming
 from nextscale.jobs.models._own import LORA_CONFIG, merged_if_lora
 from nextscale.jobs.models.load import load_tokenizer, model_folder, preset_config, published_folder
 from nextscale.jobs.places import BUILTIN
+from nextscale.jobs.semantic._published import FIX, SEMANTIC_SETTING
 from nextscale.jobs.tokenizer._sources import EXPORT, ImportSettings, is_file, located
 from nextscale.jobs.tokenizer.settings import Tokenizer
+from nextscale.model._encoder_config import read_encoder_config
 from nextscale.model._format import read_config
-from nextscale.model._hub import is_hub_name, local_file, local_folder
+from nextscale.model._hub import UnavailableError, is_hub_name, local_file, local_folder
 from nextscale.model.tokenizer import ImageTokenizer, TokenizerConfig
 from nextscale.model.tokenizer._conversion import read_checkpoint
 from nextscale.model.tokenizer._published import convert
+from nextscale.model.tokenizer._teacher_size import sized_for
 from nextscale.model.tokenizer.config import CONFIG_FILE
 from nextscale.model.transformer.checkpoint import WEIGHTS_FILE
 
@@ -59,6 +62,14 @@ def config_of(tokenizer: Tokenizer, part: Literal["joint", "decoder"] = "joint")
     """
     if tokenizer.pretrained is None:
         config = preset_config(str(tokenizer.preset))
+        if teacher := tokenizer.semantic.pretrained:
+            # Missing files are reported by the check of all named models.
+            with (
+                blaming(SEMANTIC_SETTING, FIX),
+                suppress(UnavailableError),
+                published_folder(teacher) as place,
+            ):
+                config = sized_for(config, read_encoder_config(place))
         return config.enhanced() if part == "decoder" else config
     with _blamed(), _source(located(tokenizer.pretrained, part), part, weights=False) as path:
         if path.is_dir():
