@@ -168,7 +168,7 @@ class _Flow:
         sizes, steps = shared.batch_sizes(step.settings.levels), stage.steps / len(shared.levels)
         one = partial(
             tokenizer_pass,
-            self._tokenizer() if step.settings.pretrained else str(shared.preset),
+            self._tokenizer("joint") if step.settings.pretrained else str(shared.preset),
             task=step.settings.stage_name,
             judged=stage.adversarial_start is not None,
             perceptual=bool(shared.losses.perceptual),

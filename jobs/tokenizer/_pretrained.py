@@ -6,7 +6,7 @@ Later jobs cannot tell the difference, and a home does not depend on the place t
 from __future__ import annotations
 
 from collections.abc import Iterator
-from contextlib import AbstractContextManager, contextmanager
+from contextlib import AbstractContextManager, contextmanager, suppress
 from pathlib import Path
 from typing import Literal
 
@@ -64,12 +64,8 @@ def config_of(tokenizer: Tokenizer, part: Literal["joint", "decoder"] = "joint")
         config = preset_config(str(tokenizer.preset))
         if teacher := tokenizer.semantic.pretrained:
             # Missing files are reported by the check of all named models.
-            with (
-                blaming(SEMANTIC_SETTING, FIX),
-                suppress(UnavailableError),
-                published_folder(teacher) as place,
-            ):
-                config = sized_for(config, read_encoder_config(place))
+            with blaming(SEMANTIC_SETTING, FIX), suppress(UnavailableError), published_folder(teacher) as at:
+                config = sized_for(config, read_encoder_config(at))
         return config.enhanced() if part == "decoder" else config
     with _blamed(), _source(located(tokenizer.pretrained, part), part, weights=False) as path:
         if path.is_dir():
