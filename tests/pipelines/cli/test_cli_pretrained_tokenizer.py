@@ -80,7 +80,7 @@ def test_the_whole_way_and_again_from_its_export(told, tmp_path):
             assert visitor.get(page).status_code == 200, page
     sample = next(iter_documents(first["t2i/captioned"]))[0]
     assert "tokens/t2i" in told("trace", format_id(sample.sample_id))
-    assert "/checkpoints/tokenizer/" not in told("forget", format_id(sample.sample_id))
+    assert "/checkpoints/tokenizer/" not in told("forget", format_id(sample.sample_id), "--yes")
 
 
 def test_the_file_of_var_trains_sharded_and_generates(told, tmp_path):
