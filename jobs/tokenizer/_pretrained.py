@@ -1,6 +1,6 @@
 """The job behind `tokenizer.pretrained`: publishes a finished model's files where a training would.
 
-Later jobs cannot tell the difference, and a home does not depend on the place that the model came from.
+Later jobs cannot tell the difference, and read only the copy in the home.
 """
 
 from __future__ import annotations

@@ -4,8 +4,8 @@ For each grid, coarse to fine, the residual is averaged down to the grid, each h
 length, and the nearest codebook row (whose halves have unit length, too) is looked up. The row is enlarged
 bicubically and subtracted from the residual before the next scale. Without `unit_codes` nothing is
 normalised, as in VAR: rows have different lengths, and one near zero means that nothing is left to explain.
-VAR's tokenizer also convolves each enlarged scale (`residual_convolutions`).
-Everything runs in full float32, since rounded distances would select different codes.
+VAR's tokenizer also convolves each enlarged scale (`residual_convolutions`). Everything runs in full float32,
+since rounded distances would select different codes.
 
 The nearest codes are searched block by block, without storing all distances. `argmin |z - e|^2` is
 `argmax z.e - |e|^2 / 2`, so with weights folded into the rows one matrix product ranks both halves of a code

@@ -223,6 +223,7 @@ def test_a_codebook_beyond_16_bits_is_refused(tmp_path):
 @pytest.mark.parametrize(
     ("file", "size", "message"),
     [
+        ("decoder/model.safetensors", 1000, "model.safetensors is incomplete or damaged"),
         ("joint/config.json", 100, "tokenizer.pretrained: "),
         ("decoder/config.json", None, "has no decoder/"),
         ("semantic/config.json", None, r"has no semantic/\. .*tokenizer\.semantic\.pretrained"),
