@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 from nextscale.infra.errors import UserError
 from nextscale.jobs.models._errors import blaming
@@ -15,12 +16,14 @@ from nextscale.jobs.models.load import (
     sized_config,
 )
 from nextscale.jobs.models.settings import Model
-from nextscale.jobs.recipe import Recipe
 from nextscale.model._hub import PIN, local_folder
 from nextscale.model.text import has_vocabulary, same_ids
 from nextscale.model.transformer._architectures import decoder_fields
 from nextscale.model.transformer.backbone import check_backbone
 from nextscale.model.transformer.checkpoint import in_folder, weight_files
+
+if TYPE_CHECKING:
+    from nextscale.jobs.recipe import Recipe
 
 
 def check_transformer(recipe: Recipe) -> None:
@@ -68,7 +71,7 @@ def require_own_text(model: Model) -> None:
             fits = same_ids(given, load_text(own))
         else:  # weights without their tokenizer
             fits = rows <= given.size * MOST_PADDED
-    if not fits:
+    if not fits or (rows is not None and given.size > rows):
         theirs, ours = (name.partition(PIN)[0] for name in (model.text_tokenizer, model.pretrained))
         what = f"{theirs!r} has other ids than those that {ours!r} was trained on"
         fix = f"Remove this setting, or use --set model.text_tokenizer={ours}"

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator
 from contextlib import contextmanager
 
 from nextscale.infra.errors import UserError
-from nextscale.model._hub import UnavailableError
+from nextscale.model._hub import PIN, UnavailableError
 
 
 @contextmanager
@@ -17,4 +18,4 @@ def blaming(setting: str, fix: str) -> Iterator[None]:
     except UnavailableError as error:
         raise UserError(error.what, setting, error.fix) from error
     except ValueError as error:
-        raise UserError(str(error), setting, fix) from error
+        raise UserError(re.sub(f"{PIN}[0-9a-f]{{40}}", "", str(error)), setting, fix) from error

@@ -5,7 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 
 from nextscale.jobs.places import BUILTIN, find_weights
-from nextscale.model._hub import local_folder
+from nextscale.model._hub import UnavailableError, local_folder
 
 LORA_CONFIG = "adapter_config.json"
 """The file by which an export is a LoRA alone."""
@@ -23,6 +23,8 @@ def own_folder(name: str, weights: bool = False) -> Path | None:
 
     if f"{name}/" == BUILTIN:
         return find_weights(BUILTIN)
+    if name.startswith(BUILTIN):
+        raise UnavailableError(f"{name} is only a part of a model", "Use `builtin`")
     if not ((folder := local_folder(name, weights=False)) / SETTINGS).is_file():
         return None
     return merged_if_lora(local_folder(name)) if weights else folder

@@ -21,6 +21,7 @@ from nextscale.jobs.models.settings import Model
 from nextscale.jobs.places import find_weights
 from nextscale.jobs.recipe import read_recipe
 from nextscale.model.text import BUILTIN_FILE, END_TOKEN
+from nextscale.model.tokenizer import TokenizerConfig
 from nextscale.pipelines.cli.workspace import begin, draft, resume
 
 RECIPE = """
@@ -105,7 +106,7 @@ def test_a_sibling_with_more_special_tokens_fits_if_they_have_rows(recipe, llama
     sibling = save_tokenizer(tmp_path / "instruct", swapped=True, added=["<turn>"])
     check(recipe, llama, f"model.text_tokenizer={sibling}")
     save_tokenizer(sibling, swapped=True, added=[f"<{n}>" for n in range(7)])
-    with pytest.raises(UserError, match="has 1032 text rows, fewer than the tokenizer's 1033 ids"):
+    with pytest.raises(UserError, match=r"^model\.text_tokenizer: .* has other ids"):
         check(recipe, llama, f"model.text_tokenizer={sibling}")
 
 
@@ -150,6 +151,13 @@ def test_one_of_our_models_brings_its_sizes_and_weights(recipe):
     layout = {"context_mode": expected.config.context_mode, "read_again": expected.config.read_again}
     text = load_text(model.text_tokenizer)
     assert transformer_config(model.model_copy(update=layout), text, tokenizer.config) == expected.config
+
+
+def test_a_part_of_the_builtin_model_is_not_looked_for_on_the_hub():
+    with pytest.raises(UserError, match="builtin/transformer is only a part of a model"):
+        transformer_config(
+            Model(pretrained="builtin/transformer"), load_text("builtin"), TokenizerConfig.preset("tiny")
+        )
 
 
 def test_an_export_brings_its_text_tokenizer(recipe, tmp_path):
