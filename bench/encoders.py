@@ -81,8 +81,9 @@ def main() -> None:
     with quiet():
         loaded = pipeline("zero-shot-image-classification", str(local_folder(options.model)), device="cpu")
     ours = {precision: Ours(options.model, precision, labels) for precision in ("full", "int8")}
-    for warm_up in (*ours.values(), partial(theirs, loaded, labels[:1], 1)):
-        warm_up(files[:1])
+    theirs(loaded, labels[:1], 1, files[:1])  # the first calls are slower
+    for one in ours.values():
+        one(files[:1])
 
     found: dict[str, list[str]] = defaultdict(list)
     seconds: dict[int, dict[str, list[float]]] = defaultdict(lambda: defaultdict(list))

@@ -31,7 +31,7 @@ def quantize(module: nn.Module, run: Callable[[], object]) -> None:
     Raises:
         ValueError: this machine cannot run them.
     """
-    if platform.machine() != "x86_64" or not torch.backends.mkldnn.is_available():
+    if platform.machine() != "x86_64" or not hasattr(torch.ops.onednn, "qlinear_prepack"):
         raise ValueError("precision int8 needs an x86-64 CPU")
     layers = {
         layer: name

@@ -124,7 +124,7 @@ class _TanhGelu(nn.Module):
 
     def forward(self, values: Tensor) -> Tensor:
         factor = values.new_tensor(self._FACTOR)
-        for piece in values.view(-1).split(self._PIECE):
+        for piece in torch.split(values.view(-1), self._PIECE):
             gate = torch.addcmul(factor, piece, piece, value=self._FACTOR * self._CUBIC).mul_(piece)
             piece.mul_(gate.clamp_min_(self._LOWEST).sigmoid_())
         return values

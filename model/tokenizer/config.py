@@ -169,7 +169,8 @@ class TokenizerConfig:
         unknown = sorted(values.keys() - {field.name for field in dataclasses.fields(cls)})
         if unknown or "multipliers" not in values:
             raise ValueError(f"{path} is not the configuration of an image tokenizer: unknown keys {unknown}")
-        return cls(**{name: tuple(one) if isinstance(one, list) else one for name, one in values.items()})
+        tuples: dict[str, Any] = {name: tuple(one) for name, one in values.items() if isinstance(one, list)}
+        return cls(**values | tuples)
 
 
 _SHORT_TRAINING: dict[str, Any] = {

@@ -36,7 +36,7 @@ from nextscale.jobs.curate.originals import Row, ShardRows, plan_units, read_ori
 from nextscale.jobs.curate.pictures._embedding_cache import EmbeddingCache
 from nextscale.jobs.curate.pictures._thresholds import ENCODER, OWN
 from nextscale.jobs.curate.pictures.aesthetic import LaionScorer
-from nextscale.jobs.curate.pictures.embedders import Embedder, identify, open_embedder
+from nextscale.jobs.curate.pictures.embedders import Embedder, _identify, open_embedder
 from nextscale.jobs.curate.pictures.embeddings import SCHEMA, SUFFIX, Halves
 from nextscale.jobs.curate.pictures.measures import RATED, measured_score
 from nextscale.jobs.curate.pictures.settings import EmbedSettings, LaionAesthetic, SemanticEmbedder
@@ -65,7 +65,7 @@ def run(spec: JobSpec[EmbedSettings], report: Reporter) -> Manifest:
     trained = spec.inputs.get(SEMANTIC, [])
     (folder,) = (place for key, places in spec.inputs.items() if key != SEMANTIC for place in places)
     kept = kept_rows(read_catalogue(folder))
-    identity, encoder = identify(spec.settings.embedding, spec.settings.pretrained, trained)
+    identity, encoder = _identify(spec.settings.embedding, spec.settings.pretrained, trained)
     # The small encoder is faster than a cache on S3.
     cache = (spec.cache, identity) if spec.cache and encoder != OWN else None
     units = plan_units(kept.select(_ROW).to_pylist(), read_shards(folder))

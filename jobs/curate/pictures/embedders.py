@@ -73,7 +73,7 @@ def open_embedder(
     return load_encoder(name, device=device, int8=int8, setting=setting)
 
 
-def identify(embedding: Embedding, pretrained: str | None, trained: Sequence[str]) -> tuple[str, str]:
+def _identify(embedding: Embedding, pretrained: str | None, trained: Sequence[str]) -> tuple[str, str]:
     """Which encoder `open_embedder` would load: a hash of all that determines its embeddings, and its name
     in the table of thresholds. Loads no weights.
 
