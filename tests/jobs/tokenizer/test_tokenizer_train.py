@@ -12,6 +12,7 @@ import torch
 from damage import cut_newest_checkpoint
 from PIL import Image
 from support import KillAt, KilledError
+from tiny_encoders import publish_encoder
 
 from nextscale.infra.errors import UserError
 from nextscale.infra.job import JobSpec
@@ -80,6 +81,15 @@ def test_joint_training_starts_where_the_pixel_branch_stopped(
         for name, value in getattr(theirs, part).state_dict().items():
             assert torch.allclose(getattr(ours, part).state_dict()[name], value, atol=1e-6), name
     assert {"loss/semantic", "loss/reconstruction"} <= rows_of(warm)[0].keys()
+
+
+def test_a_teacher_of_another_size_needs_no_other_pixel_training(make_spec, pixel, tmp_path):
+    teacher, _ = publish_encoder(tmp_path / "teacher", "dinov2")
+    spec = make_spec("taught", "joint", inputs=pixel, steps=1, learning_rate=1e-9)
+    settings = spec.settings.model_copy(update={"pretrained": str(tmp_path / "teacher")})
+    run(spec.model_copy(update={"settings": settings}), SilentReporter())
+    branch = load_tokenizer(spec.output).semantic_encoder.core
+    torch.testing.assert_close(branch.encoder.state_dict(), teacher.encoder.state_dict())
 
 
 def test_the_decoder_stage_draws_the_same_indices_with_a_larger_decoder(
