@@ -21,7 +21,7 @@ def assets(recipe: Recipe) -> list[JobAsset]:
             key="t2i/replay",
             group="replay",
             job="nextscale.jobs.replay.run:run",
-            area="replay",
+            area="curated/t2i/replay",
             inputs=(),
             settings=lambda _recipe, _partition: settings,
             description="What the model generates before training; every stage also trains on it.",

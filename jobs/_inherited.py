@@ -10,6 +10,8 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
+from pydantic import TypeAdapter, ValidationError
+
 from nextscale.infra.errors import UserError
 from nextscale.infra.text import decode_text
 from nextscale.jobs.extract.settings import FrameLevel
@@ -87,13 +89,22 @@ def _read(name: str, folder: Path, values: Values) -> Values:
         "tokenizer": {"pretrained": name},
         "levels": export["levels"],
         "model": {key: config.get(key, default) for key, default in _LAYOUT.items()},
-        "stages": dict.fromkeys(_group(values.get("stages")), stage),
+        "stages": {
+            key: stage | {"learning_rate": _learning_rate(config["hidden"], bool(_group(own).get("lora")))}
+            for key, own in _group(values.get("stages")).items()
+        },
         "evaluation": {"sampling": export["sampling"]},
     }
     # An export lists its words only if it was trained on nothing but generated scenes.
     if values.get("replay") is not None and export.get("words"):
         offered["replay"] = {"prompts": "scenes"}
     return offered
+
+
+def _learning_rate(width: int, has_lora: bool) -> float:
+    """A rule of thumb between what suits `builtin`, of width 192, and the usual 2e-5 of a 7B model."""
+    rate = float(f"{1.5e-3 * (192 / width) ** 1.5:.2g}")
+    return max(2 * rate, 2e-4) if has_lora else rate
 
 
 def _json(path: Path) -> Any:
@@ -127,6 +138,16 @@ def _without(values: Values, offered: Values) -> Values:
         if isinstance(value, dict) and isinstance(offered.get(key), dict):
             if left := _without(value, offered[key]):
                 found[key] = left
-        elif key not in offered or value != offered[key]:
+        elif key not in offered or not _is_same(value, offered[key]):
             found[key] = value
     return found
+
+
+def _is_same(written: Any, offered: Any) -> bool:
+    """Whether a value of a YAML file, whose numbers and switches are still text, means the other."""
+    if isinstance(written, list) and isinstance(offered, list):
+        return len(written) == len(offered) and all(map(_is_same, written, offered))
+    try:
+        return bool(TypeAdapter(type(offered)).validate_python(written) == offered)
+    except ValidationError:
+        return False

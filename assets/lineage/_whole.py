@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import replace
 
+from nextscale.assets._history.origins import find_origin
 from nextscale.assets._history.stored import Stored
 from nextscale.assets.lineage.home import Home, finished, input_folders
 from nextscale.assets.project import Project
@@ -16,6 +17,7 @@ def whole_home(stored: Sequence[Stored], project: Project) -> Home:
         finished([one.place for one in stored], project.recipe),
         stale={one.place.folder: one.recipe for one in stored if not one.is_current},
         old_sources=project.old_home.recipe.sources.given() if project.old_home else {},
+        models=lambda folder: origin.models if (origin := find_origin(project, folder)) else {},
     )
 
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 
 from nextscale.assets._first_release.names import new_name, old_names
@@ -29,11 +29,13 @@ class Home:
     """The folders among them that the current recipe does not use, each with its own recipe, if known."""
     old_sources: Mapping[Family, Source] = field(default_factory=dict)
     """Those of release 0.1.0, if it ran in the home: it gave records other names."""
+    models: Callable[[str], Mapping[str, str]] = lambda _folder: {}
+    """The commits of the models on the hub that the job of an output loaded, by name."""
 
     @property
     def curated(self) -> list[Place]:
-        """Outputs of curation stages."""
-        return [place for place in self.places if place.asset.group.startswith("curation_")]
+        """Outputs of curation stages, and the samples that are replayed."""
+        return [place for place in self.places if place.asset.group.startswith(("curation_", "replay"))]
 
     def made(self, group: str) -> list[Place]:
         """Outputs of a group of assets."""
@@ -52,6 +54,8 @@ class Home:
         return [*names, *(one for name in names if old for one in old_names(old, name))]
 
     def _source(self, place: Place) -> Source | None:
+        if not place.asset.inputs:
+            return None
         recipe = self.stale.get(place.folder)
         return (recipe.sources.given() if recipe else self.sources).get(place.asset.family)
 
@@ -73,8 +77,8 @@ def input_folders(place: Place) -> list[str]:
 
 
 def is_first(place: Place) -> bool:
-    """Whether a stage reads the records of a source directly."""
-    return any(raw_family(key) is not None for key in place.asset.inputs)
+    """Whether a stage reads the records of a source directly, or makes its own."""
+    return not place.asset.inputs or any(raw_family(key) is not None for key in place.asset.inputs)
 
 
 def catalogue_rows(

@@ -5,7 +5,7 @@ from __future__ import annotations
 from bisect import bisect_right
 from collections import defaultdict
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import PurePosixPath
 
 from nextscale.assets.lineage.ancestry import Fate, ascend, descend
@@ -116,6 +116,8 @@ class CheckpointTrace:
     families: dict[str, float]
     """Each family's share of the tokens."""
     after: Sequence[Checkpoint]
+    models: dict[str, str] = field(default_factory=dict)
+    """The commit of each model on the hub that it, or anything that it was made from, was made with."""
 
 
 Trace = RecordTrace | PackTrace | CheckpointTrace
@@ -260,7 +262,12 @@ def trace_checkpoint(home: Home, recipe: Recipe, place: Place) -> CheckpointTrac
         if reached & set(input_folders(one)):
             reached.add(one.folder)
             later.append(checkpoint(home, recipe, one, "start"))
-    return CheckpointTrace(own, packs.metadata.get("mixture", {}) if packs else {}, later)
+    behind, models = {place.folder}, dict[str, str]()
+    for one in reversed(home.places):
+        if one.folder in behind:
+            behind.update(input_folders(one))
+            models |= home.models(one.folder)
+    return CheckpointTrace(own, packs.metadata.get("mixture", {}) if packs else {}, later, models)
 
 
 def _finished(home: Home, group: str, asset: str) -> Place:

@@ -191,6 +191,8 @@ def _checkpoint_tree(trace: CheckpointTrace) -> Tree:
         packs.add(f"{family}  {share:.1%} of the tokens")
     for name in own.before:
         tree.add(f"starts from {name}")
+    for name, commit in trace.models.items():
+        tree.add(f"made with {escape(name)}  [dim]{escape(commit)}[/]")
     for asset, folder in own.evaluations:
         tree.add(f"{asset}  [dim]{escape(folder)}[/]")
     for later in trace.after:

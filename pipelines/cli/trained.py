@@ -50,9 +50,11 @@ def find_trained(home: str | None, model: str | None, stage: str | None, step: s
     if model is None and not options and not (was_begun(home) and _has_model(resume(home))):
         print("model: the one that comes with nextscale", file=sys.stderr)
         return _exported(BUILTIN)
+    from nextscale.jobs._pins import pinned
+
     stored = choose_model(resume(home), model, stage, finished=step is None)
     checkpoint = stored.place.folder if step is None else stored.checkpoint(step)
-    trained = of_stage(stored.recipe, stored.stage, checkpoint, stored.decoder)
+    trained = of_stage(pinned(stored.workspace.home, stored.recipe), stored.stage, checkpoint, stored.decoder)
     return replace(trained, refiner=stored.refiner)
 
 

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 from fastapi import APIRouter, Response
 
 from nextscale.infra.manifest import INPUTS
+from nextscale.jobs._pins import pinned
 from nextscale.jobs.serve.order import Order
 from nextscale.jobs.serve.settings import Trained
 from nextscale.pipelines.cli.trained import BUILTIN, INDICES, PICTURES, TRAINING, find_trained, of_stage
@@ -71,7 +72,7 @@ class HomeModels:
 def _models(home: Home) -> dict[str, Trained | None]:
     """The last model of each stage, even if stale, if its tokenizer is at hand; None is the builtin one."""
     now = home.look()
-    recipe, found = now.project.recipe, dict[str, Trained | None]()
+    recipe, found = pinned(now.project.home, now.project.recipe), dict[str, Trained | None]()
     if joint := now.find(INDICES, None):
         # A stale decoder may be one of other codes.
         decoder = None if now.stages[PICTURES].is_superseded else now.find(PICTURES, None)

@@ -41,20 +41,20 @@ tokens:
     top_k: 2
 
 replay:                 # the model's own samples, so that it does not forget
-  share: 0.7            # of the tokens; 0 generates none
+  share: 0.4            # of the tokens; 0 generates none
   images: 512
   # prompts: {path: ./old-prompts.txt}   # needed unless the model knows only shapes, as `builtin` does
 
 stages:
   finetune:
-    steps: 200
+    steps: 250
     packs_per_step: 2
     workers: 2
-    learning_rate: 3e-4   # for `builtin`; a model of a billion weights needs about 1e-5
+    # learning_rate: 1.5e-3   # by default from the model's width: this for `builtin`, 2e-5 for a 7B
     warmup_steps: 10
     final_learning_rate: 0.02
     weight_decay: 0
-    checkpoint_every: 100
+    checkpoint_every: 125
     # lora: {rank: 16}    # train a small adapter; `nextscale export` writes it merged or alone
     packing:
       held_out: 0         # with few images, train on all

@@ -1,0 +1,133 @@
+"""The recipe `finetune`: what it takes from the model, and a whole run."""
+
+import json
+import shutil
+from collections import Counter
+
+import pyarrow.parquet as pq
+import pytest
+from PIL import Image, ImageDraw
+
+from nextscale.assets.graph import job_assets
+from nextscale.infra.errors import UserError
+from nextscale.jobs.models.exported import read_exported
+from nextscale.jobs.places import find_weights
+from nextscale.pipelines.cli.export import export
+from nextscale.pipelines.cli.generate import generate
+from nextscale.pipelines.cli.run import run
+from nextscale.pipelines.cli.trace import trace
+from nextscale.pipelines.cli.workspace import begin, draft, resume
+
+BUILTIN = find_weights("builtin/")
+OWN = read_exported(str(BUILTIN))
+
+
+@pytest.fixture
+def home(tmp_path):
+    return str(tmp_path / "home")
+
+
+@pytest.fixture
+def other(tmp_path):
+    """An export that differs from the built-in one in everything that a recipe takes from it."""
+    folder = shutil.copytree(BUILTIN, tmp_path / "other")
+    changes = {
+        "generate.json": {"level": "small", "words": None, "sampling": {"guidance": 7}},
+        "transformer/config.json": {"dialogue": False, "input_features": "residual"},
+    }
+    for name, changed in changes.items():
+        (folder / name).write_text(json.dumps(json.loads((folder / name).read_text()) | changed))
+    return folder
+
+
+def taken(recipe):
+    stage, has_replay = recipe.stages["finetune"], "t2i/replay" in {one.key for one in job_assets(recipe)}
+    guidance = recipe.evaluation.sampling.guidance
+    return stage.level, stage.dialogue, recipe.model.input_features, guidance, has_replay
+
+
+def test_the_model_completes_the_recipe(home):
+    recipe = draft(home, "finetune").recipe
+    assert taken(recipe) == ("demo", True, "accumulated", OWN.sampling.guidance, True)
+    assert (recipe.levels, recipe.evaluation.sampling) == (OWN.levels, OWN.sampling)
+    assert [one.key for one in job_assets(recipe) if one.is_training] == ["training/finetune"]
+
+
+def test_what_the_recipe_says_holds(home):
+    settings = ["stages.finetune.dialogue=false", "evaluation.sampling.guidance=4", "replay.share=0"]
+    recipe = draft(home, "finetune", settings).recipe
+    assert taken(recipe) == ("demo", False, "accumulated", 4, False)
+    assert recipe.evaluation.sampling.temperature == OWN.sampling.temperature
+
+
+def test_a_folder_and_its_name_on_the_hub_give_the_same(home, other, hub):
+    hub.push("we/other", other)
+    for name in (other, "we/other"):
+        recipe = draft(home, "finetune", [f"model.pretrained={name}"]).recipe
+        assert taken(recipe) == ("small", False, "residual", 7, False)
+        assert recipe.tokenizer.pretrained == recipe.model.text_tokenizer == str(name)
+    assert not any(path.endswith(".safetensors") for path in hub.requests)
+
+
+def test_another_model_replaces_what_a_home_took_from_the_first(home, other):
+    begin(home, "finetune", ["stages.finetune.steps=7"])
+    changed = draft(home, None, [f"model.pretrained={other}"]).recipe
+    assert changed == draft(home, "finetune", ["stages.finetune.steps=7", f"model.pretrained={other}"]).recipe
+
+
+def test_a_home_opens_without_its_model(home, other):
+    begun = begin(home, "finetune", [f"model.pretrained={other}"])
+    (other / "generate.json").write_text("{")
+    assert resume(home) == begun
+    with pytest.raises(UserError, match=r"model\.pretrained: .* is incomplete or damaged"):
+        draft(home, "finetune", [f"model.pretrained={other}"])
+    shutil.rmtree(other)
+    assert resume(home) == begun
+
+
+@pytest.mark.parametrize(
+    ("name", "told"),
+    [("we/llama", "use --recipe folder"), ("we/none", "neither a path nor"), ("./x", "no such")],
+)
+def test_a_model_that_is_not_ours(home, hub, name, told):
+    hub.push("we/llama", {"config.json": b"{}"})
+    with pytest.raises(UserError, match=f"^model.pretrained: .*{told}"):
+        draft(home, "finetune", [f"model.pretrained={name}"])
+
+
+@pytest.mark.usefixtures("ray_session")
+def test_a_rate_of_zero_changes_no_pixel(tmp_path, home, capsys):
+    (tmp_path / "mine").mkdir()
+    for colour in ("red", "blue"):
+        image = Image.new("RGB", (80, 64), "white")
+        ImageDraw.Draw(image).ellipse((20, 12, 60, 52), outline=colour, width=6)
+        image.save(tmp_path / f"mine/{colour}.png")
+        (tmp_path / f"mine/{colour}.txt").write_text("a ring")
+    stage = "stages.finetune={steps: 1, workers: 1, learning_rate: 0, packing: {held_out: 0, min_balance: 0}}"
+    settings = [f"sources.t2i.uri={tmp_path / 'mine'}", "replay={share: 0.5, images: 6}", stage]
+    run(
+        "finetune",
+        [*settings, "evaluation.samples_per_prompt=1"],
+        "evaluation/finetune/*",
+        home,
+        as_json=True,
+    )
+    folders = {one["asset"]: one["folder"] for one in json.loads(capsys.readouterr().out)["assets"]}
+
+    packed = pq.read_table(f"{folders['packs/finetune']}/data/catalogue-00000.parquet").to_pylist()
+    copies = Counter(row["portion"] for row in packed for _ in row["packs"])
+    assert copies["replay"] == 6
+    assert copies["t2i"] in (5, 6)
+    scores = pq.read_table(f"{folders['evaluation/finetune/fixed_prompts']}/data/scores.parquet")
+    assert scores["prompt"].to_pylist() == ["a ring"]
+    trace(f"{next(row['sample_id'] for row in packed if row['portion'] == 'replay'):016x}", home)
+    assert "training/finetune" in capsys.readouterr().out
+
+    export(tmp_path / "model", home)
+    pixels = set()
+    for number, source in enumerate(
+        [{"model": "builtin"}, {"home": home}, {"model": str(tmp_path / "model")}]
+    ):
+        generate(["two red stars"], out=tmp_path / f"{number}.png", **source)
+        pixels.add(Image.open(tmp_path / f"{number}.png").tobytes())
+    assert len(pixels) == 1
