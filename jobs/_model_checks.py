@@ -34,14 +34,15 @@ def check_models(home: str, recipe: Recipe, jobs: Mapping[str, BaseModel], runs:
         UserError: names the setting.
     """
     is_here = recipe.launcher == "in_process"  # a cluster has other files, and maybe another network
+    named = (one for settings in jobs.values() for one in named_models(pinned(home, settings)))
+    told, warnings = {(one.name, one.kind) for one in named}, dict[str, str]()
+    for model in (one for one in named_models(pinned(home, recipe)) if (one.name, one.kind) in told):
+        if model.name not in warnings and (why := _why_unchecked(model, is_here, runs)):
+            warnings[model.name] = f"{model.setting} is not checked: {why}"
+    # Only now, so that a home is never tied to a commit that could not be had.
     for settings in jobs.values() if runs else ():
         pin(home, settings)
     recipe, jobs = pinned(home, recipe), {key: pinned(home, settings) for key, settings in jobs.items()}
-    told = {(one.name, one.kind) for settings in jobs.values() for one in named_models(settings)}
-    warnings: dict[str, str] = {}
-    for model in (one for one in named_models(recipe) if (one.name, one.kind) in told):
-        if model.name not in warnings and (why := _why_unchecked(model, is_here, runs)):
-            warnings[model.name] = f"{model.setting} is not checked: {why}"
     for check in fit_checks(recipe, jobs, runs and is_here):
         try:
             check()

@@ -111,14 +111,23 @@ def open_clip_name(name: str, weights: bool = True) -> str:
 
 
 def commit_of(name: str) -> str:
-    """The commit that a hub name means now; without a network, the one that it meant last.
+    """The commit that a hub name means now; if the hub cannot serve that, the newest one in the cache.
 
     Raises:
         UnavailableError: as `local_folder`.
     """
     repository, _, revision = split_name(name)
     with _explained(name):
-        return huggingface_hub.resolve_revision(repository, revision=revision).resolved
+        commit = huggingface_hub.resolve_revision(repository, revision=revision).resolved
+    snapshots = _cached(repository, commit).parent.glob("*")
+    cached = [one for one in snapshots if any(one.glob("**/*.safetensors"))]
+    if revision is None and cached and commit not in {one.name for one in cached}:
+        try:  # the branch has moved since the download, and the network may be gone by now
+            with _explained(name):
+                next(iter(huggingface_hub.list_repo_tree(repository, revision=commit)), None)
+        except UnavailableError:
+            return max(cached, key=lambda one: one.stat().st_mtime_ns).name
+    return commit
 
 
 def split_name(name: str) -> tuple[str, str, str | None]:
@@ -195,6 +204,8 @@ def _download(name: str, commit: str, patterns: Sequence[str]) -> None:
                 return
         with nullcontext() if sys.stderr.isatty() else disable_progress_bars():
             get()
+        if not listing.exists():
+            raise ConnectionError  # it fell back on the cache
 
 
 @contextmanager

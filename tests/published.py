@@ -30,7 +30,9 @@ def _why_missing(name):
     except UnavailableError:
         online = os.environ | {"HF_HUB_OFFLINE": os.environ["NEXTSCALE_TESTS_OFFLINE"]}
         code = f"from nextscale.model._hub import local_folder; local_folder({name!r})"
-        done = subprocess.run([sys.executable, "-c", code], env=online, capture_output=True, text=True)
-        if done.returncode:
-            return done.stderr.strip().splitlines()[-1].partition("Error: ")[2]
+        for _ in range(3):  # a download can break off
+            done = subprocess.run([sys.executable, "-c", code], env=online, capture_output=True, text=True)
+            if not done.returncode:
+                return None
+        return done.stderr.strip().splitlines()[-1].partition("Error: ")[2]
     return None

@@ -103,7 +103,7 @@ def test_offline_one_line_says_what_to_download(hub, offline, tmp_path):
     hub.push("we/encoder", CONFIG | {"model.safetensors": WEIGHTS})
     hf_hub_download("we/encoder", "config.json")
     offline()
-    assert "Run `hf download we/encoder --revision " in refusal(run, tmp_path / "a", f"{TEACHER}=we/encoder")
+    assert "Run `hf download we/encoder` with" in refusal(run, tmp_path / "a", f"{TEACHER}=we/encoder")
     assert "Run `hf download we/other` with" in refusal(run, tmp_path / "b", f"{TEACHER}=we/other")
 
 
@@ -124,6 +124,15 @@ def test_offline_what_another_program_cached_is_enough(hub, offline, llama, capf
     capfd.readouterr()
     assert torch.equal(load_published(AutoModel, "we/llama").norm.weight, theirs.norm.weight)
     assert capfd.readouterr() == ("", "")
+
+
+def test_offline_a_cached_model_serves_although_its_branch_has_moved(hub, offline, llama, tmp_path):
+    hub.push("we/llama", llama)
+    load_published(AutoModel, "we/llama")
+    hub.push("we/llama", CONFIG | {"model.safetensors": WEIGHTS})
+    hf_hub_download("we/llama", "config.json")
+    offline()
+    assert load_published(AutoModel, "we/llama").config.hidden_size == 8
 
 
 def test_a_model_without_safetensors_comes_from_the_hubs_conversion(hub, offline, llama):
