@@ -68,6 +68,8 @@ def assets(recipe: Recipe, listed: str) -> list[JobAsset]:
     captions = curation.captions if curation.captions.by == "source" else None
     captioner = recipe.vlm if captions is None or fills_captions(recipe.vlm) else None
     encoder = Encoder.of(recipe, embedding)
+    semantic = semantic_assets(recipe)
+    is_last = any("t2i/captioned" in asset.inputs for asset in semantic)
     stages = [
         stage(
             "t2i/scored",
@@ -88,7 +90,7 @@ def assets(recipe: Recipe, listed: str) -> list[JobAsset]:
             version="2",
             only_decides=True,
         ),
-        *semantic_assets(recipe),
+        *(() if is_last else semantic),
     ]
     if embedding is not None:
         stages += [
@@ -174,6 +176,7 @@ def assets(recipe: Recipe, listed: str) -> list[JobAsset]:
             tokens="t2i",
             **asking("4", captioner),
         ),
+        *(semantic if is_last else ()),
     ]
 
 

@@ -23,6 +23,7 @@ from nextscale.jobs.tokenizer.settings import (
     TokenizerShared,
 )
 from nextscale.jobs.train.settings import HOW_IT_RUNS
+from nextscale.jobs.vlm.settings import fills_captions
 
 Stage = Literal["pixel", "joint", "decoder"]
 
@@ -46,13 +47,16 @@ def semantic_assets(recipe: Recipe) -> list[JobAsset]:
         return []
     if (name := recipe.tokenizer.pretrained) and brings_semantic_encoder(name):
         return [imported(name, "semantic")]
+    # It also learns from the captions that a model fills in, unless they come after a stage that needs it.
+    embedding = recipe.curation.t2i.embedded
+    waits = fills_captions(recipe.vlm) and not (embedding and embedding.encoder.kind == "semantic")
     return [
         JobAsset(
             key="tokenizer/semantic",
             group="tokenizer",
             job="nextscale.jobs.semantic.train:run",
             area="checkpoints/tokenizer/semantic",
-            inputs=("t2i/filtered", "t2i/scored"),
+            inputs=("t2i/captioned" if waits else "t2i/filtered", "t2i/scored"),
             drops=recipe.tokenizer.drops,
             settings=lambda recipe, _: SemanticSettings(
                 semantic=recipe.tokenizer.semantic,

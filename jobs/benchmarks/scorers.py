@@ -270,7 +270,8 @@ class _AsPublished(Request[Answer]):
 
 async def _ask_judge(settings: Judge, queries: Sequence[Query], keep: Keep) -> None:
     client, left = Client(settings, read_key(settings.api_key, "benchmarks")), iter(queries)
-    watch = Watch(settings, "scorer")
+    share = max(settings.max_malformed, 1 - settings.min_answered)
+    watch = Watch(settings.model_copy(update={"max_malformed": share}), "scorer")
 
     async def ask_in_turn() -> None:
         for query in left:

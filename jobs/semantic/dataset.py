@@ -31,6 +31,8 @@ class Drop:
 
     filtered: str
     scored: str
+    column: str = "caption"
+    """Of the captions; `text` if `filtered` is a folder of `t2i/captioned`."""
 
 
 @dataclass(frozen=True)
@@ -97,9 +99,9 @@ def read_pairs(rows: pa.Table, side: int, text: TextTokenizer) -> Pairs:
 
 def _catalogue(drop: Drop) -> pa.Table:
     """The kept rows of a drop, with the columns of `Captioned`."""
-    columns = ["sample_id", "shard", "source", "caption"]
-    catalogue = read_table(storage.join(drop.filtered, CATALOGUE), [*columns, "status"])
-    kept = kept_rows(catalogue).select(columns)
+    columns = ["sample_id", "shard", "source"]
+    catalogue = read_table(storage.join(drop.filtered, CATALOGUE), [*columns, drop.column, "status"])
+    kept = kept_rows(catalogue).select([*columns, drop.column]).rename_columns([*columns, "caption"])
     return kept.append_column("folder", pa.array([drop.scored] * len(kept), pa.string()))
 
 

@@ -88,8 +88,9 @@ def run(spec: JobSpec[SemanticSettings], report: Reporter) -> Manifest:
 
 def _find(task: Task[SemanticSettings]) -> tuple[Captioned, list[int], list[int]]:
     """The pictures to use, the numbers of those to train on, and of those held out."""
-    folders = zip(task.inputs["t2i/filtered"], task.inputs["t2i/scored"], strict=True)
-    found = find_captioned([Drop(*pair) for pair in folders], task.settings.semantic.pictures)
+    key, column = ("t2i/captioned", "text") if "t2i/captioned" in task.inputs else ("t2i/filtered", "caption")
+    folders = zip(task.inputs[key], task.inputs["t2i/scored"], strict=True)
+    found = find_captioned([Drop(*pair, column) for pair in folders], task.settings.semantic.pictures)
     return found, *hold_out(found.rows["sample_id"].to_pylist())
 
 

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from contextlib import suppress
 from itertools import islice
 from typing import TypeVar
 
 from nextscale.jobs.sources._entries import facts_of
 from nextscale.jobs.sources._layouts.groups import groups_of
 from nextscale.jobs.sources.names import PICTURES
+from nextscale.jobs.sources.places import roots
 from nextscale.jobs.sources.read import read_pictures
 from nextscale.jobs.sources.settings import FolderSource, Mix, Source, UrlSource, part_of
 from nextscale.jobs.sources.shards import Shard, read_shards
@@ -30,12 +32,17 @@ def count_captionless(source: Source, drops: Sequence[str], max_bytes: int) -> i
         drops: the folders of its listings.
         max_bytes: larger images are not read.
     """
+    if next(roots(source), None) is None:  # generated images come with captions
+        return 0
     searched = 0
-    for may_have_one in _search(source, drops, max_bytes):
-        if may_have_one:
-            return 0
-        searched += 1
-    return searched
+    # The stage that reads the source reports its faults better, and survives more of them.
+    with suppress(Exception):
+        for may_have_one in _search(source, drops, max_bytes):
+            if may_have_one:
+                return 0
+            searched += 1
+        return searched
+    return 0
 
 
 def _search(source: Source, drops: Sequence[str], max_bytes: int) -> Iterator[bool]:

@@ -67,6 +67,7 @@ class LocalVlm:
             for number, question in enumerate(batch):
                 yield (reply := stored[number] or made[number])
                 self._watch.see(question, reply)
+                self._watch.see_score(question, reply)
 
     def _replies(self, requests: Sequence[Request[A]]) -> list[Reply[A]]:
         replies: list[Reply[A]] = [

@@ -16,6 +16,7 @@ from transformers import AutoConfig, AutoModelForImageTextToText, AutoProcessor,
 
 from nextscale.infra.errors import UserError
 from nextscale.jobs.models._errors import blaming
+from nextscale.jobs.tensors import computing_on
 from nextscale.jobs.vlm._decoding import Style, Vocabulary, Writer, steering
 from nextscale.jobs.vlm._form import options
 from nextscale.jobs.vlm.answers import Caption
@@ -60,7 +61,7 @@ def count_weights(name: str) -> int:
     """
     require_supported(name)
     with blaming("vlm.model", _FIX):
-        files = [safe_open(file, "np") for file in local_folder(name).glob("model*.safetensors")]
+        files: list[Any] = [safe_open(file, "np") for file in local_folder(name).glob("model*.safetensors")]
     return sum(math.prod(file.get_slice(key).get_shape()) for file in files for key in file.keys())  # noqa: SIM118
 
 
@@ -84,9 +85,9 @@ class Model:
         ends = [one for one in (*named, tokenizer.eos_token_id, tokenizer.sep_token_id) if one is not None]
         special = {id_: str(one) for id_, one in tokenizer.added_tokens_decoder.items() if one.special}
         size = self._model.config.get_text_config(decoder=True).vocab_size
-        self._vocabulary = Vocabulary(
-            tokenizer, ends, [one for one in special if one < size and one not in ends]
-        )
+        thinks = [id_ for word, id_ in tokenizer.get_added_vocab().items() if word == "<think>"]
+        banned = [one for one in (*special, *thinks) if one < size and one not in ends]
+        self._vocabulary = Vocabulary(tokenizer, ends, banned)
         self._special = re.compile("|".join(map(re.escape, special.values())) or "$^")
         # A checkpoint's own beams, penalties and sampling would act before the writers see the logits.
         self._model.generation_config = GenerationConfig(
@@ -111,7 +112,7 @@ class Model:
         ]
         prompts = [writer.prompt for writer in writers]
         try:
-            with quiet(), torch.inference_mode():
+            with quiet(), computing_on(self._settings.threads):
                 inputs = self._inputs(prompts, images).to(self._device, dtype=self._dtype)
                 self._model.generate(
                     **inputs, max_new_tokens=self._settings.max_tokens + _LABELS, **steering(writers)
@@ -148,9 +149,10 @@ class Model:
                 raise UserError(what, "vlm.model", _FIX)
             return request.text if question.prompt in self._settings.prompts else ""
         content = [*({"type": "image"} for _ in question.images), {"type": "text", "text": text}]
-        prompt: str = self._processor.apply_chat_template(
-            [{"role": "user", "content": content}], add_generation_prompt=True, enable_thinking=False
-        )
+        with quiet():  # a template that cannot think does not know the argument
+            prompt: str = self._processor.apply_chat_template(
+                [{"role": "user", "content": content}], add_generation_prompt=True, enable_thinking=False
+            )
         return f"{prompt}\n</think>\n\n" if prompt.rstrip().endswith("<think>") else prompt
 
 

@@ -80,6 +80,9 @@ class Watch:
         self._last: dict[str, Any] = {}
         self._topics: defaultdict[str, set[str]] = defaultdict(set)
         """By prompt: those that got its last answer in a row."""
+        self._scores: set[int] = set()
+        self._scored: set[str] = set()
+        """The topics that were scored while there was only one score."""
 
     def count(self, reply: Reply[Any]) -> None:
         """Note a reply.
@@ -118,6 +121,21 @@ class Watch:
         if len(topics) > most:
             what = f"{len(topics)} different images in a row got the same answer"
             raise self._stop(f"{what}, {excerpt(reply.answer.model_dump_json())}", SAME_ANSWER_FIX)
+
+    def see_score(self, question: Question[Any], reply: Reply[Any]) -> None:
+        """For constrained decoding, which gets a score even from a model that cannot judge.
+
+        Raises:
+            UserError: it has given the same score to everything so far, whatever its reasons.
+        """
+        if (score := getattr(reply.answer, "score", None)) is None or not self._settings.max_identical:
+            return
+        self._scores.add(score)
+        if len(self._scores) == 1:
+            self._scored.add(topic_of(question))
+        if len(self._scored) > self._settings.max_identical:
+            fix = "Choose a larger model; if the score is right, set vlm.max_identical=null"
+            raise self._stop(f"its first {len(self._scored)} verdicts all have the score {score}", fix)
 
     def _stop(self, what: str, fix: str) -> UselessAnswersError:
         return UselessAnswersError(

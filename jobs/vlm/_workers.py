@@ -33,5 +33,5 @@ def within_memory(resources: Resources, *models: VlmSettings | None) -> Resource
     cluster = ray.cluster_resources()
     if resources.workers or resources.gpus or (resources.gpus is None and cluster.get("GPU")):
         return resources
-    workers = max(1, int(min(capacity("CPU"), cluster.get("memory", 0) / each)))
+    workers = max(1, int(min(capacity("CPU") / local.threads, cluster.get("memory", 0) / each)))
     return resources.model_copy(update={"workers": workers})

@@ -57,8 +57,15 @@ def read_answer(folder: str | None, name: str, question: Question[A]) -> Reply[A
         raise
     except (ValidationError, UserError):
         return None
-    tokens = {"prompt_tokens": entry.prompt_tokens, "completion_tokens": entry.completion_tokens}
-    return Reply(question.key, answer, None, cached=True, model="", raw=entry.raw, **tokens)
+    return Reply(
+        question.key,
+        answer,
+        None,
+        cached=True,
+        prompt_tokens=entry.prompt_tokens,
+        completion_tokens=entry.completion_tokens,
+        raw=entry.raw,
+    )
 
 
 def recall(folder: str | None, request: Request[A]) -> Reply[A] | None:

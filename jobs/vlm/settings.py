@@ -33,6 +33,7 @@ SPEED_ONLY = frozenset(
         "start_timeout",
         "device",
         "workers",
+        "threads",
     }
 )
 """Fields that decide where, how fast and at what price answers come, but not the answers, and those that only
@@ -162,7 +163,9 @@ class TransformersModel(Asked):
     device: Literal["auto", "cpu", "cuda"] = "auto"
     """`auto`: a GPU per worker, if there are any."""
     workers: int | None = Field(default=None, ge=1)
-    """Null: one per GPU; or one per core, as far as memory allows."""
+    """Null: one per GPU; on CPUs, as many as cores and memory allow."""
+    threads: int = Field(default=1, ge=1)
+    """Of each worker on a CPU."""
     batch_size: int = Field(default=8, ge=1)
 
 

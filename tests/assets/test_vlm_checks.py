@@ -119,6 +119,15 @@ def test_only_stages_that_ask_a_model_are_outdated_and_only_a_local_one_takes_gp
     assert captioned("vlm={kind: transformers, model: m, device: cuda}").resources.gpus == 1
 
 
+@pytest.mark.parametrize(("more", "source"), [([], "captioned"), (["curation.t2i.embedding={}"], "filtered")])
+def test_the_small_encoder_learns_from_written_captions_unless_they_wait_for_it(more, source) -> None:
+    folder = DEMO_RECIPE.replace("demo.yaml", "folder.yaml")
+    assets = job_assets(load_recipe(folder, ["vlm={kind: transformers, model: m}", *more]))
+    keys = [asset.key for asset in assets]
+    assert f"t2i/{source}" in assets[keys.index("tokenizer/semantic")].inputs
+    assert keys.index(f"t2i/{source}") < keys.index("tokenizer/semantic")
+
+
 def fingerprints(recipe: Recipe) -> dict[str, str]:
     assets = {asset.key: asset for asset in job_assets(recipe)}
     return {key: assets[key].fingerprint(recipe, None, {}) for key in ASKING}

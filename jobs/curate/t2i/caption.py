@@ -11,6 +11,7 @@ catalogue has one row per input record of the drop, including those that earlier
 from __future__ import annotations
 
 import json
+import math
 from collections.abc import Iterator
 from functools import partial
 from typing import Any
@@ -37,7 +38,7 @@ from nextscale.jobs.curate.catalogue import (
     unanswered,
 )
 from nextscale.jobs.curate.documents import picture_segment
-from nextscale.jobs.curate.originals import Row, ShardRows, plan_units, read_originals
+from nextscale.jobs.curate.originals import Row, ShardRows, cut, plan_units, read_originals
 from nextscale.jobs.curate.pictures.measures import FAMILY
 from nextscale.jobs.curate.pictures.settings import Captions
 from nextscale.jobs.curate.stages import write
@@ -52,8 +53,11 @@ from nextscale.jobs.vlm._workers import within_memory
 from nextscale.jobs.vlm.answers import Caption
 from nextscale.jobs.vlm.open import open_vlm
 from nextscale.jobs.vlm.question import Question, Reply
-from nextscale.jobs.vlm.settings import VlmSettings, fills_captions
+from nextscale.jobs.vlm.settings import TransformersModel, VlmSettings, fills_captions
 from nextscale.jobs.vlm.usage import merge_usage
+
+_UNITS, _FEWEST = 64, 16
+"""A local model gets a drop in about this many units or more, split into multiples of this many images."""
 
 _ANSWERS = pa.schema(
     [
@@ -81,6 +85,8 @@ def run(spec: JobSpec[CaptionSettings], report: Reporter) -> Manifest:
         only_fills = settings.captions.by == "source" and fills_captions(settings.vlm)
         wanted = [row for row, (text, *_) in zip(rows, verdicts, strict=True) if not (only_fills and text)]
         units = plan_units(wanted, read_shards(folder))
+        if isinstance(settings.vlm, TransformersModel):
+            units = _smaller(units)
         units = [Unit(f"asked-{unit.name}", unit.payload, unit.size) for unit in units]
         arguments = (output, settings, settings.vlm, spec.cache)
         resources = within_memory(spec.resources, settings.vlm) if units else spec.resources
@@ -108,6 +114,16 @@ def run(spec: JobSpec[CaptionSettings], report: Reporter) -> Manifest:
         "caption_characters": quantiles(lengths),
     }
     return commit(spec, [entry, *asked, *tars], count_rows(own), figures)
+
+
+def _smaller(units: list[Unit[ShardRows]]) -> list[Unit[ShardRows]]:
+    """Split the units of a small drop, which a slow model would otherwise caption on few of the cores."""
+    size = _FEWEST * math.ceil(sum(unit.size for unit in units) / (_FEWEST * _UNITS))
+    return [
+        Unit(f"{unit.name}.{number}", ShardRows(unit.payload.shard, tuple(rows)), len(rows))
+        for unit in units
+        for number, rows in enumerate(cut(unit.payload.rows, lambda _: 1, size))
+    ]
 
 
 def _documents(part: ShardRows, source: Source) -> Iterator[tuple[Document, Media]]:

@@ -2,12 +2,14 @@
 
 import json
 import shutil
+from contextlib import nullcontext
 from dataclasses import replace
 
 import pytest
 import torch
 import transformers
 from PIL import Image, ImageDraw
+from tests.model.pretend_cuda import pretend_cuda
 from tests.published import SMOLLM, SMOLVLM, published
 from vlm.questions import picture
 
@@ -15,8 +17,10 @@ from nextscale.infra.errors import UserError
 from nextscale.jobs.vlm import answers
 from nextscale.jobs.vlm._decoding import Style, Vocabulary, Writer
 from nextscale.jobs.vlm._model import Model
+from nextscale.jobs.vlm.cache import store_answer
 from nextscale.jobs.vlm.open import open_vlm
-from nextscale.jobs.vlm.question import Question
+from nextscale.jobs.vlm.question import Question, Reply
+from nextscale.jobs.vlm.request import prepare
 from nextscale.jobs.vlm.settings import TransformersModel
 from nextscale.model._hub import local_folder
 
@@ -108,6 +112,26 @@ def test_every_form_is_kept_in_one_batch_whatever_its_images_and_texts(tiny):
     ]
     replies = list(open_vlm(tiny, None).ask(asked))
     assert [reply.problem for reply in replies] == [None] * 4 + ["no_answer"]
+
+
+@pytest.mark.parametrize("scores", [(0, 0, 0), (0, 1, 0, 0, 0)])
+def test_a_judge_with_one_score_for_everything_is_stopped(tiny, tmp_path, scores):
+    settings = tiny.model_copy(update={"max_identical": 2, "short_prompts": True})
+    asked = [score(number, f"{number} dogs") for number in range(len(scores))]
+    for question, value in zip(asked, scores, strict=True):
+        answer = answers.PictureScore(reason=f"Reason {question.key}", score=value)
+        store_answer(str(tmp_path), prepare(question, settings).name, Reply("k", answer, None))
+    with nullcontext() if any(scores) else pytest.raises(UserError, match="3 verdicts all have the score 0"):
+        assert all(reply.cached for reply in open_vlm(settings, str(tmp_path)).ask(asked))
+
+
+def test_on_a_gpu_the_model_and_its_inputs_meet(tiny, monkeypatch):
+    with pretend_cuda() as waits, monkeypatch.context() as patch:
+        patch.setattr(torch.cuda, "is_available", lambda: True)
+        patch.setattr(torch.cuda, "is_bf16_supported", lambda: True)
+        (reply,) = open_vlm(tiny, None).ask([score(0)])
+    assert reply.answer is not None
+    assert waits, "the logits came from the GPU"
 
 
 def test_a_model_without_a_chat_template_writes_captions_and_nothing_else(tmp_path):

@@ -20,6 +20,7 @@ def test_from_nothing_kept_to_a_warning(ray_session, tmp_path, monkeypatch, caps
         (tmp_path / "pictures").mkdir(exist_ok=True)
         noise = np.random.default_rng(number).integers(0, 255, (side, side, 3), np.uint8)
         Image.fromarray(noise).save(tmp_path / f"pictures/{number}.png")
+        (tmp_path / f"pictures/{number}.txt").write_text("Noise.")
     home = str(tmp_path / "home")
 
     def run(*arguments):
