@@ -12,7 +12,8 @@ from nextscale.assets._old_checks import old_check_results, old_check_specs
 from nextscale.assets.checks import Published, Verdict
 from nextscale.assets.graph import job_assets
 from nextscale.assets.project import Project
-from nextscale.infra.catalogue import CATALOGUE
+from nextscale.infra.catalogue import CATALOGUE, Counts
+from nextscale.infra.manifest import Manifest
 from nextscale.jobs.recipe import read_recipe
 from nextscale.pipelines.definitions import build_definitions
 
@@ -77,7 +78,8 @@ def test_an_old_check_judges_the_published_files(similarity, passed, tmp_path):
     pair = {"source": "a+b", "status": "kept", "reference": "a", "target": "b", "similarity": similarity}
     (tmp_path / CATALOGUE).parent.mkdir()
     pq.write_table(pa.Table.from_pylist([pair]), tmp_path / CATALOGUE)
-    output = Published(str(tmp_path), None, {}, asset.settings(recipe(), None))
+    manifest = Manifest(asset=asset.key, partition=None, fingerprint="f", files=(), counts=Counts())
+    output = Published(str(tmp_path), manifest, {}, asset.settings(recipe(), None))
     checks = [check for check in asset.checks if check.name in ("thresholds_hold", "pairs_per_picture")]
     (result,) = old_check_results(asset.key, [(check, check.run(output)) for check in checks])
     assert (result.check_name, result.passed) == ("similarity_holds", passed)
