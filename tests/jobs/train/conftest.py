@@ -61,6 +61,12 @@ def packs_folder(tmp_path_factory: pytest.TempPathFactory) -> str:
     return write_packs(tmp_path_factory.mktemp("packs"), [4, 3])
 
 
+@pytest.fixture(scope="session")
+def small_model(tmp_path_factory: pytest.TempPathFactory, tokenizer_folder: str) -> str:
+    """A finished training to start from."""
+    return publish_small_model(tmp_path_factory.mktemp("small"), tokenizer_folder)
+
+
 def write_packs(folder: Path, files: list[int], held_out: int = 0) -> str:
     """Publish packs of random documents: `files` gives the number in each file, `held_out` that of others."""
     output = Output(str(folder))
@@ -77,12 +83,15 @@ def write_packs(folder: Path, files: list[int], held_out: int = 0) -> str:
     return output.uri
 
 
-def publish_small_model(folder: Path, **changes: Any) -> str:
+def publish_small_model(folder: Path, tokenizer: str, **changes: Any) -> str:
     """A finished training of a transformer that trains quickly on the packs. Some weights are -0."""
-    sizes = {"hidden": 32, "layers": 2, "heads": 2, "kv_heads": 1, "intermediate": 48, "codebook_width": 8}
+    sizes = {"hidden": 32, "layers": 2, "heads": 2, "kv_heads": 1, "intermediate": 48}
     vocabularies = {"text_vocabulary": load_text_tokenizer().size, "codebook_size": CODES, "end_id": 0}
+    codebook = ImageTokenizer.from_pretrained(f"{tokenizer}/model").codebook()
     torch.manual_seed(0)
-    model = NextScaleTransformer(TransformerConfig(**sizes, **vocabularies, **changes))
+    config = TransformerConfig(**sizes, **vocabularies, codebook_width=codebook.shape[1], **changes)
+    model = NextScaleTransformer(config)
+    model.set_codebook(codebook)
     for parameter in model.parameters():
         parameter.data += 0.02 * torch.randn_like(parameter)
         parameter.data.view(-1)[:8] = -0.0

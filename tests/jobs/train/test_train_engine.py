@@ -193,6 +193,23 @@ def test_what_learnt_in_bf16_is_handed_on_in_fp32(zero_stage: int, trainable: st
     assert not any(torch.equal(learnt[name], learnt[name].bfloat16().float()) for name in started)
 
 
+@pytest.mark.parametrize("zero_stage", SHARDED)
+def test_a_lora_in_bf16_is_merged_into_the_fp32_weights(zero_stage: int, tmp_path: Path) -> None:
+    with alone(lambda *_: None) as world, original_linear():
+        model = make_model().train().requires_grad_(False)
+        expected = {name: p.detach().clone() for name, p in model.named_parameters()}
+        model.add_lora(2, 4.0, ["feed_forward"], seed=0)
+        engine = start_engine(model, world, zero_stage, 0.1, 1, torch.bfloat16)
+        learn(engine, pack([[text(5), image()]], model.config))
+        factors = weights(engine)
+        engine.save_model(str(tmp_path))
+    for layer in {name.rpartition(".")[0] for name in factors}:
+        assert factors[f"{layer}.lora_B"].any()
+        expected[f"{layer}.weight"] += 2 * factors[f"{layer}.lora_B"] @ factors[f"{layer}.lora_A"]
+    found = dict(NextScaleTransformer.from_pretrained(tmp_path).named_parameters())
+    torch.testing.assert_close(found, expected, atol=1e-7, rtol=0)
+
+
 def weights(engine: Engine) -> dict[str, Tensor]:
     return {name: tensor for name, tensor in copied(engine).items() if "/" not in name}
 

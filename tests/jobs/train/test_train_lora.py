@@ -52,13 +52,15 @@ def changed(before, after):
 
 
 @pytest.fixture(scope="module")
-def before(tmp_path_factory):
-    return publish_small_model(tmp_path_factory.mktemp("before"), tie_embeddings=True)
+def before(tmp_path_factory, tokenizer_folder):
+    return publish_small_model(tmp_path_factory.mktemp("before"), tokenizer_folder, tie_embeddings=True)
 
 
 @pytest.fixture(scope="module")
-def reinforced(tmp_path_factory):
-    return publish_small_model(tmp_path_factory.mktemp("rl"), prefix_scales=2, prefix_rank=2)
+def reinforced(tmp_path_factory, tokenizer_folder):
+    return publish_small_model(
+        tmp_path_factory.mktemp("rl"), tokenizer_folder, prefix_scales=2, prefix_rank=2
+    )
 
 
 @pytest.mark.parametrize(

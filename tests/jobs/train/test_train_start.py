@@ -30,9 +30,9 @@ Spec = JobSpec[TrainSettings]
 
 
 @pytest.fixture
-def before(make_spec: Any, commit_training: Any) -> Spec:
+def before(make_spec: Any, commit_training: Any, small_model: str) -> Spec:
     """A finished stage `before` with checkpoints of steps 1, 2 and 4."""
-    spec: Spec = make_spec("before", steps=4, checkpoint_every=2)
+    spec: Spec = make_spec("before", small_model, steps=4, checkpoint_every=2)
     spec = spec.model_copy(update={"settings": spec.settings.model_copy(update={"needed": (1,)})})
     with alone(lambda *_: None) as world:
         assert train(world, task_of(spec)) is None
@@ -106,7 +106,7 @@ def test_a_mean_of_checkpoints_has_no_moments_and_is_read_only_when_asked_for(
 
 
 def test_a_stage_that_starts_at_a_checkpoint_goes_on_with_its_moments(
-    make_spec: Any, commit_training: Any
+    make_spec: Any, commit_training: Any, small_model: str
 ) -> None:
     """If every step trains on all packs at the same rate, it ends where that training ended.
 
@@ -126,7 +126,7 @@ def test_a_stage_that_starts_at_a_checkpoint_goes_on_with_its_moments(
         weights = load_file(f"{spec.output}/model/model.safetensors").values()
         return torch.cat([weight.flatten() for weight in weights])
 
-    whole = make_spec("whole", steps=4, **same)
+    whole = make_spec("whole", small_model, steps=4, **same)
     wanted = end(whole)
     commit_training(whole)
     with_moments = make_spec("with", previous=whole.output, start_from="before@2", steps=2, **same)

@@ -151,3 +151,18 @@ def test_models_of_other_widths_do_not_use_up_the_versions_that_torch_keeps() ->
         together(narrow, torch.ones(3, 4))
         with pytest.raises(FailOnRecompileLimitHit):
             together(wide, torch.ones(3, 5))
+
+
+def test_a_reinforced_model_with_lora_has_the_plain_gradients() -> None:
+    """Its layers are compiled once with the adapter and once without, and repeated for the backward pass."""
+    model = make_model(prefix_scales=2, prefix_rank=2).requires_grad_(False)
+    model.add_lora(2, 4.0, ["attention", "feed_forward"], seed=0)
+    factors = [parameter for parameter in model.parameters() if parameter.requires_grad]
+    for factor in factors:
+        factor.data.normal_(std=0.1)
+    batch, gradients = pack([[text(5), image(WIDE)]], model.config), []
+    for enabled in (False, True):
+        model.model.set_compilation(enabled)
+        model.model.set_checkpointing(enabled)
+        gradients.append(torch.autograd.grad(model(batch).loss_sum, factors))
+    torch.testing.assert_close(*gradients, atol=1e-4, rtol=1e-4)

@@ -6,6 +6,7 @@ import json
 import sys
 
 import pytest
+from PIL import Image
 
 from nextscale.pipelines.cli.main import main
 
@@ -46,10 +47,10 @@ def test_a_lora_is_exported_alone_and_fine_tuned_further(nextscale, hub, tmp_pat
         assert done.returncode == 0, done.stderr
 
     def image(*model):
-        call("generate", "a red circle", "--n=1", "-o", "out.png", *model)
-        return (tmp_path / "out.png").read_bytes()
+        call("generate", "a red circle", "--n=8", "-o", "out.png", *model)
+        return Image.open(tmp_path / "out.png").tobytes()
 
-    finetune("first", "stages.finetune.lora={rank: 2}", "stages.finetune.learning_rate=1e-3", GRPO)
+    finetune("first", "stages.finetune.lora={rank: 2}", "stages.finetune.learning_rate=1e-2", GRPO)
     call("export", "--home=first", "-o", "merged")
     call("export", "--home=first", "--lora", "-o", "lora")
     assert [path.name for path in (tmp_path / "lora").rglob("*.safetensors")] == ["adapter_model.safetensors"]
