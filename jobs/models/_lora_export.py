@@ -21,7 +21,7 @@ from tempfile import TemporaryDirectory
 from typing import Any
 
 import torch
-from pydantic import BaseModel, ValidationError
+from pydantic import BaseModel, Field, FiniteFloat, ValidationError
 from safetensors.torch import load_file, save
 from torch import Tensor
 
@@ -30,7 +30,7 @@ from nextscale.infra.errors import UserError
 from nextscale.infra.formats import require_format
 from nextscale.infra.manifest import digest
 from nextscale.jobs.models._errors import blaming
-from nextscale.jobs.models._own import LORA_CONFIG
+from nextscale.jobs.models._own import LORA_CONFIG, LORA_WEIGHTS
 from nextscale.jobs.models.exported import SETTINGS, _halved
 from nextscale.jobs.models.stored import StoredTensors
 from nextscale.jobs.places import BUILTIN, content_of, find_weights
@@ -40,8 +40,6 @@ from nextscale.model.transformer.backbone import load_backbone
 from nextscale.model.transformer.checkpoint import save_model
 from nextscale.model.transformer.config import TransformerConfig
 from nextscale.model.transformer.model import NextScaleTransformer
-
-LORA_WEIGHTS = "adapter_model.safetensors"
 
 _FORMAT = 1
 _PREFIX = "base_model.model."
@@ -58,14 +56,19 @@ _ROUNDING = 2**-10
 class _Identity(BaseModel):
     format: int = _FORMAT
     base_sha256: str
+    borrowed: list[str]
+    """The parts whose weights are the base's."""
 
 
 class _Config(BaseModel):
-    """What is read of `adapter_config.json`. The scale is 1, because it is a part of the factors."""
+    """What is read of `adapter_config.json`."""
 
     base_model_name_or_path: str
     """`builtin`, a hub name, or a path, which may be relative to the export."""
     revision: str | None = None
+    r: int = Field(ge=1)
+    lora_alpha: FiniteFloat
+    """Written as `r`, because each training's scale is a part of its factors."""
     nextscale: _Identity
 
 
@@ -90,12 +93,11 @@ def reduce_to_lora(folder: Path, base: str, factors: Sequence[Mapping[str, Tenso
             name: end[name] for name in end if name not in start or not _is_same(start[name], end[name])
         }
         updates = _explaining(factors, start, others)
-    for path in (folder / _TRANSFORMER).glob("model*"):
+    borrowed = [
+        p for p in _PARTS if (folder / p).is_dir() and _are_equal(_read(folder / p), _read(whole / p))
+    ]
+    for path in [path for part in (_TRANSFORMER, *borrowed) for path in (folder / part).glob("model*")]:
         path.unlink()
-    for part in _PARTS:
-        if _are_equal(_read(folder / part), _read(whole / part)):
-            for path in (folder / part).glob("model*"):
-                path.unlink()
     rank = max(len(a_RE) for _, a_RE in updates.values())
     tensors = {name: weight for name, weight in others.items() if name not in updates}
     for name, (b_OR, a_RE) in updates.items():
@@ -110,7 +112,7 @@ def reduce_to_lora(folder: Path, base: str, factors: Sequence[Mapping[str, Tenso
         "r": rank,
         "lora_alpha": rank,
         "target_modules": sorted({name.split(".")[-2] for name in updates}),
-        "nextscale": _Identity(base_sha256=_checksum(stored)).model_dump(),
+        "nextscale": _Identity(base_sha256=_checksum(stored), borrowed=borrowed).model_dump(),
     }
     (folder / LORA_CONFIG).write_text(json.dumps(config, indent=2) + "\n", encoding="utf-8")
 
@@ -125,7 +127,8 @@ def whole_export(folder: Path, depth: int = 0) -> Path:
         return folder
     if depth >= _MOST_BASES:
         raise UserError(f"it rests on more than {_MOST_BASES} other LoRAs", str(folder), "Export it merged")
-    base = whole_export(_verified_base(folder), depth + 1)
+    lora = _read_config(folder)
+    base = whole_export(_verified_base(folder, lora), depth + 1)
     caches = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache")
     place = caches / "nextscale" / "merged" / content_of(str(folder.absolute()))
     if (place / SETTINGS).is_file():
@@ -134,18 +137,16 @@ def whole_export(folder: Path, depth: int = 0) -> Path:
         place.parent.mkdir(parents=True, exist_ok=True)
         with TemporaryDirectory(prefix=".", dir=place.parent) as temporary:
             with blaming(str(folder), "Export or download the model again"):
-                _merge(folder, base, Path(temporary, "export"))
+                _merge(folder, lora, base, Path(temporary, "export"))
             Path(temporary, "export").rename(place)
     except OSError as error:
         if not (place / SETTINGS).is_file():  # or another process was faster
-            what = f"the LoRA cannot be merged ({error})"
-            raise UserError(
-                what, str(folder), f"Check its files and {caches}, or set XDG_CACHE_HOME"
-            ) from error
+            fix = f"Check its files and {caches}, or set XDG_CACHE_HOME"
+            raise UserError(f"the LoRA cannot be merged ({error})", str(folder), fix) from error
     return place
 
 
-def _merge(folder: Path, base: Path, place: Path) -> None:
+def _merge(folder: Path, lora: _Config, base: Path, place: Path) -> None:
     """Write the whole export into a new folder."""
     stored = load_file(local_folder(folder) / LORA_WEIGHTS)
     tensors = {name.removeprefix(_PREFIX): tensor for name, tensor in stored.items()}
@@ -162,21 +163,20 @@ def _merge(folder: Path, base: Path, place: Path) -> None:
             b_OR, a_RE = map(tensors.pop, keys)
             if not _fits(b_OR, a_RE, weight):
                 raise ValueError(f"the factors of {name} do not fit it")
-            weight = plus(weight.float(), b_OR.float() @ a_RE.float())
+            weight = plus(weight.float(), b_OR.float() * (lora.lora_alpha / lora.r) @ a_RE.float())
         weights |= _halved({name: weight})
     if tensors:
         raise ValueError(f"the model has no place for {min(tensors)}")
     save_model(weights, config, place / _TRANSFORMER)
     shutil.copyfile(folder / SETTINGS, place / SETTINGS)
     for part in (name for name in (*_PARTS, "text") if (folder / name).is_dir()):
-        borrowed = [] if any((folder / part).glob(_WEIGHTS)) else (base / part).glob("model*")
+        borrowed = (base / part).glob("model*") if part in lora.nextscale.borrowed else ()
         (place / part).mkdir()
         for path in filter(Path.is_file, [*borrowed, *(folder / part).iterdir()]):
             shutil.copyfile(path, place / part / path.name)
 
 
-def _verified_base(folder: Path) -> Path:
-    """The folder of a LoRA's base, which has the weights that it was exported with."""
+def _read_config(folder: Path) -> _Config:
     where = str(folder / LORA_CONFIG)
     try:
         config = _Config.model_validate_json((folder / LORA_CONFIG).read_bytes())
@@ -185,7 +185,12 @@ def _verified_base(folder: Path) -> Path:
         what = f"cannot be read ({'.'.join(map(str, first['loc']))}: {first['msg']})"
         raise UserError(what, where, "Export or download the model again") from error
     require_format(config.nextscale.format, _FORMAT, "the LoRA", where)
-    name = config.base_model_name_or_path
+    return config
+
+
+def _verified_base(folder: Path, config: _Config) -> Path:
+    """The folder of a LoRA's base, which has the weights that it was exported with."""
+    name, where = config.base_model_name_or_path, str(folder / LORA_CONFIG)
     fix = "Set base_model_name_or_path to the model that the LoRA was trained on"
     if name.startswith("."):
         name = str((folder / name).resolve())
@@ -194,9 +199,8 @@ def _verified_base(folder: Path) -> Path:
     try:
         base = _folder_of(name)
     except UnavailableError as error:
-        raise UserError(
-            f"its base is missing ({error.what})", where, error.fix if is_hub_name(name) else fix
-        ) from error
+        fix = error.fix if is_hub_name(name) else fix
+        raise UserError(f"its base is missing ({error.what})", where, fix) from error
     if _checksum(base) != config.nextscale.base_sha256:
         raise UserError(f"{name} has other weights than its base had", where, fix)
     return base

@@ -9,6 +9,7 @@ from nextscale.model._hub import UnavailableError, local_folder
 
 LORA_CONFIG = "adapter_config.json"
 """The file by which an export is a LoRA alone."""
+LORA_WEIGHTS = "adapter_model.safetensors"
 
 
 def own_folder(name: str, weights: bool = False) -> Path | None:

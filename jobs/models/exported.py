@@ -100,7 +100,7 @@ def find_exported(name: str) -> str:
     if not folder.exists():
         if "/" not in name or not is_hub_name(name):
             raise UserError("there is no such folder", name, _NAME_AN_EXPORT)
-        with blaming(name, _NAME_AN_EXPORT):
+        with blaming("the exported model", _NAME_AN_EXPORT):
             folder = own_folder(name, weights=True) or local_folder(name, weights=False)
     if not (folder / SETTINGS).is_file():
         fix = "Export or copy the model again"
@@ -137,7 +137,7 @@ def exported_with(weights: str | None) -> Exported | None:
         return None
     place = find_weights(f"{weights}/").absolute()
     if "/" in weights and not place.exists() and is_hub_name(weights):
-        with blaming(weights, _NAME_AN_EXPORT):
+        with blaming("the model to start from", _NAME_AN_EXPORT):
             name = _export_name(weights)
             return read_exported(str(own_folder(name))) if name else None
     folders = (place, place.parent) if place.exists() else ()

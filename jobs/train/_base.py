@@ -7,6 +7,7 @@ Shapes: V codes, C width of a code's row.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
@@ -21,7 +22,7 @@ from nextscale.infra import storage
 from nextscale.infra.errors import UserError
 from nextscale.infra.manifest import INPUTS, Manifest, find_manifest
 from nextscale.jobs.models._errors import blaming
-from nextscale.jobs.models._own import own_folder
+from nextscale.jobs.models._own import LORA_WEIGHTS, merged_if_lora, own_folder
 from nextscale.jobs.models.exported import _export_name, read_exported
 from nextscale.jobs.models.load import load_text, model_folder, require_match, require_model_format
 from nextscale.jobs.models.settings import Model
@@ -82,8 +83,7 @@ class Base:
         text, config = load_text(model.text_tokenizer), self.config
         if not self._has_text(text):
             what = f"{self.name} was trained with another text tokenizer"
-            own = self.export and self.name.removesuffix("/transformer")
-            raise UserError(what, self.setting, f"Set model.text_tokenizer to {own or 'its own'}")
+            raise UserError(what, self.setting, f"Set model.text_tokenizer to {self._source}")
         same_sizes = (config.codebook_size, config.codebook_width) == (
             sizes.codebook_size,
             sizes.codebook_width,
@@ -109,8 +109,16 @@ class Base:
     @property
     def tokenizer_fix(self) -> str:
         """How to train with the model's own image tokenizer."""
-        own = self.name.removesuffix("/transformer") if self.export else "the tokenizer of this model"
-        return f"Set tokenizer.pretrained to {own}"
+        return f"Set tokenizer.pretrained to {self._source}"
+
+    @property
+    def _source(self) -> str:
+        """What to name for its tokenizers."""
+        return (
+            re.sub(r"/transformer/?(?=@|$)", "", self.name)
+            if self.export
+            else "the one that it was trained with"
+        )
 
     @cached_property
     def _manifest(self) -> Manifest | None:
@@ -143,7 +151,7 @@ def find_base(setting: str, name: str, weights: bool = True) -> Base:
     """The model that a setting names: an export, its `transformer/`, a bare one, or a training's output.
 
     Args:
-        weights: whether to download them.
+        weights: whether to download them. A LoRA that is here is merged with its base in any case.
 
     Raises:
         UserError: there is none, or its files are incomplete.
@@ -153,6 +161,8 @@ def find_base(setting: str, name: str, weights: bool = True) -> Base:
         return Base(setting, shown, name)
     with blaming(setting, _FIX):
         if (whole := _export_name(name)) and (export := own_folder(whole, weights)):
+            if (export / LORA_WEIGHTS).is_file():  # it tells nothing without its own base
+                export = merged_if_lora(export)
             return Base(setting, shown, str(export / "transformer"), export)
         place = find_weights(name) if name.startswith(BUILTIN) else name
         return Base(setting, shown, str(local_folder(place, weights)))

@@ -13,7 +13,7 @@ from nextscale.model.transformer.config import TransformerConfig
 
 
 def check_starts(recipe: Recipe) -> None:
-    """Check every base, and warn of settings whose default differs from it. Downloads no weights.
+    """Check every base, and warn of settings whose default differs from it.
 
     Raises:
         UserError: a base is missing, was trained with other tokenizers, or cannot be trained as asked.

@@ -129,6 +129,14 @@ def test_it_moves_with_its_base_and_refuses_another(lora, base, export, tmp_path
         start(lora)
 
 
+def test_its_alpha_sets_its_strength(lora, base):
+    file = lora / "adapter_config.json"
+    full, none = (start(one).model.layers[0].mlp.up_proj.weight for one in (lora, base))
+    file.write_text(json.dumps(json.loads(file.read_text()) | {"lora_alpha": 1}))
+    half = start(lora).model.layers[0].mlp.up_proj.weight
+    torch.testing.assert_close(half, (full + none) / 2, atol=2e-4, rtol=0)
+
+
 def test_several_trainings_are_one_lora_over_any_earlier_export(base, export, tmp_path):
     """Also over one that is a LoRA itself, and with the adapter of reinforcement."""
     first, one = tuned(start(base), tmp_path / "first", ["attention"])
