@@ -151,7 +151,8 @@ def _merge(folder: Path, lora: _Config, base: Path, place: Path) -> None:
     stored = load_file(local_folder(folder) / LORA_WEIGHTS)
     tensors = {name.removeprefix(_PREFIX): tensor for name, tensor in stored.items()}
     config = TransformerConfig.load(folder / _TRANSFORMER)
-    start, weights = _weights_of(base, config), {}
+    start = _weights_of(base, config)
+    weights: dict[str, Tensor] = {}
     with torch.device("meta"):
         parameters = dict(NextScaleTransformer(config).named_parameters())
     for name, parameter in parameters.items():

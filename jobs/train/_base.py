@@ -185,7 +185,8 @@ def _likeness(one_VC: Tensor, other_VC: Tensor) -> float:
     """The mean cosine of rows with the same index, after their mean is subtracted."""
     if one_VC.shape != other_VC.shape:
         return 0.0
-    return float(torch.cosine_similarity(*(x - x.mean(0) for x in (one_VC.float(), other_VC.float()))).mean())
+    one_VC, other_VC = (rows.float() - rows.float().mean(0) for rows in (one_VC, other_VC))
+    return float(torch.cosine_similarity(one_VC, other_VC).mean())
 
 
 @torch.no_grad()

@@ -60,6 +60,8 @@ def adapter_parameters(module: nn.Module) -> dict[str, nn.Parameter]:
     }
 
 
-def _checkpoint_contexts(module: nn.Module) -> tuple[AbstractContextManager[None], ...]:
+def _checkpoint_contexts(
+    module: nn.Module,
+) -> tuple[AbstractContextManager[None], AbstractContextManager[None]]:
     """A `context_fn` for gradient checkpointing: the backward pass finds the adapters as they are now."""
     return nullcontext(), adapted(module, any(getattr(layer, "is_on", False) for layer in module.modules()))
