@@ -11,8 +11,14 @@ import pytest
 from safetensors.numpy import save_file
 from vlm.questions import ask_one, question
 
+from nextscale.infra.catalogue import Counts
 from nextscale.infra.errors import UserError
+from nextscale.infra.manifest import Output, Receipt
+from nextscale.infra.reporter import SilentReporter
+from nextscale.jobs.units import Unit, run_units
+from nextscale.jobs.vlm.answers import Caption
 from nextscale.jobs.vlm.open import open_vlm
+from nextscale.jobs.vlm.question import Question
 from nextscale.jobs.vlm.request import prepare
 from nextscale.jobs.vlm.settings import InClusterVllm
 
@@ -99,6 +105,22 @@ def test_a_server_ends_when_its_worker_is_killed(settings, tmp_path):
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as worker:
         assert worker.stdout.readline() == b"ready\n"
         worker.kill()
+    wait_until_gone(facts(tmp_path)["pids"])
+
+
+@pytest.mark.chaos
+@pytest.mark.usefixtures("ray_session")
+def test_a_server_ends_with_its_stage(settings, tmp_path):
+    class Worker:
+        def __init__(self):
+            self.vlm = open_vlm(settings, None)
+
+        def __call__(self, unit):
+            (reply,) = self.vlm.ask([Question("k", "caption", Caption, values={"caption": ""})])
+            return Receipt(unit=unit.name, files=(), counts=Counts(), metadata=reply.answer.model_dump())
+
+    (receipt,) = run_units(Output(str(tmp_path / "out")), [Unit("one", None)], Worker, SilentReporter())
+    assert receipt.metadata["caption"].startswith("A cat")
     wait_until_gone(facts(tmp_path)["pids"])
 
 
