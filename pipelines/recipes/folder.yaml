@@ -78,6 +78,8 @@ curation:
   # thinking: {share: 0.1}     # reasoning before the picture, for this share of them; needs a model
 
 # The model that answers questions about pictures. `source` uses none and keeps the captions as they are.
+# To caption the pictures that have no caption, also on a CPU:
+#   {kind: transformers, model: HuggingFaceTB/SmolVLM-256M-Instruct}
 # For an OpenAI-compatible server, such as vLLM or SGLang:
 #   {kind: openai, base_url: http://127.0.0.1:8000/v1, model: ...}
 vlm:
