@@ -64,10 +64,11 @@ def local_folder(name: str | Path, weights: bool = True) -> Path:
     """
     name, fix = str(name), "Download or copy the model again, as safetensors"
     if is_hub_name(name):
-        folder = _snapshot(name, _SETTINGS, "*.json")
+        commit = commit_of(name)
+        folder = _snapshot(name, commit, _SETTINGS, "*.json")
         if weights:
-            _snapshot(name, _WEIGHTS, "**/model*.safetensors")
-            if not any(folder.glob("**/*.safetensors")) and (converted := _conversion(name)):
+            _snapshot(name, commit, _WEIGHTS, "**/model*.safetensors")
+            if not any(folder.glob("**/*.safetensors")) and (converted := _conversion(name, commit)):
                 return local_folder(converted)
             fix = f"Run `{_command(name)} --force-download`, or name a revision with safetensors after @"
     elif not (folder := Path(name).expanduser()).is_dir():
@@ -104,9 +105,10 @@ def open_clip_name(name: str, weights: bool = True) -> str:
     where, _, name = name.partition(":")
     if where != "hf-hub":
         return f"local-dir:{local_folder(name, weights=False)}"
-    folder = _snapshot(name, [*_SETTINGS, *(["open_clip*.safetensors"] if weights else [])], "*.json")
+    commit = commit_of(name)
+    folder = _snapshot(name, commit, [*_SETTINGS, *(["open_clip*.safetensors"] if weights else [])], "*.json")
     if weights and not any(folder.glob("open_clip*.safetensors")):  # open_clip unpickles only tensors
-        _snapshot(name, ["open_clip*.bin"], "open_clip*.bin")
+        _snapshot(name, commit, ["open_clip*.bin"], "open_clip*.bin")
     return f"local-dir:{folder}"
 
 
@@ -148,13 +150,12 @@ def _cached(name: str, commit: str) -> Path:
     return Path(constants.HF_HUB_CACHE, f"models--{repository.replace('/', '--')}", "snapshots", commit, path)
 
 
-def _snapshot(name: str, patterns: Sequence[str], enough: str) -> Path:
+def _snapshot(name: str, commit: str, patterns: Sequence[str], enough: str) -> Path:
     """The cached folder of a hub name, with the files in it that match the patterns.
 
     Other programs cache only the files that they read. If the hub fails, one that matches `enough` will do.
     """
-    commit, below = commit_of(name), split_name(name)[1]
-    folder = _cached(name, commit)
+    folder, below = _cached(name, commit), split_name(name)[1]
     try:
         _download(name, commit, [os.path.join(below, one) for one in patterns])
     except UnavailableError:
@@ -165,9 +166,9 @@ def _snapshot(name: str, patterns: Sequence[str], enough: str) -> Path:
     return folder
 
 
-def _conversion(name: str) -> str | None:
+def _conversion(name: str, commit: str) -> str | None:
     """The name of the safetensors that the hub's bot made of an older model, which transformers also uses."""
-    (repository, path, _), commit = split_name(name), commit_of(name)
+    repository, path, _ = split_name(name)
     if path:
         return None
     try:
