@@ -32,6 +32,8 @@ SCHEDULES = b"nextscale.schedules"
 
 TOKENIZER = "tokenizer/joint"
 
+_TEMPLATES = "dialogues had other markers than the chat template if those end in a space or a think block"
+
 _NOT_OF_VIDEOS = {"tokens": {"min_psnr", "max_errored", "workers", "gpus_per_worker", "prefetch"}}
 _NOT_OF_CONTENT = {**_NOT_OF_VIDEOS, "max_frames": True}
 _NOT_OF_TEXTS = {"tokens": True, "context_mode": True, "read_again": True, "max_frames": True}
@@ -77,6 +79,8 @@ def _asset(recipe: Recipe, documents: JobAsset, levels: tuple[str, ...]) -> JobA
         "family": documents.family,
         "version": "6",
     }
+    if recipe.model.text_tokenizer != "builtin":
+        common |= {"version": "7", "corrections": {"7": _TEMPLATES}}
     if not documents.has_images:
         return JobAsset(
             inputs=(documents.key,),

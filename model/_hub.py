@@ -217,7 +217,7 @@ def _explained(name: str) -> Iterator[None]:
 
     repository, _, revision = split_name(name)
     shown, verbosity = name.partition(PIN)[0], logging.get_verbosity()
-    logging.set_verbosity_error()
+    logging.set_verbosity(logging.ERROR)
     try:
         yield
     except errors.GatedRepoError as error:

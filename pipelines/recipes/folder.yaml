@@ -133,7 +133,7 @@ tokens:
     top_k: 50
 
 model:
-  preset: tiny          # with a GPU: small, 2b or 7b; null if you set `pretrained`
+  preset: tiny          # with a GPU: small, 2b or 7b; remove it if you write `pretrained` here
   # pretrained: Qwen/Qwen2.5-0.5B   # a folder or hub name: start from its text weights and text tokenizer
   # text_tokenizer: Qwen/Qwen2.5-7B   # for a preset: a folder or hub name instead of the builtin one
 
