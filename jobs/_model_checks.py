@@ -17,7 +17,9 @@ from nextscale.jobs.recipe import Recipe
 from nextscale.model._hub import UnavailableError, UnreachableError
 
 
-def check_models(home: str, recipe: Recipe, jobs: Mapping[str, BaseModel], runs: bool) -> list[str]:
+def check_models(
+    home: str, recipe: Recipe, jobs: Mapping[str, BaseModel], runs: bool, was_trained: bool = False
+) -> list[str]:
     """Refuse models that are missing, incomplete or unsupported, or that do not fit the recipe.
 
     Args:
@@ -26,6 +28,7 @@ def check_models(home: str, recipe: Recipe, jobs: Mapping[str, BaseModel], runs:
         jobs: the settings of the assets that have work to do, by key.
         runs: whether they run now, so that models are pinned and downloaded. Otherwise only configurations
             are fetched, and the home is not written to.
+        was_trained: whether the home has trained the recipe's `model` before.
 
     Returns:
         A warning for each model that could not be checked here, though its job may find it.
@@ -43,7 +46,7 @@ def check_models(home: str, recipe: Recipe, jobs: Mapping[str, BaseModel], runs:
     for settings in jobs.values() if runs else ():
         pin(home, settings)
     recipe, jobs = pinned(home, recipe), {key: pinned(home, settings) for key, settings in jobs.items()}
-    for check in fit_checks(recipe, jobs, runs and is_here):
+    for check in fit_checks(recipe, jobs, runs and is_here, was_trained):
         try:
             check()
         except UserError as error:

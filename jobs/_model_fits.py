@@ -20,19 +20,22 @@ from nextscale.jobs.vlm.settings import TransformersModel
 Check = Callable[[], object]
 
 
-def fit_checks(recipe: Recipe, jobs: Mapping[str, BaseModel], runs_here: bool) -> Iterator[Check]:
+def fit_checks(
+    recipe: Recipe, jobs: Mapping[str, BaseModel], runs_here: bool, was_trained: bool
+) -> Iterator[Check]:
     """Checks that raise `UserError`, for the settings of jobs by their assets' keys.
 
     Args:
         runs_here: whether the jobs run now on this machine, so that its memory counts.
+        was_trained: see `check_transformer`.
     """
-    yield from _of_recipe(recipe, jobs)
+    yield from _of_recipe(recipe, jobs, was_trained)
     for settings in jobs.values():
         yield from _of_job(recipe, settings, runs_here)
     yield from _detectors(recipe, jobs)
 
 
-def _of_recipe(recipe: Recipe, keys: Collection[str]) -> Iterator[Check]:
+def _of_recipe(recipe: Recipe, keys: Collection[str], was_trained: bool) -> Iterator[Check]:
     areas = {key.partition("/")[0] for key in keys}
     if "packs" in areas or "tokenizer/pixel" in keys or "tokenizer/joint" in keys:
         from nextscale.jobs.tokenizer._check import check_tokenizer
@@ -41,7 +44,7 @@ def _of_recipe(recipe: Recipe, keys: Collection[str]) -> Iterator[Check]:
     if areas & {"packs", "training"}:
         from nextscale.jobs.models._check import check_transformer
 
-        yield partial(check_transformer, recipe)
+        yield partial(check_transformer, recipe, was_trained)
     if "training" in areas:
         from nextscale.jobs.train._check import check_starts
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from nextscale.infra._notices import Notice, warn
 from nextscale.infra.errors import UserError
 from nextscale.jobs.models._errors import blaming
 from nextscale.jobs.models._own import own_folder, text_tokenizer_of
@@ -26,15 +27,22 @@ if TYPE_CHECKING:
     from nextscale.jobs.recipe import Recipe
 
 
-def check_transformer(recipe: Recipe) -> None:
+def check_transformer(recipe: Recipe, was_trained: bool = False) -> None:
     """Refuse a `model` that cannot be trained as the recipe says. Weights are not downloaded.
+
+    Args:
+        was_trained: whether an earlier release already trained this `model`. Then another text tokenizer
+            gives only a warning, so that the training can go on.
 
     Raises:
         UserError: the architecture is unsupported, the weights that are there do not fit it, the text
             tokenizer is not the model's, or a stage needs markers that it lacks.
     """
     model = recipe.model
-    require_own_text(model)
+    if conflict := _text_conflict(model):
+        if not was_trained:
+            raise conflict
+        warn(Notice(str(conflict)))
     text = load_text(model.text_tokenizer)
     if any(stage.dialogue for stage in recipe.stages.values()):
         require_markers(text, "model.text_tokenizer")
@@ -54,25 +62,26 @@ def _has_weights(folder: Path) -> bool:
         return False
 
 
-def require_own_text(model: Model) -> None:
-    """Refuse a text tokenizer with other ids than those that the pretrained model was trained on.
+def _text_conflict(model: Model) -> UserError | None:
+    """The error for a text tokenizer with other ids than those that the pretrained model was trained on.
 
     Raises:
-        UserError: they differ, or the model is unsupported.
+        UserError: the model is unsupported.
     """
     if model.pretrained is None:
-        return
+        return None
     with blaming("model.pretrained", NAME_A_BACKBONE):
         rows = None if own_folder(model.pretrained) else decoder_fields(model.pretrained)["text_vocabulary"]
         if model.text_tokenizer == model.pretrained:
-            return
+            return None
         given, own = load_text(model.text_tokenizer), text_tokenizer_of(model.pretrained)
         if rows is None or has_vocabulary(local_folder(own, weights=False)):
             fits = same_ids(given, load_text(own))
         else:  # weights without their tokenizer
             fits = rows <= given.size * MOST_PADDED
-    if not fits or (rows is not None and given.size > rows):
-        theirs, ours = (name.partition(PIN)[0] for name in (model.text_tokenizer, model.pretrained))
-        what = f"{theirs!r} has other ids than those that {ours!r} was trained on"
-        fix = f"Remove this setting, or use --set model.text_tokenizer={ours}"
-        raise UserError(what, "model.text_tokenizer", fix)
+    if fits and (rows is None or given.size <= rows):
+        return None
+    theirs, ours = (name.partition(PIN)[0] for name in (model.text_tokenizer, model.pretrained))
+    what = f"{theirs!r} has other ids than those that {ours!r} was trained on"
+    fix = f"Remove this setting, or use --set model.text_tokenizer={ours}"
+    return UserError(what, "model.text_tokenizer", fix)

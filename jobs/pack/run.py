@@ -21,7 +21,6 @@ from nextscale.infra.errors import UserError
 from nextscale.infra.job import JobSpec
 from nextscale.infra.manifest import Manifest, Output, Receipt
 from nextscale.infra.reporter import Reporter
-from nextscale.jobs.models._check import require_own_text
 from nextscale.jobs.models.load import load_text, require_markers, tokenizer_config, transformer_config
 from nextscale.jobs.pack.exchange import WORK
 from nextscale.jobs.pack.figures import compare_packers, comparison, pack_figures, sample_packs
@@ -104,7 +103,6 @@ def make_request(settings: PackSettings, inputs: Mapping[str, Sequence[str]], se
 
 def _pack(spec: JobSpec[PackSettings], output: Output, report: Reporter) -> Receipt:
     """Run every step; return a receipt with all published files."""
-    require_own_text(spec.settings.model)  # also for runs from the UI, which nothing checks before
     request = make_request(spec.settings, spec.inputs, spec.seed)
     plan = make_plan(request, output, report, spec.resources)
     schema = _schema(plan, spec)

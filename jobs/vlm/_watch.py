@@ -80,6 +80,8 @@ class Watch:
         self._last: dict[str, Any] = {}
         self._topics: defaultdict[str, set[str]] = defaultdict(set)
         """By prompt: those that got its last answer in a row."""
+        self._judges: set[str] = set()
+        """Prompts whose verdicts have differed. On clean data, a good judge often repeats itself."""
         self._scores: set[int] = set()
         self._scored: set[str] = set()
         """The topics that were scored while there was only one score."""
@@ -114,9 +116,11 @@ class Watch:
             return
         topics = self._topics[question.prompt]
         if self._last.get(question.prompt) != reply.answer:
+            if question.prompt in self._last and hasattr(reply.answer, "score"):
+                self._judges.add(question.prompt)
             self._last[question.prompt] = reply.answer
             topics.clear()
-        if should_differ(reply):
+        if should_differ(reply) and question.prompt not in self._judges:
             topics.add(topic_of(question))
         if len(topics) > most:
             what = f"{len(topics)} different images in a row got the same answer"

@@ -2,6 +2,7 @@
 
 import json
 import re
+from contextlib import nullcontext
 
 import pytest
 from vlm.questions import ask_one, number_of, picture, question, script
@@ -168,6 +169,26 @@ def test_useless_answers_stop_the_asking_early_and_are_kept(tmp_path, answer, as
     assert f"after {110 * asked:,} tokens" in str(caught.value)
     rows = read_table(re.search(r"\S+\.parquet", str(caught.value))[0]).to_pylist()
     assert [len(row["raw"]) for row in rows] == [1] * asked
+
+
+@pytest.mark.parametrize("ever_differs", [True, False])
+def test_a_judge_that_has_told_edits_apart_may_repeat_itself(ever_differs):
+    edits = [
+        Question(
+            str(n), "edit_judge", EditVerdict, (picture(),) * 2, VALUES | {"instruction": f"Add {n} cats"}
+        )
+        for n in range(20)
+    ]
+
+    def answer(seen):
+        is_bad = ever_differs and "Add 1 cats" in seen.text
+        return {"reason": "It was done.", "score": 0 if is_bad else 10, "follows": not is_bad}
+
+    with (
+        VlmServer(answer) as server,
+        nullcontext() if ever_differs else pytest.raises(UserError, match="in a row"),
+    ):
+        assert all(reply.answer for reply in open_vlm(server.settings(), None).ask(edits))
 
 
 def test_a_few_faults_and_the_same_choice_stop_nothing():

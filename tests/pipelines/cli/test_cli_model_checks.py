@@ -7,6 +7,7 @@ import pytest
 import torch
 from huggingface_hub import constants, hf_hub_download
 from safetensors.torch import save
+from tests.published import SMOLLM, published
 from transformers import AutoModel, LlamaConfig
 
 from nextscale.infra.errors import UserError
@@ -92,6 +93,11 @@ def test_half_a_download(hub, tmp_path, files, told):
 )
 def test_every_kind_of_setting_is_checked(hub, tmp_path, setting, where):
     assert refusal(run, tmp_path / "home", setting).startswith(f"{where}: ")
+
+
+def test_another_text_tokenizer_than_the_language_models(tmp_path):
+    settings = f"model.pretrained={published(SMOLLM)}", "model.text_tokenizer=builtin"
+    assert "'builtin' has other ids than" in refusal(run, tmp_path / "home", *settings)
 
 
 def test_a_detector_must_detect(hub, tmp_path):

@@ -27,7 +27,7 @@ def test_a_missing_backbone_ends_a_run_before_anything_is_built(nextscale: Run, 
     done = nextscale("run", *options(section))
     assert done.returncode == 1
     (line,) = done.stderr.splitlines()
-    assert "nowhere has no readable model_index.json" in line
+    assert "diffusion.backbone.pretrained: ./nowhere: no such file or folder" in line
     assert not (tmp_path / "home/curated").exists()
 
 

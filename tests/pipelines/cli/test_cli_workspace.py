@@ -28,9 +28,9 @@ from nextscale.jobs.sources.settings import (
     OneUnderstanding,
     Sources,
 )
+from nextscale.jobs.tokenizer._pretrained import config_of
 from nextscale.model.scales import level_schedules
 from nextscale.model.text import load_text_tokenizer
-from nextscale.model.tokenizer.config import TokenizerConfig
 from nextscale.model.transformer.config import TransformerConfig
 from nextscale.pipelines.cli.run import FROM_SCRATCH
 from nextscale.pipelines.cli.workspace import SHIPPED, Workspace, begin, draft, resume, shipped_recipes
@@ -61,7 +61,7 @@ def test_what_ships() -> None:
 def test_a_shipped_recipe_loads_and_fits_together(name: str) -> None:
     recipe = load_yaml_model(Recipe, str(SHIPPED / f"{name}.yaml"))
     assert recipe.name == name
-    tokenizer = TokenizerConfig.preset(recipe.tokenizer.preset)
+    tokenizer = config_of(recipe.tokenizer)
     if recipe.model.preset:  # published models have sizes and a text tokenizer of their own
         text = load_text_tokenizer(recipe.model.text_tokenizer)
         TransformerConfig.preset(
@@ -71,7 +71,7 @@ def test_a_shipped_recipe_loads_and_fits_together(name: str) -> None:
             codebook_width=tokenizer.codebook_width,
             end_id=text.end_id,
         )
-    assert {recipe.levels[name].cell for name in recipe.tokenizer.levels} == {tokenizer.stride}
+    assert {recipe.levels[name].cell for name in recipe.tokenizer_levels} == {tokenizer.stride}
     assert recipe.tokens.self_correction.top_k <= tokenizer.codebook_size
     for stage in recipe.stages.values():
         level = recipe.levels[stage.level]

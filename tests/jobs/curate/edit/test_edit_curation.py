@@ -64,7 +64,7 @@ class Corpus:
         self.planted = [one for part in subsets.values() for one in part]
         self.source: UniWorldSource = write_uniworld(home / "source", subsets)
         with VlmServer(looking_judge(self.planted)) as server:
-            model = server.settings()
+            model = server.settings(max_identical=None)  # it words every good verdict alike
             self.folders = run_stages(self.source, home, ANY_SHARE_OF_BAD, model, until="audited")
             self.seen = list(server.seen)
 
