@@ -164,7 +164,8 @@ def _run(place: Place, project: Project, context: dg.AssetExecutionContext) -> t
     report = DagsterReporter(context, watch)
     refuse_repeat(project, place)
     project.launcher.require_ready(project.home, bool(asset.resources.gpus))
-    if asset.is_training:  # a run from the UI must not train for days before a later step finds a wrong model
+    # A run from the UI must not train for days before a later step finds a wrong model.
+    if asset.is_training and not project.models_checked:
         keys = {key.to_user_string() for key in context.job_def.asset_layer.selected_asset_keys}
         assets = list(dropwhile(lambda one: one.key != asset.key, job_assets(project.recipe)))
         check_models_of(project, [one for one in assets if one.key in keys], runs=True)

@@ -58,7 +58,7 @@ def assets(recipe: Recipe, stage: str, tokens: Sequence[JobAsset]) -> list[JobAs
 
 
 def _settings(recipe: Recipe, stage: str) -> PackSettings:
-    section = recipe.replay.mixed_into(recipe.stages[stage]) if recipe.replay else recipe.stages[stage]
+    section = recipe.packed_stages[stage]
     return PackSettings(
         stage_name=stage,
         mixture=section.mixture,

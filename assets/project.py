@@ -31,6 +31,8 @@ class Project:
     watch: Watch | None = None
     rebuild: frozenset[str] = frozenset()
     """Keys of the assets whose outputs are made again if older code made them."""
+    models_checked: bool = False
+    """Whether the models of everything that will be made were checked already."""
     _manifests: dict[str, Manifest] = field(default_factory=dict, init=False, repr=False, compare=False)
 
     def __post_init__(self) -> None:

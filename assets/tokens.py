@@ -53,13 +53,13 @@ def tokens_read(recipe: Recipe, stage: str, tokens: Sequence[JobAsset]) -> dict[
     Raises:
         UserError: a family in it has none.
     """
-    mixed = {one.family for one in recipe.stages[stage].portions.values()}
+    mixed = {one.family for one in recipe.packed_stages[stage].portions.values()}
     if missing := sorted(map(str, mixed - {_family(asset.inputs[0]) for asset in tokens})):
         what = f"no asset publishes documents of {', '.join(missing)}"
         fix = "Remove its weight, or set `tokens` in the last stage of its curation"
         raise UserError(what, f"recipe, stages.{stage}.mixture", fix)
     families = {asset.key: _family(asset.inputs[0]) for asset in tokens}
-    return {key: recipe.stages[stage].levels_of(one) for key, one in families.items() if one in mixed}
+    return {key: recipe.packed_stages[stage].levels_of(one) for key, one in families.items() if one in mixed}
 
 
 def _family(documents: str) -> Family:

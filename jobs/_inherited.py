@@ -14,9 +14,10 @@ from pydantic import TypeAdapter, ValidationError
 
 from nextscale.infra.errors import UserError
 from nextscale.infra.text import decode_text
+from nextscale.jobs._pins import find_pin
 from nextscale.jobs.extract.settings import FrameLevel
 from nextscale.jobs.places import find_weights
-from nextscale.model._hub import UnavailableError, is_hub_name, local_folder
+from nextscale.model._hub import PIN, UnavailableError, is_hub_name, local_folder
 
 _SETTINGS = "generate.json"
 _WHERE = "model.pretrained"
@@ -28,12 +29,13 @@ _TEXT_ROOM = 1024
 Values = dict[str, Any]
 
 
-def inherit(values: Values, written: Mapping[str, Any]) -> Values:
+def inherit(values: Values, written: Mapping[str, Any], home: str | None) -> Values:
     """A recipe's values, completed from `model.pretrained` if that is one of our own models.
 
     Args:
         values: are not changed.
         written: those of the file, before any `--set`. What they took from another model is replaced.
+        home: whose recorded commit of the model counts, if it has one.
 
     Raises:
         UserError: the recipe needs such a model, and there is none.
@@ -44,8 +46,14 @@ def inherit(values: Values, written: Mapping[str, Any]) -> Values:
     # Only a recipe that cannot do without the answer asks the hub.
     is_needed = not {"tokenizer", "levels"} <= values.keys()
     if before not in (None, name) and _group(written.get("tokenizer")).get("pretrained") == before:
-        values, is_needed = _without(values, _offered(str(before), values, False)), True
-    return _with(values, _offered(name, values, is_needed))
+        try:
+            values, is_needed = _without(values, _offered(str(before), values, True, home)), True
+        except UserError as error:
+            what = f"the recipe has settings of {before}, which cannot be read"
+            raise UserError(
+                what, _WHERE, "Start from the recipe's file, such as --recipe finetune"
+            ) from error
+    return _with(values, _offered(name, values, is_needed, home))
 
 
 def _pretrained(values: Mapping[str, Any]) -> str | None:
@@ -54,12 +62,13 @@ def _pretrained(values: Mapping[str, Any]) -> str | None:
     return name if isinstance(name, str) else None
 
 
-def _offered(name: str, values: Values, is_needed: bool) -> Values:
+def _offered(name: str, values: Values, is_needed: bool, home: str | None) -> Values:
     """The values that a model suggests for a recipe; none if it is not ours."""
     folder = find_weights(f"{name}/{_SETTINGS}").parent
     if is_needed and not (folder / _SETTINGS).is_file():
+        commit = find_pin(home, name) if home and is_hub_name(name) else None
         try:
-            folder = local_folder(name, weights=False) if is_hub_name(name) or not folder.exists() else folder
+            folder = local_folder(f"{name}{PIN}{commit}" if commit else name, weights=False)
         except UnavailableError as error:
             raise UserError(error.what, _WHERE, error.fix) from error
     if (folder / _SETTINGS).is_file():
@@ -90,7 +99,8 @@ def _read(name: str, folder: Path, values: Values) -> Values:
         "levels": export["levels"],
         "model": {key: config.get(key, default) for key, default in _LAYOUT.items()},
         "stages": {
-            key: stage | {"learning_rate": _learning_rate(config["hidden"], bool(_group(own).get("lora")))}
+            key: stage
+            | {"learning_rate": _learning_rate(config["hidden"], _group(own).get("lora") is not None)}
             for key, own in _group(values.get("stages")).items()
         },
         "evaluation": {"sampling": export["sampling"]},

@@ -7,6 +7,7 @@ from functools import partial
 
 from pydantic import BaseModel
 
+from nextscale.infra._notices import Notice, warn
 from nextscale.jobs.curate.pictures.settings import EmbedSettings
 from nextscale.jobs.curate.t2i.settings import TopicSettings
 from nextscale.jobs.diffusion.settings import DiffusionSettings, Small
@@ -49,6 +50,9 @@ def _of_recipe(recipe: Recipe, keys: Collection[str], was_trained: bool) -> Iter
         from nextscale.jobs.train._check import check_starts
 
         yield partial(check_starts, recipe)
+        if recipe.replay and recipe.replay.share and not recipe.replay.prompts:
+            fix = "Set it to prompts that the model must keep following, or replay.share to 0"
+            yield partial(warn, Notice(f"replay.prompts: there are none, so the model may forget. {fix}"))
 
 
 def _of_job(recipe: Recipe, settings: BaseModel, runs_here: bool) -> Iterator[Check]:

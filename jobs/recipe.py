@@ -221,7 +221,7 @@ class Recipe(Section):
         if not isinstance(values, dict):
             return handler(values)
         context = info.context or {}
-        values, notices = upgrade(inherit(values, context.get("written", {})), context)
+        values, notices = upgrade(inherit(values, context.get("written", {}), context.get("home")), context)
         recipe = handler(values)
         for notice in notices:
             warn(notice)
@@ -238,6 +238,13 @@ class Recipe(Section):
             return self.reinforcement
         return self.stages[name]
 
+    @property
+    def packed_stages(self) -> dict[str, Stage]:
+        """The stages as their packs are filled: with the portion for `replay`."""
+        return {
+            name: self.replay.mixed_into(one) if self.replay else one for name, one in self.stages.items()
+        }
+
     def benchmarked(self, name: str) -> list[str]:
         """The trainings after which a benchmark is measured, in order; the last, if nothing names any."""
         wanted = self.benchmarks[name].stages or self.evaluation.stages or self.trainings[-1:]
@@ -245,12 +252,14 @@ class Recipe(Section):
 
     def levels_of(self, family: Family) -> tuple[str, ...]:
         """Levels at which any stage trains on a family, in order of first use."""
-        return tuple(dict.fromkeys(level for s in self.stages.values() for level in s.levels_of(family)))
+        return tuple(
+            dict.fromkeys(level for s in self.packed_stages.values() for level in s.levels_of(family))
+        )
 
     @property
     def image_levels(self) -> list[str]:
         """Levels at which any training reads or generates images, in order of first use."""
-        portions = (one for stage in self.stages.values() for one in stage.portions.values())
+        portions = (one for stage in self.packed_stages.values() for one in stage.portions.values())
         used = [str(one.level) for one in portions if one.family != "text"]
         used += [section.level for section in (self.reinforcement, self.diffusion) if section]
         return list(dict.fromkeys(used))
@@ -285,15 +294,18 @@ class Recipe(Section):
         return found
 
 
-def read_recipe(path: str, overrides: list[str] | None = None, assumed_format: int | None = None) -> Recipe:
+def read_recipe(
+    path: str, overrides: list[str] | None = None, assumed_format: int | None = None, home: str | None = None
+) -> Recipe:
     """Read a recipe of any format.
 
     Args:
         path: a local YAML file.
         overrides: `dotted.key=value` settings that override the file.
         assumed_format: the format of a file that neither states nor shows one; default: 2, with a warning.
+        home: where it will run; a model on the hub completes the recipe with the commit recorded there.
 
     Raises:
         UserError: the file cannot be read, is invalid, or is of a newer release; the message names the line.
     """
-    return load_yaml_model(Recipe, path, overrides, context={"assumed_format": assumed_format})
+    return load_yaml_model(Recipe, path, overrides, context={"assumed_format": assumed_format, "home": home})

@@ -14,6 +14,7 @@ import sys
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, nullcontext, suppress
 from functools import partial
+from logging import ERROR
 from pathlib import Path
 
 import huggingface_hub
@@ -119,16 +120,17 @@ def commit_of(name: str) -> str:
         UnavailableError: as `local_folder`.
     """
     repository, _, revision = split_name(name)
-    with _explained(name):
-        commit = huggingface_hub.resolve_revision(repository, revision=revision).resolved
-    snapshots = _cached(repository, commit).parent.glob("*")
+    snapshots = [] if revision else _cached(repository, "main").parent.glob("*")
     cached = [one for one in snapshots if any(one.glob("**/*.safetensors"))]
-    if revision is None and cached and commit not in {one.name for one in cached}:
-        try:  # the branch has moved since the download, and the network may be gone by now
-            with _explained(name):
+    try:
+        with _explained(name):
+            commit = huggingface_hub.resolve_revision(repository, revision=revision).resolved
+            if cached and commit not in {one.name for one in cached}:  # the branch has moved: is it served?
                 next(iter(huggingface_hub.list_repo_tree(repository, revision=commit)), None)
-        except UnavailableError:
-            return max(cached, key=lambda one: one.stat().st_mtime_ns).name
+    except UnavailableError:
+        if not cached:
+            raise
+        return max(cached, key=lambda one: one.stat().st_mtime_ns).name
     return commit
 
 
@@ -217,7 +219,7 @@ def _explained(name: str) -> Iterator[None]:
 
     repository, _, revision = split_name(name)
     shown, verbosity = name.partition(PIN)[0], logging.get_verbosity()
-    logging.set_verbosity(logging.ERROR)
+    logging.set_verbosity(ERROR)
     try:
         yield
     except errors.GatedRepoError as error:

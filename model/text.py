@@ -158,7 +158,9 @@ class _PretrainedTokenizer:
 
     def encode(self, text: str) -> list[int]:
         # Here, too, special tokens that occur in a text are ordinary text.
-        ids: list[int] = self._tokenizer.encode(text, add_special_tokens=False, split_special_tokens=True)
+        ids: list[int] = self._tokenizer.encode(
+            text, add_special_tokens=False, split_special_tokens=True, verbose=False
+        )
         return ids
 
     def decode(self, ids: Sequence[int]) -> str:

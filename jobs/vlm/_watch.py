@@ -42,6 +42,8 @@ def topic_of(question: Question[Any]) -> str:
 
 def should_differ(reply: Reply[Any]) -> bool:
     """Whether an answer has free text. A choice alone may be right any number of times in a row."""
+    if getattr(reply.answer, "shared", False):  # and so may the subject of an album
+        return False
     texts = (getattr(reply.answer, name) for name in text_fields(type(reply.answer))) if reply.answer else ()
     return any(text.strip() and text not in NO_TEXT for text in texts)
 

@@ -78,12 +78,13 @@ def plan(
 
     workspace = draft(home, recipe, settings)
     with Console(stderr=True).status("listing the sources and timing the networks"):
+        from nextscale.jobs._pins import pinned
         from nextscale.jobs.estimate.hours import ASSUMED_TFLOPS, Cluster, estimate
         from nextscale.jobs.estimate.rates import RATES, Rates
 
         unchecked = _check_models(workspace)
         rates = Rates.model_validate_json(RATES.read_text())
-        works = recipe_work(workspace.recipe, rates)
+        works = recipe_work(pinned(workspace.home, workspace.recipe), rates)
         cluster = Cluster(*_size(works, cpus, gpus), tflops or ASSUMED_TFLOPS, cpu_price, gpu_price, runs)
         rows, took = [estimate(work, cluster, rates) for work in works], _took(workspace)
         warnings = [*unchecked, *_warnings(workspace)]

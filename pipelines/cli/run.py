@@ -173,7 +173,7 @@ def _build(
     results: list[StageResult] = []
     workspace.remember_outputs()
     with stdout_to_stderr(), make_view() as view, workspace.open_instance() as instance:
-        project = replace(workspace.project(view.watch), rebuild=again)
+        project = replace(workspace.project(view.watch), rebuild=again, models_checked=True)
         drops = report_drops(project, instance, needed)
         left = announce(project, instance, {asset.key for asset in chosen})
         for line in check_models_of(project, [one for one in chosen if one.key in left], runs=True):

@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING
 from nextscale.assets._history.moved import follow_move
 from nextscale.assets._history.recipes import CURRENT as CURRENT
 from nextscale.assets._history.recipes import is_archived, replace_current, require_not_newer, update_paths
+from nextscale.assets._history.trained import was_trained
 from nextscale.infra import storage
 from nextscale.infra.alive import in_turn
 from nextscale.infra.errors import UserError
@@ -199,10 +200,21 @@ def draft(home: str | None, recipe: str | None, overrides: list[str] | None = No
     else:
         fix = f"Use a YAML file, or the name of a shipped recipe: {', '.join(names)}"
         raise UserError("no such recipe", recipe, fix)
-    model = read_recipe(path, overrides, stored.recipe.format if stored else None)
+    model = read_recipe(path, overrides, stored.recipe.format if stored else None, resolve_home(home))
     # Dagster runs in another folder, where relative paths would not match.
     model = map_places(model, storage.absolute, _absolute_weights)
-    return Workspace(resolve_home(home), with_stored_starts(model, stored) if stored else model)
+    if stored:
+        model = _with_text_as_trained(with_stored_starts(model, stored), stored.home)
+    return Workspace(resolve_home(home), model)
+
+
+def _with_text_as_trained(recipe: Recipe, home: str) -> Recipe:
+    """Until 0.2.0, shipped recipes gave every pretrained model the built-in text tokenizer. Keep a home's."""
+    model = recipe.model
+    if model.pretrained is None or "text_tokenizer" in model.model_fields_set:
+        return recipe
+    before = recipe.model_copy(update={"model": model.model_copy(update={"text_tokenizer": "builtin"})})
+    return before if was_trained(home, before) and not was_trained(home, recipe) else recipe
 
 
 def _shipped(name: str, stored: Workspace | None) -> Path:

@@ -57,7 +57,8 @@ stages:
     checkpoint_every: 125
     # lora: {rank: 16}    # train a small adapter; `nextscale export` writes it merged or alone
     packing:
-      held_out: 0         # with few images, train on all
+      held_out: 0       # with few images, train on all
+      min_balance: 0    # a few packs cannot be equally full
 
 evaluation:
   stages: [finetune]

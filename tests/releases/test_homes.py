@@ -286,6 +286,13 @@ def test_dagster_materializes_outputs_of_the_first_release_without_making_them(o
     assert {one["state"] for one in old.status().values()} == {"outdated"}
 
 
+def test_a_home_keeps_the_text_tokenizer_that_its_language_model_was_trained_with(open_project):
+    open_project("0.1.0")
+    for home, is_kept in (("home", True), ("new", False)):
+        model = draft(home, "folder", ["model.preset=null", "model.pretrained=./qwen"]).recipe.model
+        assert (model.text_tokenizer == "builtin") is is_kept
+
+
 def test_models_in_a_bucket_are_listed_and_draw(open_project, s3_root, monkeypatch, tmp_path):
     old = open_project("0.1.1")
     for path in old.files():

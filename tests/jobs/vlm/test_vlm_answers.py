@@ -191,6 +191,13 @@ def test_a_judge_that_has_told_edits_apart_may_repeat_itself(ever_differs):
         assert all(reply.answer for reply in open_vlm(server.settings(), None).ask(edits))
 
 
+def test_the_pairs_of_an_album_may_all_show_the_same_subject():
+    pairs = [(picture(), picture(width=9 + n)) for n in range(20)]
+    asked = [Question(str(n), "subject_match", SubjectVerdict, pair, VALUES) for n, pair in enumerate(pairs)]
+    with VlmServer(script({"shared": True, "kind": "animal", "subject": "a brown dog"})) as server:
+        assert all(reply.answer.shared for reply in open_vlm(server.settings(), None).ask(asked))
+
+
 def test_a_few_faults_and_the_same_choice_stop_nothing():
     tasks = [Question(str(n), "edit_task", EditTask, (picture(width=8 + n),), VALUES) for n in range(17)]
 

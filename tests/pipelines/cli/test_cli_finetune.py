@@ -14,6 +14,7 @@ from nextscale.jobs.models.exported import read_exported
 from nextscale.jobs.places import find_weights
 from nextscale.pipelines.cli.export import export
 from nextscale.pipelines.cli.generate import generate
+from nextscale.pipelines.cli.plan import plan
 from nextscale.pipelines.cli.run import run
 from nextscale.pipelines.cli.trace import trace
 from nextscale.pipelines.cli.workspace import begin, draft, resume
@@ -73,6 +74,44 @@ def test_another_model_replaces_what_a_home_took_from_the_first(home, other):
     begin(home, "finetune", ["stages.finetune.steps=7"])
     changed = draft(home, None, [f"model.pretrained={other}"]).recipe
     assert changed == draft(home, "finetune", ["stages.finetune.steps=7", f"model.pretrained={other}"]).recipe
+
+
+def test_so_it_does_after_a_model_on_the_hub(home, other, hub):
+    hub.push("we/other", other)
+    begin(home, "finetune", ["model.pretrained=we/other"])
+    assert taken(draft(home, None, ["model.pretrained=builtin"]).recipe) == taken(
+        draft(home, "finetune").recipe
+    )
+
+
+@pytest.mark.usefixtures("ray_session")
+def test_settings_come_from_the_commit_that_the_home_uses(home, other, hub, tmp_path):
+    settings = ["model.pretrained=we/model", "sources.t2i={kind: scenes, count: 2}"]
+    hub.push("we/model", other)
+    run("finetune", settings, "tokenizer/joint", home)
+    hub.push("we/model", BUILTIN)
+    assert taken(draft(home, "finetune", settings).recipe)[0] == "small"
+    assert taken(draft(str(tmp_path / "new"), "finetune", settings).recipe)[0] == "demo"
+
+
+def test_replay_is_extracted_for_a_stage_without_other_text_to_image_data(home):
+    edits = [
+        "sources.edit={kind: scene_edits, count: 4}",
+        "curation.edit={}",
+        "stages.finetune.mixture={edit: 1}",
+    ]
+    assets = {one.key: one for one in job_assets(draft(home, "finetune", edits).recipe)}
+    assert assets["packs/finetune"].levels_read["tokens/replay"] == ("demo",)
+
+
+def test_a_model_without_known_prompts_warns_that_nothing_is_replayed(home, other):
+    (other / "transformer/config.json").write_bytes((BUILTIN / "transformer/config.json").read_bytes())
+    settings = [f"model.pretrained={other}", "sources.t2i.uri=./nowhere"]
+    with (
+        pytest.warns(Warning, match="replay.prompts: there are none"),
+        pytest.raises(UserError, match="nowhere"),
+    ):
+        plan("finetune", settings, home)
 
 
 def test_a_home_opens_without_its_model(home, other):

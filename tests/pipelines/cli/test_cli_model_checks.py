@@ -2,19 +2,23 @@
 
 import json
 import shutil
+from pathlib import Path
 
+import dagster as dg
 import pytest
 import torch
-from huggingface_hub import constants, hf_hub_download
+from huggingface_hub import constants, hf_hub_download, snapshot_download
 from safetensors.torch import save
 from tests.published import SMOLLM, published
 from transformers import AutoModel, LlamaConfig
 
+from nextscale.assets.build import build_assets
 from nextscale.infra.errors import UserError
 from nextscale.jobs.places import find_weights
 from nextscale.model.pretrained import load_published
 from nextscale.pipelines.cli.plan import plan
 from nextscale.pipelines.cli.run import run
+from nextscale.pipelines.cli.workspace import resume
 
 BUILTIN = find_weights("builtin/")
 SCENES = "sources.t2i={kind: scenes, count: 4}"
@@ -100,6 +104,17 @@ def test_another_text_tokenizer_than_the_language_models(tmp_path):
     assert "'builtin' has other ids than" in refusal(run, tmp_path / "home", *settings)
 
 
+@pytest.mark.usefixtures("ray_session")
+def test_a_training_from_dagster_checks_the_later_steps_of_its_run(tmp_path):
+    home, tiny = str(tmp_path / "home"), str(Path(__file__).with_name("tiny.yaml"))
+    run(tiny, ["sources.t2i.count=4", f"{TEACHER}=./nowhere"], "t2i/captioned", home)
+    workspace = resume(home)
+    assets = build_assets(workspace.project())
+    with workspace.open_instance() as instance, pytest.raises(dg.Failure, match="nowhere: no such file"):
+        dg.materialize(assets, selection=["tokenizer/pixel", "tokenizer/joint"], instance=instance)
+    assert not Path(home, "checkpoints").exists()
+
+
 def test_a_detector_must_detect(hub, tmp_path):
     hub.push("we/encoder", CONFIG | {"model.safetensors": WEIGHTS})
     assert "of type siglip detects no objects" in refusal(run, tmp_path / "home", DETECTED)
@@ -137,6 +152,12 @@ def test_offline_a_cached_model_serves_although_its_branch_has_moved(hub, offlin
     load_published(AutoModel, "we/llama")
     hub.push("we/llama", CONFIG | {"model.safetensors": WEIGHTS})
     hf_hub_download("we/llama", "config.json")
+    offline()
+    assert load_published(AutoModel, "we/llama").config.hidden_size == 8
+
+
+def test_offline_a_model_that_was_downloaded_by_its_commit_serves(hub, offline, llama):
+    snapshot_download("we/llama", revision=hub.push("we/llama", llama))
     offline()
     assert load_published(AutoModel, "we/llama").config.hidden_size == 8
 
