@@ -7,6 +7,7 @@ given folder is kept, with a sheet of samples.
 
 from __future__ import annotations
 
+import io
 import math
 import random
 import sys
@@ -72,7 +73,8 @@ def main() -> None:
             title = variant.replace("_", " ")
             rows.append(SampleRow(f"{title}: hearts", new[:: len(new) // SHOWN], [None] * SHOWN))
             rows.append(SampleRow(f"{title}: old prompts", made[:SHOWN], [None] * SHOWN))
-        (folder / "finetune.png").write_bytes(sample_grid(rows, title="Fine-tuning on twenty hearts"))
+        sheet = sample_grid(rows, title="Fine-tuning on twenty hearts")
+        Image.open(io.BytesIO(sheet)).save(folder / "finetune.png")
     figures |= {"heart_prompts": len(LOOKS), "old_prompts": OLD_PROMPTS, "judge": JUDGE}
     write_result("finetune", figures, ["deepspeed", "ray", "torch", "transformers"])
 

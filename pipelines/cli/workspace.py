@@ -201,11 +201,10 @@ def draft(home: str | None, recipe: str | None, overrides: list[str] | None = No
         fix = f"Use a YAML file, or the name of a shipped recipe: {', '.join(names)}"
         raise UserError("no such recipe", recipe, fix)
     model = read_recipe(path, overrides, stored.recipe.format if stored else None, resolve_home(home))
+    model = _with_text_as_trained(model, resolve_home(home))
     # Dagster runs in another folder, where relative paths would not match.
     model = map_places(model, storage.absolute, _absolute_weights)
-    if stored:
-        model = _with_text_as_trained(with_stored_starts(model, stored), stored.home)
-    return Workspace(resolve_home(home), model)
+    return Workspace(resolve_home(home), with_stored_starts(model, stored) if stored else model)
 
 
 def _with_text_as_trained(recipe: Recipe, home: str) -> Recipe:
