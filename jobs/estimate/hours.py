@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from nextscale.infra.errors import UserError
 from nextscale.jobs.estimate.rates import Rates
 from nextscale.jobs.estimate.work import Work
+from nextscale.jobs.vlm.settings import TransformersModel
 
 ASSUMED_TFLOPS = 400.0
 """Of a GPU that trains the transformer: 40% of an H100's peak in bfloat16."""
@@ -14,6 +15,8 @@ OTHER_NETWORKS = 0.25
 """The share of that speed assumed for tokenizers and sampling, which have smaller operations."""
 ASSUMED_ANSWERS = 10.0
 """Per second and GPU, of a 7B model that is asked about pictures."""
+CORE_SECONDS_PER_ANSWER = 5.0
+"""Of a small model of transformers on a CPU."""
 
 
 @dataclass(frozen=True)
@@ -66,7 +69,17 @@ def estimate(work: Work, cluster: Cluster, rates: Rates) -> Estimate:
         gpu_seconds = flops / (cluster.tflops * 1e12 * (1 if step.job == "train.run" else OTHER_NETWORKS))
     else:
         core_seconds += sum(times * one.core_seconds for times, one in work.passes)
-    answering = work.answers / ASSUMED_ANSWERS
+    answering, note = work.answers / ASSUMED_ANSWERS, work.note
+    if (
+        work.answers
+        and not gpus
+        and any(isinstance(value, TransformersModel) for _, value in step.settings or ())
+    ):
+        answering, note = (
+            0.0,
+            f"assumed: {CORE_SECONDS_PER_ANSWER:g} core-seconds per answer, as of SmolVLM-256M",
+        )
+        core_seconds += work.answers * CORE_SECONDS_PER_ANSWER
     start = rate.start + (rates.workers_start if work.is_training and (work.workers > 1 or gpus) else 0)
     busy = max(core_seconds / cores, gpu_seconds / (gpus or 1), answering / (cluster.gpus or 1))
     cpu_hours, gpu_hours = (core_seconds + work.jobs * start) / 3600, (gpu_seconds + answering) / 3600
@@ -80,5 +93,5 @@ def estimate(work: Work, cluster: Cluster, rates: Rates) -> Estimate:
         gpu_hours=gpu_hours,
         seconds=busy + start * work.jobs / at_once,
         money=cpu_hours * cluster.cpu_price + gpu_hours * cluster.gpu_price,
-        note=work.note or ("" if step.job in rates.jobs else "assumed: 50 records per second and core"),
+        note=note or ("" if step.job in rates.jobs else "assumed: 50 records per second and core"),
     )

@@ -10,6 +10,7 @@ import pytest
 import torch
 from PIL import Image
 
+from nextscale.assets.graph import job_assets
 from nextscale.infra.errors import UserError
 from nextscale.jobs.estimate.hours import Cluster, estimate
 from nextscale.jobs.estimate.networks import Pass, counted
@@ -64,6 +65,16 @@ def test_a_picture_that_is_only_read_counts_as_the_model_reads_it() -> None:
 
     assert flops("edit", "final") < 0.85 * flops("edit", "native")
     assert flops("t2i", "final") == flops("t2i", "native")
+
+
+def test_a_local_model_answers_on_the_cores_unless_there_are_gpus() -> None:
+    asks = ["vlm={kind: transformers, model: we/model}", "curation.t2i.captions.by=vlm"]
+    recipe = draft("unused", "demo", asks).recipe
+    captioned = next(asset for asset in job_assets(recipe) if asset.key == "t2i/captioned")
+    work = Work(replace(STEP, settings=captioned.settings(recipe, None), gpus=None), answers=3600)
+    on_cores, on_gpu = (estimate(work, Cluster(2, gpus), RATES) for gpus in (0, 1))
+    assert (on_cores.gpu_hours, round(on_cores.cpu_hours)) == (0, 5)
+    assert (on_gpu.gpu_hours, round(on_gpu.cpu_hours)) == (0.1, 0)
 
 
 def test_flops_of_a_network_too_large_to_allocate() -> None:
