@@ -38,7 +38,9 @@ def distance(one: dict[str, Tensor], other: dict[str, Tensor]) -> float:
     return float(torch.cat([(one[name] - other[name]).flatten() for name in one]).abs().mean())
 
 
-@pytest.mark.parametrize("kind", ["small", "unet", "flux"])
+@pytest.mark.parametrize(
+    "kind", ["small", *(pytest.param(one, marks=pytest.mark.chaos) for one in ("unet", "flux"))]
+)
 def test_a_killed_training_ends_with_the_same_bytes(make_spec: Any, kind: str) -> None:
     whole, killed = run(make_spec("whole", kind), QUIET), make_spec("killed", kind)
     with pytest.raises(KilledError):

@@ -59,7 +59,7 @@ def test_an_image_of_every_row_has_the_codes_of_its_grids(model: NextScaleTransf
     ("level", "row"),
     [
         *product((256, 512), (WIDEST, SQUARE, TALLEST)),
-        (1024, TALLEST),
+        pytest.param(1024, TALLEST, marks=pytest.mark.chaos),
         pytest.param(1024, WIDEST, marks=pytest.mark.chaos),
         pytest.param(1024, SQUARE, marks=pytest.mark.chaos),
     ],

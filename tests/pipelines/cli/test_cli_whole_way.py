@@ -197,9 +197,7 @@ def test_pictures_are_read_and_text_is_written(first: CompletedProcess[str], hom
     assert (done.returncode, done.stdout[-1]) == (0, "\n")
 
 
-def test_an_exported_model_draws_and_other_trainings_continue_from_it(
-    first: CompletedProcess[str], home: Path
-) -> None:
+def test_an_exported_model_draws(first: CompletedProcess[str], home: Path) -> None:
     """Also once its home is gone."""
     model, one = home.parent / "model", str(home.parent / "exported.png")
     done = call_in(home, "export", "-o", str(model))
@@ -217,6 +215,12 @@ def test_an_exported_model_draws_and_other_trainings_continue_from_it(
     arguments = ("generate", "a red circle", "--n", "1", "-o", one, "--model", str(model))
     assert call_in(elsewhere, *arguments).returncode == 0
     assert Image.open(one).size == (32, 32)
+
+
+@pytest.mark.chaos
+def test_other_trainings_continue_from_an_exported_model(first: CompletedProcess[str], home: Path) -> None:
+    model, elsewhere = home.parent / "start", home.parent / "continuing"
+    assert call_in(home, "export", "-o", str(model)).returncode == 0
     parts = {
         "tokenizer.semantic": "semantic",
         "tokenizer.pixel": "joint",
