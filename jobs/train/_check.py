@@ -33,6 +33,9 @@ def check_starts(recipe: Recipe) -> None:
         _require_trainable(name, stage, recipe.model, config)
         if warning := _dialogue_warning(name, stage, had_dialogue):
             warn(Notice(warning))
+        if stage.new_learning_rate and not stage.learning_rate:
+            fix = "To train only the weights for images, use `trainable: new`"
+            warn(Notice(f"stages.{name}: with a learning_rate of 0, nothing learns. {fix}"))
         configs[name], dialogues[name] = config, stage.dialogue if stage.learning_rate else had_dialogue
     if recipe.reinforcement:
         config = next(reversed(configs.values()), None)

@@ -138,8 +138,6 @@ class Stage(Section):
     def _changes_have_a_rate(self) -> Self:
         if self.changes and not self.learning_rate:
             raise ValueError("changes need a learning_rate above 0")
-        if self.new_learning_rate and not self.learning_rate:
-            raise ValueError("new_learning_rate needs a learning_rate above 0, or `trainable: new` instead")
         return self
 
     def on(self, packs: int, tokens: int) -> Self:

@@ -49,6 +49,7 @@ def up(home: Path, port: int) -> Iterator[subprocess.Popen[str]]:
             process.terminate()  # a failed assertion must not leave it, and the test, waiting
 
 
+@pytest.mark.chaos
 def test_up_serves_and_ends(tmp_path: Path) -> None:
     port, home = free_port(), tmp_path / "home"
     with up(home, port) as process:
