@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from operator import not_
 from typing import Annotated, Literal
 
@@ -31,6 +32,15 @@ class Sampling(Section):
     top_p: float = Field(default=1.0, gt=0, le=1)
     text_temperature: float | None = Field(default=None, gt=0, exclude_if=is_none)
     """Of texts; null: 1."""
+
+
+INCEPTION = "inception"
+"""Names the published weights of FID's Inception."""
+
+
+def is_inception(name: str) -> bool:
+    """Whether the name of a judge means FID's Inception: the published one, or a file of weights."""
+    return name == INCEPTION or bool(re.search(r"\.pth(@[^/]*)?$", name))
 
 
 class Evaluation(Section):

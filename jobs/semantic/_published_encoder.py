@@ -6,7 +6,7 @@ Shapes: B images or texts, D width of an embedding, T positions of a text.
 from __future__ import annotations
 
 import math
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from functools import cached_property
 from itertools import islice
 from pathlib import Path
@@ -24,6 +24,9 @@ from nextscale.model.pretrained import load_published, quiet
 
 BATCH_SIZES = {"cpu": 4, "cuda": 64}
 """By type of device. On a CPU, larger batches only leave the cache."""
+
+_DINOV2_SIDE = 224
+"""Its configuration has the 518 of the last steps of its training."""
 
 _MAX_ASPECT = 32
 """Processors scale the shorter side before they crop, which would turn a thin line into gigabytes."""
@@ -54,21 +57,45 @@ class PublishedEncoder:
         if self._device.type == "cpu" and int8:
             quantize(self._vision.encoder, lambda: self.images(probe_images()))
 
-    @torch.no_grad()
     def images(self, images: Iterable[Image.Image], /) -> Tensor:
         """Unit-length embeddings [B, D] of RGB images, on the CPU.
 
         They are embedded in batches, in order, and rounding depends on an image's batch. Each is scaled down
         before the next is taken.
         """
-        prepared, batches = map(self._prepare, images), []
-        while batch := list(islice(prepared, BATCH_SIZES[self._device.type])):
+        pooled_BD = self._pooled(map(self._prepare, images), BATCH_SIZES[self._device.type])
+        return functional.normalize(pooled_BD, dim=-1).cpu()
+
+    def features(self, images: Iterable[Image.Image], side: int) -> Tensor:
+        """The same before they are normalised, of whole images that are resized to `side` pixels a side."""
+        options: dict[str, Any] = {"do_resize": False, "do_center_crop": False}
+        if self.config.family == "siglip2":
+            options = {"max_num_patches": (side // self.config.vision.patch_size) ** 2}
+        resized = (image.resize((side, side), Image.Resampling.BICUBIC) for image in images)
+        prepared = (self._process(images=[image], return_tensors="pt", **options) for image in resized)
+        batch_size = BATCH_SIZES[self._device.type] * max(1, (self.side // side) ** 2)
+        if side != self.side and self.config.family in ("siglip", "clip"):  # the others do it unasked
+            return self._pooled(prepared, batch_size, interpolate_pos_encoding=True).cpu()
+        return self._pooled(prepared, batch_size).cpu()
+
+    @property
+    def side(self) -> int:
+        """Pixels per side of a square image, as the model usually gets it."""
+        vision = self.config.vision
+        if self.config.family == "siglip2":
+            return int(math.isqrt(vision.num_patches) * vision.patch_size)
+        return _DINOV2_SIDE if self.config.family == "dinov2" else int(vision.image_size)
+
+    @torch.no_grad()
+    def _pooled(self, prepared: Iterator[Any], batch_size: int, **options: bool) -> Tensor:
+        batches = []
+        while batch := list(islice(prepared, batch_size)):
             inputs = {key: torch.cat([one[key] for one in batch]) for key in batch[0]}
             # NaFlex reads its grids on the CPU alone.
             inputs |= {key: inputs[key].to(self._device) for key in inputs.keys() - {"spatial_shapes"}}
             with torch.autocast(self._device.type, torch.bfloat16, enabled=self._device.type == "cuda"):
-                batches.append(self._projection(self._vision(**inputs).pooler_output).float())
-        return functional.normalize(torch.cat(batches), dim=-1).cpu()
+                batches.append(self._projection(self._vision(**inputs, **options).pooler_output).float())
+        return torch.cat(batches)
 
     @torch.no_grad()
     def texts(self, texts: Sequence[str], /) -> Tensor:

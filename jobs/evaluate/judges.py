@@ -1,0 +1,83 @@
+"""Published encoders as judges of images: DINOv2, SigLIP, SigLIP 2, CLIP, or the Inception of FID.
+
+Shapes: N images, P prompts, D width of an embedding.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from itertools import islice
+
+import numpy as np
+import torch
+from PIL import Image
+from torch import Tensor
+
+from nextscale.jobs.evaluate.settings import INCEPTION, is_inception
+from nextscale.jobs.models._errors import blaming
+from nextscale.jobs.semantic._published_encoder import BATCH_SIZES, PublishedEncoder
+from nextscale.model._hub import local_file
+
+_FIX = "Use a folder or hub name of DINOv2, SigLIP, SigLIP 2 or CLIP, or `inception`"
+
+
+def load_judge(
+    name: str, size: int | None = None, device: str = "cpu", setting: str = "judge"
+) -> EncoderJudge | InceptionJudge:
+    """Load a judge, and download it if necessary.
+
+    Args:
+        name: a folder or hub name; `inception`; or a `.pth` file with torch-fidelity's Inception weights.
+        size: pixels per side that images are resized to, rounded down to whole patches; default: those of
+            its training. Inception always takes 299.
+        setting: what errors name.
+
+    Raises:
+        UserError: it cannot be loaded.
+    """
+    with blaming(setting, _FIX):
+        if is_inception(name):
+            return InceptionJudge(None if name == INCEPTION else str(local_file(name)), device, setting)
+        return EncoderJudge(PublishedEncoder(name, device), size)
+
+
+class EncoderJudge:
+    """An encoder of transformers that sees the whole image: it is resized (bicubic), never cropped."""
+
+    def __init__(self, encoder: PublishedEncoder, size: int | None) -> None:
+        self._encoder = encoder
+        patch = encoder.config.vision.patch_size
+        self.size: int = max(patch, (size or encoder.side) // patch * patch)
+
+    def images(self, images: Iterable[Image.Image]) -> Tensor:
+        """Embeddings [N, D] on the CPU, not normalised. Their rounding depends on the order of the images."""
+        return self._encoder.features((image.convert("RGB") for image in images), self.size)
+
+    def texts(self, texts: Sequence[str]) -> Tensor:
+        """Unit-length embeddings [P, D]. Long texts are cut off before their end token.
+
+        Raises:
+            ValueError: the model has no text tower.
+        """
+        return self._encoder.texts(texts)
+
+
+class InceptionJudge:
+    """The features of FID, with the resizing of its first implementation."""
+
+    size = 299
+
+    def __init__(self, file: str | None, device: str, setting: str) -> None:
+        from nextscale.jobs.tokenizer.metrics import load_inception  # torchmetrics takes seconds to import
+
+        self._device = torch.device(device)
+        fix = "Name a .pth file with torch-fidelity's Inception weights"
+        self._model = load_inception(file, setting, fix).to(device)
+
+    @torch.no_grad()
+    def images(self, images: Iterable[Image.Image]) -> Tensor:
+        """Embeddings [N, 2048] on the CPU, of images that all have one size."""
+        pixels, found = (np.asarray(image.convert("RGB")) for image in images), []
+        while batch := list(islice(pixels, BATCH_SIZES[self._device.type])):
+            found.append(self._model(torch.from_numpy(np.stack(batch)).permute(0, 3, 1, 2).to(self._device)))
+        return torch.cat(found).cpu()

@@ -1,0 +1,101 @@
+"""Scores of generated images, from their embeddings. All are computed on the CPU, in float64.
+
+Shapes: N images, M other images, D width of an embedding, P prompts, K neighbours.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+import torch
+from torch import Tensor
+from torch.nn import functional
+
+_PAIRS_AT_ONCE = 1 << 24
+"""Distances in memory: 128 MB."""
+
+_ROUNDING = 1e-5
+"""Relative to an embedding's length: what an encoder's rounding may put between two copies of an image."""
+
+
+def frechet_distance(first_ND: Tensor, second_MD: Tensor) -> float:
+    """The squared Fréchet distance between Gaussians fitted to two sets (Heusel et al. 2017).
+
+    It is real and not negative for any number of images, also for fewer than D. But it falls as that number
+    grows, so only distances between sets of the same sizes can be compared.
+
+    Raises:
+        ValueError: a set has fewer than two images, or values that are not finite.
+    """
+    first_ND, second_MD = _checked(first_ND, 2), _checked(second_MD, 2)
+    means = (first_ND.mean(0) - second_MD.mean(0)).square().sum()
+    first, second = _covariance_root(first_ND), _covariance_root(second_MD)
+    # tr sqrt(A'A B'B) is the sum of the singular values of AB', which needs no root of a singular matrix.
+    shared = torch.linalg.svdvals(first @ second.T).sum()
+    return max(0.0, float(means + first.square().sum() + second.square().sum() - 2 * shared))
+
+
+def precision_recall(generated_ND: Tensor, real_MD: Tensor, neighbours: int = 3) -> tuple[float, float]:
+    """The share of generated images among the real ones, and the reverse (Kynkäänniemi et al. 2019).
+
+    An image is among others if it is no farther from one of them than that one's `neighbours`-th neighbour.
+
+    Raises:
+        ValueError: a set has no more images than `neighbours`, or values that are not finite.
+    """
+    generated_ND, real_MD = _checked(generated_ND, neighbours + 1), _checked(real_MD, neighbours + 1)
+    return _share_among(generated_ND, real_MD, neighbours), _share_among(real_MD, generated_ND, neighbours)
+
+
+def nearest_neighbours(queries_ND: Tensor, others_MD: Tensor, count: int = 1) -> tuple[Tensor, Tensor]:
+    """Euclidean distances [N, K] to the `count` nearest of the others, nearest first, and their rows [N, K].
+
+    Raises:
+        ValueError: there are no queries, too few others, or values that are not finite.
+    """
+    parts = _distances(_checked(queries_ND, 1), _checked(others_MD, count))
+    found = [part.topk(count, largest=False) for part in parts]
+    return torch.cat([one.values for one in found]), torch.cat([one.indices for one in found])
+
+
+def prompt_agreement(images_ND: Tensor, prompts_PD: Tensor, own_N: Tensor) -> tuple[Tensor, Tensor]:
+    """Each image's cosine with its own prompt [N], and whether that prompt is the nearest of all [N].
+
+    Args:
+        own_N: the row of each image's prompt. If it ties with n - 1 others, as texts do that differ only
+            after the encoder's last token, the image counts as 1 / n.
+
+    Raises:
+        ValueError: there are no images or no prompts, or values that are not finite.
+    """
+    images_ND, prompts_PD = (functional.normalize(_checked(one, 1)) for one in (images_ND, prompts_PD))
+    cosines_NP, own_N1 = images_ND @ prompts_PD.T, own_N.cpu()[:, None]
+    best_NP = (cosines_NP >= cosines_NP.amax(1, keepdim=True) - 1e-9).double()
+    return cosines_NP.gather(1, own_N1)[:, 0], best_NP.gather(1, own_N1)[:, 0] / best_NP.sum(1)
+
+
+def _checked(embeddings_ND: Tensor, least: int) -> Tensor:
+    if len(embeddings_ND) < least:
+        raise ValueError(f"at least {least} embeddings are needed, not {len(embeddings_ND)}")
+    if not embeddings_ND.isfinite().all():
+        raise ValueError("some embeddings are not finite")
+    return embeddings_ND.detach().cpu().double()
+
+
+def _covariance_root(embeddings_ND: Tensor) -> Tensor:
+    """R of shape [min(N, D), D], such that R'R is the covariance."""
+    centred_ND = (embeddings_ND - embeddings_ND.mean(0)) / (len(embeddings_ND) - 1) ** 0.5
+    root: Tensor = torch.linalg.qr(centred_ND, mode="r").R
+    return root
+
+
+def _share_among(queries_ND: Tensor, others_MD: Tensor, neighbours: int) -> float:
+    radii_M = nearest_neighbours(others_MD, others_MD, neighbours + 1)[0][:, -1]  # the first is itself
+    radii_M = radii_M + _ROUNDING * others_MD.norm(dim=1)  # among copies, the radius is 0
+    inside_N = torch.cat([(part <= radii_M).any(1) for part in _distances(queries_ND, others_MD)])
+    return float(inside_N.double().mean())
+
+
+def _distances(queries_ND: Tensor, others_MD: Tensor) -> Iterator[Tensor]:
+    for part in torch.split(queries_ND, max(1, _PAIRS_AT_ONCE // len(others_MD))):
+        yield torch.cdist(part, others_MD)
