@@ -1,9 +1,9 @@
-"""Group `tokenizer` with `tokenizer.pretrained`: the parts of a finished tokenizer, in place of trainings."""
+"""Group `tokenizer` in place of trainings: the parts of a finished tokenizer, and copies."""
 
 from __future__ import annotations
 
 from nextscale.assets.job_asset import JobAsset
-from nextscale.jobs.tokenizer._sources import ImportSettings, Part, located
+from nextscale.jobs.tokenizer._sources import CopySettings, ImportSettings, Part, located
 
 _DESCRIPTIONS: dict[Part, str] = {
     "semantic": "The semantic encoder that comes with the pretrained tokenizer, unchanged.",
@@ -23,5 +23,19 @@ def imported(name: str, part: Part) -> JobAsset:
         inputs=("tokenizer/joint",) if part == "decoder" else (),
         settings=lambda _recipe, _partition: settings,
         description=_DESCRIPTIONS[part],
+        is_import=True,
+    )
+
+
+def copied(stage: str, before: str) -> JobAsset:
+    """A training that the recipe leaves out: the tokenizer with the key `before`, under this stage's key."""
+    return JobAsset(
+        key=f"tokenizer/{stage}",
+        group="tokenizer",
+        job="nextscale.jobs.tokenizer._copy:run",
+        area=f"checkpoints/tokenizer/{stage}",
+        inputs=(before,),
+        settings=lambda _recipe, _partition: CopySettings(),
+        description=f"A copy of {before}: the recipe leaves this training out.",
         is_import=True,
     )

@@ -46,7 +46,7 @@ def job_assets(recipe: Recipe) -> list[JobAsset]:
         *text.assets(recipe),
         *thinking.assets(recipe),
     ]
-    if recipe.tokenizer.pretrained and not any(_SEMANTIC in asset.inputs for asset in curated):
+    if "joint" not in recipe.tokenizer.trainings and not any(_SEMANTIC in one.inputs for one in curated):
         curated = [asset for asset in curated if asset.key != _SEMANTIC]
     curated += _replay.assets(recipe)
     extracted = tokens.assets(recipe, curated)

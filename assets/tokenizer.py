@@ -6,7 +6,7 @@ import math
 from functools import partial
 from typing import Literal
 
-from nextscale.assets._tokenizer_imports import imported
+from nextscale.assets._tokenizer_imports import copied, imported
 from nextscale.assets.checks import Check, Published, Verdict, no_problems
 from nextscale.assets.job_asset import JobAsset
 from nextscale.assets.training import GPUS, RESUMABLE
@@ -73,7 +73,7 @@ def semantic_assets(recipe: Recipe) -> list[JobAsset]:
 
 
 def assets(recipe: Recipe) -> list[JobAsset]:
-    """Imports, or face detection and the three trainings; then the evaluation of their reconstructions."""
+    """Imports, or face detection and the trainings; then the evaluation of their reconstructions."""
     if name := recipe.tokenizer.pretrained:
         imports = [imported(name, "joint"), imported(name, "decoder")]
         return [*imports, _evaluation(recipe, imports)]
@@ -98,7 +98,7 @@ def assets(recipe: Recipe) -> list[JobAsset]:
         "joint": ("tokenizer/pixel", *(asset.key for asset in semantic_assets(recipe))),
         "decoder": ("tokenizer/joint",),
     }
-    trainings = [
+    stages = [
         JobAsset(
             key=f"tokenizer/{stage}",
             group="tokenizer",
@@ -113,13 +113,16 @@ def assets(recipe: Recipe) -> list[JobAsset]:
             resources=Resources(gpus=GPUS[recipe.device]),
             version="3",
         )
+        if stage in recipe.tokenizer.trainings
+        else copied(stage, before[stage][0])
         for stage, description in _DESCRIPTIONS.items()
     ]
-    return [*faces, *trainings, _evaluation(recipe, trainings)]
+    return [*faces, *stages, _evaluation(recipe, [one for one in stages if one.is_training])]
 
 
 def _evaluation(recipe: Recipe, measured: list[JobAsset]) -> JobAsset:
     is_pretrained = recipe.tokenizer.pretrained is not None
+    regression = (NO_REGRESSION,) if recipe.tokenizer.decoder else ()
     return JobAsset(
         key="evaluation/tokenizer",
         group="evaluation",
@@ -137,7 +140,7 @@ def _evaluation(recipe: Recipe, measured: list[JobAsset]) -> JobAsset:
             min_psnr=recipe.tokenizer.min_psnr if is_pretrained else None,
         ),
         description="Quality of reconstructed held-out pictures, by stage and resolution (Table 12).",
-        checks=(_SUITS_DATA if is_pretrained else NO_REGRESSION,),
+        checks=(_SUITS_DATA,) if is_pretrained else regression,
         thresholds={"min_psnr": True},
         resources=Resources(gpus=GPUS[recipe.device], without_workers=True),
         version="2",
@@ -191,15 +194,17 @@ def _every_picture(output: Published) -> Verdict:
 
 
 def _no_regression(output: Published) -> Verdict:
-    joint, decoder = (output.manifest.metadata[stage] for stage in ("joint", "decoder"))
+    measured = output.manifest.metadata
+    earlier = "joint" if "joint" in measured else "pixel"
+    decoder = measured["decoder"]
     problems = []
-    for level, before in joint.items():
+    for level, before in measured[earlier].items():
         after = decoder[level]
         if any(before[name] != after[name] for name in ("codebook_use", "perplexity")):
             problems.append(f"{level}: the decoder training changed which codes occur")
         if not after["psnr"] >= before["psnr"] - TOLERANCE_DECIBELS:
             psnr = f"{after['psnr']:.2f} dB after {before['psnr']:.2f} dB"
-            problems.append(f"{level}: {psnr} in the joint training")
+            problems.append(f"{level}: {psnr} in the {earlier} training")
     figures = {f"psnr {level}": str(decoder[level]["psnr"]) for level in decoder}
     return no_problems(problems, ", ".join(f"{k} {v}" for k, v in figures.items()), **figures)
 

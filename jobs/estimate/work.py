@@ -104,6 +104,7 @@ def work_of(
         "semantic.train": flow.semantic,
         "tokenizer.train": flow.tokenizer,
         "tokenizer._pretrained": Work,
+        "tokenizer._copy": Work,
         "tokenizer.assess": flow.assess,
         "diffusion.train": flow.diffusion,
         "diffusion.assess": flow.assess_diffusion,
@@ -166,10 +167,11 @@ class _Flow:
     def tokenizer(self, step: Step) -> Work:
         shared, stage = self._recipe.tokenizer, step.settings.stage
         sizes, steps = shared.batch_sizes(step.settings.levels), stage.steps / len(shared.levels)
+        name = step.settings.stage_name
         one = partial(
             tokenizer_pass,
-            self._tokenizer("joint") if step.settings.pretrained else str(shared.preset),
-            task=step.settings.stage_name,
+            self._tokenizer("joint").pixel_branch() if name == "pixel" else self._tokenizer(name),
+            task=name,
             judged=stage.adversarial_start is not None,
             perceptual=bool(shared.losses.perceptual),
         )
@@ -182,7 +184,7 @@ class _Flow:
     def assess(self, step: Step) -> Work:
         pictures = min(step.settings.evaluation.pictures, 0.02 * self._kept[step.inputs[0]].count)
         both = [one for level in step.settings.levels for one in (self._encode(level), self._decode(level))]
-        stages = 2 if self._recipe.tokenizer.pretrained else 3
+        stages = len(self._recipe.tokenizer.trainings) or 2
         return Work(step, records=pictures, passes=tuple((stages * pictures, one) for one in both))
 
     def diffusion(self, step: Step) -> Work:

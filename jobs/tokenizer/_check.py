@@ -4,9 +4,10 @@ from __future__ import annotations
 
 from nextscale.infra._notices import Notice, warn
 from nextscale.infra.errors import UserError
+from nextscale.jobs.models.load import preset_config
 from nextscale.jobs.recipe import Recipe
 from nextscale.jobs.tokenizer._pretrained import config_of
-from nextscale.jobs.tokenizer.settings import Level
+from nextscale.jobs.tokenizer.settings import Level, Tokenizer
 from nextscale.model.scales import var
 from nextscale.model.tokenizer import TokenizerConfig
 
@@ -21,6 +22,7 @@ def check_tokenizer(recipe: Recipe) -> None:
         UserError: the tokenizer is unavailable or unsupported, or its stride or codebook does not fit.
     """
     config = config_of(recipe.tokenizer)
+    _require_semantic_patches(recipe.tokenizer, config)
     measured = recipe.tokenizer_evaluation.levels or ()
     for level in dict.fromkeys([*recipe.tokenizer_levels, *recipe.image_levels, *measured]):
         require_level(config, level, recipe.levels[level])
@@ -57,6 +59,16 @@ def require_codebook(config: TokenizerConfig, top_k: int) -> None:
     if top_k > config.codebook_size:
         what = f"larger than the codebook of {config.codebook_size} codes"
         raise UserError(what, "tokens.self_correction.top_k", "Lower it")
+
+
+def _require_semantic_patches(tokenizer: Tokenizer, config: TokenizerConfig) -> None:
+    """A semantic encoder that is trained here has the preset's patches, whatever `sizes` says."""
+    if "joint" not in tokenizer.trainings or tokenizer.semantic.pretrained:
+        return
+    if config.stride != (patch := preset_config(tokenizer.semantic_preset).stride):
+        what = f"the stride is {config.stride} pixels, but the semantic encoder has patches of {patch}"
+        fix = "Keep the preset's stride, leave out `joint`, or set tokenizer.semantic.pretrained"
+        raise UserError(what, "tokenizer.sizes", fix)
 
 
 def _warn_of_other_schedules(name: str, level: Level) -> None:

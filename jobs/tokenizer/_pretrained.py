@@ -19,9 +19,10 @@ from nextscale.infra.reporter import Reporter
 from nextscale.jobs.curate.catalogue import commit, only_input
 from nextscale.jobs.models._errors import blaming
 from nextscale.jobs.models._own import LORA_CONFIG, merged_if_lora
-from nextscale.jobs.models.load import load_tokenizer, model_folder, preset_config, published_folder
+from nextscale.jobs.models.load import load_tokenizer, model_folder, published_folder
 from nextscale.jobs.places import BUILTIN
 from nextscale.jobs.semantic._published import FIX, SEMANTIC_SETTING
+from nextscale.jobs.tokenizer._sizes import sized_preset
 from nextscale.jobs.tokenizer._sources import EXPORT, ImportSettings, is_file, located
 from nextscale.jobs.tokenizer.settings import Tokenizer
 from nextscale.model._encoder_config import read_encoder_config
@@ -61,12 +62,14 @@ def config_of(tokenizer: Tokenizer, part: Literal["joint", "decoder"] = "joint")
         UserError: the preset is unknown, or the pretrained tokenizer is unavailable or unsupported.
     """
     if tokenizer.pretrained is None:
-        config = preset_config(str(tokenizer.preset))
-        if teacher := tokenizer.semantic.pretrained:
+        config = sized_preset(tokenizer)
+        if tokenizer.joint is None:
+            config = config.pixel_branch()
+        elif teacher := tokenizer.semantic.pretrained:
             # Missing files are reported by the check of all named models.
             with blaming(SEMANTIC_SETTING, FIX), suppress(UnavailableError), published_folder(teacher) as at:
                 config = sized_for(config, read_encoder_config(at))
-        return config.enhanced() if part == "decoder" else config
+        return config.enhanced() if part == "decoder" and tokenizer.decoder else config
     with _blamed(), _source(located(tokenizer.pretrained, part), part, weights=False) as path:
         if path.is_dir():
             return TokenizerConfig.load(path)

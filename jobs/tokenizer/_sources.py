@@ -23,6 +23,10 @@ class ImportSettings(Section):
     part: Part
 
 
+class CopySettings(Section):
+    """tokenizer/joint or tokenizer/decoder without a training; the only input is the tokenizer before it."""
+
+
 def located(name: str, part: Part) -> str:
     """The name under which a part is fingerprinted and loaded: `builtin` alone is no path."""
     return f"{BUILTIN}{part}" if f"{name}/" == BUILTIN else name

@@ -71,10 +71,37 @@ class TokenizerLosses(Section):
     """1 - cosine between the decoded semantic features and the frozen teacher's."""
 
 
+class TokenizerSizes(Section):
+    """Sizes of the pixel branch that replace the preset's; null keeps one.
+
+    The stride, which a level's `cell` must equal, is `stem` x 2 ^ (number of `multipliers` - 1).
+    """
+
+    codebook_size: int | None = Field(default=None, ge=2, le=2**16)
+    pixel_width: int | None = Field(default=None, ge=1, le=1024)
+    """Values of a code."""
+    stem: int | None = Field(default=None, ge=1, le=64)
+    """Pixels per side that the CNNs fold into channels; more is cheaper."""
+    multipliers: tuple[Annotated[int, Field(ge=1, le=16)], ...] | None = Field(
+        default=None, min_length=1, max_length=7
+    )
+    """Of the channels, for each resolution of the CNNs, fine to coarse."""
+    latent_channels: int | None = Field(default=None, ge=1, le=4096)
+    """Between a CNN and the convolution from or to the codes."""
+    encoder_channels: int | None = Field(default=None, ge=1, le=1024)
+    encoder_blocks: int | None = Field(default=None, ge=1, le=16)
+    decoder_channels: int | None = Field(default=None, ge=1, le=1024)
+    decoder_blocks: int | None = Field(default=None, ge=0, le=16)
+    """Residual blocks per resolution; the decoder has one more."""
+    norm_groups: int | None = Field(default=None, ge=1)
+    """Both numbers of channels must be multiples of it."""
+
+
 class TokenizerShared(Section):
     """Settings that the image tokenizer's three training stages have in common."""
 
     preset: str
+    sizes: TokenizerSizes | None = Field(default=None, exclude_if=is_none)
     level: str | Annotated[list[str], Field(min_length=1)]
     """Level whose schedules the tokenizer trains on, or several, such as `["256", "512"]`: each takes an
     equal share of the steps."""
@@ -126,7 +153,7 @@ class TokenizerShared(Section):
 
 
 class Tokenizer(TokenizerShared):
-    """The image tokenizer: a finished one, or its three training stages."""
+    """The image tokenizer: a finished one, or up to three training stages."""
 
     pretrained: Annotated[str | None, Weights()] = Field(default=None, min_length=1, exclude_if=is_none)
     """A finished tokenizer, used unchanged: `builtin`, an exported model (folder or hub name), a folder of
@@ -141,15 +168,15 @@ class Tokenizer(TokenizerShared):
     pixel: TokenizerStage | None = None
     """The pixel branch alone, so that the semantic one does not dominate it."""
     joint: TokenizerStage | None = None
-    """Both branches with one index, everything warm-started."""
+    """Both branches with one index, everything warm-started; null: no semantic branch."""
     decoder: TokenizerStage | None = None
-    """Only a pixel decoder of twice the width and depth; indices do not change."""
+    """Only a pixel decoder of twice the width and depth; indices do not change. null keeps the decoder."""
 
     @model_validator(mode="after")
     def _can_be_trained(self) -> Self:
         if self.pretrained:
             return self
-        for name in ("preset", "level", "pixel", "joint", "decoder"):
+        for name in ("preset", "level", "pixel"):
             if getattr(self, name) is None:
                 raise ValueError(f"{name!r} is missing. Add it, or name a finished tokenizer in `pretrained`")
         if self.joint and self.pixel and self.joint.start_from and not self.pixel.start_from:
@@ -160,6 +187,12 @@ class Tokenizer(TokenizerShared):
     def levels(self) -> list[str]:
         """Names of all levels that the tokenizer trains on; none if it is pretrained."""
         return [] if self.pretrained else super().levels
+
+    @property
+    def trainings(self) -> list[Literal["pixel", "joint", "decoder"]]:
+        """The training stages that it has, in order; none if it is pretrained."""
+        stages = ("pixel", "joint", "decoder")
+        return [] if self.pretrained else [name for name in stages if getattr(self, name)]
 
     @property
     def semantic_preset(self) -> str:
@@ -206,7 +239,7 @@ class TokenizerSettings(Section):
 
 
 class TokenizerEvaluationSettings(Section):
-    """evaluation/tokenizer, inputs t2i/captioned (all drops), tokenizer/joint, decoder and any pixel."""
+    """evaluation/tokenizer, inputs t2i/captioned (all drops), and the stages to measure."""
 
     evaluation: TokenizerEvaluation
     levels: dict[str, Level]

@@ -9,8 +9,9 @@ from torch import Tensor, nn
 
 from nextscale.infra.errors import UserError
 from nextscale.jobs.models._errors import blaming
-from nextscale.jobs.models.load import load_tokenizer, preset_config, published_folder
+from nextscale.jobs.models.load import load_tokenizer, published_folder
 from nextscale.jobs.semantic._published import FIX, SEMANTIC_SETTING
+from nextscale.jobs.tokenizer._sizes import sized_preset
 from nextscale.jobs.tokenizer.settings import TokenizerSettings
 from nextscale.jobs.train.loop import Task
 from nextscale.model._encoder_config import read_encoder_config
@@ -32,7 +33,7 @@ def configure(settings: TokenizerSettings, seed: int) -> TokenizerConfig:
         UserError: the preset is unknown, its stride differs from a level's cell, or the encoder is unusable.
     """
     tokenizer = settings.tokenizer
-    config = preset_config(tokenizer.preset)
+    config = sized_preset(tokenizer)
     for name, level in zip(tokenizer.levels, settings.levels, strict=True):
         if config.stride != level.cell:
             raise UserError(

@@ -1,0 +1,102 @@
+"""A tokenizer with some of its three trainings, and with sizes from the recipe."""
+
+from pathlib import Path
+
+import pytest
+
+from nextscale.assets.checks import Published
+from nextscale.assets.graph import job_assets
+from nextscale.assets.grouping import grouped
+from nextscale.infra.errors import UserError
+from nextscale.infra.job import JobSpec, load_job
+from nextscale.infra.manifest import read_manifest
+from nextscale.infra.reporter import SilentReporter
+from nextscale.jobs.models.load import load_tokenizer
+from nextscale.jobs.recipe import Recipe
+from nextscale.jobs.tokenizer._check import check_tokenizer
+from nextscale.jobs.tokenizer._pretrained import config_of
+
+SIZES = {"codebook_size": 50, "pixel_width": 4, "stem": 4, "multipliers": [1, 2], "decoder_blocks": 0}
+STEPS = {"steps": 1}
+
+
+def recipe_with(sizes=SIZES, curation=None, **stages):
+    tokenizer = {"preset": "tiny", "sizes": sizes, "level": "only", "batch_size": 2, "workers": 1}
+    return Recipe.model_validate(
+        {
+            "format": 2,
+            "name": "pixels",
+            "sources": {"t2i": {"kind": "scenes", "count": 8}},
+            "curation": curation or {},
+            "levels": {"only": {"schedule": [1, 2], "cell": 8}},
+            "tokenizer": tokenizer | {"losses": {"perceptual": 0}, "pixel": STEPS} | stages,
+            "model": {"preset": "tiny"},
+            "stages": {
+                "first": {"level": "only", "steps": 1, "learning_rate": 1e-3, "packing": {"max_tokens": 128}}
+            },
+        }
+    )
+
+
+def make_tokenizer(recipe, drop, folder):
+    """Run the jobs of the tokenizer; return their specs by key."""
+    folders, specs = {"t2i/captioned": drop}, {}
+    for asset in grouped(job_assets(recipe))["train_tokenizer"]:
+        folders[asset.key] = str(folder / asset.key)
+        specs[asset.key] = JobSpec(
+            asset=asset.key,
+            fingerprint="f",
+            inputs={key: [folders[key]] for key in asset.inputs},
+            output=folders[asset.key],
+            settings=asset.settings(recipe, None),
+        )
+        load_job(asset.job)(specs[asset.key], SilentReporter())
+    return specs
+
+
+@pytest.mark.parametrize("decoder", [None, STEPS])
+def test_a_training_that_is_left_out_is_a_copy_of_the_one_before(drop, tmp_path, decoder):
+    recipe = recipe_with(decoder=decoder)
+    check_tokenizer(recipe)
+    specs = make_tokenizer(recipe, drop, tmp_path)
+    pixel, joint, last = (
+        Path(specs[f"tokenizer/{stage}"].output, "model/model.safetensors").read_bytes()
+        for stage in ("pixel", "joint", "decoder")
+    )
+    assert pixel == joint
+    assert (last == joint) == (decoder is None)
+    for part in ("joint", "decoder"):
+        config = load_tokenizer(specs[f"tokenizer/{part}"].output).config
+        assert config == config_of(recipe.tokenizer, part)
+        assert (config.codebook_size, config.codebook_width, config.stride) == (50, 4, 8)
+
+    spec = specs["evaluation/tokenizer"]
+    manifest = read_manifest(spec.output)
+    assert set(manifest.metadata) == set(recipe.tokenizer.trainings)
+    (asset,) = (one for one in job_assets(recipe) if one.key == spec.asset)
+    published = Published(spec.output, manifest, spec.inputs, spec.settings)
+    assert [check.run(published).passed for check in asset.checks] == [True] * bool(decoder)
+
+
+@pytest.mark.parametrize(
+    ("more", "is_trained"),
+    [({}, False), ({"joint": STEPS}, True), ({"curation": {"t2i": {"embedding": {}}}}, True)],
+)
+def test_a_semantic_encoder_is_trained_only_for_those_that_need_it(more, is_trained):
+    assert ("tokenizer/semantic" in {asset.key for asset in job_assets(recipe_with(**more))}) == is_trained
+
+
+@pytest.mark.parametrize(
+    ("sizes", "stages", "where"),
+    [
+        ({"encoder_channels": 7}, {}, "sizes.encoder_channels"),
+        ({"decoder_channels": 12, "norm_groups": 8}, {}, "sizes.decoder_channels"),
+        ({"pixel_width": 193}, {}, "sizes.pixel_width"),
+        ({"stem": 2}, {}, "levels.only.cell"),
+        ({"codebook_size": 49}, {}, "top_k"),
+        ({}, {"joint": STEPS}, "patches of 16"),
+    ],
+)
+def test_sizes_that_cannot_work_are_refused_before_any_training(sizes, stages, where):
+    with pytest.raises(UserError, match=where):
+        check_tokenizer(recipe_with(SIZES | sizes, **stages))
