@@ -9,9 +9,9 @@ from nextscale.assets.checks import Check, Published, Verdict, no_problems
 from nextscale.assets.tokenizer import semantic_assets
 from nextscale.assets.training import GPUS
 from nextscale.infra.job import Resources
+from nextscale.jobs._shipped import find_shipped
 from nextscale.jobs.curate.pictures._thresholds import ENCODER, OWN, thresholds_of, with_thresholds
 from nextscale.jobs.curate.pictures.settings import AUTO, Embedding
-from nextscale.jobs.places import BUILTIN
 from nextscale.jobs.recipe import Recipe
 
 _MARGIN = 0.1
@@ -41,7 +41,7 @@ class Encoder:
 
     def embedding_job(self, before: str, corrected: str) -> dict[str, Any]:
         """Fields of the stage that embeds; its version is `corrected` where 0.1.1 embedded wrongly."""
-        if self.pretrained is None or self.pretrained.startswith(BUILTIN):
+        if self.pretrained is None or find_shipped(self.pretrained):
             return {"resources": self.resources, "version": before}
         correction = "a published encoder sees images as its own processor prepares them, not cropped"
         return {"resources": self.resources, "version": corrected, "corrections": {corrected: correction}}

@@ -15,8 +15,8 @@ from pydantic import TypeAdapter, ValidationError
 from nextscale.infra.errors import UserError
 from nextscale.infra.text import decode_text
 from nextscale.jobs._pins import find_pin
+from nextscale.jobs._shipped import find_shipped
 from nextscale.jobs.extract.settings import FrameLevel
-from nextscale.jobs.places import find_weights
 from nextscale.model._hub import PIN, UnavailableError, is_hub_name, local_folder
 
 _SETTINGS = "generate.json"
@@ -64,7 +64,7 @@ def _pretrained(values: Mapping[str, Any]) -> str | None:
 
 def _offered(name: str, values: Values, is_needed: bool, home: str | None) -> Values:
     """The values that a model suggests for a recipe; none if it is not ours."""
-    folder = find_weights(f"{name}/{_SETTINGS}").parent
+    folder = find_shipped(name) or Path(name).expanduser()
     if is_needed and not (folder / _SETTINGS).is_file():
         commit = find_pin(home, name) if home and is_hub_name(name) else None
         try:

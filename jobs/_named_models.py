@@ -12,7 +12,8 @@ from pydantic import BaseModel
 from nextscale.infra import storage
 from nextscale.infra.manifest import find_manifest
 from nextscale.infra.section import Weights
-from nextscale.jobs.places import BUILTIN, find_weights
+from nextscale.jobs._shipped import find_shipped
+from nextscale.jobs.places import find_weights
 from nextscale.model import _hub
 
 _HUB, _LOCAL = "hf-hub:", "local-dir:"
@@ -37,7 +38,7 @@ class Named:
         """
         name = self.name.removeprefix(_HUB)
         may_be = self.name.startswith(_HUB) or self.kind in ("model", "text", "pipeline")
-        is_there = may_be and "/" in name and not name.startswith(BUILTIN) and _hub.is_hub_name(name)
+        is_there = may_be and "/" in name and not find_shipped(name) and _hub.is_hub_name(name)
         return name if is_there else None
 
     def require_files(self, weights: bool) -> None:

@@ -16,12 +16,13 @@ from nextscale.infra.checksums import checksum
 from nextscale.infra.manifest import digest
 from nextscale.infra.section import Weights
 from nextscale.jobs._new_settings import without_new_defaults
+from nextscale.jobs._shipped import find_shipped, is_shipped_model
 from nextscale.jobs.sources.settings import Listed
 
 T = TypeVar("T")
 
 BUILTIN = "builtin/"
-_MODELS = Path(__file__).parent / "models"
+"""The prefix of the parts of the first shipped model."""
 
 _LOCAL = "local-dir:"
 """The prefix of local paths in open_clip."""
@@ -68,19 +69,19 @@ def as_compared(settings: BaseModel, exclude: dict[str, Any] | None = None) -> d
 
 
 def find_weights(name: str) -> Path:
-    """Where weights are, if they are local. Those named `builtin/...` come with this package."""
-    return _MODELS / name if name.startswith(BUILTIN) else Path(name).expanduser()
+    """Where weights are, if they are local. Those named like `builtin/joint` come with this package."""
+    return (find_shipped(name) if "/" in name else None) or Path(name).expanduser()
 
 
 def is_own_path(name: str) -> bool:
-    """Whether weights are named by a path that exists. A folder named `builtin` hides nothing of ours."""
-    return not f"{name}/".startswith(BUILTIN) and Path(name).expanduser().exists()
+    """Whether weights are named by a path that exists, and not by the name of a shipped model."""
+    return not find_shipped(name) and Path(name).expanduser().exists()
 
 
 def content_of(name: str) -> str:
     """A checksum of the files at a local path; the name itself if there are none."""
     place = find_weights(name)
-    if f"{name}/" == BUILTIN or not place.exists():  # `builtin` alone is the text tokenizer, not a path
+    if is_shipped_model(name) or not place.exists():
         return name.partition("@@")[0]  # without the commit that a job is told: see `_hub.PIN`
     below = sorted(file.relative_to(place) for file in place.rglob("*")) if place.is_dir() else [Path()]
     # Tools that download weights keep timestamps and locks in hidden folders next to them.

@@ -29,11 +29,12 @@ from nextscale.infra.checksums import checksum
 from nextscale.infra.errors import UserError
 from nextscale.infra.formats import require_format
 from nextscale.infra.manifest import digest
+from nextscale.jobs._shipped import find_shipped, is_shipped_model
 from nextscale.jobs.models._errors import blaming
 from nextscale.jobs.models._own import LORA_CONFIG, LORA_WEIGHTS
 from nextscale.jobs.models.exported import SETTINGS, _halved
 from nextscale.jobs.models.stored import StoredTensors
-from nextscale.jobs.places import BUILTIN, content_of, find_weights
+from nextscale.jobs.places import content_of, find_weights
 from nextscale.model._hub import UnavailableError, commit_of, is_hub_name, local_folder, split_name
 from nextscale.model.transformer._lora import A, B, Update, adapted_weights, plus, update_of
 from nextscale.model.transformer.backbone import load_backbone
@@ -64,7 +65,7 @@ class _Config(BaseModel):
     """What is read of `adapter_config.json`."""
 
     base_model_name_or_path: str
-    """`builtin`, a hub name, or a path, which may be relative to the export."""
+    """A shipped model, a hub name, or a path, which may be relative to the export."""
     revision: str | None = None
     r: int = Field(ge=1)
     lora_alpha: FiniteFloat
@@ -209,7 +210,7 @@ def _verified_base(folder: Path, config: _Config) -> Path:
 
 def _named(base: str, target: Path) -> dict[str, Any]:
     """The keys by which a LoRA names its base."""
-    if f"{base}/" == BUILTIN:
+    if is_shipped_model(base):
         return {"base_model_name_or_path": base}
     if is_hub_name(base):
         name = "/".join(filter(None, split_name(base)[:2]))
@@ -218,7 +219,7 @@ def _named(base: str, target: Path) -> dict[str, Any]:
 
 
 def _folder_of(base: str) -> Path:
-    return find_weights(BUILTIN) if f"{base}/" == BUILTIN else local_folder(base)
+    return find_shipped(base) or local_folder(base)
 
 
 def _checksum(base: Path) -> str:

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from nextscale.jobs.places import BUILTIN, find_weights
+from nextscale.jobs._shipped import find_shipped, is_shipped_model
 from nextscale.model._hub import UnavailableError, local_folder
+from nextscale.model.text import BUILTIN
 
 LORA_CONFIG = "adapter_config.json"
 """The file by which an export is a LoRA alone."""
@@ -13,7 +14,7 @@ LORA_WEIGHTS = "adapter_model.safetensors"
 
 
 def own_folder(name: str, weights: bool = False) -> Path | None:
-    """The folder of `builtin`, an export or an export's hub name; None for another kind of model.
+    """The folder of a shipped model, an export or an export's hub name; None for another kind of model.
 
     With `weights`, a LoRA alone gives the folder of the merged model.
 
@@ -22,10 +23,10 @@ def own_folder(name: str, weights: bool = False) -> Path | None:
     """
     from nextscale.jobs.models.exported import SETTINGS  # it imports the loaders, which import this
 
-    if f"{name}/" == BUILTIN:
-        return find_weights(BUILTIN)
-    if name.startswith(BUILTIN):
-        raise UnavailableError(f"{name} is only a part of a model", "Use `builtin`")
+    if is_shipped_model(name):
+        return find_shipped(name)
+    if find_shipped(name):
+        raise UnavailableError(f"{name} is only a part of a model", f"Use `{name.partition('/')[0]}`")
     if not ((folder := local_folder(name, weights=False)) / SETTINGS).is_file():
         return None
     return merged_if_lora(local_folder(name)) if weights else folder
@@ -53,5 +54,5 @@ def text_tokenizer_of(name: str) -> str:
     """
     from nextscale.jobs.models.exported import read_exported
 
-    folder = None if f"{name}/" == BUILTIN else own_folder(name)
+    folder = None if name == BUILTIN else own_folder(name)
     return read_exported(str(folder)).text_tokenizer if folder else name

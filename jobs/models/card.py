@@ -13,8 +13,8 @@ from huggingface_hub import ModelCard, ModelCardData
 from nextscale import __version__
 from nextscale.infra import storage
 from nextscale.infra.manifest import read_manifest, read_table
+from nextscale.jobs._shipped import find_shipped
 from nextscale.jobs.models.exported import Exported, Training
-from nextscale.jobs.places import BUILTIN
 from nextscale.jobs.recipe import Recipe
 from nextscale.jobs.train.checkpoints import continued_runs
 from nextscale.jobs.train.progress import read_progress
@@ -92,7 +92,7 @@ def model_card(
     accuracy: dict[str, float] = figures.get("accuracy", {})
     data = ModelCardData(library_name="nextscale", pipeline_tag="text-to-image", tags=["next-scale"])
     start = base or _start(recipe)
-    if start and "/" in start and not start.startswith(BUILTIN) and is_hub_name(start):
+    if start and "/" in start and not find_shipped(start) and is_hub_name(start):
         data.base_model = split_name(start)[0]
     card = ModelCard.from_template(
         data,

@@ -7,7 +7,8 @@
     README.md                                    the model card
 
 `joint` and `decoder` are the image tokenizer after the two trainings with these names. `semantic` is missing
-if the recipe names a published encoder. For an export that is a LoRA alone, see `_lora_export`.
+if the recipe names a published encoder. A tokenizer with the pixel branch alone and no separate decoder
+has only `joint`. For an export that is a LoRA alone, see `_lora_export`.
 """
 
 from __future__ import annotations
@@ -27,23 +28,27 @@ from nextscale.infra.errors import UserError
 from nextscale.infra.formats import require_json_format
 from nextscale.infra.section import Section, Weights, is_none
 from nextscale.infra.text import decode_text
+from nextscale.jobs._shipped import export_part, find_shipped, shipped_models
 from nextscale.jobs.diffusion.settings import Refinement
 from nextscale.jobs.evaluate.settings import Sampling
 from nextscale.jobs.extract.settings import FrameLevel
 from nextscale.jobs.models._errors import blaming
 from nextscale.jobs.models._own import merged_if_lora, own_folder, text_tokenizer_of
 from nextscale.jobs.models.load import model_folder
-from nextscale.jobs.places import BUILTIN, find_weights
+from nextscale.jobs.places import content_of
 from nextscale.jobs.words import fold, words
 from nextscale.model._hub import is_hub_name, local_folder
-from nextscale.model.text import save_text_tokenizer
+from nextscale.model.text import BUILTIN, save_text_tokenizer
+from nextscale.model.tokenizer import TokenizerConfig
 
 SETTINGS = "generate.json"
 
 _FORMAT = 1
 """Not written while it is 1: release 0.1.1 refuses keys that it does not know."""
 
-_NAME_AN_EXPORT = "Use a folder that `nextscale export` wrote, its name on Hugging Face, or `builtin`"
+_NAME_AN_EXPORT = "Use a folder that `nextscale export` wrote, its name on Hugging Face, or " + ", ".join(
+    f"`{name}`" for name in shipped_models()
+)
 
 OWN_TEXT = "text"
 """The folder with the text tokenizer. Release 0.1.1 wrote it only for a local one."""
@@ -90,13 +95,13 @@ def find_exported(name: str) -> str:
     """The folder of an exported model; for a LoRA alone, that of its merger with its base.
 
     Args:
-        name: the folder; `builtin` for the model that comes with this package; or a name on Hugging Face,
+        name: the folder; the name of a shipped model, such as `builtin`; or a name on Hugging Face,
             from where it is downloaded.
 
     Raises:
         UserError: there is no such model.
     """
-    folder = find_weights(f"{name}/{SETTINGS}").absolute().parent
+    folder = find_shipped(name) or Path(name).expanduser().absolute()
     if not folder.exists():
         if "/" not in name or not is_hub_name(name):
             raise UserError("there is no such folder", name, _NAME_AN_EXPORT)
@@ -135,7 +140,7 @@ def exported_with(weights: str | None) -> Exported | None:
     """
     if not weights:
         return None
-    place = find_weights(f"{weights}/").absolute()
+    place = find_shipped(weights) or Path(weights).expanduser().absolute()
     if "/" in weights and not place.exists() and is_hub_name(weights):
         with blaming("the model to start from", _NAME_AN_EXPORT):
             name = _export_name(weights)
@@ -150,8 +155,9 @@ def _export_name(name: str) -> str | None:
     Raises:
         UnavailableError: there is no such folder or repository.
     """
-    if name.startswith(BUILTIN):
-        return BUILTIN.rstrip("/") if name.rstrip("/") == f"{BUILTIN}transformer" else None
+    if "/" in name and find_shipped(name):
+        model, _, part = name.rstrip("/").partition("/")
+        return model if part == "transformer" else None
     if is_hub_name(name):
         name = re.sub(r"^([^/@]+/[^@]+)/transformer(?=@|$)", r"\1", name)
     elif (path := Path(name).expanduser().absolute()).name == "transformer" and path.is_dir():
@@ -191,13 +197,23 @@ def write_exported(folder: Path, settings: Exported, card: str, parts: Mapping[s
                     (folder / part / path.name).write_bytes(save(_halved(load_file(path)), {"format": "pt"}))
                 else:
                     shutil.copyfile(path, folder / part / path.name)
+    _drop_copied_decoder(folder)
     with blaming("model.text_tokenizer", "Restore it: the export needs a copy"):
-        if f"{(text := text_tokenizer_of(settings.text_tokenizer))}/" != BUILTIN:
+        if (text := text_tokenizer_of(settings.text_tokenizer)) != BUILTIN:
             save_text_tokenizer(text, folder / OWN_TEXT)
             text = OWN_TEXT
     settings = settings.model_copy(update={"text_tokenizer": text})
     (folder / SETTINGS).write_text(settings.model_dump_json(indent=2) + "\n", encoding="utf-8")
     (folder / "README.md").write_text(card, encoding="utf-8")
+
+
+def _drop_copied_decoder(folder: Path) -> None:
+    """Store a tokenizer of the pixel branch alone once. Release 0.1.1 needs both parts of the others."""
+    joint, decoder = folder / "joint", export_part(folder, "decoder")
+    if joint == decoder or not joint.exists() or TokenizerConfig.load(joint).semantic_width:
+        return
+    if content_of(str(joint)) == content_of(str(decoder)):
+        shutil.rmtree(decoder)
 
 
 def _halved(weights: Mapping[str, Tensor]) -> dict[str, Tensor]:

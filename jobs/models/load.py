@@ -13,10 +13,11 @@ from nextscale.infra import storage
 from nextscale.infra.errors import UserError
 from nextscale.infra.formats import require_json_format
 from nextscale.infra.manifest import Output, find_manifest, read_manifest
+from nextscale.jobs._shipped import find_shipped
 from nextscale.jobs.models._errors import blaming
 from nextscale.jobs.models._own import own_folder, text_tokenizer_of
 from nextscale.jobs.models.settings import Model
-from nextscale.jobs.places import BUILTIN, content_of, find_weights
+from nextscale.jobs.places import content_of
 from nextscale.model._format import FORMAT
 from nextscale.model._hub import UnavailableError, local_folder
 from nextscale.model.text import TextTokenizer, begin_id_of, load_text_tokenizer, without_added_markers
@@ -74,8 +75,8 @@ def require_model_format(folder: Path, name: str) -> None:
 @contextmanager
 def published_folder(name: str) -> Iterator[str]:
     """Where libraries find a published model: in the `model_folder` of an output, else by its own name."""
-    if name.startswith(BUILTIN):
-        yield str(find_weights(name))
+    if shipped := find_shipped(name):
+        yield str(shipped)
     elif find_manifest(name) is None:
         require_model_format(Path(name), name)
         yield name

@@ -21,6 +21,7 @@ from nextscale.infra.job import JobSpec
 from nextscale.infra.manifest import Manifest, Output, Receipt
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs._prompt_files import read_prompt_file
+from nextscale.jobs._shipped import export_part
 from nextscale.jobs.charts.sheets import contact_sheet
 from nextscale.jobs.curate.captions import normalise
 from nextscale.jobs.curate.catalogue import commit
@@ -102,7 +103,7 @@ class _Sampler:
         torch.set_num_threads(1)  # sums depend on their number
         folder = find_exported(spec.settings.model)
         found = read_exported(folder)
-        models = f"{folder}/transformer", f"{folder}/decoder"
+        models = f"{folder}/transformer", str(export_part(folder, "decoder"))
         self._generator = Generator.load(*models, found.levels[found.level], found.text_tokenizer)
         self._spec, self._sampling = spec, of_images(found.sampling)
 

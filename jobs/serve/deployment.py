@@ -29,20 +29,23 @@ class Replica:
     """One copy of the model, with the protocol before it."""
 
     def __init__(self, trained: Trained, serving: Serving) -> None:
-        self._engine, self._token = Engine(trained, serving.batch), serving.token
+        self._engines = {one.name: Engine(one, serving.batch) for one in (trained, *serving.others)}
+        self._default, self._token = trained.name, serving.token
         self._orders = 0
         # Always the same thread: each one that runs the model keeps memory of its own.
         thread = ThreadPoolExecutor(1)
 
         async def write(orders: list[Order]) -> list[None]:
-            await asyncio.wrap_future(thread.submit(self._engine.write, orders))
+            for name, engine in self._engines.items():
+                own = [order for order in orders if (order.model or self._default) == name]
+                await asyncio.wrap_future(thread.submit(engine.write, own))
             return [None] * len(orders)
 
         self._batched = serve.batch(max_batch_size=serving.batch, batch_wait_timeout_s=WAIT_SECONDS)(write)
 
     def names(self) -> list[str]:
-        """The model's name."""
-        return [self._engine.trained.name]
+        """The names of the models, the default first."""
+        return list(self._engines)
 
     async def write(self, order: Order) -> None:
         """Write an order with the next batch."""
@@ -59,7 +62,9 @@ class Replica:
 
     def __serve_build_asgi_app__(self) -> ASGIApp:
         app = FastAPI(openapi_url=None)
-        app.get("/health")(lambda: {"requests": self._orders, "steps": self._engine.steps})
+        app.get("/health")(
+            lambda: {"requests": self._orders, "steps": sum(one.steps for one in self._engines.values())}
+        )
         app.mount("/v1", create_api(self))
         app.add_middleware(Guard, token=self._token)
         return app

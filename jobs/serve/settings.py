@@ -39,3 +39,5 @@ class Serving:
     """Requests that may wait for a replica; more are refused with 503."""
     token: str | None
     """With one, the server listens on every interface."""
+    others: tuple[Trained, ...] = ()
+    """Further models, for requests that name them."""

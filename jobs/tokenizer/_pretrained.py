@@ -16,11 +16,11 @@ from nextscale.infra.errors import UserError
 from nextscale.infra.job import JobSpec
 from nextscale.infra.manifest import Manifest, Output
 from nextscale.infra.reporter import Reporter
+from nextscale.jobs._shipped import export_part, find_shipped
 from nextscale.jobs.curate.catalogue import commit, only_input
 from nextscale.jobs.models._errors import blaming
 from nextscale.jobs.models._own import LORA_CONFIG, merged_if_lora
 from nextscale.jobs.models.load import load_tokenizer, model_folder, published_folder
-from nextscale.jobs.places import BUILTIN
 from nextscale.jobs.semantic._published import FIX, SEMANTIC_SETTING
 from nextscale.jobs.tokenizer._sizes import sized_preset
 from nextscale.jobs.tokenizer._sources import EXPORT, ImportSettings, is_file, located
@@ -112,11 +112,12 @@ def _source(name: str, part: str, weights: bool = True) -> Iterator[Path]:
         if weights and (folder / EXPORT).is_file() and (folder / LORA_CONFIG).is_file():
             place = str(merged_if_lora(local_folder(place)))
         if (folder / EXPORT).is_file():
+            part = export_part(folder, part).name
             if not (folder / part / CONFIG_FILE).is_file():
                 fix = _NAME_AN_ENCODER if part == "semantic" else "Export or copy it again"
                 raise UserError(f"the exported model has no {part}/", _SETTING, fix)
             yield local_folder(_below(place, part), weights)
-        elif part == "semantic" and not name.startswith(BUILTIN):
+        elif part == "semantic" and not find_shipped(name):
             raise UserError("it has no semantic encoder, which curation needs", _SETTING, _NAME_AN_ENCODER)
         elif part == "semantic" or _is_tokenizer(folder):
             yield local_folder(place, weights)

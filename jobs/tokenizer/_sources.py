@@ -6,7 +6,8 @@ import re
 from typing import Annotated, Literal
 
 from nextscale.infra.section import Section, Weights
-from nextscale.jobs.places import BUILTIN, find_weights
+from nextscale.jobs._shipped import find_shipped, is_shipped_model
+from nextscale.jobs.places import find_weights
 
 Part = Literal["semantic", "joint", "decoder"]
 
@@ -28,8 +29,8 @@ class CopySettings(Section):
 
 
 def located(name: str, part: Part) -> str:
-    """The name under which a part is fingerprinted and loaded: `builtin` alone is no path."""
-    return f"{BUILTIN}{part}" if f"{name}/" == BUILTIN else name
+    """The name under which a part is fingerprinted and loaded: that of a shipped model alone is no path."""
+    return f"{name}/{part}" if is_shipped_model(name) else name
 
 
 def is_file(name: str) -> bool:
@@ -40,7 +41,5 @@ def is_file(name: str) -> bool:
 
 def brings_semantic_encoder(name: str) -> bool:
     """Whether a model has a `semantic/` part. A repository on the hub is taken to be an export with one."""
-    if f"{name}/" == BUILTIN:
-        return True
-    place = find_weights(name)
+    place = find_shipped(name) or find_weights(name)
     return (place / "semantic").is_dir() if place.exists() else not is_file(name)

@@ -21,13 +21,13 @@ from torch import Tensor
 from nextscale.infra import storage
 from nextscale.infra.errors import UserError
 from nextscale.infra.manifest import INPUTS, Manifest, find_manifest
+from nextscale.jobs._shipped import find_shipped
 from nextscale.jobs.models._errors import blaming
 from nextscale.jobs.models._own import LORA_WEIGHTS, merged_if_lora, own_folder
 from nextscale.jobs.models.exported import _export_name, read_exported
 from nextscale.jobs.models.load import load_text, model_folder, require_match, require_model_format
 from nextscale.jobs.models.settings import Model
 from nextscale.jobs.models.stored import StoredTensors
-from nextscale.jobs.places import BUILTIN, find_weights
 from nextscale.model._hub import PIN, local_folder
 from nextscale.model.text import TextTokenizer, same_ids
 from nextscale.model.tokenizer import TokenizerConfig
@@ -164,8 +164,7 @@ def find_base(setting: str, name: str, weights: bool = True) -> Base:
             if (export / LORA_WEIGHTS).is_file():  # it tells nothing without its own base
                 export = merged_if_lora(export)
             return Base(setting, shown, str(export / "transformer"), export)
-        place = find_weights(name) if name.startswith(BUILTIN) else name
-        return Base(setting, shown, str(local_folder(place, weights)))
+        return Base(setting, shown, str(local_folder(find_shipped(name) or name, weights)))
 
 
 def base_of(stage_name: str, start_from: str | None, model: Model, weights: bool = True) -> Base | None:

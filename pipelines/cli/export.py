@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import shutil
+import sys
 from pathlib import Path
 from typing import Annotated
 
 import typer
 
 from nextscale.infra.errors import UserError
+from nextscale.jobs._shipped import is_shipped_model
 from nextscale.pipelines.cli.options import HomeOption
 from nextscale.pipelines.cli.output_file import UNFINISHED, require_new_folder
 
@@ -46,6 +48,7 @@ def export(
     if base and not lora:
         raise UserError("belongs to a LoRA alone", "--base", "Add --lora, or leave it out")
     require_new_folder(out)
+    was_shipped = is_shipped_model(out.name)
     from nextscale.pipelines.cli._choose_model import choose_model, home_of
     from nextscale.pipelines.cli.workspace import resume
 
@@ -82,4 +85,6 @@ def export(
             shutil.rmtree(place)
         path.replace(place)
     unfinished.rmdir()
+    if was_shipped and not is_shipped_model(out.name):
+        print(f"in this folder, {out.name} now names this export, not the shipped model", file=sys.stderr)
     print(out)

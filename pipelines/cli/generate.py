@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from nextscale.infra.errors import UserError
+from nextscale.jobs._shipped import is_shipped_model
 from nextscale.pipelines.cli.options import HomeOption, ModelOption, StageOption
 from nextscale.pipelines.cli.output_file import require_writable
 
@@ -269,7 +270,7 @@ def _name_unknown_words(texts: list[str], trained: Trained) -> None:
     if found := unknown_words(" ".join(texts).replace(IMAGE_MARK, " "), trained.words):
         known = (
             "It knows coloured shapes, in English"
-            if trained.name == "builtin"
+            if trained.name in ("builtin", "scenes") and is_shipped_model(trained.name)
             else "See its card for what it knows"
         )
         named = textwrap.shorten(", ".join(repr(word[:30]) for word in found), 200, placeholder=" and more")

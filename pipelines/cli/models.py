@@ -6,6 +6,7 @@ import json
 import shlex
 from typing import TYPE_CHECKING, Any
 
+from nextscale.jobs._shipped import shipped_models
 from nextscale.pipelines.cli.options import HomeOption, JsonOption
 
 if TYPE_CHECKING:
@@ -13,7 +14,7 @@ if TYPE_CHECKING:
 
 
 def models(home: HomeOption = None, as_json: JsonOption = False) -> None:
-    """List the models in a home with their recipe, step and date, the newest last.
+    """List the models in a home with their recipe, step and date, the newest last; and the shipped ones.
 
     `fresh` belongs to the current recipe, and so does `outdated`, which older code trained. `stale` belongs
     to an earlier recipe or to earlier data. All of them can be used:
@@ -27,16 +28,20 @@ def models(home: HomeOption = None, as_json: JsonOption = False) -> None:
 
     from nextscale.pipelines.cli._choose_model import stored_models
     from nextscale.pipelines.cli.console import make_console, start_table
-    from nextscale.pipelines.cli.workspace import resume
+    from nextscale.pipelines.cli.workspace import resume, was_begun
 
+    shipped = f"with nextscale come: {', '.join(shipped_models())}"
+    if home is None and not as_json and not was_begun(home):
+        print(f"nothing was run in this home yet; {shipped}")
+        return
     workspace = resume(home)
     found = stored_models(workspace)
     rows = [_describe(model) for model in found]
     if as_json:
-        print(json.dumps({"home": workspace.home, "models": rows}))
+        print(json.dumps({"home": workspace.home, "models": rows, "shipped": list(shipped_models())}))
         return
     if not rows:
-        print(f"no model yet; train one with: nextscale run --home {shlex.quote(workspace.home)}")
+        print(f"no model yet; train one with: nextscale run --home {shlex.quote(workspace.home)}\n{shipped}")
         return
     table = start_table(("model", "recipe", "state"), ("step",), ("date", "checkpoints"))
     for model, row in zip(found, rows, strict=True):
@@ -49,6 +54,7 @@ def models(home: HomeOption = None, as_json: JsonOption = False) -> None:
             " ".join(map(str, row["checkpoints"])),
         )
     make_console().print(table)
+    print(shipped)
 
 
 def _describe(model: StoredModel) -> dict[str, Any]:

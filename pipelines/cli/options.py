@@ -6,6 +6,8 @@ from typing import Annotated
 
 import typer
 
+from nextscale.jobs._shipped import shipped_models
+
 HomeOption = Annotated[
     str | None,
     typer.Option(
@@ -42,7 +44,7 @@ ModelOption = Annotated[
         "--model",
         metavar="MODEL",
         help="A model of the home as `nextscale models` names it, a folder that `nextscale export` wrote, "
-        "or `builtin`, which comes with nextscale.",
+        f"or one that comes with nextscale: {', '.join(f'`{name}`' for name in shipped_models())}.",
     ),
 ]
 

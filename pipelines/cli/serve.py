@@ -45,18 +45,20 @@ def serve(
     Runs on Ray Serve: on this machine, or on the cluster at `$RAY_ADDRESS`. Stop it with Ctrl-C.
     """
     from nextscale.jobs.serve.settings import Serving
-    from nextscale.pipelines.cli.trained import find_trained
+    from nextscale.pipelines.cli.trained import find_trained, other_shipped
 
     require_free(port)
     token = share_token() if share else None
     trained = find_trained(home, model, stage, None)
+    # Clients that ask for `builtin` go on getting it, whichever model is the default.
+    others = () if model else other_shipped(trained)
     print("starting", flush=True)
 
     from nextscale.jobs.serve.deployment import deploy, withdraw  # loads torch and Ray
 
     logging.getLogger("ray.serve").disabled = True
     on_term = signal.getsignal(signal.SIGTERM)
-    metrics = deploy(trained, Serving(port, replicas, batch, queue, token))
+    metrics = deploy(trained, Serving(port, replicas, batch, queue, token, others))
     signal.signal(signal.SIGTERM, on_term)  # Ray has installed its own
     try:
         print(f"metrics: {metrics}" + (f"\nAPI key: {token}" if token else ""))

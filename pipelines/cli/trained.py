@@ -10,6 +10,7 @@ from nextscale.infra import storage
 from nextscale.infra.errors import UserError
 from nextscale.infra.manifest import MANIFEST
 from nextscale.infra.settings import resolve_home
+from nextscale.jobs._shipped import DEFAULT_MODEL, export_part, find_shipped, shipped_models
 from nextscale.jobs.diffusion.settings import Refiner
 from nextscale.jobs.serve.settings import Trained
 from nextscale.pipelines.cli._choose_model import choose_model, home_of, is_stored_model, model_id
@@ -20,7 +21,7 @@ if TYPE_CHECKING:
     from nextscale.jobs.recipe import Recipe
 
 BUILTIN = "builtin"
-"""The exported model that comes with this package."""
+"""The first model that came with this package."""
 TRAINING = "training/"
 INDICES = "tokenizer/joint"
 """What the transformer was trained on."""
@@ -31,7 +32,7 @@ PICTURES = "tokenizer/decoder"
 def find_trained(home: str | None, model: str | None, stage: str | None, step: str | None) -> Trained:
     """The stored or exported model with this name, or else the last one that a home has trained.
 
-    If the default home has none, it is the model that comes with this package.
+    If the default home has none, it is the default among the shipped models.
 
     Raises:
         UserError: there is no such model.
@@ -48,14 +49,21 @@ def find_trained(home: str | None, model: str | None, stage: str | None, step: s
             )
         return _exported(model)
     if model is None and not options and not (was_begun(home) and _has_model(resume(home))):
-        print("model: the one that comes with nextscale", file=sys.stderr)
-        return _exported(BUILTIN)
+        print(f"model: the one that comes with nextscale as the default, {DEFAULT_MODEL}", file=sys.stderr)
+        return replace(_exported(str(shipped_models()[DEFAULT_MODEL])), name=DEFAULT_MODEL)
     from nextscale.jobs._pins import pinned
 
     stored = choose_model(resume(home), model, stage, finished=step is None)
     checkpoint = stored.place.folder if step is None else stored.checkpoint(step)
     trained = of_stage(pinned(stored.workspace.home, stored.recipe), stored.stage, checkpoint, stored.decoder)
     return replace(trained, refiner=stored.refiner)
+
+
+def other_shipped(trained: Trained) -> tuple[Trained, ...]:
+    """If a model is the shipped default, the other shipped models that their names still mean."""
+    if trained.transformer != f"{shipped_models()[DEFAULT_MODEL]}/transformer":
+        return ()
+    return tuple(_exported(name) for name in shipped_models() if name != DEFAULT_MODEL and find_shipped(name))
 
 
 def _has_model(workspace: Workspace) -> bool:
@@ -72,7 +80,7 @@ def _exported(name: str) -> Trained:
     return Trained(
         name=name,
         transformer=f"{folder}/transformer",
-        tokenizer=f"{folder}/decoder",
+        tokenizer=str(export_part(folder, "decoder")),
         level=found.level,
         levels=found.levels,
         text_tokenizer=found.text_tokenizer,

@@ -10,6 +10,7 @@ from fastapi import APIRouter, Response
 
 from nextscale.infra.manifest import INPUTS
 from nextscale.jobs._pins import pinned
+from nextscale.jobs._shipped import shipped_models
 from nextscale.jobs.serve.order import Order
 from nextscale.jobs.serve.settings import Trained
 from nextscale.pipelines.cli.trained import BUILTIN, INDICES, PICTURES, TRAINING, find_trained, of_stage
@@ -34,7 +35,7 @@ def draw(site: Here) -> Response:
 
 
 class HomeModels:
-    """The models of a home and the builtin one. One at a time is loaded, when it is first used."""
+    """The models of a home and the shipped ones. One at a time is loaded, when it is first used."""
 
     def __init__(self, home: Home) -> None:
         self._home, self._thread = home, ThreadPoolExecutor(1)
@@ -56,7 +57,8 @@ class HomeModels:
         from nextscale.jobs.serve.engine import Engine  # loads torch
 
         models = _models(self._home)
-        trained = models[order.model or next(iter(models))] or find_trained(None, BUILTIN, None, None)
+        name = order.model or next(iter(models))
+        trained = models[name] or find_trained(None, name, None, None)
         if self._engine is None or self._engine.trained != trained:
             self._unload()
             self._engine = Engine(trained, BATCH)
@@ -70,7 +72,7 @@ class HomeModels:
 
 
 def _models(home: Home) -> dict[str, Trained | None]:
-    """The last model of each stage, even if stale, if its tokenizer is at hand; None is the builtin one."""
+    """The last model of each stage, even if stale, if its tokenizer is at hand; None is a shipped one."""
     now = home.look()
     recipe, found = pinned(now.project.home, now.project.recipe), dict[str, Trained | None]()
     if joint := now.find(INDICES, None):
@@ -84,4 +86,5 @@ def _models(home: Home) -> dict[str, Trained | None]:
             is_usable = now.stages[TRAINING + name].is_usable
             if is_usable or made.manifest.metadata.get(INPUTS, {}).get(INDICES) == [joint.content]:
                 found[name] = of_stage(recipe, name, made.folder, (decoder or joint).folder)
-    return found | {BUILTIN: None}
+    # A stage keeps its name, even if a model that was shipped later has the same.
+    return found | {name: None for name in shipped_models() if name == BUILTIN or name not in found}

@@ -18,6 +18,7 @@ from torch.nn import functional
 
 from nextscale.infra.errors import UserError
 from nextscale.infra.manifest import digest
+from nextscale.jobs._shipped import find_shipped
 from nextscale.jobs.curate.pictures._thresholds import OTHER, OWN
 from nextscale.jobs.curate.pictures.settings import (
     Embedding,
@@ -27,7 +28,6 @@ from nextscale.jobs.curate.pictures.settings import (
 )
 from nextscale.jobs.models._errors import blaming
 from nextscale.jobs.models.load import model_hash
-from nextscale.jobs.places import BUILTIN
 from nextscale.jobs.semantic._published import FIX, SEMANTIC_SETTING, published_config
 from nextscale.jobs.semantic._published_encoder import BATCH_SIZES, PublishedEncoder
 from nextscale.jobs.semantic.encoder import DualEncoder, load_encoder
@@ -86,7 +86,7 @@ def _identify(embedding: Embedding, pretrained: str | None, trained: Sequence[st
         config = None if is_open_clip else published_config(name)
         if is_open_clip:
             place = name.partition(":")[2]
-        is_on_hub = is_hub_name(place) and not place.startswith(BUILTIN)
+        is_on_hub = is_hub_name(place) and not find_shipped(place)
         weights = [split_name(place)[:2], commit_of(place)] if is_on_hub else model_hash(place)
     variant = config.variant if config else OTHER if is_open_clip else OWN
     return digest([weights, is_open_clip, getattr(encoder, "precision", "full")]), variant
