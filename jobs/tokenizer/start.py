@@ -94,7 +94,8 @@ def start(
     if name:
         _continue(tokenizer, name, "pixel_decoder." if stage == "decoder" else "")
     elif stage == "pixel":
-        initialize_codebook(tokenizer, images_BCHW, schedule, generator)
+        damped = task.settings.tokenizer.codebook_fit == "damped"
+        initialize_codebook(tokenizer, images_BCHW, schedule, generator, damped)
     if stage == "joint":
         pixel = load_tokenizer(task.inputs["tokenizer/pixel"][0]).to(images_BCHW.device)
         if name:

@@ -4,7 +4,8 @@ Codes are fitted to a batch's residuals at all scales ("vectors" [M, C]), since 
 scales. Workers that call these functions with the same images, generator and counts keep identical codebooks.
 
 Shapes: B batch, H W pixels, h w cells of the finest grid, N tokens of an image, M vectors or patches, C
-codebook width, S semantic width, P pixel width, K = 3 * stride * stride values of a patch, V codebook rows.
+codebook width, S semantic width, P pixel width, K = 3 * stride * stride values of a patch, V codebook rows,
+L scales.
 """
 
 from __future__ import annotations
@@ -17,7 +18,7 @@ from torch.nn import functional
 
 from nextscale.model.scales import ScaleSchedule
 from nextscale.model.tokenizer.branches import PixelDecoder, PixelEncoder
-from nextscale.model.tokenizer.quantizer import Quantized, SharedQuantizer, shrink, unit
+from nextscale.model.tokenizer.quantizer import Quantized, SharedQuantizer, enlarge, shrink, unit
 from nextscale.model.tokenizer.tokenizer import ImageTokenizer
 
 LLOYD_ROUNDS = 4
@@ -46,16 +47,22 @@ def code_use(counts_V: Tensor) -> CodeUse:
 
 @torch.no_grad()
 def initialize_codebook(
-    tokenizer: ImageTokenizer, images_BCHW: Tensor, schedule: ScaleSchedule, generator: torch.Generator
+    tokenizer: ImageTokenizer,
+    images_BCHW: Tensor,
+    schedule: ScaleSchedule,
+    generator: torch.Generator,
+    damped: bool = False,
 ) -> None:
     """Fit the codebook to a batch, after initialising the linear path, if the config has one.
 
-    Call once before training from scratch, with a few hundred images if available.
+    Call once before training from scratch, with a few hundred images if available. Use `damped`
+    without `unit_codes`, where plain k-means oscillates on images with flat areas.
     """
     tokenizer.check(images_BCHW, schedule)
     if tokenizer.config.linear_path:
         start_linear_path(tokenizer.pixel_encoder, tokenizer.pixel_decoder, images_BCHW, len(schedule.grids))
-    fit_codebook(tokenizer.quantizer, tokenizer.features(images_BCHW), schedule, generator)
+    fit = _fit_damped if damped else fit_codebook
+    fit(tokenizer.quantizer, tokenizer.features(images_BCHW), schedule, generator)
     tokenizer.code_use.zero_()
 
 
@@ -79,6 +86,36 @@ def fit_codebook(
         used_M = counts_V.nonzero()[:, 0]
         quantizer.set_rows(used_M, _means(vectors_MC, rows_M, len(every_row_V))[used_M])
         _move(quantizer, counts_V == 0, vectors_MC, generator)
+
+
+def _fit_damped(
+    quantizer: SharedQuantizer, features_BChw: Tensor, schedule: ScaleSchedule, generator: torch.Generator
+) -> None:
+    """K-means that allows for one code being used at several scales of one place.
+
+    Such a code is added once per scale, so moving it all the way to its mean overshoots by that factor.
+    Codes start on the residuals of the unquantised pyramid, long ones more often, with one code at zero.
+    """
+    grids, codes = schedule.grids, len(quantizer.pixel_VP)
+    left_BChw, scales = features_BChw, []
+    for grid in grids:
+        scales.append(shrink(left_BChw, grid))
+        left_BChw = left_BChw - enlarge(scales[-1], grid, grids[-1])
+    vectors_MC = torch.cat(scales, dim=1).flatten(0, 1)
+    weights_M = vectors_MC.norm(dim=1).float().cpu() + 1e-6
+    drawn_V = torch.multinomial(weights_M, codes, replacement=len(weights_M) < codes, generator=generator)
+    rows_VC = vectors_MC[drawn_V.to(vectors_MC.device)]
+    rows_VC[0] = 0
+    every_row_V = torch.arange(codes, device=rows_VC.device)
+    quantizer.set_rows(every_row_V, rows_VC)
+    for _ in range(LLOYD_ROUNDS):
+        quantized, rows_VC = quantizer(features_BChw, grids), quantizer.codebook()
+        vectors_MC, by_scale = _vectors(quantized), [rows.flatten() for rows in quantized.nearest]
+        shares_LV = torch.stack([torch.bincount(rows, minlength=codes) / len(rows) for rows in by_scale])
+        times_V = (shares_LV.sum(dim=0) / shares_LV.amax(dim=0).clamp_min(1e-9)).clamp_min(1)
+        means_VC = _means(vectors_MC, torch.cat(by_scale), codes)
+        quantizer.set_rows(every_row_V, rows_VC + (means_VC - rows_VC) / times_V[:, None])
+        _move(quantizer, shares_LV.sum(dim=0) == 0, vectors_MC, generator)
 
 
 @torch.no_grad()

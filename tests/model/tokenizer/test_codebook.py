@@ -2,10 +2,16 @@
 
 from __future__ import annotations
 
+import io
+
+import numpy as np
 import torch
+from PIL import Image
 from torch import Tensor
 
-from nextscale.model.scales import ScaleSchedule
+from nextscale.jobs.scenes.sample import make_sample
+from nextscale.jobs.tensors import to_floats
+from nextscale.model.scales import ScaleSchedule, square
 from nextscale.model.tokenizer import ImageTokenizer, TokenizerConfig
 from nextscale.model.tokenizer.codebook import code_use, initialize_codebook, revive_dead_codes, sample
 from nextscale.model.tokenizer.losses import LossWeights, TokenizerLoss
@@ -95,3 +101,18 @@ def test_statistics_of_use() -> None:
     assert (use.share, use.dead) == (0.5, 2)
     assert abs(use.perplexity - 2) < 1e-9
     assert code_use(torch.zeros(4, dtype=torch.int64)).dead == 4
+
+
+def test_a_damped_fit_reconstructs_flat_images_better() -> None:
+    schedule = square([1, 2, 4, 8], cell=8)
+    scenes = [Image.open(io.BytesIO(make_sample(0, index, 64).png)) for index in range(16)]
+    images = to_floats(torch.from_numpy(np.stack(scenes)))
+
+    def error(damped: bool) -> float:
+        tokenizer = ImageTokenizer(TokenizerConfig.preset("scenes").pixel_branch())
+        initialize_codebook(tokenizer, images, schedule, seeded(0), damped)
+        return float(
+            (tokenizer.decode(tokenizer.encode(images, schedule), schedule) - images).square().mean()
+        )
+
+    assert error(damped=True) < 0.95 * error(damped=False)
