@@ -18,7 +18,7 @@ from nextscale.infra.errors import UserError
 from nextscale.jobs.diffusion.settings import Denoising, Refiner
 from nextscale.jobs.documents import LINE_BREAK
 from nextscale.jobs.evaluate.settings import Sampling
-from nextscale.jobs.images import fit
+from nextscale.jobs.images import fit_to
 from nextscale.jobs.models.load import (
     load_text,
     load_tokenizer,
@@ -235,7 +235,7 @@ class Generator:
     def _read(self, image: Image.Image) -> ImagePart:
         """Encode a picture with the level's nearest schedule."""
         schedule = nearest(self.schedules, *image.size)
-        pixels_BCHW = to_tensor([fit(image, schedule.width, schedule.height)])
+        pixels_BCHW = to_tensor([fit_to(image, schedule)])
         device = self.transformer.lm_head.weight.device
         codes = self.tokenizer.encode(pixels_BCHW.to(device), schedule)[0].cpu().numpy()
         return ImagePart(schedule, codes, codes, loss=False)

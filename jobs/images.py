@@ -21,6 +21,7 @@ from PIL import AvifImagePlugin, ExifTags, Image, ImageOps, UnidentifiedImageErr
 from nextscale.infra._lfs import POINTER
 from nextscale.jobs.colours import ADOBE_RGB_CURVE, ADOBE_RGB_PRIMARIES, display_profile, to_srgb
 from nextscale.jobs.containers import _cicp_profile, take_apart
+from nextscale.model.scales import ScaleSchedule
 
 MAX_PIXELS = 100_000_000
 """Default limit on width times height; larger pictures are not decoded."""
@@ -59,6 +60,9 @@ pi_heif.register_heif_opener(decode_threads=1, thumbnails=False, depth_images=Fa
 
 MAX_ENLARGEMENT = 2.0
 """How much a picture may be enlarged for a model that learns to draw it; more would teach it to blur."""
+
+_PLAIN = 4
+"""How far, of 255, the corners of a plain background may differ; JPEG adds a little noise."""
 
 
 class DecodeError(Exception):
@@ -111,6 +115,27 @@ def picture_format(data: bytes) -> str:
 def fit(image: Image.Image, width: int, height: int) -> Image.Image:
     """Scale a picture to cover width x height pixels and crop the centre (Lanczos)."""
     return ImageOps.fit(image, (width, height), Image.Resampling.LANCZOS)
+
+
+def fit_to(image: Image.Image, schedule: ScaleSchedule) -> Image.Image:
+    """An RGB image in the size of a schedule: cropped as by `fit`, or padded if the schedule allows it."""
+    if schedule.pad and (colour := _background(image)):
+        # A side that rounds to no pixel at all still gets one.
+        scale = min(schedule.width / image.width, schedule.height / image.height)
+        width, height = (max(1, round(side * scale)) for side in image.size)
+        padded = Image.new("RGB", (schedule.width, schedule.height), colour)
+        place = (schedule.width - width) // 2, (schedule.height - height) // 2
+        padded.paste(image.resize((width, height), Image.Resampling.LANCZOS), place)
+        return padded
+    return fit(image, schedule.width, schedule.height)
+
+
+def _background(image: Image.Image) -> tuple[int, ...] | None:
+    """The colour that at least three corners have, if any."""
+    corners = np.array([image.getpixel((x, y)) for x in (0, -1) for y in (0, -1)])
+    median = np.median(corners, axis=0)
+    is_plain = (np.abs(corners - median).max(axis=1) <= _PLAIN).sum() >= 3
+    return tuple(map(int, median)) if is_plain else None
 
 
 def require_size(image: Image.Image, width: int, height: int) -> None:

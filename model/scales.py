@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from fractions import Fraction
 from itertools import pairwise
 from typing import Literal
@@ -32,7 +32,8 @@ TABLE_14_FINAL_GRIDS: tuple[Grid, ...] = (
 class ScaleSchedule:
     """Grids of (rows, columns), coarse to fine; a cell of the last grid is `cell` x `cell` pixels.
 
-    `margin` is the number of pixels per side beyond the last whole cell: SigLIP's 384 = 27 x 14 + 6.
+    `margin` is the number of pixels per side beyond the last whole cell: SigLIP's 384 = 27 x 14 + 6. With `pad`,
+    an image of another shape on a plain background is padded to this one, instead of cropped.
 
     Raises:
         ValueError: there are no grids, the first is not 1x1, or a side shrinks from one grid to the next.
@@ -42,6 +43,7 @@ class ScaleSchedule:
     grids: tuple[Grid, ...]
     cell: int = 16
     margin: int = 0
+    pad: bool = field(default=False, compare=False)
 
     def __post_init__(self) -> None:
         if not self.grids or self.grids[0] != (1, 1) or not 0 <= self.margin < self.cell:

@@ -36,7 +36,7 @@ from nextscale.jobs.curate.understanding.read import Recogniser
 from nextscale.jobs.diffusion.decoder import DiffusionDecoder
 from nextscale.jobs.diffusion.pictures import caption_of, enlarged, is_large_enough
 from nextscale.jobs.diffusion.settings import UPSCALE, Denoising, DiffusionEvaluationSettings, StageName
-from nextscale.jobs.images import fit
+from nextscale.jobs.images import fit_to
 from nextscale.jobs.models.load import load_tokenizer
 from nextscale.jobs.scenes.truth import Truth
 from nextscale.jobs.scenes.verify import verify
@@ -127,7 +127,7 @@ class Comparison:
 
     def encode(self, picture: Image.Image, schedule: ScaleSchedule) -> Tensor:
         """The codes [1, N] of a picture of any size."""
-        small_13HW = to_tensor([fit(picture, schedule.width, schedule.height)])
+        small_13HW = to_tensor([fit_to(picture, schedule)])
         return self._tokenizer.encode(small_13HW.to(self.device), schedule)
 
     def decoded(self, cases: Iterable[Case], upscale: int) -> Iterator[Image.Image]:
@@ -151,7 +151,7 @@ class Comparison:
         metrics = ReconstructionMetrics(self._tokenizer.config.codebook_size, *self._judges)
         found: defaultdict[str, list[float]] = defaultdict(list)
         for case, picture in zip(cases, drawn, strict=True):
-            original = fit(case.picture, *picture.size)
+            original = fit_to(case.picture, enlarged(case.schedule, picture.width // case.schedule.width))
             original_13HW, drawn_13HW = (to_tensor([one]).to(self.device) for one in (original, picture))
             metrics.update(original_13HW, drawn_13HW, case.codes_1N)
             found["detail"].append(_detail(picture))

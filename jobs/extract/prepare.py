@@ -17,7 +17,7 @@ from nextscale.infra.document import Document, ImageSegment, format_id
 from nextscale.jobs.attempts import UNEXPECTED, die
 from nextscale.jobs.curated import Media
 from nextscale.jobs.extract.ahead import Load
-from nextscale.jobs.images import DecodeError, decode, fit, require_size
+from nextscale.jobs.images import DecodeError, decode, fit_to, require_size
 from nextscale.model.scales import ScaleSchedule, nearest
 
 
@@ -89,4 +89,4 @@ def _picture(image: ImageSegment, data: bytes, schedules: Sequence[ScaleSchedule
     schedule = nearest(schedules, *picture.size)
     if image.loss:
         require_size(picture, schedule.width, schedule.height)
-    return Picture(schedule, np.asarray(fit(picture, schedule.width, schedule.height)), image.loss)
+    return Picture(schedule, np.asarray(fit_to(picture, schedule)), image.loss)

@@ -19,7 +19,7 @@ from nextscale.infra.reporter import Reporter
 from nextscale.jobs.attempts import Span
 from nextscale.jobs.charts.sheets import reconstruction_grid
 from nextscale.jobs.extract.plan import Plan, Tar
-from nextscale.jobs.images import decode, fit
+from nextscale.jobs.images import decode, fit_to
 from nextscale.jobs.models.load import load_tokenizer
 from nextscale.jobs.schemas import SegmentTokens, from_row
 from nextscale.jobs.tensors import computing_on, to_images
@@ -49,7 +49,7 @@ def decoded_back(
     with computing_on(threads=1):
         for original, segment in samples:
             schedule = schedules[segment.schedule]
-            originals.append(fit(original, schedule.width, schedule.height))
+            originals.append(fit_to(original, schedule))
             codes_1N = torch.from_numpy(segment.inputs.astype(np.int64))[None]
             decoded.append(to_images(tokenizer.decode(codes_1N, schedule))[0])
     rows = {"from tokens": decoded}

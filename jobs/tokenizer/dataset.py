@@ -23,7 +23,7 @@ from nextscale.infra import storage
 from nextscale.infra.document import Document, ImageSegment
 from nextscale.infra.errors import UserError
 from nextscale.jobs.curated import captioned_units
-from nextscale.jobs.images import DecodeError, decode, fit
+from nextscale.jobs.images import DecodeError, decode, fit_to
 from nextscale.jobs.load_ahead import load_ahead, spare_cores
 from nextscale.jobs.tensors import to_floats
 from nextscale.model.scales import ScaleSchedule, nearest
@@ -150,7 +150,7 @@ def _decode(ref: PictureRef, schedule: ScaleSchedule) -> npt.NDArray[np.uint8]:
             f"{ref.tar}#{ref.member}",
             "The file changed after curation: curate it again",
         ) from error
-    return np.asarray(fit(picture, schedule.width, schedule.height))
+    return np.asarray(fit_to(picture, schedule))
 
 
 def hold_out(sample_ids: Sequence[int]) -> tuple[list[int], list[int]]:

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import math
 from collections.abc import Sequence
+from dataclasses import replace
+from operator import not_
 from typing import Annotated, Literal, Self
 
 from pydantic import Field, model_validator
@@ -24,6 +26,9 @@ class Level(Section):
     """Pixels per side of one grid cell of the finest scale: the tokenizer's stride."""
     margin: int = Field(default=0, ge=0)
     """Pixels per side beyond the last whole cell: SigLIP's 384 pixels are 27 cells of 14, plus 6."""
+    pad: bool = Field(default=False, exclude_if=not_)
+    """Pad images on a plain background to the schedule's shape, instead of cropping them. Others, such as
+    photos, are cropped all the same: a model would learn to generate the bars."""
 
     @model_validator(mode="after")
     def _check(self) -> Self:
@@ -35,7 +40,8 @@ class Level(Section):
 
     def schedules(self) -> tuple[ScaleSchedule, ...]:
         """The scale schedules of the level."""
-        return level_schedules(self.schedule, self.scales, self.cell, self.margin)
+        schedules = level_schedules(self.schedule, self.scales, self.cell, self.margin)
+        return tuple(replace(one, pad=True) for one in schedules) if self.pad else schedules
 
     @property
     def pixels(self) -> int:
