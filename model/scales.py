@@ -32,8 +32,8 @@ TABLE_14_FINAL_GRIDS: tuple[Grid, ...] = (
 class ScaleSchedule:
     """Grids of (rows, columns), coarse to fine; a cell of the last grid is `cell` x `cell` pixels.
 
-    `margin` is the number of pixels per side beyond the last whole cell: SigLIP's 384 = 27 x 14 + 6. With `pad`,
-    an image of another shape on a plain background is padded to this one, instead of cropped.
+    `margin` is the number of pixels per side beyond the last whole cell: SigLIP's 384 = 27 x 14 + 6.
+    With `pad`, an image of another shape on a plain background is padded to this one, instead of cropped.
 
     Raises:
         ValueError: there are no grids, the first is not 1x1, or a side shrinks from one grid to the next.
