@@ -75,6 +75,9 @@ class TokenizerLosses(Section):
     commitment: float = Field(default=0.25, ge=0)
     semantic: float = Field(default=1.0, ge=0)
     """1 - cosine between the decoded semantic features and the frozen teacher's."""
+    clamp: bool = Field(default=False, exclude_if=not_)
+    """Whether reconstructions may overshoot pure black and white at no cost, since decoding clamps them.
+    Plain backgrounds then come out clean after a short training, instead of speckled."""
 
 
 class TokenizerSizes(Section):

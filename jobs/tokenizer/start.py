@@ -19,7 +19,7 @@ from nextscale.model.scales import ScaleSchedule
 from nextscale.model.tokenizer import ImageTokenizer, TokenizerConfig
 from nextscale.model.tokenizer._teacher_size import sized_for
 from nextscale.model.tokenizer.codebook import initialize_codebook
-from nextscale.model.tokenizer.losses import LossWeights, Perceptual, TokenizerLoss
+from nextscale.model.tokenizer.losses import _LEAST_SIDE, LossWeights, Perceptual, TokenizerLoss
 from nextscale.model.tokenizer.vision import VisionTower, frozen_teacher, load_vision_tower
 from nextscale.model.tokenizer.warm_start import enhanced_tokenizer, start_joint, take_pixel_branch
 
@@ -30,7 +30,8 @@ def configure(settings: TokenizerSettings, seed: int) -> TokenizerConfig:
     With a published semantic encoder, the semantic branch has its type and sizes.
 
     Raises:
-        UserError: the preset is unknown, its stride differs from a level's cell, or the encoder is unusable.
+        UserError: the preset is unknown, a level does not fit its stride or the discriminator, or the
+            encoder is unusable.
     """
     tokenizer = settings.tokenizer
     config = sized_preset(tokenizer)
@@ -41,6 +42,13 @@ def configure(settings: TokenizerSettings, seed: int) -> TokenizerConfig:
                 f"but level {name!r} has cells of {level.cell}",
                 "recipe",
                 f"Set the level's cell to {config.stride}",
+            )
+        side = min(min(one.width, one.height) for one in level.schedules())
+        if settings.stage.adversarial_start is not None and side < _LEAST_SIDE:
+            raise UserError(
+                f"the discriminator needs {_LEAST_SIDE} pixels a side, but level {name!r} has only {side}",
+                f"tokenizer.{settings.stage_name}.adversarial_start",
+                "Remove it, or use a larger level",
             )
     config = dataclasses.replace(config, seed=seed)
     if settings.pretrained:

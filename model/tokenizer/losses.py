@@ -34,6 +34,8 @@ class LossWeights:
     codebook: float = 1.0
     commitment: float = 0.25
     semantic: float = 1.0
+    clamp: bool = False
+    """Whether values beyond [-1, 1] count as exact where the image is at that limit."""
 
 
 class TokenizerLoss(nn.Module):
@@ -92,6 +94,8 @@ class TokenizerLoss(nn.Module):
             quantized = tokenizer.quantizer(tokenizer.features(images_BCHW), grids)
             parts = self._code_losses(images_BCHW, quantized)
         reconstructions_BCHW = tokenizer.reconstruct(quantized.features, schedule).float()
+        if self._weights.clamp:
+            reconstructions_BCHW = _without_overshoot(reconstructions_BCHW, images_BCHW)
         parts["reconstruction"] = functional.mse_loss(reconstructions_BCHW, images_BCHW)
         perceptual = self._frozen[1]
         if perceptual is not None:
@@ -123,6 +127,12 @@ def kept_grids(schedule: ScaleSchedule, dropout: float, generator: torch.Generat
     kept = torch.rand(len(schedule.grids), generator=generator) >= dropout
     kept[0] = kept[-1] = True
     return [grid for grid, keep in zip(schedule.grids, kept, strict=True) if keep]
+
+
+def _without_overshoot(reconstructions_BCHW: Tensor, images_BCHW: Tensor) -> Tensor:
+    """Clamp only where that gives the image's value: elsewhere a clamp would cut off a needed gradient."""
+    saturated_BCHW = (images_BCHW.abs() == 1) & (reconstructions_BCHW * images_BCHW > 1)
+    return torch.where(saturated_BCHW, images_BCHW, reconstructions_BCHW)
 
 
 def _distance(moved: Sequence[Tensor], fixed: Sequence[Tensor]) -> Tensor:

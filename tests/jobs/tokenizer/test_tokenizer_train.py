@@ -21,7 +21,7 @@ from nextscale.infra.reporter import SilentReporter
 from nextscale.jobs.models.load import load_tokenizer
 from nextscale.jobs.tokenizer import dataset, faces
 from nextscale.jobs.tokenizer.evaluate import code_uses
-from nextscale.jobs.tokenizer.settings import FaceSettings, TokenizerSettings
+from nextscale.jobs.tokenizer.settings import FaceSettings, Level, TokenizerSettings
 from nextscale.jobs.tokenizer.train import run
 from nextscale.jobs.train.publish import UNIT
 from nextscale.model.tokenizer import ImageTokenizer, TokenizerConfig
@@ -226,6 +226,13 @@ def test_no_pictures_is_one_line(make_spec: Any, write_drop: Any) -> None:
 def test_a_cell_that_is_not_the_stride_is_one_line(make_spec: Any) -> None:
     with pytest.raises(UserError, match="stride of 8 pixels, but level 'test' has cells of 16"):
         run(make_spec("run", preset="scenes"), SilentReporter())
+
+
+def test_a_level_too_small_for_the_discriminator_is_refused_before_training(make_spec: Any) -> None:
+    spec = make_spec("run", adversarial_start=1)
+    settings = spec.settings.model_copy(update={"level": Level(schedule=[1], cell=16)})
+    with pytest.raises(UserError, match=r"pixel\.adversarial_start: .* needs 32 pixels .* has only 16"):
+        run(spec.model_copy(update={"settings": settings}), SilentReporter())
 
 
 @pytest.mark.parametrize("stage", ["joint", "decoder"])  # the pixel branch continues in both

@@ -49,6 +49,33 @@ def test_the_loss_is_the_weighted_sum_of_its_parts(images: Tensor, schedule: Sca
     assert torch.allclose(parts["perceptual"], (reconstruction - images).abs().mean())
 
 
+@pytest.mark.parametrize(
+    ("shown", "decoded", "clamp", "error"),
+    [
+        (-1, -3, True, 0),
+        (1, 3, True, 0),
+        (-1, -3, False, 4),
+        (-1, 3, True, 16),
+        (0, -3, True, 9),
+        (1, 0, True, 1),
+    ],
+)
+def test_with_clamp_only_overshooting_pure_black_and_white_is_free(
+    images: Tensor, schedule: ScaleSchedule, shown: int, decoded: int, clamp: bool, error: int
+) -> None:
+    tokenizer = ImageTokenizer(TINY.pixel_branch())
+    for parameter in tokenizer.pixel_decoder.parameters():
+        parameter.data.zero_()
+    assert tokenizer.pixel_decoder.linear is not None
+    bias = tokenizer.pixel_decoder.linear.bias
+    bias.data.fill_(decoded)
+    loss = TokenizerLoss(tokenizer, LossWeights(clamp=clamp))
+    found = loss(torch.full_like(images[:1], shown), schedule, seeded(0))[0]["reconstruction"]
+    found.backward()
+    assert found.item() == pytest.approx(error)
+    assert bool(bias.grad.any()) == bool(error)
+
+
 def test_every_parameter_learns_but_the_teachers(images: Tensor, schedule: ScaleSchedule) -> None:
     tokenizer = ImageTokenizer(TINY)
     loss = with_teacher(tokenizer)
