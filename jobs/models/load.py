@@ -240,6 +240,8 @@ def sized_config(
     if model.pretrained is None:
         with blaming("model.preset", "Change the recipe"):
             config = TransformerConfig.preset(str(model.preset), **sizes)
+        with blaming("model.sizes", "Change the recipe"):
+            config = replace(config, **(model.sizes.model_dump(exclude_none=True) if model.sizes else {}))
     else:
         with blaming("model.pretrained", NAME_A_BACKBONE):
             if own := own_folder(model.pretrained):
@@ -247,7 +249,8 @@ def sized_config(
                 with _damage_named(str(own)):
                     return replace(TransformerConfig.load(own / _TRANSFORMER), **layout)
             config = backbone_config(model.pretrained, **sizes, begin_id=begin_id_of(text))
-    return replace(config, input_features=model.input_features, **layout)
+    options = {"extra_inputs": tuple(model.extra_inputs or ()), "separate_heads": bool(model.separate_heads)}
+    return replace(config, input_features=model.input_features, **options, **layout)
 
 
 def new_transformer(

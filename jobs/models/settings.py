@@ -13,11 +13,25 @@ ContextMode = Literal["shifted", "native", "final"]
 the sum of all scales on the last grid."""
 
 
+class ModelSizes(Section):
+    """Sizes of the transformer that replace the preset's; null keeps one."""
+
+    hidden: int | None = Field(default=None, ge=8, le=2**15)
+    layers: int | None = Field(default=None, ge=1, le=256)
+    heads: int | None = Field(default=None, ge=1)
+    """Of attention; `hidden` must be an even multiple of it."""
+    kv_heads: int | None = Field(default=None, ge=1)
+    intermediate: int | None = Field(default=None, ge=1, le=2**17)
+    """Width of the feed-forward layers."""
+
+
 class Model(Section):
     """The transformer: fresh weights in the size of a `preset`, or a `pretrained` model."""
 
     preset: str | None = None
     """`tiny`, `small`, `2b` or `7b`."""
+    sizes: ModelSizes | None = Field(default=None, exclude_if=is_none)
+    """Changes to the preset, such as `{layers: 6}`."""
     pretrained: Annotated[str | None, Weights()] = None
     """What the first stage starts from, as a local folder or hub name: the text weights of a Llama, Qwen2.5,
     Qwen3, Qwen2.5-VL, Qwen3-VL or SmolVLM; or all of one of our models, `builtin` or an export."""
@@ -33,6 +47,15 @@ class Model(Section):
     """Whether a picture that the model draws is also read, in `context_mode`, where its document goes on, as
     stories and videos do. Otherwise what follows does not see its finest codes, 41% of those at 1024x1024.
     Such documents become about twice as long."""
+    extra_inputs: list[Literal["position", "neighbours", "source"]] | None = Field(
+        default=None, exclude_if=is_none
+    )
+    """What a cell's input holds besides its own features, unlike in the paper: its position in the image, its
+    eight neighbours, and the same place in the image that is edited. Short trainings learn more with them. A
+    model to start from keeps its own, and gets the others so that it computes the same at first."""
+    separate_heads: bool | None = Field(default=None, exclude_if=is_none)
+    """Whether training leaves text ids out of the softmax where codes are predicted, as generation always
+    does; saves much of a small model's compute. null: as the model to start from, or else no (paper 2.2)."""
     experts: int | None = Field(default=None, ge=4, exclude_if=is_none)
     """Of each feed-forward layer, such as 8; null: a dense one. A dense model to start from becomes one with
     experts that computes the same at first."""
@@ -49,7 +72,7 @@ class Model(Section):
             return values
         if not values["pretrained"]:
             return values
-        replaced = {"preset"}
+        replaced = {"preset", "sizes"}
         if written.get("text_tokenizer") == (written.get("pretrained") or "builtin"):
             replaced.add("text_tokenizer")
         return {key: v for key, v in values.items() if key not in replaced or f"model.{key}" in overridden}
@@ -60,6 +83,8 @@ class Model(Section):
             raise ValueError("preset and pretrained are mutually exclusive: set one of them to null")
         if self.preset is None and self.pretrained is None:
             raise ValueError("a model needs a preset or a pretrained language model")
+        if self.sizes and self.pretrained:
+            raise ValueError("a pretrained model has its own sizes: set sizes to null")
         if self.read_again and self.context_mode == "shifted":
             raise ValueError("read_again needs `context_mode: native` or `final`; shifted shows nothing new")
         experts, active = self.experts, self.active_experts

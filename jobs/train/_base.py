@@ -84,16 +84,18 @@ class Base:
         if not self._has_text(text):
             what = f"{self.name} was trained with another text tokenizer"
             raise UserError(what, self.setting, f"Set model.text_tokenizer to {self._source}")
-        same_sizes = (config.codebook_size, config.codebook_width) == (
-            sizes.codebook_size,
-            sizes.codebook_width,
-        )
+        same_width = config.codebook_width == sizes.codebook_width or self.has_semantic_codes_unlike(sizes)
+        same_sizes = config.codebook_size == sizes.codebook_size and same_width
         with blaming(self.setting, "Export or download the model again"):
             if not same_sizes or (tokenizer and not self._has_codes(tokenizer)):
                 raise UserError(
                     f"{self.name} was trained with another image tokenizer", self.setting, self.tokenizer_fix
                 )
         require_match(self.name, config, text, sizes.codebook_size)
+
+    def has_semantic_codes_unlike(self, sizes: TokenizerConfig) -> bool:
+        """Whether a tokenizer could be the pixel branch of the model's, which can go on with that alone."""
+        return not sizes.semantic_width and sizes.pixel_width < self.config.codebook_width
 
     def require_inputs(self, model: Model) -> None:
         """Refuse `input_features` that the model cannot get. At their default, it keeps its own.
@@ -181,7 +183,11 @@ def base_of(stage_name: str, start_from: str | None, model: Model, weights: bool
 
 
 def _likeness(one_VC: Tensor, other_VC: Tensor) -> float:
-    """The mean cosine of rows with the same index, after their mean is subtracted."""
+    """The mean cosine of rows with the same index, after their mean is subtracted.
+
+    Of wider rows in `other_VC`, only the last columns count: the pixel half of [semantic | pixel].
+    """
+    other_VC = other_VC[:, -one_VC.shape[1] :]
     if one_VC.shape != other_VC.shape:
         return 0.0
     one_VC, other_VC = (rows.float() - rows.float().mean(0) for rows in (one_VC, other_VC))

@@ -55,16 +55,21 @@ def _check_base(base: Base, recipe: Recipe) -> None:
     if (own := base.config.input_features) != model.input_features:
         warn(Notice(f"model.input_features: {base.name} keeps its own. Set it to {own}"))
     # No error, because the recipe that trained the model's tokenizer may well train the same again.
-    if base.export and not (tokenizer.pretrained or (tokenizer.joint and tokenizer.joint.start_from)):
+    if base.export and not _first_name(recipe):
         what = f"{base.name} will be refused unless the new image tokenizer turns out the same as its own"
         warn(Notice(f"{base.setting}: {what}. {base.tokenizer_fix}"))
 
 
+def _first_name(recipe: Recipe) -> str | None:
+    """The name of the tokenizer that a recipe uses or continues."""
+    section = recipe.tokenizer
+    stage = section.joint or section.pixel
+    return section.pretrained or (stage.start_from if stage else None)
+
+
 def _first_tokenizer(recipe: Recipe) -> str | None:
     """The folder of the tokenizer that a recipe uses or continues, if it is one in our format."""
-    section = recipe.tokenizer
-    name = section.pretrained or (section.joint.start_from if section.joint else None)
-    if name is None:
+    if (name := _first_name(recipe)) is None:
         return None
     with _blamed(), _source(located(name, "joint"), "joint", weights=False) as path:
         return str(path) if path.is_dir() else None

@@ -87,7 +87,7 @@ def start_model(task: Task[TrainSettings], first: Saved | None, world: World = A
         what = "the model to start from has the vocabulary of release 0.1.0, without markers for dialogues"
         fix = "Set it to false, or train the model again from new tokens"
         raise UserError(what, f"stages.{name}.dialogue", fix)
-    model = with_experts_of(own, model, task.seed)
+    model = _as_the_recipe_says(model, base, task)
     # Packs were filled by the recipe's layout, whatever the model to start from was trained on.
     config = replace(model.config, context_mode=own.context_mode, read_again=own.read_again)
     if config != model.config and world.rank == 0:
@@ -100,8 +100,25 @@ def start_model(task: Task[TrainSettings], first: Saved | None, world: World = A
         model.requires_grad_(False)
         for parameter in model.new_parameters().values():
             parameter.requires_grad_(stage.trainable == "new" or source is None)
+    if model.config.extra_inputs:  # they compare sums of codes, which only the tokenizer's own rows add up to
+        model.visual.codebook.requires_grad_(False)
     model.model.set_checkpointing(stage.gradient_checkpointing)
     return model.train()
+
+
+def _as_the_recipe_says(
+    model: NextScaleTransformer, base: Base | None, task: Task[TrainSettings]
+) -> NextScaleTransformer:
+    """The model to start from, with the recipe's codes, experts, extra inputs and heads."""
+    own = task.settings.model
+    if base:
+        tokenizer = task.inputs["tokenizer/joint"][0]
+        if base.has_semantic_codes_unlike(tokenizer_config(tokenizer)):
+            model = model.with_pixel_codes(load_tokenizer(tokenizer).codebook())
+    model = with_experts_of(own, model, task.seed).with_extra_inputs(own.extra_inputs or (), task.seed)
+    if own.separate_heads is not None:
+        model.config = replace(model.config, separate_heads=own.separate_heads)
+    return model
 
 
 def _fitting_base(task: Task[TrainSettings], world: World) -> Base | None:

@@ -116,6 +116,8 @@ def start_images(model: NextScaleTransformer, codebook_VC: Tensor) -> None:
     model.set_codebook(codebook_VC, row_length=float(spread))
     for embedding in (visual.markers, visual.scale):
         nn.init.normal_(embedding.weight, std=size)
+    if visual.extra:
+        visual.extra.reset_parameters(is_trained=True)
     connected_VE = visual.connect(gelu(visual.widen(visual.codebook.weight)))
     visual.connect.weight.mul_(size * model.config.hidden**0.5 / _length(connected_VE))
 

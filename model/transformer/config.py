@@ -18,6 +18,7 @@ PositionOffset = Literal["scale", "none", "all"]
 InputFeatures = Literal["residual", "accumulated"]
 ContextMode = Literal["shifted", "native", "final"]
 AttentionBias = Literal["qkv", "none", "all"]
+ExtraInput = Literal["position", "neighbours", "source"]
 
 _OPTIONS = {
     "rope_axes": get_args(RopeAxes),
@@ -103,6 +104,11 @@ class TransformerConfig:
     """Wavelength from which a wave is slowed down in full."""
     residual_convolutions: int = 0
     """Of the image tokenizer, as in VAR's: they are part of every sum of scales."""
+    extra_inputs: tuple[ExtraInput, ...] = ()
+    """What a cell's input holds besides its own features: its `position` in the image, its `neighbours`, and
+    if it is predicted, the same place in the document's previous image, its `source`."""
+    separate_heads: bool = False
+    """Whether training leaves text ids out of the softmax where codes are predicted, as generation does."""
 
     def __post_init__(self) -> None:
         if (
@@ -123,12 +129,20 @@ class TransformerConfig:
         for name, options in _OPTIONS.items():
             if getattr(self, name) not in options:
                 raise ValueError(f"{name} must be one of {options}, not {getattr(self, name)!r}")
+        self._order_extra_inputs()
         if bool(self.prefix_scales) != bool(self.prefix_rank):
             raise ValueError("prefix_scales and prefix_rank belong together: an adapter needs both")
         if self.read_again and self.context_mode == "shifted":
             raise ValueError("read_again needs another context_mode than shifted, which shows nothing new")
         if self.experts or self.active_experts:
             self._check_experts()
+
+    def _order_extra_inputs(self) -> None:
+        """Make them a tuple in one order, without repeats; a file has a list."""
+        if unknown := [name for name in self.extra_inputs if name not in get_args(ExtraInput)]:
+            raise ValueError(f"extra_inputs must be of {get_args(ExtraInput)}, not {unknown[0]!r}")
+        known = tuple(name for name in get_args(ExtraInput) if name in self.extra_inputs)
+        object.__setattr__(self, "extra_inputs", known)
 
     def _check_experts(self) -> None:
         experts, active = self.experts, self.active_experts

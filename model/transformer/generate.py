@@ -246,6 +246,10 @@ def _write_scale(
         hidden_RE = session.end_image([*rows, *others], schedule)
         for writer, hidden_E in zip(continuing, hidden_RE[: len(rows)], strict=True):
             writer.hidden_E = hidden_E
+            drawn = writer.parts[-1]
+            assert isinstance(drawn, ImagePart)
+            for row in writer.rows.values():  # the one that sees nothing is cleared before the next image
+                session.set_source(row, drawn)
         if session.model.config.read_again:
             _read_again(session, continuing, schedule, text)
 

@@ -81,10 +81,15 @@ class ImageGroup:
     places_IM: Tensor
     scales: int | None = None
     """If not all: how many, from the coarsest."""
+    source: tuple[ScaleSchedule, Tensor] | None = None
+    """For a model that reads it: the schedule and the input codes [I, N] of the image before each."""
 
     def to(self, device: torch.device | str) -> ImageGroup:
         """The same group on another device."""
-        return replace(self, inputs_IN=self.inputs_IN.to(device), places_IM=self.places_IM.to(device))
+        source = self.source and (self.source[0], self.source[1].to(device))
+        return replace(
+            self, inputs_IN=self.inputs_IN.to(device), places_IM=self.places_IM.to(device), source=source
+        )
 
 
 @dataclass(frozen=True)
@@ -317,20 +322,31 @@ def _require_below(ids: npt.NDArray[np.integer], bound: int, what: str) -> None:
 
 
 def _group_images(rows: list[tuple[int, _Row]], config: TransformerConfig) -> tuple[ImageGroup, ...]:
-    """The images of a pack, grouped by schedule, mode and scales in order of first appearance."""
-    found: dict[tuple[ScaleSchedule, ContextMode, int | None], list[tuple[int, ImagePart]]] = {}
+    """The images of a pack, grouped by schedule, mode, scales and source in order of first appearance."""
+    found: dict[tuple[object, ...], list[tuple[int, ImagePart, ImagePart | None]]] = {}
     for start, row in rows:
+        before = None
         for at, part in row.images:
-            kind = (part.schedule, image_mode(part, config.context_mode), part.scales)
-            found.setdefault(kind, []).append((start + at, part))
-    return tuple(
-        ImageGroup(
-            schedule,
-            mode,
-            torch.from_numpy(np.stack([np.asarray(p.inputs, np.int64) for _, p in images])),
-            torch.tensor([at for at, _ in images])[:, None]
-            + torch.arange(sum(step_lengths(images[0][1], config.context_mode))),
-            scales,
-        )
-        for (schedule, mode, scales), images in found.items()
+            source = before if "source" in config.extra_inputs and part.loss else None
+            mode = image_mode(part, config.context_mode)
+            kind = (part.schedule, mode, part.scales, source and source.schedule)
+            found.setdefault(kind, []).append((start + at, part, source))
+            before = part
+    return tuple(_group(images, config.context_mode) for images in found.values())
+
+
+def _group(images: list[tuple[int, ImagePart, ImagePart | None]], context_mode: ContextMode) -> ImageGroup:
+    """Images of one kind, given the position of each `<boi>`, the image, and its source."""
+    starts, parts, sources = zip(*images, strict=True)
+    return ImageGroup(
+        parts[0].schedule,
+        image_mode(parts[0], context_mode),
+        _input_codes(parts),
+        torch.tensor(starts)[:, None] + torch.arange(sum(step_lengths(parts[0], context_mode))),
+        parts[0].scales,
+        sources[0] and (sources[0].schedule, _input_codes(sources)),
     )
+
+
+def _input_codes(parts: Sequence[ImagePart]) -> Tensor:
+    return torch.from_numpy(np.stack([np.asarray(part.inputs, np.int64) for part in parts]))

@@ -15,11 +15,12 @@ from typing import Any, Self
 import torch
 from torch import Tensor, nn
 
+from nextscale.model.transformer._extra_inputs import ExtraInputs
 from nextscale.model.transformer._lora import add_factors, merged
 from nextscale.model.transformer.adapter import AdaptedLinear, adapted, adapter_parameters
 from nextscale.model.transformer.attention import pack_attention
 from nextscale.model.transformer.checkpoint import MAX_FILE_BYTES, load_weights, save_model
-from nextscale.model.transformer.config import TransformerConfig
+from nextscale.model.transformer.config import ExtraInput, TransformerConfig
 from nextscale.model.transformer.decoder import Decoder
 from nextscale.model.transformer.experts import BALANCE_WEIGHT, balance, upcycled
 from nextscale.model.transformer.layout import IGNORED, PADDING, PackedBatch
@@ -80,18 +81,29 @@ class NextScaleTransformer(nn.Module):
         """
         routings: list[Tensor] = []
         hidden_TE = self._as_generated(batch, routings.append)
-        supervised = (batch.targets_T != IGNORED).nonzero().squeeze(1)
-        report = weighted_loss(
-            hidden_TE[supervised],
-            batch.targets_T[supervised],
-            batch.weights_T[supervised],
-            heads=(self.lm_head, self.visual_head),
-        )
+        report = self._cross_entropy(hidden_TE, batch)
         if not routings:
             return report
         uneven, loads_LX = balance(torch.stack(routings), batch.document_T != PADDING)
         pull = BALANCE_WEIGHT * report.weight_sum * (uneven - uneven.detach())
         return replace(report, loss_sum=report.loss_sum + pull, loads_LX=loads_LX)
+
+    def _cross_entropy(self, hidden_TE: Tensor, batch: PackedBatch) -> LossReport:
+        """Over the unified vocabulary; with `separate_heads`, that of codes over the visual head alone."""
+
+        def loss(places_P: Tensor, first_id: int, *heads: OutputHead) -> LossReport:
+            targets_P = batch.targets_T[places_P] - first_id
+            return weighted_loss(hidden_TE[places_P], targets_P, batch.weights_T[places_P], heads)
+
+        supervised_P = (batch.targets_T != IGNORED).nonzero().squeeze(1)
+        if not self.config.separate_heads:
+            return loss(supervised_P, 0, self.lm_head, self.visual_head)
+        is_code_P = batch.scale_T[supervised_P] > 0
+        text = loss(supervised_P[~is_code_P], 0, self.lm_head, self.visual_head)
+        codes = loss(supervised_P[is_code_P], self.config.text_vocabulary, self.visual_head)
+        losses_P = text.losses_P.new_empty(len(supervised_P))
+        losses_P[~is_code_P], losses_P[is_code_P] = text.losses_P, codes.losses_P
+        return LossReport(text.loss_sum + codes.loss_sum, text.weight_sum + codes.weight_sum, losses_P)
 
     def _as_generated(self, batch: PackedBatch, note: Callable[[Tensor], None]) -> Tensor:
         """The hidden states [T, E] from which generation predicts each position's target.
@@ -201,14 +213,42 @@ class NextScaleTransformer(nn.Module):
         """
         if self.config.experts or self.config.prefix_rank:
             raise ValueError("only a dense model without an adapter can get experts")
-        with torch.device("meta"):
-            model = type(self)(replace(self.config, experts=experts, active_experts=active_experts))
+        config = replace(self.config, experts=experts, active_experts=active_experts)
         weights = {name: weight for name, weight in self.state_dict().items() if ".mlp." not in name}
         generator = torch.Generator().manual_seed(seed)
         for name, dense in self.named_modules():
             if name.endswith(".mlp"):
-                new = upcycled(dense, model.config, generator)
+                new = upcycled(dense, config, generator)
                 weights |= {f"{name}.{part}": weight for part, weight in new.items()}
+        return self._rebuilt(config, weights)
+
+    def with_extra_inputs(self, names: Collection[ExtraInput], seed: int) -> Self:
+        """This model with these extra inputs besides its own. It computes the same. Weights are shared."""
+        config = replace(self.config, extra_inputs=(*self.config.extra_inputs, *names))
+        if config == self.config:
+            return self
+        with torch.random.fork_rng(devices=[]):
+            torch.manual_seed(seed)
+            extra = ExtraInputs(config)
+            extra.reset_parameters(is_trained=True)
+        return self._rebuilt(config, extra.state_dict(prefix="visual.extra.") | self.state_dict())
+
+    def with_pixel_codes(self, codebook_VC: Tensor) -> Self:
+        """This model for the pixel branch alone of its tokenizer, given that branch's codebook.
+
+        It no longer reads the semantic half of the codes, and needs some training to do without.
+        """
+        width = codebook_VC.shape[1]
+        changed = {
+            "visual.codebook.weight": codebook_VC.clone(),
+            "visual.widen.weight": self.visual.widen.weight.detach()[:, -width:].clone(),
+        }
+        kept = {name: w for name, w in self.state_dict().items() if not name.startswith("visual.extra.")}
+        return self._rebuilt(replace(self.config, codebook_width=width, extra_inputs=()), kept | changed)
+
+    def _rebuilt(self, config: TransformerConfig, weights: dict[str, Tensor]) -> Self:
+        with torch.device("meta"):
+            model = type(self)(config)
         model.load_state_dict(weights, assign=True)
         model.tie_weights()
         return model

@@ -19,7 +19,7 @@ from torch import Tensor
 
 from nextscale.model.scales import ScaleSchedule
 from nextscale.model.transformer.attention import PackedAttention, dot_product_attention
-from nextscale.model.transformer.layout import Part, duration, pack, with_begin
+from nextscale.model.transformer.layout import ImagePart, Part, duration, pack, with_begin
 from nextscale.model.transformer.model import NextScaleTransformer
 from nextscale.model.transformer.positions import Positions, grid_positions, rotations, text_positions
 
@@ -36,6 +36,7 @@ class Session:
         self._values_LRSGD = torch.empty_like(self._keys_LRSGD)
         self._lengths = [0] * rows
         self._times = [0] * rows
+        self._sources: dict[int, Tensor] = {}
 
     def read(self, rows: Sequence[int], contexts: Sequence[Sequence[Part]]) -> Tensor:
         """Start rows with non-empty contexts; return their last hidden states [B, E]."""
@@ -48,7 +49,10 @@ class Session:
                 self._values_LRSGD[layer, row, : stop - start] = values[start:stop]
             return packed(layer, queries, keys, values)
 
+        self.clear(rows)
         for row, parts, (start, stop) in zip(rows, contexts, batch.spans, strict=True):
+            if images := [part for part in parts if isinstance(part, ImagePart)]:
+                self.set_source(row, images[-1])
             self._lengths[row] = stop - start
             self._times[row] = sum(duration(part) for part in with_begin(parts, self.model.config))
         inputs_TE = self.model.embed(batch).to(self.dtype)
@@ -60,6 +64,15 @@ class Session:
         """Reset rows to empty documents."""
         for row in rows:
             self._lengths[row] = self._times[row] = 0
+            self._sources.pop(row, None)
+
+    def set_source(self, row: int, image: ImagePart) -> None:
+        """Tell a row its latest image, which a model with the extra input `source` sees in the next."""
+        if "source" in self.model.config.extra_inputs:
+            codes_1N = torch.tensor(np.asarray(image.inputs, np.int64))[None].to(
+                self.device, non_blocking=True
+            )
+            self._sources[row] = self.model.visual.summed(codes_1N, image.schedule)[0]
 
     def append_text(self, rows: Sequence[int], ids: Sequence[int]) -> Tensor:
         """Append one text id to each row; return hidden states [B, E]."""
@@ -71,7 +84,7 @@ class Session:
     ) -> Tensor:
         """Logits [B, Q, V] of a scale's codes, given those of coarser scales. Call in order of scales."""
         codes_BN = codes_BN.to(self.device, non_blocking=True)
-        inputs_BQE = self.model.visual.block(codes_BN, schedule, scale)
+        inputs_BQE = self.model.visual.block(codes_BN, schedule, scale, [self._sources.get(r) for r in rows])
         if scale == 1:
             self._begin(rows)
             positions = [text_positions(self._times[row], 1) for row in rows]

@@ -11,15 +11,16 @@ from collections.abc import Callable, Iterator, Sequence
 
 import torch
 from torch import Tensor, nn
-from torch.nn.functional import gelu, interpolate
+from torch.nn.functional import gelu, interpolate, pad
 
 from nextscale.model._residual import convolve, filter_width
 from nextscale.model.scales import ScaleSchedule
+from nextscale.model.transformer._extra_inputs import ExtraInputs, source_features, source_features_of_some
 from nextscale.model.transformer.config import ContextMode, TransformerConfig
 from nextscale.model.transformer.layout import ImageGroup
 
 Blocks = dict[int, Tensor]
-"""Features of the grid cells, image after image, [P, C], by the scale that labels the block."""
+"""Features of the grid cells, image after image, [P, C or more], by the scale that labels the block."""
 
 
 class VisualEmbedding(nn.Module):
@@ -43,11 +44,14 @@ class VisualEmbedding(nn.Module):
         self.filters: nn.Embedding | None = None
         if config.residual_convolutions:
             self.filters = nn.Embedding(config.residual_convolutions, filter_width(config.codebook_width))
+        self.extra = ExtraInputs(config) if config.extra_inputs else None
 
     def reset_parameters(self) -> None:
         """Initialise to features of unit size, and ignore the number of scales at first."""
         nn.init.normal_(self.widen.weight, std=self.widen.in_features**-0.5)
         nn.init.zeros_(self.scale_count.weight)
+        if self.extra:
+            self.extra.reset_parameters(is_trained=False)
 
     @torch.no_grad()
     def set_filters(self, filters_KF: Tensor | None) -> None:
@@ -63,7 +67,9 @@ class VisualEmbedding(nn.Module):
         different packs must gather weights and reduce gradients in the same order.
         """
         none = torch.empty(0, dtype=torch.int64, device=self.markers.weight.device)
-        *rows, no_rows = _in_one_call(self.codebook, [*(group.inputs_IN.flatten() for group in images), none])
+        codes = [group.inputs_IN.flatten() for group in images]
+        source_codes = [group.source[1].flatten() if group.source else none for group in images]
+        *rows, no_rows = _in_one_call(self.codebook, [*codes, *source_codes, none])
         filters_KF = self._filters()
         if filters_KF is not None:  # they get a gradient even if nothing is summed
             no_rows = no_rows + filters_KF[:0, :1]
@@ -74,11 +80,14 @@ class VisualEmbedding(nn.Module):
                 group.schedule,
                 group.mode,
                 group.scales,
+                group.source
+                and _sum(source_PC.view(*group.source[1].shape, -1), filters_KF, group.source[0]),
             )
-            for group, rows_PC in zip(images, rows, strict=True)
+            for group, rows_PC, source_PC in zip(images, rows, rows[len(images) :], strict=False)
         ]
+        no_cells = pad(no_rows, (0, sum(self.extra.widths))) if self.extra else no_rows
         cells = [cells_PC for found in blocks for cells_PC in found.values()]
-        *shown, nothing = _in_one_call(self._connect, [*cells, no_rows])
+        *shown, nothing = _in_one_call(self._connect, [*cells, no_cells])
         labels_LE = self._labels(
             [(s, len(g.schedule.grids)) for g, found in zip(images, blocks, strict=True) for s in (1, *found)]
         )
@@ -93,27 +102,42 @@ class VisualEmbedding(nn.Module):
         schedule: ScaleSchedule,
         mode: ContextMode,
         scales: int | None = None,
+        source_ICHW: Tensor | None = None,
     ) -> Blocks:
         """The blocks of images, from the rows of all their codes; only of the first `scales`, if given."""
         last = scales or len(schedule.grids)
         if mode == "final":
-            return {last: _cells(_sum(rows_INC, filters_KF, schedule, last)).flatten(0, 1)}
+            return {last: self._cells(_sum(rows_INC, filters_KF, schedule, last)).flatten(0, 1)}
         behind = 1 if mode == "shifted" else 0
-        return {
-            scale: _cells(self._features(rows_INC, filters_KF, schedule, scale - behind, scale)).flatten(0, 1)
-            for scale in range(1 + behind, last + 1)
-        }
+        blocks = {}
+        for scale in range(1 + behind, last + 1):
+            features_ICHW = self._features(rows_INC, filters_KF, schedule, scale - behind, scale)
+            source_IMF = None
+            if source_ICHW is not None:
+                source_IMF = source_features(source_ICHW, _so_far(rows_INC, filters_KF, schedule, scale))
+            blocks[scale] = self._cells(features_ICHW, source_IMF).flatten(0, 1)
+        return blocks
 
-    def block(self, codes_IN: Tensor, schedule: ScaleSchedule, scale: int) -> Tensor:
+    def block(
+        self, codes_IN: Tensor, schedule: ScaleSchedule, scale: int, sources: Sequence[Tensor | None] = ()
+    ) -> Tensor:
         """Inputs that query the codes of a scale, where scale 1 is `<boi>`: [I, H * W, E].
 
-        Only codes of coarser scales are needed.
+        Only codes of coarser scales are needed. `sources` has the `summed` image before each, if it has one.
         """
         label_1E = self._labels([(scale, len(schedule.grids))])
         if scale == 1:
             return self._marker(0, codes_IN) + label_1E
-        features_ICHW = self._features(self.codebook(codes_IN), self._filters(), schedule, scale - 1, scale)
-        return self._connect(_cells(features_ICHW)) + label_1E
+        rows_INC, filters_KF = self.codebook(codes_IN), self._filters()
+        features_ICHW = self._features(rows_INC, filters_KF, schedule, scale - 1, scale)
+        source_IMF = None
+        if any(source is not None for source in sources):
+            source_IMF = source_features_of_some(sources, _so_far(rows_INC, filters_KF, schedule, scale))
+        return self._connect(self._cells(features_ICHW, source_IMF)) + label_1E
+
+    def summed(self, codes_IN: Tensor, schedule: ScaleSchedule) -> Tensor:
+        """What all codes of images add up to on the last grid: [I, C, H, W]."""
+        return _sum(self.codebook(codes_IN), self._filters(), schedule)
 
     def context(
         self, codes_IN: Tensor, schedule: ScaleSchedule, mode: ContextMode
@@ -128,9 +152,17 @@ class VisualEmbedding(nn.Module):
         return self._marker(1, codes_IN)
 
     def _connect(self, features: Tensor) -> Tensor:
-        """Features [..., C] to inputs [..., E]."""
-        inputs: Tensor = self.connect(gelu(self.widen(features.to(self.codebook.weight.dtype))))
-        return inputs
+        """The features of `_cells` to inputs [..., E]."""
+        features, width = features.to(self.codebook.weight.dtype), self.codebook.embedding_dim
+        inputs: Tensor = self.connect(gelu(self.widen(features[..., :width])))
+        return inputs + self.extra(features[..., width:]) if self.extra else inputs
+
+    def _cells(self, features_ICHW: Tensor, source_IMF: Tensor | None = None) -> Tensor:
+        """The cells of a grid, row by row, [I, H * W, C], followed by the features of any extra inputs."""
+        cells_IMC = _cells(features_ICHW)
+        if not self.extra:
+            return cells_IMC
+        return torch.cat([cells_IMC, *self.extra.features(features_ICHW, source_IMF)], dim=2)
 
     def _marker(self, which: int, codes_IN: Tensor) -> Tensor:
         """`<boi>` (0) or `<eoi>` (1): [I, 1, E]."""
@@ -166,11 +198,20 @@ class VisualEmbedding(nn.Module):
         return filters_KF
 
 
-def _sum(rows_INC: Tensor, filters_KF: Tensor | None, schedule: ScaleSchedule, last: int) -> Tensor:
-    """What the code rows of scales 1 to `last` add up to on the last grid: [I, C, H, W]."""
+def _sum(
+    rows_INC: Tensor, filters_KF: Tensor | None, schedule: ScaleSchedule, last: int | None = None
+) -> Tensor:
+    """What the code rows of all scales, or of 1 to `last`, add up to on the last grid: [I, C, H, W]."""
     grids = schedule.grids
-    rows = [_resample(_on_grid(rows_INC, schedule, s), grids[-1]) for s in range(1, last + 1)]
+    rows = [_resample(_on_grid(rows_INC, schedule, s), grids[-1]) for s in range(1, (last or len(grids)) + 1)]
     return torch.stack([convolve(one, filters_KF, s, len(grids)) for s, one in enumerate(rows)]).sum(0)
+
+
+def _so_far(rows_INC: Tensor, filters_KF: Tensor | None, schedule: ScaleSchedule, scale: int) -> Tensor:
+    """The sum of the scales before `scale`, on its grid: [I, C, H, W]."""
+    return interpolate(
+        _sum(rows_INC, filters_KF, schedule, scale - 1), schedule.grids[scale - 1], mode="area"
+    )
 
 
 def _in_one_call(layer: Callable[[Tensor], Tensor], pieces: Sequence[Tensor]) -> tuple[Tensor, ...]:

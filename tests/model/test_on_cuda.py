@@ -72,7 +72,12 @@ def write(model: NextScaleTransformer, requests: list[Request], **more: Any) -> 
     return [[described(part) for part in parts] for parts in written]
 
 
-@pytest.mark.parametrize("changes", [{}, {"begin_id": 5, "qk_norm": True, "rope_slowdown": 8.0}], ids=str)
+EXTRAS = {"extra_inputs": ("position", "neighbours", "source"), "separate_heads": True}
+
+
+@pytest.mark.parametrize(
+    "changes", [{}, {"begin_id": 5, "qk_norm": True, "rope_slowdown": 8.0}, EXTRAS], ids=str
+)
 def test_documents_are_written_as_on_the_cpu(changes: dict[str, Any]) -> None:
     model = make_model(**changes)
     expected = write(model, [PICTURE, STORY])
@@ -131,6 +136,15 @@ def test_a_pack_has_the_loss_that_it_has_on_the_cpu(dtype: torch.dtype, band: fl
     with pretend_cuda():
         found = losses_and_gradients(on_gpu(model).to(dtype), PACK.to("cuda"))
         assert max(map(distance, found, expected)) < band
+
+
+@torch.no_grad()
+def test_extra_inputs_and_separate_heads_have_the_loss_that_they_have_on_the_cpu() -> None:
+    model = make_model(**EXTRAS)
+    batch = pack([[image(WIDE, loss=False), text(3), image(WIDE, 1)]], model.config)
+    expected = model(batch).losses_P
+    with pretend_cuda():
+        assert distance(on_gpu(model).bfloat16()(batch.to("cuda")).losses_P, expected) < 0.05
 
 
 class Products(TorchDispatchMode):
