@@ -13,6 +13,7 @@ import dagster as dg
 
 from nextscale.assets._first_release.adoption import mark_rebuilt
 from nextscale.assets._first_release.places import is_settled, is_stand_in
+from nextscale.assets._gaps import has_gaps, reopen
 from nextscale.assets._history.causes import why_outdated
 from nextscale.assets._history.origins import find_origin, record, remember
 from nextscale.assets._history.repeats import refuse_repeat
@@ -110,6 +111,8 @@ def _materialize(
     drops = current_drops(context.instance)
     place = locate(project, drops, asset.key, partition)
     remember(project, drops)
+    if has_gaps(place.manifest):
+        place = reopen(place, project)
     manifest, reused = (place.manifest, True) if place.manifest else _run(place, project, context)
     if not is_stand_in(place):
         record(project, place)

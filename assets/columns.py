@@ -299,6 +299,19 @@ _BENCHMARKS: Glossary = {
     "values": "The numbers in each answer; null if it cannot be used.",
 }
 
+_METRICS: Glossary = {
+    "set": "held_out, training or own: generated from such prompts; else reconstructed, real or shuffled.",
+    "sample_id": "Of the curated image whose caption is the prompt.",
+    "path": "Of a generated or reconstructed image; for `own`, in the output of fixed_prompts.",
+    "cosine": "Between the text encoder's embeddings of the image and of its prompt.",
+    "picked": "1 if its prompt fits it best of all that compete; less after a tie.",
+    "pixel_distance": "To the nearest training image: between normalised 16x16 thumbnails, from 0 to 2.",
+    "pixel_nearest": "The id of that training image.",
+    "encoder_distance": "To the nearest training image: between the encoder's unit vectors, from 0 to 2.",
+    "encoder_nearest": "The id of that training image.",
+    "copy": "Whether either is less than half as far as the next nearest training images are on average.",
+}
+
 _GLOSSARIES: tuple[tuple[str, Glossary], ...] = (
     ("raw/*", _LISTINGS),
     ("*/fetched", _FETCHED),
@@ -325,6 +338,7 @@ _GLOSSARIES: tuple[tuple[str, Glossary], ...] = (
     ("evaluation/tokenizer", _RECONSTRUCTIONS),
     ("evaluation/diffusion", _RECONSTRUCTIONS | _DECODERS),
     ("evaluation/*/fixed_prompts", _PROMPTS),
+    ("evaluation/*/metrics", _PROMPTS | _METRICS),
     ("evaluation/*", _PROMPTS | _BENCHMARKS),
     ("*", _RECORDS),
 )

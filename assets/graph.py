@@ -6,6 +6,7 @@ import difflib
 from fnmatch import fnmatchcase
 
 from nextscale.assets import (
+    _metrics,
     _replay,
     benchmarks,
     diffusion,
@@ -57,6 +58,7 @@ def job_assets(recipe: Recipe) -> list[JobAsset]:
             *packing.assets(recipe, name, extracted),
             *training.assets(recipe, name),
             *evaluation.assets(recipe, name),
+            *_metrics.assets(recipe, name),
             *benchmarks.assets(recipe, name),
         )
     ]

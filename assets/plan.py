@@ -19,6 +19,7 @@ from dagster._core.definitions.assets.graph.asset_graph import AssetGraph
 from nextscale.assets._captionless import require_captions
 from nextscale.assets._first_release import VERSION as FIRST_RELEASE
 from nextscale.assets._first_release.places import is_settled
+from nextscale.assets._gaps import has_gaps
 from nextscale.assets._history.causes import why_outdated, why_stale
 from nextscale.assets._kept import KEEPS_RECORDS, all_empty, is_derived, is_needed, why_empty
 from nextscale.assets._published import published
@@ -106,7 +107,7 @@ def materialize_stale(
         members = list(neighbours)
         partitions = partition_keys(kind, levels, drops[family])
         for partition in partitions:
-            usable = {asset.key: _status(instance, locator, asset, partition).is_usable for asset in members}
+            usable = {asset.key: _is_done(instance, locator, asset, partition) for asset in members}
             stale = [asset for asset in members if not usable[asset.key]]
             for asset in members:
                 if usable[asset.key]:
@@ -159,6 +160,11 @@ def _explained(status: StageStatus, locator: Locator, asset: JobAsset) -> StageS
     if status.counts is not None:
         return replace(status, why="finished, but not yet checked with the present recipe")
     return replace(status, why=why_stale(locator, asset, status.partition, status.earlier))
+
+
+def _is_done(instance: dg.DagsterInstance, locator: Locator, asset: JobAsset, partition: str | None) -> bool:
+    is_usable = _status(instance, locator, asset, partition).is_usable
+    return is_usable and not has_gaps(locator.place(asset.key, partition).manifest)
 
 
 def _status(

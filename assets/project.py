@@ -11,7 +11,7 @@ from nextscale.assets._history.recipes import CURRENT
 from nextscale.assets.forgotten import merge_forgotten, read_forgotten
 from nextscale.infra import storage
 from nextscale.infra.launch import InProcessLauncher, Launcher, RayJobsLauncher
-from nextscale.infra.manifest import Manifest, find_manifest
+from nextscale.infra.manifest import MANIFEST, Manifest, find_manifest
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.recipe import Recipe
 
@@ -48,6 +48,11 @@ class Project:
         if found is not None and storage.is_remote(folder):
             self._manifests[folder] = found
         return found
+
+    def remove_manifest(self, folder: str) -> None:
+        """Make a finished output unfinished."""
+        storage.remove(storage.join(folder, MANIFEST))
+        self._manifests.pop(folder, None)
 
     @cached_property
     def old_home(self) -> OldHome | None:

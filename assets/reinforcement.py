@@ -6,7 +6,7 @@ from typing import Any
 
 import numpy as np
 
-from nextscale.assets import benchmarks, evaluation
+from nextscale.assets import _metrics, benchmarks, evaluation
 from nextscale.assets.checks import Check, Published, Verdict
 from nextscale.assets.job_asset import JobAsset
 from nextscale.assets.training import GPUS, METRICS, RESUMABLE, STANDARD_ERRORS
@@ -39,6 +39,7 @@ def assets(recipe: Recipe) -> list[JobAsset]:
             resources=Resources(gpus=GPUS[recipe.device]),
         ),
         *evaluation.assets(recipe, NAME),
+        *_metrics.assets(recipe, NAME),
         *benchmarks.assets(recipe, NAME),
     ]
 

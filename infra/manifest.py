@@ -33,6 +33,8 @@ from nextscale.infra.formats import require_format, require_json_format
 MANIFEST = "manifest.parquet"
 INPUTS = "inputs"
 """Metadata key of trainings: hashes of the outputs they were made from, by asset."""
+UNAVAILABLE = "unavailable"
+"""Metadata key: the settings whose models a job had to do without. Every run then tries that job again."""
 SCHEMA_VERSION = 1
 _RECEIPT_FORMAT = 1
 """Not written while it is 1: release 0.1.1 repeats a unit whose receipt has a key that it does not know."""

@@ -5,7 +5,7 @@ Importing this module loads no torch: only the checks that a recipe needs do.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 
 from pydantic import BaseModel
 
@@ -13,6 +13,7 @@ from nextscale.infra.errors import UserError
 from nextscale.jobs._model_fits import fit_checks
 from nextscale.jobs._named_models import Named, named_models
 from nextscale.jobs._pins import pin, pinned
+from nextscale.jobs.evaluate.settings import MetricsSettings
 from nextscale.jobs.recipe import Recipe
 from nextscale.model._hub import UnavailableError, UnreachableError
 
@@ -37,6 +38,8 @@ def check_models(
         UserError: names the setting.
     """
     is_here = recipe.launcher == "in_process"  # a cluster has other files, and maybe another network
+    judged = [pinned(home, one) for one in jobs.values() if isinstance(one, MetricsSettings)]
+    jobs = {key: one for key, one in jobs.items() if not isinstance(one, MetricsSettings)}
     named = (one for settings in jobs.values() for one in named_models(pinned(home, settings)))
     told, warnings = {(one.name, one.kind) for one in named}, dict[str, str]()
     for model in (one for one in named_models(pinned(home, recipe)) if (one.name, one.kind) in told):
@@ -52,7 +55,18 @@ def check_models(
         except UserError as error:
             if not (warnings and _is_about_files(error)):
                 raise
-    return list(warnings.values())
+    return [*warnings.values(), *(_unusable_judges(judged[0]) if judged and is_here else ())]
+
+
+def _unusable_judges(settings: MetricsSettings) -> Iterator[str]:
+    """Warnings, because a training needs no judge; for the same reason, their weights are not fetched yet."""
+    from nextscale.jobs.evaluate.judges import require_judge
+
+    for setting, (name, _) in settings.judges.items():
+        try:
+            require_judge(name, setting)
+        except UserError as error:
+            yield f"some scores will be missing: {error}"
 
 
 def _why_unchecked(model: Named, is_here: bool, runs: bool) -> str | None:

@@ -183,10 +183,25 @@ def upgrade(values: dict[str, Any], context: Mapping[str, Any]) -> tuple[dict[st
             fix = "Add `format: 1` if it was written for nextscale 0.1.0, else `format: 2`"
             notices.append(Notice(f"{place}{what}. {fix}"))
     values = _as_meant(values, number)
+    if number == 1 or _is_without_metrics(values):
+        values = {"metrics": None} | values
     for path, old, new in _old_spellings(values):
         values = _mapped(values, path, {old: new}.get)
         notices.append(OldSpelling(f"{place}{path}: {old!r} is now called {new!r}"))
     return values | {"format": number}, notices
+
+
+def _is_without_metrics(values: dict[str, Any]) -> bool:
+    """Whether leaving `metrics` out means none: a release before 0.2.0 stored the recipe, a benchmark has
+    that name, or all images are generated scenes."""
+    sources = list(_found(values, "sources.t2i.parts.*")) or _found(values, "sources.t2i")
+    kinds = [one.get("kind") if isinstance(one, dict) else getattr(one, "kind", None) for one in sources]
+    is_named = "metrics" in _group(values.get("benchmarks"))
+    return _is_stored(values) or is_named or all(kind == "scenes" for kind in kinds)
+
+
+def _is_stored(values: dict[str, Any]) -> bool:
+    return all(list(_found(values, path)) for path in _ALWAYS_STORED)
 
 
 def _shown_format(values: dict[str, Any]) -> int | None:
@@ -196,7 +211,7 @@ def _shown_format(values: dict[str, Any]) -> int | None:
         for path, keys in _NEW_KEYS.items()
         for group in _found(values, path)
     ) or any(test(value) for path, test in _NEW_VALUES.items() for value in _found(values, path))
-    if all(list(_found(values, path)) for path in _ALWAYS_STORED):
+    if _is_stored(values):
         return 2 if is_new else 1
     if _old_spellings(values):
         return 1

@@ -27,7 +27,7 @@ from nextscale.jobs.curate.understanding.settings import UnderstandingCuration
 from nextscale.jobs.curate.video.settings import VideoCuration
 from nextscale.jobs.diffusion.settings import Diffusion
 from nextscale.jobs.estimate.settings import Records
-from nextscale.jobs.evaluate.settings import Evaluation
+from nextscale.jobs.evaluate.settings import Evaluation, Metrics
 from nextscale.jobs.extract.settings import FrameLevel, Tokens
 from nextscale.jobs.models.settings import Model
 from nextscale.jobs.reinforce.settings import NAME as RL
@@ -96,6 +96,9 @@ class Recipe(Section):
     reinforcement: Reinforcement | None = None
     """Reinforcement learning after the last stage; null does without."""
     evaluation: Evaluation = Evaluation()
+    metrics: Metrics | None = Metrics()
+    """Null does without. So does leaving it out for generated scenes, which are verified exactly, in format
+    1, and in a home that has run this recipe without."""
     benchmarks: Benchmarks = Field(default={})
     """By a name of your choice."""
     forgotten: list[SampleId] = Field(default_factory=list)
@@ -121,6 +124,14 @@ class Recipe(Section):
                 raise ValueError(f"stages.{name} mixes {', '.join(missing)}, but the sources provide {known}")
         if unknown := sorted(set(self.evaluation.stages) - set(self.trainings)):
             raise ValueError(f"evaluation names stage {unknown[0]!r}; stages are {self.trainings}")
+        return self
+
+    @model_validator(mode="after")
+    def _metrics_have_stages(self) -> Self:
+        if self.metrics and "metrics" in self.benchmarks:
+            raise ValueError("benchmarks.metrics: this name belongs to the section `metrics`")
+        if self.metrics and (unknown := sorted(set(self.metrics.stages or ()) - set(self.trainings))):
+            raise ValueError(f"metrics names stage {unknown[0]!r}; stages are {self.trainings}")
         return self
 
     @model_validator(mode="after")

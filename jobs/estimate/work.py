@@ -25,7 +25,7 @@ from nextscale.jobs.estimate.networks import (
 from nextscale.jobs.estimate.rates import Rates
 from nextscale.jobs.estimate.settings import Records
 from nextscale.jobs.estimate.sources import merged
-from nextscale.jobs.evaluate.settings import CAPTIONS
+from nextscale.jobs.evaluate.settings import CAPTIONS, ENCODER, FID, LEAST_IMAGES, TEXT_ENCODER
 from nextscale.jobs.pack.mixture import wanted_tokens
 from nextscale.jobs.recipe import Recipe
 from nextscale.jobs.scenes.prompts import fixed_prompts
@@ -48,6 +48,8 @@ BYTES_PER_WEIGHT = 4 + 2 * 12
 """Of a training: the model, and two checkpoints with moments."""
 PUBLISHED_ENCODER = Pass(flops=162e9)
 """Embedding one picture with a ViT-L/14."""
+_JUDGE_FLOPS = {ENCODER: 14e9, TEXT_ENCODER: 45e9, FID: 11e9}
+"""For one image: DINOv2-S and SigLIP-B at 224 pixels, the latter with its share of the texts; Inception."""
 _COPY_PICTURES = ("fetch.run", "curate.edit.synthetic", "curate.edit.audit")
 _SCENE_TAGS, _SCENE_PROMPTS = 6, 100
 
@@ -114,6 +116,7 @@ def work_of(
         "train.run": flow.train,
         "reinforce.run": flow.reinforce,
         "evaluate.run": flow.evaluate,
+        "evaluate._metrics": flow.metrics,
         "benchmarks.draw": flow.benchmark,
         "benchmarks.prompts": Work,
         "benchmarks.score": Work,
@@ -281,6 +284,26 @@ class _Flow:
         count = CAPTIONS if prompts == "captions" else prompts if isinstance(prompts, int) else len(prompts)
         level = self._recipe.training(step.key.split("/")[1]).level
         return self._draw(step, count * settings.samples_per_prompt, level)
+
+    def metrics(self, step: Step) -> Work:
+        settings, images = step.settings.metrics, self._kept["t2i/captioned"].count
+        level = self._recipe.training(step.key.split("/")[1]).level
+        held = min(settings.samples, images * step.settings.held_out)
+        seen = held if held >= LEAST_IMAGES else min(settings.samples, images)
+        searched = min(images, max(settings.searched, settings.samples))
+        judged = {
+            ENCODER: 4 * held + seen + searched,
+            TEXT_ENCODER: 3 * held + seen,
+            FID: 4 * held + 2 * seen,
+        }
+        work = self._draw(step, held + seen, level)
+        passes = [*work.passes, (held, self._encode(level)), (held, self._decode(level))]
+        passes += [
+            (judged[setting], Pass(flops=_JUDGE_FLOPS[setting] * ((size or 224) / 224) ** 2))
+            for setting, (_, size) in step.settings.judges.items()
+        ]
+        note = "assumed: judges as large as the default ones"
+        return replace(work, records=searched + held, passes=tuple(passes), note=note)
 
     def benchmark(self, step: Step) -> Work:
         _, stage, name = step.key.split("/")

@@ -13,9 +13,10 @@ import torch
 from PIL import Image
 from torch import Tensor
 
-from nextscale.jobs.evaluate.settings import INCEPTION, is_inception
+from nextscale.jobs.evaluate.settings import FID, INCEPTION, TEXT_ENCODER, is_inception
 from nextscale.jobs.models._errors import blaming
 from nextscale.jobs.semantic._published_encoder import BATCH_SIZES, PublishedEncoder
+from nextscale.model._encoder_config import read_encoder_config
 from nextscale.model._hub import local_file
 
 _FIX = "Use a folder or hub name of DINOv2, SigLIP, SigLIP 2 or CLIP, or `inception`"
@@ -35,10 +36,28 @@ def load_judge(
     Raises:
         UserError: it cannot be loaded.
     """
+    require_judge(name, setting)
     with blaming(setting, _FIX):
-        if is_inception(name):
-            return InceptionJudge(None if name == INCEPTION else str(local_file(name)), device, setting)
+        if is_inception(name) or setting == FID:
+            return InceptionJudge(name, device, setting)
         return EncoderJudge(PublishedEncoder(name, device), size)
+
+
+def require_judge(name: str, setting: str) -> None:
+    """Check an encoder by its configuration alone. Inception has none.
+
+    Raises:
+        UserError: it cannot be had, or cannot do what the setting is for.
+    """
+    with blaming(setting, "Use SigLIP, SigLIP 2 or CLIP" if setting == TEXT_ENCODER else _FIX):
+        if setting != TEXT_ENCODER and (is_inception(name) or setting == FID):
+            return
+        if is_inception(name):
+            raise ValueError("Inception embeds only images, not text")
+        config = read_encoder_config(name)
+        config.require_embeddings()
+        if setting == TEXT_ENCODER:
+            config.text_tokenizer()
 
 
 class EncoderJudge:
@@ -67,11 +86,12 @@ class InceptionJudge:
 
     size = 299
 
-    def __init__(self, file: str | None, device: str, setting: str) -> None:
+    def __init__(self, name: str, device: str, setting: str) -> None:
         from nextscale.jobs.tokenizer.metrics import load_inception  # torchmetrics takes seconds to import
 
         self._device = torch.device(device)
         fix = "Name a .pth file with torch-fidelity's Inception weights"
+        file = None if name == INCEPTION else str(local_file(name))
         self._model = load_inception(file, setting, fix).to(device)
 
     @torch.no_grad()

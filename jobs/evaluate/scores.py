@@ -58,20 +58,43 @@ def nearest_neighbours(queries_ND: Tensor, others_MD: Tensor, count: int = 1) ->
     return torch.cat([one.values for one in found]), torch.cat([one.indices for one in found])
 
 
-def prompt_agreement(images_ND: Tensor, prompts_PD: Tensor, own_N: Tensor) -> tuple[Tensor, Tensor]:
+def prompt_agreement(
+    images_ND: Tensor, prompts_PD: Tensor, own_N: Tensor, among: int | None = None
+) -> tuple[Tensor, Tensor]:
     """Each image's cosine with its own prompt [N], and whether that prompt is the nearest of all [N].
 
     Args:
         own_N: the row of each image's prompt. If it ties with n - 1 others, as texts do that differ only
             after the encoder's last token, the image counts as 1 / n.
+        among: how many prompts compete: its own and the next ones, in a ring; default: all.
 
     Raises:
         ValueError: there are no images or no prompts, or values that are not finite.
     """
     images_ND, prompts_PD = (functional.normalize(_checked(one, 1)) for one in (images_ND, prompts_PD))
-    cosines_NP, own_N1 = images_ND @ prompts_PD.T, own_N.cpu()[:, None]
-    best_NP = (cosines_NP >= cosines_NP.amax(1, keepdim=True) - 1e-9).double()
-    return cosines_NP.gather(1, own_N1)[:, 0], best_NP.gather(1, own_N1)[:, 0] / best_NP.sum(1)
+    count, at_once = len(prompts_PD), max(1, _PAIRS_AT_ONCE // len(prompts_PD))
+    rows_NK = (own_N.cpu()[:, None] + torch.arange(min(among or count, count))) % count
+    parts = zip(torch.split(images_ND, at_once), torch.split(rows_NK, at_once), strict=True)
+    cosines_NK = torch.cat([(images @ prompts_PD.T).gather(1, rows) for images, rows in parts])
+    best_NK = (cosines_NK >= cosines_NK.amax(1, keepdim=True) - 1e-9).double()
+    return cosines_NK[:, 0], best_NK[:, 0] / best_NK.sum(1)
+
+
+def find_copies(queries_ND: Tensor, others_MD: Tensor) -> tuple[Tensor, Tensor, Tensor]:
+    """The distance to the nearest of the others [N], its row [N], and whether the query is a copy of it [N].
+
+    A copy is less than half as far from it as, on average, from the next 50 (after Carlini et al. 2023).
+    Unlike a fixed limit, this adapts to how alike the others are. Of fewer than 500, the nearest tenth count:
+    more would reach into other classes.
+
+    Raises:
+        ValueError: there are no queries or no others, or values that are not finite.
+    """
+    count = min(50, max(2, len(others_MD) // 10))
+    distances_NK, rows_NK = nearest_neighbours(queries_ND, others_MD, max(1, min(1 + count, len(others_MD))))
+    nearest_N = distances_NK[:, 0]
+    is_same_N = nearest_N <= _ROUNDING * queries_ND.cpu().double().norm(dim=1)
+    return nearest_N, rows_NK[:, 0], is_same_N | (nearest_N < distances_NK[:, 1:].mean(1) / 2)
 
 
 def _checked(embeddings_ND: Tensor, least: int) -> Tensor:

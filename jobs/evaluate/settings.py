@@ -8,7 +8,7 @@ from typing import Annotated, Literal
 
 from pydantic import Field
 
-from nextscale.infra.section import Section, is_none
+from nextscale.infra.section import Section, Weights, is_none
 from nextscale.jobs.diffusion.settings import Refinement
 from nextscale.jobs.models.settings import Model
 from nextscale.jobs.tokenizer.settings import Level
@@ -49,7 +49,7 @@ class Evaluation(Section):
     stages: list[str] = Field(default_factory=list)
     prompts: Literal["scenes", "captions"] | Annotated[int, Field(ge=1, le=2000)] | list[str] = "scenes"
     """`scenes`: fixed prompts of the embedded world, with ground truth; a number: so many random ones.
-    Unscored: your own texts, or `captions` for some of those of the curated images."""
+    Your own texts, or `captions` for some of those of the curated images, are scored by `metrics`."""
     samples_per_prompt: int = Field(default=4, ge=1)
     sampling: Sampling = Sampling()
     refine: bool = Field(default=False, exclude_if=not_)
@@ -70,3 +70,56 @@ class EvaluateSettings(Section):
     keep_every: int | None = None
     """The stage's: some prompts are also sampled from each checkpoint that it has kept."""
     refinement: Refinement | None = Field(default=None, exclude_if=is_none)
+
+
+LEAST_IMAGES = 32
+"""In each set, for a Fréchet distance, precision and recall."""
+
+
+class Metrics(Section):
+    """Scores of generated images by published encoders, beside those of real images: docs/evaluation.md."""
+
+    stages: list[str] | None = None
+    """The trainings to measure; null: the last of `evaluation.stages`, or else the last of all."""
+    samples: int = Field(default=100, ge=1, le=50_000)
+    """Images in each set that is compared; fewer if fewer are held out."""
+    searched: int = Field(default=2000, ge=1, le=200_000)
+    """Training images among which the nearest is sought; at least `samples` are."""
+    encoder: Annotated[str | None, Weights()] = "facebook/dinov2-small"
+    """For distances: DINOv2, SigLIP or CLIP; for FID, `inception` or a .pth file of it; null does without."""
+    encoder_size: int | None = Field(default=112, ge=16, le=1024)
+    """Pixels per side that it sees; null: as in its training."""
+    text_encoder: Annotated[str | None, Weights()] = "google/siglip-base-patch16-224"
+    """For the agreement of prompt and image: SigLIP or CLIP; null does without."""
+    text_encoder_size: int | None = Field(default=None, ge=16, le=1024)
+    threads: int = Field(default=2, ge=1)
+    """On a CPU; the last digits of embeddings depend on it."""
+
+
+class MetricsSettings(Section):
+    """evaluation/<stage>/metrics, inputs training/<stage>, tokenizer/decoder, t2i/captioned (all drops), the
+    packs in `trained_on` and, for the recipe's own prompts, evaluation/<stage>/fixed_prompts."""
+
+    metrics: Metrics
+    sampling: Sampling
+    level: Level
+    model: Model
+    trained_on: list[str]
+    """The stages whose captioned images the model has seen, the latest first."""
+    held_out: float
+    """The share that all its stages hold out."""
+    inception: Annotated[str | None, Weights("path")] = None
+    """The weights for an FID beside the encoder's distance."""
+
+    @property
+    def judges(self) -> dict[str, tuple[str, int | None]]:
+        """The name and image size of each judge, by the setting that names it."""
+        named = {
+            ENCODER: (self.metrics.encoder, self.metrics.encoder_size),
+            TEXT_ENCODER: (self.metrics.text_encoder, self.metrics.text_encoder_size),
+            FID: (self.inception, None),
+        }
+        return {setting: (name, size) for setting, (name, size) in named.items() if name}
+
+
+ENCODER, TEXT_ENCODER, FID = "metrics.encoder", "metrics.text_encoder", "tokenizer_evaluation.inception"

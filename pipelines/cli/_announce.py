@@ -8,6 +8,7 @@ from collections.abc import Container, Iterator, Sequence
 
 import dagster as dg
 
+from nextscale.assets._gaps import has_gaps
 from nextscale.assets.graph import job_assets
 from nextscale.assets.plan import StageStatus, statuses
 from nextscale.assets.project import Project
@@ -24,8 +25,8 @@ def announce(project: Project, instance: dg.DagsterInstance, keys: Container[str
     from nextscale.jobs.train.progress import read_standing
 
     outputs = [one for one in statuses(project, instance) if one.asset in keys]
-    reused = [one for one in outputs if one.folder and project.find_manifest(one.folder)]
-    left = [one for one in outputs if not (one.folder and project.find_manifest(one.folder))]
+    reused = [one for one in outputs if _is_finished(project, one)]
+    left = [one for one in outputs if not _is_finished(project, one)]
     if project.rebuild and project.rebuild.isdisjoint(one.asset for one in left):
         print("nothing to rebuild: older code made none of these assets in the selection", file=sys.stderr)
     older = sum(one.state == "outdated" for one in reused)
@@ -45,6 +46,11 @@ def announce(project: Project, instance: dg.DagsterInstance, keys: Container[str
     lines += [f"left to do: {_names(left)}"] if left else []
     print("\n".join(lines), file=sys.stderr)
     return {one.asset for one in left}
+
+
+def _is_finished(project: Project, output: StageStatus) -> bool:
+    manifest = project.find_manifest(output.folder) if output.folder else None
+    return manifest is not None and not has_gaps(manifest)
 
 
 def explain(outputs: Sequence[StageStatus]) -> Iterator[str]:

@@ -81,6 +81,7 @@ def run(
     - `nextscale run --set stages.pretrain_256.steps=500`
     - `nextscale run --rebuild training/sft+`: after an upgrade, train this stage with the corrected code
     """
+    from nextscale.pipelines.cli._metrics import print_metrics, read_metrics
     from nextscale.pipelines.cli.console import make_console, stage_table
     from nextscale.pipelines.cli.workspace import draft
 
@@ -91,6 +92,7 @@ def run(
     else:
         make_console().print(stage_table(results))
         _print_losses(results)
+        print_metrics(read_metrics(workspace.recipe, results))
         _print_benchmarks(workspace.recipe, results)
         reused = all(result.reused for result in results)
         print("nothing to do: everything already exists" if reused else "done")
@@ -118,6 +120,7 @@ def demo(
     killed, run it again to continue. A second run recomputes nothing and says so.
     """
     from nextscale.infra.manifest import read_manifest
+    from nextscale.pipelines.cli._metrics import print_metrics, read_metrics
     from nextscale.pipelines.cli.console import make_console, stage_table
     from nextscale.pipelines.cli.workspace import draft
 
@@ -125,6 +128,7 @@ def demo(
     results, broken, _ = _build(workspace)
     make_console().print(stage_table(results))
     _print_losses(results)
+    print_metrics(read_metrics(workspace.recipe, results))
     _print_benchmarks(workspace.recipe, results)
     print()
     if not broken:

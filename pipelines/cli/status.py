@@ -37,6 +37,7 @@ def status(home: HomeOption = None, as_json: JsonOption = False) -> None:
     from nextscale.assets.plan import statuses
     from nextscale.jobs.sources.discover import inventories
     from nextscale.pipelines.cli._announce import explain
+    from nextscale.pipelines.cli._metrics import print_metrics, read_metrics
     from nextscale.pipelines.cli.console import (
         COUNTS,
         count_cells,
@@ -56,6 +57,7 @@ def status(home: HomeOption = None, as_json: JsonOption = False) -> None:
         for family, (uri, summaries) in inventories(workspace.recipe, workspace.home).items()
         for summary in summaries
     ]
+    metrics = read_metrics(workspace.recipe, (output for output, _ in rows))
     if as_json:
         assets = [
             {
@@ -70,8 +72,8 @@ def status(home: HomeOption = None, as_json: JsonOption = False) -> None:
             for output, published in rows
         ]
         files = [{"family": family, "inventory": uri} | one.model_dump() for family, uri, one in sources]
-        name = workspace.recipe.name
-        print(json.dumps({"home": workspace.home, "recipe": name, "assets": assets, "sources": files}))
+        about = {"home": workspace.home, "recipe": workspace.recipe.name}
+        print(json.dumps(about | {"assets": assets, "sources": files, "metrics": metrics}))
         return
     console = make_console()
     with_sizes, with_reasons = console.width >= ROOM_FOR_SIZES, console.width >= ROOM_FOR_REASONS
@@ -95,6 +97,7 @@ def status(home: HomeOption = None, as_json: JsonOption = False) -> None:
     for output, published in rows:
         if published["training"]:
             print(f"{output.asset} {_describe(**published['training'])}")
+    print_metrics(metrics)
     if pictures := [uri for _, published in rows for uri in published["pictures"]]:
         print(f"{len(pictures):,} pictures; to view them: nextscale up --home {shlex.quote(workspace.home)}")
         print(f"the latest: {posixpath.dirname(pictures[-1])}")

@@ -202,6 +202,7 @@ def draft(home: str | None, recipe: str | None, overrides: list[str] | None = No
         raise UserError("no such recipe", recipe, fix)
     model = read_recipe(path, overrides, stored.recipe.format if stored else None, resolve_home(home))
     model = _with_text_as_trained(model, resolve_home(home))
+    model = _with_metrics_as_begun(model, stored)
     # Dagster runs in another folder, where relative paths would not match.
     model = map_places(model, storage.absolute, _absolute_weights)
     return Workspace(resolve_home(home), with_stored_starts(model, stored) if stored else model)
@@ -214,6 +215,13 @@ def _with_text_as_trained(recipe: Recipe, home: str) -> Recipe:
         return recipe
     before = recipe.model_copy(update={"model": model.model_copy(update={"text_tokenizer": "builtin"})})
     return before if was_trained(home, before) and not was_trained(home, recipe) else recipe
+
+
+def _with_metrics_as_begun(recipe: Recipe, stored: Workspace | None) -> Recipe:
+    """A finished home stays finished: if it has run a recipe without metrics, it gets them only by asking."""
+    had_none = stored is not None and stored.recipe.name == recipe.name and stored.recipe.metrics is None
+    is_asked = "metrics" in recipe.model_fields_set
+    return recipe.model_copy(update={"metrics": None}) if had_none and not is_asked else recipe
 
 
 def _shipped(name: str, stored: Workspace | None) -> Path:

@@ -9,7 +9,9 @@ from fastapi import APIRouter, Query, Response
 from fastapi.responses import RedirectResponse
 
 from nextscale.infra import storage
-from nextscale.infra.manifest import read_table
+from nextscale.infra.manifest import Output, read_table
+from nextscale.jobs.evaluate._report import tabulate
+from nextscale.pipelines.pages.home import Snapshot
 from nextscale.pipelines.pages.pictures import address
 from nextscale.pipelines.pages.site import Here
 
@@ -39,11 +41,28 @@ def training(site: Here, page: Annotated[int, Query(ge=1)] = 1) -> Response:
     return site.page(
         "training",
         stages=[home.stages[f"training/{name}"] for name in names],
+        metrics=_metrics(home),
         steps=list(steps),
         strips=longest_first[(page - 1) * PAGE :][:PAGE],
         page=page,
         pages=-(-len(strips) // PAGE),
     )
+
+
+def _metrics(home: Snapshot) -> list[dict[str, Any]]:
+    """The table and the sheets of each training that was measured."""
+    recipe = home.project.recipe
+    found = {name: home.find(f"evaluation/{name}/metrics", None) for name in recipe.trainings}
+    return [
+        {
+            "stage": name,
+            "stale": home.stages[made.asset.key].is_superseded,
+            "table": tabulate(made.manifest.metadata),
+            "sheets": {one: address("cover", made, name=one) for one in Output(made.folder).pictures()},
+        }
+        for name, made in found.items()
+        if made and recipe.metrics
+    ]
 
 
 @routes.post("/curves")

@@ -1,0 +1,80 @@
+"""The figures of evaluation/<stage>/metrics as a table, for the terminal, the pages and the model card."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+from typing import Any
+
+HELD_OUT, TRAINING, OWN = "held_out", "training", "own"
+"""Generated images, by where their prompts are from."""
+RECONSTRUCTED, REAL, SHUFFLED = "reconstructed", "real", "shuffled"
+"""Held-out images: through the tokenizer, as they are, and with their pixels in random order."""
+CHANCE = "chance"
+
+COLUMNS = {
+    HELD_OUT: "held-out captions",
+    TRAINING: "training captions",
+    OWN: "your prompts",
+    RECONSTRUCTED: "tokenizer",
+    REAL: "real",
+    CHANCE: "chance",
+}
+
+_ROWS = {
+    "images": ("images", ",d"),
+    "frechet_distance": ("Fréchet distance", ",.1f"),
+    "fid": ("FID", ",.1f"),
+    "precision": ("precision", ".2f"),
+    "recall": ("recall", ".2f"),
+    "cosine": ("prompt: cosine", ".3f"),
+    "picked": ("prompt: picked", ".2f"),
+    "pixel_distance": ("nearest: pixels", ".3f"),
+    "encoder_distance": ("nearest: encoder", ".3f"),
+    "copy": ("copies", ".2f"),
+}
+
+
+@dataclass(frozen=True)
+class Table:
+    """Cells as text, with sentences on the method and on each missing score."""
+
+    head: list[str]
+    rows: list[list[str]]
+    notes: list[str]
+    missing: list[str]
+
+
+def tabulate(figures: Mapping[str, Any]) -> Table:
+    """A row for each score and a column for each set of images, unless it would be empty."""
+    columns = {name: scores for name in COLUMNS if (scores := figures["scores"].get(name))}
+    rows = [
+        [title, *(format(scores[name], form) if name in scores else "" for scores in columns.values())]
+        for name, (title, form) in _ROWS.items()
+        if any(name in scores for scores in columns.values())
+    ]
+    return Table(["", *(COLUMNS[name] for name in columns)], rows, _notes(figures), list(figures["missing"]))
+
+
+def as_markdown(figures: Mapping[str, Any]) -> str:
+    """The table and its sentences."""
+    table = tabulate(figures)
+    lines = [f"| {' | '.join(row)} |" for row in (table.head, ["---"] * len(table.head), *table.rows)]
+    return "\n\n".join(["\n".join(lines), " ".join(table.notes), *table.missing]) + "\n"
+
+
+def _notes(figures: Mapping[str, Any]) -> list[str]:
+    notes = [
+        f"The model generates from captions and prompts at {figures['size']} pixels. "
+        "Its ceilings are real held-out images and the tokenizer's reconstructions of them."
+    ]
+    if encoder := figures.get("encoder"):
+        notes.append(f"Distances are to as many training images, by {encoder}; lower is better.")
+    if encoder := figures.get("text_encoder"):
+        notes.append(f"Prompts are picked among {figures['among']} by {encoder}.")
+    searched, trained = figures["searched"], figures["trained"]
+    if searched < trained:
+        notes.append(f"Copies were sought only in a sample: {searched:,} of {trained:,} training images.")
+    elif searched:
+        notes.append(f"Copies were sought in all {searched:,} training images.")
+    return notes

@@ -1,0 +1,71 @@
+"""Which recipes get metrics, from which inputs, and what a missing judge does to a run."""
+
+from pathlib import Path
+
+import pytest
+import yaml
+
+from nextscale.assets._models import check_models_of
+from nextscale.assets.graph import job_assets
+from nextscale.infra.errors import UserError
+from nextscale.jobs.recipe import Recipe, read_recipe
+from nextscale.pipelines.cli.workspace import SHIPPED, begin, draft
+
+TINY = str(Path(__file__).parents[1] / "pipelines/cli/tiny.yaml")
+OWN = "sources.t2i={uri: ./images}"
+KEY = "evaluation/pretrain_256/metrics"
+
+
+def measured(recipe):
+    return {one.key: one for one in job_assets(recipe) if one.job.endswith("_metrics:run")}
+
+
+@pytest.mark.parametrize(
+    ("settings", "keys"),
+    [
+        ([], []),
+        (["metrics={}"], [KEY]),
+        ([OWN], [KEY]),
+        ([OWN, "evaluation.stages=[]"], [KEY]),
+        ([OWN, "evaluation.stages=[alignment]"], ["evaluation/alignment/metrics"]),
+        ([OWN, "metrics.stages=[pretrain_256, alignment]"], ["evaluation/alignment/metrics", KEY]),
+        ([OWN, "metrics=null"], []),
+        ([OWN, "format=1"], []),
+        ([OWN, "benchmarks.metrics={kind: scenes}"], []),
+    ],
+)
+def test_every_recipe_with_real_images_gets_them(settings, keys):
+    assert list(measured(read_recipe(TINY, settings))) == keys
+
+
+def test_the_demo_needs_no_judge_and_a_wrong_stage_is_refused():
+    assert not measured(read_recipe(str(SHIPPED / "demo.yaml")))
+    with pytest.raises(UserError, match="metrics names stage 'sft'"):
+        read_recipe(TINY, ["metrics.stages=[sft]"])
+
+
+def test_they_read_the_packs_that_the_model_saw_and_the_own_prompts():
+    own = measured(read_recipe(TINY, [OWN, "evaluation.prompts=[a bear]"]))[KEY].inputs
+    assert {"packs/alignment", "packs/pretrain_256", "evaluation/pretrain_256/fixed_prompts"} <= set(own)
+    apart = measured(read_recipe(TINY, [OWN, "stages.pretrain_256.start_from=./other"]))[KEY].inputs
+    assert [key for key in apart if key.startswith(("packs/", "evaluation/"))] == ["packs/pretrain_256"]
+
+
+def test_a_home_that_ran_without_them_gets_them_only_by_asking(tmp_path):
+    home = str(tmp_path)
+    values = read_recipe(TINY, [OWN]).model_dump(mode="json", exclude={"metrics"})
+    assert Recipe.model_validate(values).metrics is None
+    (tmp_path / "recipes").mkdir()
+    (tmp_path / "recipes/current.yaml").write_text(yaml.safe_dump(values))
+    assert not measured(draft(home, TINY, [OWN]).recipe)
+    assert measured(draft(home, TINY, [OWN, "name=other"]).recipe)
+    assert measured(begin(home, None, ["metrics.samples=50"]).recipe)
+    assert measured(draft(home, TINY, [OWN]).recipe)
+
+
+@pytest.mark.usefixtures("hub")
+def test_missing_judges_are_warned_of_and_stop_nothing(tmp_path):
+    project = draft(str(tmp_path), TINY, [OWN, "metrics.text_encoder=./nowhere"]).project()
+    first, second = check_models_of(project, list(measured(project.recipe).values()), runs=True)
+    assert "metrics.encoder: facebook/dinov2-small is neither" in first
+    assert "metrics.text_encoder: ./nowhere" in second
