@@ -84,6 +84,7 @@ def recipe(pictures: str) -> Recipe:
             "model": {"preset": "tiny"},
             "stages": stages,
             "evaluation": {"stages": ["first"]},
+            "metrics": None,
         }
     )
 

@@ -51,6 +51,7 @@ def project(ray_session: None, tmp_path_factory: pytest.TempPathFactory) -> Proj
         f"sources.t2i={{kind: folder, uri: {root}/pictures}}",
         "curation.t2i.topics.by=caption",
         "stages.continued.select={}",
+        "metrics=null",
     ]
     workspace = begin(str(root / "home"), "demo", [*small, "curation.t2i.balance.max_share=0.22"])
     with workspace.open_instance() as instance:

@@ -146,7 +146,7 @@ def test_a_rate_of_zero_changes_no_pixel(tmp_path, home, capsys):
     settings = [f"sources.t2i.uri={tmp_path / 'mine'}", "replay={share: 0.5, images: 6}", stage]
     run(
         "finetune",
-        [*settings, "evaluation.samples_per_prompt=1"],
+        [*settings, "evaluation.samples_per_prompt=1", "metrics=null"],
         "evaluation/finetune/*",
         home,
         as_json=True,

@@ -73,7 +73,7 @@ def home(tmp_path_factory: pytest.TempPathFactory) -> Path:
 def first(ray_session: None, home: Path) -> CompletedProcess[str]:
     """The run that made it."""
     source = "sources.t2i={kind: folder, uri: pictures, shard_records: 30}"
-    done = call_in(home, "run", "--recipe", RECIPE, "--set", source, "--json")
+    done = call_in(home, "run", "--recipe", RECIPE, "--set", source, "--set=metrics=null", "--json")
     assert done.returncode == 0, done.stderr
     return done
 
