@@ -11,21 +11,24 @@ import signal
 import subprocess
 import sys
 import uuid
-from collections.abc import Iterator
+from collections.abc import Callable, Generator, Iterator
+from contextlib import ExitStack
 from functools import cache
 from pathlib import Path
 from typing import Any
 
 import pytest
+import typer
 from hypothesis import settings
 from tests.dagster_databases import close_connections, reuse_databases
 from tests.forked_workers import forked_workers
-from tests.remembered_charts import remember_charts
+from tests.remembered_charts import draft_charts, remember_charts
 from tests.stand_in_hub import Hub, stand_in_hub
 from xdist.scheduler import LoadScopeScheduling
 
 TESTS = Path(__file__).parent
 MEMORY, ENOUGH = "/dev/shm", 10 << 30
+FORKS = pytest.StashKey[tuple[str, Callable[[], None]]]()
 
 # Test processes share the cores, and too many threads would block each other. Read when torch is imported.
 os.environ.setdefault("OMP_NUM_THREADS", "1")
@@ -92,6 +95,38 @@ def pytest_xdist_make_scheduler(config: pytest.Config, log: Any) -> ByFixtures:
     return ByFixtures(config, log)
 
 
+@pytest.hookimpl(optionalhook=True)
+def pytest_configure_node(node: Any) -> None:
+    """All test processes fork from one process, which imports its libraries while they collect."""
+    if FORKS not in node.config.stash:
+        node.config.add_cleanup((stack := ExitStack()).close)
+        node.config.stash[FORKS] = stack.enter_context(forked_workers())
+    node.workerinput["ray_python"], _ = node.config.stash[FORKS]
+
+
+@pytest.hookimpl(optionalhook=True)
+def pytest_xdist_node_collection_finished(node: Any) -> None:
+    _, wait = node.config.stash[FORKS]
+    wait()
+
+
+def pytest_configure(config: pytest.Config) -> None:
+    """The slower suites compare charts with those of other processes, so they get no drafts."""
+    if "not chaos" in config.option.markexpr:
+        draft_charts()
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_collection() -> Generator[None, object, object]:
+    """Imports leave little garbage: look for none, and keep them out of all later garbage collections."""
+    gc.disable()
+    try:
+        return (yield)
+    finally:
+        gc.freeze()
+        gc.enable()
+
+
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     """Run the slowest tests first, so that all test processes finish at about the same time."""
     longest = ("pipelines", "assets", "releases", "jobs/train", "jobs/tokenizer", "infra", "jobs")
@@ -104,14 +139,9 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     items.sort(key=place)
 
 
-def pytest_collection_finish() -> None:
-    """Keep what is imported by now out of all garbage collections, which take long with so much of it."""
-    gc.freeze()
-
-
 @pytest.fixture(autouse=True)
 def _later_imports_stay_out_of_collections() -> Iterator[None]:
-    """The same for what a test imports: DeepSpeed collects garbage several times for each engine."""
+    """Garbage collections would take long with all that tests import."""
     before = len(sys.modules)
     yield
     if len(sys.modules) > before:
@@ -126,6 +156,15 @@ def _databases_open_faster() -> Iterator[None]:
         yield
 
 
+@pytest.fixture(scope="session", autouse=True)
+def _command_line_is_built_once() -> Iterator[None]:
+    """Typer reads the signatures of all commands for every call."""
+    built = cache(typer.main.get_command)
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(typer.Typer, "__call__", lambda app, *args, **options: built(app)(*args, **options))
+        yield
+
+
 @pytest.fixture(autouse=True)
 def _databases_are_closed() -> Iterator[None]:
     yield
@@ -133,9 +172,13 @@ def _databases_are_closed() -> Iterator[None]:
 
 
 @pytest.fixture(scope="session")
-def ray_python() -> Iterator[str]:
+def ray_python(pytestconfig: pytest.Config) -> Iterator[str]:
     """The interpreter that Ray must find as `sys.executable`, so that its workers start at once."""
-    with forked_workers() as python:
+    if shared := getattr(pytestconfig, "workerinput", {}).get("ray_python"):
+        yield shared
+        return
+    with forked_workers() as (python, wait):
+        wait()
         yield python
 
 

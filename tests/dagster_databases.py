@@ -2,6 +2,7 @@
 
 On its own, Dagster makes an engine for each query, for which SQLAlchemy compiles the statement anew, and a
 connection, for which SQLite reads the schema anew. For each run, it reads all migrations and creates tables.
+It also parses an event each time that it is read, and builds the schema of its settings for each instance.
 """
 
 from __future__ import annotations
@@ -10,7 +11,7 @@ import atexit
 import os
 import sqlite3
 from collections import defaultdict
-from functools import cache, partial
+from functools import cache, lru_cache, partial
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any
@@ -19,6 +20,8 @@ import pytest
 import sqlalchemy
 from alembic.script import ScriptDirectory
 from dagster import DagsterInstance
+from dagster._core.instance import config as instance_config
+from dagster._core.storage.event_log import sql_event_log
 from dagster._core.storage.event_log.sqlite import sqlite_event_log
 from dagster._core.storage.runs.sqlite import sqlite_run_storage
 from dagster._core.storage.schedules.sqlite import sqlite_schedule_storage
@@ -70,6 +73,10 @@ def reuse_databases(patch: pytest.MonkeyPatch) -> None:
 
     for module in (sqlite_event_log, sqlite_run_storage, sqlite_schedule_storage):
         patch.setattr(module, "create_engine", lambda address, **_: engine(address))
+
+    patch.setattr(sql_event_log, "deserialize_value", lru_cache(512)(sql_event_log.deserialize_value))
+    schema = cache(instance_config.dagster_instance_config_schema)
+    patch.setattr(instance_config, "dagster_instance_config_schema", lambda: dict(schema()))
 
     migrations: dict[str | None, ScriptDirectory] = {}
     read = ScriptDirectory.from_config

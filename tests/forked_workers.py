@@ -20,8 +20,9 @@ import socket
 import subprocess
 import sys
 import traceback
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from functools import cache
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
@@ -60,10 +61,10 @@ with socket.socket(socket.AF_UNIX) as forks:
 
 
 @contextmanager
-def forked_workers() -> Iterator[str]:
-    """An interpreter for Ray to start workers with, valid inside the context."""
+def forked_workers() -> Iterator[tuple[str, Callable[[], None]]]:
+    """An interpreter for Ray's workers, valid in the context, and a function that waits until it is ready."""
     if sys.platform != "linux":  # elsewhere, the libraries that torch loads do not survive a fork
-        yield sys.executable
+        yield sys.executable, lambda: None
         return
     with TemporaryDirectory() as folder:
         launcher, address = Path(folder, "python"), f"{folder}/forks"
@@ -71,9 +72,13 @@ def forked_workers() -> Iterator[str]:
         launcher.chmod(0o700)
         pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
         with subprocess.Popen([sys.executable, __file__, address], **pipes) as process:
-            assert process.stdout is not None
-            assert process.stdout.readline(), "it ended before everything was imported"
-            yield str(launcher)
+
+            @cache
+            def wait() -> None:
+                assert process.stdout is not None
+                assert process.stdout.readline(), "it ended before everything was imported"
+
+            yield str(launcher), wait
 
 
 def serve(address: str) -> socket.socket:
@@ -131,10 +136,12 @@ def freeze_imports() -> None:
 
 
 if __name__ == "__main__":
+    gc.disable()  # imports leave little garbage
     for module in IMPORTED:
         importlib.import_module(module)
     runpy.run_path(str(Path(__file__).with_name("dagster_databases.py")))["prepare_for_forks"]()
     freeze_imports()
+    gc.enable()
     signal.signal(signal.SIGCHLD, signal.SIG_IGN)  # nobody waits for the forks
     launcher, code = serve(sys.argv[1]), 1
     try:

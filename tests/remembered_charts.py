@@ -1,19 +1,25 @@
 """Draw each chart once: many tests run a job on the same data, and a chart often takes longer than the job.
 
-A chart depends on its arguments alone. `jobs/test_pictures.py` checks that, with every chart drawn anew.
+A chart depends on its arguments alone. `jobs/test_pictures.py` checks that, with every chart drawn anew
+and in full.
 """
 
 from __future__ import annotations
 
 import pickle
 from collections.abc import Callable
+from contextvars import ContextVar
 from functools import wraps
 from typing import Any
 
-from nextscale.jobs.charts import bars
+from matplotlib.figure import Figure
+
+from nextscale.jobs.charts import bars, style
 from nextscale.jobs.pack import show
 
 CHARTS = {bars: ("bar_chart", "funnel", "histogram", "loss_curves"), show: ("pack_fill", "packer_bars")}
+
+_IS_REMEMBERED = ContextVar("is_remembered", default=False)
 
 
 def remember_charts() -> None:
@@ -23,6 +29,19 @@ def remember_charts() -> None:
             setattr(module, name, _remembering(getattr(module, name)))
 
 
+def draft_charts() -> None:
+    """Draw remembered charts at half the resolution and with fixed margins, in less than half the time."""
+    for module in CHARTS:
+        module.encode_figure = _encode_draft
+
+
+def _encode_draft(figure: Figure) -> bytes:
+    if _IS_REMEMBERED.get():
+        figure.set_layout_engine("none")
+        figure.set_dpi(figure.dpi / 2)
+    return style.encode_figure(figure)
+
+
 def _remembering(draw: Callable[..., bytes]) -> Callable[..., bytes]:
     drawn: dict[bytes, bytes] = {}
 
@@ -30,7 +49,11 @@ def _remembering(draw: Callable[..., bytes]) -> Callable[..., bytes]:
     def chart(*arguments: Any, **options: Any) -> bytes:
         key = pickle.dumps((arguments, options))
         if key not in drawn:
-            drawn[key] = draw(*arguments, **options)
+            before = _IS_REMEMBERED.set(True)
+            try:
+                drawn[key] = draw(*arguments, **options)
+            finally:
+                _IS_REMEMBERED.reset(before)
         return drawn[key]
 
     return chart

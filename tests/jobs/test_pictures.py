@@ -20,7 +20,7 @@ from fontTools.pens.ttGlyphPen import TTGlyphPen
 from fontTools.ttLib.tables._g_l_y_f import Glyph
 from PIL import Image
 
-from nextscale.jobs.charts.bars import FunnelStage, bar_chart, funnel, loss_curves
+from nextscale.jobs.charts.bars import FunnelStage, bar_chart, funnel, histogram, loss_curves
 from nextscale.jobs.charts.sheets import (
     SampleRow,
     contact_sheet,
@@ -37,8 +37,8 @@ from nextscale.jobs.scenes.world import sample_scene
 Images = list[Image.Image]
 
 # Drawn anew each time: other tests remember their charts.
-bar_chart, funnel, loss_curves, pack_fill, packer_bars = map(
-    unwrap, (bar_chart, funnel, loss_curves, pack_fill, packer_bars)
+bar_chart, funnel, histogram, loss_curves, pack_fill, packer_bars = map(
+    unwrap, (bar_chart, funnel, histogram, loss_curves, pack_fill, packer_bars)
 )
 
 
@@ -58,6 +58,7 @@ PICTURES: dict[str, Callable[[int], bytes]] = {
     "sample_grid": lambda n: sample_grid(_rows(n)),
     "bar_chart": lambda n: bar_chart({"stars": 3, "circles": n}, "Topics", "pictures", {"stars": 2}),
     "funnel": lambda n: funnel([FunnelStage("filtered", 90, {"blurred": n}), FunnelStage("topics", 90)]),
+    "histogram": lambda n: histogram(np.array([1, 2, 2, 5 + n]), "Sides", "pixels"),
     "pack_fill": lambda n: pack_fill([900, 1000 - 100 * n], [1e9, 1.1e9], 1024, 1.2e9),
     "packer_bars": lambda n: packer_bars(
         {"balanced": {"throughput": 1.1, "balance": 0.99, "token_fill": 0.5 + 0.1 * n}}, 4

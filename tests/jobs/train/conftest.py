@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import json
 import os
 import subprocess
@@ -39,6 +40,12 @@ CODES = TokenizerConfig.preset("tiny").codebook_size
 def _one_thread() -> None:
     """Small models run slower with more threads, especially next to other work."""
     torch.set_num_threads(1)
+
+
+@pytest.fixture(autouse=True)
+def _no_forced_collections(monkeypatch: pytest.MonkeyPatch) -> None:
+    """DeepSpeed collects all garbage several times to start an engine, which takes longer than the rest."""
+    monkeypatch.setattr(gc, "collect", lambda *_: 0)
 
 
 @pytest.fixture(scope="session")
