@@ -26,8 +26,10 @@ from nextscale.infra.errors import UserError
 from nextscale.infra.job import JobSpec, load_job, spec_type
 from nextscale.infra.launch import InProcessLauncher, RayJobsLauncher, submission_id
 from nextscale.infra.manifest import find_manifest
+from nextscale.infra.messages import deliver
 from nextscale.infra.reporter import SilentReporter
 from nextscale.jobs.curate.pictures.settings import Filters, ScoreSettings
+from nextscale.jobs.main import main
 from nextscale.jobs.recipe import Recipe
 from nextscale.jobs.sources.discover import discover, raw_output
 from nextscale.jobs.sources.settings import ScenesSource
@@ -145,6 +147,26 @@ def _jobs_named(address: str, name: str) -> list[Any]:
     return [job for job in connect(address).list_jobs() if job.submission_id == name]
 
 
+def test_the_command_of_a_ray_job_publishes_and_reports_as_a_job_in_process(ray_session, tmp_path, capsys):
+    def submit(spec):
+        (tmp_path / "spec.json").write_text(spec.model_dump_json())
+        code = main(["--job", SCORE, "--spec", str(tmp_path / "spec.json")])
+        for line in capsys.readouterr().out.splitlines():
+            deliver(line, report)
+        return code
+
+    here, there, report = _spec(tmp_path, "here", 20), _spec(tmp_path, "there", 20), Recorder()
+    InProcessLauncher().run(SCORE, here, SilentReporter())
+    assert submit(there) == 0
+    assert _content(there.output) == _content(here.output)
+    assert ("progress", 20, 20, "pictures") in report.calls
+    assert any(call[0] == "picture" for call in report.calls)
+    mistake = {"inputs": {"raw/t2i": [str(tmp_path / "gone")]}, "output": str(tmp_path / "out")}
+    with pytest.raises(UserError, match=r"gone.*no such file"):
+        submit(there.model_copy(update=mistake))
+
+
+@pytest.mark.chaos
 def test_a_ray_job_publishes_the_same_bytes_as_in_process(
     ray_session: None, ray_jobs: str, tmp_path: Path
 ) -> None:
@@ -159,6 +181,7 @@ def test_a_ray_job_publishes_the_same_bytes_as_in_process(
     assert any(call[0] == "picture" for call in report.calls)
 
 
+@pytest.mark.chaos
 def test_a_users_mistake_arrives_as_a_user_error(ray_jobs: str, tmp_path: Path) -> None:
     spec = _spec(tmp_path, "out").model_copy(update={"inputs": {"raw/t2i": [str(tmp_path / "gone")]}})
     with pytest.raises(UserError, match=r"gone.*no such file"):

@@ -81,6 +81,7 @@ def browser(tmp_path_factory: pytest.TempPathFactory) -> Iterator[webdriver.Chro
         yield chrome
 
 
+@pytest.mark.chaos
 def test_the_whole_lineage_is_drawn(browser: webdriver.Chrome, server: str, project: Project) -> None:
     assets = job_assets(project.recipe)
     groups = dict.fromkeys(["sources", *(asset.group for asset in assets)])
@@ -111,6 +112,7 @@ def test_dagster_shows_a_picture_at_once_and_leads_to_our_page(
     sees(browser, ["Its records", "Its thresholds"])
 
 
+@pytest.mark.chaos
 def test_an_asset_is_made_by_a_click(browser: webdriver.Chrome, server: str, project: Project) -> None:
     wanted = dg.AssetRecordsFilter(asset_key=asset_key("t2i/topics"), asset_partitions=[DROP])
     browser.get(f"{server}/dagster/assets/t2i/topics?view=partitions&partition={DROP}")

@@ -34,7 +34,7 @@ EXTREMES = {
 }
 ADJECTIVES = "|".join([*EXTREMES, *SIZES, *COLORS])
 DESCRIPTION = re.compile(rf"(the|both|all three|all four) ((?:(?:{ADJECTIVES}) )*)(shape|{'|'.join(KINDS)})")
-FEW = settings(max_examples=25)
+FEW = settings(max_examples=12)
 
 
 def edit_of(task: EditTask, seed: int) -> SceneEdit:

@@ -132,7 +132,13 @@ def test_measuring_finds_the_loss_and_learns_nothing(
         assert float(measured.loss_sum) == learn(engine, batch)
 
 
-@pytest.mark.parametrize(("before", "after"), list(permutations(ZERO_STAGES, 2)))
+@pytest.mark.parametrize(
+    ("before", "after"),
+    [
+        pytest.param(*pair, marks=() if None in pair else pytest.mark.chaos)
+        for pair in permutations(ZERO_STAGES, 2)
+    ],
+)
 def test_another_engine_continues_from_the_same_weights_and_moments(
     before: int | None, after: int | None
 ) -> None:

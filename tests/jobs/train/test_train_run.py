@@ -86,7 +86,7 @@ def beside(spec: Spec, **stage: Any) -> Spec:
 @pytest.mark.parametrize(
     ("stage", "steps"),
     [
-        ({"steps": 8}, [7, 8]),
+        pytest.param({"steps": 8}, [7, 8], marks=pytest.mark.chaos),
         ({"steps": 5}, [5]),
         ({"steps": 8, "changes": {4: Change(learning_rate=1e-4)}}, [5, 6, 7, 8]),
         ({"threads": 2, "checkpoint_every": 5, "gradient_checkpointing": True}, []),

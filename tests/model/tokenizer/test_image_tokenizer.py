@@ -23,14 +23,12 @@ def seeded(seed: int) -> torch.Generator:
     return torch.Generator().manual_seed(seed)
 
 
-LARGEST = table14(18)
 EVERY_SCHEDULE = [
-    *table14(12),
-    *table14(16),
-    *LARGEST[::20],
-    *(pytest.param(schedule, marks=pytest.mark.chaos) for n, schedule in enumerate(LARGEST) if n % 20),
+    pytest.param(schedule, marks=pytest.mark.chaos if row % every else ())
+    for scales, every in ((12, 1), (16, 20), (18, 40))
+    for row, schedule in enumerate(table14(scales))
 ]
-"""At the largest level, the widest, the square and the tallest; `make chaos` has the others."""
+"""Of the larger levels, the extreme aspect ratios; `make chaos` has the others."""
 
 
 @pytest.mark.parametrize("schedule", EVERY_SCHEDULE, ids=lambda schedule: schedule.name)

@@ -40,7 +40,7 @@ def model() -> NextScaleTransformer:
     return make_model(layers=1, hidden=16, heads=2, kv_heads=1, intermediate=16)
 
 
-@pytest.mark.parametrize("level", [256, 512, pytest.param(1024, marks=pytest.mark.chaos)])
+@pytest.mark.parametrize("level", [256, *(pytest.param(n, marks=pytest.mark.chaos) for n in (512, 1024))])
 def test_an_image_of_every_row_has_the_codes_of_its_grids(model: NextScaleTransformer, level: int) -> None:
     """One request for each row, in one call."""
     scales = LEVELS[level]
@@ -58,10 +58,10 @@ def test_an_image_of_every_row_has_the_codes_of_its_grids(model: NextScaleTransf
 @pytest.mark.parametrize(
     ("level", "row"),
     [
-        *product((256, 512), (WIDEST, SQUARE, TALLEST)),
-        pytest.param(1024, TALLEST, marks=pytest.mark.chaos),
-        pytest.param(1024, WIDEST, marks=pytest.mark.chaos),
-        pytest.param(1024, SQUARE, marks=pytest.mark.chaos),
+        *product([256], (WIDEST, SQUARE, TALLEST)),
+        (512, WIDEST),
+        *(pytest.param(512, row, marks=pytest.mark.chaos) for row in (SQUARE, TALLEST)),
+        *(pytest.param(1024, row, marks=pytest.mark.chaos) for row in (WIDEST, SQUARE, TALLEST)),
     ],
 )
 @torch.no_grad()

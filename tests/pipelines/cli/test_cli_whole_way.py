@@ -145,7 +145,10 @@ def test_status_reads_the_same_counts(first: CompletedProcess[str], home: Path) 
     assert list(Path(latest.removeprefix("the latest: ")).glob("*"))
 
 
-def test_the_plan_is_shown_beside_what_the_run_took(first: CompletedProcess[str], home: Path) -> None:
+def test_the_plan_is_shown_beside_what_the_run_took(
+    first: CompletedProcess[str], home: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("nextscale.jobs.estimate.networks.TIMED_SECONDS", 0)
     made = {one["asset"]: one for one in json.loads(first.stdout)["assets"]}
     other = call_in(home, "plan", "--set", "stages.pretrain_256.steps=99", "--json")
     rows = {one["asset"]: one for one in json.loads(other.stdout)["assets"]}

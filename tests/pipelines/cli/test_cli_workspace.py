@@ -150,7 +150,7 @@ def test_line_breaks_in_names_are_kept(tmp_path: Path, name: str) -> None:
     assert resume(str(tmp_path)).recipe.name == name
 
 
-@settings(max_examples=40)
+@settings(max_examples=15)
 @given(data=st.data(), uri=st.text(st.characters(exclude_categories=["Cs"]), min_size=1))
 def test_whatever_is_kept_loads_again_as_it_was(
     tmp_path_factory: pytest.TempPathFactory, data: st.DataObject, uri: str

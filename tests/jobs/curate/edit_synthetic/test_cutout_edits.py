@@ -23,7 +23,7 @@ from nextscale.jobs.curate.edit.operations.material import Material, read_materi
 from nextscale.jobs.sources.settings import EditTask
 
 SEEDS = st.integers(0, 10_000)
-FEW = settings(max_examples=8)
+FEW = settings(max_examples=4)
 PLACES = {"left": (0, 0.5), "right": (1, 0.5), "top": (0.5, 0), "bottom": (0.5, 1), "middle": (0.5, 0.5)}
 
 

@@ -119,12 +119,12 @@ def test_confirmation_by_a_model_that_looks_at_the_pictures(
 ) -> None:
     cache = str(tmp_path / "cache")
     with VlmServer(look) as server:
-        receipts = confirm_here(curated, tmp_path / "once", 2, cache, vlm=server.settings())
+        receipts = confirm_here(curated, tmp_path / "once", 5, cache, vlm=server.settings())
         asked = len(server.seen)
-        again = confirm_here(curated, tmp_path / "again", 2, cache, vlm=server.settings())
+        again = confirm_here(curated, tmp_path / "again", 5, cache, vlm=server.settings())
         assert len(server.seen) == asked, "answers of the cache are not asked for again"
     assert [receipt.files for receipt in again] == [receipt.files for receipt in receipts]
-    rows = some_pairs(curated, 2)
+    rows = some_pairs(curated, 5)
     assert asked == len(rows)
     assert len({row["group"] for row in rows}) == ALBUMS
     paths = [tmp_path / "once" / receipt.files[0].path for receipt in receipts]

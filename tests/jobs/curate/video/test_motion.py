@@ -47,8 +47,13 @@ def put_thing(picture: Pixels, x: int, y: int = 56) -> None:
     picture[y : y + 48, x : x + 48] = THING
 
 
-@pytest.mark.parametrize("side", [256, 64])
-@pytest.mark.parametrize("motion", KEEP)
+@pytest.mark.parametrize(
+    ("motion", "side"),
+    [
+        *((motion, 64) for motion in KEEP),
+        *(pytest.param(motion, 256, marks=() if "pan" in motion else pytest.mark.chaos) for motion in KEEP),
+    ],
+)
 def test_the_scene_must_change_not_the_camera(motion: str, side: int) -> None:
     video = sample_video(7, list(KEEP).index(motion), motion)
     change = max(interval.change for interval in measure(frames(video, side, 4), dis_flow))
