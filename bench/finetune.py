@@ -24,6 +24,7 @@ from harness import write_result
 from PIL import Image, ImageDraw
 from transformers import pipeline
 
+from nextscale.jobs._shipped import export_part
 from nextscale.jobs.charts.sheets import SampleRow, sample_grid
 from nextscale.jobs.generate import Ask, Generator, of_images
 from nextscale.jobs.models.exported import Exported, find_exported, read_exported
@@ -110,7 +111,7 @@ def load(model: str) -> tuple[Generator, Exported]:
     """An export and its settings."""
     folder = find_exported(model)
     found = read_exported(folder)
-    parts = f"{folder}/transformer", f"{folder}/decoder"
+    parts = f"{folder}/transformer", str(export_part(folder, "decoder"))
     return Generator.load(*parts, found.levels[found.level], found.text_tokenizer), found
 
 

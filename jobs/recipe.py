@@ -29,6 +29,7 @@ from nextscale.jobs.diffusion.settings import Diffusion
 from nextscale.jobs.estimate.settings import Records
 from nextscale.jobs.evaluate.settings import Evaluation, Metrics
 from nextscale.jobs.extract.settings import FrameLevel, Tokens
+from nextscale.jobs.models._card_settings import Card
 from nextscale.jobs.models.settings import Model
 from nextscale.jobs.reinforce.settings import NAME as RL
 from nextscale.jobs.reinforce.settings import Reinforcement
@@ -101,6 +102,8 @@ class Recipe(Section):
     1, and in a home that has run this recipe without."""
     benchmarks: Benchmarks = Field(default={})
     """By a name of your choice."""
+    card: Card | None = Field(default=None, exclude_if=is_none)
+    """Credits, licence and limits for the model card of an export."""
     forgotten: list[SampleId] = Field(default_factory=list)
     """Documents that no pack may contain. A home has its own list, written by `nextscale forget`."""
 

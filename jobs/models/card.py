@@ -14,6 +14,8 @@ from nextscale import __version__
 from nextscale.infra import storage
 from nextscale.infra.manifest import read_manifest, read_table
 from nextscale.jobs._shipped import find_shipped
+from nextscale.jobs.evaluate._report import as_markdown
+from nextscale.jobs.models._card_settings import Card
 from nextscale.jobs.models.exported import Exported, Training
 from nextscale.jobs.recipe import Recipe
 from nextscale.jobs.train.checkpoints import continued_runs
@@ -27,6 +29,12 @@ PICTURES = ("tokens/scale_1", "pictures")
 OFTEN_WRONG = 0.5
 """Accuracy below which the card warns of a kind of prompt."""
 
+_INPUTS = {
+    "residual": "Each scale reads the codes of the scale before it: the paper's residual inputs.",
+    "accumulated": "Each scale reads the sum of all scales before it, as in VAR: accumulated inputs, not the "
+    "paper's residual ones.",
+}
+
 _TEMPLATE = """\
 ---
 {{ card_data }}
@@ -37,13 +45,15 @@ _TEMPLATE = """\
 A transformer that reads and writes text token by token and pictures scale by scale, with its image tokenizer.
 Trained with nextscale {{ version }}, recipe `{{ recipe }}`. Its data: {{ sources | join(", ") }}.
 {%- if start %} The first stage started from {{ start }}.{% endif %}
+
+{{ inputs }}
 {%- if base %}
 
 This folder holds a LoRA alone. It needs its base, {{ base }}, which `adapter_config.json` names.
 {%- endif %}
 
 ```
-nextscale generate "a red circle" --model {{ folder }}
+nextscale generate {{ prompt }} --model {{ folder }}
 ```
 
 | training | steps | pictures drawn | tokens | hours | loss of held-out documents | commit |
@@ -61,6 +71,18 @@ Accuracy is the share of pictures that show exactly what their prompt asks for, 
 | {{ row | join(" | ") }} |
 {% endfor %}
 {%- endif %}
+{%- if scores %}
+## Scores and memorisation
+
+{{ scores }}
+{%- endif %}
+{%- if credits %}
+## Data
+
+{% for credit in credits -%}
+- {{ credit }}
+{% endfor %}
+{%- endif %}
 ## What it cannot do
 
 - It knows only what its training pictures show, at about {{ side }}x{{ side }} pixels.
@@ -74,23 +96,35 @@ Accuracy is the share of pictures that show exactly what their prompt asks for, 
 {%- if wrong %}
 - **Often wrong**: {{ wrong | join(", ") }}.
 {%- endif %}
+{%- for limit in limits %}
+- {{ limit }}
+{%- endfor %}
 - This card does not measure edits, descriptions or stories. They take longer to learn than drawing.
 
 """
 
 
 def model_card(
-    name: str, recipe: Recipe, settings: Exported, evaluation: str | None, base: str | None = None
+    name: str,
+    recipe: Recipe,
+    settings: Exported,
+    evaluation: str | None,
+    base: str | None = None,
+    metrics: str | None = None,
 ) -> str:
     """The text of a card, in Markdown with metadata for Hugging Face.
 
     Args:
         evaluation: that of `evaluation/<stage>/fixed_prompts`, if there is one.
         base: the model that it needs, if the export is a LoRA alone.
+        metrics: the folder of `evaluation/<stage>/metrics`, if there is one.
     """
+    judged = read_manifest(metrics).metadata if metrics else {}
     figures = read_manifest(evaluation).metadata if evaluation else {}
     accuracy: dict[str, float] = figures.get("accuracy", {})
     data = ModelCardData(library_name="nextscale", pipeline_tag="text-to-image", tags=["next-scale"])
+    stated, prompts = recipe.card or Card(), recipe.evaluation.prompts
+    data.license = stated.license
     start = base or _start(recipe)
     if start and "/" in start and not find_shipped(start) and is_hub_name(start):
         data.base_model = split_name(start)[0]
@@ -104,6 +138,12 @@ def model_card(
         sources=sorted({f"`{source.kind}`" for source in recipe.sources.given().values()}),
         start=_named(_start(recipe)),
         base=_named(base),
+        inputs=_INPUTS[recipe.model.input_features],
+        prompt=shlex.quote(prompts[0]) if isinstance(prompts, list) and prompts else '"a red circle"',
+        # An older recipe may have a benchmark of that name.
+        scores=as_markdown(judged) if {"scores", "missing"} <= judged.keys() else "",
+        credits=settings.credits,
+        limits=stated.limits,
         trainings=[_row(training) for training in settings.trainings],
         side=math.isqrt(settings.levels[settings.level].pixels),
         refines=settings.refinement is not None,

@@ -17,6 +17,7 @@ import re
 import shutil
 import string
 from collections.abc import Collection, Iterable, Mapping
+from operator import not_
 from pathlib import Path
 from typing import Annotated, Self
 
@@ -83,6 +84,8 @@ class Exported(Section):
     """In order, with those of the model that the first one started from."""
     refinement: Refinement | None = Field(default=None, exclude_if=is_none)
     """Of its diffusion decoder, if it has one."""
+    credits: list[str] = Field(default=[], exclude_if=not_)
+    """For its data, with those of the model that it started from."""
 
     @model_validator(mode="after")
     def _check(self) -> Self:

@@ -46,11 +46,27 @@ def settings_of(stored: StoredModel) -> Exported:
         sampling=earlier.sampling if earlier and sampling == Evaluation().sampling else sampling,
         refinement=with_commits(stored, refiner.refinement) if refiner else None,
         words=_words(recipe, stored.documents(), earlier),
+        credits=list(
+            dict.fromkeys(credit for one in (earlier, recipe.card) if one for credit in one.credits)
+        ),
         trainings=[
             *(earlier.trainings if earlier else []),
             *(read_training(one.place.folder) for one in stored.trainings()),
         ],
     )
+
+
+def described_recipe(stored: StoredModel) -> Recipe:
+    """The recipe as the card tells of it: with the model's own inputs, which a fine-tuned one keeps."""
+    from nextscale.jobs.models.load import model_folder
+    from nextscale.model.transformer.config import TransformerConfig
+
+    recipe = with_commits(stored, stored.recipe)
+    with model_folder(stored.place.folder, ".json") as folder:
+        model = recipe.model.model_copy(
+            update={"input_features": TransformerConfig.load(folder).input_features}
+        )
+    return recipe.model_copy(update={"model": model})
 
 
 def factors_of(stored: StoredModel) -> list[StoredTensors]:

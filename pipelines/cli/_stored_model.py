@@ -118,12 +118,12 @@ class StoredModel:
         ]
         return [*(earlier for one in before for earlier in one.trainings()), self]
 
-    def evaluation(self) -> str | None:
-        """The folder of its evaluation on fixed prompts, if it has one."""
+    def evaluation(self, name: str = "fixed_prompts") -> str | None:
+        """The folder of its `evaluation/<stage>/<name>`, if it has one."""
         key = self.place.asset.key
         found = [
             one
-            for one in self.workspace.stored(["checkpoints", f"evals/{self.stage}/fixed_prompts"])
+            for one in self.workspace.stored(["checkpoints", f"evals/{self.stage}/{name}"])
             if one.place.asset.group == "evaluation" and one.place.upstream.get(key) == [self.place.folder]
         ]
         return max(found, key=lambda one: one.is_current).place.folder if found else None

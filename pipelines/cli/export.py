@@ -57,7 +57,7 @@ def export(
     from nextscale.jobs.models._lora_export import reduce_to_lora  # loads torch, which takes seconds
     from nextscale.jobs.models.card import model_card
     from nextscale.jobs.models.exported import SETTINGS, write_exported
-    from nextscale.pipelines.cli._export_contents import base_of, factors_of, settings_of, with_commits
+    from nextscale.pipelines.cli._export_contents import base_of, described_recipe, factors_of, settings_of
 
     factors, base = (factors_of(stored), base_of(stored, base)) if lora else ([], None)
     parts = {"transformer": stored.place.folder, "joint": stored.joint, "decoder": stored.decoder}
@@ -65,8 +65,10 @@ def export(
         parts["semantic"] = stored.semantic
     if refiner := stored.refiner:
         parts["diffusion"] = refiner.weights
-    settings, recipe = settings_of(stored), with_commits(stored, stored.recipe)
-    card = model_card(out.absolute().name, recipe, settings, stored.evaluation(), base)
+    settings, recipe = settings_of(stored), described_recipe(stored)
+    card = model_card(
+        out.absolute().name, recipe, settings, stored.evaluation(), base, stored.evaluation("metrics")
+    )
     # An empty folder that is there may be a link, mounted, or the current one, so it is filled, not replaced.
     target = out.resolve()
     unfinished = target / UNFINISHED
