@@ -1,0 +1,113 @@
+# Over a thousand named things at 64x64 pixels, alone, at places and in pairs: about four core-hours.
+#
+#     python bench/emoji_data.py ./emoji-data              # in a checkout; see docs/emoji.md
+#     nextscale run --recipe emoji --home ./emoji-home     # resumes exactly, so it can be trained in blocks
+#
+# demo.yaml explains each section.
+
+format: 2
+name: emoji
+seed: 0
+
+sources:
+  t2i: {kind: parquet, uri: ./emoji-data/images}
+
+curation:
+  t2i:
+    filters:            # the images are generated, and mostly background on purpose
+      min_entropy: 0
+      min_sharpness: 0
+      max_border: 1
+      max_frame: 1
+    duplicates:         # a thing recurs on slightly different shades, each time with another caption
+      max_distance: 0
+      max_colour_difference: 0
+
+levels:
+  emoji:                # 273 tokens; cells of 8 pixels are too coarse for the small things
+    schedule: [1, 4, 16]
+    cell: 4
+
+tokenizer:              # the pixel branch alone, so that a thing's features hardly depend on what is beside it
+  preset: scenes
+  sizes:
+    codebook_size: 2048
+    pixel_width: 16
+    multipliers: [1]
+    decoder_channels: 64
+  codebook_fit: damped
+  level: emoji
+  batch_size: 8
+  workers: 1
+  checkpoint_every: 500
+  losses:
+    perceptual: 0
+    clamp: true
+  min_psnr: 22
+  min_codebook_use: 0.3
+  pixel:
+    steps: 14000
+    learning_rate: 2e-3
+    warmup_steps: 50
+
+tokens:
+  self_correction:
+    share: 0.1
+    top_k: 2
+
+model:
+  preset: tiny
+  text_tokenizer: ./emoji-data/text   # a token for each word
+  input_features: accumulated
+  extra_inputs: [position, neighbours]
+  separate_heads: true
+
+stages:
+  pretrain:
+    level: emoji
+    tokens: 4e7
+    packs_per_step: 2
+    workers: 1
+    learning_rate: 2e-3
+    warmup_steps: 50
+    final_learning_rate: 0.02
+    decay: 0.6          # more tokens continue from before the decay
+    weight_decay: 0.01  # it has to memorise
+    scale_reweight: 0.5
+    checkpoint_every: 500
+    keep_every: 2000
+    packing:
+      max_tokens: 1536
+      fill: 1.0
+
+evaluation:
+  stages: [pretrain]
+  prompts:
+    - a hedgehog
+    - an avocado on a blue background
+    - a rocket in the top left corner
+    - a cat face next to a pizza
+    - a crown above a frog on pink
+  samples_per_prompt: 2
+  sampling:             # a prompt has one right image
+    guidance: 1.5
+    temperature: 0.5
+    final_temperature: 0.1
+
+card:
+  license: apache-2.0
+  credits:
+    - >-
+      Images are rendered from [Noto Color Emoji](https://github.com/googlefonts/noto-emoji), © Google:
+      the font is under the SIL Open Font License 1.1, its artwork under Apache-2.0.
+    - >-
+      Names and keywords are from [Unicode CLDR](https://cldr.unicode.org), © Unicode, Inc., under the
+      Unicode License (Unicode-DFS-2016).
+  limits:
+    - >-
+      **It memorises.** It has seen one drawing of each thing, many times, and reproduces that drawing as well
+      as it can. Only backgrounds, places and pairs are composed anew.
+    - It knows things by their CLDR names and a few keywords. Other words mean nothing to it.
+    - >-
+      Held-out documents show the same things as the trained ones, often in the same composition, so their
+      loss says little about generalisation.

@@ -1,0 +1,137 @@
+"""The data of the `emoji` recipe, and the measures of its benchmark."""
+
+import importlib
+import io
+import random
+from collections import Counter
+from itertools import islice
+from pathlib import Path
+from types import SimpleNamespace
+
+import pyarrow.parquet as pq
+import pytest
+from PIL import Image
+from support import commit
+
+from nextscale.infra.errors import UserError
+from nextscale.jobs.models.card import model_card
+from nextscale.jobs.models.exported import exported_with
+from nextscale.model.text import load_text_tokenizer
+from nextscale.pipelines.cli.workspace import draft
+
+
+@pytest.fixture(scope="module")
+def bench():
+    with pytest.MonkeyPatch.context() as patch:
+        patch.syspath_prepend(Path(__file__).parents[2] / "bench")
+        modules = {name: importlib.import_module(f"emoji_{name}") for name in ("things", "scenes", "data")}
+        return SimpleNamespace(**modules, measures=importlib.import_module("emoji"))
+
+
+@pytest.fixture(scope="module")
+def things(bench):
+    if not (bench.things.FONT.exists() and bench.things.CLDR.exists()):
+        pytest.skip("needs Debian's fonts-noto-color-emoji and unicode-cldr-core")
+    return bench.things.read_things()
+
+
+def test_there_are_a_thousand_things_without_variants(things):
+    names = {thing.name for thing in things}
+    assert len(names) == len(things) == len({thing.glyph.tobytes() for thing in things}) > 1000
+    assert {"hedgehog", "person", "red circle"} <= names
+    assert not names & {"man", "woman", "dark skin tone", "left arrow", "two o’clock"}
+    synonyms = Counter(word for thing in things for word in thing.synonyms)
+    assert max(synonyms.values()) == 1
+    assert not names & synonyms.keys()
+
+
+def test_missing_files_are_named_with_their_packages(bench, things, tmp_path):
+    with pytest.raises(UserError, match="apt install fonts-noto-color-emoji"):
+        bench.things.read_things(font=tmp_path / bench.things.FONT.name)
+    with pytest.raises(UserError, match="CLDR cannot be read"):
+        bench.things.read_things(cldr=tmp_path)
+
+
+def test_training_never_shows_a_held_out_composition(bench, things):
+    few = things[::60]
+    trained = [scene for scene, _, _ in islice(bench.data.training_samples(few, 0), 3000)]
+    for layout in bench.scenes.LAYOUTS:
+        seen, held_out = (
+            bench.measures.choose_cases(few, few, trained, layout, one, 0) for one in ("seen", "held_out")
+        )
+        assert {case.scene for case in seen} <= set(trained)
+        assert not {case.scene for case in held_out} & set(trained)
+    backgrounds = {(thing, scene.background) for scene in trained for thing in scene.things}
+    assert len(backgrounds) == len(few) * (len(bench.scenes.BACKGROUNDS) - 1)
+
+
+def test_captions_of_pairs_say_which_thing_is_where(bench, things):
+    first, second = (next(one for one in things if one.name == name) for name in ("frog", "pizza"))
+    scene, rng = bench.scenes.Scene((first, second), ("top", "bottom"), "pink"), random.Random(0)
+    captions = {scene.caption(rng, synonyms=False) for _ in range(100)}
+    assert len(captions) > 50
+    for caption in captions:
+        assert "pink" in caption
+        assert (caption.index("frog") < caption.index("pizza")) == (
+            " above " in caption or " over " in caption
+        )
+
+
+def test_a_seed_gives_the_same_source_and_each_word_one_token(bench, things, tmp_path):
+    def written(name, seed):
+        bench.data.write_source(tmp_path / name, things[::100], 100, seed)
+        return [path.read_bytes() for path in sorted((tmp_path / name).glob("*/*"))]
+
+    assert written("one", 0) == written("same", 0) != written("other", 1)
+    with pytest.raises(UserError, match="exists already"):
+        written("one", 0)
+    images = pq.read_table(tmp_path / "one/images")["image"].to_pylist()
+    assert len({Image.open(io.BytesIO(data)).tobytes() for data in images}) == 100
+    text = load_text_tokenizer(str(tmp_path / "one/text"))
+    assert len(text.encode("A drawing on pink")) == 4
+    assert text.decode(text.encode("an unseen zyx")) == "an unseen zyx"
+
+
+@pytest.mark.parametrize("layout", ["alone", "small", "pair"])
+def test_real_images_count_as_memorised_and_those_of_other_prompts_do_not(bench, things, layout):
+    few = things[::100]
+    cases = bench.measures.choose_cases(few, few, [], layout, "held_out", 0)
+    real = [case.scene.image() for case in cases]
+    right = bench.measures.compare_pixels(cases, real, few)
+    assert (right["memorised"], right["background"]) == (1, 1)
+    wrong = bench.measures.compare_pixels(cases, [*real[1:], real[0]], few)
+    assert wrong["memorised"] < 0.4
+    assert wrong["background"] < 0.8
+    assert wrong["psnr"] < 20 < right["psnr"]
+
+
+def test_a_sheet_keeps_its_images_large(bench, things):
+    cases = bench.measures.sheet_cases(things, 0)[-16:]
+    assert [case.scene.is_held_out for case in cases] == [False, True] * 8
+    sheet = bench.measures.sheet([case.scene.image() for case in cases], [case.prompt for case in cases])
+    assert sheet.width > 8 * 128
+
+
+def test_the_card_has_the_recipes_credits_licence_and_limits(tmp_path):
+    recipe = draft(str(tmp_path), "emoji").recipe
+    settings = exported_with("builtin").model_copy(update={"credits": recipe.card.credits})
+    judged = {
+        "scores": {"training": {"copy": 0.75}},
+        "missing": [],
+        "size": "64x64",
+        "searched": 9,
+        "trained": 9,
+    }
+    card = model_card(
+        "emoji", recipe, settings, None, metrics=commit(tmp_path / "scores", "metrics", [], **judged)
+    )
+    assert "| copies | 0.75 |" in card
+    for part in (
+        "license: apache-2.0",
+        "Open Font License",
+        "It memorises",
+        "accumulated inputs",
+        "'a hedgehog'",
+    ):
+        assert part in card
+    assert "credits" not in exported_with("builtin").model_dump()  # release 0.1.1 would refuse the key
