@@ -1,8 +1,8 @@
-"""Encode pictures as codes, in batches whose shape and composition no setting changes.
+"""Encode pictures as codes, in batches whose shape only `tokens.batch_size` and the device change.
 
 Float sums depend on the batch size, the number of threads and the device, and a single changed bit can select
-another code. On a CPU each picture is encoded alone, by one thread. On a GPU pictures of one schedule are
-encoded together, always the same number; the last batch is filled up with repeats. Rows do not mix.
+another code. By default a CPU encodes each picture alone, on one thread. Otherwise pictures of one schedule
+are encoded together, always the same number; the last batch is filled up with repeats. Rows do not mix.
 
 Shapes: B batch, H W pixels, N tokens of a picture.
 """
@@ -26,7 +26,7 @@ from nextscale.model.scales import ScaleSchedule
 from nextscale.model.tokenizer import Correction, ImageTokenizer
 
 COMPUTE_TOKENS: dict[Device, int] = {"cpu": 1, "cuda": 32768}
-"""Maximum number of tokens per batch, unless one picture has more. Not a setting: codes depend on it."""
+"""Default number of tokens per batch, unless one picture has more. Codes depend on it."""
 
 AS_IT_IS = Correction(probability=0)
 """For pictures that are only read: an edit starts from the true picture, and an answer is about it."""

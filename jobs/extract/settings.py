@@ -6,7 +6,7 @@ from typing import Annotated, Literal
 
 from pydantic import Field
 
-from nextscale.infra.section import Section, Weights
+from nextscale.infra.section import Section, Weights, is_none
 from nextscale.jobs.models.settings import ContextMode
 from nextscale.jobs.tokenizer.settings import Level
 
@@ -37,6 +37,9 @@ class Tokens(Section):
     self_correction: SelfCorrection = SelfCorrection()
     device: Device = "cpu"
     """The device that encodes pictures. GPUs round floats differently, so some codes differ."""
+    batch_size: int | None = Field(default=None, ge=1, le=4096, exclude_if=is_none)
+    """Images that are encoded together, such as 32 for tiny ones on a CPU; a few codes depend on it.
+    null: one on a CPU, and 32,768 tokens on a GPU."""
     min_psnr: float = Field(default=10.0, ge=0)
     """PSNR of pictures decoded from their tokens, in decibels, below which the blocking check fails."""
     max_errored: float = Field(default=0.02, ge=0, le=1)

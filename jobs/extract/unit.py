@@ -33,7 +33,9 @@ def load_encoder(plan: Plan) -> Encoder:
     if plan.tokenizer is None:
         return Encoder(text, settings.context_mode)
     correction = Correction(**settings.tokens.self_correction.model_dump())
-    pictures = PictureEncoder(load_tokenizer(plan.tokenizer), correction, settings.tokens.device)
+    together = settings.tokens.batch_size
+    size = (lambda _: together) if together else None
+    pictures = PictureEncoder(load_tokenizer(plan.tokenizer), correction, settings.tokens.device, size)
     return Encoder(
         text,
         settings.context_mode,

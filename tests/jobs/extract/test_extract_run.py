@@ -84,6 +84,20 @@ def test_every_document_becomes_tokens_of_its_schedule(
         assert image.targets.max() < manifest.metadata["codebook_size"]
 
 
+def test_a_set_batch_size_gives_rows_that_do_not_depend_on_their_neighbours(
+    captioned: str, tokenizer: str
+) -> None:
+    """The death of a worker regroups the documents of a tar."""
+    settings = SETTINGS.model_copy(update={"tokens": SETTINGS.tokens.model_copy(update={"batch_size": 4})})
+    encoder = load_encoder(Plan(Output("unused"), tokenizer, None, settings, 0, "session"))
+    assert encoder.pictures is not None
+    assert encoder.pictures.size(encoder.schedules[0]) == 4
+    documents = list(iter_span(tar_units([captioned])[0].payload, Span(0, 5)))
+    rows = encoder.encode(documents).rows
+    assert len(rows) == 5
+    assert encoder.encode(documents[::-1]).rows == rows
+
+
 def test_files_are_sorted_and_say_what_made_them(finished: tuple[Path, Manifest]) -> None:
     folder, manifest = finished
     table = pq.read_table(folder / "data/b.parquet")
