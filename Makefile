@@ -42,8 +42,8 @@ lint: setup
 	$(BIN)/ruff format --check .
 	$(BIN)/mypy
 
-bench: setup
-	for script in $(filter-out bench/harness.py bench/diffusion.py,$(wildcard bench/*.py)); do $(BIN)/python $$script || exit 1; done
+bench: setup  ## run every benchmark; one that needs arguments only prints its usage (status 2)
+	for script in $$(grep -l __main__ bench/*.py); do $(BIN)/python $$script || test $$? = 2 || exit 1; done
 
 lock:  ## update requirements.lock after changing dependencies in pyproject.toml
 	uv pip compile --quiet pyproject.toml --all-extras --universal --python-version 3.11 \
