@@ -47,7 +47,8 @@ def job_assets(recipe: Recipe) -> list[JobAsset]:
         *text.assets(recipe),
         *thinking.assets(recipe),
     ]
-    if "joint" not in recipe.tokenizer.trainings and not any(_SEMANTIC in one.inputs for one in curated):
+    has_semantic = recipe.tokenizer.keep_semantic or "joint" in recipe.tokenizer.trainings
+    if not has_semantic and not any(_SEMANTIC in one.inputs for one in curated):
         curated = [asset for asset in curated if asset.key != _SEMANTIC]
     curated += _replay.assets(recipe)
     extracted = tokens.assets(recipe, curated)

@@ -112,6 +112,12 @@ def picture_format(data: bytes) -> str:
     return {"jpeg": "jpg", "tiff": "tif", "heif": "heic"}.get(name, name)
 
 
+def shorter_side(data: bytes) -> int:
+    """The shorter side of an image in pixels, from its header alone; see `decode` for errors."""
+    with _decoding(data):
+        return min(_read_header(data).size)
+
+
 def fit(image: Image.Image, width: int, height: int) -> Image.Image:
     """Scale a picture to cover width x height pixels and crop the centre (Lanczos)."""
     return ImageOps.fit(image, (width, height), Image.Resampling.LANCZOS)

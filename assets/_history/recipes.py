@@ -84,6 +84,15 @@ def recipe_id(recipe: Recipe) -> str:
     return digest(recipe.model_dump_json(exclude={"forgotten"}))[:16]  # as text: the order of stages counts
 
 
+def recipe_names(home: str) -> set[str]:
+    """The names of the current recipe and of all earlier ones that can still be read."""
+    history = storage.join(home, _HISTORY)
+    earlier = [file.uri for file in storage.list_files(history)] if storage.is_there(history) else []
+    uris = [storage.join(home, CURRENT), storage.join(home, KEPT_RECIPE), *earlier]
+    recipes = (_parsed(storage.find_bytes(uri) or b"") for uri in uris if uri.endswith(".yaml"))
+    return {recipe.name for recipe in recipes if recipe}
+
+
 def is_archived(home: str, recipe: Recipe) -> bool:
     """Whether a recipe is in the history."""
     return storage.exists(archived_uri(home, recipe_id(recipe)))

@@ -15,6 +15,8 @@ OTHER_NETWORKS = 0.25
 """The share of that speed assumed for tokenizers and sampling, which have smaller operations."""
 ASSUMED_ANSWERS = 10.0
 """Per second and GPU, of a 7B model that is asked about pictures."""
+_THREADS_GAIN = 0.65
+"""Assumed: a worker's speed grows with this power of its threads, so two make it 1.6 times as fast."""
 CORE_SECONDS_PER_ANSWER = 5.0
 """Of a small model of transformers on a CPU."""
 
@@ -62,7 +64,7 @@ def estimate(work: Work, cluster: Cluster, rates: Rates) -> Estimate:
     flops = sum(times * one.flops for times, one in work.passes)
     core_seconds = work.records * rate.per_record + work.megapixels * rate.per_megapixel
     at_once = min(cluster.runs, cluster.cpus, work.jobs)
-    cores = min(cluster.cpus, at_once * work.workers * work.threads)
+    cores = min(cluster.cpus, at_once * work.workers * work.threads**_THREADS_GAIN)
     gpus = min(cluster.gpus, at_once * work.workers) if step.gpus != 0 else 0
     gpu_seconds = 0.0
     if gpus:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
 from itertools import groupby, islice
 from operator import attrgetter
 
@@ -12,7 +13,7 @@ import numpy as np
 from nextscale.infra.document import Family
 from nextscale.jobs.curate.video.clips import open_video
 from nextscale.jobs.estimate.settings import Records
-from nextscale.jobs.images import DecodeError, decode_reduced
+from nextscale.jobs.images import DecodeError, decode_reduced, shorter_side
 from nextscale.jobs.models.load import load_text
 from nextscale.jobs.recipe import Recipe
 from nextscale.jobs.sources import AnyRecord, DialogueRecord, EditRecord, TextRecord, VideoRecord, read
@@ -23,6 +24,9 @@ from nextscale.model.text import TextTokenizer
 
 SHARDS, RECORDS = 4, 16
 """The sample of each part of a source: the first records of some shards, spread over all."""
+
+_SIZED, _SIZED_SHARDS, _MOST_APART = 96, 12, 4
+"""Images whose sizes are read, from how many shards, and how far apart: neighbours in a folder are alike."""
 
 _MAX_BYTES = 1 << 30
 _READERS: dict[Family, Callable[[Source, Shard, int], Iterator[AnyRecord]]] = {
@@ -47,6 +51,25 @@ def survey(recipe: Recipe, family: Family) -> Records:
     found = merged([_part(family, source, list(own), text) for _, own in groupby(shards, attrgetter("part"))])
     drops = math.ceil(len(shards) / source.drop_shards)
     return found.model_copy(update={"per_shard": found.count / len(shards), "per_drop": found.count / drops})
+
+
+def shorter_sides(source: Source, max_bytes: int) -> list[int]:
+    """The shorter sides in pixels of a sample of a source's images; none of those that are only links.
+
+    Raises:
+        UserError: the source has nothing to read, or cannot be reached.
+    """
+    shards = list_shards("t2i", source)
+    shards = [shard for shard in shards if not isinstance(part_of(source, shard.part), UrlSource)]
+    spread = shards[:: max(1, math.ceil(len(shards) / _SIZED_SHARDS))]
+    sides = []
+    for shard in spread:
+        wanted = _SIZED // len(spread)
+        step = min(max(1, shard.records // wanted), _MOST_APART)
+        for record in islice(read.read_pictures(source, shard, max_bytes), 0, wanted * step, step):
+            with suppress(DecodeError):
+                sides.append(shorter_side(record.image or b""))
+    return sides
 
 
 def merged(parts: Sequence[Records]) -> Records:

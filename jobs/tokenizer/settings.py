@@ -178,6 +178,8 @@ class Tokenizer(TokenizerShared):
     """Drops of pictures to train on, such as `t2i-0000`; null: all, so that new drops require a new training
     and a new extraction of all tokens. Set it once the tokenizer is good."""
     semantic: SemanticEncoder = SemanticEncoder()
+    keep_semantic: bool = Field(default=False, exclude_if=not_)
+    """Have the asset `tokenizer/semantic` even if neither `joint` nor curation needs it."""
     pixel: TokenizerStage | None = None
     """The pixel branch alone, so that the semantic one does not dominate it."""
     joint: TokenizerStage | None = None

@@ -36,6 +36,16 @@ SetOption = Annotated[
     ),
 ]
 
+FitOption = Annotated[
+    str | None,
+    typer.Option(
+        "--fit",
+        help="For the recipe `folder`: train at `32`, `64`, `128` or `256` pixels, choose again (`auto`), or "
+        "run it as it is written (`off`). Default: the home's earlier choice; in a new home, `auto`.",
+        metavar="SIZE",
+    ),
+]
+
 JsonOption = Annotated[bool, typer.Option("--json", help="Print one JSON object instead of a table.")]
 
 ModelOption = Annotated[

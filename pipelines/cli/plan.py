@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from nextscale.pipelines.cli.options import HomeOption, JsonOption, RecipeOption, SetOption
+from nextscale.pipelines.cli.options import FitOption, HomeOption, JsonOption, RecipeOption, SetOption
 
 if TYPE_CHECKING:
     from nextscale.jobs.estimate.hours import Cluster, Estimate
@@ -59,6 +59,7 @@ def plan(
     cpu_price: Annotated[float, typer.Option(min=0, help="Of one core for an hour.")] = 0,
     storage_price: Annotated[float, typer.Option(min=0, help="Of a terabyte for a month.")] = 0,
     as_json: JsonOption = False,
+    fit: FitOption = None,
 ) -> None:
     """Estimate what a recipe will take: records, tokens, hours of CPUs and GPUs, storage, time and money.
 
@@ -74,9 +75,9 @@ def plan(
     """
     from rich.console import Console
 
-    from nextscale.pipelines.cli.workspace import draft
+    from nextscale.pipelines.cli._fit import fitted
 
-    workspace = draft(home, recipe, settings)
+    workspace = fitted(home, recipe, settings, fit)
     with Console(stderr=True).status("listing the sources and timing the networks"):
         from nextscale.jobs._pins import pinned
         from nextscale.jobs.estimate.hours import ASSUMED_TFLOPS, Cluster, estimate
@@ -103,6 +104,8 @@ def plan(
     if runs == 1 and any(work.jobs >= 10 and 2 * work.workers <= cluster.cpus for work in works):
         print("One drop at a time leaves most of this cluster idle: see --runs, or raise `drop_shards`.")
     _print_basis(rows, cluster, rates, tflops is None)
+    if workspace.fit_note:
+        print(workspace.fit_note)
     _print_comparison(rows, works, took, cluster)
     if workspace.recipe.name == "paper-7b":
         _print_paper(rows)

@@ -8,12 +8,13 @@ import json
 import shlex
 import sys
 from dataclasses import asdict, replace
+from itertools import chain
 from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
 from nextscale.infra.errors import UserError
-from nextscale.pipelines.cli.options import HomeOption, JsonOption, RecipeOption, SetOption
+from nextscale.pipelines.cli.options import FitOption, HomeOption, JsonOption, RecipeOption, SetOption
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
@@ -69,6 +70,7 @@ def run(
             metavar="SELECTION",
         ),
     ] = None,
+    fit: FitOption = None,
 ) -> None:
     """Build everything a recipe describes. Existing results are reused, also those of earlier releases.
 
@@ -77,15 +79,16 @@ def run(
     Examples:
 
     - `nextscale run --recipe folder --set sources.t2i.uri=./holiday`
+    - `nextscale run --fit 128`: the same images at 128 pixels, in place of the size that was chosen
     - `nextscale run --recipe my.yaml --select group:curation_t2i --home s3://bucket/project`
     - `nextscale run --set stages.pretrain_256.steps=500`
     - `nextscale run --rebuild training/sft+`: after an upgrade, train this stage with the corrected code
     """
+    from nextscale.pipelines.cli._fit import fitted
     from nextscale.pipelines.cli._metrics import print_metrics, read_metrics
     from nextscale.pipelines.cli.console import make_console, stage_table
-    from nextscale.pipelines.cli.workspace import draft
 
-    workspace = draft(home, recipe, settings)
+    workspace = _with_selected(fitted(home, recipe, settings, fit, downloads=select is None), select)
     results, broken, warnings = _build(workspace, select, rebuild)
     if as_json:
         print(json.dumps(_to_json(workspace, results, broken) | {"warnings": warnings}))
@@ -150,6 +153,14 @@ def demo(
     _require_whole(workspace, broken)
 
 
+def _with_selected(workspace: Workspace, select: str | None) -> Workspace:
+    """A fit leaves `tokenizer/semantic` unneeded, and so out of the graph; selecting it brings it back."""
+    if not (workspace.fit and "tokenizer/semantic" in (select or "")):
+        return workspace
+    tokenizer = workspace.recipe.tokenizer.model_copy(update={"keep_semantic": True})
+    return replace(workspace, recipe=workspace.recipe.model_copy(update={"tokenizer": tokenizer}))
+
+
 def _build(
     workspace: Workspace, select: str | None = None, rebuild: str | None = None
 ) -> tuple[list[StageResult], list[str], list[str]]:
@@ -165,6 +176,7 @@ def _build(
     from nextscale.assets.plan import materialize_stale
     from nextscale.assets.sources import report_drops
     from nextscale.pipelines.cli._announce import announce
+    from nextscale.pipelines.cli._first_samples import first_samples, in_turn, print_forecast, print_samples
     from nextscale.pipelines.cli._warnings import Warnings
     from nextscale.pipelines.cli.console import make_view, stdout_to_stderr
 
@@ -184,13 +196,25 @@ def _build(
             print(f"warning: {line}", file=sys.stderr, flush=True)
         # Only now: a recipe that cannot even start must not replace the home's own.
         workspace.keep_recipe()
+        if workspace.fit_note:
+            print(workspace.fit_note, file=sys.stderr, flush=True)
+        parts: Sequence[str | None] = [selection]
+        if first := first_samples(workspace, chosen, left):
+            print_forecast(workspace, chosen, left, first)
+            parts = in_turn(chosen, first)
         warnings, locator = Warnings(project), Locator(project, drops)
-        for result in materialize_stale(project, instance, selection, drops, wanted=named):
+        made = (materialize_stale(project, instance, part, drops, wanted=named) for part in parts)
+        for result in chain.from_iterable(made):
             view.finish(result)
             results.append(result)
+            if result.asset == first:
+                print_samples(workspace, result)
             if left or not result.counts.kept:  # a run with nothing to do reads no other catalogue
                 for line in warnings.check(locator.place(result.asset, result.partition)):
                     print(f"warning: {line}", file=sys.stderr, flush=True)
+        if first:  # the results are listed in the order of the graph
+            order = {asset.key: number for number, asset in enumerate(chosen)}
+            results.sort(key=lambda result: order[result.asset])
         touched = {(result.asset, result.partition) for result in results}
         places = all_places(workspace.project(), current_drops(instance))
         broken = broken_links(p for p in places if (p.asset.key, p.partition) in touched)

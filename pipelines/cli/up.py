@@ -169,10 +169,14 @@ def _environment(home: str, folder: Path, recipe: str | None, settings: list[str
     """Environment variables that tell Dagster's processes which project to load."""
     from nextscale.infra import storage
     from nextscale.infra.settings import DAGSTER_VARIABLE, HOME_VARIABLE, RECIPE_VARIABLE
-    from nextscale.pipelines.cli.workspace import CURRENT, begin
+    from nextscale.pipelines.cli._fit import fitted
+    from nextscale.pipelines.cli.workspace import CURRENT
 
     new = not storage.exists(storage.join(home, CURRENT))
-    workspace = begin(home, recipe or ("demo" if new else None), settings)
+    workspace = fitted(home, recipe or ("demo" if new else None), settings)
+    workspace.keep_recipe()
+    if workspace.fit_note:
+        print(workspace.fit_note, file=sys.stderr)
     return {HOME_VARIABLE: home, RECIPE_VARIABLE: workspace.recipe_path, DAGSTER_VARIABLE: str(folder)}
 
 

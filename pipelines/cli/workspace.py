@@ -15,6 +15,7 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import TYPE_CHECKING
 
+from nextscale.assets._history.fit import Fit, store_fit
 from nextscale.assets._history.moved import follow_move
 from nextscale.assets._history.recipes import CURRENT as CURRENT
 from nextscale.assets._history.recipes import is_archived, replace_current, require_not_newer, update_paths
@@ -50,6 +51,10 @@ class Workspace:
 
     home: str
     recipe: Recipe
+    fit: Fit | None = None
+    """What was chosen for the recipe `folder`; it is stored with the recipe."""
+    fit_note: str = ""
+    """For that recipe: a line that says whether it is fitted, and why."""
 
     def stored(self, areas: Sequence[str] | None = None) -> list[Stored]:
         """Every output in the home, or in some of its folders, whatever its recipe; inputs first."""
@@ -140,6 +145,8 @@ class Workspace:
             UserError: the home is not writable.
         """
         self.remember_outputs()
+        if self.fit:  # first: a home with the recipe but no fit would count as one that began without
+            store_fit(self.home, self.fit)
         self._store_recipe()
 
     def _store_recipe(self) -> None:

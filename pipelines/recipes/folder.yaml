@@ -6,6 +6,10 @@
 #
 # Subfolders are included. Common formats work: JPEG, PNG, WebP, TIFF, BMP. Transparent areas become white,
 # EXIF rotation is applied, and the original bytes are kept. demo.yaml explains each section.
+#
+# As written, this is the paper's pipeline at 256 pixels, which is slow on a CPU. In a new home, `--recipe folder`
+# fits it to the images and the machine, on a CPU to 64 pixels and minutes: see docs/folder.md. It runs as written
+# with `--fit off`, from a copy of this file, and if you set `levels` or the tokenizer's preset, as below.
 
 format: 2        # whose defaults apply; keep it in a copy, and later releases read the copy alike
 name: folder
@@ -162,7 +166,7 @@ stages:
 
 evaluation:
   stages: [pretrain_256]
-  prompts:              # your own prompts; the pictures are shown but not scored
+  prompts:              # your own prompts, or `captions` for some of those of the images
     - a brown bear
     - a red apple on a table
     - a sailing boat on the sea

@@ -34,7 +34,7 @@ def test_from_nothing_kept_to_a_warning(ray_session, tmp_path, monkeypatch, caps
         return [one.evaluation for one in history if not one.evaluation.passed]
 
     source = f"sources.t2i={{uri: {tmp_path / 'pictures'}, shard_records: 1, drop_shards: 1}}"
-    command = ["--recipe", "folder", "--set", source]
+    command = ["--recipe", "folder", "--fit", "off", "--set", source]
     code, _, said = run(*command)
     line = said.splitlines()[-1]
     assert code == 1

@@ -1,0 +1,74 @@
+"""For the recipe `folder`: make its samples before all that they do not need, and say when they will come."""
+
+from __future__ import annotations
+
+import shlex
+import sys
+from collections.abc import Collection, Sequence
+
+from nextscale.assets.graph import select
+from nextscale.assets.job_asset import JobAsset
+from nextscale.assets.plan import StageResult
+from nextscale.infra.errors import UserError
+from nextscale.infra.manifest import Output
+from nextscale.pipelines.cli._fit import FOLDER
+from nextscale.pipelines.cli._fit_choice import cores
+from nextscale.pipelines.cli.workspace import Workspace
+
+
+def first_samples(workspace: Workspace, chosen: Sequence[JobAsset], left: Collection[str]) -> str | None:
+    """The key of the first asset with samples, if a run has to make it and the recipe is `folder`."""
+    key = next((asset.key for asset in chosen if asset.key.endswith("/fixed_prompts")), None)
+    return key if workspace.recipe.name == FOLDER and key in left else None
+
+
+def in_turn(chosen: list[JobAsset], key: str) -> list[str]:
+    """Selections that divide some assets: the samples under `key`, the other evaluations, then the rest."""
+    evaluations = ",".join(f"+{asset.key}" for asset in chosen if asset.group == "evaluation")
+    seen: set[str] = set()
+    parts = []
+    for selection in (f"+{key}", evaluations, None):
+        keys = [asset.key for asset in select(chosen, selection) if asset.key not in seen]
+        seen.update(keys)
+        parts += [",".join(keys)] if keys else []
+    return parts
+
+
+def print_forecast(workspace: Workspace, chosen: list[JobAsset], left: Collection[str], key: str) -> None:
+    """Print to stderr how long `nextscale plan` expects the samples under `key`, and all, to take."""
+    import torch
+
+    from nextscale.jobs._pins import pinned
+    from nextscale.jobs.estimate.hours import Cluster, estimate
+    from nextscale.jobs.estimate.rates import RATES, Rates
+    from nextscale.pipelines.cli.plan import recipe_work
+
+    if workspace.recipe.launcher != "in_process":  # the cluster's size is not known here
+        return
+    rates = Rates.model_validate_json(RATES.read_text())
+    here = Cluster(cores(), torch.cuda.device_count())
+    try:
+        works = recipe_work(pinned(workspace.home, workspace.recipe), rates)
+        seconds = {one.step.key: estimate(one, here, rates).seconds for one in works if one.step.key in left}
+    except UserError:  # such as a source that this run does not read; the run names its own problems
+        return
+    first = sum(seconds.get(asset.key, 0) for asset in select(chosen, f"+{key}"))
+    times = f"first samples in about {_minutes(first)}, everything in about {_minutes(sum(seconds.values()))}"
+    print(f"estimate: {times}, if the machine is otherwise idle", file=sys.stderr, flush=True)
+
+
+def print_samples(workspace: Workspace, result: StageResult) -> None:
+    """Print to stderr where the finished samples are, and how to get better ones."""
+    stage, home = result.asset.split("/")[1], f"--home {shlex.quote(workspace.home)}"
+    sheets = [uri for name, uri in Output(result.folder).pictures().items() if name.startswith("samples")]
+    lines = [f"first samples: {sheets[0] if sheets else result.folder}", f"in a browser: nextscale up {home}"]
+    if steps := workspace.recipe.training(stage).steps:
+        lines.append(
+            f"to train longer, afterwards: nextscale run {home} --set stages.{stage}.steps={4 * steps}"
+        )
+    print("\n".join(lines), file=sys.stderr, flush=True)
+
+
+def _minutes(seconds: float) -> str:
+    minutes = max(1, round(seconds / 60))
+    return f"{minutes} min" if minutes < 180 else f"{minutes / 60:,.0f} h"
