@@ -1,4 +1,4 @@
-"""Training: the fixed prompts, as the model drew them from checkpoint to checkpoint."""
+"""Training: the metrics, and the fixed prompts, as the model drew them from checkpoint to checkpoint."""
 
 from __future__ import annotations
 

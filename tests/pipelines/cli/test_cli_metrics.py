@@ -26,19 +26,19 @@ GAP = "Missing: agreement with prompts. metrics.text_encoder: some/clip"
 
 @pytest.mark.chaos
 @pytest.mark.usefixtures("ray_session")
-def test_a_missing_judge_is_named_everywhere_until_the_same_command_finds_it(hub, tmp_path, capfd):
+def test_a_missing_judge_is_named_everywhere_until_the_same_command_finds_it(hub, tmp_path, capsys):
     home = str(tmp_path / "home")
 
     def made():
         run(str(Path(__file__).with_name("tiny.yaml")), SETTINGS, home=home, as_json=True)
-        body = json.loads(capfd.readouterr().out)
+        body = json.loads(capsys.readouterr().out.splitlines()[-1])  # libraries log to a captured stdout
         return [one["asset"] for one in body["assets"] if not one["reused"]], body
 
     def shown():
         status(home)
         with resume(home).open_instance() as instance, open_site(home, instance) as site:
             metadata = latest(instance, dg.AssetKey(KEY.split("/"))).metadata["figure: missing"]
-            return capfd.readouterr().out, TestClient(create_app(site)).get("/training").text, str(metadata)
+            return capsys.readouterr().out, TestClient(create_app(site)).get("/training").text, str(metadata)
 
     assets, body = made()
     assert {"training/pretrain_256", KEY} <= set(assets)
