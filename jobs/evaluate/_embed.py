@@ -87,8 +87,8 @@ def embed(
         load = cache(partial(_images, some))  # decoded once for all judges
         for judge in waiting:
             embeddings_ND = judges[judge].texts(some) if name == PROMPTS else judges[judge].images(load())
-            unit = _name(judge, name, start, stop)
-            receipts[unit] = _publish(output, unit, embeddings_ND, judges[judge].size)
+            key = _name(judge, name, start, stop)
+            receipts[key] = _publish(output, key, embeddings_ND, judges[judge].size)
         report.progress(done := done + len(some), total, "images and prompts judged")
     for judge in judges:
         parts = defaultdict(list)

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import re
 from collections import defaultdict
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from pathlib import PurePath
 from statistics import fmean, median
 from typing import Any
@@ -46,7 +46,7 @@ IMAGES_SCHEMA = pa.schema(
 _AMONG = 100
 """The most prompts that compete for an image."""
 
-_SUMMARIES = {
+_SUMMARIES: dict[str, Callable[[list[float]], float]] = {
     "cosine": fmean,
     "picked": fmean,
     "copy": fmean,

@@ -72,7 +72,7 @@ def make_sets(spec: JobSpec[MetricsSettings], split: Split, report: Reporter) ->
     sample = partial(_generate, sampling=settings.sampling, seed=spec.seed)
     # From the end: the first are what distances are measured to, and should not share the prompts.
     prompted = split.training[: 2 * count][-count:]
-    made = {
+    made: dict[str, tuple[list[Real], Callable[..., list[Image.Image]]]] = {
         HELD_OUT: (held_out, sample),
         TRAINING: (prompted, sample),
         RECONSTRUCTED: (held_out, _reconstruct),
