@@ -157,7 +157,7 @@ def measure(
     named, judge = random.Random(seed).sample(things, NAMES), load_judge(JUDGE)
     assert isinstance(judge, EncoderJudge)
     names_PD = judge.texts([f"an emoji of {thing.name}" for thing in named])
-    rows = []
+    rows: list[dict[str, Any]] = []
     for layout, split in product(LAYOUTS, SPLITS):
         cases = choose_cases(named[:count], things, trained, layout, split, seed)
         real = [case.scene.image() for case in cases]
@@ -176,7 +176,7 @@ def measure(
             print(rows[-1], flush=True)
 
     def named_share(**wanted: str) -> float:
-        return round(statistics.mean(row["named"] for row in rows if wanted.items() <= row.items()), 3)
+        return round(statistics.fmean(row["named"] for row in rows if wanted.items() <= row.items()), 3)
 
     summary = {kind: named_share(images=kind) for kind in KINDS}
     summary |= {f"samples_{split}": named_share(images="samples", split=split) for split in SPLITS}
