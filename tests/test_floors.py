@@ -23,6 +23,7 @@ MAY_IMPORT: dict[str, set[str]] = {
         "jobs._model_checks",
         "jobs._pins",
         "jobs._recipe_formats",
+        "jobs._shipped",
         "jobs.curate.pictures._thresholds",
         "jobs.images",
         "jobs.places",
@@ -36,7 +37,7 @@ MAY_IMPORT: dict[str, set[str]] = {
         "jobs.vlm._review",
         "jobs.words",
     },
-    "pipelines": {"assets", "infra", "jobs.*.settings", "jobs.places", "jobs.recipe"},
+    "pipelines": {"assets", "infra", "jobs.*.settings", "jobs._shipped", "jobs.places", "jobs.recipe"},
     "bench": {"model", "infra", "jobs", "assets", "pipelines"},
 }
 """Our modules that each floor may import, besides its own; a package stands for all in it."""

@@ -51,6 +51,7 @@ tokenizer:              # the pixel branch alone, so that a thing's features har
     warmup_steps: 50
 
 tokens:
+  batch_size: 32
   self_correction:
     share: 0.1
     top_k: 2

@@ -63,7 +63,8 @@ def test_a_shipped_recipe_loads_and_fits_together(name: str) -> None:
     assert recipe.name == name
     tokenizer = config_of(recipe.tokenizer)
     if recipe.model.preset:  # published models have sizes and a text tokenizer of their own
-        text = load_text_tokenizer(recipe.model.text_tokenizer)
+        # That of `emoji` is written with its data.
+        text = load_text_tokenizer("builtin" if name == "emoji" else recipe.model.text_tokenizer)
         TransformerConfig.preset(
             recipe.model.preset,
             text_vocabulary=text.size,
