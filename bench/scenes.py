@@ -16,6 +16,7 @@ from typing import Any
 from harness import write_result
 from scipy.stats import binomtest
 
+from nextscale.jobs._shipped import export_part
 from nextscale.jobs.generate import Ask, Generator
 from nextscale.jobs.models.exported import Exported, find_exported, read_exported
 from nextscale.jobs.scenes.captions import phrase
@@ -60,7 +61,7 @@ def main() -> None:
     settings = read_exported(folder)
     generator = Generator.load(
         f"{folder}/transformer",
-        f"{folder}/decoder",
+        str(export_part(folder, "decoder")),
         settings.levels[settings.level],
         settings.text_tokenizer,
     )

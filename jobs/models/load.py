@@ -249,8 +249,8 @@ def sized_config(
                 with _damage_named(str(own)):
                     return replace(TransformerConfig.load(own / _TRANSFORMER), **layout)
             config = backbone_config(model.pretrained, **sizes, begin_id=begin_id_of(text))
-    options = {"extra_inputs": tuple(model.extra_inputs or ()), "separate_heads": bool(model.separate_heads)}
-    return replace(config, input_features=model.input_features, **options, **layout)
+    layout |= {"extra_inputs": tuple(model.extra_inputs or ()), "separate_heads": bool(model.separate_heads)}
+    return replace(config, input_features=model.input_features, **layout)
 
 
 def new_transformer(

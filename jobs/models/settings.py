@@ -55,7 +55,7 @@ class Model(Section):
     model to start from keeps its own, and gets the others so that it computes the same at first."""
     separate_heads: bool | None = Field(default=None, exclude_if=is_none)
     """Whether training leaves text ids out of the softmax where codes are predicted, as generation always
-    does; saves much of a small model's compute. null: as the model to start from, or else no (paper 2.2)."""
+    does; that saves compute. null: as the model to start from, or else no (paper 2.2)."""
     experts: int | None = Field(default=None, ge=4, exclude_if=is_none)
     """Of each feed-forward layer, such as 8; null: a dense one. A dense model to start from becomes one with
     experts that computes the same at first."""

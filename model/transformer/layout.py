@@ -329,7 +329,7 @@ def _group_images(rows: list[tuple[int, _Row]], config: TransformerConfig) -> tu
         for at, part in row.images:
             source = before if "source" in config.extra_inputs and part.loss else None
             mode = image_mode(part, config.context_mode)
-            kind = (part.schedule, mode, part.scales, source and source.schedule)
+            kind = (part.schedule, mode, part.scales, source.schedule if source else None)
             found.setdefault(kind, []).append((start + at, part, source))
             before = part
     return tuple(_group(images, config.context_mode) for images in found.values())

@@ -8,7 +8,6 @@ from typing import Any
 
 from nextscale.assets.plan import StageResult, StageStatus
 from nextscale.infra.manifest import find_manifest
-from nextscale.jobs.evaluate._report import tabulate
 from nextscale.jobs.recipe import Recipe
 from nextscale.pipelines.cli.console import make_console, start_table
 
@@ -23,6 +22,8 @@ def read_metrics(recipe: Recipe, outputs: Iterable[StageResult | StageStatus]) -
 
 def print_metrics(metrics: Mapping[str, Mapping[str, Any]]) -> None:
     """Print the scores of each asset, how they were measured, and which are missing."""
+    from nextscale.jobs.evaluate._report import tabulate
+
     for asset, figures in metrics.items():
         found = tabulate(figures)
         columns = [one.replace(" ", "\n") for one in found.head[1:]]

@@ -17,7 +17,7 @@ from transformers import PreTrainedTokenizerFast
 from nextscale.infra._notices import Notice
 from nextscale.infra.errors import UserError
 from nextscale.infra.manifest import Output
-from nextscale.jobs.models.load import load_transformer
+from nextscale.jobs.models.load import load_tokenizer, load_transformer
 from nextscale.jobs.models.settings import Model
 from nextscale.jobs.places import find_weights
 from nextscale.jobs.recipe import read_recipe
@@ -27,6 +27,7 @@ from nextscale.jobs.train.publish import publish_folder
 from nextscale.jobs.train.run import train
 from nextscale.jobs.train.start import start_model
 from nextscale.jobs.train.world import ALONE
+from nextscale.model.tokenizer import ImageTokenizer
 
 RECIPES = Path(__file__).parents[3] / "pipelines/recipes"
 BUILTIN = find_weights("builtin/")
@@ -94,6 +95,23 @@ def test_only_the_models_own_image_tokenizer_is_accepted(task, bare, way):
         error = train(ALONE, task(other, **start))  # returned, so that no worker is restarted
         assert str(error).startswith(f"{setting}: ")
         assert "was trained with another image tokenizer. Set tokenizer.pretrained to" in str(error)
+
+
+def test_a_model_goes_on_with_the_pixel_branch_of_its_own_tokenizer_only(task, tokenizers, tmp_path):
+    whole = load_tokenizer("builtin/joint")
+    pixel = ImageTokenizer(whole.config.pixel_branch())
+    for name, shift in (("pixel", 0), ("other pixel", 1)):
+        pixel.quantizer.pixel_VP.data = whole.quantizer.pixel_VP.roll(shift, 0)
+        pixel.save_pretrained(tmp_path / name / "own")
+        files = publish_folder(Output(str(tmp_path / name)), str(tmp_path / name / "own"))
+        tokenizers[name] = commit(tmp_path / name, "tokenizer/joint", files)
+    model = {"preset": "tiny", "extra_inputs": ["source"], "separate_heads": True}
+    found = start_model(task("pixel", model, start_from="builtin/transformer", dialogue=True), None)
+    assert (found.config.extra_inputs, found.config.separate_heads) == (("source",), True)
+    assert found.visual.codebook.weight.equal(whole.quantizer.pixel_VP)
+    assert not found.visual.codebook.weight.requires_grad
+    with pytest.raises(UserError, match="another image tokenizer"):
+        start_model(task("other pixel", model, start_from="builtin/transformer"), None)
 
 
 def test_another_text_tokenizer_of_the_same_size_is_refused(task, other_text, tmp_path):
