@@ -44,7 +44,8 @@ def main() -> None:
 
 def timed_run(arguments: list[str]) -> dict[str, Any]:
     """The figures of one run, whose progress is passed on."""
-    command = [Path(sys.executable).parent / "nextscale", "run", "--recipe", "folder", "--json", *arguments]
+    program = str(Path(sys.executable).parent / "nextscale")
+    command = [program, "run", "--recipe", "folder", "--json", *arguments]
     figures: dict[str, Any] = {}
     start, busy = time.monotonic(), _busy_seconds()
     with TemporaryFile() as out:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import hashlib
 import json
 import re
+from contextlib import suppress
 from typing import Any
 
 import yaml
@@ -85,12 +86,15 @@ def recipe_id(recipe: Recipe) -> str:
 
 
 def recipe_names(home: str) -> set[str]:
-    """The names of the current recipe and of all earlier ones that can still be read."""
+    """The names of the current recipe and of all earlier ones, except damaged files."""
     history = storage.join(home, _HISTORY)
     earlier = [file.uri for file in storage.list_files(history)] if storage.is_there(history) else []
     uris = [storage.join(home, CURRENT), storage.join(home, KEPT_RECIPE), *earlier]
-    recipes = (_parsed(storage.find_bytes(uri) or b"") for uri in uris if uri.endswith(".yaml"))
-    return {recipe.name for recipe in recipes if recipe}
+    names = set()
+    for uri in (uri for uri in uris if uri.endswith(".yaml")):
+        with suppress(yaml.YAMLError, ValueError, KeyError, TypeError):
+            names.add(load_stored(storage.find_bytes(uri) or b"")["name"])
+    return names
 
 
 def is_archived(home: str, recipe: Recipe) -> bool:

@@ -204,7 +204,7 @@ class Tokenizer(TokenizerShared):
         return [] if self.pretrained else super().levels
 
     @property
-    def trainings(self) -> list[Literal["pixel", "joint", "decoder"]]:
+    def trainings(self) -> list[str]:
         """The training stages that it has, in order; none if it is pretrained."""
         stages = ("pixel", "joint", "decoder")
         return [] if self.pretrained else [name for name in stages if getattr(self, name)]
