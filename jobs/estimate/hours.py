@@ -95,5 +95,6 @@ def estimate(work: Work, cluster: Cluster, rates: Rates) -> Estimate:
         gpu_hours=gpu_hours,
         seconds=busy + start * work.jobs / at_once,
         money=cpu_hours * cluster.cpu_price + gpu_hours * cluster.gpu_price,
-        note=note or ("" if step.job in rates.jobs else "assumed: 50 records per second and core"),
+        note=note
+        or ("" if step.job in rates.jobs or not work.records else "assumed: 50 records per second and core"),
     )

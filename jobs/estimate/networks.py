@@ -24,6 +24,7 @@ from nextscale.jobs.models.load import load_text, preset_config, transformer_con
 from nextscale.jobs.recipe import Recipe
 from nextscale.jobs.tensors import computing_on
 from nextscale.jobs.tokenizer._pretrained import config_of
+from nextscale.model._encoder_config import read_encoder_config
 from nextscale.model.scales import ScaleSchedule
 from nextscale.model.semantic import CONTEXT, embed_texts, new_semantic_encoder
 from nextscale.model.tokenizer import ImageTokenizer, TokenizerConfig
@@ -151,6 +152,19 @@ def tokenizer_pass(
 
     # VGG-16 sees the picture and its reconstruction, and passes a gradient back to the latter.
     return counted(build, perceptual * 3 * _VGG_FLOPS_PER_PIXEL * pictures * schedule.height * schedule.width)
+
+
+def encoder_pass(name: str) -> Pass | None:
+    """Embedding an image with a published vision transformer; None if its configuration cannot be had."""
+    try:
+        encoder = read_encoder_config(name)
+    except ValueError:
+        return None
+    vision = encoder.vision
+    # DINOv2's configuration has the size of its position table; it sees 224 pixels.
+    side = 224 if encoder.family == "dinov2" else getattr(vision, "image_size", 256)
+    tokens, width = (side // vision.patch_size) ** 2, vision.hidden_size
+    return Pass(flops=vision.num_hidden_layers * tokens * (24 * width**2 + 4 * tokens * width))
 
 
 def semantic_step(recipe: Recipe) -> Pass:

@@ -17,6 +17,7 @@ from nextscale.jobs.diffusion.settings import UPSCALE, StageName
 from nextscale.jobs.estimate.networks import (
     Pass,
     diffusion_pass,
+    encoder_pass,
     semantic_step,
     shapes_of,
     tokenizer_pass,
@@ -47,7 +48,7 @@ arithmetic (bench/results/generate-cpu.json), against one forward and one backwa
 BYTES_PER_WEIGHT = 4 + 2 * 12
 """Of a training: the model, and two checkpoints with moments."""
 PUBLISHED_ENCODER = Pass(flops=162e9)
-"""Embedding one picture with a ViT-L/14."""
+"""Embedding one picture with a ViT-L/14, which stands for an encoder of unknown size."""
 _JUDGE_FLOPS = {ENCODER: 14e9, TEXT_ENCODER: 45e9, FID: 11e9}
 """For one image: DINOv2-S and SigLIP-B at 224 pixels, the latter with its share of the texts; Inception."""
 _COPY_PICTURES = ("fetch.run", "curate.edit.synthetic", "curate.edit.audit")
@@ -150,12 +151,14 @@ class _Flow:
         published = embedding and (
             embedding.encoder.kind != "semantic" or self._recipe.tokenizer.semantic.pretrained
         )
+        name = embedding.encoder.model if embedding and embedding.encoder.kind == "transformers" else None
+        encoder = (encoder_pass(name) if name else None) or PUBLISHED_ENCODER
         return Work(
             step,
             records=handled.count,
             megapixels=handled.count * handled.megapixels,
             bytes=size,
-            passes=((found.count, PUBLISHED_ENCODER),) if published else (),
+            passes=((found.count, encoder),) if published else (),
             answers=handled.count * sum(isinstance(value, Asked) for _, value in step.settings),
             jobs=jobs,
             workers=1 if step.only_decides else max(1, found.shards / jobs),
@@ -303,7 +306,9 @@ class _Flow:
             for setting, (_, size) in step.settings.judges.items()
         ]
         note = "assumed: judges as large as the default ones"
-        return replace(work, records=searched + held, passes=tuple(passes), note=note)
+        return replace(
+            work, records=searched + held, passes=tuple(passes), threads=settings.threads, note=note
+        )
 
     def benchmark(self, step: Step) -> Work:
         _, stage, name = step.key.split("/")

@@ -110,9 +110,9 @@ def test_one_setting_replaces_the_trainings_of_a_shipped_recipe(name):
     check_tokenizer(recipe)
 
 
-def test_without_it_the_trainings_are_required():
-    with pytest.raises(UserError, match=r"tokenizer: 'joint' is missing\. Add it, or name a finished"):
-        read_recipe(str(SHIPPED / "demo.yaml"), ["tokenizer.joint=null"])
+def test_without_it_the_first_training_is_required():
+    with pytest.raises(UserError, match=r"tokenizer: 'pixel' is missing\. Add it, or name a finished"):
+        read_recipe(str(SHIPPED / "demo.yaml"), ["tokenizer.pixel=null"])
 
 
 def test_a_semantic_encoder_is_imported_or_trained_only_for_curation(export):

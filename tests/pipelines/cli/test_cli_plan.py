@@ -9,11 +9,12 @@ from pathlib import Path
 import pytest
 import torch
 from PIL import Image
+from tests.published import DINOV2, published
 
 from nextscale.assets.graph import job_assets
 from nextscale.infra.errors import UserError
 from nextscale.jobs.estimate.hours import Cluster, estimate
-from nextscale.jobs.estimate.networks import Pass, counted
+from nextscale.jobs.estimate.networks import Pass, counted, encoder_pass
 from nextscale.jobs.estimate.rates import Rate, Rates
 from nextscale.jobs.estimate.settings import Records
 from nextscale.jobs.estimate.sources import survey
@@ -123,3 +124,9 @@ def test_the_papers_recipe_needs_no_data_and_writes_nothing(
     shown = capsys.readouterr().out
     assert all(words in shown for words in ("1,024 GPUs", "assumed; see --tflops", "2,517", "money"))
     assert not list(tmp_path.iterdir())
+
+
+def test_a_published_encoder_is_planned_in_its_own_size():
+    # DINOv2's ViT-S/14 has 21M weights in its layers, and sees 256 patches.
+    assert encoder_pass(published(DINOV2)).flops == pytest.approx(2 * 21e6 * 256, rel=0.2)
+    assert encoder_pass("./nowhere") is None
