@@ -114,7 +114,7 @@ def change_far_from_the_edit(tokenizer: ImageTokenizer, edits: Sequence[SceneEdi
     is_far_Bhw = max_pool2d(changed_Bhw, 3, stride=1, padding=1) == 0
     squares_BChw = (tokenizer.features(before_BCHW) - tokenizer.features(after_BCHW)).square()
     semantic, pixel = (
-        half.sum(1)[is_far_Bhw].mean() for half in squares_BChw.split(tokenizer.quantizer.widths, 1)
+        half.sum(1)[is_far_Bhw].mean() for half in torch.split(squares_BChw, tokenizer.quantizer.widths, 1)
     )
     weight = tokenizer.config.pixel_distance_weight
     return {"semantic": round(float(semantic), 2), "pixel": round(float(weight * pixel), 2)}

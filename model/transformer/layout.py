@@ -325,7 +325,7 @@ def _group_images(rows: list[tuple[int, _Row]], config: TransformerConfig) -> tu
     """The images of a pack, grouped by schedule, mode, scales and source in order of first appearance."""
     found: dict[tuple[object, ...], list[tuple[int, ImagePart, ImagePart | None]]] = {}
     for start, row in rows:
-        before = None
+        before: ImagePart | None = None
         for at, part in row.images:
             source = before if "source" in config.extra_inputs and part.loss else None
             mode = image_mode(part, config.context_mode)
