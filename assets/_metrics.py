@@ -45,6 +45,8 @@ def _measured(recipe: Recipe) -> list[str]:
 
 def _lineage(recipe: Recipe, stage: str) -> list[str]:
     """A stage and those that it continues, the latest first; for reinforcement, those of the last stage."""
+    if stage not in recipe.stages and recipe.reinforcement and recipe.reinforcement.start_from:
+        return []  # what that model was trained on is not known
     stage = stage if stage in recipe.stages else list(recipe.stages)[-1]
     before = [key for key in training.assets(recipe, stage)[0].inputs if key.startswith("training/")]
     return [stage, *(_lineage(recipe, before[0].removeprefix("training/")) if before else ())]
@@ -63,7 +65,7 @@ def _settings(recipe: Recipe, stage: str) -> MetricsSettings:
         level=recipe.levels[recipe.training(stage).level],
         model=recipe.model,
         trained_on=_with_captions(recipe, stage),
-        held_out=min(recipe.stages[name].packing.held_out for name in _lineage(recipe, stage)),
+        held_out=min((recipe.stages[name].packing.held_out for name in _lineage(recipe, stage)), default=0.0),
         inception=(tokenizer.inception or INCEPTION) if tokenizer.rfid else None,
     )
 

@@ -87,7 +87,12 @@ def start_model(task: Task[TrainSettings], first: Saved | None, world: World = A
         what = "the model to start from has the vocabulary of release 0.1.0, without markers for dialogues"
         fix = "Set it to false, or train the model again from new tokens"
         raise UserError(what, f"stages.{name}.dialogue", fix)
+    had = model.config
     model = _as_the_recipe_says(model, base, task)
+    has_new_inputs = (had.extra_inputs, had.codebook_width) != (
+        model.config.extra_inputs,
+        model.config.codebook_width,
+    )
     # Packs were filled by the recipe's layout, whatever the model to start from was trained on.
     config = replace(model.config, context_mode=own.context_mode, read_again=own.read_again)
     if config != model.config and world.rank == 0:
@@ -99,8 +104,8 @@ def start_model(task: Task[TrainSettings], first: Saved | None, world: World = A
     if stage.trainable == "new" or stage.lora:
         model.requires_grad_(False)
         for parameter in model.new_parameters().values():
-            parameter.requires_grad_(stage.trainable == "new" or source is None)
-    if model.config.extra_inputs:  # they compare sums of codes, which only the tokenizer's own rows add up to
+            parameter.requires_grad_(stage.trainable == "new" or source is None or has_new_inputs)
+    if model.config.extra_inputs:  # they compare sums of codes, which lose their meaning as the rows drift
         model.visual.codebook.requires_grad_(False)
     model.model.set_checkpointing(stage.gradient_checkpointing)
     return model.train()

@@ -20,7 +20,7 @@ from nextscale.infra.settings import resolve_home
 from nextscale.infra.yaml_model import _split, _value
 from nextscale.jobs.recipe import Recipe, read_recipe
 from nextscale.pipelines.cli._fit_choice import LEVEL, YIELDS_TO, choose
-from nextscale.pipelines.cli.workspace import Workspace, _find_stored, _shipped, draft
+from nextscale.pipelines.cli.workspace import SHIPPED, Workspace, _find_stored, _shipped, draft
 
 FOLDER = "folder"
 
@@ -48,7 +48,7 @@ def fitted(
         if asked:
             raise UserError("only the recipe `folder` can be fitted", "--fit", "Add --recipe folder")
         return draft(home, recipe, own)
-    fit, yielded = find_fit(place), _yielded(own)
+    fit, yielded = find_fit(place), _yielded([*(_own_models(resumed) if resumed and asked else ()), *own])
     if LEVEL in yielded and asked not in (None, "off"):
         raise UserError(f"cannot be combined with {yielded[LEVEL]}", "--fit", "Leave one of them out")
 
@@ -64,6 +64,13 @@ def fitted(
     # The stored recipe may have left its fit long ago, so a run that only resumes it says nothing.
     note = _note(fit, yielded) if asked or before or not resumed else ""
     return replace(draft(home, recipe, [*before, *own]), fit=fit, fit_note=note)
+
+
+def _own_models(stored: Recipe) -> list[str]:
+    """Overrides for the models that a home was given earlier, which a new fit must yield to as well."""
+    written = read_recipe(str(SHIPPED / f"{FOLDER}.yaml"))
+    keys = [f"{section}.{key}" for section in ("model", "tokenizer") for key in ("preset", "pretrained")]
+    return _as_overrides({key: _at(stored, key) for key in keys if _at(stored, key) != _at(written, key)})
 
 
 def _yielded(overrides: Iterable[str]) -> dict[str, str]:

@@ -22,7 +22,7 @@ YIELDS_TO = {
         "tokenizer.decoder.start_from",
     ),
     "decoder": ("tokenizer.decoder",),
-    "transformer": _OWN_MODEL,
+    "transformer": (*_OWN_MODEL, "stages.pretrain_256.start_from", "stages.alignment.min_workers"),
     "workers": (
         *_OWN_MODEL,
         *(

@@ -15,7 +15,7 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import TYPE_CHECKING
 
-from nextscale.assets._history.fit import Fit, store_fit
+from nextscale.assets._history.fit import Fit, find_fit, store_fit
 from nextscale.assets._history.moved import follow_move
 from nextscale.assets._history.recipes import CURRENT as CURRENT
 from nextscale.assets._history.recipes import is_archived, replace_current, require_not_newer, update_paths
@@ -145,9 +145,13 @@ class Workspace:
             UserError: the home is not writable.
         """
         self.remember_outputs()
-        if self.fit:  # first: a home with the recipe but no fit would count as one that began without
+        # A first fit goes before the recipe, or a kill would leave a home that began without one. A later fit
+        # goes after it: until then, the old one must say what to undo.
+        if self.fit and find_fit(self.home) is None:
             store_fit(self.home, self.fit)
         self._store_recipe()
+        if self.fit:
+            store_fit(self.home, self.fit)
 
     def _store_recipe(self) -> None:
         before, lay = _find_stored(self.home), storage.join(self.home, LAY)

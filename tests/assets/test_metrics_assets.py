@@ -69,3 +69,8 @@ def test_missing_judges_are_warned_of_and_stop_nothing(tmp_path):
     first, second = check_models_of(project, list(measured(project.recipe).values()), runs=True)
     assert "metrics.encoder: facebook/dinov2-small is neither" in first
     assert "metrics.text_encoder: ./nowhere" in second
+
+
+def test_a_reinforcement_of_a_model_from_elsewhere_has_none():
+    assert not measured(read_recipe(str(SHIPPED / "scenes-refine.yaml"), [OWN]))
+    assert measured(read_recipe(str(SHIPPED / "demo.yaml"), ["metrics={}"]))

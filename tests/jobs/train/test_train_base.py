@@ -114,6 +114,14 @@ def test_a_model_goes_on_with_the_pixel_branch_of_its_own_tokenizer_only(task, t
         start_model(task("other pixel", model, start_from="builtin/transformer"), None)
 
 
+@pytest.mark.parametrize("inputs", [None, ["source"]])
+def test_beside_a_lora_the_image_weights_learn_only_if_some_are_new(task, inputs):
+    model = {"pretrained": "builtin", "extra_inputs": inputs}
+    found = start_model(task(model=model, lora={"rank": 2}, dialogue=True), None)
+    learning = {name.split(".")[1] for name, p in found.named_parameters() if p.requires_grad}
+    assert "extra" in learning if inputs else not learning
+
+
 def test_another_text_tokenizer_of_the_same_size_is_refused(task, other_text, tmp_path):
     files = publish_folder(Output(str(tmp_path)), str(BUILTIN / "transformer"))
     stored = commit(tmp_path, "training/sft", files, text_tokenizer="builtin")

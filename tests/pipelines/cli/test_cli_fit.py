@@ -9,6 +9,7 @@ from nextscale.infra.errors import UserError
 from nextscale.jobs.recipe import read_recipe
 from nextscale.jobs.tokenizer._check import check_tokenizer
 from nextscale.model import _hub
+from nextscale.pipelines.cli import workspace as workspace_module
 from nextscale.pipelines.cli._first_samples import in_turn
 from nextscale.pipelines.cli._fit import fitted
 from nextscale.pipelines.cli.run import _with_selected
@@ -218,3 +219,34 @@ def test_a_damaged_record_is_not_replaced_by_another_choice(home, images, tmp_pa
     (tmp_path / "home/recipes/fit.json").write_text("{")
     with pytest.raises(UserError, match="damaged"):
         fitted(home, "folder", [source])
+
+
+def test_a_new_fit_yields_to_a_model_that_the_home_was_given_earlier(home, images):
+    first = started(home, images((64, 64)), "model.preset=small").recipe
+    refitted = started(home, recipe=None, asked="32")
+    assert side(refitted) == 32
+    assert (refitted.recipe.model, refitted.recipe.stages) == (first.model, first.stages)
+
+
+@pytest.mark.parametrize(
+    "override", ["stages.pretrain_256.start_from=alignment@50", "stages.alignment.min_workers=2"]
+)
+def test_settings_that_need_the_written_alignment_keep_it(home, images, override):
+    assert fitted(home, "folder", [images((64, 64)), override]).recipe.stages["alignment"].steps == 100
+
+
+@pytest.mark.parametrize("killed_after", ["store_fit", "replace_current"])
+def test_a_kill_while_the_fit_changes_is_mended_by_the_same_command(home, images, monkeypatch, killed_after):
+    source = images((64, 64))
+    started(home, source)
+    write = getattr(workspace_module, killed_after)
+
+    def dying(*arguments):
+        write(*arguments)
+        raise KeyboardInterrupt
+
+    with monkeypatch.context() as patch:
+        patch.setattr(workspace_module, killed_after, dying)
+        with pytest.raises(KeyboardInterrupt):
+            started(home, recipe=None, asked="off")
+    assert side(started(home, recipe=None, asked="off")) == side(draft(None, "folder", [source]))
