@@ -72,5 +72,6 @@ def test_missing_judges_are_warned_of_and_stop_nothing(tmp_path):
 
 
 def test_a_reinforcement_of_a_model_from_elsewhere_has_none():
-    assert not measured(read_recipe(str(SHIPPED / "scenes-refine.yaml"), [OWN]))
-    assert measured(read_recipe(str(SHIPPED / "demo.yaml"), ["metrics={}"]))
+    demo, settings = str(SHIPPED / "demo.yaml"), ["metrics={}", "evaluation.stages=[]"]
+    assert list(measured(read_recipe(demo, settings))) == ["evaluation/rl/metrics"]
+    assert not measured(read_recipe(demo, [*settings, "reinforcement.start_from=builtin/transformer"]))
