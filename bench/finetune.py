@@ -50,7 +50,9 @@ def main() -> None:
         for variant, settings in VARIANTS.items():
             home, start = ["--home", str(folder / f"home-{variant}")], time.monotonic()
             source = f"sources.t2i.uri={folder / 'hearts'}"
-            nextscale("run", "--recipe", "finetune", "--set", source, *settings, *home)
+            nextscale(
+                "run", "--recipe", "finetune", "--set", source, "--set", "metrics=null", *settings, *home
+            )
             seconds[variant], models[variant] = round(time.monotonic() - start), str(folder / variant)
             nextscale("export", "-o", models[variant], *home)
         judge = pipeline("zero-shot-image-classification", JUDGE)
