@@ -65,7 +65,7 @@ def main() -> None:
         "models": models,
         "ceilings": {name: study.score(name, images.clone, "test") for name, images in shown.items()},
         "pipeline_cpu_seconds": study.pipeline.run(),
-        "curation": study.pipeline.outputs["t2i/captioned"]["counts"],
+        "curation": study.pipeline.outputs["t2i/filtered"]["counts"],
         "samples": SAMPLES,
         "encoder": f"{fashion_judges.ENCODER} at {fashion_judges.ENCODER_SIZE} pixels",
     }
