@@ -36,7 +36,7 @@ DECLARED = {
     "thinking/scored": thinking_score.SCHEMA.names,
     "thinking/written": Writer.schema.names,
     "tokenizer/faces": faces._SCHEMA.names,
-    "tokenizer/joint": [f"loss/{field.name}" for field in fields(LossWeights)],
+    "tokenizer/joint": [f"loss/{field.name}" for field in fields(LossWeights) if field.name != "clamp"],
     "evaluation/tokenizer": assess.QUALITY_SCHEMA.names,
     "diffusion/base": ["step", "loss", "learning_rate", "gradient_norm"],
     "evaluation/diffusion": QUALITY_SCHEMA.names,

@@ -64,7 +64,7 @@ def test_a_misspelt_key(nextscale: Run, tmp_path: Path) -> None:
 def test_a_missing_recipe(nextscale: Run) -> None:
     message = line(nextscale("run", "--recipe", "mine.yaml"))
     assert message.startswith("mine.yaml: no such recipe. ")
-    assert "demo, finetune, folder" in message
+    assert "demo, emoji, fashion-mnist, finetune, folder" in message
 
 
 def test_a_misspelt_setting(nextscale: Run) -> None:
