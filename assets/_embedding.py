@@ -9,9 +9,9 @@ from nextscale.assets.checks import Check, Published, Verdict, no_problems
 from nextscale.assets.tokenizer import semantic_assets
 from nextscale.assets.training import GPUS
 from nextscale.infra.job import Resources
-from nextscale.jobs._shipped import find_shipped
 from nextscale.jobs.curate.pictures._thresholds import ENCODER, OWN, thresholds_of, with_thresholds
 from nextscale.jobs.curate.pictures.settings import AUTO, Embedding
+from nextscale.jobs.fingerprints._shipped import find_shipped
 from nextscale.jobs.recipe import Recipe
 
 _MARGIN = 0.1

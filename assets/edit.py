@@ -313,7 +313,7 @@ def _difference_problem(before: bytes, after: bytes) -> str | None:
     """What is wrong with two pictures as an edit, or None."""
     from PIL import ImageChops
 
-    from nextscale.jobs.images import DecodeError, decode
+    from nextscale.jobs.media.images import DecodeError, decode
 
     try:
         pictures = [decode(before), decode(after)]

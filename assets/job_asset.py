@@ -8,15 +8,15 @@ from typing import Any, cast
 
 from pydantic import BaseModel
 
-from nextscale.assets._kept import KEEPS_RECORDS, NOT_EMPTY
-from nextscale.assets._sizes import LARGE_ENOUGH, MEASURED_BY
 from nextscale.assets.checks import CONSERVATION, FILES_HAVE_RECORDS, UNIQUE_SOURCES, Check
+from nextscale.assets.checks._kept import KEEPS_RECORDS, NOT_EMPTY
+from nextscale.assets.checks._sizes import LARGE_ENOUGH, MEASURED_BY
 from nextscale.assets.partitions import SEPARATOR, Partitioning
 from nextscale.infra import storage
 from nextscale.infra.document import Family
 from nextscale.infra.job import Resources
 from nextscale.infra.manifest import digest, fingerprint
-from nextscale.jobs.places import as_compared
+from nextscale.jobs.fingerprints.places import as_compared
 from nextscale.jobs.recipe import Recipe
 from nextscale.jobs.vlm.settings import Asked
 

@@ -43,10 +43,10 @@ from nextscale.jobs.curate.t2i.settings import (
     SelectSettings,
     TopicSettings,
 )
+from nextscale.jobs.media.words import letters
 from nextscale.jobs.recipe import Recipe
 from nextscale.jobs.sources.settings import without_fetch
 from nextscale.jobs.vlm.settings import SPEED_ONLY, fills_captions
-from nextscale.jobs.words import letters
 
 COMPARED = 128
 """How many selected pictures are compared with all others by embedding, spread evenly over the drop."""

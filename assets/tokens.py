@@ -14,8 +14,8 @@ from typing import Any, cast
 import numpy as np
 import pyarrow.parquet as pq
 
-from nextscale.assets._kept import KEEPS_RECORDS, NOT_EMPTY
 from nextscale.assets.checks import Check, Published, Verdict, no_problems
+from nextscale.assets.checks._kept import KEEPS_RECORDS, NOT_EMPTY
 from nextscale.assets.job_asset import JobAsset
 from nextscale.assets.partitions import level_of
 from nextscale.infra import storage

@@ -28,7 +28,7 @@ from nextscale.infra.document import Document, ImageSegment, TextSegment, format
 from nextscale.infra.job import JobSpec
 from nextscale.infra.manifest import Manifest, Output
 from nextscale.infra.reporter import SilentReporter
-from nextscale.jobs.curated import Media, tar_bytes
+from nextscale.jobs.formats.curated_tars import Media, tar_bytes
 from nextscale.jobs.scenes.sample import make_sample
 from nextscale.jobs.tokenizer.settings import TokenizerSettings
 from nextscale.jobs.tokenizer.train import run

@@ -34,8 +34,10 @@ from nextscale.jobs.charts.sheets import reconstruction_sheet
 from nextscale.jobs.diffusion.assess import Case, Comparison
 from nextscale.jobs.diffusion.decoder import DiffusionDecoder
 from nextscale.jobs.diffusion.settings import Denoising, Small
-from nextscale.jobs.generate import Ask, Generator
-from nextscale.jobs.images import decode, fit
+from nextscale.jobs.generation.generator import Ask, Generator
+from nextscale.jobs.generation.output_files import images
+from nextscale.jobs.media.images import decode, fit
+from nextscale.jobs.media.tensors import to_tensor
 from nextscale.jobs.models.exported import find_exported, read_exported
 from nextscale.jobs.models.load import load_tokenizer
 from nextscale.jobs.scenes.captions import caption
@@ -44,8 +46,6 @@ from nextscale.jobs.scenes.edits import draw_edit
 from nextscale.jobs.scenes.truth import Truth, truth_of
 from nextscale.jobs.scenes.verify import verify
 from nextscale.jobs.scenes.world import random_for, sample_scene
-from nextscale.jobs.tensors import to_tensor
-from nextscale.jobs.written import images
 from nextscale.model.pretrained import load_published
 from nextscale.model.scales import square
 

@@ -24,7 +24,9 @@ from harness import write_result
 from torch import Tensor
 from torch.nn.functional import max_pool2d
 
-from nextscale.jobs.generate import Ask, Generator
+from nextscale.jobs.generation.generator import Ask, Generator
+from nextscale.jobs.generation.output_files import images
+from nextscale.jobs.media.tensors import to_images, to_tensor
 from nextscale.jobs.models.exported import find_exported, read_exported
 from nextscale.jobs.models.load import load_text, load_tokenizer
 from nextscale.jobs.scenes.editing.edit import SceneEdit
@@ -32,8 +34,6 @@ from nextscale.jobs.scenes.edits import sample_edit
 from nextscale.jobs.scenes.truth import truth_of
 from nextscale.jobs.scenes.verify import verify
 from nextscale.jobs.sources.settings import EditTask
-from nextscale.jobs.tensors import to_images, to_tensor
-from nextscale.jobs.written import images
 from nextscale.model.scales import square
 from nextscale.model.tokenizer import ImageTokenizer
 from nextscale.model.transformer.config import ContextMode, ExtraInput, TransformerConfig

@@ -32,9 +32,9 @@ from nextscale.infra.errors import UserError
 from nextscale.jobs.charts.sheets import contact_sheet
 from nextscale.jobs.evaluate.judges import EncoderJudge, load_judge
 from nextscale.jobs.evaluate.scores import nearest_neighbours, prompt_agreement
-from nextscale.jobs.generate import Generator
-from nextscale.jobs.tensors import to_tensor
-from nextscale.pipelines.cli.trained import find_trained
+from nextscale.jobs.generation.generator import Generator
+from nextscale.jobs.media.tensors import to_tensor
+from nextscale.pipelines.workspace.trained import find_trained
 
 JUDGE = "google/siglip-base-patch16-224"
 NAMES, SHEET, _COLUMNS = 100, 64, 8

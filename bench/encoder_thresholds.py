@@ -23,8 +23,8 @@ import torch
 from harness import write_result
 from PIL import Image, ImageDraw, ImageEnhance, ImageOps
 
-from nextscale.jobs.images import decode
-from nextscale.jobs.semantic._published_encoder import PublishedEncoder
+from nextscale.jobs.encoders._published_encoder import PublishedEncoder
+from nextscale.jobs.media.images import decode
 from nextscale.model._encoder_config import read_encoder_config
 
 EDITED = 24

@@ -28,8 +28,8 @@ from transformers import pipeline
 
 from nextscale.jobs.curate.pictures.embedders import open_embedder
 from nextscale.jobs.curate.pictures.settings import Embedding, Topics, TransformersEmbedder
-from nextscale.jobs.images import decode
-from nextscale.jobs.semantic.zero_shot import PictureClassifier
+from nextscale.jobs.curate.t2i.zero_shot import PictureClassifier
+from nextscale.jobs.media.images import decode
 from nextscale.model._hub import local_folder
 from nextscale.model.pretrained import quiet
 

@@ -34,18 +34,18 @@ from PIL import Image
 from nextscale.infra.catalogue import Counts
 from nextscale.infra.document import Document, ImageSegment, TextSegment, format_id, sample_id
 from nextscale.infra.manifest import Manifest, Output, digest
-from nextscale.jobs.attempts import new_session
-from nextscale.jobs.curated import Media, tar_bytes
 from nextscale.jobs.extract.codes import PictureEncoder, bucketed, to_pixels
 from nextscale.jobs.extract.encode import Encoder
 from nextscale.jobs.extract.plan import Plan, Tar, tar_units
 from nextscale.jobs.extract.prepare import Picture, Prepared, prepare
 from nextscale.jobs.extract.settings import Tokens, TokensSettings
 from nextscale.jobs.extract.unit import GROUP_DOCUMENTS, Extractor
+from nextscale.jobs.formats.curated_tars import Media, tar_bytes
+from nextscale.jobs.formats.schemas import TOKENS_SCHEMA, DocumentTokens, SegmentTokens, to_row
+from nextscale.jobs.runtime.attempts import new_session
+from nextscale.jobs.runtime.units import Unit
 from nextscale.jobs.scenes.sample import make_sample
-from nextscale.jobs.schemas import TOKENS_SCHEMA, DocumentTokens, SegmentTokens, to_row
 from nextscale.jobs.tokenizer.settings import Level
-from nextscale.jobs.units import Unit
 from nextscale.model.scales import ScaleSchedule, table14
 from nextscale.model.text import load_text_tokenizer
 from nextscale.model.tokenizer import Correction, ImageTokenizer, TokenizerConfig

@@ -23,9 +23,9 @@ from fashion_data import CLASSES
 from torch import Tensor
 
 from nextscale.jobs.evaluate.settings import Sampling
-from nextscale.jobs.generate import Ask, Generator, of_images, sample_seeds
+from nextscale.jobs.formats.token_readers import DocumentReader, read_on
+from nextscale.jobs.generation.generator import Ask, Generator, of_images, sample_seeds
 from nextscale.jobs.models.load import load_text, load_tokenizer
-from nextscale.jobs.readers import DocumentReader, read_on
 from nextscale.jobs.recipe import read_recipe
 from nextscale.jobs.train.checkpoints import read_checkpoint
 from nextscale.jobs.train.start import overwrite

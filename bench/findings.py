@@ -36,7 +36,9 @@ from torch import Tensor
 
 from nextscale.jobs.charts.style import BLUE, INK, ORANGE, dress, encode_figure, new_figure
 from nextscale.jobs.evaluate.settings import Sampling
-from nextscale.jobs.generate import Ask, Generator
+from nextscale.jobs.generation.generator import Ask, Generator
+from nextscale.jobs.generation.output_files import Mode, images
+from nextscale.jobs.media.tensors import to_images, to_tensor
 from nextscale.jobs.models.exported import find_exported, read_exported
 from nextscale.jobs.models.load import load_text, load_tokenizer
 from nextscale.jobs.scenes.prompts import Prompt, random_prompts
@@ -44,9 +46,7 @@ from nextscale.jobs.scenes.riddles import riddle
 from nextscale.jobs.scenes.sample import make_sample
 from nextscale.jobs.scenes.truth import Truth
 from nextscale.jobs.scenes.verify import verify
-from nextscale.jobs.tensors import to_images, to_tensor
 from nextscale.jobs.train.loop import learning_rate
-from nextscale.jobs.written import Mode, images
 from nextscale.model.scales import ScaleSchedule, square
 from nextscale.model.text import TextTokenizer
 from nextscale.model.tokenizer import ImageTokenizer

@@ -24,15 +24,15 @@ from harness import write_result
 from PIL import Image, ImageDraw
 from transformers import pipeline
 
-from nextscale.jobs._shipped import export_part
 from nextscale.jobs.charts.sheets import SampleRow, sample_grid
-from nextscale.jobs.generate import Ask, Generator, of_images
+from nextscale.jobs.fingerprints._shipped import export_part
+from nextscale.jobs.generation.generator import Ask, Generator, of_images
+from nextscale.jobs.generation.output_files import images
+from nextscale.jobs.media.tensors import to_tensor
 from nextscale.jobs.models.exported import Exported, find_exported, read_exported
 from nextscale.jobs.scenes.prompts import random_prompts
 from nextscale.jobs.scenes.verify import verify
 from nextscale.jobs.scenes.world import BACKGROUNDS, COLORS, KINDS
-from nextscale.jobs.tensors import to_tensor
-from nextscale.jobs.written import images
 from nextscale.model.transformer.generate import generate
 
 JUDGE = "google/siglip-base-patch16-224"

@@ -30,20 +30,20 @@ from nextscale.infra.manifest import Output, digest, read_table
 from nextscale.infra.storage import publish_bytes
 from nextscale.jobs.charts.bars import loss_curves
 from nextscale.jobs.evaluate.settings import Sampling
-from nextscale.jobs.generate import Ask, Generator, of_images
+from nextscale.jobs.fingerprints.places import as_compared
+from nextscale.jobs.generation.generator import Ask, Generator, of_images
+from nextscale.jobs.generation.output_files import images
+from nextscale.jobs.media.tensors import to_images
 from nextscale.jobs.models.exported import find_exported, read_exported
 from nextscale.jobs.models.settings import Model
-from nextscale.jobs.places import as_compared
 from nextscale.jobs.reinforce.flow_grpo_server import make_server
 from nextscale.jobs.reinforce.run import reinforce
 from nextscale.jobs.reinforce.settings import HOW_IT_RUNS, Reinforcement, ReinforceSettings
 from nextscale.jobs.scenes.prompts import random_prompts
 from nextscale.jobs.scenes.verify import verify
-from nextscale.jobs.tensors import to_images
 from nextscale.jobs.train.loop import Task
 from nextscale.jobs.train.publish import METRICS, WINDOW, is_trained
 from nextscale.jobs.train.world import ALONE
-from nextscale.jobs.written import images
 from nextscale.model.transformer.generate import generate
 from nextscale.model.transformer.writer import Request
 

@@ -23,8 +23,8 @@ import pyarrow as pa
 
 from nextscale.infra.catalogue import Counts
 from nextscale.infra.manifest import FileEntry, Manifest, Output, read_manifest
+from nextscale.jobs.formats.schemas import TOKENS_SCHEMA, with_metadata
 from nextscale.jobs.pack.records import DOCUMENT, FAMILIES, Columns, Cost, Records
-from nextscale.jobs.schemas import TOKENS_SCHEMA, with_metadata
 from nextscale.model.scales import table14
 
 VOLUMES = {"text": 700_000_000, "t2i": 345_000_000, "edit": 20_000_000, "video": 5_000_000}

@@ -31,9 +31,9 @@ from nextscale.infra.job import JobSpec
 from nextscale.infra.manifest import Manifest, Output
 from nextscale.infra.reporter import SilentReporter
 from nextscale.jobs.extract.unit import GROUP_DOCUMENTS
+from nextscale.jobs.formats.schemas import TOKENS_SCHEMA, with_metadata
 from nextscale.jobs.models.settings import Model
 from nextscale.jobs.pack.settings import Packing, PackSettings
-from nextscale.jobs.schemas import TOKENS_SCHEMA, with_metadata
 from nextscale.model.scales import table14
 from nextscale.model.tokenizer import ImageTokenizer, TokenizerConfig
 from nextscale.model.transformer.cost import allowed_pairs

@@ -31,15 +31,15 @@ import pyarrow as pa
 import pyarrow.compute as pc
 from harness import timed, write_result
 
-from nextscale.assets.build import CHECKS_TAG, asset_key
-from nextscale.assets.locate import Locator
-from nextscale.assets.metadata import output_metadata
-from nextscale.assets.plan import materialize_stale
-from nextscale.assets.sources import report_drops
+from nextscale.assets.execution.build import CHECKS_TAG, asset_key
+from nextscale.assets.execution.metadata import output_metadata
+from nextscale.assets.execution.sources import report_drops
+from nextscale.assets.home.locate import Locator
+from nextscale.assets.planner.plan import materialize_stale
 from nextscale.infra.catalogue import Counts
 from nextscale.infra.manifest import FileEntry, Output, read_manifest, read_table
 from nextscale.pipelines.cli.up import LOOPBACK, next_free
-from nextscale.pipelines.cli.workspace import begin, was_begun
+from nextscale.pipelines.workspace.home import begin, was_begun
 
 SHARD, DROP_SHARDS, REPEATS = 500, 64, 8
 SETTINGS = ["curation.t2i.topics.by=caption", "stages.continued.select={}"]

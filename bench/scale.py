@@ -39,14 +39,14 @@ from PIL import Image
 from s3fs import S3FileSystem
 from starlette.testclient import TestClient
 
-from nextscale.assets.backlog import find_backlog
-from nextscale.assets.build import CHECKS_TAG, asset_key, spec_of
+from nextscale.assets.execution.build import CHECKS_TAG, asset_key, spec_of
+from nextscale.assets.execution.sources import report_drops
 from nextscale.assets.graph import job_assets, select
-from nextscale.assets.locate import Locator, Place, locate
+from nextscale.assets.home.locate import Locator, Place, locate
+from nextscale.assets.home.project import Project
 from nextscale.assets.partitions import DROPS, Drops, partition_keys
-from nextscale.assets.plan import materialize_stale
-from nextscale.assets.project import Project
-from nextscale.assets.sources import report_drops
+from nextscale.assets.planner.backlog import find_backlog
+from nextscale.assets.planner.plan import materialize_stale
 from nextscale.infra.catalogue import CATALOGUE, Counts
 from nextscale.infra.manifest import FileEntry, Manifest, Output, digest, table_bytes
 from nextscale.infra.reporter import SilentReporter
@@ -59,8 +59,8 @@ from nextscale.jobs.sources.discover import discover, raw_outputs
 from nextscale.pipelines.cli.plan import plan
 from nextscale.pipelines.cli.status import status
 from nextscale.pipelines.cli.up import LOOPBACK, next_free
-from nextscale.pipelines.cli.workspace import begin, resume
 from nextscale.pipelines.pages.app import create_app, open_site
+from nextscale.pipelines.workspace.home import begin, resume
 
 DROP_RECORDS = 128_000
 TOKENS = "tokens/t2i"

@@ -31,11 +31,11 @@ import psutil
 import yaml
 from harness import write_result
 
-from nextscale.assets.pools import CORES
-from nextscale.assets.runs import LOCATION
+from nextscale.assets.execution.pools import CORES
+from nextscale.assets.execution.runs import LOCATION
 from nextscale.jobs.sources.discover import discover
 from nextscale.pipelines.cli.up import LOOPBACK, next_free
-from nextscale.pipelines.cli.workspace import begin
+from nextscale.pipelines.workspace.home import begin
 
 LAUNCH = """mutation { launchPartitionBackfill(backfillParams: {
   assetSelection: [{path: ["t2i", "scored"]}], allPartitions: true }) {

@@ -16,8 +16,10 @@ from typing import Any
 from harness import write_result
 from scipy.stats import binomtest
 
-from nextscale.jobs._shipped import export_part
-from nextscale.jobs.generate import Ask, Generator
+from nextscale.jobs.fingerprints._shipped import export_part
+from nextscale.jobs.generation.generator import Ask, Generator
+from nextscale.jobs.generation.output_files import images, texts
+from nextscale.jobs.media.tensors import to_images, to_tensor
 from nextscale.jobs.models.exported import Exported, find_exported, read_exported
 from nextscale.jobs.scenes.captions import phrase
 from nextscale.jobs.scenes.draw import draw
@@ -35,8 +37,6 @@ from nextscale.jobs.scenes.truth import (
 from nextscale.jobs.scenes.verify import verify
 from nextscale.jobs.scenes.world import BACKGROUNDS, COLORS, KINDS, SIZES, Scene, random_for, sample_scene
 from nextscale.jobs.sources.settings import EditTask
-from nextscale.jobs.tensors import to_images, to_tensor
-from nextscale.jobs.written import images, texts
 
 PACKAGES = ["torch", "transformers"]
 TASKS: tuple[EditTask, ...] = ("recolour", "add", "remove", "move")

@@ -22,9 +22,9 @@ import torch
 from harness import write_result
 from torch import Tensor, nn
 
-from nextscale.jobs.images import decode, fit
+from nextscale.jobs.media.images import decode, fit
+from nextscale.jobs.media.tensors import to_tensor
 from nextscale.jobs.scenes.sample import make_sample
-from nextscale.jobs.tensors import to_tensor
 from nextscale.jobs.tokenizer.metrics import psnr, to_8_bits
 from nextscale.jobs.train.loop import learning_rate
 from nextscale.model.scales import ScaleSchedule, table14

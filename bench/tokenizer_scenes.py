@@ -23,11 +23,11 @@ from typing import Any
 from harness import write_result
 from PIL import Image
 
+from nextscale.jobs.media.tensors import to_images, to_tensor
 from nextscale.jobs.models.load import load_tokenizer
 from nextscale.jobs.scenes.sample import make_sample
 from nextscale.jobs.scenes.truth import Truth
 from nextscale.jobs.scenes.verify import verify
-from nextscale.jobs.tensors import to_images, to_tensor
 from nextscale.jobs.tokenizer.metrics import psnr, to_8_bits
 from nextscale.model.scales import square
 from nextscale.model.tokenizer import ImageTokenizer

@@ -31,12 +31,12 @@ from nextscale.infra.catalogue import Counts
 from nextscale.infra.job import JobSpec
 from nextscale.infra.manifest import FileEntry, Manifest, Output
 from nextscale.infra.reporter import SilentReporter
+from nextscale.jobs.formats.schemas import PACKS_SCHEMA, DocumentTokens, SegmentTokens, to_row, with_metadata
+from nextscale.jobs.formats.token_readers import PackReader
 from nextscale.jobs.models.settings import Model
 from nextscale.jobs.pack.packers import PACKERS, PADDING, Limits
 from nextscale.jobs.pack.records import FAMILIES, Columns, Ints
 from nextscale.jobs.pack.settings import Packing
-from nextscale.jobs.readers import PackReader
-from nextscale.jobs.schemas import PACKS_SCHEMA, DocumentTokens, SegmentTokens, to_row, with_metadata
 from nextscale.jobs.train.run import run
 from nextscale.jobs.train.settings import Stage, TrainSettings
 from nextscale.model.scales import square

@@ -35,10 +35,10 @@ from nextscale.jobs.curate.video.score import SCHEMA, score_row
 from nextscale.jobs.curate.video.select import select
 from nextscale.jobs.curate.video.settings import SelectSettings, VideoCuration, VideoFilterSettings
 from nextscale.jobs.curate.video.track import INTERVALS
+from nextscale.jobs.media.videos import Frame, encode
 from nextscale.jobs.scenes.videos import FPS, frames, sample_video
 from nextscale.jobs.sources import VideoRecord
 from nextscale.jobs.sources.shards import Shard
-from nextscale.jobs.videos import Frame, encode
 
 PACKAGES = ["av", "numpy", "opencv-python-headless", "scenedetect-headless"]
 SEED = 2026

@@ -26,8 +26,8 @@ from nextscale.jobs.curate.video.moments import clip_measures
 from nextscale.jobs.curate.video.motion import SIDE, STEP, measure
 from nextscale.jobs.curate.video.rules import MOTION_RULES
 from nextscale.jobs.curate.video.settings import PaperMotion, ResidualMotion
+from nextscale.jobs.media.videos import Frame, Video
 from nextscale.jobs.scenes.videos import KEEP, frames, sample_video
-from nextscale.jobs.videos import Frame, Video
 
 SEED = 2026
 MODES = (ResidualMotion(), PaperMotion())

@@ -75,3 +75,9 @@ def count(total: int, outcomes: Iterable[tuple[str, str | None]]) -> Counts:
         else:
             raise ValueError(f"status {status!r} with reason {reason!r}")
     return Counts(total=total, kept=kept, rejected=dict(sorted(rejected.items())), errored=errored)
+
+
+def count_rows(catalogue: pa.Table) -> Counts:
+    """Count the outcomes in a catalogue."""
+    outcomes = zip(catalogue["status"].to_pylist(), catalogue["reason"].to_pylist(), strict=True)
+    return count(len(catalogue), outcomes)

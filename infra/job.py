@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import importlib
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from functools import partial
 from typing import Any, Generic, TypeVar, cast
 
 from pydantic import BaseModel, ConfigDict, field_serializer
 
-from nextscale.infra.manifest import Manifest
+from nextscale.infra.catalogue import Counts
+from nextscale.infra.manifest import FileEntry, Manifest, Output
 from nextscale.infra.reporter import Reporter
 
 S = TypeVar("S", bound=BaseModel)
@@ -62,6 +63,28 @@ class JobSpec(BaseModel, Generic[S]):
 
 
 Job = Callable[[JobSpec[Any], Reporter], Manifest]
+
+
+def commit(
+    spec: JobSpec[Any], files: Iterable[FileEntry], counts: Counts, metadata: dict[str, Any]
+) -> Manifest:
+    """Publish a stage's manifest. Counts are those of the stage's own input records."""
+    return Output(spec.output).commit(
+        Manifest(
+            asset=spec.asset,
+            partition=spec.partition,
+            fingerprint=spec.fingerprint,
+            files=tuple(files),
+            counts=counts,
+            metadata=metadata,
+        )
+    )
+
+
+def only_input(spec: JobSpec[Any], name: str) -> str:
+    """The only output folder of an upstream stage."""
+    (folder,) = spec.inputs[name]
+    return folder
 
 
 def load_job(name: str) -> Job:

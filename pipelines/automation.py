@@ -11,13 +11,13 @@ from collections.abc import Callable, Mapping
 
 import dagster as dg
 
-from nextscale.assets.backlog import Backlog, find_backlog
+from nextscale.assets.execution.killed import end_killed_runs
+from nextscale.assets.execution.pools import ensure_limits
+from nextscale.assets.execution.sources import report_drops
 from nextscale.assets.graph import job_assets
-from nextscale.assets.grouping import grouped
-from nextscale.assets.killed import end_killed_runs
-from nextscale.assets.pools import ensure_limits
-from nextscale.assets.project import Project
-from nextscale.assets.sources import report_drops
+from nextscale.assets.home.project import Project
+from nextscale.assets.planner.backlog import Backlog, find_backlog
+from nextscale.assets.planner.grouping import grouped
 from nextscale.infra.errors import UserError
 from nextscale.pipelines.bring_up_to_date import NAME, run_config
 

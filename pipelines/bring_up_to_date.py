@@ -9,13 +9,13 @@ from dataclasses import replace
 import dagster as dg
 from pydantic import Field
 
-from nextscale.assets.backlog import PACKS, find_backlog
+from nextscale.assets.execution.pools import CORES, GPU
+from nextscale.assets.execution.sources import report_drops
 from nextscale.assets.graph import job_assets, select
-from nextscale.assets.locate import describe
-from nextscale.assets.plan import StageResult, materialize_stale
-from nextscale.assets.pools import CORES, GPU
-from nextscale.assets.project import Project
-from nextscale.assets.sources import report_drops
+from nextscale.assets.home.locate import describe
+from nextscale.assets.home.project import Project
+from nextscale.assets.planner.backlog import PACKS, find_backlog
+from nextscale.assets.planner.plan import StageResult, materialize_stale
 from nextscale.pipelines.in_op import RunLog, failing_in_one_line
 
 NAME = "bring_up_to_date"

@@ -8,10 +8,10 @@ from collections.abc import Mapping
 import dagster as dg
 from pydantic import Field
 
-from nextscale.assets.metadata import counts_metadata, picture_markdown
-from nextscale.assets.pools import CORES
-from nextscale.assets.project import Project
-from nextscale.assets.what_if import compare_packers as compare
+from nextscale.assets.execution.metadata import counts_metadata, picture_markdown
+from nextscale.assets.execution.pools import CORES
+from nextscale.assets.home.project import Project
+from nextscale.assets.planner.what_if import compare_packers as compare
 from nextscale.infra.manifest import Output
 from nextscale.pipelines.in_op import RunLog, failing_in_one_line
 

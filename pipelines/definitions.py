@@ -7,8 +7,8 @@ from __future__ import annotations
 
 import dagster as dg
 
-from nextscale.assets.build import build_assets
-from nextscale.assets.killed import living_executor
+from nextscale.assets.execution.build import build_assets
+from nextscale.assets.execution.killed import living_executor
 from nextscale.pipelines.automation import Load, discovery, nightly, packing
 from nextscale.pipelines.bring_up_to_date import bring_up_to_date
 from nextscale.pipelines.compare_packers import compare_packers

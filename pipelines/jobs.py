@@ -6,11 +6,11 @@ from collections.abc import Mapping, Sequence
 
 import dagster as dg
 
-from nextscale.assets.build import asset_key
+from nextscale.assets.execution.build import asset_key
 from nextscale.assets.graph import job_assets
-from nextscale.assets.grouping import grouped, stage_of
+from nextscale.assets.home.project import Project
 from nextscale.assets.job_asset import JobAsset
-from nextscale.assets.project import Project
+from nextscale.assets.planner.grouping import grouped, stage_of
 from nextscale.infra._notices import OldSpelling, warn
 
 _ALL_STAGES = "train_and_evaluate"

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 from pathlib import Path
 
-from nextscale.assets.project import Project
+from nextscale.assets.home.project import Project
 from nextscale.infra.settings import RECIPE_VARIABLE, resolve_home
 from nextscale.infra.yaml_model import load_yaml_model
 from nextscale.jobs.recipe import Recipe

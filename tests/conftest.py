@@ -79,7 +79,8 @@ class ByFixtures(LoadScopeScheduling):
 
     def _split_scope(self, nodeid: str) -> str:
         file = TESTS.parent / nodeid.partition("::")[0]
-        return str(file.parent if _shares_fixtures(file.parent) else file)
+        folders = (folder for folder in file.parents if folder.is_relative_to(TESTS))
+        return str(next(filter(_shares_fixtures, folders), file))
 
 
 @cache

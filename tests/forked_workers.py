@@ -30,7 +30,7 @@ IMPORTED = (
     "nextscale.jobs.models.load",
     "nextscale.jobs.charts.style",
     "nextscale.model.semantic",
-    "nextscale.assets.plan",
+    "nextscale.assets.planner.plan",
     "nextscale.pipelines.project",
     "boto3",
     "cv2",

@@ -1,6 +1,6 @@
 """Draw each chart once: many tests run a job on the same data, and a chart often takes longer than the job.
 
-A chart depends on its arguments alone. `jobs/test_pictures.py` checks that, with every chart drawn anew
+A chart depends on its arguments alone. `jobs/charts/test_pictures.py` checks that, drawing every chart anew
 and in full.
 """
 

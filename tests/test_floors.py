@@ -6,9 +6,12 @@ import ast
 import subprocess
 import sys
 from fnmatch import fnmatch
+from functools import cache
 from pathlib import Path
 
 import pytest
+
+from nextscale._old_names import todays_name
 
 ROOT = Path(__file__).parents[1]
 
@@ -20,13 +23,11 @@ MAY_IMPORT: dict[str, set[str]] = {
         "infra",
         "jobs.*.rules",
         "jobs.*.settings",
-        "jobs._model_checks",
-        "jobs._pins",
-        "jobs._recipe_formats",
-        "jobs._shipped",
         "jobs.curate.pictures._thresholds",
-        "jobs.images",
-        "jobs.places",
+        "jobs.fingerprints",
+        "jobs.media.images",
+        "jobs.media.words",
+        "jobs.preflight._model_checks",
         "jobs.recipe",
         "jobs.sources._captioned",
         "jobs.sources._uncounted",
@@ -35,24 +36,61 @@ MAY_IMPORT: dict[str, set[str]] = {
         "jobs.sources.shards",
         "jobs.tokenizer._sources",
         "jobs.vlm._review",
-        "jobs.words",
     },
-    "pipelines": {"assets", "infra", "jobs.*.settings", "jobs._shipped", "jobs.places", "jobs.recipe"},
+    "pipelines": {"assets", "infra", "jobs.*.settings", "jobs.fingerprints", "jobs.recipe"},
     "bench": {"model", "infra", "jobs", "assets", "pipelines"},
 }
 """Our modules that each floor may import, besides its own; a package stands for all in it."""
 
-LATE_ALLOWED = {"pipelines/cli"}
+LATE_ALLOWED = {"pipelines/cli", "pipelines/workspace"}
 """Folders whose functions may import jobs when they run: commands that need a model or a drawing."""
 
 SERVER = "pipelines/pages"
 """It may import any job: neither `--help` nor Dagster's definitions load it."""
 
 
+JOBS_FLOORS = (
+    "media",
+    "charts",
+    "formats",
+    "runtime",
+    "fingerprints",
+    "recipe",
+    "models",
+    "encoders",
+    "vlm",
+    "scenes",
+    "sources",
+    "fetch",
+    "curate",
+    "pack",
+    "train",
+    "tokenizer",
+    "semantic",
+    "extract",
+    "diffusion",
+    "generation",
+    "evaluate",
+    "serve",
+    "reinforce",
+    "replay",
+    "benchmarks",
+    "what_if",
+    "estimate",
+    "preflight",
+    "main",
+)
+"""What is in `jobs/`, lowest first. Below them all are the settings of every folder: the recipe's parts."""
+
+
+@cache
+def _imports(source: str) -> list[ast.AST]:
+    return [node for node in ast.walk(ast.parse(source)) if isinstance(node, ast.Import | ast.ImportFrom)]
+
+
 def imported(path: Path, late: bool = True) -> set[str]:
     """Names of the modules a file imports; without `late`, only what importing the file loads."""
-    tree = ast.parse(path.read_text())
-    body = list(ast.walk(tree)) if late else _at_import(tree)
+    body = _imports(path.read_text()) if late else _at_import(ast.parse(path.read_text()))
     found = set()
     for node in body:
         if isinstance(node, ast.Import):
@@ -92,6 +130,79 @@ def climbs(root: Path) -> list[str]:
 
 def _within(module: str, allowed: set[str]) -> bool:
     return any(fnmatch(module, name) or fnmatch(module, f"{name}.*") for name in allowed)
+
+
+def climbs_in_jobs(root: Path) -> list[str]:
+    """Imports that go up between the folders of `jobs/`, also inside functions, and files on no floor."""
+    problems = []
+    for path in sorted((root / "jobs").rglob("*.py")):
+        name = path.relative_to(root).as_posix()
+        own = _floor(name.removesuffix(".py").replace("/", "."))
+        if own is None:
+            problems += [f"{name} is on no floor"] * (name != "jobs/__init__.py")
+            continue
+        floors = {one: _floor(one.removeprefix("nextscale.")) for one in _modules_imported(path, root)}
+        problems += [f"{name} imports {one}" for one, floor in sorted(floors.items()) if (floor or 0) > own]
+    return problems
+
+
+def _floor(module: str) -> int | None:
+    """0 for settings, from 1 for the folders of `jobs/`, None for any other module."""
+    package, _, rest = module.partition(".")
+    folder = rest.partition(".")[0]
+    if package != "jobs" or folder not in JOBS_FLOORS:
+        return None
+    return 0 if module.endswith("settings") else 1 + JOBS_FLOORS.index(folder)
+
+
+def _modules_imported(path: Path, root: Path) -> set[str]:
+    """Like `imported`, but `from package import module` counts as the module."""
+    found = set()
+    for node in _imports(path.read_text()):
+        if isinstance(node, ast.Import):
+            found |= {alias.name for alias in node.names}
+        elif isinstance(node, ast.ImportFrom):
+            for name in (f"{node.module}.{alias.name}" for alias in node.names):
+                place = root.joinpath(*name.split(".")[1:])
+                found.add(name if place.is_dir() or place.with_suffix(".py").is_file() else str(node.module))
+    return found
+
+
+def test_no_import_goes_up_between_the_folders_of_jobs() -> None:
+    assert climbs_in_jobs(ROOT) == []
+
+
+@pytest.mark.parametrize(
+    ("file", "line", "problem"),
+    [
+        ("models/card.py", "from nextscale.jobs.train.run import run", "imports nextscale.jobs.train.run"),
+        (
+            "fetch/run.py",
+            "def f():\n    import nextscale.jobs.curate.show",
+            "imports nextscale.jobs.curate.show",
+        ),
+        ("media/images.py", "from nextscale.jobs import train", "imports nextscale.jobs.train"),
+        ("pack/settings.py", "import nextscale.jobs.media.images", "imports nextscale.jobs.media.images"),
+        ("loose.py", "", "is on no floor"),
+        ("attic/box.py", "", "is on no floor"),
+        ("train/run.py", "from nextscale.jobs.models.load import load_text", None),
+        ("models/load.py", "from nextscale.jobs.train.settings import Stage", None),
+    ],
+)
+def test_a_climbing_import_in_jobs_is_found(
+    tmp_path: Path, file: str, line: str, problem: str | None
+) -> None:
+    (tmp_path / "jobs/train").mkdir(parents=True)
+    place = tmp_path / "jobs" / file
+    place.parent.mkdir(exist_ok=True)
+    place.write_text(line)
+    assert climbs_in_jobs(tmp_path) == ([f"jobs/{file} {problem}"] if problem else [])
+
+
+def test_our_code_uses_no_old_name() -> None:
+    files = [path for floor in MAY_IMPORT for path in sorted((ROOT / floor).rglob("*.py"))]
+    used = [(path, one) for path in files for one in _modules_imported(path, ROOT) if "nextscale." in one]
+    assert [(path, one) for path, one in used if todays_name(one) != one] == []
 
 
 def test_no_import_goes_up() -> None:

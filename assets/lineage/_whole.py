@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import replace
 
-from nextscale.assets._history.origins import find_origin
-from nextscale.assets._history.stored import Stored
+from nextscale.assets.home._history.origins import find_origin
+from nextscale.assets.home._history.stored import Stored
+from nextscale.assets.home.project import Project
 from nextscale.assets.lineage.home import Home, finished, input_folders
-from nextscale.assets.project import Project
 
 
 def whole_home(stored: Sequence[Stored], project: Project) -> Home:

@@ -12,9 +12,9 @@ from collections import defaultdict
 from collections.abc import Collection, Iterable
 from dataclasses import dataclass
 
+from nextscale.assets.home.locate import Place
 from nextscale.assets.lineage.home import Home, catalogue_rows, input_folders, is_first
 from nextscale.assets.lineage.match import Among, Condition, Row
-from nextscale.assets.locate import Place
 from nextscale.infra.document import format_id, parse_id
 
 PAIR = ("reference", "target")

@@ -6,8 +6,8 @@ from collections.abc import Collection
 from dataclasses import dataclass
 from typing import Literal
 
+from nextscale.assets.home.locate import Place
 from nextscale.assets.lineage.home import Home, input_folders
-from nextscale.assets.locate import Place
 from nextscale.jobs.recipe import Recipe
 
 TRAINING = "training/"

@@ -14,16 +14,16 @@ import pyarrow as pa
 import pyarrow.compute as pc
 import pyarrow.parquet as pq
 
-from nextscale.assets.forgotten import Forgotten, read_forgotten
+from nextscale.assets.home.forgotten import Forgotten, read_forgotten
+from nextscale.assets.home.locate import Place
+from nextscale.assets.home.project import Project
 from nextscale.assets.lineage.ancestry import ascend
 from nextscale.assets.lineage.checkpoints import TRAINING
 from nextscale.assets.lineage.home import CATALOGUE, Home, catalogue_rows, is_first
 from nextscale.assets.lineage.identify import FORMS, ID, as_pack, find_samples, require_found, video_names
 from nextscale.assets.lineage.match import Among, Condition, Row, matching
 from nextscale.assets.lineage.trace import RecordTrace, trace_records
-from nextscale.assets.locate import Place
 from nextscale.assets.packing import HELD_OUT, PACKS
-from nextscale.assets.project import Project
 from nextscale.infra import storage
 from nextscale.infra.document import format_id, parse_id
 from nextscale.infra.errors import UserError

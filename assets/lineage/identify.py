@@ -7,9 +7,9 @@ from collections import defaultdict
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from unicodedata import is_normalized, normalize
 
+from nextscale.assets.home.locate import Place
 from nextscale.assets.lineage.home import Home, catalogue_rows, is_first
 from nextscale.assets.lineage.match import Called, Condition, Ending, Row, Within
-from nextscale.assets.locate import Place
 from nextscale.infra import storage
 from nextscale.infra.document import format_id
 from nextscale.infra.errors import UserError

@@ -8,12 +8,12 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from pathlib import PurePosixPath
 
+from nextscale.assets.home.locate import Place
 from nextscale.assets.lineage.ancestry import Fate, ascend, descend
 from nextscale.assets.lineage.checkpoints import TRAINING, Checkpoint, checkpoint, checkpoints_of
 from nextscale.assets.lineage.home import Home, catalogue_rows, files, input_folders
 from nextscale.assets.lineage.identify import as_pack, find_samples, require_found
 from nextscale.assets.lineage.match import Among, Row, matching
-from nextscale.assets.locate import Place
 from nextscale.assets.packing import HELD_OUT, PACKS
 from nextscale.assets.partitions import level_of
 from nextscale.infra import storage

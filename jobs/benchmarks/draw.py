@@ -13,7 +13,7 @@ import torch
 from nextscale.infra import storage
 from nextscale.infra.catalogue import Counts
 from nextscale.infra.errors import UserError
-from nextscale.infra.job import JobSpec
+from nextscale.infra.job import JobSpec, commit, only_input
 from nextscale.infra.manifest import Manifest, Output, Receipt
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.benchmarks.prompts import read_prompts
@@ -21,12 +21,11 @@ from nextscale.jobs.benchmarks.score import DRAWN, picture_path
 from nextscale.jobs.benchmarks.settings import DrawSettings
 from nextscale.jobs.benchmarks.suite import Case, load_suite
 from nextscale.jobs.curate.captions import normalise
-from nextscale.jobs.curate.catalogue import commit, only_input
 from nextscale.jobs.diffusion.settings import Refiner
-from nextscale.jobs.generate import Ask, Generator, refined_by, sample_seeds
-from nextscale.jobs.images import decode
-from nextscale.jobs.units import Unit, run_units
-from nextscale.jobs.written import images, png_bytes, texts
+from nextscale.jobs.generation.generator import Ask, Generator, refined_by, sample_seeds
+from nextscale.jobs.generation.output_files import images, png_bytes, texts
+from nextscale.jobs.media.images import decode
+from nextscale.jobs.runtime.units import Unit, run_units
 from nextscale.model.scales import nearest
 
 

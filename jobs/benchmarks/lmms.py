@@ -29,20 +29,19 @@ from scipy.stats import beta
 from nextscale.infra import storage
 from nextscale.infra.catalogue import Counts
 from nextscale.infra.errors import UserError
-from nextscale.infra.job import JobSpec
+from nextscale.infra.job import JobSpec, only_input
 from nextscale.infra.manifest import Manifest, Output, Receipt, digest
 from nextscale.infra.reporter import Reporter
 from nextscale.infra.web import Guard
 from nextscale.jobs.benchmarks.scorers import own_environment, packages
 from nextscale.jobs.benchmarks.settings import LmmsEval, LmmsSettings
 from nextscale.jobs.benchmarks.summary import Score, Summary, Z, earlier_alike, publish_summary
-from nextscale.jobs.curate.catalogue import only_input
-from nextscale.jobs.places import as_compared
+from nextscale.jobs.fingerprints.places import as_compared
+from nextscale.jobs.generation.output_files import png_bytes
 from nextscale.jobs.serve.api import create_api
 from nextscale.jobs.serve.engine import Engine
 from nextscale.jobs.serve.order import Accepted, Ended, Order, Picture, Text
 from nextscale.jobs.serve.settings import Trained
-from nextscale.jobs.written import png_bytes
 
 TABLE_13 = {
     "mmstar/average": "MMStar",

@@ -10,15 +10,14 @@ from pathlib import Path
 from nextscale.infra import storage
 from nextscale.infra.catalogue import Counts
 from nextscale.infra.errors import UserError
-from nextscale.infra.job import JobSpec
+from nextscale.infra.job import JobSpec, commit
 from nextscale.infra.manifest import FileEntry, Manifest, Output, digest
 from nextscale.infra.reporter import Reporter
 from nextscale.infra.section import Section
 from nextscale.jobs.benchmarks.scorers import Query, ask_once
 from nextscale.jobs.benchmarks.settings import Kind, PromptSettings, Rewriter
 from nextscale.jobs.benchmarks.suite import Case, Question, load_suite
-from nextscale.jobs.curate.catalogue import commit
-from nextscale.jobs.images import DecodeError, decode_reduced
+from nextscale.jobs.media.images import DecodeError, decode_reduced
 from nextscale.jobs.sources.files import one_line
 
 FILE = "data/prompts.json"

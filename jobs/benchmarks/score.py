@@ -24,7 +24,7 @@ import pyarrow as pa
 from nextscale.infra import storage
 from nextscale.infra.catalogue import count
 from nextscale.infra.errors import UserError
-from nextscale.infra.job import JobSpec
+from nextscale.infra.job import JobSpec, only_input
 from nextscale.infra.manifest import MANIFEST, Manifest, Output, digest, read_manifest, read_table
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.benchmarks.prompts import Prompts, read_prompts
@@ -42,9 +42,8 @@ from nextscale.jobs.benchmarks.suite import (
 )
 from nextscale.jobs.benchmarks.summary import SCORES, Score, Summary, earlier_alike, publish_summary, worst
 from nextscale.jobs.charts.sheets import contact_sheet
-from nextscale.jobs.curate.catalogue import only_input
 from nextscale.jobs.curate.show import show
-from nextscale.jobs.images import decode
+from nextscale.jobs.media.images import decode
 
 DRAWN = "data/drawn.json"
 """In the output with the pictures: how they were drawn."""

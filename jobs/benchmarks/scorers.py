@@ -31,8 +31,8 @@ from nextscale.infra.reporter import Reporter
 from nextscale.infra.section import Section
 from nextscale.jobs.benchmarks.settings import Judge, Kind, Official, ScorerSettings, Verifier
 from nextscale.jobs.benchmarks.suite import Question, load_suite
-from nextscale.jobs.images import decode
-from nextscale.jobs.places import as_compared, content_of
+from nextscale.jobs.fingerprints.places import as_compared, content_of
+from nextscale.jobs.media.images import decode
 from nextscale.jobs.reinforce.settings import ObjectsReward
 from nextscale.jobs.scenes.find import find_shapes
 from nextscale.jobs.scenes.truth import Truth

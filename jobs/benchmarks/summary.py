@@ -16,13 +16,12 @@ from pydantic import Field
 
 from nextscale.infra import storage
 from nextscale.infra.catalogue import Counts
-from nextscale.infra.job import JobSpec
+from nextscale.infra.job import JobSpec, commit
 from nextscale.infra.manifest import FileEntry, Manifest, Output, read_manifest
 from nextscale.infra.reporter import Reporter
 from nextscale.infra.section import Section
 from nextscale.jobs.benchmarks.suite import OVERALL
 from nextscale.jobs.charts.style import BLUE, LINES, dress, encode_figure, new_figure
-from nextscale.jobs.curate.catalogue import commit
 
 SUMMARY, REPORT, SCORES = "data/summary.json", "data/report.md", "data/scores.parquet"
 

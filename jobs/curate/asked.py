@@ -11,14 +11,15 @@ from typing import Any, ClassVar
 
 import pyarrow as pa
 
+from nextscale.infra.catalogue import count_rows
 from nextscale.infra.document import Document, Family, format_id, sample_id
-from nextscale.infra.job import JobSpec
+from nextscale.infra.job import JobSpec, only_input
 from nextscale.infra.manifest import FileEntry, Output, Receipt
 from nextscale.infra.reporter import Reporter
-from nextscale.jobs.curate.catalogue import CATALOGUE, count_rows, only_input, read_parts, unanswered
+from nextscale.jobs.curate.catalogue import CATALOGUE, read_parts, unanswered
 from nextscale.jobs.curate.originals import tar_units
-from nextscale.jobs.curated import Media, iter_unit, tar_bytes
-from nextscale.jobs.units import Unit, run_units
+from nextscale.jobs.formats.curated_tars import Media, iter_unit, tar_bytes
+from nextscale.jobs.runtime.units import Unit, run_units
 from nextscale.jobs.vlm._transcript import Transcript
 from nextscale.jobs.vlm._workers import within_memory
 from nextscale.jobs.vlm.open import open_vlm

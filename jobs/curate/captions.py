@@ -5,7 +5,7 @@ from __future__ import annotations
 import unicodedata
 
 from nextscale.jobs.curate.pictures.settings import Captions
-from nextscale.jobs.words import letters
+from nextscale.jobs.media.words import letters
 
 Verdict = tuple[str | None, str | None, str | None]
 """(text, reason, detail): either a text, or a reason with its detail."""

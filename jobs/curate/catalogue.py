@@ -15,11 +15,13 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from nextscale.infra import storage
-from nextscale.infra.catalogue import BASE_FIELDS, Counts, count
+from nextscale.infra.catalogue import BASE_FIELDS
 from nextscale.infra.catalogue import CATALOGUE as CATALOGUE
-from nextscale.infra.job import JobSpec
-from nextscale.infra.manifest import FileEntry, Manifest, Output, read_manifest, read_table
-from nextscale.jobs.attempts import UNEXPECTED, WORKER_DIED
+from nextscale.infra.catalogue import count_rows as count_rows
+from nextscale.infra.job import commit as commit
+from nextscale.infra.job import only_input as only_input
+from nextscale.infra.manifest import FileEntry, Output, read_manifest, read_table
+from nextscale.jobs.runtime.attempts import UNEXPECTED, WORKER_DIED
 from nextscale.jobs.sources.shards import publish_shards, read_shards
 from nextscale.jobs.vlm._transcript import REPLIES
 from nextscale.jobs.vlm._watch import excerpt
@@ -90,12 +92,6 @@ def reject_with_copies(table: pa.Table, reasons: list[str | None], details: list
     return reject(table, reasons, details)
 
 
-def count_rows(catalogue: pa.Table) -> Counts:
-    """Count the outcomes in a catalogue."""
-    outcomes = zip(catalogue["status"].to_pylist(), catalogue["reason"].to_pylist(), strict=True)
-    return count(len(catalogue), outcomes)
-
-
 def read_parts(folder: str, files: Iterable[FileEntry], schema: pa.Schema) -> pa.Table:
     """The tables among some files of a folder, as one table with the schema's columns, sorted by source.
 
@@ -128,28 +124,6 @@ def publish_stage(output: Output, catalogue: pa.Table, folder: str) -> list[File
         output.publish_table(EARLIER, rejected_before(folder)),
         publish_shards(output, read_shards(folder)),
     ]
-
-
-def commit(
-    spec: JobSpec[Any], files: Iterable[FileEntry], counts: Counts, metadata: dict[str, Any]
-) -> Manifest:
-    """Publish a stage's manifest. Counts are those of the stage's own input records."""
-    return Output(spec.output).commit(
-        Manifest(
-            asset=spec.asset,
-            partition=spec.partition,
-            fingerprint=spec.fingerprint,
-            files=tuple(files),
-            counts=counts,
-            metadata=metadata,
-        )
-    )
-
-
-def only_input(spec: JobSpec[Any], name: str) -> str:
-    """The only output folder of an upstream stage."""
-    (folder,) = spec.inputs[name]
-    return folder
 
 
 def exact_duplicates(keys: Sequence[Hashable]) -> list[int | None]:

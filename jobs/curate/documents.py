@@ -6,7 +6,7 @@ from collections.abc import Mapping, Sequence
 from typing import Any
 
 from nextscale.infra.document import Document, Family, ImageSegment, Segment, TextSegment, format_id
-from nextscale.jobs.curated import Media
+from nextscale.jobs.formats.curated_tars import Media
 
 
 def caption_of(document: Document) -> str:

@@ -15,10 +15,10 @@ from nextscale.infra import storage
 from nextscale.infra.job import JobSpec
 from nextscale.infra.manifest import Output, Receipt, digest
 from nextscale.jobs.fetch.rounds import Pointer, read_pointer
-from nextscale.jobs.places import as_compared
+from nextscale.jobs.fingerprints.places import as_compared
+from nextscale.jobs.runtime.units import Unit
 from nextscale.jobs.sources.settings import Source
 from nextscale.jobs.sources.shards import Shard, contents
-from nextscale.jobs.units import Unit
 
 Work = Callable[[Unit[Shard]], Receipt]
 

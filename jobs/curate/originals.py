@@ -11,11 +11,11 @@ from typing import Any, TypeVar
 
 from nextscale.infra.errors import UserError
 from nextscale.infra.manifest import read_manifest
+from nextscale.jobs.runtime.units import Unit
 from nextscale.jobs.sources import AnyRecord, Record
 from nextscale.jobs.sources.read import read_pictures
 from nextscale.jobs.sources.settings import Source
 from nextscale.jobs.sources.shards import Shard
-from nextscale.jobs.units import Unit
 
 UNIT_BYTES = 256 << 20
 """Limit on the content of a unit of work; a worker that writes a tar holds it in memory."""

@@ -22,7 +22,7 @@ from nextscale.jobs.charts.bars import FunnelStage, funnel
 from nextscale.jobs.charts.sheets import contact_sheet
 from nextscale.jobs.charts.style import LINES
 from nextscale.jobs.curate.catalogue import kept_rows
-from nextscale.jobs.curated import Media, first_picture, iter_unit
+from nextscale.jobs.formats.curated_tars import Media, first_picture, iter_unit
 
 Row = dict[str, Any]
 

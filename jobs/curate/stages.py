@@ -19,29 +19,16 @@ from typing import Any, Generic, TypeVar
 import pyarrow as pa
 
 from nextscale.infra import storage
-from nextscale.infra.catalogue import Counts
+from nextscale.infra.catalogue import Counts, count_rows
 from nextscale.infra.document import Document
 from nextscale.infra.errors import UserError
-from nextscale.infra.job import JobSpec
+from nextscale.infra.job import JobSpec, commit
 from nextscale.infra.manifest import FileEntry, Manifest, Output, Receipt, read_manifest, read_table
 from nextscale.infra.reporter import Reporter
-from nextscale.jobs.attempts import (
-    DEATHS_OF_ONE,
-    UNEXPECTED,
-    WORKER_DIED,
-    Attempts,
-    Parts,
-    Span,
-    close_attempts,
-    die,
-    new_session,
-)
 from nextscale.jobs.curate.catalogue import (
     CATALOGUE,
     EARLIER,
     ERRORED,
-    commit,
-    count_rows,
     in_order,
     kept_rows,
     merge,
@@ -54,10 +41,21 @@ from nextscale.jobs.curate.catalogue import (
 )
 from nextscale.jobs.curate.once import once
 from nextscale.jobs.curate.originals import ShardRows, plan_units
-from nextscale.jobs.curated import Media, tar_bytes
+from nextscale.jobs.formats.curated_tars import Media, tar_bytes
+from nextscale.jobs.runtime.attempts import (
+    DEATHS_OF_ONE,
+    UNEXPECTED,
+    WORKER_DIED,
+    Attempts,
+    Parts,
+    Span,
+    close_attempts,
+    die,
+    new_session,
+)
+from nextscale.jobs.runtime.units import TRIES_IF_COUNTED, Unit, run_units
 from nextscale.jobs.sources import AnyRecord
 from nextscale.jobs.sources.shards import Shard, publish_shards, read_shards, without_versions
-from nextscale.jobs.units import TRIES_IF_COUNTED, Unit, run_units
 
 SUFFIX = ".scores.parquet"
 

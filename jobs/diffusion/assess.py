@@ -26,21 +26,20 @@ from nextscale.infra import storage
 from nextscale.infra.catalogue import Counts
 from nextscale.infra.document import format_id
 from nextscale.infra.errors import UserError
-from nextscale.infra.job import JobSpec
+from nextscale.infra.job import JobSpec, commit, only_input
 from nextscale.infra.manifest import Manifest, Output, Receipt
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.charts.sheets import reconstruction_grid
 from nextscale.jobs.charts.style import encode_png
-from nextscale.jobs.curate.catalogue import commit, only_input
 from nextscale.jobs.curate.understanding.read import Recogniser
 from nextscale.jobs.diffusion.decoder import DiffusionDecoder
 from nextscale.jobs.diffusion.pictures import caption_of, enlarged, is_large_enough
 from nextscale.jobs.diffusion.settings import UPSCALE, Denoising, DiffusionEvaluationSettings, StageName
-from nextscale.jobs.images import fit_to
+from nextscale.jobs.media.images import fit_to
+from nextscale.jobs.media.tensors import computing_on, to_images, to_tensor
 from nextscale.jobs.models.load import load_tokenizer
 from nextscale.jobs.scenes.truth import Truth
 from nextscale.jobs.scenes.verify import verify
-from nextscale.jobs.tensors import computing_on, to_images, to_tensor
 from nextscale.jobs.tokenizer.dataset import Pictures, find_documents, hold_out
 from nextscale.jobs.tokenizer.metrics import ALL, ReconstructionMetrics, load_judges
 from nextscale.jobs.tokenizer.perceptual import Lpips

@@ -24,8 +24,8 @@ from nextscale.infra.errors import UserError
 from nextscale.jobs.diffusion.backbones import CONDITION_WIDTH, build_backbone
 from nextscale.jobs.diffusion.published import WHERE
 from nextscale.jobs.diffusion.settings import BackboneSettings, Denoising
+from nextscale.jobs.media.tensors import mixed_precision
 from nextscale.jobs.models.load import published_folder
-from nextscale.jobs.tensors import mixed_precision
 from nextscale.model._lfs import naming_pointers
 from nextscale.model.scales import ScaleSchedule
 from nextscale.model.transformer.checkpoint import WEIGHTS_FILE

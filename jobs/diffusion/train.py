@@ -27,8 +27,8 @@ from nextscale.jobs.diffusion.decoder import DecoderConfig, DiffusionDecoder, ou
 from nextscale.jobs.diffusion.pictures import TrainingPictures, shrunk
 from nextscale.jobs.diffusion.published import Published
 from nextscale.jobs.diffusion.settings import UPSCALE, DiffusionSettings, Small
+from nextscale.jobs.media.tensors import computing_on
 from nextscale.jobs.models.load import load_tokenizer, model_folder, tokenizer_config
-from nextscale.jobs.tensors import computing_on
 from nextscale.jobs.tokenizer.dataset import (
     Batch,
     decoding_workers,

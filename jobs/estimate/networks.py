@@ -20,9 +20,9 @@ from torch import Tensor, nn
 from torch.utils.flop_counter import FlopCounterMode
 
 from nextscale.jobs.diffusion.settings import BackboneSettings
+from nextscale.jobs.media.tensors import computing_on
 from nextscale.jobs.models.load import load_text, preset_config, transformer_config
 from nextscale.jobs.recipe import Recipe
-from nextscale.jobs.tensors import computing_on
 from nextscale.jobs.tokenizer._pretrained import config_of
 from nextscale.model._encoder_config import read_encoder_config
 from nextscale.model.scales import ScaleSchedule

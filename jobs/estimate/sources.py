@@ -13,7 +13,7 @@ import numpy as np
 from nextscale.infra.document import Family
 from nextscale.jobs.curate.video.clips import open_video
 from nextscale.jobs.estimate.settings import Records
-from nextscale.jobs.images import DecodeError, decode_reduced, shorter_side
+from nextscale.jobs.media.images import DecodeError, decode_reduced, shorter_side
 from nextscale.jobs.models.load import load_text
 from nextscale.jobs.recipe import Recipe
 from nextscale.jobs.sources import AnyRecord, DialogueRecord, EditRecord, TextRecord, VideoRecord, read

@@ -20,10 +20,9 @@ from torch import Tensor
 from torch.nn import functional
 
 from nextscale.infra.catalogue import Counts
-from nextscale.infra.job import JobSpec
+from nextscale.infra.job import JobSpec, commit
 from nextscale.infra.manifest import UNAVAILABLE, Manifest, Output, digest
 from nextscale.infra.reporter import Reporter
-from nextscale.jobs.curate.catalogue import commit
 from nextscale.jobs.evaluate._embed import PIXELS, PROMPTS, Embedded, embed
 from nextscale.jobs.evaluate._real_images import Split, read_split
 from nextscale.jobs.evaluate._report import CHANCE, OWN, REAL, SHUFFLED, TRAINING, as_markdown
@@ -31,7 +30,7 @@ from nextscale.jobs.evaluate._sets import SEARCHED, Sets, make_sets, schedule_of
 from nextscale.jobs.evaluate._sheets import Rows, sheets
 from nextscale.jobs.evaluate.scores import find_copies, frechet_distance, precision_recall, prompt_agreement
 from nextscale.jobs.evaluate.settings import ENCODER, FID, LEAST_IMAGES, TEXT_ENCODER, MetricsSettings
-from nextscale.jobs.tensors import computing_on
+from nextscale.jobs.media.tensors import computing_on
 from nextscale.model._hub import PIN
 
 IMAGES_SCHEMA = pa.schema(

@@ -25,10 +25,10 @@ from nextscale.infra.manifest import read_manifest
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.curate.documents import caption_of
 from nextscale.jobs.evaluate.settings import MetricsSettings
-from nextscale.jobs.images import DecodeError, decode, fit_to
+from nextscale.jobs.formats.token_readers import damage_named
+from nextscale.jobs.media.images import DecodeError, decode, fit_to
 from nextscale.jobs.pack.inputs import _held_out
 from nextscale.jobs.pack.records import make_salt, shuffle_keys
-from nextscale.jobs.readers import damage_named
 from nextscale.model.scales import ScaleSchedule
 
 _TOKENS = "tokens/t2i/"

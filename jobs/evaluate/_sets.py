@@ -20,10 +20,10 @@ from nextscale.infra.reporter import Reporter
 from nextscale.jobs.evaluate._real_images import Real, Split
 from nextscale.jobs.evaluate._report import HELD_OUT, OWN, REAL, RECONSTRUCTED, SHUFFLED, TRAINING
 from nextscale.jobs.evaluate.settings import LEAST_IMAGES, MetricsSettings, Sampling
-from nextscale.jobs.generate import Ask, Generator, of_images, sample_seeds
-from nextscale.jobs.images import fit
-from nextscale.jobs.tensors import to_images, to_tensor
-from nextscale.jobs.written import images, png_bytes
+from nextscale.jobs.generation.generator import Ask, Generator, of_images, sample_seeds
+from nextscale.jobs.generation.output_files import images, png_bytes
+from nextscale.jobs.media.images import fit
+from nextscale.jobs.media.tensors import to_images, to_tensor
 from nextscale.model.scales import ScaleSchedule, nearest
 from nextscale.model.transformer.generate import generate
 

@@ -13,9 +13,9 @@ import torch
 from PIL import Image
 from torch import Tensor
 
+from nextscale.jobs.encoders._published_encoder import BATCH_SIZES, PublishedEncoder
 from nextscale.jobs.evaluate.settings import FID, INCEPTION, TEXT_ENCODER, is_inception
 from nextscale.jobs.models._errors import blaming
-from nextscale.jobs.semantic._published_encoder import BATCH_SIZES, PublishedEncoder
 from nextscale.model._encoder_config import read_encoder_config
 from nextscale.model._hub import local_file
 

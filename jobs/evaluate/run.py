@@ -22,23 +22,22 @@ from scipy.stats import binomtest
 
 from nextscale.infra import storage
 from nextscale.infra.catalogue import Counts
-from nextscale.infra.job import JobSpec
+from nextscale.infra.job import JobSpec, commit
 from nextscale.infra.manifest import FileEntry, Manifest, Output, Receipt
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.charts.bars import bar_chart
 from nextscale.jobs.charts.sheets import SampleRow, contact_sheet, sample_grid
-from nextscale.jobs.curate.catalogue import commit
 from nextscale.jobs.curate.documents import caption_of
-from nextscale.jobs.curated import captioned_units, iter_unit
 from nextscale.jobs.diffusion.settings import Refiner
 from nextscale.jobs.evaluate.settings import CAPTIONS, EvaluateSettings
-from nextscale.jobs.generate import Generator, sample_seeds
+from nextscale.jobs.formats.curated_tars import captioned_units, iter_unit
+from nextscale.jobs.generation.generator import Generator, sample_seeds
+from nextscale.jobs.generation.output_files import png_bytes
 from nextscale.jobs.scenes.prompts import chance, evaluated_prompts
 from nextscale.jobs.scenes.truth import Truth
 from nextscale.jobs.scenes.verify import verify
 from nextscale.jobs.train.checkpoints import finished_steps, read_checkpoint
 from nextscale.jobs.train.start import overwrite
-from nextscale.jobs.written import png_bytes
 
 SCORES_SCHEMA = pa.schema(
     [

@@ -19,9 +19,9 @@ import torch
 from torch import Tensor
 
 from nextscale.infra.errors import UserError
-from nextscale.jobs.attempts import die
 from nextscale.jobs.extract.prepare import Picture
 from nextscale.jobs.extract.settings import Device
+from nextscale.jobs.runtime.attempts import die
 from nextscale.model.scales import ScaleSchedule
 from nextscale.model.tokenizer import Correction, ImageTokenizer
 

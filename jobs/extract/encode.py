@@ -16,13 +16,13 @@ import numpy as np
 import pyarrow as pa
 
 from nextscale.infra.document import Document, TextSegment, parse_id
-from nextscale.jobs.attempts import die
-from nextscale.jobs.curated import Media
-from nextscale.jobs.documents import LINE_BREAK, as_dialogue, to_parts
 from nextscale.jobs.extract.ahead import ahead
 from nextscale.jobs.extract.codes import Codes, PictureEncoder, bucketed
 from nextscale.jobs.extract.prepare import Picture, Prepared, Refusal, load, prepare
-from nextscale.jobs.schemas import TOKENS_SCHEMA, DocumentTokens, SegmentTokens, to_row
+from nextscale.jobs.formats.curated_tars import Media
+from nextscale.jobs.formats.schemas import TOKENS_SCHEMA, DocumentTokens, SegmentTokens, to_row
+from nextscale.jobs.formats.sequences import LINE_BREAK, as_dialogue, to_parts
+from nextscale.jobs.runtime.attempts import die
 from nextscale.model.scales import ScaleSchedule
 from nextscale.model.text import TextTokenizer
 from nextscale.model.transformer.config import ContextMode

@@ -13,11 +13,11 @@ from nextscale.infra import storage
 from nextscale.infra.document import Document, ImageSegment
 from nextscale.infra.errors import UserError
 from nextscale.infra.manifest import FileEntry, Output, read_manifest
-from nextscale.jobs.attempts import Span
-from nextscale.jobs.curated import Media, iter_unit
 from nextscale.jobs.extract.settings import TokensSettings
-from nextscale.jobs.places import as_compared
-from nextscale.jobs.units import Unit
+from nextscale.jobs.fingerprints.places import as_compared
+from nextscale.jobs.formats.curated_tars import Media, iter_unit
+from nextscale.jobs.runtime.attempts import Span
+from nextscale.jobs.runtime.units import Unit
 from nextscale.model.scales import ScaleSchedule
 
 
@@ -32,7 +32,7 @@ class Plan:
     settings: TokensSettings
     seed: int
     session: str
-    """The session, see `jobs.attempts`."""
+    """The session, see `jobs.runtime.attempts`."""
 
     def schedules(self) -> tuple[ScaleSchedule, ...]:
         """The schedules of the level."""

@@ -16,14 +16,14 @@ from nextscale.infra import storage
 from nextscale.infra.document import ImageSegment
 from nextscale.infra.manifest import Receipt
 from nextscale.infra.reporter import Reporter
-from nextscale.jobs.attempts import Span
 from nextscale.jobs.charts.sheets import reconstruction_grid
 from nextscale.jobs.extract.plan import Plan, Tar
-from nextscale.jobs.images import decode, fit_to
+from nextscale.jobs.formats.schemas import SegmentTokens, from_row
+from nextscale.jobs.media.images import decode, fit_to
+from nextscale.jobs.media.tensors import computing_on, to_images
 from nextscale.jobs.models.load import load_tokenizer
-from nextscale.jobs.schemas import SegmentTokens, from_row
-from nextscale.jobs.tensors import computing_on, to_images
-from nextscale.jobs.units import Unit
+from nextscale.jobs.runtime.attempts import Span
+from nextscale.jobs.runtime.units import Unit
 
 SAMPLES = 8
 """Pictures shown."""

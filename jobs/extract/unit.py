@@ -7,15 +7,15 @@ import torch
 
 from nextscale.infra.catalogue import count
 from nextscale.infra.manifest import Receipt
-from nextscale.jobs.attempts import DEATHS_OF_ONE, WORKER_DIED, Attempts, Parts, Span, check_deaths
 from nextscale.jobs.extract.codes import PictureEncoder
 from nextscale.jobs.extract.encode import Encoder, Piece, join
 from nextscale.jobs.extract.figures import unit_figures
 from nextscale.jobs.extract.plan import Plan, Tar, iter_span
 from nextscale.jobs.extract.prepare import Refusal
+from nextscale.jobs.formats.schemas import TOKENS_SCHEMA, with_metadata
 from nextscale.jobs.models.load import load_text, load_tokenizer
-from nextscale.jobs.schemas import TOKENS_SCHEMA, with_metadata
-from nextscale.jobs.units import Unit
+from nextscale.jobs.runtime.attempts import DEATHS_OF_ONE, WORKER_DIED, Attempts, Parts, Span, check_deaths
+from nextscale.jobs.runtime.units import Unit
 from nextscale.model.tokenizer import Correction
 
 GROUP_DOCUMENTS = 256

@@ -18,22 +18,22 @@ import pyarrow.compute as pc
 from PIL import Image
 
 from nextscale.infra import storage
+from nextscale.infra.catalogue import CATALOGUE, count_rows
 from nextscale.infra.document import Family
 from nextscale.infra.errors import UserError
-from nextscale.infra.job import JobSpec
+from nextscale.infra.job import JobSpec, commit, only_input
 from nextscale.infra.manifest import Manifest, Output, Receipt, read_table
 from nextscale.infra.reporter import Reporter
 from nextscale.infra.storage import FileInfo
 from nextscale.jobs.charts.bars import bar_chart
 from nextscale.jobs.charts.sheets import contact_sheet
-from nextscale.jobs.curate.catalogue import CATALOGUE, commit, count_rows, only_input
 from nextscale.jobs.fetch.rounds import pointer_uri
 from nextscale.jobs.fetch.shard import fetch_shard
-from nextscale.jobs.images import DecodeError, decode
+from nextscale.jobs.media.images import DecodeError, decode
+from nextscale.jobs.runtime.units import Unit, run_units
 from nextscale.jobs.sources.fetched import iter_pictures
 from nextscale.jobs.sources.settings import FetchSettings, fetch_limits
 from nextscale.jobs.sources.shards import Shard, publish_shards, read_shards, without_versions
-from nextscale.jobs.units import Unit, run_units
 
 _SHEET_PICTURES = 24
 _SIDE = 256

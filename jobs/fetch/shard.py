@@ -22,11 +22,11 @@ from nextscale.jobs.fetch.client import Client
 from nextscale.jobs.fetch.outcome import LEDGER_SCHEMA, Outcome, Row
 from nextscale.jobs.fetch.rounds import Pointer, pointer_uri, read_pointer
 from nextscale.jobs.fetch.stream import fetch_in_order
+from nextscale.jobs.runtime.units import Unit
 from nextscale.jobs.sources.fetched import Link, iter_pictures, picture_members, pictures_tar
 from nextscale.jobs.sources.read import read_links, read_pictures
 from nextscale.jobs.sources.settings import Fetch, Source, UrlSource, part_of
 from nextscale.jobs.sources.shards import Shard
-from nextscale.jobs.units import Unit
 
 _ANY_SIZE = 1 << 62
 

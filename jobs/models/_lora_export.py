@@ -29,12 +29,12 @@ from nextscale.infra.checksums import checksum
 from nextscale.infra.errors import UserError
 from nextscale.infra.formats import require_format
 from nextscale.infra.manifest import digest
-from nextscale.jobs._shipped import find_shipped, is_shipped_model
+from nextscale.jobs.fingerprints._shipped import find_shipped, is_shipped_model
+from nextscale.jobs.fingerprints.places import content_of, find_weights
 from nextscale.jobs.models._errors import blaming
 from nextscale.jobs.models._own import LORA_CONFIG, LORA_WEIGHTS
 from nextscale.jobs.models.exported import SETTINGS, _halved
 from nextscale.jobs.models.stored import StoredTensors
-from nextscale.jobs.places import content_of, find_weights
 from nextscale.model._hub import UnavailableError, commit_of, is_hub_name, local_folder, split_name
 from nextscale.model.transformer._lora import A, B, Update, adapted_weights, plus, update_of
 from nextscale.model.transformer.backbone import load_backbone

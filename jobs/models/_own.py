@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from nextscale.jobs._shipped import find_shipped, is_shipped_model
+from nextscale.jobs.fingerprints._shipped import find_shipped, is_shipped_model
 from nextscale.model._hub import UnavailableError, local_folder
 from nextscale.model.text import BUILTIN
 

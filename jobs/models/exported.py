@@ -29,15 +29,15 @@ from nextscale.infra.errors import UserError
 from nextscale.infra.formats import require_json_format
 from nextscale.infra.section import Section, Weights, is_none
 from nextscale.infra.text import decode_text
-from nextscale.jobs._shipped import export_part, find_shipped, shipped_models
 from nextscale.jobs.diffusion.settings import Refinement
 from nextscale.jobs.evaluate.settings import Sampling
 from nextscale.jobs.extract.settings import FrameLevel
+from nextscale.jobs.fingerprints._shipped import export_part, find_shipped, shipped_models
+from nextscale.jobs.fingerprints.places import content_of
+from nextscale.jobs.media.words import fold, words
 from nextscale.jobs.models._errors import blaming
 from nextscale.jobs.models._own import merged_if_lora, own_folder, text_tokenizer_of
 from nextscale.jobs.models.load import model_folder
-from nextscale.jobs.places import content_of
-from nextscale.jobs.words import fold, words
 from nextscale.model._hub import is_hub_name, local_folder
 from nextscale.model.text import BUILTIN, save_text_tokenizer
 from nextscale.model.tokenizer import TokenizerConfig

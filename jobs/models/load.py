@@ -13,11 +13,11 @@ from nextscale.infra import storage
 from nextscale.infra.errors import UserError
 from nextscale.infra.formats import require_json_format
 from nextscale.infra.manifest import Output, find_manifest, read_manifest
-from nextscale.jobs._shipped import find_shipped
+from nextscale.jobs.fingerprints._shipped import find_shipped
+from nextscale.jobs.fingerprints.places import content_of
 from nextscale.jobs.models._errors import blaming
 from nextscale.jobs.models._own import own_folder, text_tokenizer_of
 from nextscale.jobs.models.settings import Model
-from nextscale.jobs.places import content_of
 from nextscale.model._format import FORMAT
 from nextscale.model._hub import UnavailableError, local_folder
 from nextscale.model.text import TextTokenizer, begin_id_of, load_text_tokenizer, without_added_markers

@@ -34,7 +34,7 @@ from nextscale.jobs.pack.records import (
 )
 from nextscale.jobs.pack.sorting import order_of, order_of_keys
 from nextscale.jobs.pack.steps import Context, receipt, unit_name
-from nextscale.jobs.units import Unit
+from nextscale.jobs.runtime.units import Unit
 
 FILES = "files.parquet"
 """Intermediate file: the label of each token file, and the group it is split with."""

@@ -18,7 +18,7 @@ from nextscale.jobs.pack.assign import FILES, number_packs, read_fates
 from nextscale.jobs.pack.exchange import work_file
 from nextscale.jobs.pack.records import FAMILIES, NOT_SELECTED, REASONS, Ints, Keys, Records
 from nextscale.jobs.pack.steps import Context, receipt
-from nextscale.jobs.units import Unit
+from nextscale.jobs.runtime.units import Unit
 
 SCHEMA = pa.schema(
     [

@@ -17,6 +17,8 @@ from nextscale.infra import storage
 from nextscale.infra.catalogue import CATALOGUE
 from nextscale.infra.errors import UserError
 from nextscale.infra.manifest import read_manifest
+from nextscale.jobs.formats.schemas import TOKENS_SCHEMA, lacking_columns, read_provenance, read_token_columns
+from nextscale.jobs.formats.token_readers import damage_named
 from nextscale.jobs.pack.portions import NONE, Mixture
 from nextscale.jobs.pack.records import (
     DOCUMENT,
@@ -28,8 +30,6 @@ from nextscale.jobs.pack.records import (
     make_salt,
     shuffle_keys,
 )
-from nextscale.jobs.readers import damage_named
-from nextscale.jobs.schemas import TOKENS_SCHEMA, lacking_columns, read_provenance, read_token_columns
 
 T = TypeVar("T")
 

@@ -16,7 +16,7 @@ from nextscale.jobs.pack.packers import Limits
 from nextscale.jobs.pack.records import DOCUMENT, NOT_SELECTED, REASONS, Ints, Records, join
 from nextscale.jobs.pack.sorting import order_of_keys
 from nextscale.jobs.pack.steps import Context, receipt, unit_name
-from nextscale.jobs.units import Unit
+from nextscale.jobs.runtime.units import Unit
 
 RANGES = 1024
 """Ranges of cut keys."""

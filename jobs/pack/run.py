@@ -21,6 +21,8 @@ from nextscale.infra.errors import UserError
 from nextscale.infra.job import JobSpec
 from nextscale.infra.manifest import Manifest, Output, Receipt
 from nextscale.infra.reporter import Reporter
+from nextscale.jobs.fingerprints.places import as_compared
+from nextscale.jobs.formats.schemas import PACKS_SCHEMA, SCHEDULES_KEY, with_metadata
 from nextscale.jobs.models.load import load_text, require_markers, tokenizer_config, transformer_config
 from nextscale.jobs.pack.exchange import WORK
 from nextscale.jobs.pack.figures import compare_packers, comparison, pack_figures, sample_packs
@@ -33,8 +35,6 @@ from nextscale.jobs.pack.show import pack_fill, packer_bars
 from nextscale.jobs.pack.split import split
 from nextscale.jobs.pack.steps import Steps, receipt
 from nextscale.jobs.pack.write import bucket_packs, write
-from nextscale.jobs.places import as_compared
-from nextscale.jobs.schemas import PACKS_SCHEMA, SCHEDULES_KEY, with_metadata
 from nextscale.model.transformer.cost import CostModel
 
 TOKENIZER = "tokenizer/joint"

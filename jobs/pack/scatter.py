@@ -5,12 +5,12 @@ from __future__ import annotations
 import numpy as np
 
 from nextscale.infra.manifest import Receipt
+from nextscale.jobs.formats.schemas import SCHEDULES_KEY, read_provenance
 from nextscale.jobs.pack.exchange import publish_chunks, to_chunks
 from nextscale.jobs.pack.inputs import Choice, TokenFile, read_documents
 from nextscale.jobs.pack.records import DOCUMENT, NOT_SELECTED, Records, join
 from nextscale.jobs.pack.steps import Context, receipt
-from nextscale.jobs.schemas import SCHEDULES_KEY, read_provenance
-from nextscale.jobs.units import Unit
+from nextscale.jobs.runtime.units import Unit
 
 UNIT_DOCUMENTS = 1 << 20
 """Documents per unit, and so in memory."""

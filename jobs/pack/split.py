@@ -15,15 +15,21 @@ import pyarrow.parquet as pq
 
 from nextscale.infra import storage
 from nextscale.infra.manifest import Receipt
+from nextscale.jobs.formats.schemas import (
+    DOCUMENT_SCHEMA,
+    TOKENS_SCHEMA,
+    from_row,
+    read_token_columns,
+    to_row,
+)
+from nextscale.jobs.formats.token_readers import damage_named
 from nextscale.jobs.pack.assign import number_packs, read_places
 from nextscale.jobs.pack.exchange import publish_chunks, read_records
 from nextscale.jobs.pack.inputs import TokenFile, group
 from nextscale.jobs.pack.records import PLACE, Ints, Records, join
 from nextscale.jobs.pack.sorting import order_of
 from nextscale.jobs.pack.steps import Context, receipt
-from nextscale.jobs.readers import damage_named
-from nextscale.jobs.schemas import DOCUMENT_SCHEMA, TOKENS_SCHEMA, from_row, read_token_columns, to_row
-from nextscale.jobs.units import Unit
+from nextscale.jobs.runtime.units import Unit
 
 UNIT_BYTES = 128 << 20
 """Stored size of the token files of one unit. They take about three times as much memory, and once more for
@@ -121,7 +127,9 @@ def _read(files: Sequence[TokenFile], with_dialogues: bool) -> tuple[pa.Table, I
 
 
 def _as_dialogues(table: pa.Table, text_tokenizer: str) -> pa.Table:
-    from nextscale.jobs.documents import as_dialogue  # loads torch, which packing does without otherwise
+    from nextscale.jobs.formats.sequences import (
+        as_dialogue,  # loads torch, which packing does without otherwise
+    )
     from nextscale.jobs.models.load import load_text
 
     text = load_text(text_tokenizer)

@@ -13,7 +13,7 @@ from nextscale.infra.job import Resources
 from nextscale.infra.manifest import FileEntry, Output, Receipt
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.pack.records import Cost, Ints, Keys, make_salt, shuffle_keys
-from nextscale.jobs.units import Unit, run_units
+from nextscale.jobs.runtime.units import Unit, run_units
 
 P = TypeVar("P")
 

@@ -9,12 +9,12 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from nextscale.infra.manifest import Receipt
+from nextscale.jobs.formats.schemas import PACKS_SCHEMA
 from nextscale.jobs.pack.exchange import read_chunks
 from nextscale.jobs.pack.records import Cost, Floats, Ints
 from nextscale.jobs.pack.split import MOVED_SCHEMA, decode_rows
 from nextscale.jobs.pack.steps import Context, receipt, unit_name
-from nextscale.jobs.schemas import PACKS_SCHEMA
-from nextscale.jobs.units import Unit
+from nextscale.jobs.runtime.units import Unit
 
 FILE_PACKS = 256
 """Packs per file."""

@@ -24,13 +24,13 @@ from nextscale.infra import storage
 from nextscale.infra.errors import UserError
 from nextscale.infra.formats import require_format
 from nextscale.infra.manifest import Output
-from nextscale.jobs.generate import Ask, Generator, of_images, sample_seeds
+from nextscale.jobs.formats.schemas import read_format
+from nextscale.jobs.generation.generator import Ask, Generator, of_images, sample_seeds
+from nextscale.jobs.generation.output_files import images
 from nextscale.jobs.reinforce.prompts import Prompt, open_picture
 from nextscale.jobs.reinforce.rewards import Score, missing
 from nextscale.jobs.reinforce.settings import Reinforcement
-from nextscale.jobs.schemas import read_format
 from nextscale.jobs.train.publish import REWARD
-from nextscale.jobs.written import images
 from nextscale.model.grpo import region_mask
 from nextscale.model.scales import ScaleSchedule, nearest
 from nextscale.model.transformer.generate import generate

@@ -9,7 +9,7 @@ import torch
 from torch import Tensor, nn
 
 from nextscale.infra.errors import UserError
-from nextscale.jobs.generate import Generator
+from nextscale.jobs.generation.generator import Generator
 from nextscale.jobs.models.load import load_text, load_tokenizer, load_transformer, require_match
 from nextscale.jobs.reinforce.settings import ReinforceSettings
 from nextscale.jobs.train._base import MIN_LIKENESS as MIN_LIKENESS  # public here since 0.1.1

@@ -10,9 +10,9 @@ from PIL import Image
 from pydantic import BaseModel, Field, ValidationError
 
 from nextscale.infra.errors import UserError
-from nextscale.jobs._prompt_files import read_prompt_file
 from nextscale.jobs.curate.captions import normalise
-from nextscale.jobs.images import DecodeError, decode
+from nextscale.jobs.generation._prompt_files import read_prompt_file
+from nextscale.jobs.media.images import DecodeError, decode
 from nextscale.jobs.reinforce.settings import OwnPrompts, ReinforceSettings, SceneEdits
 from nextscale.jobs.scenes.draw import png_bytes
 from nextscale.jobs.scenes.edits import sample_edit

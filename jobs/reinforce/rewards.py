@@ -25,6 +25,7 @@ from nextscale.jobs.charts.style import font
 from nextscale.jobs.curate.pictures.aesthetic import LaionScorer
 from nextscale.jobs.curate.pictures.embedders import OpenClip
 from nextscale.jobs.curate.understanding.read import Recogniser
+from nextscale.jobs.generation.output_files import png_bytes
 from nextscale.jobs.reinforce.detector import Detector
 from nextscale.jobs.reinforce.prompts import Prompt, open_picture
 from nextscale.jobs.reinforce.settings import (
@@ -46,7 +47,6 @@ from nextscale.jobs.vlm.answers import EditVerdict, PictureScore
 from nextscale.jobs.vlm.open import open_vlm
 from nextscale.jobs.vlm.question import Question
 from nextscale.jobs.vlm.settings import VlmSettings
-from nextscale.jobs.written import png_bytes
 from nextscale.model.grpo import Box
 
 MAX_REPLY = 1 << 20

@@ -17,7 +17,8 @@ import numpy as np
 from torch import Tensor
 
 from nextscale.infra.errors import UserError
-from nextscale.jobs.generate import Ask, Generator
+from nextscale.jobs.generation.generator import Ask, Generator
+from nextscale.jobs.generation.output_files import IMAGE_MARK
 from nextscale.jobs.reinforce.actors import Actors, publish
 from nextscale.jobs.reinforce.groups import Group, Order, Panel, draw, order_of, record, recorded
 from nextscale.jobs.reinforce.policy import Weights, snapshot, trained, with_weights
@@ -27,7 +28,6 @@ from nextscale.jobs.reinforce.settings import ReinforceSettings
 from nextscale.jobs.train.loader import PackOrder
 from nextscale.jobs.train.loop import Task
 from nextscale.jobs.train.world import World
-from nextscale.jobs.written import IMAGE_MARK
 from nextscale.model.scales import nearest
 from nextscale.model.transformer.layout import ImagePart
 from nextscale.model.transformer.writer import Request

@@ -29,14 +29,14 @@ from nextscale.infra.manifest import INPUTS, Manifest, Output, input_hashes
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.charts.sheets import SampleRow, sample_grid
 from nextscale.jobs.charts.style import PAPER
-from nextscale.jobs.generate import of_images
-from nextscale.jobs.places import as_compared
+from nextscale.jobs.fingerprints.places import as_compared
+from nextscale.jobs.generation.generator import of_images
+from nextscale.jobs.media.tensors import computing_on
 from nextscale.jobs.reinforce.groups import Group, Order, draw, order_of
 from nextscale.jobs.reinforce.policy import start_generator, start_policy, trained, with_weights
 from nextscale.jobs.reinforce.prompts import Prompt
 from nextscale.jobs.reinforce.rollouts import Rollouts
 from nextscale.jobs.reinforce.settings import HOW_IT_RUNS, SCHEDULE, Reinforcement, ReinforceSettings
-from nextscale.jobs.tensors import computing_on
 from nextscale.jobs.train.engine import start_engine
 from nextscale.jobs.train.harness import run_loop
 from nextscale.jobs.train.loop import Task, learning_rate, shared_checkpoints, sharing_task, train_to_end

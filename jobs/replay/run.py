@@ -17,24 +17,23 @@ from PIL import Image
 from nextscale.infra.catalogue import BASE_FIELDS, CATALOGUE, Counts
 from nextscale.infra.document import Document, sample_id
 from nextscale.infra.errors import UserError
-from nextscale.infra.job import JobSpec
+from nextscale.infra.job import JobSpec, commit
 from nextscale.infra.manifest import Manifest, Output, Receipt
 from nextscale.infra.reporter import Reporter
-from nextscale.jobs._prompt_files import read_prompt_file
-from nextscale.jobs._shipped import export_part
 from nextscale.jobs.charts.sheets import contact_sheet
 from nextscale.jobs.curate.captions import normalise
-from nextscale.jobs.curate.catalogue import commit
 from nextscale.jobs.curate.documents import caption_of, drawing_document
-from nextscale.jobs.curated import Media, first_picture, iter_unit, tar_bytes
-from nextscale.jobs.generate import Ask, Generator, of_images, sample_seeds
+from nextscale.jobs.fingerprints._shipped import export_part
+from nextscale.jobs.formats.curated_tars import Media, first_picture, iter_unit, tar_bytes
+from nextscale.jobs.generation._prompt_files import read_prompt_file
+from nextscale.jobs.generation.generator import Ask, Generator, of_images, sample_seeds
+from nextscale.jobs.generation.output_files import images
 from nextscale.jobs.models.exported import find_exported, read_exported
 from nextscale.jobs.reinforce.settings import OwnPrompts
 from nextscale.jobs.replay.settings import SOURCE, ReplaySettings
+from nextscale.jobs.runtime.units import Unit, run_units
 from nextscale.jobs.scenes.draw import png_bytes
 from nextscale.jobs.scenes.prompts import HELD_OUT, TAGS, random_prompts
-from nextscale.jobs.units import Unit, run_units
-from nextscale.jobs.written import images
 from nextscale.model.transformer.generate import generate
 
 _IMAGES_PER_UNIT = 128

@@ -15,6 +15,7 @@ import numpy as np
 import numpy.typing as npt
 from PIL import Image, ImageDraw
 
+from nextscale.jobs.media.videos import Frame
 from nextscale.jobs.scenes.captions import listed, phrase
 from nextscale.jobs.scenes.draw import place
 from nextscale.jobs.scenes.truth import RELATIONS, groups_of, offsets
@@ -29,7 +30,6 @@ from nextscale.jobs.scenes.world import (
     sample_scene,
     too_close,
 )
-from nextscale.jobs.videos import Frame
 
 KEEP: dict[str, bool] = {
     "static": False,

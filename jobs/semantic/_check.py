@@ -5,9 +5,9 @@ from __future__ import annotations
 from nextscale.infra.errors import UserError
 from nextscale.jobs.curate.pictures.settings import EmbedSettings, TransformersEmbedder
 from nextscale.jobs.curate.t2i.settings import TopicSettings
+from nextscale.jobs.encoders._published import FIX, SEMANTIC_SETTING, published_config
 from nextscale.jobs.models._errors import blaming
 from nextscale.jobs.recipe import Recipe
-from nextscale.jobs.semantic._published import FIX, SEMANTIC_SETTING, published_config
 
 
 def check_encoder(recipe: Recipe, settings: EmbedSettings | TopicSettings) -> None:

@@ -20,7 +20,7 @@ from nextscale.infra import storage
 from nextscale.infra.manifest import read_table
 from nextscale.jobs.curate.catalogue import CATALOGUE, kept_rows
 from nextscale.jobs.curate.pictures.thumbnails import read_thumbnails
-from nextscale.jobs.images import fit
+from nextscale.jobs.media.images import fit
 from nextscale.model.semantic import text_ids
 from nextscale.model.text import TextTokenizer
 

@@ -22,12 +22,12 @@ from nextscale.infra.job import JobSpec
 from nextscale.infra.manifest import Manifest, Output
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.charts.sheets import contact_sheet
+from nextscale.jobs.encoders.encoder import TrainedOn
+from nextscale.jobs.media.tensors import computing_on, mixed_precision, to_images
 from nextscale.jobs.models.load import load_text, preset_config, published_folder
 from nextscale.jobs.semantic.dataset import Captioned, Drop, Pairs, batches, find_captioned, read_pairs
-from nextscale.jobs.semantic.encoder import TrainedOn
 from nextscale.jobs.semantic.muon import Muon
 from nextscale.jobs.semantic.settings import SemanticSettings
-from nextscale.jobs.tensors import computing_on, mixed_precision, to_images
 from nextscale.jobs.tokenizer.dataset import hold_out
 from nextscale.jobs.train.checkpoints import Checkpoints
 from nextscale.jobs.train.harness import run_loop

@@ -20,9 +20,9 @@ from starlette.exceptions import HTTPException
 from starlette.types import Receive, Scope, Send
 
 from nextscale.infra.errors import UserError
+from nextscale.jobs.generation.output_files import png_bytes, with_pictures
 from nextscale.jobs.serve.bodies import Chat, Drawing, Editing
 from nextscale.jobs.serve.order import Accepted, Ended, Event, Models, Order, Picture, Text
-from nextscale.jobs.written import png_bytes, with_pictures
 
 Json = dict[str, Any]
 

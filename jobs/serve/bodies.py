@@ -15,9 +15,9 @@ from pydantic import AfterValidator, BaseModel, ConfigDict, Field, model_validat
 
 from nextscale.infra.errors import UserError
 from nextscale.jobs.curate.captions import normalise
-from nextscale.jobs.images import DecodeError, decode
+from nextscale.jobs.generation.output_files import Mode, Written
+from nextscale.jobs.media.images import DecodeError, decode
 from nextscale.jobs.serve.order import Order
-from nextscale.jobs.written import Mode, Written
 
 MAX_PICTURES = 16
 MAX_PIXELS = 64_000_000

@@ -12,12 +12,12 @@ from typing import Any
 import numpy.typing as npt
 
 from nextscale.infra.errors import UserError
-from nextscale.jobs.generate import Ask, Generator, of_images, sample_seeds
+from nextscale.jobs.generation.generator import Ask, Generator, of_images, sample_seeds
+from nextscale.jobs.generation.output_files import images, texts
 from nextscale.jobs.models.exported import unknown_words
 from nextscale.jobs.models.load import model_hash
 from nextscale.jobs.serve.order import Accepted, Ended, Order, Picture, Text
 from nextscale.jobs.serve.settings import Trained
-from nextscale.jobs.written import images, texts
 from nextscale.model.scales import ScaleSchedule, nearest
 from nextscale.model.transformer.generate import generate
 from nextscale.model.transformer.layout import ImagePart, TextPart

@@ -9,7 +9,7 @@ from typing import Any, Protocol
 
 from PIL import Image
 
-from nextscale.jobs.written import Mode, Written
+from nextscale.jobs.generation.output_files import Mode, Written
 
 
 @dataclass(frozen=True)

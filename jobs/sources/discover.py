@@ -23,7 +23,7 @@ from nextscale.infra.document import Family
 from nextscale.infra.errors import UserError
 from nextscale.infra.formats import require_json_format
 from nextscale.infra.manifest import MANIFEST, Manifest, Output, digest, fingerprint
-from nextscale.jobs.places import as_compared
+from nextscale.jobs.fingerprints.places import as_compared
 from nextscale.jobs.recipe import Recipe
 from nextscale.jobs.sources._survey.inventory import Entry, Summary, publish_inventory, read_summaries
 from nextscale.jobs.sources._survey.scan import scan, tree_of

@@ -130,8 +130,8 @@ def _draw_edit(place: str, index: int, source: SceneEditsSource, scenes: Scenes)
 
 
 def _draw_video(place: str, index: int, source: SceneVideosSource) -> VideoRecord:
+    from nextscale.jobs.media.videos import encode
     from nextscale.jobs.scenes.videos import FPS, frames, sample_video
-    from nextscale.jobs.videos import encode
 
     seed = _seed(source, index)
     video = sample_video(seed, index, source.only)

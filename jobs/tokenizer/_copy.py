@@ -6,10 +6,9 @@ Later jobs read `tokenizer/joint` and `tokenizer/decoder` whichever trainings th
 from __future__ import annotations
 
 from nextscale.infra.catalogue import Counts
-from nextscale.infra.job import JobSpec
+from nextscale.infra.job import JobSpec, commit, only_input
 from nextscale.infra.manifest import Manifest, Output
 from nextscale.infra.reporter import Reporter
-from nextscale.jobs.curate.catalogue import commit, only_input
 from nextscale.jobs.models.load import model_folder
 from nextscale.jobs.tokenizer._sources import CopySettings
 

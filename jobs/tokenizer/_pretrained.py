@@ -13,15 +13,14 @@ from typing import Literal
 from nextscale.infra import storage
 from nextscale.infra.catalogue import Counts
 from nextscale.infra.errors import UserError
-from nextscale.infra.job import JobSpec
+from nextscale.infra.job import JobSpec, commit, only_input
 from nextscale.infra.manifest import Manifest, Output
 from nextscale.infra.reporter import Reporter
-from nextscale.jobs._shipped import export_part, find_shipped
-from nextscale.jobs.curate.catalogue import commit, only_input
+from nextscale.jobs.encoders._published import FIX, SEMANTIC_SETTING
+from nextscale.jobs.fingerprints._shipped import export_part, find_shipped
 from nextscale.jobs.models._errors import blaming
 from nextscale.jobs.models._own import LORA_CONFIG, merged_if_lora
 from nextscale.jobs.models.load import load_tokenizer, model_folder, published_folder
-from nextscale.jobs.semantic._published import FIX, SEMANTIC_SETTING
 from nextscale.jobs.tokenizer._sizes import sized_preset
 from nextscale.jobs.tokenizer._sources import EXPORT, ImportSettings, is_file, located
 from nextscale.jobs.tokenizer.settings import Tokenizer

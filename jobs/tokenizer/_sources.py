@@ -6,8 +6,8 @@ import re
 from typing import Annotated, Literal
 
 from nextscale.infra.section import Section, Weights
-from nextscale.jobs._shipped import find_shipped, is_shipped_model
-from nextscale.jobs.places import find_weights
+from nextscale.jobs.fingerprints._shipped import find_shipped, is_shipped_model
+from nextscale.jobs.fingerprints.places import find_weights
 
 Part = Literal["semantic", "joint", "decoder"]
 

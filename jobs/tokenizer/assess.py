@@ -22,15 +22,14 @@ from torch import nn
 from nextscale.infra import storage
 from nextscale.infra.catalogue import Counts
 from nextscale.infra.errors import UserError
-from nextscale.infra.job import JobSpec
+from nextscale.infra.job import JobSpec, commit
 from nextscale.infra.manifest import Manifest, Output, Receipt
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.charts.bars import bar_chart
 from nextscale.jobs.charts.sheets import reconstruction_grid
 from nextscale.jobs.charts.style import encode_png
-from nextscale.jobs.curate.catalogue import commit
+from nextscale.jobs.media.tensors import to_images
 from nextscale.jobs.models.load import load_tokenizer
-from nextscale.jobs.tensors import to_images
 from nextscale.jobs.tokenizer.dataset import Pictures, find_pictures, hold_out
 from nextscale.jobs.tokenizer.metrics import ALL, ReconstructionMetrics, load_judges, reconstruct
 from nextscale.jobs.tokenizer.perceptual import Lpips

@@ -22,10 +22,10 @@ from torch import Tensor
 from nextscale.infra import storage
 from nextscale.infra.document import Document, ImageSegment
 from nextscale.infra.errors import UserError
-from nextscale.jobs.curated import captioned_units
-from nextscale.jobs.images import DecodeError, decode, fit_to
-from nextscale.jobs.load_ahead import load_ahead, spare_cores
-from nextscale.jobs.tensors import to_floats
+from nextscale.jobs.formats.curated_tars import captioned_units
+from nextscale.jobs.media.images import DecodeError, decode, fit_to
+from nextscale.jobs.media.tensors import to_floats
+from nextscale.jobs.runtime.prefetch import load_ahead, spare_cores
 from nextscale.model.scales import ScaleSchedule, nearest
 
 T = TypeVar("T")

@@ -13,7 +13,7 @@ from torch import Tensor
 from nextscale.infra.manifest import Output
 from nextscale.jobs.charts.bars import bar_chart
 from nextscale.jobs.charts.sheets import reconstruction_grid
-from nextscale.jobs.tensors import to_images
+from nextscale.jobs.media.tensors import to_images
 from nextscale.jobs.tokenizer.dataset import Pictures
 from nextscale.jobs.tokenizer.metrics import ALL, ReconstructionMetrics, reconstruct
 from nextscale.model.scales import ScaleSchedule

@@ -26,16 +26,15 @@ from nextscale.infra import storage
 from nextscale.infra.catalogue import Counts, count
 from nextscale.infra.document import ImageSegment
 from nextscale.infra.errors import UserError
-from nextscale.infra.job import JobSpec
+from nextscale.infra.job import JobSpec, commit
 from nextscale.infra.manifest import FileEntry, Manifest, Output, Receipt, read_manifest, read_table
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.charts.sheets import contact_sheet
 from nextscale.jobs.charts.style import ORANGE
-from nextscale.jobs.curate.catalogue import commit
-from nextscale.jobs.curated import iter_unit
-from nextscale.jobs.images import DecodeError, decode
+from nextscale.jobs.formats.curated_tars import iter_unit
+from nextscale.jobs.media.images import DecodeError, decode
+from nextscale.jobs.runtime.units import Unit, run_units
 from nextscale.jobs.tokenizer.settings import FaceSettings
-from nextscale.jobs.units import Unit, run_units
 
 SUFFIX = ".faces.parquet"
 SHEET_PICTURES = 24

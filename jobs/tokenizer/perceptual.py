@@ -1,37 +1,25 @@
 """LPIPS, the distance between two pictures in the features of VGG-16 (Zhang et al. 2018).
 
-Also loads the published weights of networks that rate pictures: from a file, torch's cache or a download.
-
 Shapes: B batch, 3 channels, H W pixels.
 """
 
 from __future__ import annotations
 
-import pickle
-from typing import Any, Self
+from typing import Self
 
-import torch
 from torch import Tensor, nn
-from torch.hub import load_state_dict_from_url
 from torchmetrics.functional.image.lpips import _NoTrainLpips
 
 from nextscale.infra.errors import UserError
+from nextscale.jobs.models._state_dicts import StateDict as StateDict
+from nextscale.jobs.models._state_dicts import load_weights as load_weights
 from nextscale.jobs.tokenizer._no_init import NoInit
-from nextscale.model._lfs import naming_pointers
-
-StateDict = dict[str, Tensor]
 
 LEAST_SIDE = 16
 """Pixels per side that VGG-16's four poolings reduce to one."""
 
 VGG16_URL = "https://download.pytorch.org/models/vgg16-397923af.pth"
 """torchvision's `VGG16_Weights.IMAGENET1K_V1`."""
-
-_NOT_WEIGHTS = (
-    *(OSError, RuntimeError, ValueError, LookupError, EOFError, TypeError, AttributeError),
-    pickle.UnpicklingError,
-)
-"""What torch raises for files that are damaged, or hold more than tensors."""
 
 _WHERE = "tokenizer.vgg16"
 _FIX = "Use a local file with torchvision's vgg16-397923af.pth, or set losses.perceptual to 0"
@@ -99,39 +87,3 @@ def _fill(net: _NoTrainLpips, features: StateDict) -> None:
         raise ValueError(f"not VGG-16's weights: {shown} missing or of another shape")
     for name, weight in wanted.items():
         weight.data.copy_(features[name])
-
-
-def load_weights(file: str | None, url: str, where: str, fix: str) -> StateDict:
-    """Load a state dict as plain data: nothing in the file is executed.
-
-    Args:
-        file: a local file written by `torch.save`; None loads the file published at `url`, whose name ends
-            in its checksum, through torch's cache (`TORCH_HOME`).
-        url: of the published file.
-        where: the setting that names the file, for errors.
-        fix: what else can be done, for errors.
-
-    Raises:
-        UserError: the file cannot be read or downloaded, or is not a state dict.
-    """
-    weights: Any
-    if file is None:
-        try:
-            weights = load_state_dict_from_url(
-                url, map_location="cpu", progress=False, check_hash=True, weights_only=True
-            )
-        except _NOT_WEIGHTS as error:
-            what = f"{url} is not in torch's cache and cannot be downloaded ({error})"
-            raise UserError(what, where, fix) from error
-    else:
-        try:
-            with naming_pointers(file):
-                weights = torch.load(file, map_location="cpu", weights_only=True)
-        except FileNotFoundError as error:
-            raise UserError("no such file", file, fix) from error
-        except _NOT_WEIGHTS as error:
-            reason = str(error).splitlines()[0] if str(error) else type(error).__name__
-            raise UserError(f"cannot be read as weights ({reason[:120]})", file, fix) from error
-    if not isinstance(weights, dict) or not all(isinstance(value, Tensor) for value in weights.values()):
-        raise UserError("not a state dict", file or url, fix)
-    return weights

@@ -8,9 +8,9 @@ import torch
 from torch import Tensor, nn
 
 from nextscale.infra.errors import UserError
+from nextscale.jobs.encoders._published import FIX, SEMANTIC_SETTING
 from nextscale.jobs.models._errors import blaming
 from nextscale.jobs.models.load import load_tokenizer, published_folder
-from nextscale.jobs.semantic._published import FIX, SEMANTIC_SETTING
 from nextscale.jobs.tokenizer._sizes import sized_preset
 from nextscale.jobs.tokenizer.settings import TokenizerSettings
 from nextscale.jobs.train.loop import Task

@@ -20,9 +20,9 @@ from nextscale.infra.errors import UserError
 from nextscale.infra.job import JobSpec
 from nextscale.infra.manifest import Manifest, Output, read_manifest
 from nextscale.infra.reporter import Reporter
-from nextscale.jobs.curated import LARGEST_SQUARE
-from nextscale.jobs.images import MAX_ENLARGEMENT
-from nextscale.jobs.tensors import computing_on, mixed_precision
+from nextscale.jobs.formats.curated_tars import LARGEST_SQUARE
+from nextscale.jobs.media.images import MAX_ENLARGEMENT
+from nextscale.jobs.media.tensors import computing_on, mixed_precision
 from nextscale.jobs.tokenizer.dataset import (
     Batch,
     BatchOrder,

@@ -21,7 +21,7 @@ from torch import Tensor
 from nextscale.infra import storage
 from nextscale.infra.errors import UserError
 from nextscale.infra.manifest import INPUTS, Manifest, find_manifest
-from nextscale.jobs._shipped import find_shipped
+from nextscale.jobs.fingerprints._shipped import find_shipped
 from nextscale.jobs.models._errors import blaming
 from nextscale.jobs.models._own import LORA_WEIGHTS, merged_if_lora, own_folder
 from nextscale.jobs.models.exported import _export_name, read_exported

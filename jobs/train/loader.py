@@ -14,8 +14,8 @@ import numpy as np
 import numpy.typing as npt
 import torch
 
-from nextscale.jobs.documents import to_parts
-from nextscale.jobs.readers import PackReader
+from nextscale.jobs.formats.sequences import to_parts
+from nextscale.jobs.formats.token_readers import PackReader
 from nextscale.model.transformer.config import TransformerConfig
 from nextscale.model.transformer.cost import document_flops
 from nextscale.model.transformer.layout import PackedBatch, Part, pack, position_count, with_begin

@@ -14,11 +14,10 @@ import pyarrow.compute as pc
 
 from nextscale.infra import storage
 from nextscale.infra.catalogue import Counts
-from nextscale.infra.job import JobSpec
+from nextscale.infra.job import JobSpec, commit
 from nextscale.infra.manifest import FileEntry, Manifest, Output, Receipt, read_table
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.charts.bars import loss_curves
-from nextscale.jobs.curate.catalogue import commit
 
 Row = dict[str, float]
 """The measurements of a step."""

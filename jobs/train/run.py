@@ -17,11 +17,11 @@ from nextscale.infra.errors import UserError
 from nextscale.infra.job import JobSpec
 from nextscale.infra.manifest import INPUTS, Manifest, Output, input_hashes, read_manifest, read_table
 from nextscale.infra.reporter import Reporter
-from nextscale.jobs.load_ahead import load_ahead, spare_cores
+from nextscale.jobs.fingerprints.places import as_compared
+from nextscale.jobs.formats.token_readers import PackReader
+from nextscale.jobs.media.tensors import computing_on
 from nextscale.jobs.pack.records import FAMILIES
-from nextscale.jobs.places import as_compared
-from nextscale.jobs.readers import PackReader
-from nextscale.jobs.tensors import computing_on
+from nextscale.jobs.runtime.prefetch import load_ahead, spare_cores
 from nextscale.jobs.train._merged import FACTORS
 from nextscale.jobs.train.checkpoints import KEPT
 from nextscale.jobs.train.engine import original_linear, start_engine

@@ -18,6 +18,8 @@ from nextscale.infra.catalogue import Counts
 from nextscale.infra.errors import UserError
 from nextscale.infra.job import JobSpec
 from nextscale.infra.manifest import FileEntry, Manifest, Output, find_manifest, read_manifest
+from nextscale.jobs.formats.schemas import OLDEST_FORMAT
+from nextscale.jobs.formats.token_readers import PackReader
 from nextscale.jobs.models.load import (
     REBUILD,
     load_text,
@@ -30,8 +32,6 @@ from nextscale.jobs.models.load import (
 )
 from nextscale.jobs.models.settings import Model
 from nextscale.jobs.models.stored import StoredTensors
-from nextscale.jobs.readers import PackReader
-from nextscale.jobs.schemas import OLDEST_FORMAT
 from nextscale.jobs.train._base import Base, base_of
 from nextscale.jobs.train._checkpoint_files import PT_MARKER, files_by_step
 from nextscale.jobs.train._merged import FACTORS

@@ -14,7 +14,7 @@ from typing import Any
 
 from PIL import Image
 
-from nextscale.jobs.images import DecodeError
+from nextscale.jobs.media.images import DecodeError
 from nextscale.jobs.vlm._decoding import Style, Writer
 from nextscale.jobs.vlm._faults import CUT_OFF
 from nextscale.jobs.vlm._model import Model, count_weights

@@ -15,8 +15,8 @@ from safetensors import safe_open
 from transformers import AutoConfig, AutoModelForImageTextToText, AutoProcessor, GenerationConfig
 
 from nextscale.infra.errors import UserError
+from nextscale.jobs.media.tensors import computing_on
 from nextscale.jobs.models._errors import blaming
-from nextscale.jobs.tensors import computing_on
 from nextscale.jobs.vlm._decoding import Style, Vocabulary, Writer, steering
 from nextscale.jobs.vlm._form import options
 from nextscale.jobs.vlm.answers import Caption

@@ -21,7 +21,7 @@ from openai import APIStatusError, AsyncOpenAI, DefaultAsyncHttpxClient, OpenAIE
 from pydantic import BaseModel, ValidationError
 
 from nextscale.infra.errors import UserError
-from nextscale.jobs.images import DecodeError
+from nextscale.jobs.media.images import DecodeError
 from nextscale.jobs.vlm._faults import CUT_OFF, THINKING
 from nextscale.jobs.vlm._form import without_thoughts
 from nextscale.jobs.vlm.question import A, Problem, Reply

@@ -20,7 +20,7 @@ from ray.data.llm import build_processor, vLLMEngineProcessorConfig
 
 from nextscale.infra.errors import UserError
 from nextscale.infra.local_ray import ensure_ray
-from nextscale.jobs.images import DecodeError
+from nextscale.jobs.media.images import DecodeError
 from nextscale.jobs.vlm._faults import CUT_OFF, THINKING
 from nextscale.jobs.vlm._form import without_thoughts
 from nextscale.jobs.vlm._watch import Watch

@@ -8,7 +8,7 @@ from typing import Generic, Literal, Protocol, TypeVar
 
 from pydantic import BaseModel
 
-from nextscale.jobs.images import MAX_PIXELS
+from nextscale.jobs.media.images import MAX_PIXELS
 
 A = TypeVar("A", bound=BaseModel)
 

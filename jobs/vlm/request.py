@@ -13,8 +13,8 @@ from openai import pydantic_function_tool
 from PIL import Image
 
 from nextscale.infra.manifest import digest
-from nextscale.jobs.images import decode, picture_format
-from nextscale.jobs.places import as_compared
+from nextscale.jobs.fingerprints.places import as_compared
+from nextscale.jobs.media.images import decode, picture_format
 from nextscale.jobs.vlm._faults import EMPTY, MISFIT, fault_of, is_refusal
 from nextscale.jobs.vlm._form import find_answer, instruction, is_free, without_thoughts
 from nextscale.jobs.vlm.prompts import fill_prompt, template

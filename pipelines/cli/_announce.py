@@ -8,10 +8,10 @@ from collections.abc import Container, Iterator, Sequence
 
 import dagster as dg
 
-from nextscale.assets._gaps import has_gaps
 from nextscale.assets.graph import job_assets
-from nextscale.assets.plan import StageStatus, statuses
-from nextscale.assets.project import Project
+from nextscale.assets.home._gaps import has_gaps
+from nextscale.assets.home.project import Project
+from nextscale.assets.planner.plan import StageStatus, statuses
 
 _MOST_NAMED = 6
 

@@ -12,10 +12,10 @@ from nextscale.infra.document import TextSegment
 from nextscale.infra.errors import UserError
 from nextscale.infra.manifest import find_manifest
 from nextscale.jobs.evaluate.settings import Evaluation
-from nextscale.jobs.places import map_places
+from nextscale.jobs.fingerprints.places import map_places
 from nextscale.jobs.recipe import Recipe
 from nextscale.jobs.sources.settings import Drawn, SceneTextsSource
-from nextscale.pipelines.cli._stored_model import StoredModel
+from nextscale.pipelines.workspace._stored_model import StoredModel
 
 if TYPE_CHECKING:
     from nextscale.jobs.models.exported import Exported
@@ -26,7 +26,7 @@ S = TypeVar("S", bound=BaseModel)
 
 def with_commits(stored: StoredModel, settings: S) -> S:
     """Settings that name each model on the hub as `owner/name@commit`, with the commit that the home used."""
-    from nextscale.jobs._pins import revisions
+    from nextscale.jobs.fingerprints._pins import revisions
 
     commits = revisions(stored.workspace.home, settings)
     return map_places(settings, str, lambda n: f"{n.partition('@')[0]}@{commits[n]}" if n in commits else n)
@@ -34,7 +34,7 @@ def with_commits(stored: StoredModel, settings: S) -> S:
 
 def settings_of(stored: StoredModel) -> Exported:
     """How to generate with a model; what its recipe does not say is taken from the export it started from."""
-    from nextscale.jobs.models.card import read_training
+    from nextscale.jobs.evaluate.model_card import read_training
     from nextscale.jobs.models.exported import Exported, exported_with
 
     recipe, refiner = with_commits(stored, stored.recipe), stored.refiner
@@ -111,7 +111,7 @@ def _start(stored: StoredModel) -> str | None:
 
 def _words(recipe: Recipe, folders: Sequence[str], earlier: Exported | None) -> list[str] | None:
     """All words that a model has read, if all its data is generated: other texts may be private."""
-    from nextscale.jobs.curated import captioned_units, iter_unit
+    from nextscale.jobs.formats.curated_tars import captioned_units, iter_unit
     from nextscale.jobs.models.exported import words_in
 
     generated = all(isinstance(one, Drawn | SceneTextsSource) for one in recipe.sources.given().values())

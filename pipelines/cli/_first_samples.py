@@ -8,12 +8,12 @@ from collections.abc import Collection, Sequence
 
 from nextscale.assets.graph import select
 from nextscale.assets.job_asset import JobAsset
-from nextscale.assets.plan import StageResult
+from nextscale.assets.planner.plan import StageResult
 from nextscale.infra.errors import UserError
 from nextscale.infra.manifest import Output
-from nextscale.pipelines.cli._fit import FOLDER
-from nextscale.pipelines.cli._fit_choice import cores
-from nextscale.pipelines.cli.workspace import Workspace
+from nextscale.pipelines.workspace._fit import FOLDER
+from nextscale.pipelines.workspace._fit_choice import cores
+from nextscale.pipelines.workspace.home import Workspace
 
 
 def first_samples(workspace: Workspace, chosen: Sequence[JobAsset], left: Collection[str]) -> str | None:
@@ -38,9 +38,9 @@ def print_forecast(workspace: Workspace, chosen: list[JobAsset], left: Collectio
     """Print to stderr how long `nextscale plan` expects the samples under `key`, and all, to take."""
     import torch
 
-    from nextscale.jobs._pins import pinned
     from nextscale.jobs.estimate.hours import Cluster, estimate
     from nextscale.jobs.estimate.rates import RATES, Rates
+    from nextscale.jobs.fingerprints._pins import pinned
     from nextscale.pipelines.cli.plan import recipe_work
 
     if workspace.recipe.launcher != "in_process":  # the cluster's size is not known here

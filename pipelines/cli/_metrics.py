@@ -6,7 +6,7 @@ from collections.abc import Iterable, Mapping
 from fnmatch import fnmatchcase
 from typing import Any
 
-from nextscale.assets.plan import StageResult, StageStatus
+from nextscale.assets.planner.plan import StageResult, StageStatus
 from nextscale.infra.manifest import find_manifest
 from nextscale.jobs.recipe import Recipe
 from nextscale.pipelines.cli.console import make_console, start_table

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from collections import defaultdict
 
-from nextscale.assets._first_release import VERSION as FIRST_RELEASE
-from nextscale.assets._published import published
-from nextscale.assets.locate import Place, describe
-from nextscale.assets.project import Project
+from nextscale.assets.home._first_release import VERSION as FIRST_RELEASE
+from nextscale.assets.home._published import published
+from nextscale.assets.home.locate import Place, describe
+from nextscale.assets.home.project import Project
 
 
 class Warnings:

@@ -25,7 +25,7 @@ from rich.table import Table
 from nextscale.infra.reporter import Reporter, SilentReporter
 
 if TYPE_CHECKING:
-    from nextscale.assets.plan import StageResult
+    from nextscale.assets.planner.plan import StageResult
     from nextscale.infra.catalogue import Counts
 
 PLAIN_WIDTH = 10_000

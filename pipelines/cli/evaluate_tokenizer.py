@@ -153,7 +153,7 @@ def _find_trained(home: str | None) -> tuple[str, list[Level]]:
     Raises:
         UserError: the home has none for its recipe.
     """
-    from nextscale.pipelines.cli.workspace import resume
+    from nextscale.pipelines.workspace.home import resume
 
     workspace = resume(home)
     place = workspace.last_trained("tokenizer", [TOKENIZER], select=TOKENIZER)

@@ -10,7 +10,7 @@ from typing import Annotated
 import typer
 
 from nextscale.infra.errors import UserError
-from nextscale.jobs._shipped import is_shipped_model
+from nextscale.jobs.fingerprints._shipped import is_shipped_model
 from nextscale.pipelines.cli.options import HomeOption
 from nextscale.pipelines.cli.output_file import UNFINISHED, require_new_folder
 
@@ -49,13 +49,13 @@ def export(
         raise UserError("belongs to a LoRA alone", "--base", "Add --lora, or leave it out")
     require_new_folder(out)
     was_shipped = is_shipped_model(out.name)
-    from nextscale.pipelines.cli._choose_model import choose_model, home_of
-    from nextscale.pipelines.cli.workspace import resume
+    from nextscale.pipelines.workspace._choose_model import choose_model, home_of
+    from nextscale.pipelines.workspace.home import resume
 
     stored = choose_model(resume(home or home_of(model or "")), model, stage)
 
+    from nextscale.jobs.evaluate.model_card import model_card
     from nextscale.jobs.models._lora_export import reduce_to_lora  # loads torch, which takes seconds
-    from nextscale.jobs.models.card import model_card
     from nextscale.jobs.models.exported import SETTINGS, write_exported
     from nextscale.pipelines.cli._export_contents import base_of, described_recipe, factors_of, settings_of
 

@@ -18,11 +18,11 @@ if TYPE_CHECKING:
 
     from dagster import DagsterInstance
 
-    from nextscale.assets.forgotten import Forgotten
+    from nextscale.assets.home.forgotten import Forgotten
     from nextscale.assets.lineage.forget import Copy
     from nextscale.assets.lineage.trace import RecordTrace
-    from nextscale.assets.plan import StageResult
-    from nextscale.pipelines.cli.workspace import Workspace
+    from nextscale.assets.planner.plan import StageResult
+    from nextscale.pipelines.workspace.home import Workspace
 
 
 @dataclass
@@ -74,7 +74,7 @@ def forget(
     """
     from nextscale.assets.lineage._whole import whole_home
     from nextscale.assets.lineage.forget import find_copies, plan_forgetting, to_forget
-    from nextscale.pipelines.cli.workspace import resume
+    from nextscale.pipelines.workspace.home import resume
 
     workspace = resume(home)
     history: AbstractContextManager[DagsterInstance]
@@ -116,10 +116,10 @@ def _forget(workspace: Workspace, instance: DagsterInstance, entries: Sequence[F
     The list comes first: whatever happens next, no later pack holds the documents. Stages are independent: a
     failure stops neither the other stages nor the removal of old packs.
     """
-    from nextscale.assets.forgotten import add_forgotten
+    from nextscale.assets.home.forgotten import add_forgotten
+    from nextscale.assets.home.locate import NotReadyError, all_places, current_drops
     from nextscale.assets.lineage.forget import packed_stages, remove_packs, superseded_packs
-    from nextscale.assets.locate import NotReadyError, all_places, current_drops
-    from nextscale.assets.plan import materialize_stale
+    from nextscale.assets.planner.plan import materialize_stale
     from nextscale.pipelines.cli.console import make_view
 
     workspace.remember_outputs()
@@ -191,7 +191,7 @@ def _show(plan: RecordTrace, entries: Sequence[Forgotten], copies: Sequence[Copy
 
 def _say(done: Done, workspace: Workspace, entries: Sequence[Forgotten]) -> None:
     """Print what was done."""
-    from nextscale.assets.forgotten import LIST
+    from nextscale.assets.home.forgotten import LIST
 
     print(f"added to the list of forgotten documents: {done.new:,} ({workspace.home}/{LIST})")
     for folder in done.removed:

@@ -13,16 +13,16 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from nextscale.infra.errors import UserError
-from nextscale.jobs._shipped import is_shipped_model
+from nextscale.jobs.fingerprints._shipped import is_shipped_model
 from nextscale.pipelines.cli.options import HomeOption, ModelOption, StageOption
 from nextscale.pipelines.cli.output_file import require_writable
 
 if TYPE_CHECKING:
     from nextscale.jobs.diffusion.settings import Refiner
-    from nextscale.jobs.generate import Ask
+    from nextscale.jobs.generation.generator import Ask
+    from nextscale.jobs.generation.output_files import Generation
     from nextscale.jobs.serve.settings import Trained
     from nextscale.jobs.tokenizer.settings import Level
-    from nextscale.jobs.written import Generation
     from nextscale.model.transformer.generate import Progress
     from nextscale.pipelines.cli.console import View
 
@@ -143,7 +143,7 @@ def generate(
     - `nextscale generate --interleaved "<image> It rises. <image>" -i 1.png -i 2.png`: what happens next
     """
     from nextscale.pipelines.cli.console import make_view
-    from nextscale.pipelines.cli.trained import find_trained
+    from nextscale.pipelines.workspace.trained import find_trained
 
     chosen = [mode for mode, on in zip(list(Mode)[1:], (text, think, interleaved), strict=True) if on]
     if len(chosen) > 1:
@@ -159,7 +159,7 @@ def generate(
     trained = find_trained(home, model, stage, step)
     refiner = _refiner(trained, mode) if refine else None
 
-    from nextscale.jobs.generate import generate as sample  # loads torch, which takes seconds
+    from nextscale.jobs.generation.generator import generate as sample  # loads torch, which takes seconds
 
     changes = {
         "guidance": guidance,
@@ -219,8 +219,8 @@ def read_prompts(prompts: list[str], file: Path | None, *, needed: bool) -> list
     Raises:
         UserError: a prompt is needed but there is none, or the file cannot be read.
     """
-    from nextscale.jobs._prompt_files import read_prompt_file
     from nextscale.jobs.curate.captions import normalise
+    from nextscale.jobs.generation._prompt_files import read_prompt_file
 
     prompts = list(prompts)
     for place, entry in read_prompt_file(file) if file else ():
@@ -240,9 +240,9 @@ def read_prompts(prompts: list[str], file: Path | None, *, needed: bool) -> list
 
 def _asks(texts: list[str], images: list[Path], mode: Mode, max_text: int, max_images: int) -> list[Ask]:
     """One request per prompt, all with the same pictures."""
-    from nextscale.jobs.generate import Ask
-    from nextscale.jobs.images import DecodeError, decode
-    from nextscale.jobs.written import is_sheet
+    from nextscale.jobs.generation.generator import Ask
+    from nextscale.jobs.generation.output_files import is_sheet
+    from nextscale.jobs.media.images import DecodeError, decode
 
     pictures = []
     for path in images:
@@ -264,8 +264,8 @@ def _asks(texts: list[str], images: list[Path], mode: Mode, max_text: int, max_i
 
 def _name_unknown_words(texts: list[str], trained: Trained) -> None:
     """Say which words the model has never read; it draws anyway."""
+    from nextscale.jobs.generation.output_files import IMAGE_MARK
     from nextscale.jobs.models.exported import unknown_words
-    from nextscale.jobs.written import IMAGE_MARK
 
     if found := unknown_words(" ".join(texts).replace(IMAGE_MARK, " "), trained.words):
         known = (
@@ -305,7 +305,7 @@ def watch_writing(view: View, name: str, mode: Mode, refine: bool = False) -> Pr
 def _write(generation: Generation, mode: Mode, out: Path) -> None:
     """Print the text, write the files, and print the name of the main one."""
     from nextscale.infra.storage import publish_bytes
-    from nextscale.jobs.written import markdown_files, sheet_png, texts
+    from nextscale.jobs.generation.output_files import markdown_files, sheet_png, texts
 
     if mode in (Mode.text, Mode.think):
         for samples in generation.written:

@@ -6,11 +6,11 @@ import json
 import shlex
 from typing import TYPE_CHECKING, Any
 
-from nextscale.jobs._shipped import shipped_models
+from nextscale.jobs.fingerprints._shipped import shipped_models
 from nextscale.pipelines.cli.options import HomeOption, JsonOption
 
 if TYPE_CHECKING:
-    from nextscale.pipelines.cli._stored_model import StoredModel
+    from nextscale.pipelines.workspace._stored_model import StoredModel
 
 
 def models(home: HomeOption = None, as_json: JsonOption = False) -> None:
@@ -26,9 +26,9 @@ def models(home: HomeOption = None, as_json: JsonOption = False) -> None:
     """
     from rich.markup import escape
 
-    from nextscale.pipelines.cli._choose_model import stored_models
     from nextscale.pipelines.cli.console import make_console, start_table
-    from nextscale.pipelines.cli.workspace import resume, was_begun
+    from nextscale.pipelines.workspace._choose_model import stored_models
+    from nextscale.pipelines.workspace.home import resume, was_begun
 
     shipped = f"with nextscale come: {', '.join(shipped_models())}"
     if home is None and not as_json and not was_begun(home):
@@ -58,7 +58,7 @@ def models(home: HomeOption = None, as_json: JsonOption = False) -> None:
 
 
 def _describe(model: StoredModel) -> dict[str, Any]:
-    from nextscale.assets._history.recipes import archived_uri, is_archived, recipe_id
+    from nextscale.assets.home._history.recipes import archived_uri, is_archived, recipe_id
     from nextscale.jobs.train.checkpoints import finished_steps
 
     place, recipe, home = model.place, model.stored.recipe, model.workspace.home

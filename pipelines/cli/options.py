@@ -6,7 +6,7 @@ from typing import Annotated
 
 import typer
 
-from nextscale.jobs._shipped import shipped_models
+from nextscale.jobs.fingerprints._shipped import shipped_models
 
 HomeOption = Annotated[
     str | None,

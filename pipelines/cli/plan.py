@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from nextscale.jobs.estimate.rates import Rates
     from nextscale.jobs.estimate.work import Work
     from nextscale.jobs.recipe import Recipe
-    from nextscale.pipelines.cli.workspace import Workspace
+    from nextscale.pipelines.workspace.home import Workspace
 
 PAPER_TOKENS = {
     "training/alignment": 0.01e12,
@@ -75,13 +75,13 @@ def plan(
     """
     from rich.console import Console
 
-    from nextscale.pipelines.cli._fit import fitted
+    from nextscale.pipelines.workspace._fit import fitted
 
     workspace = fitted(home, recipe, settings, fit)
     with Console(stderr=True).status("listing the sources and timing the networks"):
-        from nextscale.jobs._pins import pinned
         from nextscale.jobs.estimate.hours import ASSUMED_TFLOPS, Cluster, estimate
         from nextscale.jobs.estimate.rates import RATES, Rates
+        from nextscale.jobs.fingerprints._pins import pinned
 
         unchecked = _check_models(workspace)
         rates = Rates.model_validate_json(RATES.read_text())
@@ -145,9 +145,9 @@ def recipe_work(recipe: Recipe, rates: Rates) -> list[Work]:
 
 def _check_models(workspace: Workspace) -> list[str]:
     """Refuse models that a run would refuse; return a warning for each that cannot be checked here."""
-    from nextscale.assets._models import check_models_of
+    from nextscale.assets.execution._models import check_models_of
     from nextscale.assets.graph import job_assets
-    from nextscale.pipelines.cli.workspace import was_begun
+    from nextscale.pipelines.workspace.home import was_begun
 
     places = workspace.places() if was_begun(workspace.home) else []
     done = {one.asset.key for one in places} - {one.asset.key for one in places if not one.manifest}
@@ -169,10 +169,10 @@ def _size(works: Sequence[Work], cpus: int | None, gpus: int | None) -> tuple[in
 
 def _took(workspace: Workspace) -> dict[str, float]:
     """Seconds of the assets that the home has made for this recipe, summed over their partitions."""
-    from nextscale.assets.build import SECONDS, asset_key
-    from nextscale.assets.locate import latest, latest_by_partition
-    from nextscale.assets.plan import statuses
-    from nextscale.pipelines.cli.workspace import was_begun
+    from nextscale.assets.execution.build import SECONDS, asset_key
+    from nextscale.assets.home.locate import latest, latest_by_partition
+    from nextscale.assets.planner.plan import statuses
+    from nextscale.pipelines.workspace.home import was_begun
 
     if not was_begun(workspace.home):
         return {}
@@ -191,10 +191,10 @@ def _took(workspace: Workspace) -> dict[str, float]:
 
 def _warnings(workspace: Workspace) -> list[str]:
     """The warnings about what the home has made, and about limits that admit too small images elsewhere."""
-    from nextscale.assets._sizes import admitted
+    from nextscale.assets.checks._sizes import admitted
     from nextscale.assets.graph import job_assets
     from nextscale.pipelines.cli._warnings import Warnings
-    from nextscale.pipelines.cli.workspace import was_begun
+    from nextscale.pipelines.workspace.home import was_begun
 
     warnings = Warnings(workspace.project())
     places = [place for place in workspace.places() if place.manifest] if was_begun(workspace.home) else []

@@ -19,11 +19,11 @@ from nextscale.pipelines.cli.options import FitOption, HomeOption, JsonOption, R
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
 
+    from nextscale.assets.home.locate import Place
     from nextscale.assets.job_asset import JobAsset
-    from nextscale.assets.locate import Place
-    from nextscale.assets.plan import StageResult
+    from nextscale.assets.planner.plan import StageResult
     from nextscale.jobs.recipe import Recipe
-    from nextscale.pipelines.cli.workspace import Workspace
+    from nextscale.pipelines.workspace.home import Workspace
 
 EVALUATION, TRAINING = "evaluation/", "training/"
 
@@ -84,9 +84,9 @@ def run(
     - `nextscale run --set stages.pretrain_256.steps=500`
     - `nextscale run --rebuild training/sft+`: after an upgrade, train this stage with the corrected code
     """
-    from nextscale.pipelines.cli._fit import fitted
     from nextscale.pipelines.cli._metrics import print_metrics, read_metrics
     from nextscale.pipelines.cli.console import make_console, stage_table
+    from nextscale.pipelines.workspace._fit import fitted
 
     workspace = _with_selected(fitted(home, recipe, settings, fit, downloads=select is None), select)
     results, broken, warnings = _build(workspace, select, rebuild)
@@ -125,7 +125,7 @@ def demo(
     from nextscale.infra.manifest import read_manifest
     from nextscale.pipelines.cli._metrics import print_metrics, read_metrics
     from nextscale.pipelines.cli.console import make_console, stage_table
-    from nextscale.pipelines.cli.workspace import draft
+    from nextscale.pipelines.workspace.home import draft
 
     workspace = draft(home, "demo", [*(FROM_SCRATCH if from_scratch else []), *(settings or [])])
     results, broken, _ = _build(workspace)
@@ -169,12 +169,12 @@ def _build(
     Returns what was built or reused, in order, a line for each output that lost records, and the warnings,
     which are also printed as they arise. If a problem stops it, assets that were already finished stay so.
     """
-    from nextscale.assets._models import check_models_of
+    from nextscale.assets.execution._models import check_models_of
+    from nextscale.assets.execution.sources import report_drops
     from nextscale.assets.graph import families_read, job_assets
     from nextscale.assets.graph import select as selected
-    from nextscale.assets.locate import Locator, all_places, current_drops
-    from nextscale.assets.plan import materialize_stale
-    from nextscale.assets.sources import report_drops
+    from nextscale.assets.home.locate import Locator, all_places, current_drops
+    from nextscale.assets.planner.plan import materialize_stale
     from nextscale.pipelines.cli._announce import announce
     from nextscale.pipelines.cli._first_samples import first_samples, in_turn, print_forecast, print_samples
     from nextscale.pipelines.cli._warnings import Warnings

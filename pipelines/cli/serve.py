@@ -45,7 +45,7 @@ def serve(
     Runs on Ray Serve: on this machine, or on the cluster at `$RAY_ADDRESS`. Stop it with Ctrl-C.
     """
     from nextscale.jobs.serve.settings import Serving
-    from nextscale.pipelines.cli.trained import find_trained, other_shipped
+    from nextscale.pipelines.workspace.trained import find_trained, other_shipped
 
     require_free(port)
     token = share_token() if share else None

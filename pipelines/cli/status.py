@@ -13,8 +13,8 @@ from typing import TYPE_CHECKING, Any
 from nextscale.pipelines.cli.options import HomeOption, JsonOption
 
 if TYPE_CHECKING:
-    from nextscale.assets.plan import StageStatus
-    from nextscale.assets.project import Project
+    from nextscale.assets.home.project import Project
+    from nextscale.assets.planner.plan import StageStatus
 
 ROOM_FOR_SIZES = 110
 """Minimum terminal width, in columns, to show files and bytes next to the counts."""
@@ -34,7 +34,7 @@ def status(home: HomeOption = None, as_json: JsonOption = False) -> None:
     """
     from rich.markup import escape
 
-    from nextscale.assets.plan import statuses
+    from nextscale.assets.planner.plan import statuses
     from nextscale.jobs.sources.discover import inventories
     from nextscale.pipelines.cli._announce import explain
     from nextscale.pipelines.cli._metrics import print_metrics, read_metrics
@@ -46,7 +46,7 @@ def status(home: HomeOption = None, as_json: JsonOption = False) -> None:
         start_table,
         title,
     )
-    from nextscale.pipelines.cli.workspace import resume
+    from nextscale.pipelines.workspace.home import resume
 
     workspace = resume(home)
     with workspace.look_at_instance() as instance:

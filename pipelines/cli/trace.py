@@ -13,7 +13,7 @@ from nextscale.pipelines.cli.options import HomeOption, JsonOption
 
 if TYPE_CHECKING:
     from nextscale.assets.lineage.trace import Trace
-    from nextscale.pipelines.cli.workspace import Workspace
+    from nextscale.pipelines.workspace.home import Workspace
 
 _WIDEST = 10_000
 """Width in columns. Longer lines are wrapped by the terminal, not by us."""
@@ -52,7 +52,7 @@ def trace(
     from nextscale.assets.lineage.forget import checkpoints_before
     from nextscale.pipelines.cli.console import make_console
     from nextscale.pipelines.cli.lineage import to_json, to_trees
-    from nextscale.pipelines.cli.workspace import resume
+    from nextscale.pipelines.workspace.home import resume
 
     workspace = resume(home)
     project = workspace.project()
@@ -70,7 +70,7 @@ def trace(
 def _follow(workspace: Workspace, what: str) -> Trace:
     from nextscale.assets.lineage import trace as lineage
     from nextscale.assets.lineage._whole import behind_models, whole_home
-    from nextscale.pipelines.cli._choose_model import choose_model, is_stored_model
+    from nextscale.pipelines.workspace._choose_model import choose_model, is_stored_model
 
     project = workspace.project()
     whole, recipe = whole_home(workspace.stored(), project), project.recipe

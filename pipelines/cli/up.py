@@ -169,8 +169,8 @@ def _environment(home: str, folder: Path, recipe: str | None, settings: list[str
     """Environment variables that tell Dagster's processes which project to load."""
     from nextscale.infra import storage
     from nextscale.infra.settings import DAGSTER_VARIABLE, HOME_VARIABLE, RECIPE_VARIABLE
-    from nextscale.pipelines.cli._fit import fitted
-    from nextscale.pipelines.cli.workspace import CURRENT
+    from nextscale.pipelines.workspace._fit import fitted
+    from nextscale.pipelines.workspace.home import CURRENT
 
     new = not storage.exists(storage.join(home, CURRENT))
     workspace = fitted(home, recipe or ("demo" if new else None), settings)

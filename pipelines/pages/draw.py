@@ -9,13 +9,13 @@ from typing import TYPE_CHECKING
 from fastapi import APIRouter, Response
 
 from nextscale.infra.manifest import INPUTS
-from nextscale.jobs._pins import pinned
-from nextscale.jobs._shipped import shipped_models
+from nextscale.jobs.fingerprints._pins import pinned
+from nextscale.jobs.fingerprints._shipped import shipped_models
 from nextscale.jobs.serve.order import Order
 from nextscale.jobs.serve.settings import Trained
-from nextscale.pipelines.cli.trained import BUILTIN, INDICES, PICTURES, TRAINING, find_trained, of_stage
 from nextscale.pipelines.pages.home import Home
 from nextscale.pipelines.pages.site import Here
+from nextscale.pipelines.workspace.trained import BUILTIN, INDICES, PICTURES, TRAINING, find_trained, of_stage
 
 if TYPE_CHECKING:
     from nextscale.jobs.serve.engine import Engine

@@ -11,21 +11,21 @@ from functools import cached_property
 import dagster as dg
 from fastapi import HTTPException
 
-from nextscale.assets.forgotten import LIST
+from nextscale.assets.execution.sources import restore_drops
 from nextscale.assets.graph import job_assets
+from nextscale.assets.home.forgotten import LIST
+from nextscale.assets.home.locate import Place, all_places, current_drops
+from nextscale.assets.home.project import Project
 from nextscale.assets.job_asset import JobAsset
-from nextscale.assets.locate import Place, all_places, current_drops
 from nextscale.assets.partitions import Drops
-from nextscale.assets.plan import StageStatus, State, statuses
-from nextscale.assets.project import Project
-from nextscale.assets.sources import restore_drops
+from nextscale.assets.planner.plan import StageStatus, State, statuses
 from nextscale.infra import storage
 from nextscale.infra.catalogue import CATALOGUE, Counts
 from nextscale.infra.document import Family
 from nextscale.infra.manifest import Manifest, digest
 from nextscale.jobs.sources._survey.inventory import Summary
 from nextscale.jobs.sources.discover import inventories
-from nextscale.pipelines.cli.workspace import CURRENT, resume
+from nextscale.pipelines.workspace.home import CURRENT, resume
 
 MOST_RECORDS = 2_000_000
 """A page reads only as many drops of a stage as have this many records."""

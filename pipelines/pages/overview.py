@@ -9,8 +9,8 @@ import dagster as dg
 from fastapi import APIRouter, Form, HTTPException, Response
 from fastapi.responses import RedirectResponse
 
-from nextscale.assets.killed import end_killed_runs
-from nextscale.assets.locate import raw_family
+from nextscale.assets.execution.killed import end_killed_runs
+from nextscale.assets.home.locate import raw_family
 from nextscale.infra import storage
 from nextscale.infra.manifest import Output, digest
 from nextscale.jobs.train.progress import read_standing

@@ -22,7 +22,7 @@ from nextscale.infra.catalogue import CATALOGUE
 from nextscale.infra.document import Document, TextSegment, format_id
 from nextscale.infra.errors import UserError
 from nextscale.infra.manifest import read_table
-from nextscale.jobs.images import DecodeError, decode_reduced
+from nextscale.jobs.media.images import DecodeError, decode_reduced
 from nextscale.pipelines.pages.catalogues import TEXTS, Catalogues, Record
 from nextscale.pipelines.pages.home import Made, Snapshot
 from nextscale.pipelines.pages.site import Here, link

@@ -25,7 +25,7 @@ from dagster._core.workspace.load_target import ModuleTarget, WorkspaceFileTarge
 from dagster_webserver.app import create_app_from_workspace_process_context
 from starlette.types import ASGIApp, Receive, Scope, Send
 
-from nextscale.assets.runs import LOCATION
+from nextscale.assets.execution.runs import LOCATION
 from nextscale.infra.settings import resolve_home
 from nextscale.infra.web import Guard
 from nextscale.pipelines.cli.up import LOOPBACK, TOKEN_VARIABLE

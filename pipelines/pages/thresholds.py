@@ -29,11 +29,11 @@ from nextscale.infra.section import Section
 from nextscale.jobs.curate.pictures._thresholds import with_thresholds
 from nextscale.jobs.curate.rules import Rule
 from nextscale.jobs.recipe import Recipe
-from nextscale.pipelines.cli.workspace import Workspace, resume
 from nextscale.pipelines.pages.catalogues import Catalogues, Record
 from nextscale.pipelines.pages.home import Made, Snapshot, Stage
 from nextscale.pipelines.pages.pictures import cards
 from nextscale.pipelines.pages.site import Here, Site, link
+from nextscale.pipelines.workspace.home import Workspace, resume
 
 STOPS = 80
 """Of a slider; the number beside it takes any value."""

@@ -1,6 +1,7 @@
-"""The import names of 0.1.0: `jobs.readers` is the very module `nextscale.jobs.readers`.
+"""The import names of earlier releases give the very same modules as today's, with a warning.
 
-`_moved.json` lists what has moved since, as `{old module: {new module: [names]}}`.
+`jobs.readers` (0.1.0) and `nextscale.jobs.readers` (0.1.1) are both `nextscale.jobs.formats.token_readers`.
+`_moved.json` lists what has moved, as `{old module: {new module: [names]}}`; `"*"` is the module itself.
 """
 
 from __future__ import annotations
@@ -17,34 +18,53 @@ from pathlib import Path
 from types import CodeType, ModuleType
 from typing import Any, cast
 
-_MOVED: dict[str, dict[str, list[str]]] = json.loads(Path(__file__).with_name("_moved.json").read_bytes())
+_TABLE = json.loads(Path(__file__).with_name("_moved.json").read_bytes())
+_MODULES = {old: new for old, homes in _TABLE.items() for new, names in homes.items() if names == "*"}
+_NAMES = {
+    old: {name: new for new, names in homes.items() if names != "*" for name in names}
+    for old, homes in _TABLE.items()
+}
+
+
+def install() -> None:
+    """Let old names be imported."""
+    if _FINDER not in sys.meta_path:
+        # First, or Python would load the files of a forwarded package a second time, under the old name.
+        sys.meta_path.insert(0, _FINDER)
+
+
+def todays_name(name: str) -> str:
+    """The full name that a module of any release has today."""
+    short = name.removeprefix("nextscale.")
+    return f"nextscale.{_MODULES.get(short, short)}"
 
 
 def forward(name: str) -> None:
-    """Make the import of `name` that is in progress return the module `nextscale.<name>`."""
-    _warn(name, name, stacklevel=4)
-    if _SUBMODULES not in sys.meta_path:
-        # First, or Python would load the files of a forwarded package a second time, under the old name.
-        sys.meta_path.insert(0, _SUBMODULES)
+    """Make the import of an old `name` that is in progress return today's module."""
+    _warn(name, todays_name(name), stacklevel=4)
+    if "." not in name:
+        install()
         _share_source_with_children()
-    _register(name, import_module(f"nextscale.{name}"))
+    _register(name, import_module(todays_name(name)))
 
 
 def _warn(old: str, new: str, stacklevel: int) -> None:
-    warnings.warn(f"{old} is deprecated: use nextscale.{new}", DeprecationWarning, stacklevel=stacklevel)
+    warnings.warn(f"{old} is deprecated: use {new}", DeprecationWarning, stacklevel=stacklevel)
 
 
 def _share_source_with_children() -> None:
     """An editable install of 0.1.0 does not know `src`: the checkout has just added it, for this process."""
     if sys.path[-1] == (source := str(Path(__file__).parents[1])) and source.endswith("src"):
-        os.environ["PYTHONPATH"] = os.pathsep.join(filter(None, [os.environ.get("PYTHONPATH"), source]))
+        known = os.environ.get("PYTHONPATH", "").split(os.pathsep)
+        os.environ["PYTHONPATH"] = os.pathsep.join(filter(None, dict.fromkeys([*known, source])))
 
 
 def _register(name: str, module: ModuleType) -> None:
     """Give a module its old name, the names that have left it, and stand-ins for submodules that are gone."""
     sys.modules[name] = module
-    homes = {moved: home for home, names in _MOVED.get(name, {}).items() for moved in names}
-    below = {old.removeprefix(f"{name}.").partition(".")[0] for old in _MOVED if old.startswith(f"{name}.")}
+    homes = _NAMES.get(name, {})
+    left = (old for old in _NAMES.keys() - _MODULES.keys() if old.startswith(f"{name}."))
+    below = {old.removeprefix(f"{name}.").partition(".")[0] for old in left}
     gone = {child for child in below if not _has_submodule(module, child)}
     # Registered at once: importing one would make it an attribute, in place of a function of the same name.
     for child in gone:
@@ -53,7 +73,7 @@ def _register(name: str, module: ModuleType) -> None:
 
     def find(attribute: str) -> object:
         if attribute in homes:
-            _warn(f"{name}.{attribute}", f"{homes[attribute]}.{attribute}", stacklevel=3)
+            _warn(f"{name}.{attribute}", f"nextscale.{homes[attribute]}.{attribute}", stacklevel=3)
             return getattr(import_module(f"nextscale.{homes[attribute]}"), attribute)
         if attribute in gone:
             return sys.modules[f"{name}.{attribute}"]
@@ -71,24 +91,29 @@ def _has_submodule(module: ModuleType, child: str) -> bool:
     return bool(spec and spec.origin)
 
 
-class _Submodules(Loader):
-    """Finds and forwards the modules in a forwarded package."""
+class _Finder(Loader):
+    """Finds and forwards the modules that have moved, and those in a forwarded package."""
 
     def find_spec(self, name: str, _path: object = None, _target: object = None) -> ModuleSpec | None:
         parent = name.rpartition(".")[0]
-        if getattr(sys.modules.get(parent), "__name__", None) != f"nextscale.{parent}":
+        has_moved = name.startswith("nextscale.") and todays_name(name) != name
+        if not has_moved and getattr(sys.modules.get(parent), "__name__", None) != f"nextscale.{parent}":
             return None
-        new = find_spec(f"nextscale.{name}")
+        new = find_spec(todays_name(name))
         return new and ModuleSpec(name, self, origin=new.origin)
+
+    def create_module(self, spec: ModuleSpec) -> None:
+        # Before the old name is in `sys.modules`, where other threads would find an empty module meanwhile.
+        import_module(todays_name(spec.name))
 
     def exec_module(self, module: ModuleType) -> None:
         forward(module.__name__)
 
     def get_code(self, name: str) -> CodeType:
         """For `python -m`."""
-        _warn(name, name, stacklevel=1)
-        new = cast(Any, find_spec(f"nextscale.{name}"))
+        _warn(name, todays_name(name), stacklevel=1)
+        new = cast(Any, find_spec(todays_name(name)))
         return cast(CodeType, new.loader.get_code(new.name))
 
 
-_SUBMODULES = _Submodules()
+_FINDER = _Finder()

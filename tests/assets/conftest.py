@@ -9,8 +9,8 @@ import dagster as dg
 import pytest
 from small_project import small_recipe
 
-from nextscale.assets.plan import StageResult, materialize_stale
-from nextscale.assets.project import Project
+from nextscale.assets.home.project import Project
+from nextscale.assets.planner.plan import StageResult, materialize_stale
 from nextscale.infra.settings import prepare_dagster_home
 
 

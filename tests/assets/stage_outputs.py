@@ -4,11 +4,10 @@ import pyarrow as pa
 
 from nextscale.assets.checks import Context, Published
 from nextscale.assets.graph import job_assets
-from nextscale.infra.catalogue import BASE_FIELDS, CATALOGUE
+from nextscale.infra.catalogue import BASE_FIELDS, CATALOGUE, count_rows
 from nextscale.infra.manifest import Manifest, Output
-from nextscale.jobs.curate.catalogue import count_rows
 from nextscale.jobs.recipe import read_recipe
-from nextscale.pipelines.cli.workspace import SHIPPED
+from nextscale.pipelines.workspace.home import SHIPPED
 
 
 def folder_recipe(*overrides):

@@ -6,7 +6,7 @@ import pytest
 from small_project import small_recipe
 
 from nextscale.assets.graph import job_assets
-from nextscale.assets.grouping import grouped
+from nextscale.assets.planner.grouping import grouped
 from nextscale.infra.errors import UserError
 
 BASE = "diffusion={level: demo, base: {steps: 2}}"

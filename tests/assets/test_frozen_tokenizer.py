@@ -8,9 +8,9 @@ import dagster as dg
 import pytest
 
 from nextscale.assets.graph import job_assets
-from nextscale.assets.locate import Locator, NotReadyError, Place, current_drops, locate
-from nextscale.assets.plan import StageResult
-from nextscale.assets.project import Project
+from nextscale.assets.home.locate import Locator, NotReadyError, Place, current_drops, locate
+from nextscale.assets.home.project import Project
+from nextscale.assets.planner.plan import StageResult
 from nextscale.pipelines.project import DEMO_RECIPE, load_recipe
 
 Curated = tuple[Project, dg.DagsterInstance, list[StageResult]]

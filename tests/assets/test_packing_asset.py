@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from nextscale.assets.graph import job_assets
-from nextscale.assets.project import Project
+from nextscale.assets.home.project import Project
 from nextscale.pipelines.project import DEMO_RECIPE, load_recipe
 
 STAGE = "alignment"

@@ -11,10 +11,10 @@ import pytest
 from small_project import small_recipe
 
 from nextscale.assets.graph import job_assets
+from nextscale.assets.home.locate import Locator, NotReadyError, Place
+from nextscale.assets.home.project import Project
 from nextscale.assets.job_asset import JobAsset
-from nextscale.assets.locate import Locator, NotReadyError, Place
-from nextscale.assets.plan import StageResult, materialize_stale
-from nextscale.assets.project import Project
+from nextscale.assets.planner.plan import StageResult, materialize_stale
 from nextscale.infra.catalogue import Counts
 from nextscale.infra.manifest import Manifest, Output
 from nextscale.jobs.sources.discover import discover

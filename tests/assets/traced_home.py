@@ -18,17 +18,17 @@ import pytest
 import yaml
 from support import publish_tokenizer, publish_transformer
 
+from nextscale.assets.home.locate import Locator, all_places, current_drops
+from nextscale.assets.home.project import Project
 from nextscale.assets.lineage.home import Home, finished
-from nextscale.assets.locate import Locator, all_places, current_drops
-from nextscale.assets.plan import materialize_stale
-from nextscale.assets.project import Project
+from nextscale.assets.planner.plan import materialize_stale
 from nextscale.infra.catalogue import Counts
 from nextscale.infra.manifest import FileEntry, Manifest, Output
 from nextscale.infra.settings import prepare_dagster_home
 from nextscale.infra.storage import publish_bytes, sha256
+from nextscale.jobs.encoders.encoder import TrainedOn
 from nextscale.jobs.models.load import load_text
 from nextscale.jobs.recipe import Recipe
-from nextscale.jobs.semantic.encoder import TrainedOn
 from nextscale.jobs.sources.discover import list_shards
 from nextscale.jobs.sources.read import read_pictures
 from nextscale.jobs.sources.settings import FolderSource, SceneAlbumsSource

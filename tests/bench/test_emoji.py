@@ -14,10 +14,10 @@ from PIL import Image
 from support import commit
 
 from nextscale.infra.errors import UserError
-from nextscale.jobs.models.card import model_card
+from nextscale.jobs.evaluate.model_card import model_card
 from nextscale.jobs.models.exported import exported_with
 from nextscale.model.text import load_text_tokenizer
-from nextscale.pipelines.cli.workspace import draft
+from nextscale.pipelines.workspace.home import draft
 
 
 @pytest.fixture(scope="module")

@@ -7,7 +7,7 @@ import yaml
 from tests.deploy.image import DEPLOY
 from tests.deploy.manifests import VALUES, load, ray_groups
 
-from nextscale.assets.runs import LOCATION
+from nextscale.assets.execution.runs import LOCATION
 from nextscale.infra.settings import prepare_dagster_home
 
 

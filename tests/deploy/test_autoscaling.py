@@ -17,7 +17,7 @@ from nextscale.infra.job import Resources
 from nextscale.infra.manifest import Counts, Output, Receipt
 from nextscale.infra.preflight import describe_cluster
 from nextscale.infra.reporter import SilentReporter
-from nextscale.jobs.units import Unit, run_units
+from nextscale.jobs.runtime.units import Unit, run_units
 
 def work(unit):
     while ray.cluster_resources().get("CPU", 0) < 2:

@@ -13,7 +13,7 @@ from nextscale.infra.catalogue import Counts
 from nextscale.infra.document import Document, ImageSegment, TextSegment, format_id, sample_id
 from nextscale.infra.manifest import Manifest, Output
 from nextscale.jobs.curate.edit.settings import TASKS, SyntheticEdits, SyntheticSettings
-from nextscale.jobs.curated import Media, tar_bytes
+from nextscale.jobs.formats.curated_tars import Media, tar_bytes
 from nextscale.jobs.scenes.sample import make_sample
 
 Pair = tuple[Document, Media]

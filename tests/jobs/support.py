@@ -11,7 +11,7 @@ from nextscale.infra.catalogue import Counts
 from nextscale.infra.document import Document, ImageSegment, TextSegment, format_id, sample_id
 from nextscale.infra.manifest import INPUTS, FileEntry, Manifest, Output, input_hashes, read_manifest
 from nextscale.infra.reporter import SilentReporter
-from nextscale.jobs.curated import Media, iter_unit, tar_bytes
+from nextscale.jobs.formats.curated_tars import Media, iter_unit, tar_bytes
 from nextscale.jobs.models.load import load_text, transformer_config
 from nextscale.jobs.models.settings import Model
 from nextscale.jobs.scenes.sample import make_sample

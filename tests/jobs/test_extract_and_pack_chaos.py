@@ -22,8 +22,8 @@ from tests.jobs.support import publish_captioned, publish_tokenizer
 
 from nextscale.infra import storage
 from nextscale.infra.manifest import Output, read_manifest
-from nextscale.jobs.attempts import units_tried_again
-from nextscale.jobs.readers import PackReader, read_on
+from nextscale.jobs.formats.token_readers import PackReader, read_on
+from nextscale.jobs.runtime.attempts import units_tried_again
 
 DRIVER = Path(__file__).with_name("extract_and_pack.py")
 KILLS = 30

@@ -13,16 +13,16 @@ import pytest
 import yaml
 from small_project import small_recipe
 
-from nextscale.assets.forgotten import Forgotten, add_forgotten
-from nextscale.assets.locate import Locator, current_drops
-from nextscale.assets.pools import CORES, GPU, ensure_limits
-from nextscale.assets.project import Project
-from nextscale.assets.sources import report_drops
+from nextscale.assets.execution.pools import CORES, GPU, ensure_limits
+from nextscale.assets.execution.sources import report_drops
+from nextscale.assets.home.forgotten import Forgotten, add_forgotten
+from nextscale.assets.home.locate import Locator, current_drops
+from nextscale.assets.home.project import Project
 from nextscale.infra.settings import HOME_VARIABLE, RECIPE_VARIABLE, prepare_dagster_home
 from nextscale.pipelines.bring_up_to_date import ALONE
-from nextscale.pipelines.cli.workspace import begin
 from nextscale.pipelines.definitions import build_definitions
 from nextscale.pipelines.project import project_from_environment
+from nextscale.pipelines.workspace.home import begin
 
 FEW = ("sources.t2i.count=24", "sources.t2i.shard_records=12", "sources.t2i.drop_shards=1")
 STAGES = ("scored", "filtered", "topics", "balanced", "deduplicated", "captioned")

@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from nextscale.assets.graph import job_assets
-from nextscale.assets.grouping import grouped
 from nextscale.assets.job_asset import JobAsset
+from nextscale.assets.planner.grouping import grouped
 from nextscale.jobs.recipe import Recipe
 from nextscale.pipelines.project import DEMO_RECIPE, load_recipe
 

@@ -8,7 +8,7 @@ from nextscale.assets import training
 from nextscale.infra.yaml_model import load_yaml_model
 from nextscale.jobs.recipe import Recipe
 from nextscale.model.scales import nearest
-from nextscale.pipelines.cli.workspace import SHIPPED
+from nextscale.pipelines.workspace.home import SHIPPED
 
 TABLE_2 = {
     #                level   rate   millions of documents                                     tokens

@@ -24,10 +24,10 @@ import dagster as dg
 import pytest
 import yaml
 
-from nextscale.assets.build import asset_key
-from nextscale.assets.plan import materialize_stale, statuses
-from nextscale.assets.pools import CORES, GPU
-from nextscale.assets.project import Project
+from nextscale.assets.execution.build import asset_key
+from nextscale.assets.execution.pools import CORES, GPU
+from nextscale.assets.home.project import Project
+from nextscale.assets.planner.plan import materialize_stale, statuses
 from nextscale.infra.settings import prepare_dagster_home
 from nextscale.pipelines.automation import ASKED
 from nextscale.pipelines.definitions import build_definitions

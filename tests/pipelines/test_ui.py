@@ -19,13 +19,13 @@ import pytest
 from PIL import Image, ImageFilter
 from tests.pipelines.browser import click, needs_browser, open_browser, sees, text_of, until, webdriver
 
-from nextscale.assets.build import asset_key
+from nextscale.assets.execution.build import asset_key
 from nextscale.assets.graph import job_assets
-from nextscale.assets.plan import materialize_stale
-from nextscale.assets.project import Project
+from nextscale.assets.home.project import Project
+from nextscale.assets.planner.plan import materialize_stale
 from nextscale.jobs.scenes.sample import make_sample
 from nextscale.pipelines.cli.up import next_free
-from nextscale.pipelines.cli.workspace import begin, resume
+from nextscale.pipelines.workspace.home import begin, resume
 
 pytestmark = needs_browser
 

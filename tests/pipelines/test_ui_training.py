@@ -16,8 +16,8 @@ import pytest
 from tests.pipelines.browser import click, needs_browser, open_browser, sees, text_of, until, webdriver
 from tests.pipelines.test_scheduling import COMMAND, ENDS, REPOSITORY, Served, serve, start_home
 
-from nextscale.assets.plan import materialize_stale
-from nextscale.assets.project import Project
+from nextscale.assets.home.project import Project
+from nextscale.assets.planner.plan import materialize_stale
 from nextscale.infra.settings import prepare_dagster_home
 from nextscale.jobs.train.progress import read_standing
 

@@ -26,7 +26,8 @@ from fastapi import FastAPI
 from pydantic import BaseModel
 from starlette.routing import Mount
 
-from nextscale.assets.project import Project
+from nextscale._old_names import todays_name
+from nextscale.assets.home.project import Project
 from nextscale.jobs.recipe import Recipe
 from nextscale.jobs.serve.deployment import Replica
 from nextscale.pipelines.cli.main import app as command_line
@@ -114,8 +115,17 @@ def python_names(package: Path, also: Iterable[str] = ()) -> Interface:
     for name in sorted(also):
         if name not in found:
             with suppress(KeyError, griffe.AliasResolutionError):
-                found |= _members(root.modules_collection[name], name)
+                found |= _members(root.modules_collection[_forwarded(name)], name)
     return found
+
+
+def _forwarded(name: str) -> str:
+    """Where a name is, if its whole module has moved; `test_old_names.py` imports those."""
+    parts = name.split(".")
+    for end in range(2, len(parts) + 1):
+        if parts[0] == "nextscale" and (new := todays_name(old := ".".join(parts[:end]))) != old:
+            return new + name.removeprefix(old)
+    return name
 
 
 class _Unpack(griffe.Extension):

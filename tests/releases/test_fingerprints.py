@@ -9,17 +9,17 @@ import pytest
 import yaml
 from pydantic import BaseModel, create_model
 
-from nextscale.assets._first_release.fingerprints import BEFORE_IT, LATER_STAGE, OldHome
-from nextscale.assets._first_release.settings import settings_of, version_of
 from nextscale.assets.graph import job_assets
+from nextscale.assets.home._first_release.fingerprints import BEFORE_IT, LATER_STAGE, OldHome
+from nextscale.assets.home._first_release.settings import settings_of, version_of
 from nextscale.assets.partitions import partition_keys
 from nextscale.infra.manifest import digest, fingerprint
 from nextscale.infra.section import Section
-from nextscale.jobs._new_settings import FINGERPRINTED
-from nextscale.jobs.places import as_compared
+from nextscale.jobs.fingerprints._new_settings import FINGERPRINTED
+from nextscale.jobs.fingerprints.places import as_compared
 from nextscale.jobs.recipe import read_recipe
 from nextscale.jobs.train.settings import Stage
-from nextscale.pipelines.cli.workspace import SHIPPED
+from nextscale.pipelines.workspace.home import SHIPPED
 
 HERE = Path(__file__).parent
 FIRST, LAST = (json.loads((HERE / f"fingerprints-{one}.json").read_text()) for one in ("0.1.0", "0.1.1"))

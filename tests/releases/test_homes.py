@@ -14,16 +14,16 @@ from PIL import Image
 from tests.releases.old_homes import RECIPE, RELEASES, OldProject
 
 from nextscale.assets import packing, t2i, training, understanding
-from nextscale.assets.build import build_assets
+from nextscale.assets.execution.build import build_assets
 from nextscale.infra import storage
 from nextscale.infra.errors import UserError
 from nextscale.infra.manifest import Output
 from nextscale.jobs.curate.t2i import score as score_job
+from nextscale.jobs.formats.token_readers import DocumentReader, PackReader
 from nextscale.jobs.pack import run as pack_job
-from nextscale.jobs.readers import DocumentReader, PackReader
-from nextscale.pipelines.cli.trained import find_trained
-from nextscale.pipelines.cli.workspace import begin, draft, resume
 from nextscale.pipelines.pages.app import create_app, open_site
+from nextscale.pipelines.workspace.home import begin, draft, resume
+from nextscale.pipelines.workspace.trained import find_trained
 
 PROMPT = "a red circle"
 LAST = ["training/pretrain", "evaluation/pretrain/fixed_prompts"]

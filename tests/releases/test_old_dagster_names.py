@@ -8,10 +8,10 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
 
-from nextscale.assets._old_checks import old_check_results, old_check_specs
 from nextscale.assets.checks import Published, Verdict
+from nextscale.assets.execution._old_checks import old_check_results, old_check_specs
 from nextscale.assets.graph import job_assets
-from nextscale.assets.project import Project
+from nextscale.assets.home.project import Project
 from nextscale.infra.catalogue import CATALOGUE, Counts
 from nextscale.infra.manifest import Manifest
 from nextscale.jobs.recipe import read_recipe

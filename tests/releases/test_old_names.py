@@ -1,4 +1,4 @@
-"""The import names of 0.1.0 and the examples of its docs work; a user's own modules go first."""
+"""The import names of earlier releases and the examples of 0.1.0 work; a user's own modules go first."""
 
 from __future__ import annotations
 
@@ -9,6 +9,7 @@ import re
 import runpy
 import subprocess
 import sys
+import sysconfig
 from dataclasses import replace
 from pathlib import Path
 
@@ -20,7 +21,7 @@ from tests.jobs.support import commit
 from tokenflow_weights import SMALL_CLIPB, random_weights
 
 from nextscale.infra.manifest import Output
-from nextscale.jobs.schemas import PACKS_SCHEMA, DocumentTokens, SegmentTokens, to_row, with_metadata
+from nextscale.jobs.formats.schemas import PACKS_SCHEMA, DocumentTokens, SegmentTokens, to_row, with_metadata
 from nextscale.jobs.vlm.settings import SourceText
 from nextscale.model.tokenizer.tokenflow import convert
 
@@ -28,6 +29,7 @@ pytestmark = pytest.mark.filterwarnings("ignore:.* use nextscale:DeprecationWarn
 
 ROOT = Path(__file__).parents[2]
 SOURCE = ROOT / "src"
+LIBRARIES = f"import sys; sys.path += {[str(SOURCE), sysconfig.get_path('purelib')]!r}"
 LAYERS = ("assets", "infra", "jobs", "model", "pipelines")
 MOVED = json.loads((SOURCE / "nextscale/_moved.json").read_text())
 EXAMPLES = dict(
@@ -120,9 +122,42 @@ print(*(one for one in set(sys.modules) - modules if "nextscale" in one))"""
 def test_every_name_that_moved_is_found(installed):
     for old, homes in MOVED.items():
         for home, names in homes.items():
-            for name in names:
+            for name in names if names != "*" else ():
                 new = getattr(importlib.import_module(f"nextscale.{home}"), name)
                 assert getattr(importlib.import_module(old), name) is new
+
+
+def test_every_module_that_moved_is_the_same_under_both_old_names(installed):
+    modules = {old: new for old, homes in MOVED.items() for new, names in homes.items() if names == "*"}
+    assert modules["jobs.readers"] == "jobs.formats.token_readers"
+    for old, new in modules.items():
+        module = importlib.import_module(f"nextscale.{new}")
+        assert importlib.import_module(old) is importlib.import_module(f"nextscale.{old}") is module
+        assert module.__spec__.name == f"nextscale.{new}"
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        "from nextscale.jobs import words",
+        "import nextscale.jobs.words as words",
+        "import nextscale.jobs.words; words = nextscale.jobs.words",
+    ],
+)
+def test_a_module_that_moved_warns_once_at_the_line_of_the_import(line):
+    done = python(
+        f"{line}\nimport nextscale.jobs.media.words as new; assert words is new", "/", setup=LIBRARIES
+    )
+    assert done.stderr.splitlines() == [
+        "<string>:2: DeprecationWarning: nextscale.jobs.words is deprecated: use nextscale.jobs.media.words"
+    ]
+
+
+def test_a_module_that_moved_is_run_and_unpickled_by_its_old_name():
+    code = """import pickle, runpy
+assert "letters" in runpy.run_module("nextscale.jobs.words", run_name="__main__")
+print(pickle.loads(b"cnextscale.jobs.words\\nletters\\n.").__module__)"""
+    assert python(code, "/", setup=LIBRARIES).stdout == "nextscale.jobs.media.words\n"
 
 
 def test_a_name_that_moved_warns_with_its_new_place(installed):

@@ -10,17 +10,11 @@ from collections import Counter
 from functools import partial
 
 from nextscale.infra import storage
-from nextscale.infra.job import JobSpec
+from nextscale.infra.catalogue import count_rows
+from nextscale.infra.job import JobSpec, commit, only_input
 from nextscale.infra.manifest import Manifest, Output, read_table
 from nextscale.infra.reporter import Reporter
-from nextscale.jobs.curate.catalogue import (
-    commit,
-    count_rows,
-    kept_rows,
-    only_input,
-    read_catalogue,
-    reject,
-)
+from nextscale.jobs.curate.catalogue import kept_rows, read_catalogue, reject
 from nextscale.jobs.curate.edit.documents import documents
 from nextscale.jobs.curate.edit.settings import EditAuditSettings
 from nextscale.jobs.curate.edit.show import show_audited

@@ -10,7 +10,7 @@ from nextscale.infra.document import Document
 from nextscale.jobs.curate.documents import drawing_document
 from nextscale.jobs.curate.edit.score import FAMILY
 from nextscale.jobs.curate.originals import Row, ShardRows, match
-from nextscale.jobs.curated import Media
+from nextscale.jobs.formats.curated_tars import Media
 from nextscale.jobs.sources import EditRecord
 from nextscale.jobs.sources.read import read_edits
 from nextscale.jobs.sources.settings import Source

@@ -12,15 +12,13 @@ from typing import Any
 
 import pyarrow as pa
 
+from nextscale.infra.catalogue import count_rows
 from nextscale.infra.document import format_id
-from nextscale.infra.job import JobSpec
+from nextscale.infra.job import JobSpec, commit, only_input
 from nextscale.infra.manifest import Manifest, Output, Receipt
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.curate.catalogue import (
-    commit,
-    count_rows,
     kept_rows,
-    only_input,
     publish_stage,
     read_catalogue,
     read_parts,
@@ -32,8 +30,8 @@ from nextscale.jobs.curate.edit.measured import judged_by, measured_verdict, tas
 from nextscale.jobs.curate.edit.settings import TASKS, EditJudgeSettings
 from nextscale.jobs.curate.edit.tasks import task_by_words
 from nextscale.jobs.curate.originals import Row, ShardRows, plan_units
+from nextscale.jobs.runtime.units import Unit, run_units
 from nextscale.jobs.sources.shards import read_shards
-from nextscale.jobs.units import Unit, run_units
 from nextscale.jobs.vlm._transcript import Transcript
 from nextscale.jobs.vlm._workers import within_memory
 from nextscale.jobs.vlm.answers import EditTask, EditVerdict

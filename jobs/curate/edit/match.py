@@ -9,15 +9,10 @@ from __future__ import annotations
 
 import pyarrow as pa
 
-from nextscale.infra.job import JobSpec
+from nextscale.infra.job import JobSpec, only_input
 from nextscale.infra.manifest import Manifest, Output
 from nextscale.infra.reporter import Reporter
-from nextscale.jobs.curate.catalogue import (
-    kept_rows,
-    only_input,
-    read_catalogue,
-    reject_with_copies,
-)
+from nextscale.jobs.curate.catalogue import kept_rows, read_catalogue, reject_with_copies
 from nextscale.jobs.curate.edit.rules import RULES
 from nextscale.jobs.curate.edit.settings import EditFilters, EditMatchSettings
 from nextscale.jobs.curate.edit.show import show_matched

@@ -11,7 +11,7 @@ import json
 from typing import Any
 
 from nextscale.jobs.curate.edit.settings import TASKS
-from nextscale.jobs.images import DecodeError, decode
+from nextscale.jobs.media.images import DecodeError, decode
 from nextscale.jobs.scenes.truth import Truth
 from nextscale.jobs.scenes.verify import verify
 from nextscale.jobs.sources import EditRecord

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pyarrow as pa
 
 from nextscale.jobs.curate.rules import Rule
-from nextscale.jobs.words import letters
+from nextscale.jobs.media.words import letters
 
 _SIZES = ("width", "height", "compared")
 

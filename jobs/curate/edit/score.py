@@ -12,16 +12,17 @@ from typing import Any, Final
 
 import pyarrow as pa
 
+from nextscale.infra.catalogue import count_rows
 from nextscale.infra.document import sample_id
-from nextscale.infra.job import JobSpec
+from nextscale.infra.job import JobSpec, commit
 from nextscale.infra.manifest import Manifest
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.curate.captions import normalise
-from nextscale.jobs.curate.catalogue import commit, count_rows, kept_rows, quantiles
+from nextscale.jobs.curate.catalogue import kept_rows, quantiles
 from nextscale.jobs.curate.edit.pairs import measure_pair, thumbnail, working_copy
 from nextscale.jobs.curate.edit.settings import EditLimits, EditScoreSettings
 from nextscale.jobs.curate.stages import Measures, measure
-from nextscale.jobs.images import DecodeError, decode, picture_format
+from nextscale.jobs.media.images import DecodeError, decode, picture_format
 from nextscale.jobs.sources import EditRecord
 from nextscale.jobs.sources.read import read_edits
 from nextscale.jobs.sources.shards import Shard

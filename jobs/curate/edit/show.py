@@ -19,8 +19,8 @@ from nextscale.jobs.curate.edit.score import THUMBNAILS
 from nextscale.jobs.curate.edit.strips import EditStrip, edit_strips, task_bars
 from nextscale.jobs.curate.show import Row, by_reason, show, show_stages, title_of
 from nextscale.jobs.curate.stages import SUFFIX
-from nextscale.jobs.curated import Media, iter_unit
-from nextscale.jobs.images import decode
+from nextscale.jobs.formats.curated_tars import Media, iter_unit
+from nextscale.jobs.media.images import decode
 
 SHEET_EDITS = 8
 SHEET_TARS = 8

@@ -14,10 +14,10 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from nextscale.infra.catalogue import Counts
-from nextscale.infra.job import JobSpec
+from nextscale.infra.job import JobSpec, commit
 from nextscale.infra.manifest import Manifest, Output
 from nextscale.infra.reporter import Reporter
-from nextscale.jobs.curate.catalogue import commit, kept_rows, read_catalogue, rejected_before
+from nextscale.jobs.curate.catalogue import kept_rows, read_catalogue, rejected_before
 from nextscale.jobs.curate.edit.measured import MEASURED
 from nextscale.jobs.curate.edit.settings import TASKS, EditSubsetSettings
 from nextscale.jobs.curate.edit.show import show_audit

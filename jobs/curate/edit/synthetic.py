@@ -17,19 +17,12 @@ from typing import Any
 import cv2
 import pyarrow as pa
 
-from nextscale.infra.catalogue import BASE_FIELDS
+from nextscale.infra.catalogue import BASE_FIELDS, count_rows
 from nextscale.infra.document import Document, format_id
-from nextscale.infra.job import JobSpec
+from nextscale.infra.job import JobSpec, commit, only_input
 from nextscale.infra.manifest import Manifest, Output, Receipt
 from nextscale.infra.reporter import Reporter
-from nextscale.jobs.curate.catalogue import (
-    CATALOGUE,
-    commit,
-    count_rows,
-    kept_rows,
-    only_input,
-    read_parts,
-)
+from nextscale.jobs.curate.catalogue import CATALOGUE, kept_rows, read_parts
 from nextscale.jobs.curate.documents import drawing_document
 from nextscale.jobs.curate.edit.operations.cutouts import make_cutout_edit
 from nextscale.jobs.curate.edit.operations.made import CannotEditError, Made
@@ -42,11 +35,11 @@ from nextscale.jobs.curate.edit.score import FAMILY, edit_id
 from nextscale.jobs.curate.edit.settings import TASKS, SyntheticSettings
 from nextscale.jobs.curate.edit.show import show_mixed
 from nextscale.jobs.curate.originals import UNIT_BYTES, cut, tar_units
-from nextscale.jobs.curated import Media, tar_bytes
-from nextscale.jobs.images import DecodeError, decode, picture_format
+from nextscale.jobs.formats.curated_tars import Media, tar_bytes
+from nextscale.jobs.media.images import DecodeError, decode, picture_format
+from nextscale.jobs.runtime.units import Unit, run_units
 from nextscale.jobs.scenes.draw import png_bytes
 from nextscale.jobs.scenes.edits import draw_edit, edit_truth
-from nextscale.jobs.units import Unit, run_units
 
 ROWS_SCHEMA = pa.schema(
     [

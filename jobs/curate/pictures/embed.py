@@ -16,22 +16,14 @@ import numpy as np
 import pyarrow as pa
 import torch
 
-from nextscale.infra.catalogue import Counts
+from nextscale.infra.catalogue import Counts, count_rows
 from nextscale.infra.errors import UserError
-from nextscale.infra.job import JobSpec
+from nextscale.infra.job import JobSpec, commit
 from nextscale.infra.manifest import Manifest, Output, Receipt
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.charts.bars import histogram
 from nextscale.jobs.charts.sheets import contact_sheet
-from nextscale.jobs.curate.catalogue import (
-    CATALOGUE,
-    commit,
-    count_rows,
-    kept_rows,
-    quantiles,
-    read_catalogue,
-    read_parts,
-)
+from nextscale.jobs.curate.catalogue import CATALOGUE, kept_rows, quantiles, read_catalogue, read_parts
 from nextscale.jobs.curate.originals import Row, ShardRows, plan_units, read_originals
 from nextscale.jobs.curate.pictures._embedding_cache import EmbeddingCache
 from nextscale.jobs.curate.pictures._thresholds import ENCODER, OWN
@@ -42,9 +34,9 @@ from nextscale.jobs.curate.pictures.measures import RATED, measured_score
 from nextscale.jobs.curate.pictures.settings import EmbedSettings, LaionAesthetic, SemanticEmbedder
 from nextscale.jobs.curate.pictures.thumbnails import thumbnails_of
 from nextscale.jobs.curate.show import show
-from nextscale.jobs.images import decode
+from nextscale.jobs.media.images import decode
+from nextscale.jobs.runtime.units import Unit, run_units
 from nextscale.jobs.sources.shards import read_shards
-from nextscale.jobs.units import Unit, run_units
 
 SHEET_PICTURES = 24
 SEMANTIC = "tokenizer/semantic"

@@ -18,7 +18,6 @@ from torch.nn import functional
 
 from nextscale.infra.errors import UserError
 from nextscale.infra.manifest import digest
-from nextscale.jobs._shipped import find_shipped
 from nextscale.jobs.curate.pictures._thresholds import OTHER, OWN
 from nextscale.jobs.curate.pictures.settings import (
     Embedding,
@@ -26,13 +25,14 @@ from nextscale.jobs.curate.pictures.settings import (
     SemanticEmbedder,
     TransformersEmbedder,
 )
+from nextscale.jobs.encoders._published import FIX, SEMANTIC_SETTING, published_config
+from nextscale.jobs.encoders._published_encoder import BATCH_SIZES, PublishedEncoder
+from nextscale.jobs.encoders.encoder import DualEncoder, load_encoder
+from nextscale.jobs.fingerprints._shipped import find_shipped
+from nextscale.jobs.media.tensors import mixed_precision
 from nextscale.jobs.models._errors import blaming
 from nextscale.jobs.models.load import model_hash
-from nextscale.jobs.semantic._published import FIX, SEMANTIC_SETTING, published_config
-from nextscale.jobs.semantic._published_encoder import BATCH_SIZES, PublishedEncoder
-from nextscale.jobs.semantic.encoder import DualEncoder, load_encoder
 from nextscale.jobs.sources.files import one_line
-from nextscale.jobs.tensors import mixed_precision
 from nextscale.model._hub import PIN, UnavailableError, commit_of, is_hub_name, open_clip_name, split_name
 from nextscale.model._lfs import naming_pointers
 

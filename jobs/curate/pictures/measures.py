@@ -25,7 +25,7 @@ from nextscale.infra.document import sample_id
 from nextscale.jobs.curate.pictures.frames import frame_share
 from nextscale.jobs.curate.pictures.settings import ScoreSettings
 from nextscale.jobs.curate.stages import Measures
-from nextscale.jobs.images import DecodeError, decode_reduced, picture_format
+from nextscale.jobs.media.images import DecodeError, decode_reduced, picture_format
 from nextscale.jobs.sources import Record
 from nextscale.jobs.sources.read import read_pictures
 

@@ -20,20 +20,12 @@ import numpy.typing as npt
 import pyarrow as pa
 import pyarrow.compute as pc
 
+from nextscale.infra.catalogue import count_rows
 from nextscale.infra.document import sample_id
-from nextscale.infra.job import JobSpec
+from nextscale.infra.job import JobSpec, commit, only_input
 from nextscale.infra.manifest import Manifest, Output
 from nextscale.infra.reporter import Reporter
-from nextscale.jobs.curate.catalogue import (
-    CATALOGUE,
-    commit,
-    count_rows,
-    in_order,
-    kept_rows,
-    only_input,
-    read_catalogue,
-    reject,
-)
+from nextscale.jobs.curate.catalogue import CATALOGUE, in_order, kept_rows, read_catalogue, reject
 from nextscale.jobs.curate.pictures._thresholds import encoder_figures, with_thresholds
 from nextscale.jobs.curate.pictures.embeddings import read_embeddings
 from nextscale.jobs.curate.rules import Verdicts, judge

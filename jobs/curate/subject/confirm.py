@@ -17,19 +17,17 @@ from typing import Any
 import pyarrow as pa
 import pyarrow.compute as pc
 
+from nextscale.infra.catalogue import count_rows
 from nextscale.infra.document import format_id
-from nextscale.infra.job import JobSpec
+from nextscale.infra.job import JobSpec, commit, only_input
 from nextscale.infra.manifest import Manifest, Output, Receipt, read_manifest
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.curate.captions import judge_caption, normalise
 from nextscale.jobs.curate.catalogue import (
     CATALOGUE,
-    commit,
-    count_rows,
     in_order,
     kept_rows,
     merge,
-    only_input,
     read_catalogue,
     read_parts,
     rejected_before,
@@ -43,9 +41,9 @@ from nextscale.jobs.curate.subject.documents import SIDES, Likeness, instruction
 from nextscale.jobs.curate.subject.own import Own, SubjectWords, Told, own_verdict
 from nextscale.jobs.curate.subject.settings import ConfirmSettings
 from nextscale.jobs.curate.subject.show import show_confirmed
-from nextscale.jobs.curated import tar_bytes
+from nextscale.jobs.formats.curated_tars import tar_bytes
+from nextscale.jobs.runtime.units import Unit, run_units
 from nextscale.jobs.sources.shards import Shard, read_shards
-from nextscale.jobs.units import Unit, run_units
 from nextscale.jobs.vlm._transcript import Transcript
 from nextscale.jobs.vlm._workers import within_memory
 from nextscale.jobs.vlm.answers import SubjectVerdict

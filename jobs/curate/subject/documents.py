@@ -9,7 +9,7 @@ from typing import Any, Final, Literal
 from nextscale.infra.document import Document, format_id
 from nextscale.jobs.curate.captions import normalise
 from nextscale.jobs.curate.documents import drawing_document
-from nextscale.jobs.curated import Media
+from nextscale.jobs.formats.curated_tars import Media
 
 Row = dict[str, Any]
 

@@ -12,15 +12,10 @@ from itertools import groupby
 
 import pyarrow as pa
 
-from nextscale.infra.job import JobSpec
+from nextscale.infra.job import JobSpec, only_input
 from nextscale.infra.manifest import Manifest, Output
 from nextscale.infra.reporter import Reporter
-from nextscale.jobs.curate.catalogue import (
-    in_order,
-    kept_rows,
-    only_input,
-    reject,
-)
+from nextscale.jobs.curate.catalogue import in_order, kept_rows, reject
 from nextscale.jobs.curate.pictures.decisions import decide
 from nextscale.jobs.curate.pictures.measures import HIDDEN
 from nextscale.jobs.curate.pictures.settings import Captions

@@ -18,13 +18,13 @@ from PIL import Image
 from pydantic import ValidationError
 
 from nextscale.jobs.curate.subject.settings import SubjectType
-from nextscale.jobs.images import decode
+from nextscale.jobs.media.images import decode
+from nextscale.jobs.media.words import fold, whole_words
 from nextscale.jobs.scenes.albums import AlbumTruth
 from nextscale.jobs.scenes.captions import phrase
 from nextscale.jobs.scenes.truth import Clause, Truth
 from nextscale.jobs.scenes.verify import verify
 from nextscale.jobs.vlm.answers import SubjectVerdict
-from nextscale.jobs.words import fold, whole_words
 
 
 @dataclass(frozen=True)

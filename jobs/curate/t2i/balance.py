@@ -12,11 +12,11 @@ import math
 from collections import Counter
 from collections.abc import Mapping
 
-from nextscale.infra.job import JobSpec
+from nextscale.infra.job import JobSpec, only_input
 from nextscale.infra.manifest import Manifest, Output
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.charts.bars import bar_chart
-from nextscale.jobs.curate.catalogue import kept_rows, only_input, read_catalogue, reject
+from nextscale.jobs.curate.catalogue import kept_rows, read_catalogue, reject
 from nextscale.jobs.curate.quotas import choose, share_out
 from nextscale.jobs.curate.show import ranked, show
 from nextscale.jobs.curate.stages import publish_decided

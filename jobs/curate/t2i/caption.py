@@ -19,17 +19,14 @@ from typing import Any
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from nextscale.infra.catalogue import Counts
+from nextscale.infra.catalogue import Counts, count_rows
 from nextscale.infra.document import Document, TextSegment, format_id
-from nextscale.infra.job import JobSpec
+from nextscale.infra.job import JobSpec, commit, only_input
 from nextscale.infra.manifest import FileEntry, Manifest, Output, Receipt
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.curate.captions import Verdict, judge_caption
 from nextscale.jobs.curate.catalogue import (
-    commit,
-    count_rows,
     kept_rows,
-    only_input,
     quantiles,
     read_catalogue,
     read_parts,
@@ -44,10 +41,10 @@ from nextscale.jobs.curate.pictures.settings import Captions
 from nextscale.jobs.curate.stages import write
 from nextscale.jobs.curate.t2i.settings import CaptionSettings
 from nextscale.jobs.curate.t2i.show import show_captioned
-from nextscale.jobs.curated import LARGEST_SQUARE, Media
+from nextscale.jobs.formats.curated_tars import LARGEST_SQUARE, Media
+from nextscale.jobs.runtime.units import Unit, run_units
 from nextscale.jobs.sources.settings import Source
 from nextscale.jobs.sources.shards import read_shards
-from nextscale.jobs.units import Unit, run_units
 from nextscale.jobs.vlm._transcript import Transcript
 from nextscale.jobs.vlm._workers import within_memory
 from nextscale.jobs.vlm.answers import Caption

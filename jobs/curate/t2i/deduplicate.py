@@ -17,10 +17,10 @@ import pyarrow.parquet as pq
 
 from nextscale.infra import storage
 from nextscale.infra.document import format_id
-from nextscale.infra.job import JobSpec
+from nextscale.infra.job import JobSpec, only_input
 from nextscale.infra.manifest import Manifest, Output, read_manifest
 from nextscale.infra.reporter import Reporter
-from nextscale.jobs.curate.catalogue import kept_rows, only_input, read_catalogue, reject, set_column
+from nextscale.jobs.curate.catalogue import kept_rows, read_catalogue, reject, set_column
 from nextscale.jobs.curate.pictures.decisions import with_usable_caption
 from nextscale.jobs.curate.pictures.duplicates import HashIndex
 from nextscale.jobs.curate.pictures.looks import COLUMNS, Looks

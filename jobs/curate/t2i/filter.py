@@ -6,10 +6,10 @@ duplicates within the drop; `deduplicated` later rejects copies of pictures in e
 
 from __future__ import annotations
 
-from nextscale.infra.job import JobSpec
+from nextscale.infra.job import JobSpec, only_input
 from nextscale.infra.manifest import Manifest, Output
 from nextscale.infra.reporter import Reporter
-from nextscale.jobs.curate.catalogue import in_order, kept_rows, only_input
+from nextscale.jobs.curate.catalogue import in_order, kept_rows
 from nextscale.jobs.curate.pictures.decisions import decide
 from nextscale.jobs.curate.pictures.measures import HIDDEN, SCORES_SCHEMA
 from nextscale.jobs.curate.stages import publish_decided, read_scores

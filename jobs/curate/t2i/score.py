@@ -8,10 +8,11 @@ from __future__ import annotations
 
 import pyarrow as pa
 
-from nextscale.infra.job import JobSpec
+from nextscale.infra.catalogue import count_rows
+from nextscale.infra.job import JobSpec, commit
 from nextscale.infra.manifest import Manifest, Output
 from nextscale.infra.reporter import Reporter
-from nextscale.jobs.curate.catalogue import commit, count_rows, kept_rows, quantiles
+from nextscale.jobs.curate.catalogue import kept_rows, quantiles
 from nextscale.jobs.curate.pictures.measures import SCORES_SCHEMA, measures
 from nextscale.jobs.curate.pictures.settings import ScoreSettings
 from nextscale.jobs.curate.stages import measure

@@ -10,17 +10,10 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from nextscale.infra.document import format_id
-from nextscale.infra.job import JobSpec
+from nextscale.infra.job import JobSpec, only_input
 from nextscale.infra.manifest import Manifest, Output
 from nextscale.infra.reporter import Reporter
-from nextscale.jobs.curate.catalogue import (
-    kept_rows,
-    only_input,
-    quantiles,
-    read_catalogue,
-    reject,
-    set_column,
-)
+from nextscale.jobs.curate.catalogue import kept_rows, quantiles, read_catalogue, reject, set_column
 from nextscale.jobs.curate.pictures._thresholds import encoder_figures, with_thresholds
 from nextscale.jobs.curate.pictures.decisions import by_worth
 from nextscale.jobs.curate.pictures.duplicates import embedding_duplicates

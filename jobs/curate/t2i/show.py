@@ -19,7 +19,7 @@ from nextscale.jobs.curate.catalogue import kept_rows
 from nextscale.jobs.curate.pictures.rules import REASONS
 from nextscale.jobs.curate.pictures.thumbnails import thumbnails_of
 from nextscale.jobs.curate.show import Row, by_reason, ranked, reasons_of, sample, show, show_stages, title_of
-from nextscale.jobs.curated import first_picture, iter_unit
+from nextscale.jobs.formats.curated_tars import first_picture, iter_unit
 
 SHEET_PICTURES = 24
 PAIR_GAP = 6

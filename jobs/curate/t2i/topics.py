@@ -3,7 +3,7 @@
 By caption, a topic matches if one of its words or phrases occurs in the caption as whole words, ignoring
 case. The first matching topic of the recipe wins; without a match or a caption the topic is `other`. By
 picture, the words of a topic are embedded and compared with the pictures' stored embeddings (see
-`jobs.semantic.zero_shot`); no picture is opened.
+`jobs.curate.t2i.zero_shot`); no picture is opened.
 """
 
 from __future__ import annotations
@@ -12,16 +12,16 @@ from collections import Counter
 
 import pyarrow as pa
 
-from nextscale.infra.job import JobSpec
+from nextscale.infra.job import JobSpec, only_input
 from nextscale.infra.manifest import Manifest, Output
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.charts.bars import bar_chart
-from nextscale.jobs.curate.catalogue import kept_rows, only_input, read_catalogue, set_column
+from nextscale.jobs.curate.catalogue import kept_rows, read_catalogue, set_column
 from nextscale.jobs.curate.pictures.settings import Topics
 from nextscale.jobs.curate.show import ranked, show
 from nextscale.jobs.curate.stages import publish_decided
 from nextscale.jobs.curate.t2i.settings import TopicSettings
-from nextscale.jobs.words import fold, whole_words
+from nextscale.jobs.media.words import fold, whole_words
 
 
 def run(spec: JobSpec[TopicSettings], report: Reporter) -> Manifest:
@@ -30,7 +30,7 @@ def run(spec: JobSpec[TopicSettings], report: Reporter) -> Manifest:
     catalogue = kept_rows(read_catalogue(folder))
     by_picture = spec.settings.topics.by == "picture"
     if by_picture:
-        from nextscale.jobs.semantic.zero_shot import classify_pictures  # loads torch
+        from nextscale.jobs.curate.t2i.zero_shot import classify_pictures  # loads torch
 
         verdicts = classify_pictures(spec, catalogue["source"].to_pylist())
         catalogue = set_column(catalogue, "topic", [verdict.topic for verdict in verdicts], pa.string())

@@ -15,17 +15,15 @@ from itertools import groupby
 
 import pyarrow as pa
 
-from nextscale.infra.catalogue import Counts
+from nextscale.infra.catalogue import Counts, count_rows
 from nextscale.infra.document import Document, TextSegment
 from nextscale.infra.errors import UserError
-from nextscale.infra.job import JobSpec
+from nextscale.infra.job import JobSpec, commit
 from nextscale.infra.manifest import FileEntry, Manifest, Output, Receipt, read_manifest
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.charts.bars import bar_chart
 from nextscale.jobs.curate.catalogue import (
     CATALOGUE,
-    commit,
-    count_rows,
     exact_duplicates,
     kept_rows,
     merge,
@@ -39,11 +37,11 @@ from nextscale.jobs.curate.quotas import choose
 from nextscale.jobs.curate.show import show, show_stages
 from nextscale.jobs.curate.text.score import FAMILY
 from nextscale.jobs.curate.text.settings import TextMixSettings
-from nextscale.jobs.curated import tar_bytes
+from nextscale.jobs.formats.curated_tars import tar_bytes
+from nextscale.jobs.runtime.units import Unit, run_units
 from nextscale.jobs.sources import TextRecord
 from nextscale.jobs.sources.read import read_texts
 from nextscale.jobs.sources.shards import read_shards
-from nextscale.jobs.units import Unit, run_units
 
 STAGES = ("scored", "filtered", "mixed")
 

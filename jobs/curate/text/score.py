@@ -15,16 +15,17 @@ import numpy as np
 import pyarrow as pa
 from datasketch import MinHash
 
+from nextscale.infra.catalogue import count_rows
 from nextscale.infra.document import sample_id
-from nextscale.infra.job import JobSpec
+from nextscale.infra.job import JobSpec, commit
 from nextscale.infra.manifest import Manifest
 from nextscale.infra.reporter import Reporter
-from nextscale.jobs.curate.catalogue import commit, count_rows, kept_rows
+from nextscale.jobs.curate.catalogue import kept_rows
 from nextscale.jobs.curate.stages import SUFFIX, Measures, measure
 from nextscale.jobs.curate.text.settings import TextScoreSettings
+from nextscale.jobs.media.words import fold, stands_alone, words
 from nextscale.jobs.sources import TextRecord
 from nextscale.jobs.sources.read import read_texts
-from nextscale.jobs.words import fold, stands_alone, words
 
 FAMILY: Final = "text"
 

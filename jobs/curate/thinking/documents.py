@@ -8,7 +8,7 @@ from typing import Any
 from nextscale.infra.document import Document, sample_id
 from nextscale.jobs.curate.documents import drawing_document
 from nextscale.jobs.curate.thinking import FAMILY
-from nextscale.jobs.curated import Media
+from nextscale.jobs.formats.curated_tars import Media
 
 Row = Mapping[str, Any]
 

@@ -8,7 +8,7 @@ import pyarrow as pa
 
 from nextscale.jobs.curate.pictures import rules as pictures
 from nextscale.jobs.curate.rules import Rule
-from nextscale.jobs.words import fold, letters, words
+from nextscale.jobs.media.words import fold, letters, words
 
 
 def new_words(triplets: pa.Table) -> list[int]:

@@ -12,10 +12,10 @@ from typing import Any
 
 import pyarrow as pa
 
-from nextscale.infra.job import JobSpec
+from nextscale.infra.catalogue import count_rows
+from nextscale.infra.job import JobSpec, commit
 from nextscale.infra.manifest import Manifest
 from nextscale.infra.reporter import Reporter
-from nextscale.jobs.curate.catalogue import commit, count_rows
 from nextscale.jobs.curate.pictures import measures as pictures
 from nextscale.jobs.curate.pictures.settings import ScoreSettings
 from nextscale.jobs.curate.stages import Measures, measure

@@ -5,18 +5,12 @@ from __future__ import annotations
 from collections.abc import Iterator
 from functools import partial
 
+from nextscale.infra.catalogue import count_rows
 from nextscale.infra.document import Document
-from nextscale.infra.job import JobSpec
+from nextscale.infra.job import JobSpec, commit, only_input
 from nextscale.infra.manifest import Manifest, Output
 from nextscale.infra.reporter import Reporter
-from nextscale.jobs.curate.catalogue import (
-    commit,
-    count_rows,
-    kept_rows,
-    only_input,
-    read_catalogue,
-    reject_with_copies,
-)
+from nextscale.jobs.curate.catalogue import kept_rows, read_catalogue, reject_with_copies
 from nextscale.jobs.curate.originals import ShardRows, read_originals
 from nextscale.jobs.curate.rules import judge
 from nextscale.jobs.curate.stages import write
@@ -24,7 +18,7 @@ from nextscale.jobs.curate.thinking.documents import triplet_document
 from nextscale.jobs.curate.thinking.rules import RULES
 from nextscale.jobs.curate.thinking.settings import TripletSettings
 from nextscale.jobs.curate.thinking.show import show_thinking
-from nextscale.jobs.curated import Media
+from nextscale.jobs.formats.curated_tars import Media
 from nextscale.jobs.sources.settings import Source
 
 

@@ -9,13 +9,13 @@ from typing import Any
 
 import pyarrow as pa
 
-from nextscale.infra.catalogue import BASE_FIELDS
+from nextscale.infra.catalogue import BASE_FIELDS, count_rows
 from nextscale.infra.document import Document, ImageSegment, format_id
-from nextscale.infra.job import JobSpec
+from nextscale.infra.job import JobSpec, commit
 from nextscale.infra.manifest import Manifest, Output
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.curate.asked import Asker, Plan, Row, ask_about_pictures
-from nextscale.jobs.curate.catalogue import commit, count_rows, with_stage
+from nextscale.jobs.curate.catalogue import with_stage
 from nextscale.jobs.curate.documents import caption_of
 from nextscale.jobs.curate.quotas import fraction
 from nextscale.jobs.curate.rules import judge
@@ -24,7 +24,7 @@ from nextscale.jobs.curate.thinking.documents import triplet_document
 from nextscale.jobs.curate.thinking.rules import TEXT_RULES
 from nextscale.jobs.curate.thinking.settings import WriteSettings
 from nextscale.jobs.curate.thinking.show import show_thinking
-from nextscale.jobs.curated import Media
+from nextscale.jobs.formats.curated_tars import Media
 from nextscale.jobs.scenes.riddles import riddle
 from nextscale.jobs.scenes.truth import Truth
 from nextscale.jobs.vlm.answers import Thought

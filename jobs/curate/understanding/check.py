@@ -9,16 +9,15 @@ from typing import Any
 
 import pyarrow as pa
 
-from nextscale.infra.catalogue import BASE_FIELDS
+from nextscale.infra.catalogue import BASE_FIELDS, count_rows
 from nextscale.infra.document import sample_id
-from nextscale.infra.job import JobSpec
+from nextscale.infra.job import JobSpec, commit
 from nextscale.infra.manifest import Manifest
 from nextscale.infra.reporter import Reporter
-from nextscale.jobs.curate.catalogue import commit, count_rows
 from nextscale.jobs.curate.stages import Measures, measure
 from nextscale.jobs.curate.understanding import FAMILY
 from nextscale.jobs.curate.understanding.settings import CheckDialoguesSettings
-from nextscale.jobs.images import DecodeError, decode, picture_format
+from nextscale.jobs.media.images import DecodeError, decode, picture_format
 from nextscale.jobs.sources import DialogueRecord, Turn
 from nextscale.jobs.sources.read import read_dialogues
 from nextscale.jobs.sources.shards import Shard

@@ -10,18 +10,12 @@ from functools import partial
 
 import pyarrow as pa
 
+from nextscale.infra.catalogue import count_rows
 from nextscale.infra.document import Document, ImageSegment, Segment, TextSegment
-from nextscale.infra.job import JobSpec
+from nextscale.infra.job import JobSpec, commit, only_input
 from nextscale.infra.manifest import Manifest, Output
 from nextscale.infra.reporter import Reporter
-from nextscale.jobs.curate.catalogue import (
-    commit,
-    count_rows,
-    kept_rows,
-    only_input,
-    read_catalogue,
-    reject_with_copies,
-)
+from nextscale.jobs.curate.catalogue import kept_rows, read_catalogue, reject_with_copies
 from nextscale.jobs.curate.documents import picture_segment
 from nextscale.jobs.curate.originals import ShardRows, match
 from nextscale.jobs.curate.rules import judge
@@ -31,7 +25,7 @@ from nextscale.jobs.curate.understanding.check import IMAGE_MARK, record_id
 from nextscale.jobs.curate.understanding.rules import RULES
 from nextscale.jobs.curate.understanding.settings import Dialogues, DialoguesSettings
 from nextscale.jobs.curate.understanding.show import show_dialogues
-from nextscale.jobs.curated import Media
+from nextscale.jobs.formats.curated_tars import Media
 from nextscale.jobs.sources import DialogueRecord
 from nextscale.jobs.sources.read import read_dialogues
 

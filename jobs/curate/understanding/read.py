@@ -13,15 +13,15 @@ import numpy.typing as npt
 import pyarrow as pa
 from PIL import Image
 
-from nextscale.infra.catalogue import BASE_FIELDS, Counts
-from nextscale.infra.job import JobSpec
+from nextscale.infra.catalogue import BASE_FIELDS, Counts, count_rows
+from nextscale.infra.job import JobSpec, commit, only_input
 from nextscale.infra.manifest import Manifest, Output, Receipt
 from nextscale.infra.reporter import Reporter
-from nextscale.jobs.curate.catalogue import CATALOGUE, commit, count_rows, only_input, read_parts
+from nextscale.jobs.curate.catalogue import CATALOGUE, read_parts
 from nextscale.jobs.curate.originals import tar_units
 from nextscale.jobs.curate.understanding.settings import ReadTextSettings
-from nextscale.jobs.curated import first_picture, iter_unit
-from nextscale.jobs.units import Unit, run_units
+from nextscale.jobs.formats.curated_tars import first_picture, iter_unit
+from nextscale.jobs.runtime.units import Unit, run_units
 
 _SCHEMA = pa.schema(
     [

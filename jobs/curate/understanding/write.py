@@ -11,19 +11,19 @@ from typing import Any
 
 import pyarrow as pa
 
-from nextscale.infra.catalogue import BASE_FIELDS
+from nextscale.infra.catalogue import BASE_FIELDS, count_rows
 from nextscale.infra.document import Document, ImageSegment, Segment, TextSegment, format_id, sample_id
-from nextscale.infra.job import JobSpec
+from nextscale.infra.job import JobSpec, commit, only_input
 from nextscale.infra.manifest import Manifest, Output
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.curate.asked import Asker, Plan, Row, ask_about_pictures
-from nextscale.jobs.curate.catalogue import commit, count_rows, kept_rows, only_input, read_catalogue
+from nextscale.jobs.curate.catalogue import kept_rows, read_catalogue
 from nextscale.jobs.curate.understanding import FAMILY
 from nextscale.jobs.curate.understanding.read import FoundText
 from nextscale.jobs.curate.understanding.settings import WriteSettings
 from nextscale.jobs.curate.understanding.show import show_written
 from nextscale.jobs.curate.understanding.tasks import choose_task, question_of, turns_of
-from nextscale.jobs.curated import Media
+from nextscale.jobs.formats.curated_tars import Media
 from nextscale.jobs.vlm.settings import VlmSettings
 
 

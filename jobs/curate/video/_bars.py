@@ -14,7 +14,7 @@ from itertools import islice
 import numpy as np
 import numpy.typing as npt
 
-from nextscale.jobs.videos import Box, Frame, Video
+from nextscale.jobs.media.videos import Box, Frame, Video
 
 _FRAMES = 6
 """Looked at in a stretch, spread evenly."""

@@ -17,13 +17,13 @@ from itertools import pairwise
 from nextscale.infra import storage
 from nextscale.jobs.curate.video._bars import find_content
 from nextscale.jobs.curate.video.cuts import SHORT_SIDE, find_scenes
-from nextscale.jobs.images import DecodeError
+from nextscale.jobs.media.images import DecodeError
+from nextscale.jobs.media.videos import Box, Video
 from nextscale.jobs.sources import VideoRecord
 from nextscale.jobs.sources.places import CLIP_TIMES
 from nextscale.jobs.sources.read import read_videos
 from nextscale.jobs.sources.settings import Source
 from nextscale.jobs.sources.shards import Shard
-from nextscale.jobs.videos import Box, Video
 
 MAX_SECONDS = 20.0
 """Limit on the length of a clip; longer scenes are cut into equal parts."""

@@ -18,7 +18,7 @@ import numpy.typing as npt
 from scenedetect.common import FrameTimecode, Timecode
 from scenedetect.detectors import AdaptiveDetector
 
-from nextscale.jobs.videos import Frame
+from nextscale.jobs.media.videos import Frame
 
 SHORT_SIDE = 72
 """Frames of this size are enough."""

@@ -20,11 +20,11 @@ from nextscale.jobs.curate.captions import judge_caption
 from nextscale.jobs.curate.documents import picture_segment
 from nextscale.jobs.curate.pictures.settings import Captions
 from nextscale.jobs.curate.video.score import FAMILY
-from nextscale.jobs.curated import Media
+from nextscale.jobs.formats.curated_tars import Media
+from nextscale.jobs.media.videos import Frame
 from nextscale.jobs.scenes.captions import listed, phrase
 from nextscale.jobs.scenes.truth import groups_of
 from nextscale.jobs.scenes.videos import sample_video, transition
-from nextscale.jobs.videos import Frame
 from nextscale.jobs.vlm.answers import Caption, Transition
 from nextscale.jobs.vlm.question import Question
 

@@ -15,17 +15,10 @@ import numpy.typing as npt
 import pyarrow as pa
 
 from nextscale.infra.document import format_id
-from nextscale.infra.job import JobSpec
+from nextscale.infra.job import JobSpec, only_input
 from nextscale.infra.manifest import Manifest, Output
 from nextscale.infra.reporter import Reporter
-from nextscale.jobs.curate.catalogue import (
-    exact_duplicates,
-    in_order,
-    only_input,
-    read_catalogue,
-    reject,
-    set_column,
-)
+from nextscale.jobs.curate.catalogue import exact_duplicates, in_order, read_catalogue, reject, set_column
 from nextscale.jobs.curate.pictures.decisions import by_worth
 from nextscale.jobs.curate.pictures.duplicates import near_duplicates
 from nextscale.jobs.curate.pictures.looks import Looks
@@ -39,7 +32,7 @@ from nextscale.jobs.curate.video.rules import RULES
 from nextscale.jobs.curate.video.score import CROPPED_SCHEMA, SCHEMA
 from nextscale.jobs.curate.video.settings import VideoClass, VideoFilterSettings
 from nextscale.jobs.curate.video.show import show_clips
-from nextscale.jobs.words import fold, whole_words
+from nextscale.jobs.media.words import fold, whole_words
 
 FEW = 20
 """A smaller drop is treated as if it had this many clips, the others worse: a third of three says nothing."""

@@ -115,7 +115,7 @@ def _weights(method: RaftFlow) -> dict[str, Tensor]:
     from safetensors.torch import load_file
     from torchvision.models import optical_flow
 
-    from nextscale.jobs.tokenizer.perceptual import load_weights
+    from nextscale.jobs.models._state_dicts import load_weights
     from nextscale.model._lfs import naming_pointers
 
     fix = f"Name a file with the weights of torchvision's raft_{method.model}, or use `kind: dis`"

@@ -11,17 +11,15 @@ from typing import Any
 
 import pyarrow as pa
 
-from nextscale.infra.job import JobSpec
+from nextscale.infra.catalogue import count_rows
+from nextscale.infra.job import JobSpec, commit, only_input
 from nextscale.infra.manifest import Manifest, Output, Receipt
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.curate.catalogue import (
     CATALOGUE,
-    commit,
-    count_rows,
     in_order,
     kept_rows,
     merge,
-    only_input,
     read_catalogue,
     read_parts,
     rejected_before,
@@ -35,10 +33,10 @@ from nextscale.jobs.curate.video.documents import Still, interleave, questions
 from nextscale.jobs.curate.video.originals import UNAVAILABLE, read_again, rows_of
 from nextscale.jobs.curate.video.settings import InterleaveSettings
 from nextscale.jobs.curate.video.show import show_documents
-from nextscale.jobs.curated import tar_bytes
+from nextscale.jobs.formats.curated_tars import tar_bytes
+from nextscale.jobs.runtime.units import Unit, run_units
 from nextscale.jobs.sources import VideoRecord
 from nextscale.jobs.sources.shards import read_shards
-from nextscale.jobs.units import Unit, run_units
 from nextscale.jobs.vlm._transcript import Transcript
 from nextscale.jobs.vlm._workers import within_memory
 from nextscale.jobs.vlm.open import open_vlm

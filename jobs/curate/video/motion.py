@@ -25,7 +25,7 @@ import numpy as np
 import numpy.typing as npt
 
 from nextscale.jobs.curate.video.flow import Flow
-from nextscale.jobs.videos import Frame
+from nextscale.jobs.media.videos import Frame
 
 Array = npt.NDArray[np.float32]
 Mask = npt.NDArray[np.bool_]

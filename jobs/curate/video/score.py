@@ -17,11 +17,12 @@ import cv2
 import pyarrow as pa
 from PIL import Image
 
+from nextscale.infra.catalogue import count_rows
 from nextscale.infra.document import sample_id
-from nextscale.infra.job import JobSpec
+from nextscale.infra.job import JobSpec, commit
 from nextscale.infra.manifest import Manifest, Output
 from nextscale.infra.reporter import Reporter
-from nextscale.jobs.curate.catalogue import commit, count_rows, kept_rows, quantiles
+from nextscale.jobs.curate.catalogue import kept_rows, quantiles
 from nextscale.jobs.curate.pictures import measures as pictures
 from nextscale.jobs.curate.rules import judge
 from nextscale.jobs.curate.stages import Measures, Row, measure
@@ -30,11 +31,11 @@ from nextscale.jobs.curate.video.originals import CROP, content_of, fetching
 from nextscale.jobs.curate.video.rules import SOURCE_RULES
 from nextscale.jobs.curate.video.settings import SourceScores, VideoScoreSettings
 from nextscale.jobs.curate.video.show import show_clips
-from nextscale.jobs.images import DecodeError
+from nextscale.jobs.media.images import DecodeError
+from nextscale.jobs.media.videos import Frame, Video
 from nextscale.jobs.sources import VideoRecord
 from nextscale.jobs.sources.read import read_videos
 from nextscale.jobs.sources.shards import Shard
-from nextscale.jobs.videos import Frame, Video
 
 FAMILY: Final = "video"
 

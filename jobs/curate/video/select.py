@@ -7,10 +7,10 @@ from __future__ import annotations
 
 import pyarrow as pa
 
-from nextscale.infra.job import JobSpec
+from nextscale.infra.job import JobSpec, only_input
 from nextscale.infra.manifest import Manifest, Output
 from nextscale.infra.reporter import Reporter
-from nextscale.jobs.curate.catalogue import kept_rows, only_input, read_catalogue, reject, set_column
+from nextscale.jobs.curate.catalogue import kept_rows, read_catalogue, reject, set_column
 from nextscale.jobs.curate.rules import judge
 from nextscale.jobs.curate.stages import publish_decided
 from nextscale.jobs.curate.video.moments import clip_measures, moments

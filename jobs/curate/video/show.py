@@ -34,7 +34,7 @@ from nextscale.jobs.curate.rules import judge
 from nextscale.jobs.curate.show import Row, by_reason, sample, show, show_stages, title_of
 from nextscale.jobs.curate.video.rules import MOTION_RULES
 from nextscale.jobs.curate.video.settings import MotionLimits, PaperMotion, ResidualMotion
-from nextscale.jobs.curated import Media, iter_unit
+from nextscale.jobs.formats.curated_tars import Media, iter_unit
 from nextscale.jobs.sources.places import video_of
 
 STAGES = ("scored", "filtered", "selected", "interleaved")

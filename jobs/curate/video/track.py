@@ -17,10 +17,10 @@ import pyarrow as pa
 from PIL import Image
 
 from nextscale.infra.catalogue import Counts
-from nextscale.infra.job import JobSpec
+from nextscale.infra.job import JobSpec, only_input
 from nextscale.infra.manifest import Manifest, Output, Receipt
 from nextscale.infra.reporter import Reporter
-from nextscale.jobs.curate.catalogue import kept_rows, only_input, read_catalogue, read_parts, reject
+from nextscale.jobs.curate.catalogue import kept_rows, read_catalogue, read_parts, reject
 from nextscale.jobs.curate.originals import ShardRows, plan_units
 from nextscale.jobs.curate.pictures.measures import THUMBNAIL_SIDE
 from nextscale.jobs.curate.stages import publish_decided
@@ -30,10 +30,10 @@ from nextscale.jobs.curate.video.motion import SIDE, STEP, Interval, Pixels, mea
 from nextscale.jobs.curate.video.originals import UNAVAILABLE, read_again, rows_of
 from nextscale.jobs.curate.video.settings import TrackSettings
 from nextscale.jobs.curate.video.show import flow_colours, show_flows
+from nextscale.jobs.media.videos import Frame
+from nextscale.jobs.runtime.units import Unit, run_units
 from nextscale.jobs.sources import VideoRecord
 from nextscale.jobs.sources.shards import read_shards
-from nextscale.jobs.units import Unit, run_units
-from nextscale.jobs.videos import Frame
 
 INTERVALS = pa.list_(
     pa.struct([(f.name, pa.string() if f.name == "camera_kind" else pa.float64()) for f in fields(Interval)])

@@ -10,7 +10,7 @@ from itertools import chain, islice, zip_longest
 from typing import Any, cast
 
 from nextscale.infra import storage
-from nextscale.jobs.images import DecodeError, decode_reduced
+from nextscale.jobs.media.images import DecodeError, decode_reduced
 from nextscale.jobs.sources import AnyRecord, DialogueRecord, EditRecord, Record, TextRecord, VideoRecord
 from nextscale.jobs.sources._survey.setting import Setting
 from nextscale.jobs.sources.fetched import Link

@@ -26,13 +26,12 @@ from nextscale.assets.benchmarks import SCORED
 from nextscale.assets.checks import Published
 from nextscale.infra.catalogue import Counts
 from nextscale.infra.errors import UserError
-from nextscale.infra.job import JobSpec, Resources
+from nextscale.infra.job import JobSpec, Resources, commit
 from nextscale.infra.manifest import Output, read_manifest
 from nextscale.infra.reporter import SilentReporter
 from nextscale.jobs.benchmarks import draw, lmms, prompts, score
 from nextscale.jobs.benchmarks.settings import DrawSettings, LmmsSettings, PromptSettings, ScoreSettings
 from nextscale.jobs.benchmarks.summary import Summary, read_summary, tabulate
-from nextscale.jobs.curate.catalogue import commit
 from nextscale.jobs.models.exported import find_exported, read_exported
 from nextscale.jobs.scenes.sample import make_sample
 

@@ -12,10 +12,10 @@ from nextscale.infra.job import JobSpec
 from nextscale.infra.manifest import Output, Receipt
 from nextscale.jobs.curate.once import once
 from nextscale.jobs.curate.pictures.settings import ScoreSettings
+from nextscale.jobs.runtime.units import Unit
 from nextscale.jobs.sources.discover import list_shards
 from nextscale.jobs.sources.settings import FolderSource, JsonlSource, Mix, Source
 from nextscale.jobs.sources.shards import Shard, contents
-from nextscale.jobs.units import Unit
 
 
 @pytest.fixture

@@ -14,15 +14,14 @@ import pyarrow as pa
 import pytest
 from ray import cloudpickle
 
-from nextscale.infra.catalogue import Counts
+from nextscale.infra.catalogue import Counts, count_rows
 from nextscale.infra.errors import UserError
-from nextscale.infra.job import JobSpec, Resources
+from nextscale.infra.job import JobSpec, Resources, commit
 from nextscale.infra.manifest import Output, read_table
 from nextscale.infra.reporter import SilentReporter
 from nextscale.infra.section import Section
-from nextscale.jobs.attempts import Attempts, Parts, Span
-from nextscale.jobs.curate.catalogue import commit, count_rows
 from nextscale.jobs.curate.stages import SUFFIX, Measures, measure
+from nextscale.jobs.runtime.attempts import Attempts, Parts, Span
 from nextscale.jobs.sources import TextRecord
 from nextscale.jobs.sources.scenes import list_shards
 from nextscale.jobs.sources.settings import SceneTextsSource

@@ -13,7 +13,7 @@ from PIL import Image, ImageDraw
 
 from nextscale.jobs.curate.pictures.frames import frame_share
 from nextscale.jobs.curate.pictures.measures import SCORE_SIDE, measure
-from nextscale.jobs.images import decode, decode_reduced
+from nextscale.jobs.media.images import decode, decode_reduced
 
 
 def picture(seed: int, width: int = 120, height: int = 90) -> Image.Image:

@@ -19,10 +19,10 @@ from nextscale.jobs.diffusion import assess
 from nextscale.jobs.diffusion.decoder import DiffusionDecoder
 from nextscale.jobs.diffusion.settings import Denoising, DiffusionEvaluationSettings, Refinement, Unet
 from nextscale.jobs.diffusion.train import run
+from nextscale.jobs.media.tensors import to_tensor
 from nextscale.jobs.models.load import load_tokenizer
 from nextscale.jobs.scenes.draw import draw
 from nextscale.jobs.scenes.world import sample_scene
-from nextscale.jobs.tensors import to_tensor
 from nextscale.jobs.tokenizer.settings import Level, TokenizerEvaluation
 
 QUIET = SilentReporter()

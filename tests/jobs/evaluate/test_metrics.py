@@ -18,12 +18,12 @@ from nextscale.infra.job import JobSpec
 from nextscale.infra.manifest import UNAVAILABLE, Output, read_manifest, read_table
 from nextscale.infra.reporter import SilentReporter
 from nextscale.jobs.curate.documents import caption_of
-from nextscale.jobs.curated import tar_bytes
 from nextscale.jobs.evaluate import _metrics, _sets
 from nextscale.jobs.evaluate._real_images import read_split
 from nextscale.jobs.evaluate._report import as_markdown
 from nextscale.jobs.evaluate.judges import load_judge
 from nextscale.jobs.evaluate.settings import Metrics, MetricsSettings, Sampling
+from nextscale.jobs.formats.curated_tars import tar_bytes
 from nextscale.jobs.models.settings import Model
 from nextscale.jobs.pack.inputs import _held_out
 from nextscale.jobs.tokenizer.settings import Level

@@ -24,9 +24,9 @@ from nextscale.infra.document import (
 from nextscale.infra.job import JobSpec, Resources
 from nextscale.infra.manifest import Manifest, Output
 from nextscale.infra.reporter import Reporter, SilentReporter
-from nextscale.jobs.curated import Media, tar_bytes
 from nextscale.jobs.extract.run import run
 from nextscale.jobs.extract.settings import SelfCorrection, Tokens, TokensSettings
+from nextscale.jobs.formats.curated_tars import Media, tar_bytes
 from nextscale.jobs.scenes.sample import make_sample
 from nextscale.jobs.tokenizer.settings import Level
 

@@ -24,11 +24,11 @@ from nextscale.infra.errors import UserError
 from nextscale.infra.job import JobSpec, Resources
 from nextscale.infra.manifest import Manifest, Output, find_manifest, read_table
 from nextscale.infra.reporter import SilentReporter
-from nextscale.jobs.attempts import Attempts, Span
 from nextscale.jobs.extract.encode import Encoder
 from nextscale.jobs.extract.plan import Plan, tar_units
 from nextscale.jobs.extract.settings import TokensSettings
 from nextscale.jobs.extract.unit import Extractor
+from nextscale.jobs.runtime.attempts import Attempts, Span
 from nextscale.model.text import Markers, TextTokenizer
 
 # Workers cannot import test modules by name.

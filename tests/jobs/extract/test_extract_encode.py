@@ -30,7 +30,7 @@ from nextscale.jobs.extract.codes import (
 from nextscale.jobs.extract.encode import Encoder
 from nextscale.jobs.extract.figures import changed_by_scale
 from nextscale.jobs.extract.prepare import Picture, Prepared, prepare
-from nextscale.jobs.schemas import from_row
+from nextscale.jobs.formats.schemas import from_row
 from nextscale.model.scales import ScaleSchedule, nearest, table14
 from nextscale.model.text import load_text_tokenizer
 from nextscale.model.tokenizer import Correction, ImageTokenizer, TokenizerConfig

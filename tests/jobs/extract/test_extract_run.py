@@ -19,11 +19,11 @@ from nextscale.infra.catalogue import Counts
 from nextscale.infra.document import format_id
 from nextscale.infra.errors import UserError
 from nextscale.infra.manifest import Manifest, Output, read_manifest, read_table
-from nextscale.jobs.attempts import Span
 from nextscale.jobs.extract.plan import Plan, iter_span, shortened, tar_units
 from nextscale.jobs.extract.unit import load_encoder
-from nextscale.jobs.readers import DocumentReader, read_on
-from nextscale.jobs.schemas import TOKENS_SCHEMA, DocumentTokens, read_provenance, read_schedules
+from nextscale.jobs.formats.schemas import TOKENS_SCHEMA, DocumentTokens, read_provenance, read_schedules
+from nextscale.jobs.formats.token_readers import DocumentReader, read_on
+from nextscale.jobs.runtime.attempts import Span
 from nextscale.jobs.tokenizer.settings import Level
 from nextscale.model.text import load_text_tokenizer
 

@@ -16,11 +16,11 @@ from nextscale.assets import fetch
 from nextscale.assets.checks import Check, Published
 from nextscale.assets.fetch import AS_LISTED, ENOUGH, WITHIN_LIMITS
 from nextscale.assets.graph import job_assets
-from nextscale.assets.plan import materialize_stale
-from nextscale.assets.project import Project
+from nextscale.assets.home.project import Project
+from nextscale.assets.planner.plan import materialize_stale
+from nextscale.infra.catalogue import count_rows
 from nextscale.infra.manifest import Manifest, Output, read_table
 from nextscale.infra.settings import prepare_dagster_home
-from nextscale.jobs.curate.catalogue import count_rows
 from nextscale.jobs.extract.settings import FrameLevel
 from nextscale.jobs.fetch.outcome import LEDGER_SCHEMA
 from nextscale.jobs.models.settings import Model

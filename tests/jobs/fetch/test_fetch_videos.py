@@ -24,12 +24,12 @@ from nextscale.jobs.curate.video.originals import read_again
 from nextscale.jobs.curate.video.settings import DisFlow, InterleaveSettings, TrackSettings
 from nextscale.jobs.curate.video.track import Tracker
 from nextscale.jobs.fetch.videos import fetch_video
+from nextscale.jobs.runtime.units import Unit
 from nextscale.jobs.sources import VideoRecord
 from nextscale.jobs.sources.discover import list_shards
 from nextscale.jobs.sources.read import read_videos
 from nextscale.jobs.sources.settings import KoalaSource
 from nextscale.jobs.sources.shards import publish_shards
-from nextscale.jobs.units import Unit
 from nextscale.jobs.vlm.settings import SourceText
 
 VIDEO = b"\0\0\0\x18ftypmp42" + bytes(500)

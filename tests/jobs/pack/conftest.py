@@ -13,7 +13,7 @@ from support import publish_tokenizer
 
 from nextscale.infra.catalogue import Counts
 from nextscale.infra.manifest import Manifest, Output
-from nextscale.jobs.schemas import TOKENS_SCHEMA, DocumentTokens, SegmentTokens, to_row, with_metadata
+from nextscale.jobs.formats.schemas import TOKENS_SCHEMA, DocumentTokens, SegmentTokens, to_row, with_metadata
 from nextscale.model.scales import square
 
 SCHEDULE = square([1, 2], 8)

@@ -20,6 +20,14 @@ from nextscale.infra.errors import UserError
 from nextscale.infra.job import JobSpec, Resources
 from nextscale.infra.manifest import Manifest, Output, Receipt, read_table
 from nextscale.infra.reporter import Reporter, SilentReporter
+from nextscale.jobs.formats.schemas import (
+    DOCUMENT_SCHEMA,
+    FORMAT_KEY,
+    from_row,
+    read_provenance,
+    read_schedules,
+)
+from nextscale.jobs.formats.token_readers import PackReader
 from nextscale.jobs.models.load import load_text, transformer_config
 from nextscale.jobs.models.settings import Model
 from nextscale.jobs.pack import plan, steps, write
@@ -28,9 +36,7 @@ from nextscale.jobs.pack.packers import PACKERS, Limits
 from nextscale.jobs.pack.records import Columns, make_salt
 from nextscale.jobs.pack.run import run
 from nextscale.jobs.pack.settings import Packing, PackSettings, Portion
-from nextscale.jobs.readers import PackReader
-from nextscale.jobs.schemas import DOCUMENT_SCHEMA, FORMAT_KEY, from_row, read_provenance, read_schedules
-from nextscale.jobs.units import Unit
+from nextscale.jobs.runtime.units import Unit
 from nextscale.model.tokenizer import TokenizerConfig
 from nextscale.model.transformer.cost import flops_per_pair, flops_per_position
 

@@ -9,13 +9,13 @@ import pyarrow as pa
 import pytest
 
 from nextscale.infra.manifest import Output
+from nextscale.jobs.formats.schemas import TOKENS_SCHEMA, with_metadata
 from nextscale.jobs.pack.exchange import publish_chunks, read_chunks
 from nextscale.jobs.pack.inputs import TokenFile
 from nextscale.jobs.pack.records import PLACE, Cost
 from nextscale.jobs.pack.split import FIRST_PACKS, decode_rows, split
 from nextscale.jobs.pack.steps import Context
-from nextscale.jobs.schemas import TOKENS_SCHEMA, with_metadata
-from nextscale.jobs.units import Unit
+from nextscale.jobs.runtime.units import Unit
 
 ROWS, ROW_BYTES = 60, 50_000
 

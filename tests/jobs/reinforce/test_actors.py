@@ -19,7 +19,7 @@ from tests.model.pretend_cuda import pretend_cuda
 
 from nextscale.infra.errors import UserError
 from nextscale.infra.manifest import Manifest, read_table
-from nextscale.jobs.generate import Generator, of_images
+from nextscale.jobs.generation.generator import Generator, of_images
 from nextscale.jobs.models.settings import Model
 from nextscale.jobs.reinforce.actors import Actors, publish
 from nextscale.jobs.reinforce.groups import Group, draw, order_of

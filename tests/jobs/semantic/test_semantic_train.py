@@ -18,10 +18,10 @@ from nextscale.infra.job import JobSpec
 from nextscale.infra.manifest import Manifest, read_manifest
 from nextscale.infra.reporter import SilentReporter
 from nextscale.jobs.curate.catalogue import kept_rows, read_catalogue
+from nextscale.jobs.encoders.encoder import load_encoder
 from nextscale.jobs.models.load import model_folder
 from nextscale.jobs.scenes.sample import make_sample
 from nextscale.jobs.semantic.dataset import Drop, find_captioned, read_pairs
-from nextscale.jobs.semantic.encoder import load_encoder
 from nextscale.jobs.semantic.settings import SemanticSettings
 from nextscale.jobs.semantic.train import run, sigmoid_loss
 from nextscale.jobs.sources.settings import FolderSource, ScenesSource, Source

@@ -22,11 +22,11 @@ from nextscale.jobs.curate.pictures.embeddings import read_embeddings
 from nextscale.jobs.curate.pictures.settings import Embedding, EmbedSettings, Topics
 from nextscale.jobs.curate.t2i import topics
 from nextscale.jobs.curate.t2i.settings import TopicSettings
+from nextscale.jobs.curate.t2i.zero_shot import PictureClassifier, Verdict
+from nextscale.jobs.encoders.encoder import load_encoder
 from nextscale.jobs.models.load import model_folder
 from nextscale.jobs.semantic.dataset import Drop
-from nextscale.jobs.semantic.encoder import load_encoder
 from nextscale.jobs.semantic.settings import SemanticSettings
-from nextscale.jobs.semantic.zero_shot import PictureClassifier, Verdict
 from nextscale.jobs.sources.settings import ScenesSource
 from nextscale.model.semantic import new_semantic_encoder, save_semantic_encoder
 from nextscale.model.text import load_text_tokenizer

@@ -32,13 +32,13 @@ from tests.pipelines.browser import until
 
 from nextscale.infra.errors import UserError
 from nextscale.infra.web import MAX_BODY_BYTES, Guard
-from nextscale.jobs.generate import Generator, sample_seeds
+from nextscale.jobs.generation.generator import Generator, sample_seeds
 from nextscale.jobs.scenes.truth import Clause, Truth
 from nextscale.jobs.scenes.verify import verify
 from nextscale.jobs.serve.api import create_api
 from nextscale.jobs.serve.engine import Engine
 from nextscale.jobs.serve.order import Order, Picture
-from nextscale.pipelines.cli.trained import find_trained
+from nextscale.pipelines.workspace.trained import find_trained
 
 PROMPT, SEED = "a red circle on a white background", {"seed": 3}
 SCALES = 6

@@ -12,13 +12,13 @@ import pyarrow.parquet as pq
 import pytest
 from fastapi.testclient import TestClient
 
-from nextscale.assets.locate import latest
-from nextscale.assets.sources import raw_key, report_drops
+from nextscale.assets.execution.sources import raw_key, report_drops
+from nextscale.assets.home.locate import latest
 from nextscale.infra.formats import NewerFormatError
 from nextscale.jobs.sources.discover import discover, inventory_of, raw_outputs
 from nextscale.pipelines.cli.status import status
-from nextscale.pipelines.cli.workspace import begin, draft
 from nextscale.pipelines.pages.app import create_app, open_site
+from nextscale.pipelines.workspace.home import begin, draft
 
 
 def write(folder, *names, content="x"):

@@ -19,7 +19,7 @@ from nextscale.infra.catalogue import Counts
 from nextscale.infra.document import Document, ImageSegment, TextSegment, format_id, sample_id
 from nextscale.infra.job import JobSpec
 from nextscale.infra.manifest import Manifest, Output
-from nextscale.jobs.curated import LARGEST_SQUARE, Media, tar_bytes
+from nextscale.jobs.formats.curated_tars import LARGEST_SQUARE, Media, tar_bytes
 from nextscale.jobs.scenes.sample import make_sample
 from nextscale.jobs.tokenizer.settings import Level, TokenizerSettings, TokenizerShared, TokenizerStage
 

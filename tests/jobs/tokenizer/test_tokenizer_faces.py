@@ -23,11 +23,11 @@ from nextscale.infra.errors import UserError
 from nextscale.infra.job import JobSpec, Resources
 from nextscale.infra.manifest import Manifest, Output, read_manifest, read_table
 from nextscale.infra.reporter import SilentReporter
-from nextscale.jobs.curated import Media, tar_bytes
+from nextscale.jobs.formats.curated_tars import Media, tar_bytes
+from nextscale.jobs.runtime.units import Unit
 from nextscale.jobs.scenes.sample import make_sample
 from nextscale.jobs.tokenizer.faces import SUFFIX, FaceCounter, faces_by_member, find_faces, run
 from nextscale.jobs.tokenizer.settings import FaceSettings
-from nextscale.jobs.units import Unit
 
 FACE = (165, 130, 370, 335)
 """Where the face of `portrait` is, from ear to ear and from the hat to the chin, by eye."""

@@ -18,7 +18,7 @@ from torch_fidelity.feature_extractor_inceptionv3 import FeatureExtractorIncepti
 from torchmetrics.functional.image import structural_similarity_index_measure
 
 from nextscale.infra.errors import UserError
-from nextscale.jobs.tensors import to_images
+from nextscale.jobs.media.tensors import to_images
 from nextscale.jobs.tokenizer.metrics import ALL, Figures, ReconstructionMetrics, load_inception, to_8_bits
 
 CODES = 16

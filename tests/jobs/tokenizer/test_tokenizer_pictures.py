@@ -12,7 +12,7 @@ import torch
 from support import iter_documents
 
 from nextscale.infra.errors import UserError
-from nextscale.jobs.images import decode
+from nextscale.jobs.media.images import decode
 from nextscale.jobs.tokenizer.dataset import (
     CACHE_BYTES,
     Batch,

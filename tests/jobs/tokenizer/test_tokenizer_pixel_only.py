@@ -6,7 +6,7 @@ import pytest
 
 from nextscale.assets.checks import Published
 from nextscale.assets.graph import job_assets
-from nextscale.assets.grouping import grouped
+from nextscale.assets.planner.grouping import grouped
 from nextscale.infra.errors import UserError
 from nextscale.infra.job import JobSpec, load_job
 from nextscale.infra.manifest import read_manifest

@@ -20,9 +20,9 @@ import torch
 from nextscale.infra.catalogue import Counts
 from nextscale.infra.job import JobSpec
 from nextscale.infra.manifest import FileEntry, Manifest, Output
+from nextscale.jobs.formats.schemas import PACKS_SCHEMA, DocumentTokens, SegmentTokens, to_row, with_metadata
 from nextscale.jobs.models.settings import Model
 from nextscale.jobs.pack.settings import Packing
-from nextscale.jobs.schemas import PACKS_SCHEMA, DocumentTokens, SegmentTokens, to_row, with_metadata
 from nextscale.jobs.train.publish import publish_folder
 from nextscale.jobs.train.settings import Stage, TrainSettings
 from nextscale.model.scales import ScaleSchedule, square

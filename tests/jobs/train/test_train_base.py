@@ -17,11 +17,11 @@ from transformers import PreTrainedTokenizerFast
 from nextscale.infra._notices import Notice
 from nextscale.infra.errors import UserError
 from nextscale.infra.manifest import Output
+from nextscale.jobs.fingerprints.places import find_weights
 from nextscale.jobs.models.load import load_tokenizer, load_transformer
 from nextscale.jobs.models.settings import Model
-from nextscale.jobs.places import find_weights
+from nextscale.jobs.preflight._start_models import check_starts
 from nextscale.jobs.recipe import read_recipe
-from nextscale.jobs.train._check import check_starts
 from nextscale.jobs.train.loop import task_of
 from nextscale.jobs.train.publish import publish_folder
 from nextscale.jobs.train.run import train

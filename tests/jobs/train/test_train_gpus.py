@@ -8,7 +8,7 @@ import pytest
 import torch
 
 from nextscale.assets.training import assets
-from nextscale.jobs.readers import PackReader
+from nextscale.jobs.formats.token_readers import PackReader
 from nextscale.jobs.train import run
 from nextscale.jobs.train.engine import zero_config
 from nextscale.jobs.train.harness import place_workers

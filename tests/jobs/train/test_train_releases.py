@@ -20,8 +20,7 @@ from nextscale.infra.catalogue import Counts
 from nextscale.infra.errors import UserError
 from nextscale.infra.job import JobSpec
 from nextscale.infra.manifest import Manifest, Output, digest, read_table, table_bytes
-from nextscale.jobs.models.load import load_transformer, require_match
-from nextscale.jobs.schemas import (
+from nextscale.jobs.formats.schemas import (
     FORMAT_KEY,
     PACKS_SCHEMA,
     DocumentTokens,
@@ -29,6 +28,7 @@ from nextscale.jobs.schemas import (
     to_row,
     with_metadata,
 )
+from nextscale.jobs.models.load import load_transformer, require_match
 from nextscale.jobs.train.checkpoints import Checkpoints, finished_steps, read_checkpoint
 from nextscale.jobs.train.loop import shared_checkpoints, sharing_task, task_of
 from nextscale.jobs.train.moments import moments

@@ -15,8 +15,8 @@ from tests.jobs.train.conftest import write_packs
 from nextscale.infra.errors import UserError
 from nextscale.infra.job import JobSpec
 from nextscale.infra.manifest import Output, read_table
-from nextscale.jobs.documents import to_parts
-from nextscale.jobs.readers import PackReader
+from nextscale.jobs.formats.sequences import to_parts
+from nextscale.jobs.formats.token_readers import PackReader
 from nextscale.jobs.train import loop
 from nextscale.jobs.train.checkpoints import read_checkpoint
 from nextscale.jobs.train.loop import task_of

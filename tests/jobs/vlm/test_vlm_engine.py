@@ -24,7 +24,7 @@ from nextscale.infra.catalogue import Counts
 from nextscale.infra.errors import UserError
 from nextscale.infra.manifest import Output, Receipt
 from nextscale.infra.reporter import SilentReporter
-from nextscale.jobs.units import Unit, run_units
+from nextscale.jobs.runtime.units import Unit, run_units
 from nextscale.jobs.vlm.answers import Caption
 from nextscale.jobs.vlm.engine import Build, EngineVlm, Map, engine_config, from_engine, to_engine
 from nextscale.jobs.vlm.open import open_vlm

@@ -11,9 +11,9 @@ from subprocess import CompletedProcess
 import pytest
 from PIL import Image
 
-from nextscale.jobs.generate import Generator
+from nextscale.jobs.fingerprints.places import find_weights
+from nextscale.jobs.generation.generator import Generator
 from nextscale.jobs.models.exported import find_exported, read_exported
-from nextscale.jobs.places import find_weights
 from nextscale.jobs.scenes.prompts import Prompt, random_prompts
 from nextscale.jobs.scenes.verify import verify
 

@@ -9,7 +9,7 @@ import re
 import pytest
 from rich.console import Console
 
-from nextscale.assets.plan import StageResult
+from nextscale.assets.planner.plan import StageResult
 from nextscale.infra.catalogue import Counts
 from nextscale.pipelines.cli import console
 from nextscale.pipelines.cli.console import (

@@ -9,7 +9,7 @@ from subprocess import CompletedProcess
 
 import pytest
 
-from nextscale.pipelines.cli.workspace import SHIPPED, begin, resume
+from nextscale.pipelines.workspace.home import SHIPPED, begin, resume
 
 Run = Callable[..., "CompletedProcess[str]"]
 

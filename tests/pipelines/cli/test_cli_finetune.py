@@ -10,14 +10,14 @@ from PIL import Image, ImageDraw
 
 from nextscale.assets.graph import job_assets
 from nextscale.infra.errors import UserError
+from nextscale.jobs.fingerprints.places import find_weights
 from nextscale.jobs.models.exported import read_exported
-from nextscale.jobs.places import find_weights
 from nextscale.pipelines.cli.export import export
 from nextscale.pipelines.cli.generate import generate
 from nextscale.pipelines.cli.plan import plan
 from nextscale.pipelines.cli.run import run
 from nextscale.pipelines.cli.trace import trace
-from nextscale.pipelines.cli.workspace import begin, draft, resume
+from nextscale.pipelines.workspace.home import begin, draft, resume
 
 BUILTIN = find_weights("builtin/")
 OWN = read_exported(str(BUILTIN))

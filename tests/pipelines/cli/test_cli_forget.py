@@ -18,7 +18,7 @@ import pytest
 import traced_home
 import yaml
 
-from nextscale.assets.forgotten import LIST, add_forgotten, read_forgotten
+from nextscale.assets.home.forgotten import LIST, add_forgotten, read_forgotten
 from nextscale.assets.lineage.forget import plan_forgetting, to_forget
 from nextscale.infra.document import format_id
 from nextscale.infra.errors import UserError

@@ -8,11 +8,11 @@ import pytest
 from fastapi.testclient import TestClient
 from tiny_encoders import publish_encoder
 
-from nextscale.assets.locate import latest
+from nextscale.assets.home.locate import latest
 from nextscale.pipelines.cli.run import run
 from nextscale.pipelines.cli.status import status
-from nextscale.pipelines.cli.workspace import resume
 from nextscale.pipelines.pages.app import create_app, open_site
+from nextscale.pipelines.workspace.home import resume
 
 KEY = "evaluation/pretrain_256/metrics"
 SETTINGS = [

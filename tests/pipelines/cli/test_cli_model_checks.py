@@ -12,13 +12,13 @@ from safetensors.torch import save
 from tests.published import SMOLLM, published
 from transformers import AutoModel, LlamaConfig
 
-from nextscale.assets.build import build_assets
+from nextscale.assets.execution.build import build_assets
 from nextscale.infra.errors import UserError
-from nextscale.jobs.places import find_weights
+from nextscale.jobs.fingerprints.places import find_weights
 from nextscale.model.pretrained import load_published
 from nextscale.pipelines.cli.plan import plan
 from nextscale.pipelines.cli.run import run
-from nextscale.pipelines.cli.workspace import resume
+from nextscale.pipelines.workspace.home import resume
 
 BUILTIN = find_weights("builtin/")
 SCENES = "sources.t2i={kind: scenes, count: 4}"

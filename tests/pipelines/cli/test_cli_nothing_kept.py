@@ -8,11 +8,11 @@ import numpy as np
 import pytest
 from PIL import Image
 
-from nextscale.assets.build import asset_key
-from nextscale.assets.plan import materialize_stale
+from nextscale.assets.execution.build import asset_key
+from nextscale.assets.planner.plan import materialize_stale
 from nextscale.infra.errors import UserError
 from nextscale.pipelines.cli.main import main
-from nextscale.pipelines.cli.workspace import draft, resume
+from nextscale.pipelines.workspace.home import draft, resume
 
 
 def test_from_nothing_kept_to_a_warning(ray_session, tmp_path, monkeypatch, capsys):

@@ -11,10 +11,10 @@ from PIL import Image
 from tests.jobs.support import iter_documents
 
 from nextscale.infra.document import format_id
+from nextscale.jobs.fingerprints.places import find_weights
 from nextscale.jobs.models.load import load_transformer
-from nextscale.jobs.places import find_weights
-from nextscale.pipelines.cli.workspace import resume
 from nextscale.pipelines.pages.app import create_app, open_site
+from nextscale.pipelines.workspace.home import resume
 
 RECIPE = """
 format: 2

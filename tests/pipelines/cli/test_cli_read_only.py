@@ -13,9 +13,9 @@ from tempfile import mkdtemp
 import pytest
 from PIL import Image
 
-from nextscale.assets.sources import report_drops
+from nextscale.assets.execution.sources import report_drops
 from nextscale.pipelines.cli.main import main
-from nextscale.pipelines.cli.workspace import begin
+from nextscale.pipelines.workspace.home import begin
 
 SOMEBODY = 65534
 

@@ -10,12 +10,12 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from nextscale.assets.locate import current_drops
+from nextscale.assets.home.locate import current_drops
 from nextscale.infra.errors import UserError
 from nextscale.infra.storage import list_files, publish_bytes, read_bytes
 from nextscale.infra.yaml_model import load_yaml_model
+from nextscale.jobs.fingerprints.places import content_of
 from nextscale.jobs.models.exported import find_exported, read_exported, write_exported
-from nextscale.jobs.places import content_of
 from nextscale.jobs.recipe import Recipe
 from nextscale.jobs.sources.discover import discover
 from nextscale.jobs.sources.settings import (
@@ -33,7 +33,7 @@ from nextscale.model.scales import level_schedules
 from nextscale.model.text import load_text_tokenizer
 from nextscale.model.transformer.config import TransformerConfig
 from nextscale.pipelines.cli.run import FROM_SCRATCH
-from nextscale.pipelines.cli.workspace import SHIPPED, Workspace, begin, draft, resume, shipped_recipes
+from nextscale.pipelines.workspace.home import SHIPPED, Workspace, begin, draft, resume, shipped_recipes
 
 RECIPES = list(shipped_recipes())
 

@@ -21,14 +21,14 @@ from PIL import Image
 from small_project import small_recipe
 from tests.pipelines.browser import until
 
-from nextscale.assets.forgotten import read_forgotten
-from nextscale.assets.plan import materialize_stale
+from nextscale.assets.home.forgotten import read_forgotten
+from nextscale.assets.planner.plan import materialize_stale
 from nextscale.infra import storage
-from nextscale.pipelines.cli.workspace import Workspace, begin, resume
 from nextscale.pipelines.pages.app import create_app, open_site
 from nextscale.pipelines.pages.catalogues import Search
 from nextscale.pipelines.pages.site import Site
 from nextscale.pipelines.pages.thresholds import limits_of
+from nextscale.pipelines.workspace.home import Workspace, begin, resume
 
 FILTERED = "/thresholds/t2i/filtered"
 

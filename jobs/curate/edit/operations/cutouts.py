@@ -28,7 +28,7 @@ from nextscale.jobs.curate.edit.operations.made import CannotEditError, Made, en
 from nextscale.jobs.curate.edit.operations.material import Material
 from nextscale.jobs.curate.edit.operations.names import NAMELESS
 from nextscale.jobs.curate.edit.settings import SyntheticSettings
-from nextscale.jobs.images import fit
+from nextscale.jobs.media.images import fit
 from nextscale.jobs.scenes.editing.edit import say
 from nextscale.jobs.sources.settings import EditTask
 

@@ -14,8 +14,8 @@ from PIL import Image
 
 from nextscale.infra.document import Document, ImageSegment, TextSegment
 from nextscale.jobs.curate.edit.operations.names import Name, name_of
-from nextscale.jobs.curated import iter_unit
-from nextscale.jobs.images import DecodeError, decode, decode_rgba, picture_format
+from nextscale.jobs.formats.curated_tars import iter_unit
+from nextscale.jobs.media.images import DecodeError, decode, decode_rgba, picture_format
 from nextscale.jobs.scenes import _first
 from nextscale.jobs.scenes.draw import MAX_SIZE, MIN_SIZE, draw, png_bytes
 from nextscale.jobs.scenes.world import Scene, sample_scene

@@ -22,7 +22,7 @@ from nextscale.jobs.curate.edit.operations.made import Made, encode
 from nextscale.jobs.curate.edit.operations.material import Material
 from nextscale.jobs.curate.edit.operations.names import Name
 from nextscale.jobs.curate.edit.settings import SyntheticSettings
-from nextscale.jobs.images import picture_format
+from nextscale.jobs.media.images import picture_format
 from nextscale.jobs.scenes.editing.edit import say
 from nextscale.jobs.sources.settings import EditTask
 

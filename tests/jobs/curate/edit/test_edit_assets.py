@@ -7,11 +7,11 @@ from pathlib import Path
 import dagster as dg
 import pytest
 
-from nextscale.assets.build import CHECKS_TAG, asset_key
 from nextscale.assets.edit import assets
-from nextscale.assets.locate import Locator, current_drops
-from nextscale.assets.plan import materialize_stale
-from nextscale.assets.project import Project
+from nextscale.assets.execution.build import CHECKS_TAG, asset_key
+from nextscale.assets.home.locate import Locator, current_drops
+from nextscale.assets.home.project import Project
+from nextscale.assets.planner.plan import materialize_stale
 from nextscale.infra.manifest import read_manifest
 from nextscale.infra.settings import prepare_dagster_home
 from nextscale.jobs.recipe import Recipe

@@ -17,7 +17,7 @@ from nextscale.infra.reporter import SilentReporter
 from nextscale.jobs.curate.catalogue import read_catalogue
 from nextscale.jobs.curate.edit import mix
 from nextscale.jobs.curate.edit.settings import EditMixSettings
-from nextscale.jobs.curated import Media, tar_bytes
+from nextscale.jobs.formats.curated_tars import Media, tar_bytes
 
 Folders = dict[str, str]
 MADE = 30

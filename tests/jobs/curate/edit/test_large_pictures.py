@@ -13,8 +13,8 @@ from nextscale.infra.manifest import Output
 from nextscale.infra.reporter import SilentReporter
 from nextscale.jobs.curate.edit.quotas import Quota
 from nextscale.jobs.curate.edit.show import show_mixed
-from nextscale.jobs.curated import tar_bytes
-from nextscale.jobs.images import MAX_PIXELS
+from nextscale.jobs.formats.curated_tars import tar_bytes
+from nextscale.jobs.media.images import MAX_PIXELS
 from nextscale.jobs.vlm.answers import EditVerdict
 from nextscale.jobs.vlm.question import Question
 from nextscale.jobs.vlm.request import prepare

@@ -13,10 +13,10 @@ from PIL import Image
 from nextscale.infra.manifest import Output, read_table
 from nextscale.jobs.curate.edit.operations.material import Material, read_materials
 from nextscale.jobs.curate.edit.synthetic import make_unit
-from nextscale.jobs.images import DecodeError, decode, decode_rgba
+from nextscale.jobs.media.images import DecodeError, decode, decode_rgba
+from nextscale.jobs.runtime.units import Unit
 from nextscale.jobs.scenes import _first
 from nextscale.jobs.scenes.world import sample_scene
-from nextscale.jobs.units import Unit
 
 
 def kind_of(folder: Path, pair: tuple) -> Material:

@@ -21,8 +21,8 @@ from nextscale.infra.manifest import Manifest, Output, read_manifest
 from nextscale.infra.storage import list_files
 from nextscale.jobs.curate.catalogue import CATALOGUE, read_catalogue
 from nextscale.jobs.curate.edit.settings import TASKS, EditCuration, SyntheticEdits
-from nextscale.jobs.curated import tar_bytes
-from nextscale.jobs.images import decode
+from nextscale.jobs.formats.curated_tars import tar_bytes
+from nextscale.jobs.media.images import decode
 from nextscale.jobs.recipe import Recipe
 from nextscale.jobs.scenes.truth import Truth
 from nextscale.jobs.scenes.verify import verify

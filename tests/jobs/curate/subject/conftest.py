@@ -14,8 +14,8 @@ from nextscale.infra.job import JobSpec, Resources
 from nextscale.infra.manifest import Output
 from nextscale.infra.reporter import SilentReporter
 from nextscale.infra.storage import list_files
+from nextscale.jobs.encoders.encoder import TrainedOn
 from nextscale.jobs.models.load import load_text
-from nextscale.jobs.semantic.encoder import TrainedOn
 from nextscale.jobs.sources.discover import list_shards
 from nextscale.jobs.sources.settings import SubjectSource
 from nextscale.jobs.sources.shards import publish_shards

@@ -35,12 +35,12 @@ from nextscale.jobs.curate.subject.settings import (
     GroupSettings,
     SubjectType,
 )
-from nextscale.jobs.curated import iter_unit
+from nextscale.jobs.formats.curated_tars import iter_unit
+from nextscale.jobs.runtime.units import Unit
 from nextscale.jobs.sources import Record
 from nextscale.jobs.sources.discover import list_shards
 from nextscale.jobs.sources.settings import FolderSource, OmniCorpusSource
 from nextscale.jobs.sources.shards import Shard
-from nextscale.jobs.units import Unit
 from nextscale.jobs.vlm.settings import SourceText
 
 GROUPS = 45

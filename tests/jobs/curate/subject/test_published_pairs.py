@@ -21,7 +21,7 @@ from nextscale.jobs.curate.subject import score
 from nextscale.jobs.curate.subject.own import SubjectWords, Told, own_verdict
 from nextscale.jobs.curate.subject.settings import WORDS
 from nextscale.jobs.curate.t2i import score as t2i_score
-from nextscale.jobs.semantic._published_encoder import PublishedEncoder
+from nextscale.jobs.encoders._published_encoder import PublishedEncoder
 from nextscale.jobs.sources.discover import list_shards
 from nextscale.jobs.sources.settings import FolderSource
 from nextscale.jobs.sources.shards import publish_shards

@@ -32,11 +32,11 @@ from nextscale.jobs.curate.pictures.embeddings import read_embeddings
 from nextscale.jobs.curate.stages import measure_shard
 from nextscale.jobs.curate.subject.confirm import ConfirmWorker, plan_units
 from nextscale.jobs.curate.subject.score import measures
+from nextscale.jobs.runtime.units import Unit
 from nextscale.jobs.scenes.albums import album_scene
 from nextscale.jobs.scenes.find import find_shapes
 from nextscale.jobs.sources.settings import FolderSource, SceneAlbumsSource
 from nextscale.jobs.sources.shards import read_shards
-from nextscale.jobs.units import Unit
 
 Curate = Callable[..., dict[str, str]]
 ReadAll = Callable[[str], dict[str, bytes]]

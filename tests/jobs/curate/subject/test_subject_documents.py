@@ -16,7 +16,7 @@ from nextscale.jobs.curate.subject.confirm import plan_units
 from nextscale.jobs.curate.subject.documents import instruction
 from nextscale.jobs.curate.subject.own import SubjectWords, Told, own_verdict, sees
 from nextscale.jobs.curate.subject.settings import WORDS
-from nextscale.jobs.images import DecodeError
+from nextscale.jobs.media.images import DecodeError
 from nextscale.jobs.scenes.albums import AlbumTruth, make_album_sample
 from nextscale.jobs.sources.shards import Shard
 

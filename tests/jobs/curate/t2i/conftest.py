@@ -14,7 +14,7 @@ from PIL import Image
 from nextscale.infra.storage import list_files
 from nextscale.jobs.curate.pictures.settings import Embedding, Filters, Topics
 from nextscale.jobs.curate.t2i.settings import T2ICuration
-from nextscale.jobs.semantic.encoder import TrainedOn
+from nextscale.jobs.encoders.encoder import TrainedOn
 from nextscale.jobs.sources.settings import FolderSource, Source
 from nextscale.model.semantic import CONTEXT, new_semantic_encoder, save_semantic_encoder
 from nextscale.model.text import load_text_tokenizer

@@ -16,7 +16,7 @@ from nextscale.infra.manifest import read_manifest, read_table
 from nextscale.jobs.curate.catalogue import read_catalogue
 from nextscale.jobs.curate.pictures.settings import Captions
 from nextscale.jobs.curate.t2i.settings import T2ICuration
-from nextscale.jobs.images import decode
+from nextscale.jobs.media.images import decode
 from nextscale.jobs.sources.settings import FolderSource
 from nextscale.jobs.vlm.settings import SourceText
 

@@ -19,8 +19,8 @@ from nextscale.jobs.curate.catalogue import read_catalogue
 from nextscale.jobs.curate.pictures.embedders import OpenClip, open_embedder
 from nextscale.jobs.curate.pictures.embeddings import read_embeddings
 from nextscale.jobs.curate.pictures.settings import Embedding, OpenClipEmbedder
-from nextscale.jobs.images import decode
-from nextscale.jobs.semantic.encoder import load_encoder
+from nextscale.jobs.encoders.encoder import load_encoder
+from nextscale.jobs.media.images import decode
 
 
 def test_every_picture_that_decodes_has_the_encoders_embedding(

@@ -14,7 +14,7 @@ from nextscale.infra.manifest import read_manifest
 from nextscale.jobs.curate.catalogue import read_catalogue
 from nextscale.jobs.curate.pictures.settings import Filters, Topics
 from nextscale.jobs.curate.t2i.settings import Selection, T2ICuration
-from nextscale.jobs.images import decode
+from nextscale.jobs.media.images import decode
 from nextscale.jobs.sources.settings import FolderSource, Mix, OneT2I, WebDatasetSource
 
 STAGES = ("scored", "filtered", "selected", "topics", "balanced", "deduplicated", "captioned")

@@ -16,7 +16,7 @@ from nextscale.infra.reporter import SilentReporter
 from nextscale.jobs.curate.catalogue import read_catalogue
 from nextscale.jobs.curate.thinking import write
 from nextscale.jobs.curate.thinking.settings import ThinkingFilters, WriteSettings
-from nextscale.jobs.curated import tar_bytes
+from nextscale.jobs.formats.curated_tars import tar_bytes
 from nextscale.jobs.scenes.riddles import riddle
 from nextscale.jobs.scenes.truth import truth_of
 from nextscale.jobs.scenes.world import sample_scene

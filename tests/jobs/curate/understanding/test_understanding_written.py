@@ -24,8 +24,8 @@ from nextscale.jobs.curate.understanding import read, write
 from nextscale.jobs.curate.understanding.read import FoundText, Recogniser
 from nextscale.jobs.curate.understanding.settings import ReadTextSettings, TextRich, WriteSettings
 from nextscale.jobs.curate.understanding.tasks import DESCRIBE, choose_task
-from nextscale.jobs.curated import Media, tar_bytes
-from nextscale.jobs.images import decode
+from nextscale.jobs.formats.curated_tars import Media, tar_bytes
+from nextscale.jobs.media.images import decode
 from nextscale.jobs.scenes.truth import truth_of
 from nextscale.jobs.scenes.world import sample_scene
 from nextscale.jobs.vlm.settings import SourceText

@@ -15,7 +15,7 @@ from nextscale.jobs.curate.video.clips import box_of, cropped, open_video, split
 from nextscale.jobs.curate.video.settings import VideoCuration
 from nextscale.jobs.recipe import read_recipe
 from nextscale.jobs.sources import VideoRecord
-from nextscale.pipelines.cli.workspace import CURRENT, SHIPPED, begin, draft
+from nextscale.pipelines.workspace.home import CURRENT, SHIPPED, begin, draft
 
 FRAMES = moving(10)
 """96 x 64 pixels."""

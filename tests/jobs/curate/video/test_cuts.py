@@ -5,8 +5,8 @@ import pytest
 from made_videos import Pixels
 
 from nextscale.jobs.curate.video.cuts import find_scenes
+from nextscale.jobs.media.videos import Frame
 from nextscale.jobs.scenes.videos import KEEP, frames, sample_video
-from nextscale.jobs.videos import Frame
 
 FPS = 25
 

@@ -14,8 +14,8 @@ import pytest
 from nextscale.jobs.curate.video.flow import dis_flow
 from nextscale.jobs.curate.video.motion import Interval, measure
 from nextscale.jobs.curate.video.settings import ResidualMotion
+from nextscale.jobs.media.videos import Frame
 from nextscale.jobs.scenes.videos import KEEP, frames, sample_video
-from nextscale.jobs.videos import Frame
 
 Pixels = npt.NDArray[np.uint8]
 

@@ -15,8 +15,8 @@ from curate.video.conftest import recipe_of
 
 from nextscale.assets import video
 from nextscale.assets.checks import Check, Published
+from nextscale.assets.execution.pools import CORES, GPU, pool_of
 from nextscale.assets.job_asset import JobAsset
-from nextscale.assets.pools import CORES, GPU, pool_of
 from nextscale.assets.tokens import assets as tokens
 from nextscale.assets.video import CLASS_SHARES, FRAMES, MANY, SOMETHING_KEPT, SOURCE_SCORES
 from nextscale.infra.catalogue import Counts

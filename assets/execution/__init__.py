@@ -1,0 +1,1 @@
+"""Our assets as Dagster's: their steps, runs, pools and pages."""

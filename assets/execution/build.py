@@ -1,0 +1,190 @@
+"""Turn a JobAsset into a Dagster asset: reuse a finished output or run the job, then check and show it.
+
+No postponed annotations here: Dagster reads the type of a step's `context` when it is defined.
+"""
+
+import time
+from collections.abc import Iterator, Mapping
+from itertools import dropwhile
+from pathlib import Path
+from typing import Any
+
+import dagster as dg
+
+from nextscale.assets.checks import Check, Verdict
+from nextscale.assets.execution._models import check_models_of
+from nextscale.assets.execution._old_checks import old_check_results, old_check_specs
+from nextscale.assets.execution.at_launch import form, with_given
+from nextscale.assets.execution.metadata import output_metadata, page_description
+from nextscale.assets.execution.pools import pool_of
+from nextscale.assets.execution.reporter import DagsterReporter
+from nextscale.assets.execution.sources import raw_assets
+from nextscale.assets.graph import job_assets
+from nextscale.assets.home._first_release.adoption import mark_rebuilt
+from nextscale.assets.home._first_release.places import is_settled, is_stand_in
+from nextscale.assets.home._gaps import has_gaps, reopen
+from nextscale.assets.home._history.causes import why_outdated
+from nextscale.assets.home._history.origins import find_origin, record, remember
+from nextscale.assets.home._history.repeats import refuse_repeat
+from nextscale.assets.home._published import published
+from nextscale.assets.home.locate import Place, current_drops, describe, input_partitioning, latest, locate
+from nextscale.assets.home.project import Project
+from nextscale.assets.job_asset import JobAsset
+from nextscale.assets.partitions import dagster_mapping, partitions_of
+from nextscale.infra import storage
+from nextscale.infra.alive import in_turn
+from nextscale.infra.errors import UserError
+from nextscale.infra.job import JobSpec
+from nextscale.infra.launch import submission_id
+from nextscale.infra.manifest import Manifest, find_manifest
+from nextscale.infra.reporter import Reporter, SilentReporter
+from nextscale.jobs.fingerprints._pins import pin, pinned, revisions
+
+CHECKS_TAG = "nextscale/checks"
+"""Tag of a materialization: `passed` or `failed`."""
+
+REUSED = "reused"
+"""Metadata of a materialization: whether the output was already finished, so that nothing ran."""
+
+SECONDS = "seconds"
+"""Metadata of a materialization that was not reused: how long this attempt took, with its checks."""
+
+
+def build_assets(project: Project) -> list[dg.AssetsDefinition | dg.AssetSpec]:
+    """Every asset of a project's recipe, including the raw data."""
+    assets = {asset.key: asset for asset in job_assets(project.recipe)}
+    return [*raw_assets(project.recipe), *(_build_asset(asset, assets, project) for asset in assets.values())]
+
+
+def _build_asset(asset: JobAsset, assets: Mapping[str, JobAsset], project: Project) -> dg.AssetsDefinition:
+    """One asset. Its step runs the job through the recipe's launcher."""
+    deps = []
+    for key in asset.inputs:
+        partitioning, family = input_partitioning(key, assets)
+        own = asset.partitioning if family == asset.family else "none"
+        deps.append(dg.AssetDep(asset_key(key), partition_mapping=dagster_mapping(own, partitioning)))
+
+    @dg.asset(
+        key=asset_key(asset.key),
+        deps=deps,
+        group_name=asset.group,
+        description=page_description(asset.key, asset.description),
+        partitions_def=partitions_of(asset.partitioning, asset.family, asset.levels),
+        check_specs=[
+            dg.AssetCheckSpec(
+                check.name, asset=asset_key(asset.key), description=check.description, blocking=check.blocks
+            )
+            for check in asset.checks
+        ]
+        + old_check_specs(asset_key(asset.key)),
+        code_version=asset.code_version(project.recipe),
+        config_schema=form(asset, project.recipe),
+        metadata={"job": asset.job, "recipe": project.recipe.name},
+        kinds={"ray"},
+        pool=pool_of(asset),
+    )
+    def compute(context: dg.AssetExecutionContext) -> Iterator[dg.MaterializeResult[None]]:
+        try:
+            yield _materialize(asset, project, context)
+        except UserError as error:
+            raise dg.Failure(str(error), allow_retries=False) from error
+
+    return compute
+
+
+def asset_key(key: str) -> dg.AssetKey:
+    """Dagster's key for one of our assets."""
+    return dg.AssetKey(key.split("/"))
+
+
+def run_checks(place: Place, manifest: Manifest, project: Project) -> list[tuple[Check, Verdict]]:
+    """Every check of an output with its verdict."""
+    output = published(place, manifest, project)
+    return [(check, check.run(output)) for check in place.asset.checks]
+
+
+def _materialize(
+    asset: JobAsset, project: Project, context: dg.AssetExecutionContext
+) -> dg.MaterializeResult[None]:
+    start = time.monotonic()
+    partition = str(context.partition_key) if context.has_partition_key else None
+    drops = current_drops(context.instance)
+    place = locate(project, drops, asset.key, partition)
+    remember(project, drops)
+    if has_gaps(place.manifest):
+        place = reopen(place, project)
+    manifest, reused = (place.manifest, True) if place.manifest else _run(place, project, context)
+    if not is_stand_in(place):
+        record(project, place)
+    if reused and is_settled(place, latest(context.instance, asset_key(asset.key), partition)):
+        verdicts = [(check, Verdict(True, f"not run again: {why_outdated(place)}")) for check in asset.checks]
+    else:
+        verdicts = run_checks(place, manifest, project)
+    passed = all(verdict.passed for check, verdict in verdicts if check.blocks)
+    took = {} if reused else {SECONDS: round(time.monotonic() - start, 2)}
+    origin = find_origin(project, place.folder)
+    models = {f"model: {name}": commit for name, commit in origin.models.items()} if origin else {}
+    return dg.MaterializeResult(
+        metadata=output_metadata(asset.key, place.folder, manifest, {REUSED: reused, **took, **models}),
+        data_version=dg.DataVersion(manifest.hash),
+        tags={CHECKS_TAG: "passed" if passed else "failed"},
+        check_results=[
+            dg.AssetCheckResult(
+                check_name=check.name,
+                passed=verdict.passed,
+                severity=dg.AssetCheckSeverity.ERROR if check.blocks else dg.AssetCheckSeverity.WARN,
+                description=verdict.why,
+                metadata=verdict.figures,
+            )
+            for check, verdict in verdicts
+        ]
+        + old_check_results(asset.key, verdicts),
+    )
+
+
+def spec_of(place: Place, project: Project) -> JobSpec[Any]:
+    """What the job that makes an output is told."""
+    asset, recipe = place.asset, project.recipe
+    return JobSpec(
+        asset=asset.key,
+        partition=place.partition,
+        fingerprint=place.fingerprint,
+        version=place.version,
+        earlier_versions=() if asset.key in project.rebuild else asset.earlier_versions,
+        seed=recipe.seed,
+        inputs=place.inputs,
+        output=place.folder,
+        cache=storage.join(project.home, "cache"),
+        settings=pinned(project.home, asset.settings(recipe, place.partition)),
+        resources=asset.resources,
+    )
+
+
+def _run(place: Place, project: Project, context: dg.AssetExecutionContext) -> tuple[Manifest, bool]:
+    """Run the job, or wait for a process that is already running it; also say if that one made the output."""
+    asset = place.asset
+    watch: Reporter = project.watch(asset.key, place.partition) if project.watch else SilentReporter()
+    report = DagsterReporter(context, watch)
+    refuse_repeat(project, place)
+    project.launcher.require_ready(project.home, bool(asset.resources.gpus))
+    # A run from the UI must not train for days before a later step finds a wrong model.
+    if asset.is_training and not project.models_checked:
+        keys = {key.to_user_string() for key in context.job_def.asset_layer.selected_asset_keys}
+        assets = list(dropwhile(lambda one: one.key != asset.key, job_assets(project.recipe)))
+        check_models_of(project, [one for one in assets if one.key in keys], runs=True)
+    settings = asset.settings(project.recipe, place.partition)
+    pin(project.home, settings)
+    spec = with_given(asset, spec_of(place, project), context.op_execution_context.op_config)
+    record(project, place, revisions(project.home, settings))
+    if project.old_home and asset.key in project.rebuild:
+        mark_rebuilt(project.home, asset.key)
+    context.log.info(f"{describe(asset.key, place.partition)} into {place.folder}")
+    try:
+        with in_turn(
+            Path(context.instance.root_directory, "at_work", submission_id(spec)),
+            lambda: report.log("another process is making this output; waiting for it to finish"),
+        ):
+            made = find_manifest(place.folder)
+            return made or project.launcher.run(asset.job, spec, report), made is not None
+    finally:
+        report.close()

@@ -1,0 +1,124 @@
+"""Group `sources`: raw data, which we list and never change."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from typing import Any
+
+import dagster as dg
+
+from nextscale.assets.execution.metadata import output_metadata, page_description
+from nextscale.assets.home.locate import current_drops, latest, latest_by_partition
+from nextscale.assets.home.project import Project
+from nextscale.assets.partitions import DROPS, Drops
+from nextscale.infra.document import Family
+from nextscale.infra.manifest import read_manifest
+from nextscale.jobs.recipe import Recipe
+from nextscale.jobs.sources.discover import discover, inventory_of, raw_asset, raw_outputs
+
+_AT_ONCE = 10_000
+"""Dagster adds partitions in one statement, and SQLite may allow only 32,766 values in it."""
+
+_FILES = "files of the source"
+
+_WORDS: dict[Family, str] = {
+    "t2i": "Pictures with captions",
+    "understanding": "Dialogues about pictures",
+    "edit": "Pictures before and after an edit, with its instruction",
+    "subject": "Pictures in the groups they appeared in",
+    "video": "Videos",
+    "text": "Texts",
+    "thinking": "Instructions, reasoning and pictures",
+}
+
+
+def raw_assets(recipe: Recipe) -> list[dg.AssetSpec]:
+    """The raw data of every source of a recipe."""
+    return [
+        dg.AssetSpec(
+            raw_key(family),
+            group_name="sources",
+            partitions_def=DROPS[family],
+            description=page_description(
+                raw_asset(family),
+                f"{_WORDS[family]}, as they are in the source, listed in drops. Nothing is copied.",
+            ),
+            kinds={"source"},
+        )
+        for family in recipe.sources.given()
+    ]
+
+
+def raw_key(family: Family) -> dg.AssetKey:
+    """Dagster's key of a family's raw data."""
+    return dg.AssetKey(raw_asset(family).split("/"))
+
+
+def report_drops(
+    project: Project, instance: dg.DagsterInstance, families: Collection[Family] | None = None
+) -> Drops:
+    """Discover the drops of all sources, or of some families', and report new, changed and removed ones to
+    Dagster; return those of all families.
+
+    Raises:
+        UserError: a source has nothing to read, or cannot be reached.
+    """
+    found = discover(project.recipe, project.home, families)
+    known = current_drops(instance)
+    for family in DROPS if families is None else families:
+        drops, old = found.get(family, []), set(known[family])
+        _add_drops(instance, family, [drop for drop in drops if drop not in old])
+        for drop in old - set(drops):
+            instance.delete_dynamic_partition(str(DROPS[family].name), drop)
+        if drops:
+            _report_listings(project, instance, family)
+    return current_drops(instance)
+
+
+def _add_drops(instance: dg.DagsterInstance, family: Family, drops: list[str]) -> None:
+    for start in range(0, len(drops), _AT_ONCE):
+        instance.add_dynamic_partitions(str(DROPS[family].name), drops[start : start + _AT_ONCE])
+
+
+def _report_listings(project: Project, instance: dg.DagsterInstance, family: Family) -> None:
+    """Report the listings that Dagster does not know by their fingerprints; the others are not read.
+
+    If only the inventory has changed, the last listing is reported again, with the same data version.
+    """
+    events = latest_by_partition(instance, raw_key(family))
+    known = {event.partition: name.value for event in events if (name := event.metadata.get("fingerprint"))}
+    folders = raw_outputs(project.recipe, project.home, family)
+    drops = [drop for drop, folder in folders.items() if known.get(drop) != folder.rpartition("/")[2]]
+    inventory = _inventory_metadata(project, family)
+    if inventory and not drops:
+        last = latest(instance, raw_key(family), None)
+        drops = [] if last and last.metadata.get(_FILES) == inventory[_FILES] else list(folders)[-1:]
+    for drop in drops:
+        manifest = read_manifest(folders[drop])
+        instance.report_runless_asset_event(
+            dg.AssetMaterialization(
+                raw_key(family),
+                partition=drop,
+                metadata=output_metadata(raw_asset(family), folders[drop], manifest, inventory),
+                tags={"dagster/data_version": manifest.hash},
+            )
+        )
+
+
+def _inventory_metadata(project: Project, family: Family) -> dict[str, Any]:
+    """What became of the files of the whole source. Indented, Markdown shows their names as they are."""
+    uri, summaries = inventory_of(project.recipe, project.home, family)
+    text = "\n".join(f"    {line}" for summary in summaries for line in summary.lines(summary.part))
+    return {_FILES: dg.MetadataValue.md(text), "inventory": dg.MetadataValue.path(uri)} if summaries else {}
+
+
+def restore_drops(project: Project, instance: dg.DagsterInstance) -> None:
+    """Report the drops that the home knows to Dagster, for each family where Dagster knows none.
+
+    Dagster's records of a home on S3 are kept on each machine, and are not copied with the home.
+    """
+    known = current_drops(instance)
+    for family in project.recipe.sources.given():
+        if not known[family]:
+            old = project.old_home.drops[family] if project.old_home else []
+            _add_drops(instance, family, list(raw_outputs(project.recipe, project.home, family)) or old)

@@ -1,0 +1,26 @@
+"""How the places of outputs of release 0.1.0 differ from others."""
+
+from __future__ import annotations
+
+import dagster as dg
+
+from nextscale.assets.home._first_release import VERSION
+from nextscale.assets.home._first_release.fingerprints import LATER_STAGE
+from nextscale.assets.home.locate import Place
+
+
+def is_stand_in(place: Place) -> bool:
+    """Whether this is the output of another asset, in place of one that release 0.1.0 lacked."""
+    return place.older == VERSION and place.asset.key == LATER_STAGE
+
+
+def is_settled(place: Place, last: dg.AssetMaterialization | None) -> bool:
+    """Whether release 0.1.0 made an output and saw no check fail. Today's checks cannot read all its files.
+
+    Args:
+        place: of a finished output.
+        last: the latest materialization of its asset and partition.
+    """
+    tags = (last.tags if last else None) or {}
+    has_failed = (tags.get("dagster/data_version"), tags.get("nextscale/checks")) == (place.content, "failed")
+    return place.older == VERSION and not has_failed

@@ -1,0 +1,35 @@
+"""The paths in a stored recipe, after its home was moved."""
+
+from __future__ import annotations
+
+import os
+from functools import partial
+
+from nextscale.infra import storage
+from nextscale.jobs.fingerprints.places import map_places
+from nextscale.jobs.recipe import Recipe
+
+
+def follow_move(recipe: Recipe, then: str, now: str) -> Recipe:
+    """A recipe that was stored when its home was at `then`, for the home at `now`."""
+    follow = partial(_moved, then=then, now=now)
+    return recipe if then == now else map_places(recipe, follow, follow)
+
+
+def _moved(place: str, then: str, now: str) -> str:
+    """The current location of a path in a recipe whose home was moved from `then` to `now`.
+
+    Files in the folder that contains the home moved with it. Anything else is looked for at a new location
+    only if it is gone from the old one.
+    """
+    if storage.is_remote(then) != storage.is_remote(now):
+        return place
+    # `/a/proj/.nextscale` is now `/b/proj2/.nextscale`: what moved is `/a/proj`.
+    old, new = then, now
+    while old != new and os.path.basename(old) == os.path.basename(new):
+        old, new = os.path.dirname(old), os.path.dirname(new)
+    if not f"{place}/".startswith(f"{old}/"):
+        return place
+    there = new + place.removeprefix(old)
+    with_home = f"{place}/".startswith(f"{os.path.dirname(then)}/")
+    return there if storage.is_there(there) and (with_home or not storage.is_there(place)) else place

@@ -1,0 +1,32 @@
+"""An output as its checks see it, with its recipe and the other drops of its asset."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from functools import partial
+
+from nextscale.assets.checks import Context, Published
+from nextscale.assets.home.locate import Locator, Place
+from nextscale.assets.home.project import Project
+from nextscale.assets.partitions import DROPS, level_of, partition_keys
+from nextscale.infra.manifest import Manifest
+from nextscale.jobs.sources.discover import raw_outputs
+
+
+def published(place: Place, manifest: Manifest, project: Project) -> Published:
+    """The finished output of a place."""
+    asset = place.asset
+    context = Context(project.recipe, asset, partial(_all_drops, place, project))
+    settings = asset.settings(project.recipe, place.partition)
+    return Published(place.folder, manifest, place.inputs, settings, asset.records_from, context=context)
+
+
+def _all_drops(place: Place, project: Project) -> Iterator[Published | None]:
+    asset, given = place.asset, project.recipe.sources.given()
+    listed = {family: raw_outputs(project.recipe, project.home, family) for family in given}
+    drops = {family: sorted(listed.get(family, ()), key=lambda drop: (len(drop), drop)) for family in DROPS}
+    levels = [level_of(place.partition)] if place.partition and asset.levels else []
+    locator = Locator(project, drops)
+    for partition in reversed(partition_keys(asset.partitioning, levels, drops[asset.family])):
+        other = locator.find(asset.key, partition)
+        yield published(other, other.manifest, project) if other and other.manifest else None

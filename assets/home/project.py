@@ -1,0 +1,67 @@
+"""A project: a recipe and the home it publishes to. Everything the assets need to know."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from functools import cached_property
+
+from nextscale.assets.home._first_release.fingerprints import OldHome, find_old_home
+from nextscale.assets.home._history.recipes import CURRENT
+from nextscale.assets.home.forgotten import merge_forgotten, read_forgotten
+from nextscale.infra import storage
+from nextscale.infra.launch import InProcessLauncher, Launcher, RayJobsLauncher
+from nextscale.infra.manifest import MANIFEST, Manifest, find_manifest
+from nextscale.infra.reporter import Reporter
+from nextscale.jobs.recipe import Recipe
+
+Watch = Callable[[str, str | None], Reporter]
+"""Maps an asset's key and partition to a second reporter for its progress, such as a terminal."""
+
+
+@dataclass(frozen=True)
+class Project:
+    """A recipe, its home, and an optional watcher.
+
+    Everything the home has forgotten so far is added to the recipe's own list, whoever creates the project.
+    """
+
+    recipe: Recipe
+    home: str
+    watch: Watch | None = None
+    rebuild: frozenset[str] = frozenset()
+    """Keys of the assets whose outputs are made again if older code made them."""
+    models_checked: bool = False
+    """Whether the models of everything that will be made were checked already."""
+    _manifests: dict[str, Manifest] = field(default_factory=dict, init=False, repr=False, compare=False)
+
+    def __post_init__(self) -> None:
+        object.__setattr__(self, "recipe", merge_forgotten(self.recipe, self.home))
+
+    def find_manifest(self, folder: str) -> Manifest | None:
+        """The manifest of a folder, or None while it is not finished.
+
+        Object stores are slow, and every look at the home needs the manifests of all drops. So finished
+        manifests in an object store are read only once.
+        """
+        found = self._manifests.get(folder) or find_manifest(folder)
+        if found is not None and storage.is_remote(folder):
+            self._manifests[folder] = found
+        return found
+
+    def remove_manifest(self, folder: str) -> None:
+        """Make a finished output unfinished."""
+        storage.remove(storage.join(folder, MANIFEST))
+        self._manifests.pop(folder, None)
+
+    @cached_property
+    def old_home(self) -> OldHome | None:
+        """What release 0.1.0 left in the home, if it ever ran there."""
+        return find_old_home(self.home, CURRENT, self.recipe, list(read_forgotten(self.home)))
+
+    @property
+    def launcher(self) -> Launcher:
+        """The launcher that the recipe chooses for its jobs."""
+        if self.recipe.launcher == "ray_jobs":
+            return RayJobsLauncher(self.recipe.ray_address)
+        return InProcessLauncher()

@@ -1,0 +1,1 @@
+"""What is missing or stale, and in which runs it is made."""

@@ -1,0 +1,63 @@
+"""Questions about a recipe, answered by jobs from existing outputs. The answers are not assets."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+import dagster as dg
+
+from nextscale.assets.home.locate import current_drops, locate
+from nextscale.assets.home.project import Project
+from nextscale.infra import storage
+from nextscale.infra.job import JobSpec
+from nextscale.infra.manifest import Manifest, find_manifest, fingerprint, input_hashes
+from nextscale.infra.reporter import Reporter
+from nextscale.jobs.fingerprints.places import as_compared
+from nextscale.jobs.pack.settings import Packing, PackSettings
+from nextscale.jobs.what_if.settings import ComparePackersSettings
+
+PACKERS = "what_if/packers"
+
+
+def compare_packers(
+    project: Project,
+    instance: dg.DagsterInstance,
+    stage: str | None,
+    ranks: int | None,
+    packing: Mapping[str, float | None],
+    report: Reporter,
+) -> tuple[str, Manifest]:
+    """Simulate every packer on a stage's tokens, unless that was done before.
+
+    Args:
+        stage: a stage of the recipe; None is the last one.
+        ranks: packs per training step; None is the stage's own number.
+        packing: settings that differ from the stage's; a value of None keeps the stage's.
+
+    Returns:
+        The folder of the answer, and its manifest.
+
+    Raises:
+        UserError: the stage does not exist, its tokens are not finished, or nothing can be packed.
+    """
+    place = locate(project, current_drops(instance), f"packs/{stage or list(project.recipe.stages)[-1]}")
+    pack = place.asset.settings(project.recipe, None)
+    assert isinstance(pack, PackSettings)
+    changed = {name: value for name, value in packing.items() if value is not None}
+    own = Packing.model_validate(pack.packing.model_dump() | changed)
+    settings = ComparePackersSettings(
+        pack=pack.model_copy(update={"packing": own}),
+        ranks=ranks or project.recipe.stages[pack.stage_name].packs_per_step,
+    )
+    values = as_compared(settings) | {"seed": project.recipe.seed}
+    name = fingerprint(PACKERS, "1", values, input_hashes(place.inputs))
+    spec = JobSpec(
+        asset=PACKERS,
+        fingerprint=name,
+        seed=project.recipe.seed,
+        inputs=place.inputs,
+        output=storage.join(project.home, PACKERS, pack.stage_name, name),
+        settings=settings,
+    )
+    done = find_manifest(spec.output)
+    return spec.output, done or project.launcher.run("nextscale.jobs.what_if.packers:run", spec, report)

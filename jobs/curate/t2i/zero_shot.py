@@ -1,0 +1,78 @@
+"""The topic of a picture, from its content: the topic whose words are nearest to its stored embedding.
+
+Only the words are embedded here. Each picture is classified on its own, so its topic is a pure function of
+its embedding, the encoder and the topics.
+
+Shapes: N pictures, K topics, W words of a topic, D width of an embedding.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+
+import torch
+from torch import Tensor
+from torch.nn import functional
+
+from nextscale.infra.job import JobSpec, only_input
+from nextscale.jobs.curate.pictures.embedders import Embedder, open_embedder
+from nextscale.jobs.curate.pictures.embeddings import read_embeddings
+from nextscale.jobs.curate.pictures.settings import Topics
+from nextscale.jobs.curate.t2i.settings import TopicSettings
+from nextscale.jobs.media.tensors import computing_on
+from nextscale.jobs.models._errors import blaming
+
+
+@dataclass(frozen=True)
+class Verdict:
+    """The topic of a picture, and the probability of the best topic, even if `other` replaced it."""
+
+    topic: str
+    probability: float | None
+    """None if there are no topics."""
+
+
+class PictureClassifier:
+    """Zero-shot classification of embedded pictures (CLIP, arXiv 2103.00020, section 3.1)."""
+
+    def __init__(self, embedder: Embedder, topics: Topics) -> None:
+        self._topics = topics
+        words = {name: words for name, words in topics.taxonomy.items() if words}
+        self._names = list(words)
+        places_D = [_embed_topic(embedder, topics.prompt, words[name]) for name in self._names]
+        self._topics_KD = torch.stack(places_D).double() if places_D else torch.empty(0, 0)
+        self._scale = embedder.scale if places_D else 1.0
+
+    def __call__(self, embedding_D: Tensor) -> Verdict:
+        """The topic of a picture's embedding."""
+        if not self._names:
+            return Verdict(self._topics.other, None)
+        cosines_K = self._topics_KD @ embedding_D.double()
+        probabilities_K = (self._scale * cosines_K).softmax(dim=0)
+        best = int(probabilities_K.argmax())
+        probability = float(probabilities_K[best])
+        sure = probability >= self._topics.min_probability
+        return Verdict(self._names[best] if sure else self._topics.other, probability)
+
+
+def classify_pictures(spec: JobSpec[TopicSettings], sources: Sequence[str]) -> list[Verdict]:
+    """Classify some pictures of the drop by their stored embeddings.
+
+    Raises:
+        UserError: there is no encoder for the words.
+    """
+    settings, trained = spec.settings, spec.inputs.get("tokenizer/semantic", [])
+    assert settings.embedding is not None
+    vectors_ND = read_embeddings(only_input(spec, "t2i/embedded"), sources)
+    with computing_on(threads=1):
+        embedder = open_embedder(settings.embedding, settings.pretrained, trained)
+        with blaming("curation.t2i.topics.by", "Use SigLIP or CLIP with its tokenizer, or set it to caption"):
+            classify = PictureClassifier(embedder, settings.topics)
+        return [classify(torch.from_numpy(vector_D)) for vector_D in vectors_ND]
+
+
+def _embed_topic(embedder: Embedder, prompt: str, words: Sequence[str]) -> Tensor:
+    """A topic's unit-length embedding [D]: the mean over its words, each inserted into the prompt."""
+    texts_WD = embedder.texts([prompt.replace("{}", word) for word in words])
+    return functional.normalize(texts_WD.mean(dim=0), dim=0)

@@ -1,0 +1,1 @@
+"""Encoders of images and text, our own or published ones, ready for use."""

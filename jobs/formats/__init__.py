@@ -1,0 +1,1 @@
+"""Write and read curated documents, tokens and packs; see docs/formats.md."""

@@ -1,0 +1,180 @@
+"""Tokenized documents and packs, by number, from the Parquet files of finished outputs.
+
+Readers have no position: to resume, a caller only has to keep one integer.
+
+    reader = PackReader([folder])
+    for state, documents in read_on(reader, state):
+        ...  # keep `state`: with it, reading resumes after these documents
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_right
+from collections import OrderedDict
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
+from itertools import accumulate
+from typing import Any, Generic, TypeVar
+
+import numpy as np
+import pyarrow as pa
+import pyarrow.compute as pc
+import pyarrow.parquet as pq
+
+from nextscale.infra import storage
+from nextscale.infra.errors import UserError
+from nextscale.infra.manifest import read_files
+from nextscale.jobs.formats.schemas import DocumentTokens, check_format, from_row, read_format, read_schedules
+from nextscale.model.scales import ScaleSchedule
+
+HELD_GROUPS = 64
+"""Row groups kept decoded; with packs of 18,000 tokens, about 100 MB."""
+
+HELD_FOOTERS = 64
+"""Footers of files kept in memory; a stage can have hundreds of thousands of files."""
+
+Item = TypeVar("Item")
+
+
+class Reader(Generic[Item]):
+    """Items from rows of Parquet files, by number; the most recently read row groups stay in memory."""
+
+    def __init__(
+        self,
+        folders: Sequence[str],
+        noun: str,
+        prefix: str,
+        columns: list[str] | None,
+        to_item: Callable[[dict[str, Any]], Item],
+    ) -> None:
+        # Arrays: there may be hundreds of thousands of files, and each process of a node has a reader.
+        files = [_list_files(folder, prefix) for folder in folders]
+        self._folders, self._last_files = folders, list(accumulate(map(len, files)))
+        self._paths = pa.chunked_array([table["path"].combine_chunks() for table in files], pa.string())
+        rows = [table["rows"].to_numpy() for table in files]
+        self._ends = np.cumsum(np.concatenate([np.empty(0, np.int64), *rows]))
+        self._noun, self._columns, self._to_item = noun, columns, to_item
+        self._footers: OrderedDict[int, pq.FileMetaData] = OrderedDict()
+        self._held: OrderedDict[tuple[int, int], list[dict[str, Any]]] = OrderedDict()
+
+    def __len__(self) -> int:
+        return int(self._ends[-1]) if len(self._ends) else 0
+
+    def __getitem__(self, number: int) -> Item:
+        """An item.
+
+        Raises:
+            IndexError: there is no such item.
+            UserError: the file is missing, damaged or from a newer release.
+        """
+        file = self._file(number)
+        row, group = number - (int(self._ends[file - 1]) if file else 0), 0
+        with damage_named(f"{self._noun} {number}", self._uri(file)):
+            while row >= (rows := self._footer(file).row_group(group).num_rows):
+                row, group = row - rows, group + 1
+            return self._to_item(self._group(file, group)[row])
+
+    def schedules(self, number: int | None = None) -> dict[str, ScaleSchedule]:
+        """The schedules of the images in an item, and of others in the same file, by name.
+
+        Without a number, those of all items, which takes a read of every file's footer.
+        """
+        found: dict[str, ScaleSchedule] = {}
+        for file in range(len(self._ends)) if number is None else [self._file(number)]:
+            with damage_named("the file", self._uri(file)):
+                found |= read_schedules(self._footer(file).schema.to_arrow_schema())
+        return found
+
+    def uri(self, number: int) -> str:
+        """The file that holds an item."""
+        return self._uri(self._file(number))
+
+    def format(self, number: int) -> int:
+        """The format of the file that holds an item."""
+        file = self._file(number)
+        with damage_named("the file", self._uri(file)):
+            return read_format(self._footer(file).schema.to_arrow_schema())
+
+    def _file(self, number: int) -> int:
+        if not 0 <= number < len(self):
+            raise IndexError(f"{number} of {len(self)} rows")
+        return int(np.searchsorted(self._ends, number, side="right"))
+
+    def _uri(self, file: int) -> str:
+        folder = self._folders[bisect_right(self._last_files, file)]
+        return storage.join(folder, self._paths[file].as_py())
+
+    def _footer(self, file: int) -> pq.FileMetaData:
+        if file not in self._footers:
+            with storage.open_input(self._uri(file)) as stream:
+                footer = pq.read_metadata(stream)
+            check_format(footer.schema.to_arrow_schema(), self._uri(file))
+            self._footers[file] = footer
+            if len(self._footers) > HELD_FOOTERS:
+                self._footers.popitem(last=False)
+        self._footers.move_to_end(file)
+        return self._footers[file]
+
+    def _group(self, file: int, group: int) -> list[dict[str, Any]]:
+        key = (file, group)
+        if key not in self._held:
+            with storage.open_input(self._uri(file)) as stream:
+                parquet = pq.ParquetFile(stream, metadata=self._footer(file))
+                self._held[key] = parquet.read_row_group(group, columns=self._columns).to_pylist()
+            if len(self._held) > HELD_GROUPS:
+                self._held.popitem(last=False)
+        self._held.move_to_end(key)
+        return self._held[key]
+
+
+def _list_files(folder: str, prefix: str) -> pa.Table:
+    """Path and rows of the output's files whose path starts with `prefix`, without catalogues."""
+    files = read_files(folder, ["path", "rows"])
+    is_catalogue = pc.match_substring(files["path"], "catalogue")
+    return files.filter(pc.and_not(pc.starts_with(files["path"], prefix), is_catalogue))
+
+
+class DocumentReader(Reader[DocumentTokens]):
+    """The documents of finished `tokens/<name>` outputs, numbered in the order of their files."""
+
+    def __init__(self, folders: Sequence[str]) -> None:
+        super().__init__(folders, "document", "data/", None, from_row)
+
+
+class PackReader(Reader[list[DocumentTokens]]):
+    """The packs of finished `packs/<stage>` outputs, as lists of documents, in the order of their files.
+
+    Args:
+        folders: of the outputs.
+        held_out: read the packs of held-out documents, which nothing is trained on, instead of the others.
+    """
+
+    def __init__(self, folders: Sequence[str], held_out: bool = False) -> None:
+        prefix = "data/held-out-" if held_out else "data/packs-"
+        super().__init__(folders, "pack", prefix, ["documents"], _documents)
+
+
+def _documents(pack: dict[str, Any]) -> list[DocumentTokens]:
+    return [from_row(document) for document in pack["documents"]]
+
+
+def read_on(reader: Reader[Item], state: int = 0) -> Iterator[tuple[int, Item]]:
+    """Each item from number `state` on, with the state from which reading resumes after it."""
+    for number in range(state, len(reader)):
+        yield number + 1, reader[number]
+
+
+@contextmanager
+def damage_named(what: str, file: str) -> Iterator[None]:
+    """Turn errors about the content of a file into one line that names the file.
+
+    Raises:
+        UserError: the file is damaged. Errors of the storage itself are passed on.
+    """
+    try:
+        yield
+    except (ValueError, OSError, LookupError) as error:
+        # Arrow's errors about the content are plain OSErrors; those of a storage have a number or a type.
+        if isinstance(error, OSError) and (error.errno is not None or type(error) is not OSError):
+            raise
+        raise UserError(f"{what} is damaged ({error})", file, "Remove its folder and run again") from error

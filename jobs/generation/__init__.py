@@ -1,0 +1,1 @@
+"""Generate images and text with a trained model."""

@@ -1,0 +1,1 @@
+"""Decode and convert images, videos and text, whatever the job."""

@@ -1,0 +1,369 @@
+"""Decode videos with PyAV: untrusted bytes in, frames out.
+
+FFmpeg reads only the given stream: playlists and other formats that name files or addresses are not opened.
+One frame is in memory at a time, however long the video is, and its pixels do not depend on the number of
+threads or the type of processor.
+
+    with Video(storage.open_input(uri)) as video:
+        for frame in video.frames(start=12.5, end=20.0, rate=2, short_side=256):
+            ...
+"""
+
+from __future__ import annotations
+
+import io
+import math
+import re
+from collections.abc import Collection, Iterable, Iterator
+from contextlib import suppress
+from dataclasses import dataclass
+from fractions import Fraction
+from typing import IO, Any, Self
+
+import av
+import numpy as np
+import numpy.typing as npt
+from av.sidedata.sidedata import Type as SideData
+from av.stream import Disposition
+from av.video.reformatter import Colorspace, Interpolation
+
+from nextscale.jobs.media import hdr
+from nextscale.jobs.media.images import DecodeError
+
+MAX_PIXELS = 20_000_000
+"""Default limit on width times height: 5K is decoded, 8K is not."""
+
+MAX_SECONDS = 4 * 3600.0
+"""Default limit on the duration."""
+
+_FORMATS = "mov,mp4,m4a,3gp,3g2,mj2,matroska,webm,avi,mpegts,mpeg,flv,asf,ogg"
+"""FFmpeg's names. None of these formats makes FFmpeg open other files."""
+
+_NAMES = "MP4, MOV, Matroska, WebM, AVI, MPEG, FLV, WMV and Ogg"
+
+_MAGIC = re.compile(
+    rb".{4}(ftyp|moov|mdat|wide|free|skip)|\x1a\x45\xdf\xa3|RIFF.{4}AVI |\x47.{187}\x47|\0\0\1\xba|FLV\1"
+    rb"|\x30\x26\xb2\x75|OggS",
+    re.DOTALL,
+)
+"""How files in these formats start."""
+
+_HEAD_BYTES = 189
+
+_USUAL_FPS = 25
+
+_MAX_JITTER = 1.0
+"""Seconds by which time stamps may run backwards. Until they go on, frames are left out."""
+
+_WHOLE = 0.9
+"""Share of the announced duration that an intact file reaches."""
+
+_SCALING = (
+    Interpolation.AREA | Interpolation.ACCURATE_RND | Interpolation.BITEXACT | Interpolation.FULL_CHR_H_INT
+)
+"""Without the last one, white would be 253, and two columns would share a colour."""
+
+_UNSPECIFIED = 2
+_HD_HEIGHT = 720
+"""From this height on, colours are BT.709 unless the file says otherwise; below, BT.601."""
+
+_MAX_STRETCH = 4
+"""Pixels more oblong than this are a mistake in the file, and taken as square."""
+
+Box = tuple[int, int, int, int]
+"""Left, top, right and bottom in a frame as displayed, in pixels; the last two are not included."""
+
+
+@dataclass(frozen=True)
+class Frame:
+    """A frame of a video, as displayed: rotated, with square pixels."""
+
+    time: float
+    """Seconds from the first frame of the video, to the millisecond."""
+    pixels_hw3: npt.NDArray[np.uint8]
+    """RGB."""
+
+
+class Video:
+    """An open video. Close it: otherwise, FFmpeg's memory is not released.
+
+    `width` and `height` are in pixels as displayed. `fps` is the average, 0 if the file does not say, and
+    `seconds` the announced duration, if any. `damage` says what `frames` found to be unreadable so far.
+    """
+
+    def __init__(
+        self, file: IO[bytes], max_pixels: int = MAX_PIXELS, max_seconds: float = MAX_SECONDS
+    ) -> None:
+        """Open a video and decode its first frame.
+
+        Args:
+            file: a seekable stream, which is closed with the video.
+            max_pixels: limit on width times height, checked before a frame is decoded.
+            max_seconds: limit on the announced duration; if there is none, nothing later is read.
+
+        Raises:
+            DecodeError: with reason `empty_file`, `not_a_video`, `no_video`, `unsupported_format`,
+                `too_many_pixels`, `too_long` or `corrupt`.
+            OSError: the stream cannot be read at the moment.
+        """
+        self.damage: str | None = None
+        self._file, self._max_pixels, self._max_seconds = file, max_pixels, max_seconds
+        self._container: Any = None
+        self._zero, self._reached = 0.0, 0.0
+        try:
+            self._zero, first = next(self._decode(), (0.0, None))
+            if first is None:
+                raise DecodeError("corrupt", self.damage or "no frames")
+            self.width, self.height = self._displayed_size(first)
+            self._whole, self._corner = (self.width, self.height), (0, 0)
+        except BaseException:
+            self.close()
+            raise
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    def close(self) -> None:
+        """Release everything."""
+        if self._container is not None:
+            self._container.close()
+        self._file.close()
+
+    def crop(self, box: Box) -> None:
+        """From now on, give only this part of the whole frame; `width` and `height` are its size.
+
+        Raises:
+            ValueError: the box is empty, or not inside the frame.
+        """
+        left, top, right, bottom = box
+        if not (0 <= left < right <= self._whole[0] and 0 <= top < bottom <= self._whole[1]):
+            raise ValueError(f"{box} is not inside a frame of {self._whole[0]}x{self._whole[1]} pixels")
+        self._corner, self.width, self.height = (left, top), right - left, bottom - top
+
+    def frames(
+        self,
+        start: float = 0.0,
+        end: float = math.inf,
+        rate: float | None = None,
+        short_side: int | None = None,
+        only: Collection[float] | None = None,
+    ) -> Iterator[Frame]:
+        """The frames of a stretch, in order and of equal size. Only one such iteration can be in progress.
+
+        Damaged frames are left out, and so are those that depend on them; see `damage`.
+
+        Args:
+            start: seconds; the first frame from there on is included.
+            end: seconds; a frame at exactly this time is not included.
+            rate: frames per second, chosen by their times; if absent, all frames.
+            short_side: larger frames are scaled down to this.
+            only: times of frames that an iteration from the same start had; the others are left out, and what
+                follows the last of them is not read.
+
+        Raises:
+            OSError: the stream cannot be read at the moment.
+        """
+        scale = min(1.0, short_side / min(self.width, self.height)) if short_side else 1.0
+        width, height = (max(1, round(side * scale)) for side in self._whole)
+        columns, rows = (
+            _scaled(first, length, scale, whole)
+            for first, length, whole in zip(
+                self._corner, (self.width, self.height), (width, height), strict=True
+            )
+        )
+        time = due = start
+        last = math.inf if only is None else max(only, default=-math.inf)
+        for time, frame in self._decode_near(start):
+            if time >= end:
+                return
+            if time > self._max_seconds:
+                self._note(f"only the first {self._max_seconds:.0f} seconds are read")
+                return
+            if time >= due:
+                if only is None or time in only:
+                    yield Frame(time, np.ascontiguousarray(_pixels(frame, width, height)[rows, columns]))
+                if time >= last:
+                    return
+                if rate is not None:
+                    due = round(start + (math.floor((time - start) * rate + 1e-6) + 1) / rate, 3)
+        if self.seconds is not None and max(time + self._step, self._reached) < self.seconds * _WHOLE:
+            self._note(f"it ends after {time + self._step:.1f} of {self.seconds:.1f} seconds")
+
+    def _decode_near(self, start: float) -> Iterator[tuple[float, av.VideoFrame]]:
+        """Decoded frames from `start` or earlier on; from the first one if seeking does not work.
+
+        Formats without an index, and some with one, lead to the first complete frame after the place that was
+        asked for, so earlier places are tried, too.
+        """
+        back = 0.0
+        while back < start:
+            damage, frames = self.damage, self._decode(start - back)
+            first = next(frames, None)
+            if first is not None and first[0] <= start:
+                yield first
+                yield from frames
+                return
+            self.damage, back = damage, 4 * back or 1.0
+        yield from self._decode()
+
+    def _decode(self, start: float | None = None) -> Iterator[tuple[float, av.VideoFrame]]:
+        """Decoded frames with their times: from the first one, or after seeking to `start`."""
+        time, damaged = -math.inf, False
+        try:
+            if start is None:
+                self._open()
+            else:
+                offset = round((start + self._zero) / self._stream.time_base)
+                self._container.seek(offset, stream=self._stream)
+            for packet in self._packets():
+                try:
+                    frames = packet.decode()
+                except av.FFmpegError:
+                    damaged, frames = True, []
+                for frame in frames:
+                    damaged = frame.is_corrupt or (damaged and not frame.key_frame)
+                    if not damaged:
+                        stamp = self._time(frame, time)
+                        if stamp < time - _MAX_JITTER:  # from there on, seeking could not tell frames apart
+                            self._note(f"its time stamps start again after {time:.1f} seconds")
+                            return
+                        if stamp > time:
+                            time = stamp
+                            yield time, frame
+                if damaged:
+                    self._note(f"frames after {max(0.0, time):.1f} seconds are damaged")
+        except av.FFmpegError as error:
+            self._note(f"{error.strerror}, after {max(0.0, time):.1f} seconds")
+
+    def _packets(self) -> Iterator[av.Packet[av.VideoStream]]:
+        """The video's packets. Without a duration of its own, the announced one may be that of the sound."""
+        # PyAV may raise it at the end if a stream began after the file was opened, such as a second sound.
+        with suppress(IndexError):
+            for packet in self._container.demux(*([self._stream] if self._stream.duration else [])):
+                if packet.stream.index == self._stream.index:
+                    yield packet
+                else:
+                    self._reached = max(self._reached, float((packet.pts or 0) * packet.time_base))
+
+    def _time(self, frame: av.VideoFrame, last: float) -> float:
+        """Seconds from the first frame, by the time stamp, if there is one, or else by the frame rate."""
+        # AVI has no time stamps; FFmpeg counts its frames in the order in which they are stored.
+        stamp = frame.dts if self._container.format.name == "avi" else frame.pts
+        if stamp is None:
+            return 0.0 if last == -math.inf else round(last + self._step, 3)
+        return round(float(stamp * self._stream.time_base) - self._zero, 3)
+
+    def _open(self) -> None:
+        """Open the file at its start, and check its header."""
+        if self._container is not None:
+            self._container.close()
+        self._file.seek(0)
+        head = self._file.read(_HEAD_BYTES)
+        self._file.seek(0)
+        if not head:
+            raise DecodeError("empty_file", "0 bytes")
+        # For frames larger than the header says. Decoders round sizes up before they compare.
+        limits = {"max_pixels": str(2 * self._max_pixels)}
+        options = {"format_whitelist": _FORMATS, "protocol_whitelist": "none", **limits}
+        try:
+            self._container = av.open(self._file, options=options, metadata_errors="replace")
+        except av.FFmpegError as error:
+            if _MAGIC.match(head):
+                raise DecodeError("corrupt", f"{error.strerror}: no complete header or index") from error
+            raise DecodeError("not_a_video", f"not one of {_NAMES}") from error
+        self._stream = self._container.streams.best("video")
+        if self._stream is None or self._stream.disposition & Disposition.attached_pic:
+            raise DecodeError("no_video", "only sound, subtitles or a cover")
+        if self._stream.codec_context is None:
+            raise DecodeError("unsupported_format", "there is no decoder for it")
+        self._stream.codec_context.thread_count = 1  # many workers decode in parallel
+        self._stream.codec_context.options = limits
+        self._read_header()
+
+    def _read_header(self) -> None:
+        """Read size, rate and duration, and check them against the limits."""
+        width, height = self._stream.codec_context.width, self._stream.codec_context.height
+        if width * height > self._max_pixels:
+            detail = f"{width}x{height} pixels, the limit is {self._max_pixels}"
+            raise DecodeError("too_many_pixels", detail)
+        self.fps = float(self._stream.average_rate or self._stream.guessed_rate or 0)
+        self._step = 1 / (self.fps or _USUAL_FPS)
+        self.seconds: float | None = None
+        if self._stream.duration:
+            self.seconds = float(self._stream.duration * self._stream.time_base)
+        elif self._container.duration:
+            self.seconds = self._container.duration / av.time_base
+        if self.seconds is not None and self.seconds > self._max_seconds:
+            detail = f"{self.seconds:.0f} seconds, the limit is {self._max_seconds:.0f}"
+            raise DecodeError("too_long", detail)
+
+    def _displayed_size(self, frame: av.VideoFrame) -> tuple[int, int]:
+        """Width and height with square pixels, upright."""
+        stretch = float(self._stream.sample_aspect_ratio or 1)
+        if not 1 / _MAX_STRETCH <= stretch <= _MAX_STRETCH:
+            stretch = 1.0
+        width, height = round(frame.width * max(1, stretch)), round(frame.height / min(1, stretch))
+        return (height, width) if _is_turned(_matrix(frame)) else (width, height)
+
+    def _note(self, damage: str) -> None:
+        self.damage = self.damage or damage
+
+
+def _scaled(first: int, length: int, scale: float, whole: int) -> slice:
+    """Where some lines of a frame are after it was scaled to `whole` lines."""
+    start = min(math.ceil(first * scale), whole - 1)
+    return slice(start, start + max(1, round(length * scale)))
+
+
+def _pixels(frame: av.VideoFrame, width: int, height: int) -> npt.NDArray[np.uint8]:
+    """A frame as RGB of the given size, upright."""
+    matrix, curve = _matrix(frame), frame.color_trc
+    if _is_turned(matrix):
+        width, height = height, width
+    colours = Colorspace.ITU709 if frame.colorspace == _UNSPECIFIED and frame.height >= _HD_HEIGHT else None
+    if frame.interlaced_frame:  # half of the lines were filmed at another moment
+        whole = frame.to_ndarray(format="rgb24", src_colorspace=colours, interpolation=_SCALING, threads=1)
+        frame = av.VideoFrame.from_ndarray(whole[::2])
+    scaled = frame.reformat(width, height, "rgb24", src_colorspace=colours, interpolation=_SCALING, threads=1)
+    pixels_hw3 = np.asarray(scaled.to_ndarray(), np.uint8)
+    return _upright(hdr.to_srgb(pixels_hw3, curve) if curve in (hdr.PQ, hdr.HLG) else pixels_hw3, matrix)
+
+
+def _matrix(frame: av.VideoFrame) -> tuple[int, int, int, int]:
+    """How the file wants a frame to be displayed, as FFmpeg's a, b, c, d: x' = ax + cy, y' = bx + dy."""
+    if SideData.DISPLAYMATRIX not in frame.side_data:
+        return 1, 0, 0, 1
+    a, b, _, c, d = np.frombuffer(bytes(frame.side_data[SideData.DISPLAYMATRIX]), np.int32)[:5].tolist()
+    return a, b, c, d
+
+
+def _is_turned(matrix: tuple[int, int, int, int]) -> bool:
+    """Whether rows become columns."""
+    a, b, _, _ = matrix
+    return abs(b) > abs(a)
+
+
+def _upright(pixels_hw3: npt.NDArray[np.uint8], matrix: tuple[int, int, int, int]) -> npt.NDArray[np.uint8]:
+    """Turn and mirror a frame by multiples of 90 degrees."""
+    a, b, c, d = matrix
+    if _is_turned(matrix):
+        pixels_hw3, a, d = pixels_hw3.swapaxes(0, 1), c, b
+    return np.ascontiguousarray(pixels_hw3[:: -1 if d < 0 else 1, :: -1 if a < 0 else 1])
+
+
+def encode(frames: Iterable[Frame], fps: float) -> bytes:
+    """An MP4 of RGB frames of equal size, without loss. Equal frames give equal bytes."""
+    file = io.BytesIO()
+    with av.open(file, "w", format="mp4", container_options={"fflags": "+bitexact"}) as container:
+        stream = container.add_stream("libx264rgb", Fraction(fps).limit_denominator(1000), {"qp": "0"})
+        stream.pix_fmt = "rgb24"
+        stream.codec_context.thread_count = 1
+        for number, frame in enumerate(frames):
+            if number == 0:
+                stream.height, stream.width, _ = frame.pixels_hw3.shape
+            container.mux(stream.encode(av.VideoFrame.from_ndarray(frame.pixels_hw3)))
+        container.mux(stream.encode())
+    return file.getvalue()

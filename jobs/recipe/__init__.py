@@ -1,0 +1,325 @@
+"""The recipe: one YAML file describes a whole project. Each section is a typed model next to its jobs.
+
+Importing this module loads no torch, ray or cv2: Dagster reads recipes to draw the graph.
+"""
+
+from __future__ import annotations
+
+import os
+from itertools import pairwise
+from typing import Annotated, Any, Literal, Self
+
+from pydantic import Field, ModelWrapValidatorHandler, ValidationInfo, model_validator
+
+from nextscale.infra._notices import warn
+from nextscale.infra.document import Family
+from nextscale.infra.section import Section, is_none
+from nextscale.infra.yaml_model import load_yaml_model
+from nextscale.jobs.benchmarks.settings import Benchmarks
+from nextscale.jobs.curate.edit.settings import EditCuration
+from nextscale.jobs.curate.subject.settings import SubjectCuration
+from nextscale.jobs.curate.t2i.settings import T2ICuration
+from nextscale.jobs.curate.text.settings import TextCuration
+from nextscale.jobs.curate.thinking.settings import ThinkingCuration
+from nextscale.jobs.curate.understanding.settings import UnderstandingCuration
+from nextscale.jobs.curate.video.settings import VideoCuration
+from nextscale.jobs.diffusion.settings import Diffusion
+from nextscale.jobs.estimate.settings import Records
+from nextscale.jobs.evaluate.settings import Evaluation, Metrics
+from nextscale.jobs.extract.settings import FrameLevel, Tokens
+from nextscale.jobs.models._card_settings import Card
+from nextscale.jobs.models.settings import Model
+from nextscale.jobs.recipe._formats import FORMAT, upgrade
+from nextscale.jobs.recipe._inherited import inherit
+from nextscale.jobs.reinforce.settings import NAME as RL
+from nextscale.jobs.reinforce.settings import Reinforcement
+from nextscale.jobs.replay.settings import Replay
+from nextscale.jobs.sources.settings import Mix, Sources
+from nextscale.jobs.tokenizer.settings import Tokenizer, TokenizerEvaluation
+from nextscale.jobs.train.settings import Stage
+from nextscale.jobs.vlm.settings import SourceText, VlmSettings
+
+Device = Literal["auto", "cpu", "cuda"]
+
+WITH_TOPICS = ("t2i", "understanding", "thinking")
+"""Families whose documents are about curated pictures, which have topics and scores."""
+
+
+class Curation(Section):
+    """Curation, family by family."""
+
+    t2i: T2ICuration = T2ICuration()
+    understanding: UnderstandingCuration | None = None
+    """Made from curated pictures, and from its own source if there is one; null makes none."""
+    edit: EditCuration | None = None
+    """From its own source, and made from curated pictures; null makes none."""
+    subject: SubjectCuration = SubjectCuration()
+    video: VideoCuration = VideoCuration()
+    text: TextCuration = TextCuration()
+    thinking: ThinkingCuration | None = None
+    """Instructions and reasoning for curated pictures, and those of its own source; null makes none."""
+
+
+SampleId = Annotated[str, Field(pattern="^[0-9a-f]{16}$")]
+"""16 hex digits."""
+
+
+class Recipe(Section):
+    """A whole project. Everything a run produces is a pure function of this and the sources."""
+
+    format: int = FORMAT
+    """Whose defaults and meanings apply. 1: those of release 0.1.0; 2: those of 0.1.1 and later."""
+    name: str
+    seed: int = 0
+    launcher: Literal["in_process", "ray_jobs"] = "in_process"
+    """Where jobs run: in this process with a local Ray, or through the Ray Jobs API."""
+    ray_address: str = "http://127.0.0.1:8265"
+    """For `ray_jobs` only."""
+    device: Device = "auto"
+    """What trains models. `auto`: one GPU per worker, and no more workers than GPUs, if there are any."""
+    sources: Sources
+    expected: dict[Family, Records] = Field(default={})
+    """For `nextscale plan` only: the size of sources that it should not list, such as those still to come."""
+    curation: Curation = Curation()
+    vlm: VlmSettings = SourceText()
+    """What answers questions about pictures."""
+    levels: dict[str, FrameLevel]
+    tokenizer: Tokenizer
+    tokenizer_evaluation: TokenizerEvaluation = TokenizerEvaluation()
+    diffusion: Diffusion | None = None
+    """A second decoder for the tokenizer's codes, which draws sharper detail; null does without."""
+    tokens: Tokens = Tokens()
+    model: Model
+    replay: Replay | None = Field(default=None, exclude_if=is_none)
+    """Samples of `model.pretrained`, if that is one of our models, which every stage also trains on."""
+    stages: dict[str, Stage]
+    """In order: each stage starts from the previous one."""
+    reinforcement: Reinforcement | None = None
+    """Reinforcement learning after the last stage; null does without."""
+    evaluation: Evaluation = Evaluation()
+    metrics: Metrics | None = Metrics()
+    """Null does without. So does leaving it out for generated scenes, which are verified exactly, in format
+    1, and in a home that has run this recipe without."""
+    benchmarks: Benchmarks = Field(default={})
+    """By a name of your choice."""
+    card: Card | None = Field(default=None, exclude_if=is_none)
+    """Credits, licence and limits for the model card of an export."""
+    forgotten: list[SampleId] = Field(default_factory=list)
+    """Documents that no pack may contain. A home has its own list, written by `nextscale forget`."""
+
+    @model_validator(mode="after")
+    def _names_agree(self) -> Self:
+        used = [("tokenizer", name) for name in self.tokenizer.levels]
+        used += [("tokenizer_evaluation", name) for name in self.tokenizer_evaluation.levels or ()]
+        for name, stage in self.stages.items():
+            used += [(f"stages.{name}", level) for level in (stage.level, *stage.levels)]
+        optional = {"reinforcement": self.reinforcement, "diffusion": self.diffusion}
+        used += [(name, section.level) for name, section in optional.items() if section]
+        for where, level in used:
+            if level not in self.levels:
+                raise ValueError(f"{where} names level {level!r}; levels are {sorted(self.levels)}")
+        if RL in self.stages and (self.reinforcement or self.format > 1):
+            raise ValueError(f"stages.{RL}: this name belongs to the training of `reinforcement`")
+        for name, stage in self.stages.items():
+            families = {str(portion.family) for portion in stage.portions.values()}
+            if missing := sorted(families - self._curated_families()):
+                known = ", ".join(sorted(self._curated_families()))
+                raise ValueError(f"stages.{name} mixes {', '.join(missing)}, but the sources provide {known}")
+        if unknown := sorted(set(self.evaluation.stages) - set(self.trainings)):
+            raise ValueError(f"evaluation names stage {unknown[0]!r}; stages are {self.trainings}")
+        return self
+
+    @model_validator(mode="after")
+    def _metrics_have_stages(self) -> Self:
+        if self.metrics and "metrics" in self.benchmarks:
+            raise ValueError("benchmarks.metrics: this name belongs to the section `metrics`")
+        if self.metrics and (unknown := sorted(set(self.metrics.stages or ()) - set(self.trainings))):
+            raise ValueError(f"metrics names stage {unknown[0]!r}; stages are {self.trainings}")
+        return self
+
+    @model_validator(mode="after")
+    def _benchmarks_have_stages(self) -> Self:
+        if "fixed_prompts" in self.benchmarks:
+            raise ValueError("benchmarks.fixed_prompts: this name belongs to `evaluation`")
+        for name, benchmark in self.benchmarks.items():
+            if unknown := sorted(set(benchmark.stages or ()) - set(self.trainings)):
+                raise ValueError(f"benchmarks.{name} names stage {unknown[0]!r}; stages are {self.trainings}")
+        return self
+
+    @model_validator(mode="after")
+    def _diffusion_fits(self) -> Self:
+        if self.diffusion is None:
+            wanted = {"evaluation": self.evaluation} | {
+                f"benchmarks.{k}": v for k, v in self.benchmarks.items()
+            }
+            if names := [name for name, section in wanted.items() if getattr(section, "refine", False)]:
+                raise ValueError(f"{names[0]}.refine needs the section `diffusion`")
+            return self
+        parts = self._parts("t2i")
+        if parts and (unknown := sorted({name.split("/")[0] for name in self.diffusion.synthetic} - parts)):
+            raise ValueError(
+                f"diffusion.synthetic names {unknown[0]!r}; parts are {', '.join(sorted(parts))}"
+            )
+        if any(
+            self.levels[self.diffusion.level].cell != self.levels[n].cell for n in self.tokenizer.levels[:1]
+        ):
+            raise ValueError("diffusion.level has another `cell` than the tokenizer's level")
+        return self
+
+    @model_validator(mode="after")
+    def _portions_can_exist(self) -> Self:
+        """Refuse conditions that no document can meet, before anything is curated."""
+        topics = {*self.curation.t2i.topics.taxonomy, self.curation.t2i.topics.other}
+        selected = [
+            (f"stages.{stage}.select.{name}", one)
+            for stage, section in self.stages.items()
+            for name, one in section.portions.items()
+        ]
+        for where, one in selected:
+            if one.family not in WITH_TOPICS and (one.topics or one.min_aesthetic is not None):
+                raise ValueError(f"{where}: only pictures with captions have topics and scores")
+            if unknown := sorted(set(one.topics) - topics):
+                raise ValueError(
+                    f"{where}.topics names {unknown[0]!r}; topics are {', '.join(sorted(topics))}"
+                )
+            if one.min_aesthetic is not None and self.curation.t2i.embedded is None:
+                raise ValueError(f"{where}.min_aesthetic needs scores; add `curation.t2i.embedding: {{}}`")
+            parts = self._parts(str(one.family))
+            if parts and (unknown := sorted({name.split("/")[0] for name in one.sources} - parts)):
+                raise ValueError(
+                    f"{where}.sources names {unknown[0]!r}; parts are {', '.join(sorted(parts))}"
+                )
+        return self
+
+    @model_validator(mode="after")
+    def _starts_are_there(self) -> Self:
+        for number, (name, stage) in enumerate(self.stages.items()):
+            start, earlier = stage.start_from, list(self.stages)[:number]
+            if found := stage.starts_from(earlier):
+                steps = self.stages[found[0]].steps
+                if steps and not all(1 <= step <= steps for step in found[1]):
+                    raise ValueError(f"stages.{name}.start_from: {found[0]} has steps 1 to {steps}")
+                continue
+            if start is None or "/" in start or os.path.exists(start):
+                continue
+            what = f"{start!r} is no earlier stage and no folder; earlier stages are {earlier}"
+            raise ValueError(f"stages.{name}.start_from: {what}")
+        return self
+
+    @model_validator(mode="after")
+    def _replay_has_a_model(self) -> Self:
+        if self.replay and self.replay.is_on and self.model.pretrained is None:
+            raise ValueError("replay needs `model.pretrained`, which generates its images")
+        return self
+
+    @model_validator(mode="after")
+    def _held_out_by_all(self) -> Self:
+        for (before, earlier), (name, one) in pairwise(self.stages.items()):
+            if one.packing.held_out > earlier.packing.held_out:
+                what = f"{name} would hold out documents that {before} trains on"
+                raise ValueError(f"stages.{name}.packing.held_out is above that of {before}: {what}")
+        return self
+
+    @model_validator(mode="after")
+    def _batches_can_be_shared(self) -> Self:
+        if not self.tokenizer.pretrained:
+            self.tokenizer.batch_sizes([self.levels[name] for name in self.tokenizer.levels])
+        return self
+
+    # The last validator, so that it wraps all others and only a valid recipe is warned about.
+    @model_validator(mode="wrap")
+    @classmethod
+    def _of_any_format(
+        cls, values: Any, handler: ModelWrapValidatorHandler[Self], info: ValidationInfo
+    ) -> Self:
+        if not isinstance(values, dict):
+            return handler(values)
+        context = info.context or {}
+        values, notices = upgrade(inherit(values, context.get("written", {}), context.get("home")), context)
+        recipe = handler(values)
+        for notice in notices:
+            warn(notice)
+        return recipe
+
+    @property
+    def trainings(self) -> list[str]:
+        """The names of all trainings of the transformer, in order."""
+        return [*self.stages, *([RL] if self.reinforcement else [])]
+
+    def training(self, name: str) -> Stage | Reinforcement:
+        """The section of a training."""
+        if name == RL and self.reinforcement:
+            return self.reinforcement
+        return self.stages[name]
+
+    @property
+    def packed_stages(self) -> dict[str, Stage]:
+        """The stages as their packs are filled: with the portion for `replay`."""
+        return {
+            name: self.replay.mixed_into(one) if self.replay else one for name, one in self.stages.items()
+        }
+
+    def benchmarked(self, name: str) -> list[str]:
+        """The trainings after which a benchmark is measured, in order; the last, if nothing names any."""
+        wanted = self.benchmarks[name].stages or self.evaluation.stages or self.trainings[-1:]
+        return [stage for stage in self.trainings if stage in wanted]
+
+    def levels_of(self, family: Family) -> tuple[str, ...]:
+        """Levels at which any stage trains on a family, in order of first use."""
+        return tuple(
+            dict.fromkeys(level for s in self.packed_stages.values() for level in s.levels_of(family))
+        )
+
+    @property
+    def image_levels(self) -> list[str]:
+        """Levels at which any training reads or generates images, in order of first use."""
+        portions = (one for stage in self.packed_stages.values() for one in stage.portions.values())
+        used = [str(one.level) for one in portions if one.family != "text"]
+        used += [section.level for section in (self.reinforcement, self.diffusion) if section]
+        return list(dict.fromkeys(used))
+
+    @property
+    def tokenizer_levels(self) -> list[str]:
+        """Levels that the tokenizer trains on; for a pretrained one, those in use, else all."""
+        return self.tokenizer.levels or self.image_levels or list(self.levels)
+
+    def _parts(self, family: str) -> set[str]:
+        """The parts of the mixes that a family's documents come from; none if they may have other names.
+
+        What is made from curated pictures has their names.
+        """
+        edit = self.curation.edit
+        from_pictures = family in WITH_TOPICS or (family == "edit" and edit is not None and edit.synthetic)
+        named_after = {family, "t2i"} if from_pictures else {family}
+        sources = [source for name, source in self.sources.given().items() if name in named_after]
+        parts = [set(source.parts) if isinstance(source, Mix) else set() for source in sources]
+        return {name for names in parts for name in names} if all(parts) else set()
+
+    def _curated_families(self) -> set[Family]:
+        """The families that the sources and the curation provide."""
+        found: set[Family] = set(self.sources.given()) - {"understanding", "edit", "thinking"}
+        edit, thinking = self.curation.edit, self.curation.thinking
+        if self.curation.understanding is not None:
+            found.add("understanding")
+        if edit is not None and (self.sources.edit is not None or edit.synthetic is not None):
+            found.add("edit")
+        if thinking is not None and (self.sources.thinking is not None or thinking.share):
+            found.add("thinking")
+        return found
+
+
+def read_recipe(
+    path: str, overrides: list[str] | None = None, assumed_format: int | None = None, home: str | None = None
+) -> Recipe:
+    """Read a recipe of any format.
+
+    Args:
+        path: a local YAML file.
+        overrides: `dotted.key=value` settings that override the file.
+        assumed_format: the format of a file that neither states nor shows one; default: 2, with a warning.
+        home: where it will run; a model on the hub completes the recipe with the commit recorded there.
+
+    Raises:
+        UserError: the file cannot be read, is invalid, or is of a newer release; the message names the line.
+    """
+    return load_yaml_model(Recipe, path, overrides, context={"assumed_format": assumed_format, "home": home})

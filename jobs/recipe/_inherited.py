@@ -1,0 +1,163 @@
+"""What a recipe takes from the model that it fine-tunes, wherever it says nothing itself.
+
+This happens when the recipe is read. A home stores the result, and so opens without the model.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Any
+
+from pydantic import TypeAdapter, ValidationError
+
+from nextscale.infra.errors import UserError
+from nextscale.infra.text import decode_text
+from nextscale.jobs.extract.settings import FrameLevel
+from nextscale.jobs.fingerprints._pins import find_pin
+from nextscale.jobs.fingerprints._shipped import find_shipped
+from nextscale.model._hub import PIN, UnavailableError, is_hub_name, local_folder
+
+_SETTINGS = "generate.json"
+_WHERE = "model.pretrained"
+_LAYOUT = {"input_features": "residual", "context_mode": "native", "read_again": False}
+"""Keys of the section `model` and of a transformer's configuration, with the latter's defaults."""
+_TEXT_ROOM = 1024
+"""Tokens for texts in a pack, beside two images."""
+
+Values = dict[str, Any]
+
+
+def inherit(values: Values, written: Mapping[str, Any], home: str | None) -> Values:
+    """A recipe's values, completed from `model.pretrained` if that is one of our own models.
+
+    Args:
+        values: are not changed.
+        written: those of the file, before any `--set`. What they took from another model is replaced.
+        home: whose recorded commit of the model counts, if it has one.
+
+    Raises:
+        UserError: the recipe needs such a model, and there is none.
+    """
+    name, before = _pretrained(values), _pretrained(written)
+    if name is None:
+        return values
+    # Only a recipe that cannot do without the answer asks the hub.
+    is_needed = not {"tokenizer", "levels"} <= values.keys()
+    if before not in (None, name) and _group(written.get("tokenizer")).get("pretrained") == before:
+        try:
+            values, is_needed = _without(values, _offered(str(before), values, True, home)), True
+        except UserError as error:
+            what = f"the recipe has settings of {before}, which cannot be read"
+            raise UserError(
+                what, _WHERE, "Start from the recipe's file, such as --recipe finetune"
+            ) from error
+    return _with(values, _offered(name, values, is_needed, home))
+
+
+def _pretrained(values: Mapping[str, Any]) -> str | None:
+    model = values.get("model")
+    name = model.get("pretrained") if isinstance(model, dict) else getattr(model, "pretrained", None)
+    return name if isinstance(name, str) else None
+
+
+def _offered(name: str, values: Values, is_needed: bool, home: str | None) -> Values:
+    """The values that a model suggests for a recipe; none if it is not ours."""
+    folder = find_shipped(name) or Path(name).expanduser()
+    if is_needed and not (folder / _SETTINGS).is_file():
+        commit = find_pin(home, name) if home and is_hub_name(name) else None
+        try:
+            folder = local_folder(f"{name}{PIN}{commit}" if commit else name, weights=False)
+        except UnavailableError as error:
+            raise UserError(error.what, _WHERE, error.fix) from error
+    if (folder / _SETTINGS).is_file():
+        try:
+            return _read(name, folder, values)
+        except (OSError, ValueError, KeyError, TypeError, AttributeError) as error:
+            if is_needed:
+                what = f"{name} is incomplete or damaged ({type(error).__name__}: {error})"
+                raise UserError(what, _WHERE, "Export or download the model again") from error
+    if is_needed and "levels" not in values:
+        what = f"{name} is no export of nextscale, so it has no image tokenizer and no levels"
+        raise UserError(
+            what, _WHERE, "Name `builtin` or an export; for a language model, use --recipe folder"
+        )
+    return {}
+
+
+def _read(name: str, folder: Path, values: Values) -> Values:
+    export, config = (_json(folder / file) for file in (_SETTINGS, "transformer/config.json"))
+    level = FrameLevel.model_validate(export["levels"][export["level"]])
+    stage = {
+        "level": export["level"],
+        "dialogue": config.get("dialogue", False),
+        "packing": {"max_tokens": 2 * max(one.tokens for one in level.schedules()) + _TEXT_ROOM},
+    }
+    offered = {
+        "tokenizer": {"pretrained": name},
+        "levels": export["levels"],
+        "model": {key: config.get(key, default) for key, default in _LAYOUT.items()},
+        "stages": {
+            key: stage
+            | {"learning_rate": _learning_rate(config["hidden"], _group(own).get("lora") is not None)}
+            for key, own in _group(values.get("stages")).items()
+        },
+        "evaluation": {"sampling": export["sampling"]},
+    }
+    # An export lists its words only if it was trained on nothing but generated scenes.
+    if values.get("replay") is not None and export.get("words"):
+        offered["replay"] = {"prompts": "scenes"}
+    return offered
+
+
+def _learning_rate(width: int, has_lora: bool) -> float:
+    """A rule of thumb between what suits `builtin`, of width 192, and the usual 2e-5 of a 7B model."""
+    rate = float(f"{1.5e-3 * (192 / width) ** 1.5:.2g}")
+    return max(2 * rate, 2e-4) if has_lora else rate
+
+
+def _json(path: Path) -> Any:
+    return json.loads(decode_text(path.read_bytes()))
+
+
+def _group(node: Any) -> Values:
+    return node if isinstance(node, dict) else {}
+
+
+def _with(values: Values, offered: Values) -> Values:
+    found = dict(values)
+    for key, value in offered.items():
+        # A recipe's own tokenizer is kept whole, and so is each level that it defines.
+        if key not in found or (key == "prompts" and found[key] is None):
+            found[key] = value
+        elif key == "levels":
+            found[key] = value | found[key] if isinstance(found[key], dict) else found[key]
+        elif isinstance(value, dict) and isinstance(found[key], dict) and not _trains(key, found[key]):
+            found[key] = _with(found[key], value)
+    return found
+
+
+def _trains(key: str, section: Values) -> bool:
+    return key == "tokenizer" and section.get("pixel") is not None
+
+
+def _without(values: Values, offered: Values) -> Values:
+    found = {}
+    for key, value in values.items():
+        if isinstance(value, dict) and isinstance(offered.get(key), dict):
+            if left := _without(value, offered[key]):
+                found[key] = left
+        elif key not in offered or not _is_same(value, offered[key]):
+            found[key] = value
+    return found
+
+
+def _is_same(written: Any, offered: Any) -> bool:
+    """Whether a value of a YAML file, whose numbers and switches are still text, means the other."""
+    if isinstance(written, list) and isinstance(offered, list):
+        return len(written) == len(offered) and all(map(_is_same, written, offered))
+    try:
+        return bool(TypeAdapter(type(offered)).validate_python(written) == offered)
+    except ValidationError:
+        return False

@@ -1,0 +1,123 @@
+"""The models that a home holds, of any recipe and release: their names, and which one is meant.
+
+A model is named `<stage>/<fingerprint>`, where the first six digits are enough, or by its folder.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import shlex
+import sys
+from collections.abc import Sequence
+from typing import TYPE_CHECKING
+
+from nextscale.infra import storage
+from nextscale.infra.errors import UserError
+from nextscale.jobs.recipe import Recipe
+from nextscale.pipelines.workspace._stored_model import StoredModel
+
+if TYPE_CHECKING:
+    from nextscale.pipelines.workspace.home import Workspace
+
+_ID = re.compile(r"(?:(?P<home>.*/)?checkpoints/|training/)?(?P<stage>[^/]+)/(?P<digits>[0-9a-f]{6,16})/?")
+
+
+def model_id(text: str) -> tuple[str, str] | None:
+    """The stage and the first digits of the fingerprint, if a text has the form of a stored model's name."""
+    found = _ID.fullmatch(text)
+    return (found["stage"], found["digits"]) if found else None
+
+
+def is_stored_model(home: str, text: str) -> bool:
+    """Whether a text has that form, with a stage of this home; a name on a hub may have the form, too."""
+    found = model_id(text)
+    return found is not None and found[0] in storage.list_folders(storage.join(home, "checkpoints"))
+
+
+def home_of(text: str) -> str | None:
+    """The home in the path of a stored model; None if the text is anything else."""
+    found = _ID.fullmatch(text)
+    return found["home"] if found else None
+
+
+def stored_models(workspace: Workspace) -> list[StoredModel]:
+    """Every model in a home, the oldest first."""
+    checkpoints = workspace.stored(["checkpoints"])
+    trainings = (one for one in checkpoints if one.place.asset.group == "training")
+    return sorted((StoredModel(workspace, one, checkpoints) for one in trainings), key=lambda one: one.date)
+
+
+def choose_model(
+    workspace: Workspace, name: str | None, stage: str | None, finished: bool = True
+) -> StoredModel:
+    """The model with a name; else the last of the home's recipe; else the newest of any, which is then named.
+
+    Args:
+        workspace: the home and its recipe.
+        name: of a model, if the user gave one.
+        stage: only models of this stage count.
+        finished: only models whose training has finished count.
+
+    Raises:
+        UserError: there is no such model.
+    """
+    models, recipe = stored_models(workspace), workspace.recipe
+    stages = list(dict.fromkeys([*recipe.trainings, *(one.stage for one in models)]))
+    if stage is not None and stage not in stages:
+        raise UserError(f"no stage {stage!r}", "--stage", f"Stages: {', '.join(stages)}")
+    models = [one for one in models if stage in (None, one.stage)]
+    if name is not None:
+        return _named(models, name, workspace.home, finished)
+    models = [one for one in models if one.place.manifest or not finished]
+    if current := [one for one in models if one.stored.is_current]:
+        return max(current, key=lambda one: recipe.trainings.index(one.stage))
+    if models:
+        others = "`nextscale models` lists all"
+        print(f"model: {models[-1].name}, which is stale; the recipe has none yet. {others}", file=sys.stderr)
+        return models[-1]
+    if not finished:
+        raise UserError("no training has a checkpoint yet", workspace.home, "Wait for the first one")
+    choice = f" --select training/{stage}" if stage else ""
+    fix = f"Train it with: nextscale run --home {shlex.quote(workspace.home)}{choice}"
+    raise UserError("there is no trained model for its recipe", workspace.home, fix)
+
+
+def _named(models: Sequence[StoredModel], name: str, home: str, finished: bool) -> StoredModel:
+    stage, digits = model_id(name) or ("", "")
+    found = [one for one in models if one.stage == stage and one.place.fingerprint.startswith(digits)]
+    if len(found) != 1:
+        what = f"{len(found)} models start like this" if found else "the home has no such model"
+        raise UserError(what, name, f"List them with: nextscale models --home {shlex.quote(home)}")
+    if finished and not found[0].place.manifest:
+        raise UserError(
+            "its training has not finished", name, "Use a checkpoint of it with `generate --step`"
+        )
+    return found[0]
+
+
+def with_stored_starts(recipe: Recipe, workspace: Workspace) -> Recipe:
+    """The recipe with folders where a `start_from` names a model of the home, or `<model>@<step>`.
+
+    Raises:
+        UserError: the home has no such model or checkpoint.
+    """
+
+    def resolved(start: str | None) -> str | None:
+        name, _, step = (start or "").partition("@")
+        is_path = storage.is_absolute(name) or os.path.exists(name)
+        if (is_path and not step) or not is_stored_model(workspace.home, name):
+            return start
+        model = choose_model(workspace, name, None, finished=not step)
+        if step:
+            return model.checkpoint(step)
+        # A local folder counts by its content, and that of a training still gains files.
+        return model.place.folder if storage.is_remote(workspace.home) else f"{model.place.folder}/model"
+
+    stages = {
+        name: stage.model_copy(update={"start_from": resolved(stage.start_from)})
+        for name, stage in recipe.stages.items()
+    }
+    rl = recipe.reinforcement
+    rl = rl.model_copy(update={"start_from": resolved(rl.start_from)}) if rl else None
+    return recipe.model_copy(update={"stages": stages, "reinforcement": rl})

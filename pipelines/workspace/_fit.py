@@ -1,0 +1,123 @@
+"""Fit the shipped recipe `folder` to a home's images and machine, once.
+
+The file stays what every release has run. A fit is a list of overrides that go before the user's own. It is
+stored in the home, so neither new images, another machine nor a later release change it; a home that began
+without one runs the file as it is written.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from dataclasses import replace
+from typing import Any
+
+from pydantic_core import to_jsonable_python
+
+from nextscale.assets.home._history.fit import Fit, began_unfitted, find_fit
+from nextscale.infra.errors import UserError
+from nextscale.infra.settings import resolve_home
+from nextscale.infra.yaml_model import _split, _value
+from nextscale.jobs.recipe import Recipe, read_recipe
+from nextscale.pipelines.workspace._fit_choice import LEVEL, YIELDS_TO, choose
+from nextscale.pipelines.workspace.home import SHIPPED, Workspace, _find_stored, _shipped, draft
+
+FOLDER = "folder"
+
+
+def fitted(
+    home: str | None,
+    recipe: str | None,
+    overrides: Sequence[str] | None = None,
+    asked: str | None = None,
+    downloads: bool = False,
+) -> Workspace:
+    """`draft`, with the home's fit if the recipe is `folder`; in a new home, one is chosen.
+
+    Args:
+        asked: the value of `--fit`, which replaces the home's.
+        downloads: whether a published encoder may be downloaded to see if it can be had.
+
+    Raises:
+        UserError: as `draft`, or `--fit` does not go with the recipe or an override.
+    """
+    place, own = resolve_home(home), list(overrides or ())
+    stored = _find_stored(place)
+    resumed = stored.recipe if recipe is None and stored and stored.recipe.name == FOLDER else None
+    if recipe != FOLDER and resumed is None:
+        if asked:
+            raise UserError("only the recipe `folder` can be fitted", "--fit", "Add --recipe folder")
+        return draft(home, recipe, own)
+    fit, yielded = find_fit(place), _yielded([*(_own_models(resumed) if resumed and asked else ()), *own])
+    if LEVEL in yielded and asked not in (None, "off"):
+        raise UserError(f"cannot be combined with {yielded[LEVEL]}", "--fit", "Leave one of them out")
+
+    before: list[str] = []
+    if fit and resumed:  # whose values hold the fit already
+        written = read_recipe(str(_shipped(FOLDER, stored)))
+        before = _undone(fit.settings_of(fit.parts if asked else yielded), resumed, written)
+    is_new = fit is None and LEVEL not in yielded and not began_unfitted(place, FOLDER)
+    if asked or is_new:
+        fit = choose(draft(home, recipe, [*before, *own]).recipe, asked or "auto", downloads)
+    if fit and (asked or not resumed):
+        before += _as_overrides(fit.settings_of(part for part in fit.parts if part not in yielded))
+    # The stored recipe may have left its fit long ago, so a run that only resumes it says nothing.
+    note = _note(fit, yielded) if asked or before or not resumed else ""
+    return replace(draft(home, recipe, [*before, *own]), fit=fit, fit_note=note)
+
+
+def _own_models(stored: Recipe) -> list[str]:
+    """Overrides for the models that a home was given earlier, which a new fit must yield to as well."""
+    written = read_recipe(str(SHIPPED / f"{FOLDER}.yaml"))
+    keys = [f"{section}.{key}" for section in ("model", "tokenizer") for key in ("preset", "pretrained")]
+    return _as_overrides({key: _at(stored, key) for key in keys if _at(stored, key) != _at(written, key)})
+
+
+def _yielded(overrides: Iterable[str]) -> dict[str, str]:
+    """The parts of a fit that overrides rule out, each with the key that does."""
+    keys = [key for name, text in map(_split, overrides) for key in (*_keys(name, _value(text)), f"{name}=")]
+    found = {
+        part: key
+        for part, groups in YIELDS_TO.items()
+        for key in keys
+        if any(f"{key}.".startswith(f"{group}.") for group in groups)
+    }
+    if LEVEL in found:
+        return dict.fromkeys(YIELDS_TO, found[LEVEL])
+    return found
+
+
+def _keys(key: str, value: Any) -> Iterator[str]:
+    """The dotted keys to which an override gives a value."""
+    if isinstance(value, dict) and value:
+        for name, one in value.items():
+            yield from _keys(f"{key}.{name}", one)
+    elif value is not None:
+        yield key
+
+
+def _undone(settings: Mapping[str, Any], stored: Recipe, written: Recipe) -> list[str]:
+    """Overrides that restore the file's values, except where the user has since set others."""
+    unchanged = (key for key, value in settings.items() if _at(stored, key) == value)
+    return _as_overrides({key: _at(written, key) for key in unchanged})
+
+
+def _at(recipe: Recipe, key: str) -> Any:
+    """The value at a dotted key, as in JSON and without nulls in it; None if there is no such key."""
+    node: Any = recipe
+    for name in key.split("."):
+        node = node.get(name) if isinstance(node, dict) else getattr(node, name, None)
+    return to_jsonable_python(node, exclude_none=True)
+
+
+def _as_overrides(settings: Mapping[str, Any]) -> list[str]:
+    return [f"{key}={json.dumps(value)}" for key, value in settings.items()]
+
+
+def _note(fit: Fit | None, yielded: Mapping[str, str]) -> str:
+    if LEVEL in yielded:
+        return f"fit: off, since you set {yielded[LEVEL]}: the recipe runs as it is written"
+    if fit is None:
+        return "fit: off, as when this home began. With --fit auto, it trains a smaller model in minutes"
+    size = f"{fit.pixels} pixels" if fit.pixels else "off"
+    return f"fit: {size}; {fit.reason}. To change it: --fit 32, 64, 128, 256, auto or off"

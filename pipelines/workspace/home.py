@@ -1,0 +1,351 @@
+"""A home and its recipe: find the recipe that a command should use, and open the home's Dagster instance.
+
+The resolved recipe of the latest run is stored in the home, so that `up`, `status` and `generate` need
+no argument but the home.
+"""
+
+from __future__ import annotations
+
+import os
+import shlex
+import sqlite3
+from contextlib import closing, contextmanager, suppress
+from dataclasses import dataclass
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import TYPE_CHECKING
+
+from nextscale.assets.home._history.fit import Fit, find_fit, store_fit
+from nextscale.assets.home._history.moved import follow_move
+from nextscale.assets.home._history.recipes import CURRENT as CURRENT
+from nextscale.assets.home._history.recipes import (
+    is_archived,
+    replace_current,
+    require_not_newer,
+    update_paths,
+)
+from nextscale.assets.home._history.trained import was_trained
+from nextscale.infra import storage
+from nextscale.infra.alive import in_turn
+from nextscale.infra.errors import UserError
+from nextscale.infra.formats import NewerFormatError
+from nextscale.infra.settings import dagster_home, prepare_dagster_home, resolve_home
+from nextscale.jobs.fingerprints.places import is_own_path, map_places
+from nextscale.jobs.recipe import Recipe, read_recipe
+
+if TYPE_CHECKING:
+    from collections.abc import Collection, Iterator, Sequence
+
+    from dagster import DagsterInstance
+
+    from nextscale.assets.home._history.stored import Stored
+    from nextscale.assets.home.locate import Place
+    from nextscale.assets.home.project import Project, Watch
+
+SHIPPED = Path(__file__).parents[1] / "recipes"
+LAY = "recipes/home"
+"""The location of the home when its recipe was written: paths in the recipe may have moved with it."""
+
+_HISTORY = ("history/runs.db", "history/runs/index.db", "schedules/schedules.db")
+"""Dagster's databases in its folder, without the logs of single runs."""
+
+
+@dataclass(frozen=True)
+class Workspace:
+    """A home and its current recipe."""
+
+    home: str
+    recipe: Recipe
+    fit: Fit | None = None
+    """What was chosen for the recipe `folder`; it is stored with the recipe."""
+    fit_note: str = ""
+    """For that recipe: a line that says whether it is fitted, and why."""
+
+    def stored(self, areas: Sequence[str] | None = None) -> list[Stored]:
+        """Every output in the home, or in some of its folders, whatever its recipe; inputs first."""
+        from nextscale.assets.home._history.stored import AREAS, stored_outputs
+
+        return stored_outputs(self.project(), self.places(), areas or AREAS)
+
+    def project(self, watch: Watch | None = None) -> Project:
+        """The project of this home and recipe."""
+        from nextscale.assets.home.project import Project
+
+        return Project(self.recipe, self.home, watch)
+
+    def places(self) -> list[Place]:
+        """Where every output of the recipe is or will be, if its inputs are finished; inputs first."""
+        from nextscale.assets.home.locate import all_places, current_drops
+
+        with self.look_at_instance() as instance:
+            return all_places(self.project(), current_drops(instance))
+
+    def last_trained(self, what: str, keys: Collection[str], select: str | None = None) -> Place:
+        """The last finished output of these assets.
+
+        Args:
+            what: what they train, for the error message.
+            keys: the assets' keys.
+            select: what to train if there is none; default: everything.
+
+        Raises:
+            UserError: none is finished for the home's recipe.
+        """
+        finished = [place for place in self.places() if place.asset.key in keys and place.manifest]
+        if not finished:
+            choice = f" --select {select}" if select else ""
+            fix = f"Train it with: nextscale run --home {shlex.quote(self.home)}{choice}"
+            raise UserError(f"there is no trained {what} for its recipe", self.home, fix)
+        return finished[-1]
+
+    def open_instance(self) -> DagsterInstance:
+        """The Dagster instance that stores this home's history.
+
+        Raises:
+            UserError: the home is read-only.
+        """
+        from dagster import DagsterInstance
+
+        if self.is_read_only:
+            raise UserError("the home is read-only", self.home, "Choose another --home")
+        folder = prepare_dagster_home(self.home)
+        # Two processes that create its tables at the same time would conflict.
+        with in_turn(Path(folder, "opening")):
+            return self._with_drops(DagsterInstance.from_config(folder))
+
+    @contextmanager
+    def look_at_instance(self) -> Iterator[DagsterInstance]:
+        """The same for commands that change nothing; for a read-only home, a copy."""
+        from dagster import DagsterInstance
+
+        if not self.is_read_only:
+            with self.open_instance() as instance:
+                yield instance
+            return
+        with TemporaryDirectory() as folder:
+            for name in _HISTORY:
+                _copy_database(Path(dagster_home(self.home)) / name, Path(folder) / name)
+            with self._with_drops(DagsterInstance.from_config(folder)) as instance:
+                yield instance
+
+    def _with_drops(self, instance: DagsterInstance) -> DagsterInstance:
+        """Restore the drops from their listings: a home may have been copied without its history."""
+        from nextscale.assets.execution.sources import restore_drops
+
+        restore_drops(self.project(), instance)
+        return instance
+
+    @property
+    def is_read_only(self) -> bool:
+        """Whether this user cannot write Dagster's records, as in a colleague's home."""
+        folder = Path(dagster_home(self.home))
+        there = next(parent for parent in (folder, *folder.parents) if os.path.exists(parent))
+        files = [folder / name for name in _HISTORY if os.path.exists(folder / name)]
+        return not all(os.access(path, os.W_OK) for path in (there, *files))
+
+    def keep_recipe(self) -> None:
+        """Store the recipe in the home: `up`, `status` and `generate` use it from now on.
+
+        Raises:
+            UserError: the home is not writable.
+        """
+        self.remember_outputs()
+        # A first fit goes before the recipe, or a kill would leave a home that began without one. A later fit
+        # goes after it: until then, the old one must say what to undo.
+        if self.fit and find_fit(self.home) is None:
+            store_fit(self.home, self.fit)
+        self._store_recipe()
+        if self.fit:
+            store_fit(self.home, self.fit)
+
+    def _store_recipe(self) -> None:
+        before, lay = _find_stored(self.home), storage.join(self.home, LAY)
+        then = storage.find_bytes(lay)
+        # An unchanged file stays as it is, so that the release that wrote it can go on reading it.
+        if before is None or before.recipe.model_dump_json() != self.recipe.model_dump_json():
+            replace_current(self.home, self.recipe)
+        elif then not in (None, self.home.encode()):
+            update_paths(self.home, self.recipe)
+        if then != self.home.encode():
+            storage.publish_bytes(lay, self.home.encode())
+
+    def remember_outputs(self) -> None:
+        """Record what the outputs of the home's stored recipe were made from, before any become stale."""
+        stored = _find_stored(self.home)
+        if stored is None or is_archived(self.home, stored.recipe):
+            return
+        from nextscale.assets.home._history.origins import remember
+        from nextscale.assets.home.locate import current_drops
+
+        with stored.open_instance() as instance:
+            remember(stored.project(), current_drops(instance))
+
+    @property
+    def recipe_path(self) -> str:
+        """The home's recipe as a local file, for the processes that Dagster starts."""
+        return _local_recipe(self.home)
+
+
+def shipped_recipes() -> Iterator[str]:
+    """Names of the recipes that come with the package."""
+    return (path.stem for path in sorted(SHIPPED.glob("*.yaml")))
+
+
+def draft(home: str | None, recipe: str | None, overrides: list[str] | None = None) -> Workspace:
+    """A home with a recipe that is not stored in it yet: its sources may not exist.
+
+    Args:
+        home: a folder or `s3://bucket/prefix`; default: NEXTSCALE_HOME, else ./.nextscale.
+        recipe: a YAML file, or the name of a shipped recipe; default: the home's own.
+        overrides: `dotted.key=value` settings that override the file.
+
+    Raises:
+        UserError: the recipe cannot be read or is invalid.
+    """
+    from nextscale.pipelines.workspace._choose_model import with_stored_starts
+
+    names = list(shipped_recipes())
+    stored = _find_stored(resolve_home(home))
+    if recipe is None:
+        path = resume(home).recipe_path
+    elif recipe in names:  # even if there is a file of the same name
+        path = str(_shipped(recipe, stored))
+        overrides = [*_as_begun(recipe, stored), *(overrides or [])]
+    elif os.path.isfile(recipe):
+        path = recipe
+    else:
+        fix = f"Use a YAML file, or the name of a shipped recipe: {', '.join(names)}"
+        raise UserError("no such recipe", recipe, fix)
+    model = read_recipe(path, overrides, stored.recipe.format if stored else None, resolve_home(home))
+    model = _with_text_as_trained(model, resolve_home(home))
+    model = _with_metrics_as_begun(model, stored)
+    # Dagster runs in another folder, where relative paths would not match.
+    model = map_places(model, storage.absolute, _absolute_weights)
+    return Workspace(resolve_home(home), with_stored_starts(model, stored) if stored else model)
+
+
+def _with_text_as_trained(recipe: Recipe, home: str) -> Recipe:
+    """Until 0.2.0, shipped recipes gave every pretrained model the built-in text tokenizer. Keep a home's."""
+    model = recipe.model
+    if model.pretrained is None or "text_tokenizer" in model.model_fields_set:
+        return recipe
+    before = recipe.model_copy(update={"model": model.model_copy(update={"text_tokenizer": "builtin"})})
+    return before if was_trained(home, before) and not was_trained(home, recipe) else recipe
+
+
+def _with_metrics_as_begun(recipe: Recipe, stored: Workspace | None) -> Recipe:
+    """A finished home stays finished: if it has run a recipe without metrics, it gets them only by asking."""
+    had_none = stored is not None and stored.recipe.name == recipe.name and stored.recipe.metrics is None
+    is_asked = "metrics" in recipe.model_fields_set
+    return recipe.model_copy(update={"metrics": None}) if had_none and not is_asked else recipe
+
+
+def _shipped(name: str, stored: Workspace | None) -> Path:
+    """A shipped recipe; for a home that an earlier release began with it, the recipe of that release."""
+    if stored and stored.recipe.name == name:
+        earlier = SHIPPED / f"format-{stored.recipe.format}" / f"{name}.yaml"
+        if earlier.exists():
+            return earlier
+    return SHIPPED / f"{name}.yaml"
+
+
+def _as_begun(name: str, stored: Workspace | None) -> list[str]:
+    """Overrides that undo what a shipped recipe has gained within its format since a home began with it."""
+    if stored is None or not stored.recipe.name == name == "folder":
+        return []
+    curation, overrides = stored.recipe.curation, []
+    # Before 0.2.0, `folder` had no section for videos; today's crops bars and has no classes.
+    if stored.recipe.sources.video is not None and curation.video.classes and not curation.video.crop_bars:
+        overrides.append("curation.video={}")
+    if curation.subject.min_similarity == 0.3:  # today's is `auto`, which differs for a published encoder
+        overrides.append("curation.subject.min_similarity=0.3")
+    return overrides
+
+
+def begin(home: str | None, recipe: str | None, overrides: list[str] | None = None) -> Workspace:
+    """Make a recipe the current one of a home; arguments and errors are those of `draft`."""
+    workspace = draft(home, recipe, overrides)
+    workspace.keep_recipe()
+    return workspace
+
+
+def was_begun(home: str | None) -> bool:
+    """Whether anything was ever run in a home."""
+    return storage.exists(storage.join(resolve_home(home), CURRENT))
+
+
+def resume(home: str | None) -> Workspace:
+    """A home with the recipe of its latest run.
+
+    Raises:
+        UserError: nothing was ever run there.
+    """
+    place = resolve_home(home)
+    if not was_begun(home):
+        fix = f"Run: nextscale demo --home {shlex.quote(place)}"
+        raise UserError("nothing was run in this home yet", place, fix)
+    workspace = _stored(place)
+    if storage.find_bytes(storage.join(place, LAY)) not in (None, place.encode()):
+        with suppress(UserError):  # the home may be read-only
+            workspace._store_recipe()  # the home may move again, without the files next to it
+    return workspace
+
+
+def _stored(home: str) -> Workspace:
+    try:
+        recipe = read_recipe(_local_recipe(home))
+    except UserError:
+        require_not_newer(storage.join(home, CURRENT))
+        raise
+    then = storage.find_bytes(storage.join(home, LAY)) or home.encode()
+    return Workspace(home, follow_move(recipe, then.decode(), home))
+
+
+def _find_stored(home: str) -> Workspace | None:
+    """A home with its stored recipe; None if it has none, or a damaged one, which another may replace.
+
+    Raises:
+        NewerFormatError: a newer release stored it.
+    """
+    if not was_begun(home):
+        return None
+    try:
+        return _stored(home)
+    except NewerFormatError:
+        raise
+    except UserError:
+        return None
+
+
+def _absolute_weights(name: str) -> str:
+    return storage.absolute(name) if is_own_path(name) else name
+
+
+def _copy_database(source: Path, target: Path) -> None:
+    """Copy a read-only SQLite database, if it exists."""
+    if not source.exists():
+        return
+    target.parent.mkdir(parents=True, exist_ok=True)
+    # SQLite can read while another process writes. Alone, it would also write, unless the file is immutable.
+    for mode in ("mode=ro", "immutable=1"):
+        try:
+            with (
+                closing(sqlite3.connect(f"{source.as_uri()}?{mode}", uri=True)) as old,
+                closing(sqlite3.connect(target)) as new,
+            ):
+                old.backup(new)
+            return
+        except sqlite3.OperationalError as error:
+            failure = error
+    fix = "Ask its owner for permission to read it"
+    raise UserError(f"cannot be read ({failure})", str(source), fix) from failure
+
+
+def _local_recipe(home: str) -> str:
+    """The home's recipe as a local file; for a remote home, a copy next to Dagster's records."""
+    uri = storage.join(home, CURRENT)
+    if not storage.is_remote(home):
+        return uri
+    path = storage.join(prepare_dagster_home(home), "recipe.yaml")
+    storage.publish_bytes(path, storage.read_bytes(uri))
+    return path
