@@ -45,7 +45,8 @@ def ensure_ray() -> None:
         return
     # Otherwise workers that share a training would look for each other under this machine's name, which
     # may lead nowhere, or on a network that the user's settings name for a cluster.
-    os.environ["GLOO_SOCKET_IFNAME"] = "lo0" if sys.platform == "darwin" else "lo"
+    for library in ("GLOO", "NCCL"):
+        os.environ[f"{library}_SOCKET_IFNAME"] = "lo0" if sys.platform == "darwin" else "lo"
     # Given 127.0.0.1, Ray takes the machine's public address instead, unless told that no node will join.
     ray_constants.ENABLE_RAY_CLUSTER = False
     os.environ[ray_constants.ENABLE_RAY_CLUSTERS_ENV_VAR] = "0"

@@ -4,11 +4,15 @@ from __future__ import annotations
 
 import asyncio
 from concurrent.futures import ThreadPoolExecutor
+from typing import Any
 
 import ray
 import torch
 from fastapi import FastAPI
 from ray import serve
+from ray._common.network_utils import build_address
+from ray._common.tls_utils import add_port_to_grpc_server
+from ray.serve._private import replica
 from starlette.types import ASGIApp
 
 from nextscale.infra.errors import UserError
@@ -29,6 +33,7 @@ class Replica:
     """One copy of the model, with the protocol before it."""
 
     def __init__(self, trained: Trained, serving: Serving) -> None:
+        _listen_at_node_address()
         self._engines = {one.name: Engine(one, serving.batch) for one in (trained, *serving.others)}
         self._default, self._token = trained.name, serving.token
         self._orders = 0
@@ -68,6 +73,20 @@ class Replica:
         app.mount("/v1", create_api(self))
         app.add_middleware(Guard, token=self._token)
         return app
+
+
+def _listen_at_node_address() -> None:
+    """Bind the replica's gRPC port to the address of its node, which is loopback in a local Ray.
+
+    Ray Serve opens it on every interface once the replica is built, and has no setting for that. The port
+    takes pickled calls without a key.
+    """
+
+    def add_port(server: Any, address: str) -> Any:
+        host = ray.util.get_node_ip_address()
+        return add_port_to_grpc_server(server, build_address(host, address.rpartition(":")[2]))
+
+    vars(replica)["add_port_to_grpc_server"] = add_port
 
 
 def deploy(trained: Trained, serving: Serving) -> str:

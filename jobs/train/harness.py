@@ -167,6 +167,8 @@ def _run_on_ray(loop: Loop[T], task: T, team: Team, output: str, tell: Tell, log
     from ray.util.queue import Queue
     from ray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
 
+    from nextscale.jobs.train._loopback import LoopbackConfig
+
     # The queue stays on this node, for another may be lost.
     here = NodeAffinitySchedulingStrategy(ray.get_runtime_context().get_node_id(), soft=False)
     queue = Queue(actor_options={"num_cpus": 0, "scheduling_strategy": here})
@@ -187,7 +189,11 @@ def _run_on_ray(loop: Loop[T], task: T, team: Team, output: str, tell: Tell, log
             if scaling.num_workers < team.most:
                 config["needs"] = scaling.resources_per_worker
             trainer = TorchTrainer(
-                _enter, train_loop_config=config, scaling_config=scaling, run_config=run_config
+                _enter,
+                train_loop_config=config,
+                torch_config=LoopbackConfig(),
+                scaling_config=scaling,
+                run_config=run_config,
             )
             before = relay.reached
             try:

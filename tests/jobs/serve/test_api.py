@@ -201,9 +201,8 @@ def test_it_answers_with_a_picture_that_can_be_sent_back(client: openai.OpenAI) 
 def test_bad_requests_are_told_why(client: openai.OpenAI, circle: bytes) -> None:
     header = b"IHDR" + struct.pack(">II", 90_000, 90_000) + circle[24:29]
     bomb = circle[:12] + header + struct.pack(">I", zlib.crc32(header)) + circle[33:]
-    remote = [
-        {"role": "user", "content": [{"type": "image_url", "image_url": {"url": "http://169.254.169.254/"}}]}
-    ]
+    own = {"url": f"{client.base_url}models"}
+    remote = [{"role": "user", "content": [{"type": "image_url", "image_url": own}]}]
     draw, edit, chat = client.images.generate, client.images.edit, client.chat.completions.create
     for call, options, status, words in [
         (draw, {"prompt": "a", "model": "dall-e-3"}, 404, "Models: builtin"),
