@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import json
+import re
 from collections.abc import Hashable
 from dataclasses import dataclass
 from typing import Any
@@ -21,6 +23,14 @@ MAX_DEPTH = 32
 
 _SMALL = 30_000
 """Characters that the parser written in Python reads within a second."""
+
+
+LITERAL = re.compile(r"(-?(0|[1-9][0-9]{0,99})(\.[0-9]+)?([eE][-+]?[0-9]{1,2})?|[Tt]rue|[Ff]alse)\Z")
+"""What is a number or a switch where no model says so: JSON's rules, which hold fewer surprises."""
+
+
+class Unquoted(str):
+    """A text that was typed without quotes and matches `LITERAL`."""
 
 
 class LimitError(yaml.MarkedYAMLError):
@@ -45,6 +55,10 @@ class _AsTyped(yaml.constructor.SafeConstructor, yaml.resolver.Resolver):
                 key.tag = self.DEFAULT_SCALAR_TAG
         return super().construct_mapping(node, deep)
 
+    def construct_scalar(self, node: yaml.ScalarNode | yaml.MappingNode) -> str:
+        text = super().construct_scalar(node)
+        return Unquoted(text) if not getattr(node, "style", None) and LITERAL.match(text) else text
+
     def construct_object(self, node: yaml.Node, deep: bool = False) -> Any:
         try:
             return super().construct_object(node, deep)
@@ -56,6 +70,12 @@ class _AsTyped(yaml.constructor.SafeConstructor, yaml.resolver.Resolver):
 class _Loader(_AsTyped, yaml.SafeLoader):
     pass
 
+
+class _Dumper(yaml.SafeDumper):
+    pass
+
+
+_Dumper.add_implicit_resolver("tag:yaml.org,2002:float", LITERAL, list("-0123456789"))
 
 _LibYaml: Any = getattr(yaml, "CSafeLoader", yaml.SafeLoader)
 _FastLoader: Any = type("_FastLoader", (_AsTyped, _LibYaml), {})
@@ -85,6 +105,20 @@ def construct(node: yaml.Node | None) -> Any:
         yaml.MarkedYAMLError: a key or a tag is not valid.
     """
     return _Loader("").construct_document(node) if node else None
+
+
+def with_types(values: Any) -> Any:
+    """Constructed values that no model has types for, with numbers and switches where they had no quotes."""
+    if isinstance(values, dict):
+        return {key: with_types(value) for key, value in values.items()}
+    if isinstance(values, list | tuple):
+        return [with_types(value) for value in values]
+    return json.loads(values.lower()) if isinstance(values, Unquoted) else values
+
+
+def dump(values: Any, allow_unicode: bool) -> str:
+    """Like `yaml.safe_dump`, in the given order, with quotes around every text that matches `LITERAL`."""
+    return yaml.dump(values, Dumper=_Dumper, sort_keys=False, allow_unicode=allow_unicode)
 
 
 def load_stored(stored: bytes) -> Any:

@@ -131,6 +131,8 @@ def _value(text: str) -> Any:
     if not _is_yaml(text):
         return text  # `*.jpg` and `[draft` can be names
     value = _yaml.construct(_yaml.compose(text))
+    if isinstance(value, _yaml.Unquoted) and value == text:
+        return value
     # Outside quotes, YAML would cut off a text at ` #`.
     is_quoted = text.lstrip().startswith(("'", '"'))
     return text if text.startswith("#") or (isinstance(value, str) and not is_quoted) else value

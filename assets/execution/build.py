@@ -37,6 +37,8 @@ from nextscale.infra.errors import UserError
 from nextscale.infra.job import JobSpec
 from nextscale.infra.launch import submission_id
 from nextscale.infra.manifest import Manifest, find_manifest
+from nextscale.infra.plugins._archive import shipped
+from nextscale.infra.plugins.settings import plugins_in
 from nextscale.infra.reporter import Reporter, SilentReporter
 from nextscale.jobs.fingerprints._pins import pin, pinned, revisions
 
@@ -124,8 +126,10 @@ def _materialize(
     took = {} if reused else {SECONDS: round(time.monotonic() - start, 2)}
     origin = find_origin(project, place.folder)
     models = {f"model: {name}": commit for name, commit in origin.models.items()} if origin else {}
+    plugins = plugins_in(asset.settings(project.recipe, partition))
+    made_by = models | {f"plug-in: {key}": plugin.identity for key, plugin in plugins}
     return dg.MaterializeResult(
-        metadata=output_metadata(asset.key, place.folder, manifest, {REUSED: reused, **took, **models}),
+        metadata=output_metadata(asset.key, place.folder, manifest, {REUSED: reused, **took, **made_by}),
         data_version=dg.DataVersion(manifest.hash),
         tags={CHECKS_TAG: "passed" if passed else "failed"},
         check_results=[
@@ -175,6 +179,7 @@ def _run(place: Place, project: Project, context: dg.AssetExecutionContext) -> t
     settings = asset.settings(project.recipe, place.partition)
     pin(project.home, settings)
     spec = with_given(asset, spec_of(place, project), context.op_execution_context.op_config)
+    spec = shipped(project.home, spec)
     record(project, place, revisions(project.home, settings))
     if project.old_home and asset.key in project.rebuild:
         mark_rebuilt(project.home, asset.key)

@@ -1,7 +1,8 @@
 """Paths in a recipe, and settings in a comparable form: by the content of a path, not by its location.
 
 The listing of a source already says what its folder holds, so the folder itself is left out. Local weights
-and text tokenizers are represented by a checksum of their files, those on a hub by their name.
+and text tokenizers are represented by a checksum of their files, those on a hub by their name, and plug-ins
+by their source or version.
 """
 
 from __future__ import annotations
@@ -14,6 +15,7 @@ from pydantic import BaseModel
 
 from nextscale.infra.checksums import checksum
 from nextscale.infra.manifest import digest
+from nextscale.infra.plugins.settings import Plugin, map_plugins
 from nextscale.infra.section import Weights
 from nextscale.jobs.fingerprints._new_settings import without_new_defaults
 from nextscale.jobs.fingerprints._shipped import find_shipped, is_shipped_model
@@ -64,6 +66,7 @@ def as_compared(settings: BaseModel, exclude: dict[str, Any] | None = None) -> d
         settings: a section of a recipe, or a job's settings.
         exclude: fields to ignore, as in pydantic's `exclude`.
     """
+    settings = map_plugins(settings, Plugin.as_compared)
     dumped = map_places(settings, lambda _: "", content_of).model_dump(mode="json", exclude=exclude)
     return cast("dict[str, Any]", without_new_defaults(settings, dumped))
 

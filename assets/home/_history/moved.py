@@ -6,6 +6,7 @@ import os
 from functools import partial
 
 from nextscale.infra import storage
+from nextscale.infra.plugins.settings import map_plugins
 from nextscale.jobs.fingerprints.places import map_places
 from nextscale.jobs.recipe import Recipe
 
@@ -13,7 +14,9 @@ from nextscale.jobs.recipe import Recipe
 def follow_move(recipe: Recipe, then: str, now: str) -> Recipe:
     """A recipe that was stored when its home was at `then`, for the home at `now`."""
     follow = partial(_moved, then=then, now=now)
-    return recipe if then == now else map_places(recipe, follow, follow)
+    if then == now:
+        return recipe
+    return map_plugins(map_places(recipe, follow, follow), lambda plugin: plugin.moved(follow))
 
 
 def _moved(place: str, then: str, now: str) -> str:

@@ -14,7 +14,7 @@ from nextscale import __version__
 from nextscale.assets.home._first_release import KEPT_RECIPE, is_old_recipe
 from nextscale.assets.home._history.moved import follow_move
 from nextscale.infra import storage
-from nextscale.infra._yaml import load_stored
+from nextscale.infra._yaml import dump, load_stored
 from nextscale.infra.formats import NewerFormatError, require_format
 from nextscale.infra.manifest import digest
 from nextscale.jobs.recipe import Recipe
@@ -36,7 +36,7 @@ def recipe_bytes(recipe: Recipe) -> bytes:
 def _as_yaml(values: Any) -> str:
     # YAML reads Unicode's own line breaks as spaces, unless they are escaped.
     readable = not _LINE_BREAKS.search(json.dumps(values, ensure_ascii=False))
-    return yaml.safe_dump(values, sort_keys=False, allow_unicode=readable)
+    return dump(values, allow_unicode=readable)
 
 
 def replace_current(home: str, recipe: Recipe) -> None:

@@ -1,0 +1,167 @@
+"""A plug-in in its own process: whatever it does, the error names its line and other inputs get values."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import signal
+import subprocess
+import sys
+import time
+
+import psutil
+import pytest
+
+from nextscale.infra.errors import UserError
+from nextscale.infra.plugins import _host
+from nextscale.infra.plugins._archive import shipped
+from nextscale.infra.plugins._host import Host, PluginError
+from nextscale.infra.plugins._values import number
+from nextscale.infra.plugins.settings import Plugin
+
+
+def plugin(folder, text, name="f", **more):
+    folder.mkdir(exist_ok=True)
+    (folder / "mine.py").write_text(text)
+    return Plugin(target=f"{folder}/mine.py:{name}", **more)
+
+
+def details(values):
+    return [one.detail if isinstance(one, PluginError) else one for one in values]
+
+
+EVALUATES = """\
+import ctypes, os, sys, time
+def f(items):
+    print("noise")
+    return [eval(item) for item in items]
+"""
+
+
+def test_each_bad_input_fails_alone_with_the_line(tmp_path):
+    cases = {
+        "1": 1.0,
+        "1 / 0": "mine.py:4: ZeroDivisionError: division by zero",
+        "sys.exit(3)": "mine.py:4: called sys.exit(3)",
+        "os._exit(7)": "mine.py:4: ended its process (exit status 7)",
+        "ctypes.string_at(0)": "mine.py:4: ended its process (Segmentation fault)",
+        "float('nan')": "mine.py:2: returned nan, not a finite number",
+        "None": "mine.py:2: returned None, not a number",
+        "'0.5'": "mine.py:2: returned '0.5', not a number",
+        "[1, 2]": "mine.py:2: returned a value of type list, not a number",
+        "True": 1.0,
+    }
+    with Host(plugin(tmp_path, EVALUATES)) as host:
+        assert details(host.each(list(cases), check=number)) == list(cases.values())
+
+
+@pytest.mark.chaos
+def test_a_hang_is_stopped_with_the_line_also_if_it_holds_the_lock(tmp_path):
+    with Host(plugin(tmp_path, EVALUATES, timeout=2)) as host:
+        found = host.each(["time.sleep(999)", "2", "ctypes.PyDLL(None).sleep(999)"], check=number)
+    assert details(found) == ["mine.py:4: no answer within 2 s", 2.0, "mine.py:4: no answer within 2 s"]
+
+
+@pytest.mark.chaos
+def test_what_always_hangs_or_hangs_while_loading_ends_the_run(tmp_path, monkeypatch):
+    monkeypatch.setattr(_host, "LEAST_LOADING_SECONDS", 3)
+    with pytest.raises(PluginError, match=r"mine\.py:2: cannot load .* no answer"):
+        Host(plugin(tmp_path, "import time\ntime.sleep(999)", timeout=0.5))
+    with Host(plugin(tmp_path, EVALUATES, timeout=0.5)) as host, pytest.raises(PluginError, match="timeout"):
+        host.each(["time.sleep(999)"] * 9, check=number)
+
+
+@pytest.mark.chaos
+def test_arrays_and_tensors_are_values(tmp_path):
+    text = "import numpy as np, torch\ndef f(items): return eval(items[0])"
+    good = [
+        "np.ones(2)",
+        "np.ones((2, 1))",
+        "torch.ones(2, requires_grad=True).bfloat16()",
+        "[*torch.ones(2)]",
+    ]
+    with Host(plugin(tmp_path, text)) as host:
+        for code in good:
+            assert host.each([code] * 2, check=number) == [1.0, 1.0]
+        assert "of shape ()" in host.each(["torch.tensor(1.)"], check=number)[0].detail
+
+
+def test_the_wrong_number_of_values_is_the_fault_of_an_input_or_of_the_plugin(tmp_path):
+    text = "def f(items):\n    return [max(items)] if 9 in items else [x for x in items if x]"
+    with Host(plugin(tmp_path, text)) as host:
+        assert details(host.each([1, 0], check=number)) == [1.0, "mine.py:1: returned 0 values for 1 inputs"]
+        with pytest.raises(PluginError, match=r"mine\.py:1: returned 1 values for 2 inputs"):
+            host.each([1, 9], check=number)
+
+
+@pytest.mark.parametrize(
+    ("text", "message"),
+    [
+        ("\nimport not_installed", r"mine\.py:2: cannot load mine\.py:f: ModuleNotFoundError"),
+        ("\n\ndef f(:", r"mine\.py:3: .*SyntaxError"),
+        ("def ff(items): ...", r"mine\.py: .*has no 'f' \(but 'ff'\)"),
+        ("\ndef f(items, scale=1): ...", r"mine\.py:2: .*unexpected keyword argument 'k'"),
+        (
+            "class f:\n    def __init__(self, k):\n        raise OSError('no weights')",
+            r"mine\.py:3: .*no weights",
+        ),
+    ],
+)
+def test_what_cannot_be_loaded_names_the_line(tmp_path, text, message):
+    with pytest.raises(PluginError, match=message):
+        Host(plugin(tmp_path, text, options={"k": 1}))
+
+
+def test_two_files_of_one_name_with_their_helpers_options_and_devices(tmp_path):
+    text = "import helper\nclass f:\n    def __init__(self, k, device): self.v = (helper.N, k, device)\n"
+    text += "    def __call__(self): return self.v"
+    found = []
+    for n, name in enumerate("ab"):
+        (tmp_path / name).mkdir()
+        (tmp_path / name / "helper.py").write_text(f"N = {n}")
+        found.append(Host(plugin(tmp_path / name, text, options={"k": name}, gpus=n)))
+    assert [host.call() for host in found] == [(0, "a", "cpu"), (1, "b", "cuda")]
+
+
+def test_random_numbers_depend_on_the_inputs_alone(tmp_path):
+    with Host(
+        plugin(tmp_path, "import random\ndef f(items): return [random.random() for _ in items]")
+    ) as host:
+        first, other, again = (host.each([n], check=number) for n in (1, 2, 1))
+    assert first == again != other
+
+
+def test_a_machine_without_the_files_runs_their_copy(tmp_path):
+    folder = tmp_path / "code"
+    folder.mkdir()
+    (folder / "helper.py").write_text(
+        "from pathlib import Path\nN = (Path(__file__).parent / 'n.txt').read_text()"
+    )
+    (folder / "n.txt").write_text("7")
+    here = plugin(folder, "from helper import N\ndef f(items):\n    return [int(N) / x for x in items]")
+    sent = Plugin.model_validate_json(shipped(str(tmp_path / "home"), here).model_dump_json())
+    shutil.rmtree(folder)
+    with Host(sent) as host:
+        found = host.each([1, 0], check=number)
+    assert found[0] == 7
+    assert found[1].where == f"{folder}/mine.py:3"
+    with pytest.raises(UserError, match="is not there"):
+        Host(here)
+
+
+@pytest.mark.chaos
+def test_its_processes_end_when_the_worker_is_killed(tmp_path):
+    text = f"import ctypes, os\ndef f():\n    open({str(tmp_path / 'pid')!r}, 'w').write(str(os.getpid()))\n"
+    one = plugin(tmp_path, text + "    ctypes.PyDLL(None).sleep(999)")
+    code = "from nextscale.infra.plugins._host import *; Host(Plugin.model_validate_json(sys.argv[1])).call()"
+    worker = subprocess.Popen([sys.executable, "-c", code, one.model_dump_json()])
+    while not ((tmp_path / "pid").exists() and (pid := (tmp_path / "pid").read_text())):
+        assert worker.poll() is None
+        time.sleep(0.05)
+    child = psutil.Process(int(pid))
+    os.kill(worker.pid, signal.SIGKILL)
+    worker.wait()
+    with pytest.raises(psutil.NoSuchProcess):  # noqa: PT012
+        while child.status() != psutil.STATUS_ZOMBIE:
+            time.sleep(0.05)
+        raise psutil.NoSuchProcess(child.pid)
