@@ -1,9 +1,6 @@
-"""All assets of a recipe, in an order in which they can be made, and selections from them."""
+"""All assets of a recipe, in an order in which they can be made."""
 
 from __future__ import annotations
-
-import difflib
-from fnmatch import fnmatchcase
 
 from nextscale.assets import (
     _metrics,
@@ -27,8 +24,8 @@ from nextscale.assets import (
 )
 from nextscale.assets.job_asset import JobAsset
 from nextscale.assets.partitions import DROPS
+from nextscale.assets.selection import select as select
 from nextscale.infra.document import Family
-from nextscale.infra.errors import UserError
 from nextscale.jobs.recipe import Recipe
 from nextscale.jobs.sources.discover import raw_asset
 
@@ -74,23 +71,6 @@ def job_assets(recipe: Recipe) -> list[JobAsset]:
     ]
 
 
-def select(assets: list[JobAsset], selection: str | None) -> list[JobAsset]:
-    """The selected assets, in the order given; all if there is no selection.
-
-    A selection is a key such as `t2i/filtered`, a pattern such as `t2i/*`, or several with commas. `+` before
-    one adds everything it is made from, `+` after it everything made from it.
-
-    Raises:
-        UserError: a name matches no asset.
-    """
-    if not selection:
-        return assets
-    chosen: set[str] = set()
-    for term in selection.split(","):
-        chosen |= _select_term(assets, term.strip())
-    return [asset for asset in assets if asset.key in chosen]
-
-
 def families_read(assets: list[JobAsset], selected: list[JobAsset]) -> list[Family]:
     """The families whose raw data the selected assets are made from, directly or not."""
     read = {key for asset in selected for key in asset.inputs}
@@ -98,23 +78,3 @@ def families_read(assets: list[JobAsset], selected: list[JobAsset]) -> list[Fami
         if asset.key in read:
             read.update(asset.inputs)
     return [family for family in DROPS if raw_asset(family) in read]
-
-
-def _select_term(assets: list[JobAsset], term: str) -> set[str]:
-    name = term.removeprefix("+").removesuffix("+")
-    keys = {asset.key for asset in assets if fnmatchcase(asset.key, name)}
-    if not keys:
-        close = difflib.get_close_matches(name, [asset.key for asset in assets], n=1)
-        fix = f"Did you mean {close[0]!r}?" if close else f"Assets: {', '.join(a.key for a in assets)}"
-        raise UserError(f"no asset matches {name!r}", "--select", fix)
-    # Assets are listed inputs first, so one pass in either direction is enough.
-    upstream, downstream = set(keys), set(keys)
-    if term.startswith("+"):
-        for asset in reversed(assets):
-            if asset.key in upstream:
-                upstream.update(asset.inputs)
-    if term.endswith("+"):
-        for asset in assets:
-            if downstream & set(asset.inputs):
-                downstream.add(asset.key)
-    return upstream | downstream

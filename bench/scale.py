@@ -41,12 +41,13 @@ from starlette.testclient import TestClient
 
 from nextscale.assets.execution.build import CHECKS_TAG, asset_key, spec_of
 from nextscale.assets.execution.sources import report_drops
-from nextscale.assets.graph import job_assets, select
+from nextscale.assets.graph import job_assets
 from nextscale.assets.home.locate import Locator, Place, locate
 from nextscale.assets.home.project import Project
 from nextscale.assets.partitions import DROPS, Drops, partition_keys
 from nextscale.assets.planner.backlog import find_backlog
 from nextscale.assets.planner.plan import materialize_stale
+from nextscale.assets.selection import select
 from nextscale.infra.catalogue import CATALOGUE, Counts
 from nextscale.infra.manifest import FileEntry, Manifest, Output, digest, table_bytes
 from nextscale.infra.reporter import SilentReporter

@@ -11,11 +11,12 @@ from pydantic import Field
 
 from nextscale.assets.execution.pools import CORES, GPU
 from nextscale.assets.execution.sources import report_drops
-from nextscale.assets.graph import job_assets, select
+from nextscale.assets.graph import job_assets
 from nextscale.assets.home.locate import describe
 from nextscale.assets.home.project import Project
 from nextscale.assets.planner.backlog import PACKS, find_backlog
 from nextscale.assets.planner.plan import StageResult, materialize_stale
+from nextscale.assets.selection import select
 from nextscale.pipelines.in_op import RunLog, failing_in_one_line
 
 NAME = "bring_up_to_date"
@@ -29,10 +30,10 @@ class BringUpToDate(dg.Config):
 
     selection: str = Field(
         default=PACKS,
-        description="Assets to build if they are missing or stale: keys and patterns, separated by commas. "
+        description="Assets to build if they are missing or stale: keys, patterns and groups, with commas. "
         "A leading + adds everything upstream, a trailing + everything downstream. "
         f"`{PACKS}`: the packs of every stage and all they need: curation, the image tokenizer's trainings, "
-        "tokens. More examples: `t2i/*`, `+tokens/edit`, `packs/pretrain_256`. Fresh assets are not rebuilt.",
+        "tokens. More examples: `t2i/*`, `+tokens/edit`, `group:packing`. Fresh assets are not rebuilt.",
     )
     rebuild: str = Field(
         default="", description="Assets to make again if older code made them, written like `selection`."
@@ -59,7 +60,9 @@ def bring_up_to_date(project: Project) -> dg.JobDefinition:
         watched = replace(project, watch=lambda key, part: RunLog(context.log, describe(key, part)))
         results = []
         with failing_in_one_line():
-            again = select(job_assets(project.recipe), config.rebuild) if config.rebuild else []
+            assets = job_assets(project.recipe)
+            select(assets, config.selection, "selection")  # for an error that names this field
+            again = select(assets, config.rebuild, "rebuild") if config.rebuild else []
             watched = replace(watched, rebuild=frozenset(asset.key for asset in again))
             for result in materialize_stale(watched, context.instance, config.selection):
                 context.log.info(_line(result))

@@ -14,11 +14,12 @@ import dagster as dg
 
 from nextscale.assets.execution.build import asset_key
 from nextscale.assets.execution.sources import raw_key
-from nextscale.assets.graph import job_assets, select
+from nextscale.assets.graph import job_assets
 from nextscale.assets.home.locate import current_drops, data_version, data_versions
 from nextscale.assets.home.project import Project
 from nextscale.assets.job_asset import JobAsset
 from nextscale.assets.planner.plan import StageStatus, statuses
+from nextscale.assets.selection import select
 from nextscale.infra.manifest import digest
 
 PACKS = "+packs/*"

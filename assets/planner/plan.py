@@ -22,7 +22,7 @@ from nextscale.assets.execution.build import CHECKS_TAG, REUSED, asset_key, buil
 from nextscale.assets.execution.killed import end_killed_runs
 from nextscale.assets.execution.runs import execute
 from nextscale.assets.execution.sources import report_drops
-from nextscale.assets.graph import families_read, job_assets, select
+from nextscale.assets.graph import families_read, job_assets
 from nextscale.assets.home._first_release import VERSION as FIRST_RELEASE
 from nextscale.assets.home._first_release.places import is_settled
 from nextscale.assets.home._gaps import has_gaps
@@ -33,6 +33,7 @@ from nextscale.assets.home.project import Project
 from nextscale.assets.job_asset import JobAsset
 from nextscale.assets.partitions import Drops, partition_keys
 from nextscale.assets.planner.grouping import grouped
+from nextscale.assets.selection import select
 from nextscale.infra.catalogue import Counts
 from nextscale.infra.errors import UserError
 

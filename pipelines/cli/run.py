@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import difflib
-import fnmatch
 import json
 import shlex
 import sys
@@ -44,7 +42,7 @@ FROM_SCRATCH = [
 ]
 """What the demo's recipe needs to train from new weights."""
 SINGLE_OBJECT = "single_object"
-GROUP = "group:"
+GROUP = "group:"  # public since 0.1.0; `assets.selection` reads selections
 
 
 def run(
@@ -172,20 +170,22 @@ def _build(
     from nextscale.assets.execution._models import check_models_of
     from nextscale.assets.execution.sources import report_drops
     from nextscale.assets.graph import families_read, job_assets
-    from nextscale.assets.graph import select as selected
     from nextscale.assets.home.locate import Locator, all_places, current_drops
     from nextscale.assets.planner.plan import materialize_stale
+    from nextscale.assets.selection import select as selected
     from nextscale.pipelines.cli._announce import announce
     from nextscale.pipelines.cli._first_samples import first_samples, in_turn, print_forecast, print_samples
     from nextscale.pipelines.cli._warnings import Warnings
     from nextscale.pipelines.cli.console import make_view, stdout_to_stderr
 
     assets = job_assets(workspace.recipe)
-    selection = with_upstream(select, assets) if select is not None else None
-    chosen = selected(assets, selection)
+    # An empty option, as from an unset shell variable, is an error and does not select everything.
+    select, rebuild = (None if one is None else one or "," for one in (select, rebuild))
+    chosen = selected(assets, select, upstream=True)
+    selection = ",".join(asset.key for asset in chosen)
     needed = families_read(assets, chosen)
-    again = frozenset(_matches(rebuild, assets, "--rebuild") if rebuild is not None else ())
-    named = _matches(select.replace("+", ""), assets, "--select") if select is not None else []
+    again = frozenset(one.key for one in selected(assets, rebuild, "--rebuild")) if rebuild else frozenset()
+    named = [one.key for one in selected(assets, select.replace("+", ""))] if select else []
     results: list[StageResult] = []
     workspace.remember_outputs()
     with stdout_to_stderr(), make_view() as view, workspace.open_instance() as instance:
@@ -322,48 +322,11 @@ def _to_json(workspace: Workspace, results: Sequence[StageResult], broken: list[
 
 
 def with_upstream(selection: str, assets: Sequence[JobAsset]) -> str:
-    """Translate `--select` for the planner: `+key` terms, each for an asset with everything upstream.
-
-    Args:
-        selection: terms separated by commas: a key (`t2i/captioned`), a pattern (`t2i/*`) or a group
-            (`group:curation_t2i`). A leading `+` (everything upstream) is allowed but changes nothing, since
-            upstream assets are always included; a trailing one adds everything downstream.
-        assets: the recipe's assets, inputs first.
+    """`--select` as `+key` terms, each for a selected asset with everything upstream.
 
     Raises:
-        UserError: a term matches nothing.
+        UserError: the selection is empty, or a term matches nothing.
     """
-    return ",".join(f"+{key}" for key in _matches(selection, assets, "--select"))
+    from nextscale.assets.selection import select
 
-
-def _matches(selection: str, assets: Sequence[JobAsset], option: str) -> list[str]:
-    """The keys that a selection names, without those upstream; errors name the `option`."""
-    from nextscale.jobs.sources.settings import Sources
-
-    known = f"Assets: {', '.join(asset.key for asset in assets)}"
-    terms = [term.strip() for term in selection.split(",") if term.strip()]
-    if not terms:
-        raise UserError("the selection is empty", option, known)
-    chosen: dict[str, None] = {}
-    for term in terms:
-        name = term.strip("+")
-        if name.startswith(GROUP):
-            found = {asset.key for asset in assets if asset.group == name.removeprefix(GROUP)}
-        else:
-            found = {asset.key for asset in assets if fnmatch.fnmatchcase(asset.key, name)}
-        if not found:
-            groups = sorted({f"{GROUP}{asset.group}" for asset in assets})
-            close = difflib.get_close_matches(name, [*(asset.key for asset in assets), *groups], n=1)
-            fix = f"Did you mean {close[0]!r}?" if close else known
-            family = name.removeprefix(f"{GROUP}curation_").partition("/")[0]
-            if family in Sources.model_fields and not any(
-                asset.key.startswith(f"{family}/") for asset in assets
-            ):
-                fix = f"The recipe has no source for it: set sources.{family}"
-            raise UserError(f"{name!r} selects nothing", option, fix)
-        if term.endswith("+"):
-            for asset in assets:
-                if found & set(asset.inputs):
-                    found.add(asset.key)
-        chosen.update(dict.fromkeys(asset.key for asset in assets if asset.key in found))
-    return list(chosen)
+    return ",".join(f"+{asset.key}" for asset in select(assets, selection or ","))

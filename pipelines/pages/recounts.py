@@ -17,9 +17,10 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any
 
-from nextscale.assets.graph import job_assets, select
+from nextscale.assets.graph import job_assets
 from nextscale.assets.home.locate import Locator
 from nextscale.assets.job_asset import JobAsset
+from nextscale.assets.selection import select
 from nextscale.infra.catalogue import Counts
 from nextscale.infra.errors import UserError
 from nextscale.infra.job import JobSpec

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-from nextscale.assets.graph import job_assets, select
+from nextscale.assets.graph import job_assets
 from nextscale.assets.home import _first_release
 from nextscale.assets.home._first_release.adoption import read_rebuilt
 from nextscale.assets.home._history.origins import Origin, content_at, find_origin, origin_of
 from nextscale.assets.home.locate import Place, describe
 from nextscale.assets.home.project import Project
 from nextscale.assets.job_asset import JobAsset
+from nextscale.assets.selection import select
 from nextscale.infra import storage
 from nextscale.infra.errors import UserError
 from nextscale.jobs.sources.shards import read_shards, without_versions

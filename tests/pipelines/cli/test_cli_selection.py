@@ -49,6 +49,20 @@ def test_downstream_takes_what_it_needs_beside() -> None:
     assert set(reach("packs/pretrain_256+")) >= {"evaluation/sft/fixed_prompts", "packs/alignment"}
 
 
+@given(
+    st.lists(st.sampled_from(["t2i/*", "group:tokens", " packs/sft+", "+tokenizer/joint+ ", ""]), min_size=1)
+)
+def test_the_command_and_the_planner_read_a_selection_alike(terms: list[str]) -> None:
+    selection = ",".join(["text/mixed", *terms])
+    planned = select(ASSETS, selection)
+    assert {"text/mixed"} <= {asset.key for asset in planned} <= set(reach(selection))
+    assert reach(selection) == [asset.key for asset in select(ASSETS, selection, upstream=True)]
+
+
+def test_without_a_plus_the_planner_takes_only_what_is_named() -> None:
+    assert {asset.group for asset in select(ASSETS, "group:tokens,")} == {"tokens"}
+
+
 @given(st.lists(st.sampled_from([*KEYS, *(f"{key}+" for key in KEYS), "t2i/*", "group:tokens"]), min_size=1))
 def test_nothing_that_is_needed_is_left_out(terms: list[str]) -> None:
     chosen = reach(",".join(terms))
