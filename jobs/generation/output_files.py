@@ -13,7 +13,6 @@ from PIL import Image
 from PIL.PngImagePlugin import PngInfo
 
 from nextscale.infra.errors import UserError
-from nextscale.jobs.charts.sheets import SampleRow, sample_sheet
 
 Written = Sequence[str | Image.Image]
 """Texts and pictures, in order."""
@@ -69,6 +68,8 @@ def sheet_png(generation: Generation) -> bytes:
     rows = [[image for written in samples for image in images(written)] for samples in generation.written]
     if len(rows) == len(rows[0]) == 1:
         return png_bytes(rows[0][0], generation.made_by)
+    from nextscale.jobs.charts.sheets import SampleRow, sample_sheet  # loads matplotlib
+
     labelled = [
         SampleRow(prompt, row, [None] * len(row))
         for prompt, row in zip(generation.prompts, rows, strict=True)

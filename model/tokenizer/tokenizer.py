@@ -16,6 +16,7 @@ from safetensors.torch import save_model
 from torch import Tensor, nn
 from torch.nn import functional
 
+from nextscale.model._unallocated import unallocated
 from nextscale.model.scales import ScaleSchedule
 from nextscale.model.tokenizer.branches import PixelDecoder, PixelEncoder, SemanticDecoder
 from nextscale.model.tokenizer.config import TokenizerConfig
@@ -233,7 +234,7 @@ class ImageTokenizer(nn.Module):
                 wrong shape or not finite; names the first.
         """
         path = Path(folder)
-        with torch.device("meta"):
+        with unallocated():
             tokenizer = cls(TokenizerConfig.load(path))
         load_weights(tokenizer, path)
         # Finding the extremes is much faster than checking each value.

@@ -1,5 +1,7 @@
 """The semantic encoders: vision models from transformers that return one state per patch.
 
+transformers is imported late: that takes seconds, and a tokenizer that is only loaded may not need it.
+
 Shapes: B batch, H W pixels, N patches of a picture row by row, D width, K values of a patch.
 """
 
@@ -11,12 +13,10 @@ from collections.abc import Sequence
 from typing import Any
 
 import torch
-import transformers  # loads a model's code on first access, which takes seconds
 from torch import Tensor, nn
 from torch.nn import functional
 
-from nextscale.model._encoder_config import read_encoder_config
-from nextscale.model.pretrained import load_published
+from nextscale.model.tokenizer._siglip2 import ACTIVATION, Siglip2Vision
 from nextscale.model.tokenizer.branches import learned_positions
 from nextscale.model.tokenizer.config import TokenizerConfig
 
@@ -39,6 +39,15 @@ class VisionTower(nn.Module):
         super().__init__()
         self.patch = config.vision_resized_patch or config.stride
         self._stride, self._mean, self._std = config.stride, config.vision_mean, config.vision_std
+        self.core: Any = self._build_core(config, settings)
+        # Positions are embedded here (`_embed`), without the list that some models compute and do not store.
+        self.core.embeddings.position_ids = None
+        if not config.vision_final_norm:
+            setattr(self.core, self._final_norm, nn.Identity())
+
+    def _build_core(self, config: TokenizerConfig, settings: dict[str, Any]) -> Any:
+        import transformers
+
         unusual = {"hidden_act": config.vision_activation, "layer_norm_eps": config.vision_norm_eps}
         sizes = {
             "hidden_size": config.vision_width,
@@ -50,11 +59,7 @@ class VisionTower(nn.Module):
         settings = sizes | {name: value for name, value in unusual.items() if value} | settings
         published_config = getattr(transformers, f"{self.family}Config")(**settings)
         model = getattr(transformers, f"{self.family}Model")(published_config)
-        self.core: Any = getattr(model, "vision_model", model)
-        # Positions are embedded here (`_embed`), without the list that some models compute and do not store.
-        self.core.embeddings.position_ids = None
-        if not config.vision_final_norm:
-            setattr(self.core, self._final_norm, nn.Identity())
+        return getattr(model, "vision_model", model)
 
     def forward(self, images_BCHW: Tensor) -> Tensor:
         """States of all cells; pixels beyond the last whole one are ignored."""
@@ -82,6 +87,12 @@ class Siglip2Tower(VisionTower):
 
     def __init__(self, config: TokenizerConfig) -> None:
         super().__init__(config, num_patches=config.vision_patches, vision_use_head=False)
+
+    def _build_core(self, config: TokenizerConfig, settings: dict[str, Any]) -> Any:
+        # Only new weights need transformers, for its initialisation.
+        if torch.get_default_device().type == "meta" and config.vision_activation in (None, ACTIVATION):
+            return Siglip2Vision(config, self.patch)
+        return super()._build_core(config, settings)
 
     def _embed(self, images_BCHW: Tensor, rows: int, columns: int) -> Tensor:
         shapes_B2 = torch.tensor([[rows, columns]] * len(images_BCHW))  # read on the CPU alone
@@ -176,6 +187,10 @@ def load_vision_tower(tower: VisionTower, name: str) -> None:
     Raises:
         ValueError: the model does not exist or has other sizes; names the first difference.
     """
+    import transformers
+
+    from nextscale.model.pretrained import load_published
+
     # No tower has the pooling head, so published models may lack it.
     model = load_published(getattr(transformers, f"{tower.family}Model"), name, optional=".head.")
     found, wanted = getattr(model, "vision_model", model).state_dict(), tower.core.state_dict()
@@ -206,6 +221,11 @@ class ClipTeacher(nn.Module):
     """CLIP's patch states in its joint space with text, from images normalised for CLIP."""
 
     def __init__(self, tower: ClipTower, name: str) -> None:
+        import transformers
+
+        from nextscale.model._encoder_config import read_encoder_config
+        from nextscale.model.pretrained import load_published
+
         super().__init__()
         self.tower = copy.deepcopy(tower)
         self.tower._mean = tower._mean or transformers.image_utils.OPENAI_CLIP_MEAN

@@ -6,7 +6,6 @@ from pathlib import Path
 from typing import Any
 
 from nextscale.model._hub import local_folder
-from nextscale.model.pretrained import quiet
 from nextscale.model.transformer.config import CONFIG_FILE, TransformerConfig
 
 _QWEN2 = ("qwen2", "qwen2_5_vl", "qwen2_5_vl_text")
@@ -44,6 +43,8 @@ def decoder_fields(name: str | Path) -> dict[str, Any]:
 def _read(name: str | Path) -> Any:
     """A checkpoint's configuration. transformers knows earlier spellings and the defaults of each class."""
     from transformers import AutoConfig, PreTrainedConfig
+
+    from nextscale.model.pretrained import quiet
 
     folder = local_folder(name, weights=False)
     if not (folder / CONFIG_FILE).is_file():

@@ -12,15 +12,17 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import contextmanager
-from typing import Any, Protocol
+from typing import TYPE_CHECKING, Any, Protocol
 
 import torch
 from torch import Tensor
-from torch.nn.attention.flex_attention import BlockMask, create_block_mask, flex_attention
 from torch.nn.functional import scaled_dot_product_attention
 
 from nextscale.model.transformer.kernels import compiled_on_gpu
 from nextscale.model.transformer.layout import PADDING, PackedBatch, allowed
+
+if TYPE_CHECKING:  # importing FlexAttention loads SymPy, which generation does without
+    from torch.nn.attention.flex_attention import BlockMask
 
 
 class Attend(Protocol):
@@ -64,6 +66,8 @@ class FlexPackedAttention:
     """
 
     def __init__(self, batch: PackedBatch) -> None:
+        from torch.nn.attention.flex_attention import flex_attention
+
         self.block_mask = block_mask(batch.document_T, batch.step_T)
         self._flex = compiled_on_gpu(flex_attention, batch.document_T)
 
@@ -76,6 +80,8 @@ class FlexPackedAttention:
 
 def block_mask(document_T: Tensor, step_T: Tensor) -> BlockMask:
     """The rule of `layout.allowed` for FlexAttention, except that padding attends to nothing."""
+    from torch.nn.attention.flex_attention import create_block_mask
+
     document_T, step_T = document_T.int(), step_T.int()
 
     def rule(_sample: Tensor, _head: Tensor, query: Tensor, key: Tensor) -> Tensor:

@@ -19,6 +19,7 @@ from safetensors.torch import save_file
 from torch import Tensor, nn
 
 from nextscale.model._lfs import naming_pointers
+from nextscale.model._unallocated import allocate
 from nextscale.model.transformer.config import TransformerConfig, write_atomically
 
 WEIGHTS_FILE = "model.safetensors"
@@ -86,7 +87,7 @@ def load_weights(module: nn.Module, folder: Path) -> None:
     """
     stored = list_tensors(weight_files(in_folder(folder), str(folder)))
     check_tensors(stored, _tensors(module), str(folder))
-    module.to_empty(device="cpu")
+    allocate(module)
     copy_tensors(stored, _tensors(module))
 
 

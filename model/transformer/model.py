@@ -15,6 +15,7 @@ from typing import Any, Self
 import torch
 from torch import Tensor, nn
 
+from nextscale.model._unallocated import unallocated
 from nextscale.model.transformer._extra_inputs import ExtraInputs
 from nextscale.model.transformer._lora import add_factors, merged
 from nextscale.model.transformer.adapter import AdaptedLinear, adapted, adapter_parameters
@@ -265,7 +266,7 @@ class NextScaleTransformer(nn.Module):
         Raises:
             ValueError: the configuration or the weights do not fit this code.
         """
-        with torch.device("meta"):
+        with unallocated():
             model = cls(TransformerConfig.load(Path(folder)))
         load_weights(model, Path(folder))
         return model

@@ -14,10 +14,10 @@ from typing import TYPE_CHECKING
 
 from nextscale.infra import storage
 from nextscale.infra.errors import UserError
-from nextscale.jobs.recipe import Recipe
-from nextscale.pipelines.workspace._stored_model import StoredModel
 
 if TYPE_CHECKING:
+    from nextscale.jobs.recipe import Recipe
+    from nextscale.pipelines.workspace._stored_model import StoredModel
     from nextscale.pipelines.workspace.home import Workspace
 
 _ID = re.compile(r"(?:(?P<home>.*/)?checkpoints/|training/)?(?P<stage>[^/]+)/(?P<digits>[0-9a-f]{6,16})/?")
@@ -43,6 +43,8 @@ def home_of(text: str) -> str | None:
 
 def stored_models(workspace: Workspace) -> list[StoredModel]:
     """Every model in a home, the oldest first."""
+    from nextscale.pipelines.workspace._stored_model import StoredModel  # loads every section of a recipe
+
     checkpoints = workspace.stored(["checkpoints"])
     trainings = (one for one in checkpoints if one.place.asset.group == "training")
     return sorted((StoredModel(workspace, one, checkpoints) for one in trainings), key=lambda one: one.date)

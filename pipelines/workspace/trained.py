@@ -14,11 +14,11 @@ from nextscale.jobs.diffusion.settings import Refiner
 from nextscale.jobs.fingerprints._shipped import DEFAULT_MODEL, export_part, find_shipped, shipped_models
 from nextscale.jobs.serve.settings import Trained
 from nextscale.pipelines.workspace._choose_model import choose_model, home_of, is_stored_model, model_id
-from nextscale.pipelines.workspace.home import Workspace, resume, was_begun
 
 if TYPE_CHECKING:
     from nextscale.assets.home.locate import Place
     from nextscale.jobs.recipe import Recipe
+    from nextscale.pipelines.workspace.home import Workspace
 
 BUILTIN = "builtin"
 """The first model that came with this package."""
@@ -48,10 +48,11 @@ def find_trained(home: str | None, model: str | None, stage: str | None, step: s
                 "Leave out --model, or give one that `nextscale models` lists",
             )
         return _exported(model)
-    if model is None and not options and not (was_begun(home) and _has_model(resume(home))):
+    if model is None and not options and not _has_model(resolve_home(home)):
         print(f"model: the one that comes with nextscale as the default, {DEFAULT_MODEL}", file=sys.stderr)
         return replace(_exported(str(shipped_models()[DEFAULT_MODEL])), name=DEFAULT_MODEL)
     from nextscale.jobs.fingerprints._pins import pinned
+    from nextscale.pipelines.workspace.home import resume  # loads every section of a recipe
 
     stored = choose_model(resume(home), model, stage, finished=step is None)
     checkpoint = stored.place.folder if step is None else stored.checkpoint(step)
@@ -66,10 +67,14 @@ def other_shipped(trained: Trained) -> tuple[Trained, ...]:
     return tuple(_exported(name) for name in shipped_models() if name != DEFAULT_MODEL and find_shipped(name))
 
 
-def _has_model(workspace: Workspace) -> bool:
+def _has_model(home: str) -> bool:
     """Whether a home has finished any training, with its present recipe or another."""
-    area = storage.join(workspace.home, "checkpoints")
-    return any(model_id(file.uri.removesuffix(f"/{MANIFEST}")) for file in storage.list_files(area))
+    files = storage.list_files(storage.join(home, "checkpoints"))
+    if not any(model_id(file.uri.removesuffix(f"/{MANIFEST}")) for file in files):
+        return False
+    from nextscale.pipelines.workspace.home import was_begun
+
+    return was_begun(home)
 
 
 def _exported(name: str) -> Trained:

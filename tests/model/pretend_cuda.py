@@ -162,7 +162,7 @@ def pretend_cuda() -> Iterator[Counter[str]]:
             patch("torch.cuda.is_bf16_supported", return_value=True),
             patch("torch.cuda.synchronize"),
             patch("torch.cuda.get_device_capability", return_value=(9, 0)),
-            patch("nextscale.model.transformer.attention.flex_attention", _flex_attention),
+            patch("torch.nn.attention.flex_attention.flex_attention", _flex_attention),
             torch.backends.cudnn.flags(enabled=False),
             torch.compiler.set_stance("force_eager"),
             gpu,

@@ -1,0 +1,45 @@
+"""Build modules without memory or values, for weights that are then read from a file."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from typing import Any
+
+import torch
+from torch import nn
+from torch.overrides import TorchFunctionMode
+
+
+@contextmanager
+def unallocated() -> Iterator[None]:
+    """Like `torch.device("meta")`, but skips initialisation.
+
+    On that device, torch computes the shapes of most results in Python, and first imports its compiler and
+    SymPy for it. That takes as long as importing torch itself.
+    """
+    with torch.device("meta"), _WithoutValues():
+        yield
+
+
+def allocate(module: nn.Module) -> None:
+    """Give such a module uninitialised tensors on the CPU, as `to_empty` does; shared ones stay shared."""
+    tensors: dict[int, torch.Tensor] = {}
+    for owner in module.modules():
+        for name, old in [*owner.named_parameters(recurse=False), *owner.named_buffers(recurse=False)]:
+            new = torch.empty(old.shape, dtype=old.dtype, device="cpu")
+            new = nn.Parameter(new, old.requires_grad) if isinstance(old, nn.Parameter) else new
+            setattr(owner, name, tensors.setdefault(id(old), new))
+
+
+class _WithoutValues(TorchFunctionMode):
+    def __torch_function__(
+        self, function: Callable[..., Any], types: Any, args: Any = (), kwargs: Any = None
+    ) -> Any:
+        kwargs = kwargs or {}
+        if getattr(function, "__module__", None) == "torch.nn.init":
+            return kwargs["tensor"]
+        if function is torch.randn:
+            return torch.empty(*args, **kwargs)
+        scales = function is torch.Tensor.mul and isinstance(args[1], float)
+        return args[0] if scales or function is nn.functional.normalize else function(*args, **kwargs)
