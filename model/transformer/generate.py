@@ -6,7 +6,7 @@ through the model together. Each draws from its own generator, so a seed gives t
 any batch, up to rounding in batched products.
 
 Guidance uses up to three rows per document: one that sees everything, one that sees only its images, and one
-that sees nothing.
+that sees nothing. The last two also see a negative prompt, if there is one.
 
 Shapes: B documents, L codes of a scale, N codes so far, V codes, W ids allowed in text, E hidden width.
 """
@@ -164,13 +164,11 @@ def _branches(requests: Sequence[Request], sampling: SamplingOptions) -> list[Br
 
 def _read_contexts(session: Session, writers: Sequence[Writer]) -> None:
     """Fill the rows that see everything, and those that see the images of a context."""
-    contexts: list[tuple[Writer, Branch, list[Part]]] = [
-        (writer, "everything", list(writer.request.context)) for writer in writers
-    ]
-    contexts += [
-        (writer, "images", [part for part in writer.request.context if isinstance(part, ImagePart)])
+    contexts = [
+        (writer, branch, writer.request.seen_by(branch))
+        for branch in _BRANCHES[:2]
         for writer in writers
-        if "images" in writer.rows
+        if branch in writer.rows
     ]
     known = [entry for entry in contexts if position_count(entry[2], session.model.config.context_mode)]
     if known:
@@ -225,7 +223,7 @@ def _write_scale(
     assert image is not None
     schedule, scale, scales = image.schedule, image.scale, len(image.schedule.grids)
     if scale == 1:
-        session.clear([writer.rows["nothing"] for writer in writers if "nothing" in writer.rows])
+        _restart_unconditional(session, writers)
     logits_BLV = _guided_logits(session, writers, schedule, scale, sampling)
     if coarse is not None and scale <= session.model.config.prefix_scales:
         with adapted(session.model):
@@ -254,15 +252,25 @@ def _write_scale(
             _read_again(session, continuing, schedule, text)
 
 
+def _restart_unconditional(session: Session, writers: Sequence[Writer]) -> None:
+    """Before an image, empty the rows that see nothing, except for their negative prompts."""
+    rows = {w.rows["nothing"]: w.request.seen_by("nothing") for w in writers if "nothing" in w.rows}
+    session.clear(list(rows))
+    if negatives := {row: parts for row, parts in rows.items() if parts}:
+        session.read(list(negatives), list(negatives.values()))
+
+
 def _read_adapted(coarse: Session, writers: Sequence[Writer]) -> None:
     """Start rows anew with all that comes before the next image, read with the adapter."""
     coarse.clear([row for writer in writers for row in writer.rows.values()])
+    _restart_unconditional(coarse, writers)
     known: dict[int, list[Part]] = {}
     for writer in writers:
         read = writer.read_so_far(coarse.model.config)
         known[writer.rows["everything"]] = read
         if "images" in writer.rows:
-            known[writer.rows["images"]] = [part for part in read if isinstance(part, ImagePart)]
+            written = (part for part in read[len(writer.request.context) :] if isinstance(part, ImagePart))
+            known[writer.rows["images"]] = [*writer.request.seen_by("images"), *written]
     known = {row: parts for row, parts in sorted(known.items()) if parts}
     if known:
         coarse.read(list(known), list(known.values()))

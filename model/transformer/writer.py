@@ -5,7 +5,7 @@ Shapes: L codes of a scale, N codes so far, V codes, E hidden width.
 
 from __future__ import annotations
 
-from collections.abc import Container, Sequence
+from collections.abc import Callable, Container, Sequence
 from dataclasses import dataclass, field, replace
 
 import numpy as np
@@ -42,6 +42,10 @@ class Request:
     scored_scales: int = 0
     """Images come with the log-probabilities of the codes of so many scales: after guidance and temperature,
     before `top_k` and `top_p`."""
+    negative: Sequence[Part] = ()
+    """The context with a negative prompt in place of its own. Guidance leads away from it."""
+    revise: Callable[[Tensor, Tensor], Tensor] | None = None
+    """Maps an image's codes so far [N] and those drawn for the next scale [L] to the codes to use [L]."""
 
     def __post_init__(self) -> None:
         if self.images < 0 or self.max_text < 0 or (self.images and self.schedule is None):
@@ -59,13 +63,22 @@ class Request:
         """Maximum number of scales to write, over all images."""
         return self.images * len(self.schedule.grids) if self.schedule else 0
 
+    def seen_by(self, branch: Branch) -> list[Part]:
+        """What a row reads of the context. A negative prompt replaces the text that it leaves out."""
+        if branch == "everything":
+            return list(self.context)
+        if branch == "nothing":
+            return [part for part in self.negative if isinstance(part, TextPart)]
+        return list(self.negative) or [part for part in self.context if isinstance(part, ImagePart)]
+
     def capacity(self, config: TransformerConfig) -> int:
         """Maximum number of positions of the finished document.
 
         Raises:
             ValueError: they exceed the model's context.
         """
-        read = position_count(self.context, config.context_mode) + (config.begin_id is not None)
+        read = max(position_count(parts, config.context_mode) for parts in (self.context, self.negative))
+        read += config.begin_id is not None
         written = self.most_tokens
         if self.schedule:
             codes = np.zeros(self.schedule.tokens, np.int64)
@@ -185,6 +198,8 @@ class Writer:
     def take_codes(self, codes_L: Tensor, logits_LV: Tensor, temperature: float) -> None:
         """Add the codes of a scale; the last completes the image, and may end the document."""
         assert self.image is not None
+        if self.request.revise:
+            codes_L = self.request.revise(self.codes, codes_L)
         given = self.request.prefix[len(self.codes) :][: len(codes_L)]
         codes_L[: len(given)] = torch.tensor(given, dtype=torch.int64)
         scored = self.image.log_probabilities
