@@ -37,12 +37,19 @@ MAY_IMPORT: dict[str, set[str]] = {
         "jobs.tokenizer._sources",
         "jobs.vlm._review",
     },
-    "pipelines": {"assets", "infra", "jobs.*.settings", "jobs.fingerprints", "jobs.recipe"},
+    "pipelines": {
+        "assets",
+        "infra",
+        "jobs.*.settings",
+        "jobs.fingerprints",
+        "jobs.generation.options",
+        "jobs.recipe",
+    },
     "bench": {"model", "infra", "jobs", "assets", "pipelines"},
 }
 """Our modules that each floor may import, besides its own; a package stands for all in it."""
 
-LATE_ALLOWED = {"pipelines/cli", "pipelines/workspace"}
+LATE_ALLOWED = {"pipelines/api", "pipelines/cli", "pipelines/workspace"}
 """Folders whose functions may import jobs when they run: commands that need a model or a drawing."""
 
 SERVER = "pipelines/pages"

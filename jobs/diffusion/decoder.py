@@ -61,7 +61,8 @@ class DiffusionDecoder(nn.Module):
 
     def __init__(self, backbone: BackboneSettings, config: DecoderConfig, device: str = "cpu") -> None:
         super().__init__()
-        self.backbone = build_backbone(backbone, torch.bfloat16 if device == "cuda" else torch.float32)
+        precision = torch.bfloat16 if torch.device(device).type == "cuda" else torch.float32
+        self.backbone = build_backbone(backbone, precision)
         self.config, upscale = config, config.upscale
         # Where a cell of the codes covers several latents, each gets a projection of its own.
         side = max(1, round(config.cell / self.backbone.autoencoder.stride))

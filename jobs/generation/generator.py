@@ -89,20 +89,22 @@ class Generator:
         text_tokenizer: str,
         aspect: tuple[int, int] = (1, 1),
         show_scales: bool = False,
+        device: str | torch.device | None = None,
     ) -> Self:
         """Load the models from finished outputs of `training/<stage>` and `tokenizer/decoder`.
 
         Args:
             aspect: width and height of the pictures to generate; the level's nearest schedule is used.
             show_scales: whether to return each picture as it was after every scale.
+            device: default: a GPU if there is one.
 
         Raises:
-            UserError: a folder holds no readable model, or the vocabularies do not match.
+            UserError: a folder holds no readable model, the vocabularies differ, or the device is missing.
         """
-        device = "cuda" if torch.cuda.is_available() else "cpu"
+        device = _available(device)
         schedules = level.schedules()
         # GPUs multiply bf16 ten times faster, with half the memory; logits are fp32 either way.
-        precision = torch.bfloat16 if device == "cuda" else torch.float32
+        precision = torch.bfloat16 if device.type == "cuda" else torch.float32
         transformer = load_transformer(checkpoint).to(device, precision)
         image_tokenizer = load_tokenizer(tokenizer).to(device)
         text = load_text(text_tokenizer)
@@ -121,7 +123,7 @@ class Generator:
             return self
         from nextscale.jobs.diffusion.decoder import DiffusionDecoder  # its libraries are optional
 
-        how, device = refiner.refinement, self.tokenizer.code_use.device.type
+        how, device = refiner.refinement, str(self.tokenizer.code_use.device)
         decoder = DiffusionDecoder.load(refiner.weights, how.backbone, device)
         return replace(self, diffusion=decoder, denoising=how.sampling)
 
@@ -146,6 +148,18 @@ class Generator:
         """
         context = self.context(ask)
         requests = [self.request(context, seed, ask.mode, ask.max_text, ask.max_images) for seed in seeds]
+        # An instruction is no caption: "Remove the red circle." names what the picture must not show.
+        caption = "" if ask.images or ask.mode == "interleaved" else ask.prompt
+        return self.complete(requests, sampling, caption, progress)
+
+    def complete(
+        self, requests: Sequence[Request], sampling: Sampling, caption: str, progress: Progress | None = None
+    ) -> list[Written]:
+        """Generate and decode the documents of requests; a diffusion decoder reads the `caption`.
+
+        Raises:
+            UserError: as `write`.
+        """
         text = self.of_texts(sampling)
         try:
             documents = write_documents(self.transformer, requests, of_images(sampling), text, progress)
@@ -153,16 +167,19 @@ class Generator:
             raise UserError(str(error), self.where, "Train it again with a lower learning_rate") from error
         except ValueError as error:
             raise UserError(str(error), "generate", "Change the prompt or the options") from error
-        return self.decode(documents, self._refined(documents, ask, seeds, progress))
+        seeds = [request.seed for request in requests]
+        return self.decode(documents, self._refined(documents, caption, seeds, progress))
 
     def _refined(
-        self, documents: Sequence[Sequence[Part]], ask: Ask, seeds: Sequence[int], progress: Progress | None
+        self,
+        documents: Sequence[Sequence[Part]],
+        caption: str,
+        seeds: Sequence[int],
+        progress: Progress | None,
     ) -> list[Image.Image] | None:
         """The pictures of all documents as the diffusion decoder draws them, if there is one."""
         if self.diffusion is None:
             return None
-        # An instruction is no caption: "Remove the red circle." names what the picture must not show.
-        caption = "" if ask.images or ask.mode == "interleaved" else ask.prompt
         wanted = [
             (torch.tensor(part.targets[None], device=self.tokenizer.code_use.device).long(), seed)
             for parts, seed in zip(documents, seeds, strict=True)
@@ -278,6 +295,16 @@ class Generator:
         return pictures
 
 
+def _available(name: str | torch.device | None) -> torch.device:
+    if name is None:
+        return torch.device("cuda" if torch.cuda.is_available() else "cpu")
+    try:
+        return torch.empty(0, device=name).device
+    except (RuntimeError, AssertionError, ImportError) as error:  # by what this torch was built without
+        what = f"{str(name)!r} cannot be used ({str(error).splitlines()[0][:200]})"
+        raise UserError(what, "device", "Use `cpu`, or a GPU of this machine") from error
+
+
 def of_images(sampling: Sampling) -> SamplingOptions:
     """How the codes of images are sampled."""
     return SamplingOptions(**sampling.model_dump(exclude={"text_temperature"}))
@@ -291,9 +318,10 @@ def refined_by(refiner: Refiner | None) -> dict[str, str]:
     return {"refined by": f"{model_hash(refiner.weights)[:12]} ({settings})"}
 
 
-def sample_seeds(seed: int | str, prompt: str, samples: int) -> list[int]:
-    """A seed for each sample of a prompt, independent of other prompts and of the number of samples."""
-    digests = (hashlib.blake2b(f"{seed}/{n}/{prompt}".encode(), digest_size=7) for n in range(samples))
+def sample_seeds(seed: int | str, prompt: str, samples: int, first: int = 0) -> list[int]:
+    """A seed for each sample of a prompt from number `first` on, whatever other prompts and samples."""
+    numbers = range(first, first + samples)
+    digests = (hashlib.blake2b(f"{seed}/{n}/{prompt}".encode(), digest_size=7) for n in numbers)
     return [int.from_bytes(digest.digest(), "little") for digest in digests]
 
 

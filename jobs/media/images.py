@@ -105,6 +105,15 @@ def decode_rgba(data: bytes, max_pixels: int = MAX_PIXELS) -> Image.Image:
         return _to_srgb(_decode(data, max_pixels)[0]).convert("RGBA")
 
 
+def to_upright_rgba(image: Image.Image) -> Image.Image:
+    """A copy of an opened image, as `decode_rgba` gives its file; of an animation, the current frame."""
+    with _decoding(b""):
+        copy = image.copy()
+        if (orientation := _orientation(copy)) in _TURNS:
+            copy = copy.transpose(_TURNS[orientation])
+        return _to_srgb(copy).convert("RGBA")
+
+
 def picture_format(data: bytes) -> str:
     """The file name extension for the bytes of a decodable picture, such as `jpg`; see `decode`."""
     with _decoding(data):

@@ -1,33 +1,31 @@
-"""`nextscale generate`: pictures and text from the trained model of a home."""
+"""`nextscale generate`: the methods of `nextscale.Model`, with files and progress bars."""
 
 from __future__ import annotations
 
-import math
 import re
 import sys
-import textwrap
+from collections.abc import Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass, replace
 from enum import StrEnum
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated
+from typing import TYPE_CHECKING
 
-import typer
-
+import nextscale
 from nextscale.infra.errors import UserError
-from nextscale.jobs.fingerprints._shipped import is_shipped_model
+from nextscale.jobs.generation.options import MAX_IMAGE_BYTES as MAX_IMAGE_BYTES
+from nextscale.jobs.generation.options import Options, checked
+from nextscale.pipelines.cli import _generate_options as flags
+from nextscale.pipelines.cli._generate_options import RECIPES as RECIPES
 from nextscale.pipelines.cli.options import HomeOption, ModelOption, StageOption
-from nextscale.pipelines.cli.output_file import require_writable
+from nextscale.pipelines.cli.output_file import NothingWritten, require_writable
 
 if TYPE_CHECKING:
-    from nextscale.jobs.diffusion.settings import Refiner
-    from nextscale.jobs.generation.generator import Ask
+    from PIL import Image
+
     from nextscale.jobs.generation.output_files import Generation
-    from nextscale.jobs.serve.settings import Trained
-    from nextscale.jobs.tokenizer.settings import Level
     from nextscale.model.transformer.generate import Progress
     from nextscale.pipelines.cli.console import View
-
-RECIPES = "Default: as in the recipe."
-MAX_IMAGE_BYTES = 50_000_000
 
 
 class Mode(StrEnum):
@@ -40,91 +38,34 @@ class Mode(StrEnum):
 
 
 def generate(
-    prompts: Annotated[
-        list[str] | None,
-        typer.Argument(
-            help="One or more prompts, each in quotes. `<image>` marks the place of an --image.",
-            metavar="PROMPT...",
-        ),
-    ] = None,
-    out: Annotated[
-        Path | None,
-        typer.Option(
-            "--out",
-            "-o",
-            help="File to write: out.png, a row of pictures per prompt, or out.md for --interleaved.",
-        ),
-    ] = None,
+    prompts: flags.Prompts = None,
+    out: flags.Out = None,
     home: HomeOption = None,
-    prompt_file: Annotated[
-        Path | None,
-        typer.Option("--prompts", help="File with more prompts: one per line, JSON lines or CSV."),
-    ] = None,
-    images: Annotated[
-        list[Path] | None,
-        typer.Option(
-            "--image", "-i", help="Input picture: to edit, to describe, or as an example. Repeatable."
-        ),
-    ] = None,
-    text: Annotated[bool, typer.Option("--text", help="Write text instead of a picture.")] = False,
-    think: Annotated[bool, typer.Option("--think", help="Write text first, then the picture.")] = False,
-    interleaved: Annotated[
-        bool, typer.Option("--interleaved", help="Write text and pictures until the model stops.")
-    ] = False,
-    samples: Annotated[
-        int,
-        typer.Option("--n", min=1, max=64, help="Samples per prompt. Several pictures come as a sheet."),
-    ] = 1,
-    seed: Annotated[int, typer.Option(min=0, help="The same seed gives the same pictures.")] = 0,
-    aspect: Annotated[
-        str | None,
-        typer.Option(
-            metavar="W:H",
-            help="Aspect ratio; the level's nearest is used. Default: that of the last --image, else 1:1.",
-        ),
-    ] = None,
-    level: Annotated[
-        str | None, typer.Option(help="Resolution level in the recipe. Default: the stage's.")
-    ] = None,
+    prompt_file: flags.PromptFile = None,
+    images: flags.Images = None,
+    text: flags.Text = False,
+    think: flags.Think = False,
+    interleaved: flags.Interleaved = False,
+    samples: flags.Samples = 1,
+    seed: flags.Seed = 0,
+    aspect: flags.Aspect = None,
+    level: flags.Level = None,
     model: ModelOption = None,
     stage: StageOption = None,
-    step: Annotated[
-        str | None,
-        typer.Option(
-            metavar="STEP[+STEP...]",
-            help="Use the stage's checkpoint of this step, also while it is still training; "
-            "or the mean of several, such as 400+500.",
-        ),
-    ] = None,
-    show_scales: Annotated[
-        bool, typer.Option("--show-scales", help="Show each picture as it was after every scale.")
-    ] = False,
-    refine: Annotated[
-        bool, typer.Option("--refine", help="Draw with the diffusion decoder, if the model has one.")
-    ] = False,
-    max_text: Annotated[int, typer.Option(min=1, help="Maximum number of text tokens.")] = 256,
-    max_images: Annotated[int, typer.Option(min=1, help="Maximum number of --interleaved pictures.")] = 4,
-    guidance: Annotated[
-        float | None, typer.Option(min=0, help=f"Weight of the prompt; 1 means no guidance. {RECIPES}")
-    ] = None,
-    image_guidance: Annotated[
-        float | None,
-        typer.Option(min=0, help=f"Weight of --image; if unset, the same as the prompt's. {RECIPES}"),
-    ] = None,
-    temperature: Annotated[
-        float | None, typer.Option(min=0.01, help=f"Below 1 is safer, above 1 more varied. {RECIPES}")
-    ] = None,
-    final_temperature: Annotated[
-        float | None,
-        typer.Option(min=0.01, help=f"For the finest scale; if unset, the same for all. {RECIPES}"),
-    ] = None,
-    top_k: Annotated[
-        int | None, typer.Option(min=0, help=f"Sample from the k most likely codes; 0 means all. {RECIPES}")
-    ] = None,
-    top_p: Annotated[
-        float | None,
-        typer.Option(min=0.01, max=1, help=f"Sample from the likeliest codes of this total share. {RECIPES}"),
-    ] = None,
+    step: flags.Step = None,
+    show_scales: flags.ShowScales = False,
+    refine: flags.Refine = False,
+    max_text: flags.MaxText = 256,
+    max_images: flags.MaxImages = 4,
+    guidance: flags.Guidance = None,
+    image_guidance: flags.ImageGuidance = None,
+    temperature: flags.Temperature = None,
+    final_temperature: flags.FinalTemperature = None,
+    top_k: flags.TopK = None,
+    top_p: flags.TopP = None,
+    negative_prompt: flags.NegativePrompt = None,
+    mask: flags.Mask = None,
+    read_image: flags.ReadImage = None,
 ) -> None:
     """Generate pictures and text with the trained model of the home; without one, with that of nextscale.
 
@@ -132,9 +73,12 @@ def generate(
 
     - `nextscale generate "a red circle" -o circle.png`
     - `nextscale generate "a red circle" "two blue stars" --n 8 --seed 7 --guidance 3 --aspect 16:9`
+    - `nextscale generate --prompts prompts.txt -o samples`: a file for each image; run it again to continue
+    - `nextscale generate "a circle" --negative-prompt "a red circle" --guidance 3`
     - `nextscale generate "a red circle" --show-scales`: how the picture comes into being, scale by scale
     - `nextscale generate "a red circle" --refine`: the same codes, drawn by the diffusion decoder
     - `nextscale generate "Change the background to black." --image circle.png -o dark.png`: an edit
+    - `nextscale generate "a red circle left of a blue star" --image in.png --mask right.png`: inpainting
     - `nextscale generate "a red circle" --stage pretrain_256 --step 500`: how training is getting on
     - `nextscale generate --text --image circle.png`: describe a picture
     - `nextscale generate "<image> is to <image> as <image> is to" -i a.png -i b.png -i c.png`: by example
@@ -142,75 +86,102 @@ def generate(
     - `nextscale generate --interleaved "a story about a red circle on a white background" -o story.md`
     - `nextscale generate --interleaved "<image> It rises. <image>" -i 1.png -i 2.png`: what happens next
     """
-    from nextscale.pipelines.cli.console import make_view
-    from nextscale.pipelines.workspace.trained import find_trained
+    from nextscale.jobs.generation._inputs import read_images
 
+    mode = _mode(text, think, interleaved)
+    options = Options(n=samples, seed=seed, aspect=aspect, level=level, negative_prompt=negative_prompt)
+    options |= Options(show_scales=show_scales, refine=refine, max_text=max_text, max_images=max_images)
+    options |= Options(guidance=guidance, image_guidance=image_guidance, top_k=top_k, top_p=top_p)
+    options |= Options(temperature=temperature, final_temperature=final_temperature, read_image=read_image)
+    texts, out = read_prompts(prompts or [], prompt_file, needed=not images), _output(out, mode)
+    is_folder = mode in (Mode.picture, Mode.think) and _is_folder(out)
+    try:
+        with _options_as_flags():
+            # Before the model, which may take minutes to load.
+            call = _Call(texts, read_images(images or []), mask, mode, checked(options, mode is Mode.text))
+            loaded = nextscale.load(model, home=home, stage=stage, step=step)
+            (call.into_folder if is_folder else call.into_file)(loaded, out)
+    except KeyboardInterrupt as interrupt:
+        if is_folder:
+            raise
+        raise NothingWritten(
+            ". With -o FOLDER, finished images are kept" * (out.suffix == ".png")
+        ) from interrupt
+
+
+@dataclass(frozen=True)
+class _Call:
+    """The arguments for a model."""
+
+    prompts: list[str]
+    images: list[Image.Image]
+    mask: Path | None
+    mode: Mode
+    options: Options
+
+    def into_folder(self, model: nextscale.Model, out: Path) -> None:
+        from nextscale.pipelines.cli.console import make_view
+
+        with make_view() as view:
+            options = self.options | Options(
+                progress=view.watch(f"generate {model.trained.name}", None).progress
+            )
+            think = self.mode is Mode.think
+            model.generate_to_folder(self.prompts, out, self.images, mask=self.mask, think=think, **options)
+        print(out)
+
+    def into_file(self, model: nextscale.Model, out: Path) -> None:
+        from nextscale.pipelines.cli.console import make_view
+
+        name, different = f"generate {model.trained.name}", list(dict.fromkeys(self.prompts))
+        with make_view() as view:
+            progress = watch_writing(view, name, self.mode, bool(self.options.get("refine")))
+            options = self.options | Options(progress=progress)
+            made = model.write(different, self.images, mode=self.mode.value, mask=self.mask, **options)
+        # On a sheet, a repeated prompt repeats its row.
+        rows = dict(zip(different, made.written, strict=True))
+        _write(
+            replace(made, prompts=self.prompts, written=[rows[one] for one in self.prompts]), self.mode, out
+        )
+
+
+def _mode(text: bool, think: bool, interleaved: bool) -> Mode:
     chosen = [mode for mode, on in zip(list(Mode)[1:], (text, think, interleaved), strict=True) if on]
     if len(chosen) > 1:
         names = " and ".join(f"--{mode}" for mode in chosen)
         raise UserError(f"{names} cannot be combined", "generate", "Choose one")
-    mode = chosen[0] if chosen else Mode.picture
-    texts = read_prompts(prompts or [], prompt_file, needed=not images)
+    return chosen[0] if chosen else Mode.picture
+
+
+def _output(out: Path | None, mode: Mode) -> Path:
+    """Where to write; a file is checked now, so that no work is lost."""
+    if out and mode is Mode.text:
+        print("warning: --text prints its result, and writes nothing to --out", file=sys.stderr)
     suffix = ".md" if mode is Mode.interleaved else ".png"
     out = out or Path(f"out{suffix}")
-    if mode is not Mode.text:
+    if re.match(r"[a-z0-9]+:/", str(out)):
+        raise UserError("only a local path can be written", "--out", "Copy the files to the store afterwards")
+    if mode is Mode.interleaved or (mode is not Mode.text and not _is_folder(out)):
         require_writable(out, suffix)
-
-    trained = find_trained(home, model, stage, step)
-    refiner = _refiner(trained, mode) if refine else None
-
-    from nextscale.jobs.generation.generator import generate as sample  # loads torch, which takes seconds
-
-    changes = {
-        "guidance": guidance,
-        "image_guidance": image_guidance,
-        "temperature": temperature,
-        "final_temperature": final_temperature,
-        "top_k": top_k,
-        "top_p": top_p,
-    }
-    asks = _asks(texts, images or [], mode, max_text, max_images)
-    _name_unknown_words(texts, trained)
-    if level is not None and level not in trained.levels:
-        raise UserError(f"no level {level!r}", "--level", f"Levels: {', '.join(trained.levels)}")
-    wanted_level = trained.levels[level or trained.level]
-    with make_view() as view:
-        generation = sample(
-            trained.transformer,
-            trained.tokenizer,
-            wanted_level,
-            asks,
-            text_tokenizer=trained.text_tokenizer,
-            samples=samples,
-            seed=seed,
-            sampling=trained.sampling.model_copy(update=_given(changes, mode)),
-            aspect=_shape(aspect, asks[0], wanted_level),
-            show_scales=show_scales,
-            refiner=refiner,
-            progress=watch_writing(view, f"generate {trained.name}", mode, refine),
-        )
-    _write(generation, mode, out)
+    return out
 
 
-def _refiner(trained: Trained, mode: Mode) -> Refiner:
-    if mode is Mode.text:
-        raise UserError("applies only to pictures", "--refine", "Leave out --text")
-    if trained.refiner is None:
-        fix = "Give its recipe a section `diffusion`, as in docs/diffusion.md, and run it"
-        raise UserError(f"the model {trained.name} has no trained diffusion decoder", "--refine", fix)
-    return trained.refiner
+def _is_folder(out: Path) -> bool:
+    """Whether a path is meant as a folder: it is one, or has no file's extension, like `guidance-1.5`."""
+    if out.suffix.lower() == ".png":
+        return False
+    return out.is_dir() or not re.fullmatch(r"\.[a-zA-Z]{2,5}", out.suffix)
 
 
-def _given(options: dict[str, float | None], mode: Mode) -> dict[str, float]:
-    """The sampling options that were given, by their names in a recipe."""
-    given = {name: value for name, value in options.items() if value is not None}
-    for name, value in given.items():
-        option = f"--{name.replace('_', '-')}"
-        if not math.isfinite(value):
-            raise UserError(f"cannot be {value}", option, "Give a finite number")
-        if mode is Mode.text and name != "temperature":
-            raise UserError("applies only to pictures", option, "With --text, use --temperature")
-    return {f"text_{name}": value for name, value in given.items()} if mode is Mode.text else given
+@contextmanager
+def _options_as_flags() -> Iterator[None]:
+    """Let an error about `top_k` name `--top-k`."""
+    try:
+        yield
+    except UserError as error:
+        if error.where not in (*Options.__annotations__, "mask"):
+            raise
+        raise UserError(error.what, f"--{error.where.replace('_', '-')}", error.fix) from error
 
 
 def read_prompts(prompts: list[str], file: Path | None, *, needed: bool) -> list[str]:
@@ -219,79 +190,21 @@ def read_prompts(prompts: list[str], file: Path | None, *, needed: bool) -> list
     Raises:
         UserError: a prompt is needed but there is none, or the file cannot be read.
     """
-    from nextscale.jobs.curate.captions import normalise
+    from nextscale.jobs.generation._inputs import normalised
+
+    texts = [text for text in normalised([*prompts, *(_read_file(file) if file else ())]) if text]
+    if not texts and needed:
+        raise UserError("no prompt given", "generate", 'For example: nextscale generate "a red circle"')
+    return texts or [""]
+
+
+def _read_file(file: Path) -> Iterator[str]:
     from nextscale.jobs.generation._prompt_files import read_prompt_file
 
-    prompts = list(prompts)
-    for place, entry in read_prompt_file(file) if file else ():
+    for place, entry in read_prompt_file(file):
         if not isinstance(prompt := entry if isinstance(entry, str) else entry.get("prompt"), str):
             raise UserError("no text in `prompt`", place, "Correct or remove this line")
-        prompts.append(prompt)
-    # Bytes of another encoding on the command line are lone surrogates, which no tokenizer reads.
-    prompts = [prompt.encode("utf-8", "replace").decode() for prompt in prompts]
-    lines = (map(normalise, prompt.splitlines()) for prompt in prompts)
-    texts = [text for text in ("\n".join(line).strip() for line in lines) if text]
-    if not texts and not needed:
-        return [""]
-    if not texts:
-        raise UserError("no prompt given", "generate", 'For example: nextscale generate "a red circle"')
-    return texts
-
-
-def _asks(texts: list[str], images: list[Path], mode: Mode, max_text: int, max_images: int) -> list[Ask]:
-    """One request per prompt, all with the same pictures."""
-    from nextscale.jobs.generation.generator import Ask
-    from nextscale.jobs.generation.output_files import is_sheet
-    from nextscale.jobs.media.images import DecodeError, decode
-
-    pictures = []
-    for path in images:
-        try:
-            if path.stat().st_size > MAX_IMAGE_BYTES:
-                raise UserError(f"over {MAX_IMAGE_BYTES:,} bytes", str(path), "Make the picture smaller")
-            data = path.read_bytes()
-            if is_sheet(data):
-                fix = "Generate it with --n 1 and a single prompt"
-                raise UserError("a sheet of several pictures, not a picture", str(path), fix)
-            pictures.append(decode(data))
-        except OSError as error:
-            reason = f"cannot read the picture ({error.strerror})"
-            raise UserError(reason, str(path), "Check the path") from error
-        except DecodeError as error:
-            raise UserError(f"not a usable picture: {error.detail}", str(path), "Check the file") from error
-    return [Ask(text, tuple(pictures), mode.value, max_text, max_images) for text in texts]
-
-
-def _name_unknown_words(texts: list[str], trained: Trained) -> None:
-    """Say which words the model has never read; it draws anyway."""
-    from nextscale.jobs.generation.output_files import IMAGE_MARK
-    from nextscale.jobs.models.exported import unknown_words
-
-    if found := unknown_words(" ".join(texts).replace(IMAGE_MARK, " "), trained.words):
-        known = (
-            "It knows coloured shapes, in English"
-            if trained.name in ("builtin", "scenes") and is_shipped_model(trained.name)
-            else "See its card for what it knows"
-        )
-        named = textwrap.shorten(", ".join(repr(word[:30]) for word in found), 200, placeholder=" and more")
-        print(f"the model has never read {named}. {known}", file=sys.stderr)
-
-
-def _shape(aspect: str | None, ask: Ask, level: Level) -> tuple[int, int]:
-    """Width and height with the wanted aspect ratio; prints a note if the level's nearest one differs."""
-    from nextscale.model.scales import nearest
-
-    if aspect is None:
-        return ask.images[-1].size if ask.images else (1, 1)
-    found = re.fullmatch(r"([1-9][0-9]{0,4})[:x]([1-9][0-9]{0,4})", aspect)
-    if found is None:
-        raise UserError(f"no aspect ratio {aspect!r}", "--aspect", "Write width:height, such as 16:9")
-    width, height = int(found[1]), int(found[2])
-    schedule = nearest(level.schedules(), width, height)
-    if width * schedule.height != height * schedule.width:
-        size = f"{schedule.width}x{schedule.height}"
-        print(f"aspect {aspect}: the level's nearest is {size} pixels", file=sys.stderr)
-    return width, height
+        yield prompt
 
 
 def watch_writing(view: View, name: str, mode: Mode, refine: bool = False) -> Progress:

@@ -6,7 +6,9 @@ interrupted. Importing this module loads no torch, ray or dagster, so that `--he
 
 from __future__ import annotations
 
+import atexit
 import errno
+import gc
 import io
 import logging
 import os
@@ -15,7 +17,7 @@ import sqlite3
 import sys
 import warnings
 from functools import cache
-from typing import Annotated
+from typing import Annotated, NoReturn
 
 import typer
 from typer.exceptions import TyperException
@@ -41,6 +43,7 @@ from nextscale.pipelines.cli import (
     trace,
     up,
 )
+from nextscale.pipelines.cli.output_file import NothingWritten
 
 INTERRUPTED = 130
 
@@ -120,6 +123,7 @@ def _options(
 def main() -> int:
     """Run the command line of this process; return its exit code."""
     _speak_every_language()
+    _collect_rarely()
     _end_on_signals()
     _show_discovery()
     arguments, debug = _take_debug(sys.argv[1:] or ["--help"])
@@ -132,12 +136,14 @@ def main() -> int:
         )
     try:
         code = int(app(args=arguments, standalone_mode=False) or 0)
+    except NothingWritten as advice:
+        _end_at_once(f"nothing was written{advice}")
     except BaseException as error:
         if debug:
             raise
         code = _report(error)
     if code == INTERRUPTED:
-        _end_at_once()
+        _end_at_once("run the same command again to continue")
     return code
 
 
@@ -148,6 +154,13 @@ def _speak_every_language() -> None:
     for stream in (sys.stdout, sys.stderr):
         if isinstance(stream, io.TextIOWrapper):
             stream.reconfigure(errors="backslashreplace")
+
+
+@cache
+def _collect_rarely() -> None:
+    """Importing torch or Dagster makes many objects that stay, and searching them for garbage is slow."""
+    gc.set_threshold(50_000)
+    atexit.register(gc.freeze)  # or Python would search them all again, several times
 
 
 def _end_on_signals() -> None:
@@ -238,13 +251,13 @@ def _warn_once(line: str) -> None:
     print(f"warning: {line}", file=sys.stderr)
 
 
-def _end_at_once() -> None:
+def _end_at_once(advice: str) -> NoReturn:
     """Print one line and kill all child processes: Ray's own shutdown is slow and leaves some behind."""
     for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
         signal.signal(number, signal.SIG_IGN)
     from nextscale.pipelines.cli.supervisor import kill_descendants
 
-    print("interrupted: run the same command again to continue", file=sys.stderr, flush=True)
+    print(f"interrupted: {advice}", file=sys.stderr, flush=True)
     # Ray logs errors in this process when its processes are killed.
     os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stderr.fileno())
     kill_descendants()

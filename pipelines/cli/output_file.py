@@ -13,6 +13,10 @@ UNFINISHED = ".unfinished"
 _FORMS = {".png": ("picture", "PNG"), ".md": ("document", "Markdown")}
 
 
+class NothingWritten(BaseException):
+    """An interrupt that leaves nothing to continue from; the argument is advice to add to that message."""
+
+
 def require_writable(out: Path, suffix: str | None = None, option: str = "--out") -> None:
     """Check that a file can be written there and, if a suffix is given (`.png` or `.md`), that it has it.
 

@@ -1,6 +1,14 @@
-"""The import package. Its subpackages are the top-level folders of the repository."""
+"""Generate images and text with next-scale transformers, and train them: see docs/python.md.
+
+    model = nextscale.load("builtin")
+    images = model.generate("a red circle", seed=0)
+
+The subpackages are the top-level folders of the repository.
+"""
 
 import os
+from importlib import import_module
+from typing import TYPE_CHECKING
 
 from nextscale import _old_names
 
@@ -17,3 +25,28 @@ _old_names.install()
 # core. GNU OpenMP, which comes with torch, reads this when torch is loaded.
 if "OMP_WAIT_POLICY" not in os.environ:
     os.environ.setdefault("GOMP_SPINCOUNT", "1000")
+
+# Imported when they are first used: torch and Dagster take seconds.
+_MODULES = {
+    "Model": "jobs.generation.model",
+    "Options": "jobs.generation.options",
+    "UserError": "infra.errors",
+    "load": "pipelines.api.load",
+}
+__all__ = ["Model", "Options", "UserError", "load"]
+
+if TYPE_CHECKING:
+    from nextscale.infra.errors import UserError
+    from nextscale.jobs.generation.model import Model
+    from nextscale.jobs.generation.options import Options
+    from nextscale.pipelines.api.load import load
+else:
+
+    def __getattr__(name: str) -> object:
+        if name not in _MODULES:
+            raise AttributeError(f"module 'nextscale' has no attribute {name!r}")
+        return getattr(import_module(f"nextscale.{_MODULES[name]}"), name)
+
+
+def __dir__() -> list[str]:
+    return sorted({*globals(), *__all__})

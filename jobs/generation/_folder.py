@@ -1,0 +1,153 @@
+"""Generated images as an imagefolder of Hugging Face's `datasets`, which can be continued after any kill.
+
+    000000-00.png     the first sample of the first prompt
+    metadata.jsonl    a line for each image, appended once all images of its prompt are in place
+    .settings.json    what they were made with; written first
+
+Names hold only numbers: `datasets` would take a word such as `train` in one for the name of a split.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Any, Self
+
+from nextscale.infra import storage
+from nextscale.infra.alive import TakenError, show_life
+from nextscale.infra.errors import UserError
+from nextscale.jobs.generation.generator import sample_seeds
+from nextscale.jobs.generation.output_files import Written, images, png_bytes, texts
+
+METADATA = "metadata.jsonl"
+_SETTINGS, _LOCK = ".settings.json", ".writing"
+_ANOTHER = "or choose another folder"
+
+
+class OutputFolder:
+    """The folder for `samples` images of each prompt."""
+
+    def __init__(self, path: Path, prompts: Sequence[str], samples: int, seed: int) -> None:
+        self._path, self._prompts, self._samples, self._seed = path, prompts, samples, seed
+        self._listed = 0
+        """How many prompts the metadata has."""
+
+    @contextmanager
+    def opened(self, settings: Mapping[str, Any]) -> Iterator[Self]:
+        """Create the folder, or find out how far it is, and keep other processes out of it.
+
+        Raises:
+            UserError: it has other files, settings or prompts, is in use, or cannot be written.
+        """
+        try:
+            self._require_ours()
+            with show_life(self._path / _LOCK):
+                self._keep_settings(json.loads(json.dumps(settings)))
+                self._read_metadata()
+                self._remove_unlisted()
+                yield self
+        except TakenError as error:
+            raise UserError("another process writes to it", str(self._path), f"Wait, {_ANOTHER}") from error
+        except OSError as error:
+            fix = f"Correct that and run again, {_ANOTHER}"
+            raise UserError(f"cannot be written ({error.strerror})", str(self._path), fix) from error
+
+    def has(self, index: int) -> bool:
+        """Whether a prompt is finished, and nobody has removed any of its images."""
+        return index < self._listed and all(path.is_file() for path in self._paths_of(index))
+
+    def add(self, index: int, samples: Sequence[Written], first: int, made_by: Mapping[str, Any]) -> None:
+        """Write the images of a prompt, and then their lines, unless these are there already.
+
+        `first` is the number of the first sample, which is 0 unless the prompt is repeated.
+        """
+        prompt, lines = self._prompts[index], []
+        for number, (path, sample) in enumerate(zip(self._paths_of(index), samples, strict=True), first):
+            (image,), seeds = images(sample), sample_seeds(self._seed, prompt, 1, number)
+            storage.publish_bytes(str(path), png_bytes(image, {"prompts": {prompt: seeds}, **made_by}))
+            row = {"file_name": path.name, "prompt": prompt, "seed": self._seed, "sample": number}
+            row |= {"negative_prompt": made_by["negative_prompt"]} if "negative_prompt" in made_by else {}
+            row |= {"thought": " ".join(texts(sample))} if made_by["mode"] == "think" else {}
+            lines.append(json.dumps(row, ensure_ascii=False) + "\n")
+        if index == self._listed:
+            with (self._path / METADATA).open("ab") as stream:
+                stream.write("".join(lines).encode())
+            self._listed += 1
+
+    def paths(self) -> list[Path]:
+        """All images, in order."""
+        return [path for index in range(len(self._prompts)) for path in self._paths_of(index)]
+
+    def _paths_of(self, index: int) -> list[Path]:
+        return [self._path / f"{index:06d}-{sample:02d}.png" for sample in range(self._samples)]
+
+    def _require_ours(self) -> None:
+        if self._path.exists() and not self._path.is_dir():
+            raise UserError("is a file", str(self._path), "Use the name of a folder")
+        is_new = self._path.is_dir() and not (self._path / _SETTINGS).exists()
+        # The user's own files may stay, such as the prompts; only those that would be overwritten may not.
+        if is_new and (taken := next((one for one in self._own_files() if one.exists()), None)):
+            what = f"has a {taken.name}, but no {_SETTINGS} that says how it was made"
+            raise UserError(what, str(self._path), f"Empty it, {_ANOTHER}")
+
+    def _own_files(self) -> Iterator[Path]:
+        yield self._path / METADATA
+        yield from self._path.glob(f"{'[0-9]' * 6}-[0-9][0-9].png")
+
+    def _keep_settings(self, settings: dict[str, Any]) -> None:
+        """Store them, unless there are images with others."""
+        file = self._path / _SETTINGS
+        if any(path.exists() for path in self._own_files()):
+            try:
+                before = _flat(json.loads(file.read_bytes()))
+            except (ValueError, AttributeError) as error:
+                raise UserError("is damaged", str(file), f"Empty the folder, {_ANOTHER}") from error
+            now = _flat(settings)
+            if changed := [key for key in now | before if now.get(key) != before.get(key)]:
+                named = ", ".join(_change(key, before.get(key), now.get(key)) for key in changed)
+                what = f"was begun with other settings ({named})"
+                raise UserError(what, str(self._path), f"Use the same ones, {_ANOTHER}")
+        else:
+            storage.publish_bytes(str(file), (json.dumps(settings, indent=2, sort_keys=True) + "\n").encode())
+
+    def _read_metadata(self) -> None:
+        """Count the prompts with all their lines, and cut off what a kill has left of the next one's."""
+        file = self._path / METADATA
+        if not file.exists():
+            return
+        lines = file.read_bytes().split(b"\n")[:-1]
+        self._listed = len(lines) // self._samples
+        whole = lines[: self._listed * self._samples]
+        if self._listed > len(self._prompts):
+            what = f"has the images of {self._listed:,} prompts, but only {len(self._prompts):,} are given"
+            raise UserError(what, str(self._path), f"Give them all, {_ANOTHER}")
+        for number, (line, path) in enumerate(zip(whole, self.paths(), strict=False)):
+            try:
+                row = json.loads(line)
+                name, prompt = row["file_name"], row["prompt"]
+            except (ValueError, LookupError, TypeError):
+                name = prompt = None
+            if name != path.name:
+                fix = "Remove this line and all after it; their images are then generated again"
+                raise UserError(f"expected the line of {path.name}", f"{file}:{number + 1}", fix)
+            if prompt != self._prompts[index := number // self._samples]:
+                what = f"was begun with other prompts (number {index + 1} was {str(prompt)[:80]!r})"
+                raise UserError(what, str(self._path), f"Add new prompts only at the end, {_ANOTHER}")
+        os.truncate(file, sum(len(line) + 1 for line in whole))
+
+    def _remove_unlisted(self) -> None:
+        """Remove what a kill has left of the next prompt, which may no longer be among the prompts."""
+        for path in [*self._path.glob(f"{storage.TEMPORARY_PREFIX}*"), *self._paths_of(self._listed)]:
+            path.unlink(missing_ok=True)
+
+
+def _flat(settings: Mapping[str, Any]) -> dict[str, Any]:
+    return {key: value for key, value in settings.items() if key != "sampling"} | settings.get("sampling", {})
+
+
+def _change(key: str, before: Any, now: Any) -> str:
+    is_hash = key in ("model", "tokenizer", "images", "mask")
+    return key if is_hash else f"{key} {json.dumps(before)}, now {json.dumps(now)}"

@@ -1,0 +1,247 @@
+"""`nextscale.Model`: a loaded model that generates, edits and describes images."""
+
+from __future__ import annotations
+
+import os
+import textwrap
+from collections import Counter
+from collections.abc import Callable, Iterable, Sequence
+from dataclasses import replace
+from functools import cached_property
+from pathlib import Path
+from typing import Any, Unpack, get_args
+
+import torch
+from PIL import Image
+
+from nextscale.infra._notices import Notice, warn
+from nextscale.infra.errors import UserError
+from nextscale.jobs.fingerprints._shipped import is_shipped_model
+from nextscale.jobs.generation import output_files
+from nextscale.jobs.generation._folder import OutputFolder
+from nextscale.jobs.generation._inputs import ImageInput, normalised, read_images, read_mask
+from nextscale.jobs.generation.generator import Generator, _Whole, refined_by, sample_seeds
+from nextscale.jobs.generation.options import Options, checked
+from nextscale.jobs.generation.output_files import IMAGE_MARK, Generation, Mode, Written, with_pictures
+from nextscale.jobs.generation.task import Task
+from nextscale.jobs.models.exported import unknown_words
+from nextscale.jobs.models.load import model_hash
+from nextscale.jobs.serve.settings import Trained
+from nextscale.jobs.tokenizer.settings import Level
+from nextscale.model.scales import nearest
+
+Prompts = str | Iterable[str]
+Images = ImageInput | Sequence[ImageInput]
+
+
+class Model:
+    """A transformer with its tokenizers, as `nextscale.load` returns it.
+
+    Every method takes the keyword arguments of `Options`, and raises `UserError` for what a caller can fix.
+    Input images are PIL images, paths or the bytes of files. They are padded to the model's nearest aspect
+    ratio, never cropped.
+    """
+
+    def __init__(self, trained: Trained, device: str | torch.device | None = None) -> None:
+        self.trained = trained
+        """Its name, folders, levels and default sampling."""
+        level = trained.levels[trained.level]
+        self._generator = Generator.load(
+            trained.transformer, trained.tokenizer, level, trained.text_tokenizer, device=device
+        )
+
+    def __repr__(self) -> str:
+        size, device = self._generator.schedule, self._generator.tokenizer.code_use.device
+        return f"<nextscale.Model {self.trained.name!r}: {size.width}x{size.height} pixels, on {device}>"
+
+    def generate(
+        self, prompt: Prompts, *, think: bool = False, **options: Unpack[Options]
+    ) -> list[Image.Image]:
+        """`n` images for each prompt, in order. With `think`, the model first writes text for itself."""
+        return _images(self.write(prompt, mode="think" if think else "picture", **options))
+
+    def edit(
+        self,
+        image: Images,
+        prompt: Prompts,
+        *,
+        mask: ImageInput | None = None,
+        think: bool = False,
+        **options: Unpack[Options],
+    ) -> list[Image.Image]:
+        """`n` edits for each prompt, at the model's resolution and in the frame of the (last) image.
+
+        Args:
+            prompt: `<image>` marks the places of several images in it.
+            mask: white is redrawn. Results then have the image's size, and its very pixels elsewhere. The
+                prompt may also describe the whole result: see `read_image`.
+        """
+        mode: Mode = "think" if think else "picture"
+        return _images(self.write(prompt, image, mode=mode, mask=mask, **options))
+
+    def describe(self, image: Images, question: str = "", **options: Unpack[Options]) -> str:
+        """A description of an image, or the answer to a question about it."""
+        if options.get("n") not in (None, 1):
+            raise UserError("`describe` returns one text", "n", 'Use `write` with mode="text" for several')
+        return " ".join(output_files.texts(self.write(question, image, mode="text", **options).written[0][0]))
+
+    def write(
+        self,
+        prompt: Prompts,
+        images: Images = (),
+        *,
+        mode: Mode = "picture",
+        mask: ImageInput | None = None,
+        **options: Unpack[Options],
+    ) -> Generation:
+        """Whole documents: `written[prompt][sample]` of the result is a list of strings and images.
+
+        Args:
+            mode: `picture`, `text`, `think` (text, then an image), or `interleaved` (both, until the end).
+        """
+        options, prompts, inputs = checked(options, mode == "text"), normalised(prompt), read_images(images)
+        mask, count = _mask_of(mask, inputs), options.get("n") or 1
+        self._warn(prompts, options)
+        whole = _Whole(progress, len(prompts)) if (progress := options.get("progress")) else None
+        written, seeds, made_by = [], dict[str, list[int]](), dict[str, Any]()
+        for text, first in _numbered(prompts, count):
+            task = self.prepare([with_pictures(text, inputs)], mode, mask, **options)
+            new = sample_seeds(options.get("seed") or 0, text, count, first)
+            written.append(task.run(new, whole))
+            seeds.setdefault(text, []).extend(new)
+            made_by = task.made_by
+            if whole:
+                whole.next()
+        return Generation(prompts, written, {"prompts": seeds, **made_by})
+
+    def generate_to_folder(
+        self,
+        prompts: Prompts,
+        folder: str | os.PathLike[str],
+        images: Images = (),
+        *,
+        mask: ImageInput | None = None,
+        think: bool = False,
+        **options: Unpack[Options],
+    ) -> list[Path]:
+        """Write a PNG for each sample as it is generated, and `metadata.jsonl`; return the PNGs' paths.
+
+        A folder that this began is continued, also with more prompts, to the bytes of a single run.
+        `progress` counts `images`.
+
+        Raises:
+            UserError: the folder has other files, or was begun with other prompts, options or weights.
+        """
+        options, texts, inputs = checked(options), normalised(prompts), read_images(images)
+        if options.get("show_scales"):
+            raise UserError("a folder has one image for each sample", "show_scales", "Leave it out")
+        if not texts:
+            raise UserError("no prompt given", "prompts", "Give at least one")
+        mask, count, seed = _mask_of(mask, inputs), options.get("n") or 1, options.get("seed") or 0
+        self._warn(texts, options)
+
+        def task_of(text: str) -> Task:
+            return self.prepare(
+                [with_pictures(text, inputs)], "think" if think else "picture", mask, **options
+            )
+
+        made_by = task_of(texts[0]).made_by
+        settings = {"n": count, "seed": seed, "read_image": options.get("read_image"), **made_by}
+        settings["max_text"] = options.get("max_text") if think else None
+        progress = options.get("progress") or (lambda *_: None)
+        with OutputFolder(Path(folder).expanduser(), texts, count, seed).opened(settings) as output:
+            for index, (text, first) in enumerate(_numbered(texts, count)):
+                if not output.has(index):
+                    seeds = sample_seeds(seed, text, count, first)
+                    output.add(index, _run(task_of, text, seeds, index), first, made_by)
+                progress((index + 1) * count, len(texts) * count, "images")
+            return output.paths()
+
+    def prepare(
+        self,
+        turns: Sequence[Written],
+        mode: Mode = "picture",
+        mask: Image.Image | None = None,
+        **options: Unpack[Options],
+    ) -> Task:
+        """The step before sampling, for callers that batch or stream. It ignores `n`, `seed` and `progress`.
+
+        Args:
+            turns: questions and answers, from a question to a question: texts and RGB or RGBA images.
+            mask: of the last image, in its size and in mode `1`.
+        """
+        if mode not in get_args(Mode):
+            raise UserError(f"no mode {mode!r}", "mode", f"Modes: {', '.join(get_args(Mode))}")
+        options = checked(options, mode == "text")
+        generator = self._refining if options.get("refine") else self._generator
+        generator = replace(generator, schedules=self._level(options).schedules())
+        task = Task(generator, self.trained.sampling, turns, mode, mask, options)
+        task.made_by |= self._hashes | (self._refined_by if options.get("refine") else {})
+        return task
+
+    def _level(self, options: Options) -> Level:
+        levels, name = self.trained.levels, options.get("level") or self.trained.level
+        if name not in levels:
+            raise UserError(f"no level {name!r}", "level", f"Levels: {', '.join(levels)}")
+        return levels[name]
+
+    @cached_property
+    def _hashes(self) -> dict[str, str]:
+        return {
+            "model": model_hash(self.trained.transformer),
+            "tokenizer": model_hash(self.trained.tokenizer),
+        }
+
+    @cached_property
+    def _refining(self) -> Generator:
+        if self.trained.refiner is None:
+            fix = "Give its recipe a section `diffusion`, as in docs/diffusion.md, and run it"
+            raise UserError(f"the model {self.trained.name} has no trained diffusion decoder", "refine", fix)
+        return self._generator.refining(self.trained.refiner)
+
+    @cached_property
+    def _refined_by(self) -> dict[str, str]:
+        return refined_by(self.trained.refiner)
+
+    def _warn(self, prompts: Sequence[str], options: Options) -> None:
+        """Name words that the model has never read, and an aspect ratio that it lacks."""
+        said = " ".join([*prompts, options.get("negative_prompt") or ""]).replace(IMAGE_MARK, " ")
+        if found := unknown_words(said, self.trained.words):
+            is_scenes = self.trained.name in ("builtin", "scenes") and is_shipped_model(self.trained.name)
+            known = "It knows coloured shapes, in English" if is_scenes else "See its card for what it knows"
+            named = textwrap.shorten(", ".join(repr(one[:30]) for one in found), 200, placeholder=" and more")
+            warn(Notice(f"the model has never read {named}. {known}"))
+        if isinstance(aspect := options.get("aspect"), tuple):
+            (width, height), size = aspect, nearest(self._level(options).schedules(), *aspect)
+            if width * size.height != height * size.width:
+                warn(
+                    Notice(
+                        f"aspect {width}:{height}: the level's nearest is {size.width}x{size.height} pixels"
+                    )
+                )
+
+
+def _numbered(prompts: Iterable[str], samples: int) -> Iterable[tuple[str, int]]:
+    """Each prompt with the number of its first sample: a repeated prompt gets new ones."""
+    seen = Counter[str]()
+    for prompt in prompts:
+        yield prompt, seen[prompt]
+        seen[prompt] += samples
+
+
+def _mask_of(mask: ImageInput | None, images: Sequence[Image.Image]) -> Image.Image | None:
+    if mask is not None and not images:
+        raise UserError("there is no image to apply it to", "mask", "Give the image to edit, too")
+    return None if mask is None else read_mask(mask, images[-1])
+
+
+def _run(task_of: Callable[[str], Task], prompt: str, seeds: Sequence[int], index: int) -> list[Written]:
+    """The samples of one of many prompts; an error says which."""
+    try:
+        return task_of(prompt).run(seeds)
+    except UserError as error:
+        raise UserError(error.what, f"prompt {index + 1}", error.fix) from error
+
+
+def _images(generation: Generation) -> list[Image.Image]:
+    return [image for samples in generation.written for one in samples for image in output_files.images(one)]

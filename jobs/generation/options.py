@@ -1,0 +1,127 @@
+"""The keyword arguments that a `Model`'s methods share. Loads no torch."""
+
+from __future__ import annotations
+
+import difflib
+import math
+import numbers
+import re
+from collections.abc import Callable, Mapping
+from typing import Any, TypedDict, cast
+
+from nextscale.infra.errors import UserError
+
+MAX_IMAGE_BYTES = 50_000_000
+"""Of the file of an input image or a mask."""
+
+
+class Options(TypedDict, total=False):
+    """How to generate. An option that is left out or None has its default; for sampling, the model's own."""
+
+    n: int | None
+    """Samples for each prompt; default: 1."""
+    seed: int | None
+    """Default: 0. A sample depends only on the seed, its prompt and its number, up to rounding."""
+    negative_prompt: str | None
+    """What guidance leads away from, in place of an empty prompt."""
+    aspect: str | tuple[int, int] | None
+    """`"16:9"` or `(16, 9)`; the level's nearest is used. Default: the last input image's, else 1:1."""
+    level: str | None
+    """One of the model's resolution levels."""
+    guidance: float | None
+    """Weight of the prompt; 1 means no guidance."""
+    final_guidance: float | None
+    """The same at the finest scale."""
+    image_guidance: float | None
+    """Weight of input images."""
+    unguided_scales: int | None
+    """How many of the finest scales are sampled without guidance."""
+    temperature: float | None
+    """Of images; where only text is generated, of that."""
+    final_temperature: float | None
+    """The same at the finest scale."""
+    text_temperature: float | None
+    """Of text."""
+    top_k: int | None
+    """Sample from the k most likely codes; 0 means all."""
+    top_p: float | None
+    """Sample from the likeliest codes of this total probability."""
+    max_text: int | None
+    """Maximum number of text tokens; default: 256."""
+    max_images: int | None
+    """Maximum number of images in an interleaved document; default: 4."""
+    refine: bool | None
+    """Decode with the model's diffusion decoder."""
+    show_scales: bool | None
+    """Return each image as it was after every scale."""
+    read_image: bool | None
+    """With a mask: whether the model also reads the image, which an instruction needs and a description is
+    better without. Default: if the prompt starts with a verb such as `add`, `make` or `remove`."""
+    progress: Callable[[int, int, str], None] | None
+    """Called with the number done, the maximum, and the unit: `scales`, `tokens` or `refined`."""
+
+
+_LEAST_WHOLE = {"n": 1, "seed": 0, "max_text": 1, "max_images": 1, "top_k": 0, "unguided_scales": 0}
+_WEIGHTS = ("guidance", "final_guidance", "image_guidance")
+_POSITIVE = ("temperature", "final_temperature", "text_temperature", "top_p")
+_OF_IMAGES = (
+    *_WEIGHTS,
+    "negative_prompt",
+    "unguided_scales",
+    "final_temperature",
+    "top_k",
+    "top_p",
+    "refine",
+)
+
+
+def checked(options: Mapping[str, Any], only_text: bool = False) -> Options:
+    """The options that are given, with plain numbers, and `aspect` as a pair.
+
+    Raises:
+        UserError: one is unknown, out of range, or about images where `only_text` is generated. Its `where`
+            is the option's name.
+    """
+    given = {}
+    for name, value in options.items():
+        if name not in Options.__annotations__:
+            close = difflib.get_close_matches(name, Options.__annotations__, n=1)
+            known = f"Options: {', '.join(Options.__annotations__)}"
+            raise UserError("no such option", name, f"Did you mean {close[0]!r}?" if close else known)
+        if value is None or (name, value) in (("refine", False), ("negative_prompt", "")):
+            continue
+        given[name] = _value(name, value)
+        if only_text and name in _OF_IMAGES:
+            raise UserError("applies only to pictures", name, "Leave it out: text has only a temperature")
+    if only_text and "temperature" in given:
+        given["text_temperature"] = given.pop("temperature")
+    return cast(Options, given)
+
+
+def _value(name: str, value: Any) -> Any:
+    if name in _LEAST_WHOLE:
+        if not isinstance(value, numbers.Integral) or int(value) < _LEAST_WHOLE[name]:
+            raise UserError(f"cannot be {value!r}", name, f"Give a whole number from {_LEAST_WHOLE[name]}")
+        return int(value)
+    if name in (*_WEIGHTS, *_POSITIVE):
+        return _number(name, value)
+    if name in ("negative_prompt", "level") and not isinstance(value, str):
+        raise UserError(f"cannot be {value!r}", name, "Give a string")
+    return _aspect(value) if name == "aspect" else value
+
+
+def _number(name: str, value: Any) -> float:
+    if not isinstance(value, numbers.Real) or not math.isfinite(value):
+        raise UserError(f"cannot be {value!r}", name, "Give a finite number")
+    number = float(value)
+    if number < 0 or (number == 0 and name in _POSITIVE) or (number > 1 and name == "top_p"):
+        allowed = "from 0" if name in _WEIGHTS else "above 0" + ", up to 1" * (name == "top_p")
+        raise UserError(f"cannot be {value!r}", name, f"Give a number {allowed}")
+    return number
+
+
+def _aspect(value: Any) -> tuple[int, int]:
+    text = ":".join(map(str, value)) if isinstance(value, tuple | list) else str(value)
+    if (found := re.fullmatch(r"([1-9][0-9]{0,4})[:x]([1-9][0-9]{0,4})", text)) is None:
+        raise UserError(f"no aspect ratio {value!r}", "aspect", "Write width:height, such as 16:9")
+    return int(found[1]), int(found[2])

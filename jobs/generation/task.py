@@ -1,0 +1,148 @@
+"""A dialogue and its options, as requests to the transformer; and their results, as the user gets them."""
+
+from __future__ import annotations
+
+import hashlib
+import re
+from collections.abc import Sequence
+from dataclasses import replace
+from typing import Any
+
+import numpy as np
+import torch
+from PIL import Image
+
+from nextscale.infra.errors import UserError
+from nextscale.jobs.evaluate.settings import Sampling
+from nextscale.jobs.generation._frame import Frame, on_white
+from nextscale.jobs.generation._inputs import normalised
+from nextscale.jobs.generation.generator import Ask, Generator, of_images
+from nextscale.jobs.generation.options import Options
+from nextscale.jobs.generation.output_files import Mode, Written, images, texts
+from nextscale.jobs.media.tensors import to_tensor
+from nextscale.model.scales import nearest
+from nextscale.model.tokenizer._inpainting import Inpainting
+from nextscale.model.transformer.generate import Progress
+from nextscale.model.transformer.writer import Request
+
+_INSTRUCTION = re.compile(
+    r"(please |(can|could) you )*(add|blur|brighten|change|colou?r|convert|darken|delete|double|enlarge|erase"
+    r"|exchange|fade|fill|fix|flip|get rid|give|halve|insert|invert|let|lighten|make|mirror|move|paint|place"
+    r"|put|recolou?r|remove|replace|rotate|scale|shift|shrink|swap|take|turn)(?! of\b)\s",
+    re.IGNORECASE,
+)
+"""How instructions for edits begin, unlike descriptions."""
+
+
+class Task:
+    """What `Model.prepare` returns. `run` generates its samples.
+
+    A server instead batches the `request`s of tasks with equal `sampling` and `text_sampling`, decodes with
+    the `generator`, and passes each image through `finish`.
+    """
+
+    def __init__(
+        self,
+        generator: Generator,
+        sampling: Sampling,
+        turns: Sequence[Written],
+        mode: Mode,
+        mask: Image.Image | None,
+        options: Options,
+    ) -> None:
+        given = [image for turn in turns for image in images(turn)]
+        aspect = options.get("aspect")
+        assert not isinstance(aspect, str)
+        _require_maskable(mask, mode, aspect)
+        schedule = nearest(generator.schedules, *(aspect or (given[-1].size if given else (1, 1))))
+        self.generator = replace(generator, schedule=schedule, show_scales=bool(options.get("show_scales")))
+        self._frame = Frame(given[-1], schedule, mask) if given and aspect is None else None
+        changes = {name: value for name, value in options.items() if name in Sampling.model_fields}
+        self._settings = sampling.model_copy(update=changes)
+        self.sampling, self.text_sampling = of_images(self._settings), generator.of_texts(self._settings)
+        self.made_by: dict[str, Any] = {
+            "mode": mode,
+            "images": [_hash(on_white(image)) for image in images(turns[-1])],
+            "schedule": schedule.name,
+            "sampling": self._settings.model_dump(),
+        }
+        """What decides the result, besides the model, the prompt and the seed."""
+
+        prompt = " ".join(texts(turns[-1]))
+        if mask is not None and not _reads_image(turns, options.get("read_image")):
+            turns = [*(turns[:-1]), texts(turns[-1])]
+        turns = [[self._padded(part) for part in turn] for turn in turns]
+        # An instruction is no caption: "Remove the red circle." names what the image must not show.
+        self._caption = "" if any(map(images, turns)) or mode == "interleaved" else prompt
+        limits = options.get("max_text") or Ask.max_text, options.get("max_images") or Ask.max_images
+        self._request = self.generator.request(self.generator.read(turns, mode), 0, mode, *limits)
+        if negative := normalised(options.get("negative_prompt") or "")[0]:
+            self._avoid(negative, [image for turn in turns for image in images(turn)])
+        if mask is not None:
+            self._inpaint()
+        try:
+            self.positions = self._request.capacity(generator.transformer.config)
+            """The most that a sample can grow to."""
+        except ValueError as error:
+            raise UserError(str(error), "prompt") from error
+
+    def request(self, seed: int) -> Request:
+        """The request for one sample; `seed` is one of `sample_seeds`."""
+        return replace(self._request, seed=seed)
+
+    def finish(self, image: Image.Image) -> Image.Image:
+        """A decoded image in the frame of the last input image, and with its pixels outside the mask."""
+        return self._frame.restore(image) if self._frame else image
+
+    def run(self, seeds: Sequence[int], progress: Progress | None = None) -> list[Written]:
+        """One sample for each seed, generated in one batch.
+
+        Raises:
+            UserError: there is nothing to continue, or the model has diverged.
+        """
+        requests = [self.request(seed) for seed in seeds]
+        samples = self.generator.complete(requests, self._settings, self._caption, progress)
+        return [[part if isinstance(part, str) else self.finish(part) for part in one] for one in samples]
+
+    def _padded(self, part: str | Image.Image) -> str | Image.Image:
+        if isinstance(part, str):
+            return part
+        return Frame(part, nearest(self.generator.schedules, *part.size)).padded()
+
+    def _avoid(self, negative: str, read: Sequence[Image.Image]) -> None:
+        scales = len(self.generator.schedule.grids)
+        weights = (self.sampling.branch_weights(scale, scales, False) for scale in range(1, scales + 1))
+        if all(one.get("everything", 0) <= 1 for one in weights):
+            raise UserError("has no effect without guidance", "negative_prompt", "Set guidance above 1")
+        self._request = replace(self._request, negative=self.generator.read([[*read, negative]], "picture"))
+        self.made_by["negative_prompt"] = negative
+
+    def _inpaint(self) -> None:
+        assert self._frame is not None
+        assert self._frame.mask is not None
+        image_1CHW = to_tensor([self._frame.padded()])
+        mask_HW = torch.tensor(np.asarray(self._frame.padded_mask())) / 255
+        revise = Inpainting(self.generator.tokenizer, image_1CHW, mask_HW, self.generator.schedule)
+        self._request = replace(self._request, revise=revise)
+        self.made_by["mask"] = _hash(self._frame.mask)
+
+
+def _require_maskable(mask: Image.Image | None, mode: Mode, aspect: object) -> None:
+    if mask is None:
+        return
+    if mode in ("text", "interleaved"):
+        raise UserError("applies only where a single image is generated", "mask", "Leave it out")
+    if aspect is not None:
+        raise UserError("with a mask, the result has the size of the image", "aspect", "Leave it out")
+
+
+def _reads_image(turns: Sequence[Written], asked: bool | None) -> bool:
+    """Whether inpainting shows the image to the model, which then tends to copy what is under the mask."""
+    if asked is not None:
+        return asked
+    is_plain = len(turns) == 1 and len(images(turns[0])) == 1 and not isinstance(turns[0][0], str)
+    return not is_plain or bool(_INSTRUCTION.match(" ".join(texts(turns[0]))))
+
+
+def _hash(image: Image.Image) -> str:
+    return hashlib.sha256(image.tobytes()).hexdigest()

@@ -1,0 +1,1 @@
+"""What `import nextscale` offers, and the command line calls: `load` and `Project`."""
