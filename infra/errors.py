@@ -20,3 +20,8 @@ class UserError(Exception):
         place = f"{self.where}: " if self.where else ""
         fix = f". {self.fix}" if self.fix else ""
         return f"{place}{self.what}{fix}".replace("\n", " ")
+
+
+def is_interrupt(error: BaseException) -> bool:
+    """Whether it stands for Ctrl-C. Dagster has an exception of its own, which cannot be imported cheaply."""
+    return isinstance(error, KeyboardInterrupt) or type(error).__name__ == "DagsterExecutionInterruptedError"

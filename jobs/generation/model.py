@@ -29,6 +29,8 @@ from nextscale.jobs.models.load import model_hash
 from nextscale.jobs.serve.settings import Trained
 from nextscale.jobs.tokenizer.settings import Level
 from nextscale.model.scales import nearest
+from nextscale.model.tokenizer import ImageTokenizer
+from nextscale.model.transformer.model import NextScaleTransformer
 
 Prompts = str | Iterable[str]
 Images = ImageInput | Sequence[ImageInput]
@@ -51,8 +53,18 @@ class Model:
         )
 
     def __repr__(self) -> str:
-        size, device = self._generator.schedule, self._generator.tokenizer.code_use.device
+        size, device = self._generator.schedule, self.tokenizer.code_use.device
         return f"<nextscale.Model {self.trained.name!r}: {size.width}x{size.height} pixels, on {device}>"
+
+    @property
+    def transformer(self) -> NextScaleTransformer:
+        """The torch module; training it changes what this model generates."""
+        return self._generator.transformer
+
+    @property
+    def tokenizer(self) -> ImageTokenizer:
+        """The torch module that encodes images to codes and decodes them."""
+        return self._generator.tokenizer
 
     def generate(
         self, prompt: Prompts, *, think: bool = False, **options: Unpack[Options]

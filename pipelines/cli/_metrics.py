@@ -9,7 +9,7 @@ from typing import Any
 from nextscale.assets.planner.plan import StageResult, StageStatus
 from nextscale.infra.manifest import find_manifest
 from nextscale.jobs.recipe import Recipe
-from nextscale.pipelines.cli.console import make_console, start_table
+from nextscale.pipelines.api.console import make_console, start_table
 
 
 def read_metrics(recipe: Recipe, outputs: Iterable[StageResult | StageStatus]) -> dict[str, dict[str, Any]]:

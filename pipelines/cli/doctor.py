@@ -49,7 +49,7 @@ def doctor(
 
     The exit code is 0 unless something required is missing.
     """
-    from nextscale.pipelines.cli.console import make_console, start_table
+    from nextscale.pipelines.api.console import make_console, start_table
     from nextscale.pipelines.cli.up import is_free, next_free
 
     findings = [*_software(), *_machine(), *_home(home)]

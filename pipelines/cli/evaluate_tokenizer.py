@@ -109,7 +109,7 @@ def evaluate_tokenizer(
     from nextscale.jobs.tokenizer.metrics import ReconstructionMetrics, load_inception
     from nextscale.jobs.tokenizer.perceptual import Lpips
     from nextscale.model.scales import nearest
-    from nextscale.pipelines.cli.console import make_view
+    from nextscale.pipelines.api.console import make_view
 
     files = find_files(pictures)
     device = "cuda" if torch.cuda.is_available() else "cpu"
@@ -161,7 +161,7 @@ def _find_trained(home: str | None) -> tuple[str, list[Level]]:
 
 
 def _print(qualities: Mapping[int, FolderQuality], as_json: bool) -> None:
-    from nextscale.pipelines.cli.console import make_console, start_table
+    from nextscale.pipelines.api.console import make_console, start_table
 
     if as_json:
         found = {str(size): asdict(q.figures) | {"unreadable": q.unreadable} for size, q in qualities.items()}

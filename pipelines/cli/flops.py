@@ -73,7 +73,7 @@ def flops(
 
     from nextscale.model.flops import level_schedule
     from nextscale.model.transformer.config import TransformerConfig
-    from nextscale.pipelines.cli.console import make_console, start_table
+    from nextscale.pipelines.api.console import make_console, start_table
 
     try:
         config = TransformerConfig.preset(

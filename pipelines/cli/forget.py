@@ -120,7 +120,7 @@ def _forget(workspace: Workspace, instance: DagsterInstance, entries: Sequence[F
     from nextscale.assets.home.locate import NotReadyError, all_places, current_drops
     from nextscale.assets.lineage.forget import packed_stages, remove_packs, superseded_packs
     from nextscale.assets.planner.plan import materialize_stale
-    from nextscale.pipelines.cli.console import make_view
+    from nextscale.pipelines.api.console import make_view
 
     workspace.remember_outputs()
     done = Done(add_forgotten(workspace.home, entries))

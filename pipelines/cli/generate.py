@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 
     from nextscale.jobs.generation.output_files import Generation
     from nextscale.model.transformer.generate import Progress
-    from nextscale.pipelines.cli.console import View
+    from nextscale.pipelines.api.console import View
 
 
 class Mode(StrEnum):
@@ -120,7 +120,7 @@ class _Call:
     options: Options
 
     def into_folder(self, model: nextscale.Model, out: Path) -> None:
-        from nextscale.pipelines.cli.console import make_view
+        from nextscale.pipelines.api.console import make_view
 
         with make_view() as view:
             options = self.options | Options(
@@ -131,7 +131,7 @@ class _Call:
         print(out)
 
     def into_file(self, model: nextscale.Model, out: Path) -> None:
-        from nextscale.pipelines.cli.console import make_view
+        from nextscale.pipelines.api.console import make_view
 
         name, different = f"generate {model.trained.name}", list(dict.fromkeys(self.prompts))
         with make_view() as view:

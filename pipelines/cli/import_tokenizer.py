@@ -59,7 +59,7 @@ def import_tokenizer(
 
     from nextscale.model.tokenizer._conversion import read_checkpoint
     from nextscale.model.tokenizer._published import convert
-    from nextscale.pipelines.cli.console import make_console, make_view, start_table
+    from nextscale.pipelines.api.console import make_console, make_view, start_table
 
     path = _local(file)
     with make_view() as view:

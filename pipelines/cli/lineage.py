@@ -23,7 +23,7 @@ from nextscale.assets.lineage.trace import (
     Trace,
 )
 from nextscale.infra.catalogue import BASE_FIELDS
-from nextscale.pipelines.cli.console import title
+from nextscale.pipelines.api.console import title
 
 WORDS = ("shard", "url", "topic", "task", "subset", "maker", "subject", "subject_type", "width", "height")
 """Columns that trees show in addition to those with fractions."""

@@ -25,7 +25,7 @@ from typer.exceptions import TyperException
 from nextscale import __version__
 from nextscale.infra._notices import Notice
 from nextscale.infra._terminal import printable
-from nextscale.infra.errors import UserError
+from nextscale.infra.errors import UserError, is_interrupt
 from nextscale.pipelines.cli import (
     doctor,
     evaluate_tokenizer,
@@ -199,8 +199,7 @@ def _report(error: BaseException) -> int:
     """Print the error as one line on stderr; return the exit code."""
     if isinstance(error, SystemExit):
         raise error
-    # Dagster turns Ctrl-C into an exception of its own, which cannot be imported cheaply.
-    if isinstance(error, KeyboardInterrupt) or type(error).__name__ == "DagsterExecutionInterruptedError":
+    if is_interrupt(error):
         return INTERRUPTED
     if isinstance(error, BrokenPipeError):
         # The reader of our output has exited; keep Python from complaining when it flushes.

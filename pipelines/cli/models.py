@@ -26,7 +26,7 @@ def models(home: HomeOption = None, as_json: JsonOption = False) -> None:
     """
     from rich.markup import escape
 
-    from nextscale.pipelines.cli.console import make_console, start_table
+    from nextscale.pipelines.api.console import make_console, start_table
     from nextscale.pipelines.workspace._choose_model import stored_models
     from nextscale.pipelines.workspace.home import resume, was_begun
 

@@ -11,12 +11,12 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from nextscale.pipelines.cli.options import FitOption, HomeOption, JsonOption, RecipeOption, SetOption
+from nextscale.pipelines.workspace._work import recipe_work as recipe_work
 
 if TYPE_CHECKING:
     from nextscale.jobs.estimate.hours import Cluster, Estimate
     from nextscale.jobs.estimate.rates import Rates
     from nextscale.jobs.estimate.work import Work
-    from nextscale.jobs.recipe import Recipe
     from nextscale.pipelines.workspace.home import Workspace
 
 PAPER_TOKENS = {
@@ -113,36 +113,6 @@ def plan(
         print(f"warning: {line}")
 
 
-def recipe_work(recipe: Recipe, rates: Rates) -> list[Work]:
-    """The work of every asset of a recipe, inputs first.
-
-    Raises:
-        UserError: a source cannot be listed, or a model is unknown.
-    """
-    from nextscale.assets.graph import job_assets
-    from nextscale.assets.partitions import SEPARATOR
-    from nextscale.jobs.estimate.sources import survey
-    from nextscale.jobs.estimate.work import Step, work_of
-
-    steps = (
-        Step(
-            key=asset.key,
-            job=asset.job.removeprefix("nextscale.jobs.").partition(":")[0],
-            inputs=asset.records_from or asset.inputs[:1],
-            settings=asset.settings(recipe, f"{SEPARATOR}{asset.levels[0]}" if asset.levels else None),
-            levels=asset.levels,
-            by_drop=asset.partitioning.startswith("drop"),
-            only_decides=asset.only_decides,
-            writes_documents=bool(asset.tokens),
-            gpus=asset.resources.gpus,
-        )
-        for asset in job_assets(recipe)
-    )
-    return work_of(
-        recipe, steps, {family: survey(recipe, family) for family in recipe.sources.given()}, rates
-    )
-
-
 def _check_models(workspace: Workspace) -> list[str]:
     """Refuse models that a run would refuse; return a warning for each that cannot be checked here."""
     from nextscale.assets.execution._models import check_models_of
@@ -193,7 +163,7 @@ def _warnings(workspace: Workspace) -> list[str]:
     """The warnings about what the home has made, and about limits that admit too small images elsewhere."""
     from nextscale.assets.checks._sizes import admitted
     from nextscale.assets.graph import job_assets
-    from nextscale.pipelines.cli._warnings import Warnings
+    from nextscale.pipelines.api._warnings import Warnings
     from nextscale.pipelines.workspace.home import was_begun
 
     warnings = Warnings(workspace.project())
@@ -208,7 +178,7 @@ def _warnings(workspace: Workspace) -> list[str]:
 def _print_table(
     rows: Sequence[Estimate], total: Mapping[str, float], took: Mapping[str, float], gpu_title: str
 ) -> None:
-    from nextscale.pipelines.cli.console import make_console, start_table
+    from nextscale.pipelines.api.console import make_console, start_table
 
     lines = [asdict(row) | {"took": took.get(row.asset)} for row in rows]
     lines.append({"asset": "total", **total, "took": sum(took.values()) if len(took) == len(rows) else None})
@@ -255,7 +225,7 @@ def _print_comparison(
 
 
 def _print_paper(rows: Sequence[Estimate]) -> None:
-    from nextscale.pipelines.cli.console import make_console, start_table
+    from nextscale.pipelines.api.console import make_console, start_table
 
     table = start_table(("beside the paper",), ("tokens", "Table 2", "tokens/s/GPU", "Table 3"))
     for row in rows:

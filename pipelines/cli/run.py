@@ -4,24 +4,22 @@ from __future__ import annotations
 
 import json
 import shlex
-import sys
-from dataclasses import asdict, replace
-from itertools import chain
+from dataclasses import asdict
 from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from nextscale.infra.errors import UserError
+import nextscale
+from nextscale.pipelines.api._conservation import broken_links as broken_links
 from nextscale.pipelines.cli.options import FitOption, HomeOption, JsonOption, RecipeOption, SetOption
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Sequence
+    from collections.abc import Sequence
 
-    from nextscale.assets.home.locate import Place
     from nextscale.assets.job_asset import JobAsset
     from nextscale.assets.planner.plan import StageResult
     from nextscale.jobs.recipe import Recipe
-    from nextscale.pipelines.workspace.home import Workspace
+    from nextscale.pipelines.api._build import RunResult
 
 EVALUATION, TRAINING = "evaluation/", "training/"
 
@@ -82,27 +80,26 @@ def run(
     - `nextscale run --set stages.pretrain_256.steps=500`
     - `nextscale run --rebuild training/sft+`: after an upgrade, train this stage with the corrected code
     """
+    from nextscale.pipelines.api.console import make_console, stage_table
     from nextscale.pipelines.cli._metrics import print_metrics, read_metrics
-    from nextscale.pipelines.cli.console import make_console, stage_table
-    from nextscale.pipelines.workspace._fit import fitted
 
-    workspace = _with_selected(fitted(home, recipe, settings, fit, downloads=select is None), select)
-    results, broken, warnings = _build(workspace, select, rebuild)
+    made = _build(nextscale.Project(recipe, home, settings, fit=fit), select, rebuild)
+    results = made.outputs
     if as_json:
-        print(json.dumps(_to_json(workspace, results, broken) | {"warnings": warnings}))
+        print(json.dumps(_to_json(made)))
     else:
         make_console().print(stage_table(results))
         _print_losses(results)
-        print_metrics(read_metrics(workspace.recipe, results))
-        _print_benchmarks(workspace.recipe, results)
+        print_metrics(read_metrics(made.recipe, results))
+        _print_benchmarks(made.recipe, results)
         reused = all(result.reused for result in results)
         print("nothing to do: everything already exists" if reused else "done")
-        for line in warnings:
+        for line in made.warnings:
             print(f"warning: {line}")
         if results:
             print(f"the last output: {results[-1].folder}")
-            print(f"next: nextscale up --home {shlex.quote(workspace.home)}")
-    _require_whole(workspace, broken)
+            print(f"next: nextscale up --home {shlex.quote(made.home)}")
+    made.require_whole()
 
 
 def demo(
@@ -121,18 +118,19 @@ def demo(
     killed, run it again to continue. A second run recomputes nothing and says so.
     """
     from nextscale.infra.manifest import read_manifest
+    from nextscale.pipelines.api.console import make_console, stage_table
     from nextscale.pipelines.cli._metrics import print_metrics, read_metrics
-    from nextscale.pipelines.cli.console import make_console, stage_table
-    from nextscale.pipelines.workspace.home import draft
 
-    workspace = draft(home, "demo", [*(FROM_SCRATCH if from_scratch else []), *(settings or [])])
-    results, broken, _ = _build(workspace)
+    made = _build(
+        nextscale.Project("demo", home, [*(FROM_SCRATCH if from_scratch else []), *(settings or [])])
+    )
+    results = made.outputs
     make_console().print(stage_table(results))
     _print_losses(results)
-    print_metrics(read_metrics(workspace.recipe, results))
-    _print_benchmarks(workspace.recipe, results)
+    print_metrics(read_metrics(made.recipe, results))
+    _print_benchmarks(made.recipe, results)
     print()
-    if not broken:
+    if not made.broken:
         print("conserved: at every stage, each record was kept, rejected with a reason, or errored")
     if all(result.reused for result in results):
         print("recomputed: nothing; everything already existed")
@@ -145,107 +143,17 @@ def demo(
             print(f"{result.asset}: single-object accuracy {accuracy:.1%}, {times}")
         for uri in pictures.get(result.asset, []):
             print(f"picture: {uri}")
-    place = shlex.quote(workspace.home)
+    place = shlex.quote(made.home)
     print(f"\nnext: nextscale up --home {place}")
     print(f'      nextscale generate "a red circle on a white background" --home {place} -o out.png')
-    _require_whole(workspace, broken)
+    made.require_whole()
 
 
-def _with_selected(workspace: Workspace, select: str | None) -> Workspace:
-    """A fit leaves `tokenizer/semantic` unneeded, and so out of the graph; selecting it brings it back."""
-    if not (workspace.fit and "tokenizer/semantic" in (select or "")):
-        return workspace
-    tokenizer = workspace.recipe.tokenizer.model_copy(update={"keep_semantic": True})
-    return replace(workspace, recipe=workspace.recipe.model_copy(update={"tokenizer": tokenizer}))
+def _build(project: nextscale.Project, select: str | None = None, rebuild: str | None = None) -> RunResult:
+    from nextscale.pipelines.api.console import stdout_to_stderr
 
-
-def _build(
-    workspace: Workspace, select: str | None = None, rebuild: str | None = None
-) -> tuple[list[StageResult], list[str], list[str]]:
-    """Build what is missing or stale in a selection and upstream of it, with progress on stderr.
-
-    Returns what was built or reused, in order, a line for each output that lost records, and the warnings,
-    which are also printed as they arise. If a problem stops it, assets that were already finished stay so.
-    """
-    from nextscale.assets.execution._models import check_models_of
-    from nextscale.assets.execution.sources import report_drops
-    from nextscale.assets.graph import families_read, job_assets
-    from nextscale.assets.home.locate import Locator, all_places, current_drops
-    from nextscale.assets.planner.plan import materialize_stale
-    from nextscale.assets.selection import select as selected
-    from nextscale.pipelines.cli._announce import announce
-    from nextscale.pipelines.cli._first_samples import first_samples, in_turn, print_forecast, print_samples
-    from nextscale.pipelines.cli._warnings import Warnings
-    from nextscale.pipelines.cli.console import make_view, stdout_to_stderr
-
-    assets = job_assets(workspace.recipe)
-    # An empty option, as from an unset shell variable, is an error and does not select everything.
-    select, rebuild = (None if one is None else one or "," for one in (select, rebuild))
-    chosen = selected(assets, select, upstream=True)
-    selection = ",".join(asset.key for asset in chosen)
-    needed = families_read(assets, chosen)
-    again = frozenset(one.key for one in selected(assets, rebuild, "--rebuild")) if rebuild else frozenset()
-    named = [one.key for one in selected(assets, select.replace("+", ""))] if select else []
-    results: list[StageResult] = []
-    workspace.remember_outputs()
-    with stdout_to_stderr(), make_view() as view, workspace.open_instance() as instance:
-        project = replace(workspace.project(view.watch), rebuild=again, models_checked=True)
-        drops = report_drops(project, instance, needed)
-        left = announce(project, instance, {asset.key for asset in chosen})
-        for line in check_models_of(project, [one for one in chosen if one.key in left], runs=True):
-            print(f"warning: {line}", file=sys.stderr, flush=True)
-        # Only now: a recipe that cannot even start must not replace the home's own.
-        workspace.keep_recipe()
-        if workspace.fit_note:
-            print(workspace.fit_note, file=sys.stderr, flush=True)
-        parts: Sequence[str | None] = [selection]
-        if first := first_samples(workspace, chosen, left):
-            print_forecast(workspace, chosen, left, first)
-            parts = in_turn(chosen, first)
-        warnings, locator = Warnings(project), Locator(project, drops)
-        made = (materialize_stale(project, instance, part, drops, wanted=named) for part in parts)
-        for result in chain.from_iterable(made):
-            view.finish(result)
-            results.append(result)
-            if result.asset == first:
-                print_samples(workspace, result)
-            if left or not result.counts.kept:  # a run with nothing to do reads no other catalogue
-                for line in warnings.check(locator.place(result.asset, result.partition)):
-                    print(f"warning: {line}", file=sys.stderr, flush=True)
-        if first:  # the results are listed in the order of the graph
-            order = {asset.key: number for number, asset in enumerate(chosen)}
-            results.sort(key=lambda result: order[result.asset])
-        touched = {(result.asset, result.partition) for result in results}
-        places = all_places(workspace.project(), current_drops(instance))
-        broken = broken_links(p for p in places if (p.asset.key, p.partition) in touched)
-        return results, broken, warnings.summary()
-
-
-def broken_links(places: Iterable[Place]) -> list[str]:
-    """One line for each finished output that did not receive every record its inputs kept.
-
-    Within a stage, `Counts` checks in = kept + rejected + errored when a manifest is read.
-    """
-    from nextscale.infra.manifest import read_manifest
-    from nextscale.pipelines.cli.console import title
-
-    lines = []
-    for place in places:
-        manifest, sources = place.manifest, place.asset.records_from
-        if manifest is None or not sources or not place.upstream.keys() >= set(sources):
-            continue
-        kept = sum(
-            read_manifest(folder).counts.kept for source in sources for folder in place.upstream[source]
-        )
-        if manifest.counts.total != kept:
-            name, total = title(place.asset.key, place.partition), manifest.counts.total
-            lines.append(f"{name}: {total} records went in, {' and '.join(sources)} kept {kept}")
-    return lines
-
-
-def _require_whole(workspace: Workspace, broken: Sequence[str]) -> None:
-    if broken:
-        raise UserError("; ".join(broken), workspace.home, "This is a defect: please report it")
+    with stdout_to_stderr():
+        return project.build(select, rebuild=rebuild)
 
 
 LOSSES = {"loss": "loss", "text": "loss/text", "layout": "loss/scale_1", "held out": "loss/held_out"}
@@ -264,7 +172,7 @@ def _losses(results: Sequence[StageResult]) -> dict[str, dict[str, dict[str, flo
 def _print_losses(results: Sequence[StageResult]) -> None:
     """Print a table with the losses of each trained stage, at its start and end."""
     from nextscale.jobs.reinforce.settings import NAME as RL
-    from nextscale.pipelines.cli.console import make_console, start_table
+    from nextscale.pipelines.api.console import make_console, start_table
 
     table = start_table(("nats per token, from first to last steps",), tuple(LOSSES))
     for asset, means in _losses(results).items():
@@ -281,7 +189,7 @@ def _print_benchmarks(recipe: Recipe, results: Sequence[StageResult]) -> None:
     from rich.markdown import Markdown
 
     from nextscale.infra import storage
-    from nextscale.pipelines.cli.console import make_console
+    from nextscale.pipelines.api.console import make_console
 
     last = {
         result.asset.split("/", 2)[-1]: result.folder
@@ -306,18 +214,20 @@ def _pictures(results: Sequence[StageResult]) -> dict[str, list[str]]:
     return {asset: uris for asset, uris in found.items() if uris}
 
 
-def _to_json(workspace: Workspace, results: Sequence[StageResult], broken: list[str]) -> dict[str, Any]:
+def _to_json(made: RunResult) -> dict[str, Any]:
     from nextscale.infra.manifest import read_manifest
 
+    results = made.outputs
     return {
-        "home": workspace.home,
-        "recipe": workspace.recipe.name,
+        "home": made.home,
+        "recipe": made.recipe.name,
         "assets": [asdict(result) | {"counts": result.counts.model_dump()} for result in results],
-        "conserved": not broken,
-        "broken": broken,
+        "conserved": not made.broken,
+        "broken": made.broken,
         "figures": {r.asset: read_manifest(r.folder).metadata for r in _evaluations(results)},
         "losses": _losses(results),
         "pictures": _pictures(results),
+        "warnings": made.warnings,
     }
 
 

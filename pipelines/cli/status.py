@@ -36,9 +36,8 @@ def status(home: HomeOption = None, as_json: JsonOption = False) -> None:
 
     from nextscale.assets.planner.plan import statuses
     from nextscale.jobs.sources.discover import inventories
-    from nextscale.pipelines.cli._announce import explain
-    from nextscale.pipelines.cli._metrics import print_metrics, read_metrics
-    from nextscale.pipelines.cli.console import (
+    from nextscale.pipelines.api._announce import explain
+    from nextscale.pipelines.api.console import (
         COUNTS,
         count_cells,
         format_reasons,
@@ -46,6 +45,7 @@ def status(home: HomeOption = None, as_json: JsonOption = False) -> None:
         start_table,
         title,
     )
+    from nextscale.pipelines.cli._metrics import print_metrics, read_metrics
     from nextscale.pipelines.workspace.home import resume
 
     workspace = resume(home)

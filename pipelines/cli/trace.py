@@ -50,7 +50,7 @@ def trace(
     - `nextscale trace 4f0c2a --json | jq '.documents[].packs'`: for scripts
     """
     from nextscale.assets.lineage.forget import checkpoints_before
-    from nextscale.pipelines.cli.console import make_console
+    from nextscale.pipelines.api.console import make_console
     from nextscale.pipelines.cli.lineage import to_json, to_trees
     from nextscale.pipelines.workspace.home import resume
 

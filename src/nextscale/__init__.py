@@ -30,16 +30,23 @@ if "OMP_WAIT_POLICY" not in os.environ:
 _MODULES = {
     "Model": "jobs.generation.model",
     "Options": "jobs.generation.options",
+    "Pack": "jobs.train.dataset",
+    "PackDataset": "jobs.train.dataset",
+    "Project": "pipelines.api.project",
+    "RunResult": "pipelines.api._build",
     "UserError": "infra.errors",
     "load": "pipelines.api.load",
 }
-__all__ = ["Model", "Options", "UserError", "load"]
+__all__ = ["Model", "Options", "Pack", "PackDataset", "Project", "RunResult", "UserError", "load"]
 
 if TYPE_CHECKING:
     from nextscale.infra.errors import UserError
     from nextscale.jobs.generation.model import Model
     from nextscale.jobs.generation.options import Options
+    from nextscale.jobs.train.dataset import Pack, PackDataset
+    from nextscale.pipelines.api._build import RunResult
     from nextscale.pipelines.api.load import load
+    from nextscale.pipelines.api.project import Project
 else:
 
     def __getattr__(name: str) -> object:

@@ -11,8 +11,8 @@ from rich.console import Console
 
 from nextscale.assets.planner.plan import StageResult
 from nextscale.infra.catalogue import Counts
-from nextscale.pipelines.cli import console
-from nextscale.pipelines.cli.console import (
+from nextscale.pipelines.api import console
+from nextscale.pipelines.api.console import (
     BarView,
     LineView,
     View,

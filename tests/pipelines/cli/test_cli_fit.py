@@ -9,7 +9,7 @@ from nextscale.infra.errors import UserError
 from nextscale.jobs.recipe import read_recipe
 from nextscale.jobs.tokenizer._check import check_tokenizer
 from nextscale.model import _hub
-from nextscale.pipelines.cli._first_samples import in_turn
+from nextscale.pipelines.api._first_samples import in_turn
 from nextscale.pipelines.cli.run import _with_selected
 from nextscale.pipelines.workspace import home as workspace_module
 from nextscale.pipelines.workspace._fit import fitted

@@ -11,8 +11,8 @@ from tests.jobs.support import LEVEL, publish_tokenizer, publish_transformer
 
 from nextscale.jobs.evaluate.settings import Sampling
 from nextscale.jobs.generation.generator import Ask, generate
-from nextscale.pipelines.cli import console
-from nextscale.pipelines.cli.console import BarView, LineView, View
+from nextscale.pipelines.api import console
+from nextscale.pipelines.api.console import BarView, LineView, View
 from nextscale.pipelines.cli.generate import Mode, watch_writing
 
 Models = tuple[str, str]

@@ -41,7 +41,7 @@ def print_forecast(workspace: Workspace, chosen: list[JobAsset], left: Collectio
     from nextscale.jobs.estimate.hours import Cluster, estimate
     from nextscale.jobs.estimate.rates import RATES, Rates
     from nextscale.jobs.fingerprints._pins import pinned
-    from nextscale.pipelines.cli.plan import recipe_work
+    from nextscale.pipelines.workspace._work import recipe_work
 
     if workspace.recipe.launcher != "in_process":  # the cluster's size is not known here
         return

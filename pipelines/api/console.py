@@ -137,7 +137,8 @@ def make_view() -> View:
     return BarView(make_console(stderr=True)) if sys.stderr.isatty() else LineView()
 
 
-def _done_line(result: StageResult) -> str:
+def done_line(result: StageResult) -> str:
+    """A finished output with its counts and reasons."""
     how = "reused" if result.reused else f"{result.seconds:.1f} s"
     why = f"; rejected: {format_reasons(result.counts)}" if result.counts.rejected else ""
     return f"{title(result.asset, result.partition)}: {result.counts.describe()} ({how}){why}"
@@ -181,7 +182,7 @@ class BarView:
         task = self.tasks.pop(title(result.asset, result.partition), None)
         if task is not None:
             self.bars.remove_task(task)
-        self.bars.console.print(escape(_done_line(result)), style="dim" if result.reused else "")
+        self.bars.console.print(escape(done_line(result)), style="dim" if result.reused else "")
 
 
 class _Bar(SilentReporter):
@@ -219,7 +220,7 @@ class LineView:
 
     def finish(self, result: StageResult) -> None:
         """Print the asset's counts."""
-        self.say(_done_line(result))
+        self.say(done_line(result))
 
     def say(self, line: str) -> None:
         """Write one line; jobs report from several threads."""

@@ -1,0 +1,69 @@
+"""Packs as a torch dataset, for a training loop of one's own."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from operator import index
+from typing import Any
+
+from torch.utils.data import Dataset
+from torch.utils.data._utils.collate import default_collate_fn_map
+
+from nextscale.infra.errors import UserError
+from nextscale.jobs.formats.schemas import DocumentTokens
+from nextscale.jobs.formats.token_readers import PackReader
+from nextscale.jobs.train.loader import PackLoader, Slot
+from nextscale.model.transformer.config import TransformerConfig
+from nextscale.model.transformer.layout import PackedBatch
+
+
+@dataclass(frozen=True)
+class Pack:
+    """Documents that together take about as much compute as those of any other pack."""
+
+    batch: PackedBatch
+    """As one sequence of tensors; a transformer returns its loss when it is called with this."""
+    documents: list[DocumentTokens]
+    """As they are stored: sample id, family, and segments with text ids or image codes."""
+
+
+class PackDataset(Dataset[Pack]):
+    """The packs of finished `packs/<stage>` outputs, by number. `Project.packs` makes one.
+
+    It holds no open file, so a `DataLoader` may fork or spawn workers. Packs differ in length: with a
+    `batch_size`, a loader yields lists of them.
+    """
+
+    def __init__(
+        self,
+        folders: Sequence[str],
+        config: TransformerConfig,
+        held_out: bool = False,
+        caption_dropout: float = 0.0,
+        scale_reweight: float = 0.0,
+        seed: int = 0,
+    ) -> None:
+        if not 0 <= caption_dropout <= 1:
+            raise UserError(f"cannot be {caption_dropout}", "caption_dropout", "Give a share from 0 to 1")
+        self.config = config
+        """Of the transformer that the batches are laid out for."""
+        self.epoch = 0
+        """Decides which captions are left out. Workers see its value when they start."""
+        self._reader = PackReader(folders, held_out)
+        self._loader = PackLoader(self._reader, seed, config, caption_dropout, scale_reweight, None)
+
+    def __len__(self) -> int:
+        return len(self._reader)
+
+    def __getitem__(self, number: int) -> Pack:
+        number = range(len(self))[index(number)]
+        (batch,) = self._loader.batches([Slot(self.epoch, number)])
+        return Pack(batch.packed, self._reader[number])
+
+
+def _as_list(packs: Sequence[Pack], **_: Any) -> list[Pack]:
+    return list(packs)
+
+
+default_collate_fn_map[Pack] = _as_list  # as the documentation of `default_collate` says

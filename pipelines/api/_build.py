@@ -1,0 +1,91 @@
+"""One run of a recipe: make what is missing or stale in a selection, and tell of it on stderr."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Sequence
+from dataclasses import dataclass, replace
+from itertools import chain
+
+from nextscale.assets.execution._models import check_models_of
+from nextscale.assets.execution.sources import report_drops
+from nextscale.assets.graph import families_read, job_assets
+from nextscale.assets.home.locate import Locator, all_places, current_drops
+from nextscale.assets.planner.plan import StageResult, materialize_stale
+from nextscale.assets.selection import select as selected
+from nextscale.infra.errors import UserError
+from nextscale.jobs.recipe import Recipe
+from nextscale.pipelines.api._announce import announce
+from nextscale.pipelines.api._conservation import broken_links
+from nextscale.pipelines.api._first_samples import first_samples, in_turn, print_forecast, print_samples
+from nextscale.pipelines.api._warnings import Warnings
+from nextscale.pipelines.api.console import done_line, make_view
+from nextscale.pipelines.workspace.home import Workspace
+
+
+@dataclass(frozen=True, repr=False)
+class RunResult:
+    """What a run made or reused."""
+
+    home: str
+    recipe: Recipe
+    """With all overrides."""
+    outputs: list[StageResult]
+    """Inputs first; each has `asset`, `partition`, `counts`, `seconds`, `reused` and `folder`."""
+    warnings: list[str]
+    """Of the checks that do not block."""
+    broken: list[str]
+    """A line for each output that lost records."""
+
+    def __repr__(self) -> str:
+        return "\n".join([*map(done_line, self.outputs), *(f"warning: {line}" for line in self.warnings)])
+
+    def require_whole(self) -> None:
+        """Raise a `UserError` if records were lost."""
+        if self.broken:
+            raise UserError("; ".join(self.broken), self.home, "This is a defect: please report it")
+
+
+def build(workspace: Workspace, select: str | None = None, rebuild: str | None = None) -> RunResult:
+    """Build a selection and what is upstream of it. If a problem stops it, finished assets stay so."""
+    assets = job_assets(workspace.recipe)
+    # An empty option, as from an unset shell variable, is an error and does not select everything.
+    select, rebuild = (None if one is None else one or "," for one in (select, rebuild))
+    chosen = selected(assets, select, upstream=True)
+    selection = ",".join(asset.key for asset in chosen)
+    needed = families_read(assets, chosen)
+    again = frozenset(one.key for one in selected(assets, rebuild, "--rebuild")) if rebuild else frozenset()
+    named = [one.key for one in selected(assets, select.replace("+", ""))] if select else []
+    results: list[StageResult] = []
+    workspace.remember_outputs()
+    with make_view() as view, workspace.open_instance() as instance:
+        project = replace(workspace.project(view.watch), rebuild=again, models_checked=True)
+        drops = report_drops(project, instance, needed)
+        left = announce(project, instance, {asset.key for asset in chosen})
+        for line in check_models_of(project, [one for one in chosen if one.key in left], runs=True):
+            print(f"warning: {line}", file=sys.stderr, flush=True)
+        # Only now: a recipe that cannot even start must not replace the home's own.
+        workspace.keep_recipe()
+        if workspace.fit_note:
+            print(workspace.fit_note, file=sys.stderr, flush=True)
+        parts: Sequence[str | None] = [selection]
+        if first := first_samples(workspace, chosen, left):
+            print_forecast(workspace, chosen, left, first)
+            parts = in_turn(chosen, first)
+        warnings, locator = Warnings(project), Locator(project, drops)
+        made = (materialize_stale(project, instance, part, drops, wanted=named) for part in parts)
+        for result in chain.from_iterable(made):
+            view.finish(result)
+            results.append(result)
+            if result.asset == first:
+                print_samples(workspace, result)
+            if left or not result.counts.kept:  # a run with nothing to do reads no other catalogue
+                for line in warnings.check(locator.place(result.asset, result.partition)):
+                    print(f"warning: {line}", file=sys.stderr, flush=True)
+        if first:  # the results are listed in the order of the graph
+            order = {asset.key: number for number, asset in enumerate(chosen)}
+            results.sort(key=lambda result: order[result.asset])
+        touched = {(result.asset, result.partition) for result in results}
+        places = all_places(workspace.project(), current_drops(instance))
+        broken = broken_links(p for p in places if (p.asset.key, p.partition) in touched)
+        return RunResult(workspace.home, workspace.recipe, results, warnings.summary(), broken)

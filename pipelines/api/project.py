@@ -1,0 +1,224 @@
+"""`nextscale.Project`: a recipe and its home, to run and to read from. Importing this loads no Dagster."""
+
+from __future__ import annotations
+
+import json
+import os
+from collections.abc import Mapping, Sequence
+from dataclasses import replace
+from typing import TYPE_CHECKING, Any
+
+from nextscale.infra import storage
+from nextscale.infra.errors import UserError
+from nextscale.infra.settings import resolve_home
+from nextscale.pipelines.workspace._fit import FOLDER, fitted
+from nextscale.pipelines.workspace.home import Workspace, draft, shipped_recipes, was_begun
+
+if TYPE_CHECKING:
+    import pyarrow as pa
+
+    from nextscale.assets.planner.plan import StageStatus
+    from nextscale.jobs.train.dataset import PackDataset
+    from nextscale.model.transformer.config import TransformerConfig
+    from nextscale.pipelines.api._build import RunResult
+
+Selection = str | Sequence[str]
+"""Keys (`t2i/captioned`), patterns (`packs/*`) or groups (`group:curation_t2i`); `key+` adds all after it."""
+
+
+class Project:
+    """A recipe and the home that stores its results. Creating one writes nothing.
+
+    Every call reads the recipe again, so an edit of its file counts at once. All raise `UserError` for what a
+    caller can fix.
+
+    Args:
+        recipe: a YAML file, or the name of a shipped recipe. Default: the one that the home ran last.
+        home: a folder or `s3://bucket/prefix`. Default: `$NEXTSCALE_HOME`, else `./.nextscale`.
+        overrides: settings by their dotted keys, `{"stages.sft.steps": 20}`; or a list as for `--set`.
+        fit: for the recipe `folder`, as `--fit`: a size in pixels, `auto` or `off`.
+    """
+
+    def __init__(
+        self,
+        recipe: str | os.PathLike[str] | None = None,
+        home: str | os.PathLike[str] | None = None,
+        overrides: Mapping[str, Any] | Sequence[str] | None = None,
+        *,
+        fit: int | str | None = None,
+    ) -> None:
+        self.home = resolve_home(None if home is None else os.fspath(home))
+        """As an absolute path or a URI."""
+        self._recipe = None if recipe is None else _anchored(os.fspath(recipe))
+        self._overrides = _as_lines(overrides or ())
+        self._fit = None if fit is None else str(fit)
+        if self._recipe not in (None, FOLDER):  # whose overrides may depend on a fit, which takes time
+            draft(self.home, self._recipe, self._overrides)
+
+    def __repr__(self) -> str:
+        return f"nextscale.Project({self._recipe!r}, home={self.home!r})"
+
+    def run(self, select: Selection | None = None, *, rebuild: Selection | None = None) -> RunResult:
+        """Make the selected assets and all that they need, unless they exist; progress goes to stderr.
+
+        After an interrupt or an error, the same call continues. A local Ray starts when it is first needed,
+        and stays for later runs. The home remembers the recipe.
+
+        Args:
+            select: default: everything.
+            rebuild: assets to make again if older code made them.
+        """
+        from nextscale.pipelines.api._guest import as_guest
+
+        with as_guest():
+            result = self.build(select, rebuild=rebuild)
+        result.require_whole()
+        return result
+
+    def build(self, select: Selection | None = None, *, rebuild: Selection | None = None) -> RunResult:
+        """`run` for a program that owns its process, as the command line does.
+
+        It neither protects the process's state nor ends Ray after an interrupt, and leaves lost records to
+        the result's `require_whole`.
+        """
+        from nextscale.pipelines.api._build import build
+
+        workspace = fitted(self.home, self._recipe, self._overrides, self._fit, downloads=select is None)
+        return build(_with_selected(workspace, _joined(select)), _joined(select), _joined(rebuild))
+
+    def status(self) -> list[StageStatus]:
+        """The state of every output, inputs first: `fresh`, `outdated`, `stale`, `missing` or `failed`."""
+        from nextscale.assets.planner.plan import statuses
+
+        workspace = self._workspace()
+        with workspace.look_at_instance() as instance:
+            return statuses(workspace.project(), instance)
+
+    def folders(self, key: str) -> list[str]:
+        """The finished output of an asset: a folder or URI for each partition."""
+        return _finished(self._workspace(), key)
+
+    def catalogue(self, key: str, columns: Sequence[str] | None = None) -> pa.Table:
+        """A row for each record that went into an asset, with its `status`, `reason` and measures."""
+        import pyarrow as pa
+
+        from nextscale.infra.manifest import read_manifest, read_table
+
+        files = [
+            storage.join(folder, path)
+            for folder in self.folders(key)
+            for path in _catalogues_among(read_manifest(folder).paths(".parquet"))
+        ]
+        if not files:
+            raise UserError(
+                "this asset has no catalogue", key, "Ask for one that decides, such as t2i/filtered"
+            )
+        wanted = None if columns is None else [columns] if isinstance(columns, str) else list(columns)
+        table = pa.concat_tables([read_table(file, wanted) for file in files], promote_options="permissive")
+        if missing := [name for name in wanted or () if name not in table.column_names]:
+            known = ", ".join(read_table(files[0]).column_names)
+            raise UserError(f"no column {missing[0]!r}", key, f"Columns: {known}")
+        return table
+
+    def packs(
+        self,
+        stage: str,
+        *,
+        held_out: bool = False,
+        caption_dropout: float = 0.0,
+        config: TransformerConfig | None = None,
+    ) -> PackDataset:
+        """The finished packs of a training stage, as a torch dataset.
+
+        Args:
+            held_out: those of the documents that no training reads, instead of the others.
+            caption_dropout: the share of images whose text is left out, as guidance needs.
+            config: of the transformer that reads them. Default: of the recipe's `model`.
+        """
+        from nextscale.jobs.fingerprints._pins import pinned
+        from nextscale.jobs.models.load import load_text, tokenizer_config, transformer_config
+        from nextscale.jobs.train.dataset import PackDataset
+
+        workspace, name = self._workspace(), stage.removeprefix("packs/")
+        folders, recipe = _finished(workspace, f"packs/{name}"), pinned(self.home, workspace.recipe)
+        if config is None:
+            (tokenizer,) = _finished(workspace, "tokenizer/joint")
+            text = load_text(recipe.model.text_tokenizer)
+            config = transformer_config(recipe.model, text, tokenizer_config(tokenizer))
+        reweight = recipe.stages[name].scale_reweight
+        return PackDataset(folders, config, held_out, caption_dropout, reweight, recipe.seed)
+
+    def _workspace(self) -> Workspace:
+        """The recipe with the home's own fit."""
+        if not was_begun(self.home):
+            raise UserError("nothing was run in this home yet", self.home, "Call `run` first")
+        return fitted(self.home, self._recipe, self._overrides)
+
+
+def _anchored(recipe: str) -> str:
+    """A recipe's file by a path that stays right if the current folder changes."""
+    path = storage.absolute(recipe)
+    return path if recipe not in shipped_recipes() and os.path.isfile(path) else recipe
+
+
+def _joined(selection: Selection | None) -> str | None:
+    return selection if selection is None or isinstance(selection, str) else ",".join(selection)
+
+
+def _as_lines(overrides: Mapping[str, Any] | Sequence[str]) -> list[str]:
+    """Overrides as `--set` takes them. JSON is YAML, and keeps a string such as `no` or `007` a string."""
+    if not isinstance(overrides, Mapping):
+        return [overrides] if isinstance(overrides, str) else list(overrides)
+    return [
+        f"{key}={json.dumps(value, ensure_ascii=False, default=_plain)}" for key, value in overrides.items()
+    ]
+
+
+def _plain(value: Any) -> Any:
+    """Paths, and numbers of numpy or torch."""
+    if isinstance(value, os.PathLike):
+        return os.fspath(value)
+    if not hasattr(value, "tolist"):
+        fix = 'Use numbers, strings, paths, lists and dicts; name code by its target, "mine.py:name"'
+        raise UserError(f"a recipe cannot hold a {type(value).__name__}", "overrides", fix)
+    return value.tolist()
+
+
+def _with_selected(workspace: Workspace, select: str | None) -> Workspace:
+    """A fit leaves `tokenizer/semantic` unneeded, and so out of the graph; selecting it brings it back."""
+    if not (workspace.fit and "tokenizer/semantic" in (select or "")):
+        return workspace
+    tokenizer = workspace.recipe.tokenizer.model_copy(update={"keep_semantic": True})
+    return replace(workspace, recipe=workspace.recipe.model_copy(update={"tokenizer": tokenizer}))
+
+
+def _finished(workspace: Workspace, key: str) -> list[str]:
+    """The folders of all partitions of an asset.
+
+    Raises:
+        UserError: there is no such asset, or a partition is not finished for this recipe.
+    """
+    from nextscale.assets.graph import job_assets
+    from nextscale.assets.home.locate import Locator, current_drops
+    from nextscale.assets.partitions import partition_keys
+    from nextscale.assets.selection import select
+
+    asset, *others = select(job_assets(workspace.recipe), key or ",", "asset")
+    if others:
+        raise UserError("names several assets", key, f"Name one, such as {asset.key}")
+    with workspace.look_at_instance() as instance:
+        drops = current_drops(instance)
+    locator = Locator(workspace.project(), drops)
+    partitions = partition_keys(asset.partitioning, asset.levels, drops[asset.family])
+    places = [locator.find(asset.key, partition) for partition in partitions]
+    folders = [place.folder for place in places if place and place.manifest]
+    if not folders or len(folders) < len(places):
+        raise UserError("not finished for this recipe", asset.key, f"Make it with run({asset.key!r})")
+    return folders
+
+
+def _catalogues_among(paths: Sequence[str]) -> list[str]:
+    """An output has one catalogue, or one for each unit of work."""
+    from nextscale.infra.catalogue import CATALOGUE
+
+    return [CATALOGUE] if CATALOGUE in paths else [path for path in paths if "catalogue" in path]
