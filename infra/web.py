@@ -21,6 +21,11 @@ _TOO_LARGE = f"The request has over {MAX_BODY_BYTES:,} bytes. Send fewer or smal
 
 _LOCAL = ("localhost", "127.0.0.1", "[::1]")
 
+_FROM_CONTAINERS = ("host.docker.internal", "host.containers.internal")
+"""What Docker and Podman call this machine. Nobody can register a name below `.internal`."""
+
+_API = "/v1/"
+
 
 @dataclass(frozen=True)
 class Guard:
@@ -29,6 +34,8 @@ class Guard:
     app: ASGIApp
     token: str | None = None
     """What callers must know: as a bearer token, or once as `?token=`. None admits only local addresses."""
+    secret_links: str | None = None
+    """Paths below this one cannot be guessed, so they may be read without the token, and from other sites."""
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         """Handle a request or a websocket."""
@@ -42,23 +49,37 @@ class Guard:
 
     def _answer(self, request: HTTPConnection) -> Response | None:
         """The response to a request that is not passed on."""
-        if _from_another_site(request):
+        is_secret = self._is_secret_link(request)
+        if _from_another_site(request) and not is_secret:
             return _refusal(request, "Requests from the pages of other sites are refused.", 403)
         length = request.headers.get("content-length", "")
         if length.isdecimal() and int(length) > MAX_BODY_BYTES:
             return _refusal(request, _TOO_LARGE, 413)
         if self.token is not None:
-            return _require_token(request, self.token)
-        host = request.headers.get("host", "").lower()
-        if host not in _LOCAL and host.rpartition(":")[0] not in _LOCAL:
+            return None if is_secret else _require_token(request, self.token)
+        if not _is_local(request):
             fix = "From another machine, use an SSH tunnel, or start the server with --share."
             return _refusal(request, f"This server answers only to localhost. {fix}", 403)
         return None
 
+    def _is_secret_link(self, request: HTTPConnection) -> bool:
+        reads = request.scope.get("method") in ("GET", "HEAD")
+        return reads and self.secret_links is not None and request.scope["path"].startswith(self.secret_links)
+
+
+def _is_local(request: HTTPConnection) -> bool:
+    """Whether a request was sent to a name that can only mean this machine."""
+    names: tuple[str, ...] = _LOCAL
+    # A hostile network's resolver could rebind even these. Browsers send an origin with all but plain reads.
+    if request.scope["path"].startswith(_API) and "origin" not in request.headers:
+        names += _FROM_CONTAINERS
+    host = request.headers.get("host", "").lower()
+    return host in names or host.rpartition(":")[0] in names
+
 
 def _refusal(request: HTTPConnection, why: str, status: int) -> Response:
     """A line for people, or the same where OpenAI's clients look for it."""
-    if request.headers.get("accept") == "application/json":
+    if request.headers.get("accept") == "application/json" or request.scope["path"].startswith(_API):
         return JSONResponse({"error": {"message": why, "type": "invalid_request_error"}}, status)
     return PlainTextResponse(why, status)
 

@@ -228,7 +228,8 @@ class _Answers:
         uri, draws = storage.join(self.spec.output, "answers", name), self.spec.settings.benchmark.draws
         async with self.turn:
             if not storage.exists(uri):
-                own = replace(order, seed=self.spec.seed, mode="picture" if draws else "text")
+                # Without `messages`: a benchmark's prompts are read as they are.
+                own = replace(order, seed=self.spec.seed, mode="picture" if draws else "text", messages=())
                 accepted, coming = await own.place(self._model)
                 events = [event async for event in coming]
                 parts = [png_bytes(one.image, accepted.made_by) for one in events if isinstance(one, Picture)]

@@ -10,7 +10,8 @@ import time
 import uuid
 from asyncio import create_task, to_thread
 from collections import defaultdict
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
+from dataclasses import replace
 from typing import Annotated, Any
 
 from fastapi import APIRouter, FastAPI, Form, Request
@@ -21,7 +22,10 @@ from starlette.types import Receive, Scope, Send
 
 from nextscale.infra.errors import UserError
 from nextscale.jobs.generation.output_files import png_bytes, with_pictures
-from nextscale.jobs.serve.bodies import Chat, Drawing, Editing
+from nextscale.jobs.serve._foreign import OPENAI_MODEL
+from nextscale.jobs.serve._size import resized
+from nextscale.jobs.serve._store import ROUTE, SECONDS, MemoryStore, Store
+from nextscale.jobs.serve.bodies import Body, Chat, Drawing, Editing
 from nextscale.jobs.serve.order import Accepted, Ended, Event, Models, Order, Picture, Text
 
 Json = dict[str, Any]
@@ -29,14 +33,22 @@ Json = dict[str, Any]
 _LOG = logging.getLogger(__name__)
 _routes = APIRouter()
 
+_QUALITY = 95
+"""Of JPEG and WebP files, by default."""
 
-def create_api(models: Models) -> FastAPI:
-    """The application to mount at /v1."""
+
+def create_api(models: Models, store: Store | None = None, log: Callable[[str], None] = _LOG.info) -> FastAPI:
+    """The application to mount at /v1.
+
+    Args:
+        store: keeps the images behind URLs; by default in this process.
+        log: is told why requests were refused and how they were adjusted, which many clients do not show.
+    """
     api = FastAPI(title="nextscale", docs_url=None, redoc_url=None)  # both would load scripts from elsewhere
-    api.state.models = models
+    api.state.models, api.state.store, api.state.log = models, store or MemoryStore(), log
     api.include_router(_routes)
     for kind in (UserError, RequestValidationError, HTTPException, RuntimeError):
-        api.add_exception_handler(kind, lambda _, error: JSONResponse(*_explain(error)))
+        api.add_exception_handler(kind, lambda request, error: JSONResponse(*_explain(request, error)))
     return api
 
 
@@ -66,22 +78,37 @@ async def draw(request: Request, body: Drawing) -> Response:
 @_routes.post("/images/edits")
 async def edit(request: Request, body: Annotated[Editing, Form()]) -> Response:
     """Draw pictures from a prompt and other pictures."""
-    prompt = with_pictures(body.prompt, await to_thread(body.pictures))
-    return await _draw(request, body, body.order(prompt), "image_edit")
+    prompt, mask = await to_thread(body._inputs)
+    return await _draw(request, body, replace(body.order(prompt), mask=mask), "image_edit")
+
+
+@_routes.get(ROUTE + "{name}")
+@_routes.head(ROUTE + "{name}", include_in_schema=False)
+async def _image_file(request: Request, name: str) -> Response:
+    """An image that was asked for as a URL."""
+    data = await request.app.state.store.get(name)
+    if data is None:
+        raise HTTPException(
+            404, f"url: images are kept for {SECONDS // 60} minutes at most. Generate it again"
+        )
+    headers = {"Cache-Control": f"private, max-age={SECONDS}", "X-Content-Type-Options": "nosniff"}
+    return Response(data, headers=headers, media_type=f"image/{name.rpartition('.')[2]}")
 
 
 @_routes.post("/chat/completions")
 async def chat(request: Request, body: Chat) -> Response:
     """Answer with text, pictures or both, as `modalities` says."""
     order = body.order(await to_thread(body.turns))
-    accepted, events = await _place(request, order)
+    accepted, events = await _place(request, body, order)
     head = {"id": f"chatcmpl-{uuid.uuid4().hex}", "created": int(time.time()), "model": accepted.model}
     head |= {"system_fingerprint": accepted.made_by["model"], "seed": body.seed}
+    head |= {"adjustments": accepted.adjustments}
     chunks = _chat_chunks(body, accepted, events)
     if body.stream:
         head["object"] = "chat.completion.chunk"
         with_usage = body.stream_options.get("include_usage")
-        return _Events(order, (head | chunk async for chunk in chunks if chunk["choices"] or with_usage))
+        sent = (head | chunk async for chunk in chunks if chunk["choices"] or with_usage)
+        return _Events(request, order, sent)
     *deltas, last = await _whole(request, order, chunks)
     choices: list[Json] = [
         {"index": n, "message": {"role": "assistant", "content": ""}} for n in range(body.n)
@@ -95,10 +122,29 @@ async def chat(request: Request, body: Chat) -> Response:
     return JSONResponse(head | last | {"object": "chat.completion", "choices": choices})
 
 
-async def _place(request: Request, order: Order) -> tuple[Accepted, AsyncIterator[Event]]:
-    if order.model:
-        await to_thread(find_model, request, order.model)
-    return await order.place(request.app.state.models)
+async def _place(request: Request, body: Body, order: Order) -> tuple[Accepted, AsyncIterator[Event]]:
+    lines, asked = body.adjustments(), order.model
+    if (
+        asked
+        and OPENAI_MODEL.fullmatch(asked)
+        and asked not in await to_thread(request.app.state.models.names)
+    ):
+        order.model = None
+    elif asked:
+        await to_thread(find_model, request, asked)
+    accepted, events = await order.place(request.app.state.models)
+    if asked != order.model:
+        lines.insert(0, f"model: {accepted.model} answered in place of {asked}")
+    lines += accepted.adjustments
+    for line in lines:
+        request.app.state.log(f"adjusted {line}")
+    return replace(accepted, adjustments=lines), (await _in_size(one, order) async for one in events)
+
+
+async def _in_size(event: Event, order: Order) -> Event:
+    if isinstance(event, Picture) and order.size:
+        return replace(event, image=await to_thread(resized, event.image, order.size))
+    return event
 
 
 async def _whole(request: Request, order: Order, chunks: AsyncIterator[Json]) -> list[Json]:
@@ -117,18 +163,27 @@ async def _whole(request: Request, order: Order, chunks: AsyncIterator[Json]) ->
 
 
 async def _draw(request: Request, body: Drawing, order: Order, kind: str) -> Response:
-    accepted, events = await _place(request, order)
+    accepted, events = await _place(request, body, order)
     chunks = _image_chunks(body, accepted, events, kind)
+    if body.response_format == "url":
+        chunks = (await _with_url(request, chunk) async for chunk in chunks)
     if body.stream:
-        return _Events(order, chunks)
+        return _Events(request, order, chunks)
     finished = sorted(await _whole(request, order, chunks), key=lambda chunk: chunk["index"])
-    data = [{name: chunk[name] for name in ("b64_json", "revised_prompt")} for chunk in finished]
-    if body.response_format == "url":  # nothing is stored, so the URL holds the picture
-        for one in data:
-            one["url"] = f"data:image/{body.output_format};base64,{one.pop('b64_json')}"
+    data = [{name: chunk[name] for name in (body.response_format, "revised_prompt")} for chunk in finished]
     usage = _image_usage(accepted, sum(chunk["usage"]["output_tokens"] for chunk in finished))
-    common = {name: finished[0][name] for name in ("size", "output_format", "seed", "unknown_words")}
+    names = ("size", "output_format", "background", "model", "seed", "unknown_words", "adjustments")
+    common = {name: finished[0][name] for name in names}
     return JSONResponse({"created": int(time.time()), "data": data, "usage": usage, **common})
+
+
+async def _with_url(request: Request, chunk: Json) -> Json:
+    """A finished image gets a URL, under the name by which the client has reached us."""
+    if not chunk["type"].endswith(".completed"):
+        return chunk
+    name = await request.app.state.store.put(base64.b64decode(chunk["b64_json"]), chunk["output_format"])
+    root = request.url.path.rpartition("/images/")[0]
+    return chunk | {"url": str(request.url.replace(path=root + ROUTE + name, query=""))}
 
 
 async def _image_chunks(
@@ -137,6 +192,8 @@ async def _image_chunks(
     """OpenAI's events for unfinished and finished pictures."""
     common: Json = {"background": "opaque", "quality": "auto", "output_format": body.output_format}
     common |= {"created_at": int(time.time()), "seed": body.seed, "unknown_words": accepted.unknown_words}
+    common |= {"model": accepted.model, "adjustments": accepted.adjustments}
+    file = body.output_format, _QUALITY if body.output_compression is None else body.output_compression
     thoughts: dict[int, str] = defaultdict(str)
     previews: dict[int, int] = defaultdict(int)
     latest: dict[int, Json] = {}
@@ -148,7 +205,7 @@ async def _image_chunks(
                 latest[sample] = common | {
                     "index": sample,
                     "size": f"{image.width}x{image.height}",
-                    "b64_json": await to_thread(_encode, event, accepted, body.output_format),
+                    "b64_json": await to_thread(_encode, event, accepted, *file),
                     "revised_prompt": thoughts.get(sample),
                 }
                 if not finished:
@@ -200,24 +257,24 @@ async def _chat_chunks(body: Chat, accepted: Accepted, events: AsyncIterator[Eve
     yield {"choices": [], "usage": usage}
 
 
-def _encode(picture: Picture, accepted: Accepted, output_format: str) -> str:
+def _encode(picture: Picture, accepted: Accepted, output_format: str, quality: int = _QUALITY) -> str:
     """A picture's file in base64. A PNG states how it was made."""
     if output_format == "png":
         return base64.b64encode(
             png_bytes(picture.image, {**accepted.made_by, "sample": picture.sample})
         ).decode()
     buffer = io.BytesIO()
-    picture.image.save(buffer, output_format, quality=95)
+    picture.image.save(buffer, output_format, quality=quality)
     return base64.b64encode(buffer.getvalue()).decode()
 
 
 class _Events(StreamingResponse):
     """Server-sent events. However the response ends, so does its order."""
 
-    def __init__(self, order: Order, chunks: AsyncIterator[Json]) -> None:
+    def __init__(self, request: Request, order: Order, chunks: AsyncIterator[Json]) -> None:
         headers = {"Cache-Control": "no-cache", "X-Accel-Buffering": "no"}  # or nginx holds them back
         super().__init__(self._lines(chunks), headers=headers, media_type="text/event-stream")
-        self._order = order
+        self._request, self._order = request, order
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         try:
@@ -231,12 +288,12 @@ class _Events(StreamingResponse):
                 name = f"event: {chunk['type']}\n" if "type" in chunk else ""
                 yield f"{name}data: {json.dumps(chunk)}\n\n"
         except Exception as error:  # the status has been sent
-            yield f"data: {json.dumps(_explain(error)[0])}\n\n"
+            yield f"data: {json.dumps(_explain(self._request, error)[0])}\n\n"
         yield "data: [DONE]\n\n"
 
 
-def _explain(error: Exception) -> tuple[Json, int]:
-    """An error in OpenAI's form, and its status."""
+def _explain(request: Request, error: Exception) -> tuple[Json, int]:
+    """An error in OpenAI's form, and its status. It is also logged."""
     message, status = str(error), 400
     if isinstance(error, RequestValidationError):
         deepest = max(error.errors(), key=lambda found: len(found["loc"]))
@@ -249,4 +306,5 @@ def _explain(error: Exception) -> tuple[Json, int]:
         status = 500
     kind = "server_error" if status == 500 else "invalid_request_error"
     message = message.encode(errors="replace").decode()  # it may quote half a surrogate pair
+    request.app.state.log(f"answered {status} to {request.url.path}: {message}")
     return {"error": {"message": message, "type": kind, "param": None, "code": None}}, status

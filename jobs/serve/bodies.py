@@ -1,32 +1,35 @@
-"""The bodies of OpenAI's requests. Options that only tune OpenAI's own models are ignored; those that would
-change what the answer means are refused."""
+"""The bodies of OpenAI's requests. Every parameter is applied, refused, or mapped with a note."""
 
 from __future__ import annotations
 
 import base64
 import secrets
 from collections.abc import Sequence
-from itertools import groupby
-from typing import Annotated, Any, Literal
+from functools import cached_property
+from typing import Annotated, Any, ClassVar, Literal
 
 from fastapi import UploadFile
-from PIL import Image
+from PIL import Image, ImageOps
 from pydantic import AfterValidator, BaseModel, ConfigDict, Field, model_validator
 
 from nextscale.infra.errors import UserError
 from nextscale.jobs.curate.captions import normalise
-from nextscale.jobs.generation.output_files import Mode, Written
-from nextscale.jobs.media.images import DecodeError, decode
+from nextscale.jobs.generation.output_files import IMAGE_MARK, Mode, Written, with_pictures
+from nextscale.jobs.media.images import DecodeError, decode, decode_rgba
+from nextscale.jobs.serve._conversation import Said, verbatim
+from nextscale.jobs.serve._foreign import OF_CHATS, OF_IMAGES, Foreign, mapped
 from nextscale.jobs.serve.order import Order
 
 MAX_PICTURES = 16
 MAX_PIXELS = 64_000_000
-"""Of all pictures in a request together."""
+"""Of all pictures in a request together, and of all in its answer."""
 MAX_CHARACTERS = 200_000
 MAX_SIDE = 4096
 """Pictures wait for the model at no more than this, the longest side of the paper's schedules."""
 
-_UNSUPPORTED = ("mask", "tools", "functions", "logprobs", "audio")
+_OF_IMAGES = ("guidance", "image_guidance", "final_temperature")
+_OF_ANY = ("temperature", "top_k", "top_p")
+"""Sampling options of images alone, and those that texts have, too."""
 
 
 def _as_in_training(text: str) -> str:
@@ -43,12 +46,22 @@ Stop = Annotated[str, Field(min_length=1, max_length=100)]
 class Body(BaseModel):
     """What all requests have."""
 
-    model_config = ConfigDict(allow_inf_nan=False)
+    model_config = ConfigDict(allow_inf_nan=False, extra="allow")
+    _foreign: ClassVar[dict[str, Foreign]] = {}
+
     model: str | None = None
     n: int = Field(default=1, ge=1, le=16)
     seed: int = Field(default_factory=lambda: secrets.randbits(31), ge=0)
     size: str = Field(default="auto", pattern=r"^(auto|[1-9][0-9]{0,4}x[1-9][0-9]{0,4})$")
     stream: bool = False
+    negative_prompt: Prompt = ""
+    guidance: Guidance | None = None
+    guidance_scale: Guidance | None = None
+    """diffusers' name for `guidance`."""
+    image_guidance: Guidance | None = None
+    final_temperature: Temperature | None = None
+    top_k: int | None = Field(default=None, ge=-1)
+    """0 and -1 keep all."""
 
     @model_validator(mode="before")
     @classmethod
@@ -56,46 +69,70 @@ class Body(BaseModel):
         """Clients send null for what they leave open."""
         if not isinstance(values, dict):
             return values
-        if refused := [name for name in _UNSUPPORTED if values.get(name)]:
-            raise ValueError(f"{refused[0]} is not supported")
         given = {name: value for name, value in values.items() if value is not None}
         if given.get("seed") in (-1, "-1"):  # as in vLLM
             del given["seed"]
         return given
+
+    def adjustments(self) -> list[str]:
+        """A line for each parameter that is mapped, whatever the model.
+
+        Raises:
+            UserError: one can be neither applied nor mapped.
+        """
+        if None not in (self.guidance, self.guidance_scale) and self.guidance != self.guidance_scale:
+            raise UserError("is another name for guidance", "guidance_scale", "Give only one of them")
+        return mapped(self.model_extra or {}, self._foreign, type(self).model_fields)
+
+    def _given_of(self, *names: str) -> dict[str, Any]:
+        """Those of some sampling options that the request sets."""
+        guidance = self.guidance if self.guidance_scale is None else self.guidance_scale
+        values = dict(self) | {"guidance": guidance, "top_k": self.top_k and max(0, self.top_k)}
+        return {name: values[name] for name in names if values[name] is not None}
 
     def _order(self, turns: Sequence[Written], mode: Mode, **more: Any) -> Order:
         if not turns[-1]:
             raise UserError("is empty", "prompt", "Send a text or a picture")
         width, _, height = self.size.partition("x")
         size = (int(width), int(height)) if height else None
-        return Order(
-            model=self.model, turns=turns, mode=mode, samples=self.n, seed=self.seed, size=size, **more
-        )
+        if size and (max(size) > MAX_SIDE or self.n * size[0] * size[1] > MAX_PIXELS):
+            fix = f"Ask for sides of up to {MAX_SIDE:,}, and {MAX_PIXELS:,} pixels in all"
+            raise UserError("is too large", "size", fix)
+        more |= {"samples": self.n, "seed": self.seed, "size": size, "negative_prompt": self.negative_prompt}
+        return Order(model=self.model, turns=turns, mode=mode, **more)
 
 
 class Drawing(Body):
     """POST /v1/images/generations. From `think` on, the options are those of `nextscale generate`."""
 
+    _foreign = OF_IMAGES
+
     prompt: Prompt
     response_format: Literal["b64_json", "url"] = "b64_json"
     output_format: Literal["png", "jpeg", "webp"] = "png"
+    output_compression: int | None = Field(default=None, ge=0, le=100)
+    """Despite its name, the quality of a JPEG or WebP file."""
     partial_images: int = Field(default=0, ge=0, le=64)
     think: bool = False
-    guidance: Guidance | None = None
-    image_guidance: Guidance | None = None
     temperature: Temperature | None = None
-    final_temperature: Temperature | None = None
+    top_p: float | None = Field(default=None, gt=0, le=1)
+
+    def adjustments(self) -> list[str]:
+        """As for `Body`."""
+        if self.output_format == "png" and self.output_compression not in (None, 100):
+            raise UserError("PNG is lossless", "output_compression", "Set output_format to jpeg or webp")
+        lines = super().adjustments()
+        if self.partial_images and not self.stream:
+            lines.append("partial_images: without stream, only the finished images are sent")
+        return lines
 
     def order(self, prompt: Written) -> Order:
         """The order, for the prompt with its pictures."""
-        names = {"guidance", "image_guidance", "temperature", "final_temperature"}
-        sampling = self.model_dump(include=names, exclude_none=True)
-        previews = self.partial_images if self.stream else 0
         return self._order(
             [prompt],
             "think" if self.think else "picture",
-            sampling=sampling,
-            previews=previews,
+            sampling=self._given_of(*_OF_IMAGES, *_OF_ANY),
+            previews=self.partial_images if self.stream else 0,
             prompt=self.prompt,
         )
 
@@ -105,12 +142,26 @@ class Editing(Drawing):
 
     image: list[UploadFile] = []
     several: list[UploadFile] = Field(default=[], alias="image[]")
+    mask: UploadFile | None = None
 
     def pictures(self) -> list[Image.Image]:
         """The decoded uploads."""
         if not self.image and not self.several:
             raise UserError("is missing", "image", "Upload a picture, or use /v1/images/generations")
         return _decode([upload.file.read() for upload in (*self.image, *self.several)])
+
+    def _inputs(self) -> tuple[Written, Image.Image | None]:
+        """The prompt with its pictures, and the mask, which belongs to the first one as at OpenAI."""
+        pictures = self.pictures()
+        if self.mask is None:
+            return with_pictures(self.prompt, pictures), None
+        first, *others = pictures
+        if others and IMAGE_MARK in self.prompt:
+            raise UserError(f"cannot be combined with several {IMAGE_MARK} marks", "mask", "Leave them out")
+        if self.n * first.width * first.height > MAX_PIXELS:
+            raise UserError(f"would give over {MAX_PIXELS:,} pixels", "n", "Ask for fewer")
+        # The model edits the last picture that it reads.
+        return with_pictures(self.prompt, [*others, first]), _read_mask(self.mask.file.read(), first.size)
 
 
 class TextContent(BaseModel):
@@ -148,9 +199,9 @@ Content = Annotated[TextContent | ImageContent, Field(discriminator="type")]
 
 
 class Message(BaseModel):
-    """A message. Those of the system are read as the beginning of the next question."""
+    """A message."""
 
-    role: Literal["system", "developer", "user", "assistant"]
+    role: Literal["system", "developer", "user", "assistant", "tool", "function"]
     content: str | Annotated[list[Content], Field(max_length=64)] | None = None
     images: list[ImageContent] | None = Field(default=None, max_length=MAX_PICTURES)
     """What the model drew, as in its answers."""
@@ -164,6 +215,8 @@ class Message(BaseModel):
 class Chat(Body):
     """POST /v1/chat/completions."""
 
+    _foreign = OF_CHATS
+
     messages: list[Message] = Field(min_length=1, max_length=1000)
     modalities: frozenset[Literal["text", "image"]] = frozenset({"text"})
     max_tokens: int = Field(default=256, ge=1)
@@ -171,45 +224,64 @@ class Chat(Body):
     temperature: float | None = Field(default=None, ge=0, le=2)
     top_p: float = Field(default=1.0, gt=0, le=1)
     stop: Stop | Annotated[list[Stop], Field(max_length=16)] = []
-    stream_options: dict[str, bool | None] = {}
+    stream_options: dict[Literal["include_usage", "include_obfuscation"], bool | None] = {}
     response_format: dict[Literal["type"], Literal["text"]] = {}
+    verbatim: bool = False
+    """Whether the model reads the messages as they are, and not in the form that it was trained on."""
+
+    def adjustments(self) -> list[str]:
+        """As for `Body`."""
+        if not self.modalities:
+            raise UserError("is empty", "modalities", "Ask for text, image or both")
+        of_images = [*self._given_of(*_OF_IMAGES), *["negative_prompt"] * bool(self.negative_prompt)]
+        if of_images and "image" not in self.modalities:
+            raise UserError(
+                "applies only to images", of_images[0], "Leave it out, or add image to modalities"
+            )
+        lines = super().adjustments()
+        if self.stream_options.get("include_obfuscation"):
+            lines.append("stream_options: chunks are not padded")
+        return lines
 
     def turns(self) -> list[Written]:
         """Questions and answers in turn, with their pictures decoded."""
+        return verbatim(self._said)
+
+    @cached_property
+    def _said(self) -> list[Said]:
         if self.messages[-1].role == "assistant":
             raise UserError("the last one is the assistant's", "messages", "End with a question")
-        sides = groupby(self.messages, key=lambda message: message.role == "assistant")
-        turns = [[part for message in messages for part in message.parts()] for _, messages in sides]
-        parts = [part for turn in turns for part in turn]
+        parts = [part for message in self.messages for part in message.parts()]
         if sum(len(part.text) for part in parts if isinstance(part, TextContent)) > MAX_CHARACTERS:
             raise UserError(f"have over {MAX_CHARACTERS:,} characters", "messages", "Leave out the oldest")
         pictures = iter(_decode([part.data() for part in parts if isinstance(part, ImageContent)]))
-        read = [
-            _joined([_as_in_training(p.text) if isinstance(p, TextContent) else next(pictures) for p in turn])
-            for turn in turns
-        ]
-        return [[], *read] if self.messages[0].role == "assistant" else read
+
+        def read(part: TextContent | ImageContent) -> str | Image.Image:
+            return _as_in_training(part.text) if isinstance(part, TextContent) else next(pictures)
+
+        return [Said(message.role, list(map(read, message.parts()))) for message in self.messages]
 
     def order(self, turns: Sequence[Written]) -> Order:
         """The order, for the turns of the messages."""
         mode: Mode = "text"
         if "image" in self.modalities:
             mode = "interleaved" if "text" in self.modalities else "picture"
-        sampling: dict[str, float] = {"top_p": self.top_p}
-        if self.temperature is not None:
-            sampling |= {"temperature": self.temperature} if self.temperature >= 0.01 else {"top_k": 1}
-        stop = [self.stop] if isinstance(self.stop, str) else self.stop
-        max_text = self.max_completion_tokens or self.max_tokens
-        return self._order(turns, mode, text_sampling=sampling, max_text=max_text, stop=stop)
-
-
-def _joined(parts: Written) -> Written:
-    """Make neighbouring texts the lines of one."""
-    joined: list[str | Image.Image] = []
-    for is_text, same in groupby((part for part in parts if part != ""), lambda part: isinstance(part, str)):
-        neighbours = list(same)
-        joined += ["\n".join(map(str, neighbours))] if is_text else neighbours
-    return joined
+        of_images, options = self._given_of(*_OF_IMAGES), self._given_of(*_OF_ANY)
+        if options.get("temperature", 1) < 0.01:
+            del options["temperature"]
+            options["top_k"] = 1
+        if mode == "picture":  # there is no text that they could be meant for
+            given = {name: one for name, one in options.items() if name != "top_p" or one < 1}
+            of_images, options = of_images | given, {}
+        return self._order(
+            turns,
+            mode,
+            messages=() if self.verbatim else self._said,
+            sampling=of_images,
+            text_sampling=options,
+            max_text=self.max_completion_tokens or self.max_tokens,
+            stop=[self.stop] if isinstance(self.stop, str) else self.stop,
+        )
 
 
 def _decode(files: Sequence[bytes]) -> list[Image.Image]:
@@ -227,3 +299,21 @@ def _decode(files: Sequence[bytes]) -> list[Image.Image]:
         picture.thumbnail((MAX_SIDE, MAX_SIDE))
         pictures.append(picture)
     return pictures
+
+
+def _read_mask(data: bytes, size: tuple[int, int]) -> Image.Image:
+    """Set where a mask is transparent, as at OpenAI; if it is nowhere, where it is white."""
+    try:
+        given = decode_rgba(data, MAX_PIXELS)
+    except DecodeError as error:
+        raise UserError(f"cannot be used: {error.detail}", "mask", "Send a PNG") from error
+    if abs(given.width * size[1] - given.height * size[0]) > max(*given.size, *size):
+        raise UserError("has another shape than its picture", "mask", "Send both in the same size")
+    opacity = given.getchannel("A")
+    redrawn = given.convert("L") if opacity.getextrema() == (255, 255) else ImageOps.invert(opacity)
+    mask = redrawn.resize(size, Image.Resampling.NEAREST).convert("1", dither=Image.Dither.NONE)
+    if mask.getbbox() is None:
+        raise UserError(
+            "selects nothing", "mask", "Make what is to be redrawn transparent, or white on black"
+        )
+    return mask

@@ -18,6 +18,8 @@ from starlette.types import ASGIApp
 from nextscale.infra.errors import UserError
 from nextscale.infra.local_ray import ensure_ray
 from nextscale.infra.web import Guard
+from nextscale.jobs.serve._shared import Shared
+from nextscale.jobs.serve._store import ROUTE
 from nextscale.jobs.serve.api import create_api
 from nextscale.jobs.serve.engine import Engine
 from nextscale.jobs.serve.order import Order
@@ -27,6 +29,9 @@ NAME = "nextscale"
 
 WAIT_SECONDS = 0.01
 """How long a request waits for others to share a batch with."""
+
+_STARTED = Shared()
+"""Keeps the shared actor alive in the process that deploys."""
 
 
 class Replica:
@@ -70,8 +75,9 @@ class Replica:
         app.get("/health")(
             lambda: {"requests": self._orders, "steps": sum(one.steps for one in self._engines.values())}
         )
-        app.mount("/v1", create_api(self))
-        app.add_middleware(Guard, token=self._token)
+        shared = Shared()
+        app.mount("/v1", create_api(self, shared, shared.log))
+        app.add_middleware(Guard, token=self._token, secret_links=f"/v1{ROUTE}")
         return app
 
 
@@ -113,6 +119,7 @@ def deploy(trained: Trained, serving: Serving) -> str:
         max_ongoing_requests=2 * serving.batch,  # the next batch gathers while one is written
         max_queued_requests=serving.queue,
     )
+    _STARTED.start()
     serve.start(http_options={"host": "0.0.0.0" if serving.token else "127.0.0.1", "port": serving.port})
     try:
         serve.run(deployment.bind(trained, serving), name=NAME)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import hashlib
 from collections import defaultdict
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
@@ -12,13 +11,19 @@ from typing import Any
 import numpy.typing as npt
 
 from nextscale.infra.errors import UserError
-from nextscale.jobs.generation.generator import Ask, Generator, of_images, sample_seeds
-from nextscale.jobs.generation.output_files import images, texts
+from nextscale.jobs.generation.generator import sample_seeds
+from nextscale.jobs.generation.model import Model
+from nextscale.jobs.generation.output_files import Written, images, texts
+from nextscale.jobs.generation.task import Task
+from nextscale.jobs.models._own import text_tokenizer_of
 from nextscale.jobs.models.exported import unknown_words
-from nextscale.jobs.models.load import model_hash
+from nextscale.jobs.models.load import load_text
+from nextscale.jobs.serve._conversation import as_trained
+from nextscale.jobs.serve._size import level_for, resizing
 from nextscale.jobs.serve.order import Accepted, Ended, Order, Picture, Text
 from nextscale.jobs.serve.settings import Trained
 from nextscale.model.scales import ScaleSchedule, nearest
+from nextscale.model.text import BUILTIN
 from nextscale.model.transformer.generate import generate
 from nextscale.model.transformer.layout import ImagePart, TextPart
 from nextscale.model.transformer.sampling import SamplingOptions, TextSampling
@@ -36,6 +41,7 @@ class _Sample:
     """A document of an order, and how much of it has been told."""
 
     order: Order
+    task: Task
     number: int
     request: Request
     positions: int
@@ -50,11 +56,11 @@ class Engine:
 
     def __init__(self, trained: Trained, batch: int) -> None:
         self.trained, self._batch = trained, batch
-        level = trained.levels[trained.level]
-        self._generator = Generator.load(
-            trained.transformer, trained.tokenizer, level, trained.text_tokenizer
-        )
-        self._hashes = {"model": model_hash(trained.transformer), "tokenizer": model_hash(trained.tokenizer)}
+        self._model = Model(trained)
+        self._usual_tokens = nearest(trained.levels[trained.level].schedules(), 1, 1).tokens
+        # Only a chat model's tokenizer comes with markers of its own.
+        name = text_tokenizer_of(trained.text_tokenizer)
+        self._converses = name != BUILTIN and load_text(name).markers is not None
         self.steps = 0
         """How many scales and text tokens it has written, over all documents."""
 
@@ -72,9 +78,9 @@ class Engine:
             while waiting := [sample for sample in waiting if not sample.order.abandoned]:
                 batch = self._fitting(waiting)
                 waiting = waiting[len(batch) :]
-                requests = [sample.request for sample in batch]
+                model, requests = batch[0].task.generator.transformer, [sample.request for sample in batch]
                 try:
-                    generate(self._generator.transformer, requests, *kind, watch=partial(self._tell, batch))
+                    generate(model, requests, *kind, watch=partial(self._tell, batch))
                 except Exception as error:
                     for sample in batch:
                         # Without its traceback, which would keep the cache of keys and values alive.
@@ -82,51 +88,48 @@ class Engine:
 
     def _fitting(self, shortest_first: Sequence[_Sample]) -> list[_Sample]:
         """The next batch. Every row of its cache is as long as the longest, so fewer long documents fit."""
-        room = self._batch * (self._generator.schedule.tokens + USUAL_CONTEXT)
+        room = self._batch * (self._usual_tokens + USUAL_CONTEXT)
         first = enumerate(shortest_first[: self._batch], 1)
         return [sample for rows, sample in first if rows == 1 or rows * sample.positions <= room]
 
     def _accept(self, order: Order) -> tuple[_Kind, list[_Sample]]:
-        generator = self._sized(order)
-        sampling = self.trained.sampling.model_copy(update=order.sampling)
-        context = generator.read(order.turns, order.mode)
-        words = " ".join(texts(order.turns[-1]))
+        turns, notes = order.turns, list[str]()
+        if order.messages:
+            turns, notes = as_trained(order.messages, self._converses, order.mode == "text")
+        if not turns[-1]:
+            raise UserError("is empty", "prompt", "Send a text or a picture")
+        task = self._prepare(order, turns)
+        config = task.generator.transformer.config
+        max_text = min(order.max_text, 1 + config.max_positions - task.positions)
+        if max_text < order.max_text and order.mode != "picture":
+            notes.append(f"max_tokens: lowered to {max_text:,}, which is what the context has room for")
+        schedule = task.generator.schedule
+        own = order.mask.size if order.mask else (schedule.width, schedule.height)
+        if order.size not in (None, own) and order.mode != "text":
+            notes.append(resizing(own, order.size))
+        if "image_guidance" in order.sampling and order.mode != "interleaved" and not any(map(images, turns)):
+            notes.append("image_guidance: there is no input image for it to weigh")
+        words = " ".join(texts(turns[-1]))
         prompt = order.prompt or words
         seeds = sample_seeds(order.seed, prompt, order.samples)
-        requests = [
-            generator.request(context, seed, order.mode, order.max_text, Ask.max_images) for seed in seeds
-        ]
-        try:
-            positions = requests[0].capacity(generator.transformer.config)
-        except ValueError as error:
-            raise UserError(str(error), "prompt") from error
-        made_by = self._hashes | {
-            "prompt": prompt,
-            "seed": order.seed,
-            "mode": order.mode,
-            "images": [hashlib.sha256(image.tobytes()).hexdigest() for image in images(order.turns[-1])],
-            "schedule": generator.schedule.name,
-            "sampling": sampling.model_dump(),
-        }
+        requests = [replace(task.request(seed), max_text=max_text) for seed in seeds]
+        context, positions = requests[0].context, requests[0].capacity(config)
         read = sum(len(part.ids) for part in context if isinstance(part, TextPart))
         seen = sum(part.schedule.tokens for part in context if isinstance(part, ImagePart))
-        kind = of_images(sampling), replace(generator.of_texts(sampling), **order.text_sampling)
-        order.tell(Accepted(self.trained.name, read, seen, unknown_words(words, self.trained.words), made_by))
-        return kind, [_Sample(order, number, request, positions) for number, request in enumerate(requests)]
+        unknown = unknown_words(f"{words} {order.negative_prompt}", self.trained.words)
+        kind = task.sampling, replace(task.text_sampling, **order.text_sampling)
+        made_by = task.made_by | {"prompt": prompt, "seed": order.seed}
+        order.tell(Accepted(self.trained.name, read, seen, unknown, made_by, notes))
+        return kind, [_Sample(order, task, number, one, positions) for number, one in enumerate(requests)]
 
-    def _sized(self, order: Order) -> Generator:
-        """The generator for the size of an order's pictures."""
-        usual = self._generator
-        if order.size is None:
-            shapes = [image.size for turn in order.turns for image in images(turn)] or [(1, 1)]
-            return replace(usual, schedule=nearest(usual.schedules, *shapes[-1]))
-        levels = [usual.schedules, *(level.schedules() for level in self.trained.levels.values())]
-        closest = [nearest(schedules, *order.size) for schedules in levels]
-        for schedules, schedule in zip(levels, closest, strict=True):
-            if (schedule.width, schedule.height) == order.size:
-                return replace(usual, schedules=schedules, schedule=schedule)
-        sizes = ", ".join(dict.fromkeys(f"{one.width}x{one.height}" for one in closest))
-        raise UserError("the model does not draw this size", "size", f"Use auto, or the nearest: {sizes}")
+    def _prepare(self, order: Order, turns: Sequence[Written]) -> Task:
+        """With a single text token, so that only a prompt which is itself too long is refused."""
+        options: Any = {**order.sampling, "negative_prompt": order.negative_prompt, "max_text": 1}
+        options |= {
+            "level": level_for(self.trained, order.size),
+            "aspect": None if order.mask else order.size,
+        }
+        return self._model.prepare(turns, order.mode, order.mask, **options)
 
     def _tell(self, samples: Sequence[_Sample], writers: Sequence[Writer]) -> None:
         """Tell what the last step has added, and stop writing what nobody waits for."""
@@ -146,7 +149,8 @@ class Engine:
 
     def _tell_text(self, sample: _Sample, writer: Writer) -> None:
         pieces = [*(part.ids for part in writer.parts if isinstance(part, TextPart)), writer.ids]
-        text = "\n".join(self._generator.decode_text(ids, not n) for n, ids in enumerate(pieces) if len(ids))
+        decode = sample.task.generator.decode_text
+        text = "\n".join(decode(ids, not n) for n, ids in enumerate(pieces) if len(ids))
         stops = sample.order.stop
         if ends := [text.index(stop) for stop in stops if stop in text]:
             text, writer.finished = text[: min(ends)], True
@@ -169,9 +173,13 @@ class Engine:
             if (image := writer.image) and image.scale - 1 in _shown(image.schedule, sample.order.previews):
                 due[image.schedule, image.scale - 1][sample] = image.codes_N.numpy()
         for (schedule, scales), codes in due.items():
-            pictures = replace(self._generator, schedule=schedule).pictures(list(codes.values()), scales)
+            pictures = next(iter(codes)).task.generator.pictures(list(codes.values()), scales)
+            is_finished = scales == len(schedule.grids)
             for sample, picture in zip(codes, pictures, strict=True):
-                sample.order.tell(Picture(sample.number, picture, scales == len(schedule.grids)))
+                framed = sample.task.finish(picture)
+                if not is_finished:  # with a mask it has the input's size, and many may wait for a client
+                    framed.thumbnail(picture.size)
+                sample.order.tell(Picture(sample.number, framed, is_finished))
 
 
 def _shown(schedule: ScaleSchedule, previews: int) -> set[int]:

@@ -10,6 +10,7 @@ from typing import Any, Protocol
 from PIL import Image
 
 from nextscale.jobs.generation.output_files import Mode, Written
+from nextscale.jobs.serve._conversation import Said
 
 
 @dataclass(frozen=True)
@@ -23,6 +24,8 @@ class Accepted:
     unknown_words: Sequence[str]
     made_by: Mapping[str, Any]
     """All that is needed to draw the same again."""
+    adjustments: Sequence[str] = ()
+    """A line for everything that is done otherwise than the order says."""
 
 
 @dataclass(frozen=True)
@@ -68,7 +71,8 @@ class Order:
     prompt: str = ""
     """The last question as it was typed, with the marks of its pictures."""
     size: tuple[int, int] | None = None
-    """Width and height of pictures; None: the model's level, in the shape of the last picture it reads."""
+    """Width and height of pictures; None: the model's level, in the shape of the last picture it reads.
+    If no level has it, the pictures come in the nearest shape, and the listener resizes them."""
     sampling: Mapping[str, float] = field(default_factory=dict)
     """Fields of `Sampling` that differ from the model's."""
     text_sampling: Mapping[str, Any] = field(default_factory=dict)
@@ -80,6 +84,11 @@ class Order:
     """How often an unfinished picture is shown; at most once for each scale."""
     abandoned: bool = False
     """Whether nobody listens any more."""
+    messages: Sequence[Said] = ()
+    """If given, the model reads these in the form that it was trained on, instead of `turns`."""
+    negative_prompt: str = ""
+    mask: Image.Image | None = None
+    """Of the last picture, in its size and in mode `1`: white is redrawn."""
 
     def __post_init__(self) -> None:
         self._loop = asyncio.get_running_loop()

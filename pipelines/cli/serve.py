@@ -6,7 +6,9 @@ import logging
 import os
 import signal
 import socket
-from typing import Annotated
+import sys
+from functools import lru_cache
+from typing import Annotated, NoReturn
 
 import typer
 
@@ -64,8 +66,21 @@ def serve(
         print(f"metrics: {metrics}" + (f"\nAPI key: {token}" if token else ""))
         host = socket.gethostname() if share else LOOPBACK
         print(f"model {trained.name!r} is at http://{host}:{port}/v1 (Ctrl-C to stop)", flush=True)
-        while True:
-            signal.pause()
+        _print_log()
     finally:
         if os.environ.get("RAY_ADDRESS"):  # our own Ray ends with us
             withdraw()
+
+
+def _print_log() -> NoReturn:
+    """Print why requests are refused, and each adjustment once: clients such as Open WebUI show neither."""
+    from nextscale.jobs.serve._shared import Shared
+
+    def show(line: str) -> None:
+        # Lines quote what clients have sent, which must not control the terminal.
+        print("".join(one if one.isprintable() else "?" for one in line[:500]), file=sys.stderr, flush=True)
+
+    shared, show_once = Shared(), lru_cache(1000)(show)
+    while True:
+        line = shared.next_line()
+        (show_once if line.startswith("adjusted") else show)(line)

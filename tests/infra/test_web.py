@@ -48,6 +48,30 @@ def test_only_our_own_pages_and_programs_may_ask(method: str, headers: dict[str,
     assert client().request(method, "/", headers=headers).status_code == status
 
 
+@pytest.mark.parametrize(
+    ("path", "headers", "passes"),
+    [
+        ("/v1/models", {"host": "host.docker.internal:8000"}, True),
+        ("/v1/models", {"host": "host.containers.internal"}, True),
+        ("/v1/models", {"host": "host.docker.internal", "origin": "http://host.docker.internal"}, False),
+        ("/v1/models", {"host": "host.docker.internal.evil.example"}, False),
+        ("/v1/models", {"host": "evil.internal"}, False),
+        ("/dagster/graphql", {"host": "host.docker.internal"}, False),
+    ],
+)
+def test_programs_in_containers_reach_only_the_api(path: str, headers: dict[str, str], passes: bool) -> None:
+    assert client().get(path, headers=headers).status_code == (404 if passes else 403)
+
+
+def test_a_secret_link_needs_no_token_and_opens_nothing_else() -> None:
+    shared, local = (TestClient(Guard(app, one, "/v1/files/"), "http://127.0.0.1") for one in (TOKEN, None))
+    embedded = {"sec-fetch-site": "cross-site", "sec-fetch-dest": "image"}
+    assert [one.get("/v1/files/a", headers=embedded).status_code for one in (shared, local)] == [404, 404]
+    assert shared.post("/v1/files/a").status_code == 401
+    assert "needs the token" in shared.get("/v1/models").json()["error"]["message"]
+    assert local.get("/v1/files/a", headers={"host": "evil.example"}).status_code == 403
+
+
 def test_websockets_are_guarded_too() -> None:
     address = "ws://127.0.0.1:3000/"
     with client().websocket_connect(address, headers={"origin": "http://127.0.0.1:3000"}) as socket:

@@ -53,7 +53,8 @@ function show(drawing, event, { prompt, model }) {
   const file = new File([bytes], `${prompt.slice(0, 60)}-${event.seed}.png`, { type: "image/png" });
   const scale = picture(file, `After scale ${$(".scales", drawing).children.length + 1}`);
   const unknown = event.unknown_words.length && `The model has never read: ${event.unknown_words.join(", ")}.`;
-  const about = [`${model}, seed ${event.seed}, ${event.size}.`, unknown, event.revised_prompt];
+  const adjusted = event.adjustments.map((line) => `${line}.`);
+  const about = [`${model}, seed ${event.seed}, ${event.size}.`, ...adjusted, unknown, event.revised_prompt];
   $(".scales", drawing).append(scale);
   $("h2", drawing).textContent = prompt;
   $(".about", drawing).textContent = about.filter(Boolean).join(" ");

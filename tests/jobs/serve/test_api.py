@@ -6,17 +6,10 @@ import asyncio
 import base64
 import io
 import json
-import os
-import signal
-import socket
 import struct
-import subprocess
-import sys
-import threading
 import zlib
-from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager, suppress
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
@@ -25,108 +18,17 @@ import numpy as np
 import openai
 import psutil
 import pytest
-import uvicorn
-from fastapi import FastAPI
 from PIL import Image
+from tests.jobs.serve.support import PROMPT, SEED, Together, about, opened, served, shows
 from tests.pipelines.browser import until
 
 from nextscale.infra.errors import UserError
-from nextscale.infra.web import MAX_BODY_BYTES, Guard
+from nextscale.infra.web import MAX_BODY_BYTES
 from nextscale.jobs.generation.generator import Generator, sample_seeds
-from nextscale.jobs.scenes.truth import Clause, Truth
-from nextscale.jobs.scenes.verify import verify
-from nextscale.jobs.serve.api import create_api
 from nextscale.jobs.serve.engine import Engine
 from nextscale.jobs.serve.order import Order, Picture
-from nextscale.pipelines.workspace.trained import find_trained
 
-PROMPT, SEED = "a red circle on a white background", {"seed": 3}
 SCALES = 6
-
-
-@pytest.fixture(scope="module")
-def engine() -> Engine:
-    return Engine(find_trained(None, "builtin", None, None), batch=3)
-
-
-class Together:
-    """Writes orders once so many have come."""
-
-    def __init__(self, engine: Engine, number: int) -> None:
-        self.engine, self.number, self.orders = engine, number, list[Order]()
-
-    def names(self) -> list[str]:
-        return ["builtin"]
-
-    async def write(self, order: Order) -> None:
-        self.orders.append(order)
-        if len(self.orders) == self.number:
-            orders, self.orders = self.orders, []
-            await asyncio.to_thread(self.engine.write, orders)
-
-
-@contextmanager
-def served(*options: str) -> Iterator[tuple[str, psutil.Process, list[str]]]:
-    """The address of `nextscale serve`, its process, and what it has printed."""
-    with socket.create_server(("127.0.0.1", 0)) as free:
-        port = free.getsockname()[1]
-    command = [str(Path(sys.executable).with_name("nextscale")), "serve", "--model", "builtin", *options]
-    # Other tests turn off the metrics, which a shared server publishes.
-    ours = ("RAY_ADDRESS", "RAY_enable_metrics_collection", "REPORTER_UPDATE_INTERVAL_MS")
-    environment = {name: value for name, value in os.environ.items() if name not in ours}
-    with subprocess.Popen(
-        [*command, "--port", str(port)], stdout=subprocess.PIPE, text=True, env=environment
-    ) as process:
-        assert process.stdout
-        try:
-            lines = [next(process.stdout)]
-            while "Ctrl-C" not in lines[-1]:
-                lines.append(next(process.stdout))
-            yield f"http://127.0.0.1:{port}", psutil.Process(process.pid), lines
-            children = psutil.Process(process.pid).children(recursive=True)
-        finally:
-            process.send_signal(signal.SIGTERM)
-        assert process.wait() == 130
-        assert not [child for child in children if child.is_running()]
-
-
-@pytest.fixture(scope="module", params=["here", pytest.param("on Ray Serve", marks=pytest.mark.chaos)])
-def client(request: pytest.FixtureRequest, engine: Engine) -> Iterator[openai.OpenAI]:
-    if request.param != "here":
-        with served() as (address, _, _):
-            yield openai.OpenAI(base_url=f"{address}/v1", api_key="none", max_retries=0)
-        return
-    app = FastAPI()
-    app.mount("/v1", create_api(Together(engine, 1)))
-    server = uvicorn.Server(uvicorn.Config(Guard(app), log_config=None))
-    with socket.create_server(("127.0.0.1", 0)) as listener:
-        thread = threading.Thread(target=server.run, args=([listener],))
-        thread.start()
-        yield openai.OpenAI(
-            base_url=f"http://127.0.0.1:{listener.getsockname()[1]}/v1", api_key="none", max_retries=0
-        )
-        server.should_exit = True
-        thread.join()
-
-
-@pytest.fixture(scope="module")
-def circle(client: openai.OpenAI) -> bytes:
-    return base64.b64decode(client.images.generate(prompt=PROMPT, extra_body=SEED).data[0].b64_json)
-
-
-def opened(encoded: str) -> Image.Image:
-    return Image.open(io.BytesIO(base64.b64decode(encoded.rpartition(",")[2])))
-
-
-def shows(image: Image.Image, color: str, kind: str, background: str | None = None) -> bool:
-    return verify(
-        image, Truth(tag="", include=(Clause(kind=kind, color=color),), background=background)
-    ).passed
-
-
-def about(data: bytes) -> list[Any]:
-    url = f"data:image/png;base64,{base64.b64encode(data).decode()}"
-    return [{"role": "user", "content": [{"type": "image_url", "image_url": {"url": url}}]}]
 
 
 def test_it_draws_what_the_command_draws_and_says_how(circle: bytes, engine: Engine) -> None:
@@ -145,8 +47,11 @@ def test_number_size_and_format(client: openai.OpenAI) -> None:
     answer = client.images.generate(
         model=model.id, prompt="a zebra", n=5, size="32x32", output_format="webp", response_format="url"
     )
-    assert [(opened(one.url).size, opened(one.url).format) for one in answer.data] == [((32, 32), "WEBP")] * 5
-    assert len({one.url for one in answer.data}) > 1
+    files = [httpx.get(one.url).content for one in answer.data]
+    drawn = [Image.open(io.BytesIO(file)) for file in files]
+    assert [(one.size, one.format) for one in drawn] == [((32, 32), "WEBP")] * 5
+    assert len(set(files)) > 1
+    assert answer.adjustments == []
     assert answer.usage.output_tokens == 5 * (1 + 4 + 9 + 16)
     assert answer.unknown_words == ["zebra"]
 
@@ -205,15 +110,15 @@ def test_bad_requests_are_told_why(client: openai.OpenAI, circle: bytes) -> None
     remote = [{"role": "user", "content": [{"type": "image_url", "image_url": own}]}]
     draw, edit, chat = client.images.generate, client.images.edit, client.chat.completions.create
     for call, options, status, words in [
-        (draw, {"prompt": "a", "model": "dall-e-3"}, 404, "Models: builtin"),
-        (draw, {"prompt": "a", "size": "1024x1024", "stream": True}, 400, "64x64, 32x32"),
+        (draw, {"prompt": "a", "model": "bultin"}, 404, "Models: builtin"),
+        (draw, {"prompt": "a", "size": "5000x64", "stream": True}, 400, "size: is too large"),
         (draw, {"prompt": "a", "n": 10_000}, 400, "n: Input should be less"),
         (draw, {"prompt": " "}, 400, "is empty"),
         (draw, {"prompt": "x " * 50_000}, 400, "shorten the prompt"),
         (edit, {"prompt": "a", "image": bomb}, 400, "pixels"),
         (edit, {"prompt": "a", "image": b"<svg/>"}, 400, "picture 1 cannot be used"),
         (edit, {"prompt": "a", "image": [circle] * 17}, 400, "at most 16"),
-        (edit, {"prompt": "a", "image": circle, "mask": circle}, 400, "mask is not supported"),
+        (edit, {"prompt": "a", "image": circle, "mask": b"<svg/>"}, 400, "mask: cannot be used"),
         (edit, {"prompt": "a", "image": bytes(MAX_BODY_BYTES)}, 413, "fewer or smaller"),
         (chat, {"messages": about(bomb)}, 400, "pixels"),
         (chat, {"messages": remote}, 400, "not fetched"),
@@ -244,7 +149,7 @@ def test_orders_in_a_batch_do_not_touch_each_other(engine: Engine) -> None:
 
     async def among_others() -> list[Any]:
         models = Together(engine, 4)
-        others = [{"size": (1, 1)}, {"kind": Impatient, "previews": 9}, {"turns": [["a star"]]}]
+        others = [{"turns": [["x " * 50_000]]}, {"kind": Impatient, "previews": 9}, {"turns": [["a star"]]}]
         return await asyncio.gather(
             *(first_picture(models, **more) for more in [{}, *others]), return_exceptions=True
         )
@@ -257,8 +162,11 @@ def test_orders_in_a_batch_do_not_touch_each_other(engine: Engine) -> None:
 
 
 @pytest.mark.chaos
-def test_a_shared_server_limits_its_queue_and_outlives_its_replica() -> None:
-    with served("--share", "--batch", "1", "--queue", "2") as (address, process, lines):
+def test_a_shared_server_limits_its_queue_and_outlives_its_replica(tmp_path: Path) -> None:
+    with (
+        (tmp_path / "log").open("w") as log,
+        served("--share", "--batch", "1", "--queue", "2", log=log) as (address, process, lines),
+    ):
         metrics, key = (line.split()[-1] for line in lines[-3:-1])
 
         def draw(key: str = key) -> int:
@@ -268,6 +176,13 @@ def test_a_shared_server_limits_its_queue_and_outlives_its_replica() -> None:
             ).status_code
 
         assert draw("wrong") == 401
+        client = openai.OpenAI(base_url=f"{address}/v1", api_key=key, max_retries=0)
+        (kept,) = client.images.generate(prompt=PROMPT, model="dall-e-2", response_format="url").data
+        with pytest.raises(openai.BadRequestError):
+            client.images.generate(prompt=PROMPT, extra_body={"steps\x1b": 9})
+        said = (tmp_path / "log").read_text
+        until(lambda: "answered 400 to /v1/images/generations: steps?: is not supported" in said(), said)
+        assert "adjusted model: builtin answered in place of dall-e-2" in said()
         with ThreadPoolExecutor(24) as threads:
             assert set(threads.map(draw, [key] * 24)) == {200, 503}
         killed = 0
@@ -278,4 +193,5 @@ def test_a_shared_server_limits_its_queue_and_outlives_its_replica() -> None:
                     killed += 1
         assert killed == 1
         until(lambda: draw() == 200, lambda: "no replica answers")
+        assert httpx.get(kept.url).content.startswith(b"\x89PNG"), "from another replica, and without the key"
         until(lambda: "serve_num_http_requests" in httpx.get(metrics).text, lambda: "no metrics")

@@ -1,0 +1,106 @@
+"""The messages of a chat as the turns that a model reads. Loads no torch.
+
+Training documents have no system message, show their images before the question, and mostly have one
+question. A model that has learnt from nothing else answers nonsense to any other form; docs/serving.md has
+the figures.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Sequence
+from dataclasses import dataclass
+from itertools import groupby
+
+from PIL import Image
+
+from nextscale.jobs.generation.output_files import Written, images, texts
+
+_ATTACHMENTS = re.compile(r"\A<attached_files>.*?</attached_files>\s*", re.DOTALL)
+"""Open WebUI lists uploads in this way for its tools."""
+
+_PLAIN_DESCRIPTION = re.compile(
+    r"(please,? |(can|could) you (please )?)?(tell me )?"
+    r"((describe|caption)( what you see)?|(write|give me|provide) a (caption|description)"
+    r"|what(['’]s| is)( shown)?|what (do |can )?you see|what does)"
+    r"( (in|on|for|of))?( it| this| that| here| (the|this|that|my) (attached )?(image|picture|photo))?"
+    r"( show)?(,? please)?[.?! ]*",
+    re.IGNORECASE,
+)
+"""Questions that ask for a description and nothing else."""
+
+
+@dataclass(frozen=True)
+class Said:
+    """A message with its images decoded."""
+
+    role: str
+    parts: Written
+
+
+def verbatim(messages: Sequence[Said]) -> list[Written]:
+    """Questions and answers in turn; whatever is not the assistant's belongs to a question."""
+    sides = groupby(messages, key=lambda message: message.role == "assistant")
+    turns = [_joined([part for message in same for part in message.parts]) for _, same in sides]
+    return [[], *turns] if messages and messages[0].role == "assistant" else turns
+
+
+def as_trained(messages: Sequence[Said], converses: bool, describes: bool) -> tuple[list[Written], list[str]]:
+    """The turns in the form of training documents, and a line for each change.
+
+    Args:
+        converses: whether the model started from a chat model, and so can use instructions and earlier turns.
+        describes: whether the answer is to be text alone.
+    """
+    notes: list[str] = []
+    messages = [_without_attachments(message, notes) for message in messages]
+    turns = verbatim(messages) if converses else [_last_question(messages, notes)]
+    turns[::2] = [_images_first(question, notes) for question in turns[::2]]
+    if describes and not converses and _asks_for_description(turns[-1]):
+        notes.append("the model was shown the image alone, which is how it learnt to describe one")
+        turns[-1] = images(turns[-1])
+    return turns, [f"messages: {note}" for note in dict.fromkeys(notes)]
+
+
+def _last_question(messages: Sequence[Said], notes: list[str]) -> Written:
+    """The last question, with the latest images if it has none of its own."""
+    dialogue = [message for message in messages if message.role in ("user", "assistant")]
+    if not dialogue or dialogue[-1].role == "assistant":  # then the instruction is the question
+        dialogue.append(messages[-1])
+    if len(dialogue) < len(messages):
+        notes.append("system and tool messages were left out: the model was trained without them")
+    *earlier, question = verbatim(dialogue)
+    if earlier:
+        notes.append("only the last question and the latest images were read: the model learnt single turns")
+    if images(question):
+        return question
+    return [*next(filter(None, map(images, reversed(earlier))), ()), *question]
+
+
+def _without_attachments(message: Said, notes: list[str]) -> Said:
+    parts = [_ATTACHMENTS.sub("", part) if isinstance(part, str) else part for part in message.parts]
+    if texts(parts) != texts(message.parts):
+        notes.append("the list <attached_files> was left out")
+    return Said(message.role, parts)
+
+
+def _images_first(question: Written, notes: list[str]) -> Written:
+    """Images with text between them stay in their places, because that text may refer to them."""
+    runs = [is_text for is_text, _ in groupby(question, lambda part: isinstance(part, str))]
+    if runs.count(False) != 1 or not runs[0]:
+        return question
+    notes.append("images were moved before their question, as in training")
+    return _joined([*images(question), *texts(question)])
+
+
+def _asks_for_description(question: Written) -> bool:
+    return len(images(question)) == 1 and bool(_PLAIN_DESCRIPTION.fullmatch(" ".join(texts(question))))
+
+
+def _joined(parts: Written) -> Written:
+    """Make neighbouring texts the lines of one."""
+    joined: list[str | Image.Image] = []
+    for is_text, same in groupby((part for part in parts if part != ""), lambda part: isinstance(part, str)):
+        neighbours = list(same)
+        joined += ["\n".join(map(str, neighbours))] if is_text else neighbours
+    return joined

@@ -1,0 +1,82 @@
+"""Servers, requests and verdicts for the tests of this folder."""
+
+from __future__ import annotations
+
+import asyncio
+import base64
+import io
+import os
+import signal
+import socket
+import subprocess
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Any
+
+import psutil
+from PIL import Image
+
+from nextscale.jobs.scenes.truth import Clause, Truth
+from nextscale.jobs.scenes.verify import verify
+from nextscale.jobs.serve.engine import Engine
+from nextscale.jobs.serve.order import Order
+
+PROMPT, SEED = "a red circle on a white background", {"seed": 3}
+
+
+class Together:
+    """Writes orders once so many have come."""
+
+    def __init__(self, engine: Engine, number: int) -> None:
+        self.engine, self.number, self.orders = engine, number, list[Order]()
+
+    def names(self) -> list[str]:
+        return ["builtin"]
+
+    async def write(self, order: Order) -> None:
+        self.orders.append(order)
+        if len(self.orders) == self.number:
+            orders, self.orders = self.orders, []
+            await asyncio.to_thread(self.engine.write, orders)
+
+
+@contextmanager
+def served(*options: str, log: Any = None) -> Iterator[tuple[str, psutil.Process, list[str]]]:
+    """The address of `nextscale serve`, its process, and what it has printed."""
+    with socket.create_server(("127.0.0.1", 0)) as free:
+        port = free.getsockname()[1]
+    command = [str(Path(sys.executable).with_name("nextscale")), "serve", "--model", "builtin", *options]
+    # Other tests turn off the metrics, which a shared server publishes.
+    ours = ("RAY_ADDRESS", "RAY_enable_metrics_collection", "REPORTER_UPDATE_INTERVAL_MS")
+    environment = {name: value for name, value in os.environ.items() if name not in ours}
+    with subprocess.Popen(
+        [*command, "--port", str(port)], stdout=subprocess.PIPE, stderr=log, text=True, env=environment
+    ) as process:
+        assert process.stdout
+        try:
+            lines = [next(process.stdout)]
+            while "Ctrl-C" not in lines[-1]:
+                lines.append(next(process.stdout))
+            yield f"http://127.0.0.1:{port}", psutil.Process(process.pid), lines
+            children = psutil.Process(process.pid).children(recursive=True)
+        finally:
+            process.send_signal(signal.SIGTERM)
+        assert process.wait() == 130
+        assert not [child for child in children if child.is_running()]
+
+
+def opened(encoded: str) -> Image.Image:
+    return Image.open(io.BytesIO(base64.b64decode(encoded.rpartition(",")[2])))
+
+
+def shows(image: Image.Image, color: str, kind: str, background: str | None = None) -> bool:
+    return verify(
+        image, Truth(tag="", include=(Clause(kind=kind, color=color),), background=background)
+    ).passed
+
+
+def about(data: bytes) -> list[Any]:
+    url = f"data:image/png;base64,{base64.b64encode(data).decode()}"
+    return [{"role": "user", "content": [{"type": "image_url", "image_url": {"url": url}}]}]
