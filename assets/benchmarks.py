@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Any
+from typing import Any, TypeVar
 
 from pydantic import BaseModel
 
@@ -12,11 +12,15 @@ from nextscale.assets.job_asset import JobAsset
 from nextscale.assets.training import GPUS
 from nextscale.infra.job import Resources
 from nextscale.infra.manifest import Output
+from nextscale.infra.plugins.settings import Plugin
 from nextscale.jobs.benchmarks.settings import (
     Benchmark,
     DrawSettings,
     LmmsEval,
     LmmsSettings,
+    PluginBenchmark,
+    PluginPromptSettings,
+    PluginScorer,
     PromptSettings,
     ScoreSettings,
 )
@@ -24,6 +28,8 @@ from nextscale.jobs.recipe import Recipe
 from nextscale.jobs.vlm.settings import SPEED_ONLY
 
 GROUP = "benchmarks"
+
+_S = TypeVar("_S", bound=BaseModel)
 
 
 def prompt_assets(recipe: Recipe) -> list[JobAsset]:
@@ -33,14 +39,31 @@ def prompt_assets(recipe: Recipe) -> list[JobAsset]:
             f"prompts/{name}",
             "prompts",
             (),
-            PromptSettings(**{field: getattr(benchmark, field) for field in PromptSettings.model_fields}),
+            _prompt_settings(benchmark),
             f"The prompts of {name}, with what its scorer is asked about each.",
             checks=(INTACT,),
             thresholds={"rewriter": SPEED_ONLY},
+            resources=_for_plugin(benchmark),
         )
         for name, benchmark in recipe.benchmarks.items()
-        if isinstance(benchmark, Benchmark)
+        if not isinstance(benchmark, LmmsEval)
     ]
+
+
+def _prompt_settings(benchmark: Benchmark | PluginBenchmark) -> BaseModel:
+    if isinstance(benchmark, Benchmark):
+        return _part(PromptSettings, benchmark)
+    return _part(PluginPromptSettings, benchmark, plugin=_part(Plugin, benchmark))
+
+
+def _part(kind: type[_S], whole: BaseModel, **more: Any) -> _S:
+    """The fields of a section that another kind of section has."""
+    return kind(**{name: value for name, value in whole if name in kind.model_fields}, **more)
+
+
+def _for_plugin(benchmark: Benchmark | PluginBenchmark) -> Resources:
+    gpus = benchmark.gpus if isinstance(benchmark, PluginBenchmark) else 0
+    return Resources(gpus=gpus, without_workers=True) if gpus else Resources()
 
 
 def assets(recipe: Recipe, stage: str) -> Iterator[JobAsset]:
@@ -89,17 +112,19 @@ def assets(recipe: Recipe, stage: str) -> Iterator[JobAsset]:
             checks=(INTACT,),
             resources=gpus,
         )
-        repository = benchmark.repository if benchmark.scorer.kind == "official" else None
+        is_own = isinstance(benchmark, PluginBenchmark)
+        scorer = _part(PluginScorer, benchmark) if is_own else benchmark.scorer
+        repository = benchmark.repository if not is_own and scorer.kind == "official" else None
         yield _asset(
             key,
             "score",
             (pictures, prompts, *before),
-            ScoreSettings(scorer=benchmark.scorer, repository=repository, min_scored=benchmark.min_scored),
+            ScoreSettings(scorer=scorer, repository=repository, min_scored=benchmark.min_scored),
             about,
             checks=(SCORED, NO_REGRESSION),
             records_from=(pictures,),
             thresholds={"scorer": SPEED_ONLY, "min_scored": True},
-            resources=own_gpu if repository else Resources(),
+            resources=own_gpu if repository else _for_plugin(benchmark),
         )
 
 

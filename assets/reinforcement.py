@@ -12,6 +12,7 @@ from nextscale.assets.job_asset import JobAsset
 from nextscale.assets.training import GPUS, METRICS, RESUMABLE, STANDARD_ERRORS
 from nextscale.infra.job import Resources
 from nextscale.jobs.recipe import Recipe
+from nextscale.jobs.reinforce._identity import identity
 from nextscale.jobs.reinforce.settings import AT_LAUNCH, HOW_IT_RUNS, NAME, ReinforceSettings, VlmReward
 from nextscale.jobs.vlm.settings import SPEED_ONLY
 
@@ -24,6 +25,8 @@ def assets(recipe: Recipe) -> list[JobAsset]:
     if recipe.reinforcement is None:
         return []
     before = [] if recipe.reinforcement.start_from else [f"training/{list(recipe.stages)[-1]}"]
+    rewards = recipe.reinforcement.rewards.items()
+    judges = "; ".join(f"{name} is {identity(reward, recipe.vlm)}" for name, reward in rewards)
     return [
         JobAsset(
             key=f"training/{NAME}",
@@ -32,7 +35,7 @@ def assets(recipe: Recipe) -> list[JobAsset]:
             area=f"checkpoints/{NAME}",
             inputs=(*before, "tokenizer/joint", "tokenizer/decoder"),
             settings=lambda recipe, _: _settings(recipe),
-            description="The transformer after reinforcement learning.",
+            description=f"The transformer after reinforcement learning. Its rewards: {judges}.",
             checks=(REWARDED, RESUMABLE),
             thresholds={"reinforcement": HOW_IT_RUNS, "vlm": SPEED_ONLY},
             at_launch=("reinforcement", AT_LAUNCH),

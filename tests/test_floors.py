@@ -29,6 +29,7 @@ MAY_IMPORT: dict[str, set[str]] = {
         "jobs.media.words",
         "jobs.preflight._model_checks",
         "jobs.recipe",
+        "jobs.reinforce._identity",
         "jobs.sources._captioned",
         "jobs.sources._uncounted",
         "jobs.sources.discover",

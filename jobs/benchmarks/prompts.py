@@ -6,27 +6,33 @@ import hashlib
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from pathlib import Path
+from typing import Any
 
 from nextscale.infra import storage
 from nextscale.infra.catalogue import Counts
 from nextscale.infra.errors import UserError
 from nextscale.infra.job import JobSpec, commit
 from nextscale.infra.manifest import FileEntry, Manifest, Output, digest
+from nextscale.infra.plugins._host import Host
 from nextscale.infra.reporter import Reporter
 from nextscale.infra.section import Section
+from nextscale.jobs.benchmarks._row import prompt_row
 from nextscale.jobs.benchmarks.scorers import Query, ask_once
-from nextscale.jobs.benchmarks.settings import Kind, PromptSettings, Rewriter
-from nextscale.jobs.benchmarks.suite import Case, Question, load_suite
+from nextscale.jobs.benchmarks.settings import PluginPromptSettings, PromptSettings, Rewriter, _AnyKind
+from nextscale.jobs.benchmarks.suite import OVERALL, Case, Question, load_suite
 from nextscale.jobs.media.images import DecodeError, decode_reduced
 from nextscale.jobs.sources.files import one_line
 
 FILE = "data/prompts.json"
 
+_MOST_OWN = 100_000
+"""Prompts of a plug-in, whose generator might never end."""
+
 
 class Prompts(Section):
     """The cases of a benchmark, and where they are from."""
 
-    kind: Kind
+    kind: _AnyKind
     cases: list[Case]
     rewriter: str | None
     """Its version."""
@@ -39,7 +45,7 @@ def read_prompts(folder: str) -> Prompts:
     return Prompts.model_validate_json(storage.read_bytes(storage.join(folder, FILE)))
 
 
-def run(spec: JobSpec[PromptSettings], report: Reporter) -> Manifest:
+def run(spec: JobSpec[PromptSettings | PluginPromptSettings], report: Reporter) -> Manifest:
     """Publish the cases.
 
     Raises:
@@ -47,14 +53,18 @@ def run(spec: JobSpec[PromptSettings], report: Reporter) -> Manifest:
     """
     settings, output = spec.settings, Output(spec.output)
     every, cases, taken, files = list[Case](), list[Case](), Counter[str](), dict[str, FileEntry]()
-    for case, pictures in _read(settings):
+    if isinstance(settings, PromptSettings):
+        read, where = _read(settings), str(settings.dataset)
+    else:
+        read, where = _read_own(settings), settings.plugin.target
+    for case, pictures in read:
         every.append(case)
         taken[case.group] += 1
         if settings.limit is None or taken[case.group] <= settings.limit:
-            entries = [_publish_picture(output, case, data, settings) for data in pictures]
+            entries = [_publish_picture(output, case, data, where) for data in pictures]
             files |= {entry.path: entry for entry in entries}
             cases.append(case.model_copy(update={"pictures": tuple(entry.path for entry in entries)}))
-    unofficial = _check_version(every, settings)
+    unofficial = _check_version(every, settings) if isinstance(settings, PromptSettings) else []
     if len(cases) < len(every):
         unofficial.append(f"only {len(cases):,} of {len(every):,} prompts")
     cases, rewriter = _rewrite(cases, settings.rewriter, spec, report) if settings.rewriter else (cases, None)
@@ -83,12 +93,30 @@ def _read(settings: PromptSettings) -> Iterator[tuple[Case, Sequence[bytes]]]:
         raise UserError(what, where, "docs/benchmarks.md names the files and their versions") from error
 
 
-def _publish_picture(output: Output, case: Case, data: bytes, settings: PromptSettings) -> FileEntry:
+def _read_own(settings: PluginPromptSettings) -> Iterator[tuple[Case, Sequence[bytes]]]:
+    """The plug-in is loaded even if the recipe has the prompts, so that it fails before any training."""
+    target, number = settings.plugin.target, -1
+    with Host(settings.plugin) as host:
+        rows: Iterator[tuple[dict[str, Any], list[bytes]]] = map(prompt_row, settings.prompts or ())
+        if settings.prompts is None:
+            if not host.has("prompts"):
+                raise UserError("has no method `prompts`", target, "Add one, or list `prompts` in the recipe")
+            rows = host.stream(check=prompt_row, method="prompts")
+        for number, (row, files) in enumerate(rows):
+            if number == _MOST_OWN:
+                raise UserError(f"has over {_MOST_OWN:,} prompts", target, "Return fewer")
+            questions, group = [Question(text=row["prompt"], facts=row)], row.get("group", OVERALL)
+            yield Case(id=f"{number:05d}", group=group, prompt=row["prompt"], questions=questions), files
+    if number < 0:
+        raise UserError("has no prompts", target, "Return some from its method `prompts`")
+
+
+def _publish_picture(output: Output, case: Case, data: bytes, where: str) -> FileEntry:
     try:
         decode_reduced(data or b"", 64)
     except DecodeError as error:
         what = f"a picture of {case.id} cannot be used: {error.detail}"
-        raise UserError(what, str(settings.dataset), "Download it again") from error
+        raise UserError(what, where, "Replace it, or download it again") from error
     return output.publish(f"data/inputs/{hashlib.sha256(data).hexdigest()[:24]}", data)
 
 
@@ -109,7 +137,7 @@ def _check_version(cases: Sequence[Case], settings: PromptSettings) -> list[str]
 
 
 def _rewrite(
-    cases: Sequence[Case], rewriter: Rewriter, spec: JobSpec[PromptSettings], report: Reporter
+    cases: Sequence[Case], rewriter: Rewriter, spec: JobSpec[Any], report: Reporter
 ) -> tuple[list[Case], str]:
     queries = [
         Query(case.id, Question(text=rewriter.instruction.replace("{prompt}", case.prompt))) for case in cases

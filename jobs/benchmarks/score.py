@@ -14,6 +14,7 @@ import math
 import re
 from collections import defaultdict
 from collections.abc import Sequence
+from dataclasses import replace
 from statistics import fmean
 from typing import Any
 
@@ -29,7 +30,7 @@ from nextscale.infra.manifest import MANIFEST, Manifest, Output, digest, read_ma
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.benchmarks.prompts import Prompts, read_prompts
 from nextscale.jobs.benchmarks.scorers import Answer, Query, ask_once, identity
-from nextscale.jobs.benchmarks.settings import Judge, ScorerSettings, ScoreSettings
+from nextscale.jobs.benchmarks.settings import Judge, PluginScorer, ScorerSettings, ScoreSettings
 from nextscale.jobs.benchmarks.suite import (
     OVERALL,
     Answers,
@@ -82,10 +83,12 @@ def run(spec: JobSpec[ScoreSettings], report: Reporter) -> Manifest:
     _, stage, name = spec.asset.split("/")
     given, drawn = only_input(spec, f"prompts/{name}"), only_input(spec, f"pictures/{stage}/{name}")
     prompts, how = read_prompts(given), json.loads(storage.read_bytes(storage.join(drawn, DRAWN)))
-    suite, output = load_suite(prompts.kind), Output(spec.output)
+    suite, output = _suite(prompts, spec.settings), Output(spec.output)
     rows, version = _ask(prompts, how["samples"], _files(given) | _files(drawn), spec, report)
     of = {"prompts": read_manifest(given).hash[:12], "rewriter": prompts.rewriter, **how, "scorer": version}
     of["scorer's settings"] = digest(identity(spec.settings.scorer))[:12]
+    if isinstance(spec.settings.scorer, PluginScorer):
+        of["plug-in"] = of.pop("scorer")
     values = [row["values"] for row in rows]
     columns, changes = aggregate(suite, prompts.cases, values), {}
     if earlier := earlier_alike(spec, of):
@@ -109,6 +112,13 @@ def run(spec: JobSpec[ScoreSettings], report: Reporter) -> Manifest:
         show(output, report, "worst", sheet)
     file = output.publish_table(SCORES, pa.Table.from_pylist(rows, SCHEMA))
     return publish_summary(spec, report, summary, [file], counts)
+
+
+def _suite(prompts: Prompts, settings: ScoreSettings) -> Suite:
+    suite = load_suite(prompts.kind)
+    return (
+        replace(suite, bounds=settings.scorer.bounds) if isinstance(settings.scorer, PluginScorer) else suite
+    )
 
 
 def aggregate(suite: Suite, cases: Sequence[Case], pictures: Sequence[Answers]) -> Means:
@@ -210,14 +220,15 @@ def _ask(
         for number, question in enumerate(case.questions)
     ]
     answers, version = ask_once(queries, spec.settings.scorer, spec, report)
-    suite, left = load_suite(prompts.kind), iter(answers)
+    suite, left = _suite(prompts, spec.settings), iter(answers)
+    is_own = isinstance(spec.settings.scorer, PluginScorer)
     return [
-        _row(suite, case, [next(left) for _ in case.questions]) | {"sample": sample, "path": path}
+        _row(suite, case, [next(left) for _ in case.questions], is_own) | {"sample": sample, "path": path}
         for case, sample, path in pictures
     ], version
 
 
-def _row(suite: Suite, case: Case, answers: Sequence[Answer]) -> Row:
+def _row(suite: Suite, case: Case, answers: Sequence[Answer], is_own: bool) -> Row:
     values: list[Values | None] = []
     reason = next((answer.problem for answer in answers if answer.problem), None)
     for answer in answers:
@@ -228,8 +239,9 @@ def _row(suite: Suite, case: Case, answers: Sequence[Answer]) -> Row:
             reason = reason or str(error)
     own = (value for name, value in suite.tally(case, [values]) if name == case.group)
     score = None if reason else fmean(own)
+    failed = reason == "unreachable" or (reason and is_own)
     return case.model_dump(include={"id", "group", "prompt"}) | {
-        "status": "errored" if reason == "unreachable" else "rejected" if reason else "kept",
+        "status": "errored" if failed else "rejected" if reason else "kept",
         "reason": reason,
         "score": score,
         "perfect": None if score is None else math.isclose(score, suite.bounds[1]),
@@ -238,7 +250,9 @@ def _row(suite: Suite, case: Case, answers: Sequence[Answer]) -> Row:
     }
 
 
-def _differences(prompts: Prompts, scorer: ScorerSettings, version: str, samples: int) -> list[str]:
+def _differences(
+    prompts: Prompts, scorer: ScorerSettings | PluginScorer, version: str, samples: int
+) -> list[str]:
     """From how the paper's table was measured."""
     suite, found = load_suite(prompts.kind), list(prompts.unofficial)
     if not re.fullmatch(suite.scorer, version.removeprefix("openai/")):

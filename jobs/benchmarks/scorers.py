@@ -15,6 +15,7 @@ import subprocess
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
+from itertools import groupby
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any
@@ -27,12 +28,21 @@ from nextscale.infra.errors import UserError
 from nextscale.infra.formats import require_json_format
 from nextscale.infra.job import JobSpec
 from nextscale.infra.manifest import digest
+from nextscale.infra.plugins._host import Host, PluginError
 from nextscale.infra.reporter import Reporter
 from nextscale.infra.section import Section
-from nextscale.jobs.benchmarks.settings import Judge, Kind, Official, ScorerSettings, Verifier
+from nextscale.jobs.benchmarks.settings import (
+    Judge,
+    Official,
+    PluginScorer,
+    ScorerSettings,
+    Verifier,
+    _AnyKind,
+)
 from nextscale.jobs.benchmarks.suite import Question, load_suite
 from nextscale.jobs.fingerprints.places import as_compared, content_of
 from nextscale.jobs.media.images import decode
+from nextscale.jobs.reinforce._plugin import judged
 from nextscale.jobs.reinforce.settings import ObjectsReward
 from nextscale.jobs.scenes.find import find_shapes
 from nextscale.jobs.scenes.truth import Truth
@@ -68,7 +78,7 @@ class Query:
 
     key: str
     question: Question
-    kind: Kind = "scenes"
+    kind: _AnyKind = "scenes"
     pictures: Sequence[tuple[str, str]] = ()
     """The URI and the SHA-256 of each."""
 
@@ -89,22 +99,22 @@ Keep = Callable[[Query, Answer, str], None]
 """Takes an answer, and the version of the scorer if it is known."""
 
 
-def identity(scorer: ScorerSettings) -> dict[str, Any]:
+def identity(scorer: ScorerSettings | PluginScorer) -> dict[str, Any]:
     """The settings that decide a scorer's answers."""
     return as_compared(scorer, dict.fromkeys(_NO_PART_OF_AN_ANSWER, True))
 
 
 def ask_once(
-    queries: Sequence[Query], scorer: ScorerSettings, spec: JobSpec[Any], report: Reporter
+    queries: Sequence[Query], scorer: ScorerSettings | PluginScorer, spec: JobSpec[Any], report: Reporter
 ) -> tuple[list[Answer], str]:
     """The answers, from earlier runs or from the scorer, and its version.
 
     Raises:
         UserError: it cannot be started, has changed, or was out of reach too often.
     """
-    script = str(Path(spec.settings.repository or "", SCRIPTS.get(queries[0].kind, "")).expanduser())
-    official = None
+    script, official = "", None
     if isinstance(scorer, Official):  # a broken environment gives wrong answers, and no error
+        script = str(Path(spec.settings.repository or "", SCRIPTS.get(queries[0].kind, "")).expanduser())
         official = f"official {content_of(script)}, packages {digest(packages(scorer.python))[:8]}"
     name = digest([identity(scorer), official])[:16]
     store = _Store(storage.join(spec.cache or spec.output, "scorers", name), len(queries), report)
@@ -113,6 +123,8 @@ def ask_once(
             asyncio.run(_ask_judge(scorer, pending, store.keep))
         elif isinstance(scorer, Official):
             _ask_official(scorer, script, str(official), pending, store.keep)
+        elif isinstance(scorer, PluginScorer):
+            _ask_plugin(scorer, queries, pending, store.keep)
         else:
             _ask_detector(scorer, pending, store.keep)
     answers = [store.answers[store.uri(query)] for query in queries]
@@ -123,6 +135,11 @@ def ask_once(
         raise UserError(
             f"{lost:,} of {len(answers):,} questions were not answered ({why})", scorer.base_url, fix
         )
+    if isinstance(scorer, PluginScorer) and lost:
+        first = next(answer.problem for answer in answers if answer.problem)
+        if lost == len(answers):
+            raise UserError(f"no picture has a score ({first})", scorer.target, "Fix the plug-in")
+        report.log(f"{lost:,} of {len(answers):,} pictures have no score, the first because of {first}")
     return answers, store.version or "unknown"
 
 
@@ -179,6 +196,26 @@ def _ask_detector(settings: Verifier | ObjectsReward, queries: Sequence[Query], 
         found = detector.find(picture, truth) if detector else find_shapes(picture)
         missed = [f"expected {clause.text}" for clause in judge(found, truth) if not clause.passed]
         keep(query, Answer(text=json.dumps({"correct": not missed, "reason": "; ".join(missed)})), version)
+
+
+def _ask_plugin(scorer: PluginScorer, queries: Sequence[Query], pending: Sequence[Query], keep: Keep) -> None:
+    """A call has all pictures of a prompt, also after a kill: a score may depend on the others."""
+    unanswered, (low, high) = {query.key for query in pending}, scorer.bounds
+    with Host(scorer) as host:
+        for _, same in groupby(queries, lambda query: query.key.partition("/")[0]):
+            batch = list(same)
+            if unanswered.isdisjoint(query.key for query in batch):
+                continue
+            shown, question = [query.images() for query in batch], batch[0].question
+            values = judged(host, [one[-1] for one in shown], question.text, question.facts, shown[0][:-1])
+            for query, value in zip(batch, values, strict=True):
+                if isinstance(value, PluginError):
+                    answer = Answer(problem=value.detail)
+                elif low <= value <= high:
+                    answer = Answer(text=repr(value))
+                else:
+                    answer = Answer(problem=f"{scorer.target}: returned {value:g}, beyond its `bounds`")
+                keep(query, answer, scorer.identity)
 
 
 def own_environment() -> dict[str, str]:

@@ -4,16 +4,19 @@ from __future__ import annotations
 
 from typing import Annotated, Literal, Self
 
-from pydantic import Field, model_validator
+from pydantic import BeforeValidator, Field, model_validator
 
+from nextscale.infra.plugins.settings import Plugin
 from nextscale.infra.section import Section, Weights, is_none
 from nextscale.jobs.diffusion.settings import Refinement
 from nextscale.jobs.evaluate.settings import Sampling
 from nextscale.jobs.extract.settings import FrameLevel
-from nextscale.jobs.reinforce.settings import ObjectsReward
+from nextscale.jobs.reinforce.settings import ObjectsReward, _plugin_by_default
 from nextscale.jobs.vlm.settings import OpenAiEndpoint
 
 Kind = Literal["scenes", "geneval", "dpg", "wise", "prism", "imgedit", "omnicontext", "gedit"]
+
+_AnyKind = Kind | Literal["plugin"]
 
 EDITING = ("imgedit", "omnicontext", "gedit")
 
@@ -72,10 +75,9 @@ class PromptSettings(Section):
     rewriter: Rewriter | None = None
 
 
-class Benchmark(PromptSettings):
-    """A benchmark of drawing or editing."""
+class _Measured(Section):
+    """When and how the pictures of a benchmark are drawn."""
 
-    scorer: ScorerSettings = Verifier()
     stages: list[str] | None = None
     """After which it is measured; null: those of `evaluation`."""
     samples: int | None = Field(default=None, ge=1, le=64)
@@ -88,6 +90,12 @@ class Benchmark(PromptSettings):
     min_scored: float = Field(default=0.9, ge=0, le=1)
     """A check fails if a smaller share of the pictures has a score."""
 
+
+class Benchmark(_Measured, PromptSettings):
+    """A benchmark of drawing or editing."""
+
+    scorer: ScorerSettings = Verifier()
+
     @model_validator(mode="after")
     def _check(self) -> Self:
         if self.scorer.kind not in (kinds := _SCORERS.get(self.kind, ("openai",))):
@@ -97,6 +105,40 @@ class Benchmark(PromptSettings):
         if (self.dataset is None) == (self.kind in EDITING):
             raise ValueError(f"`dataset` has the pictures to edit: {', '.join(EDITING)} need it, others none")
         return self
+
+
+class PluginScorer(Plugin):
+    """Your own function of lists of images and prompts, which returns a score each."""
+
+    kind: Literal["plugin"] = "plugin"
+    bounds: tuple[float, float] = (0.0, 1.0)
+    """The lowest and the highest score that it can give; the intervals rest on them."""
+
+    @model_validator(mode="after")
+    def _has_range(self) -> Self:
+        if self.bounds[0] >= self.bounds[1]:
+            raise ValueError("`bounds` needs the lowest score, then the highest")
+        return self
+
+
+class PluginBenchmark(_Measured, PluginScorer):
+    """Your own benchmark: a scorer, and its prompts. See docs/extending.md."""
+
+    prompts: list[Annotated[str, Field(pattern=r"\S")]] | None = Field(default=None, min_length=1)
+    """Null: what the method `prompts` of the target returns."""
+    limit: int | None = Field(default=None, ge=1)
+    rewriter: Rewriter | None = None
+    """Both as in `PromptSettings`."""
+
+
+class PluginPromptSettings(Section):
+    """prompts/<benchmark> of a `PluginBenchmark`."""
+
+    kind: Literal["plugin"] = "plugin"
+    plugin: Plugin
+    prompts: list[str] | None
+    limit: int | None
+    rewriter: Rewriter | None
 
 
 class LmmsEval(Section):
@@ -123,7 +165,11 @@ class LmmsEval(Section):
 
 Benchmarks = dict[
     Annotated[str, Field(pattern="^[a-z][a-z0-9_]*$")],
-    Annotated[Benchmark | LmmsEval, Field(discriminator="kind")],
+    Annotated[
+        Benchmark | LmmsEval | PluginBenchmark,
+        Field(discriminator="kind"),
+        BeforeValidator(_plugin_by_default),
+    ],
 ]
 
 
@@ -142,7 +188,7 @@ class DrawSettings(Section):
 class ScoreSettings(Section):
     """evaluation/<stage>/<benchmark>, inputs its prompts and pictures, all trainings, earlier scores."""
 
-    scorer: ScorerSettings
+    scorer: ScorerSettings | PluginScorer
     repository: Annotated[str | None, Weights("path")]
     min_scored: float
 

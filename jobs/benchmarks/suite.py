@@ -21,7 +21,7 @@ from pydantic import Field
 
 from nextscale.infra.section import Section
 from nextscale.infra.text import decode_file, split_lines
-from nextscale.jobs.benchmarks.settings import Kind
+from nextscale.jobs.benchmarks.settings import _AnyKind
 
 OVERALL = "Overall"
 
@@ -86,7 +86,7 @@ class Suite:
     """How the official script prepares the pictures, the drawn one last, for its judge."""
 
 
-def load_suite(kind: Kind) -> Suite:
+def load_suite(kind: _AnyKind) -> Suite:
     """The suite in the module of this name."""
     suite: Suite = import_module(f"nextscale.jobs.benchmarks.suites.{kind}").SUITE
     return suite

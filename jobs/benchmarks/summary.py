@@ -165,11 +165,8 @@ def _notes(summaries: Sequence[Summary]) -> list[str]:
             notes.append(f"Left out: {one.stage}, which differs in {', '.join(other)}.")
             continue
         notes += [f"Warning: after {one.stage}, {fall}." for fall in one.regressions]
-        if lost := [
-            f"{n:,} {why}"
-            for why, n in (one.counts.rejected | {"unreachable": one.counts.errored}).items()
-            if n
-        ]:
+        failed = {"errored" if one.identity.get("plug-in") else "unreachable": one.counts.errored}
+        if lost := [f"{n:,} {why}" for why, n in (one.counts.rejected | failed).items() if n]:
             notes.append(
                 f"Of {one.counts.total:,} pictures of {one.stage}, these lack a score: {', '.join(lost)}."
             )

@@ -11,7 +11,7 @@ from typing import Any
 import numpy as np
 
 from nextscale.infra.document import Family
-from nextscale.jobs.benchmarks.settings import Benchmark
+from nextscale.jobs.benchmarks.settings import LmmsEval, PluginBenchmark
 from nextscale.jobs.benchmarks.suite import load_suite
 from nextscale.jobs.diffusion.settings import UPSCALE, StageName
 from nextscale.jobs.estimate.networks import (
@@ -313,17 +313,20 @@ class _Flow:
     def benchmark(self, step: Step) -> Work:
         _, stage, name = step.key.split("/")
         settings = self._recipe.benchmarks[name]
-        assert isinstance(settings, Benchmark)
+        assert not isinstance(settings, LmmsEval)
         suite = load_suite(settings.kind)
         prompts = min(
             suite.prompts or _SCENE_TAGS * _SCENE_PROMPTS, _SCENE_TAGS * (settings.limit or math.inf)
         )
+        note = "" if settings.kind == "scenes" else "not included: its scorer"
+        if isinstance(settings, PluginBenchmark) and settings.prompts:
+            prompts = min(len(settings.prompts), settings.limit or math.inf)
+        elif isinstance(settings, PluginBenchmark):
+            note = f"assumed: {prompts:,.0f} prompts; {note}"
         work = self._draw(
             step, prompts * (settings.samples or suite.samples), self._recipe.training(stage).level
         )
-        return replace(
-            work, workers=prompts, note="" if settings.kind == "scenes" else "not included: its scorer"
-        )
+        return replace(work, workers=prompts, note=note)
 
     def _draw(self, step: Step, pictures: float, level: str) -> Work:
         schedule = self._schedule(level)

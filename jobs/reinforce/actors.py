@@ -20,7 +20,7 @@ from ray.exceptions import GetTimeoutError, ObjectLostError, OutOfMemoryError, R
 from safetensors.torch import load, save
 
 from nextscale.infra.errors import UserError
-from nextscale.infra.local_ray import ensure_ray
+from nextscale.infra.local_ray import capacity, ensure_ray
 from nextscale.jobs.reinforce.groups import Drawn, Group, Order, Panel, draw
 from nextscale.jobs.reinforce.policy import Weights, assign, checksums, start_generator, trained
 from nextscale.jobs.reinforce.prompts import Prompt
@@ -31,7 +31,7 @@ from nextscale.jobs.reinforce.rewards import (
     score,
     try_judge,
 )
-from nextscale.jobs.reinforce.settings import ReinforceSettings
+from nextscale.jobs.reinforce.settings import PluginReward, ReinforceSettings, _reward_gpus
 from nextscale.jobs.train.loop import Task
 
 ATTEMPTS = 4
@@ -121,7 +121,7 @@ class _LostError(UserError):
 class _Pool:
     """Equal actors, each of which serves one thread at a time."""
 
-    def __init__(self, name: str, kind: type, count: int, gpus: int, *arguments: Any) -> None:
+    def __init__(self, name: str, kind: type, count: int, gpus: float, *arguments: Any) -> None:
         # They reserve no cores, or a laptop could not start them all. Spreading also takes them out of the
         # placement group of Ray Train's workers, which has no room for them.
         self._kind = ray.remote(num_cpus=0, num_gpus=gpus, scheduling_strategy="SPREAD")(kind)
@@ -197,10 +197,20 @@ class Actors:
         self._section = section = task.settings.reinforcement
         self._panel = Panel(section)
         count, gpus = section.rollout_actors, int(device == "cuda")
+        if (needed := _reward_gpus(section)) > (found := capacity("GPU")):  # Ray would wait for more
+            what = f"the reward actors ask for {needed:g} GPUs, and there are {found:g}"
+            raise UserError(what, "reinforcement.rewards", "Lower `gpus`, or `reward_actors`")
         self._rollouts = _Pool("rollout actor", RolloutActor, count, gpus, task, device, dtype)
         self._rewards = {
-            name: _Pool(f"reward actor of {name}", RewardActor, section.reward_actors, 0, task.settings, name)
-            for name in section.rewards
+            name: _Pool(
+                f"reward actor of {name}",
+                RewardActor,
+                section.reward_actors,
+                reward.gpus if isinstance(reward, PluginReward) else 0,
+                task.settings,
+                name,
+            )
+            for name, reward in section.rewards.items()
         }
 
     def try_judge(self, name: str, prompts: Sequence[Prompt]) -> tuple[list[bool], list[str]]:
@@ -243,8 +253,10 @@ class Actors:
         return replace(group, problems=[*lines, *group.problems], seconds=seconds)
 
     def _ask(self, name: str, timeout: float, lines: list[str], *question: Any) -> Any:
+        # A plug-in is timed call by call in its actor, which then knows the line at which it hangs.
+        limit = None if isinstance(self._section.rewards[name], PluginReward) else timeout
         return self._rewards[name].call(
-            lambda actor: ray.get(actor.ask.remote(*question), timeout=timeout), lines.append
+            lambda actor: ray.get(actor.ask.remote(*question), timeout=limit), lines.append
         )
 
     def close(self) -> None:

@@ -1,6 +1,6 @@
 """What judges pictures. Where a judge has no score, the picture is left out; it never gets a zero.
 
-Judges run on CPUs. Put one that needs a GPU behind a server.
+Ours run on CPUs. A plug-in may ask for a GPU.
 """
 
 from __future__ import annotations
@@ -21,11 +21,13 @@ from PIL import Image, ImageDraw, ImageOps
 from pydantic import BaseModel, Field, ValidationError
 
 from nextscale.infra.errors import UserError
+from nextscale.infra.plugins._host import Host, PluginError
 from nextscale.jobs.charts.style import font
 from nextscale.jobs.curate.pictures.aesthetic import LaionScorer
 from nextscale.jobs.curate.pictures.embedders import OpenClip
 from nextscale.jobs.curate.understanding.read import Recogniser
 from nextscale.jobs.generation.output_files import png_bytes
+from nextscale.jobs.reinforce._plugin import judged
 from nextscale.jobs.reinforce.detector import Detector
 from nextscale.jobs.reinforce.prompts import Prompt, open_picture
 from nextscale.jobs.reinforce.settings import (
@@ -33,6 +35,7 @@ from nextscale.jobs.reinforce.settings import (
     ClipReward,
     LooksReward,
     ObjectsReward,
+    PluginReward,
     SceneReward,
     ServedReward,
     TextReward,
@@ -104,6 +107,8 @@ def open_judge(name: str, reward: AnyReward, vlm: VlmSettings) -> Judge:
             return ClauseJudge(Detector(reward, where), reward.strict)
         case ServedReward():
             return ServedJudge(reward)
+        case PluginReward():
+            return _PluginJudge(Host(reward))
         case ClipReward():
             return ClipJudge(OpenClip(reward.model, f"{where}.model"))
         case TextReward():
@@ -115,10 +120,20 @@ def open_judge(name: str, reward: AnyReward, vlm: VlmSettings) -> Judge:
 
 def score(judge: Judge, prompt: Prompt, pictures: Pictures) -> list[Score] | None:
     """A judge's scores, each finite or missing with a reason; None if the prompt is not for this judge."""
+    try:
+        return _score(judge, prompt, pictures)
+    except PluginError as error:
+        return missing(error.detail or str(error), len(pictures))
+
+
+def _score(judge: Judge, prompt: Prompt, pictures: Pictures) -> list[Score] | None:
+    """The same, but raises `PluginError` if a plug-in is broken whatever it is asked."""
     if not judge.knows(prompt):
         return None
     try:
         found = judge(prompt, pictures)
+    except PluginError:
+        raise
     except Exception as error:  # whatever one group does to a judge must not end a training
         return missing(f"{type(error).__name__}: {error}".partition("\n")[0].rstrip(": ."), len(pictures))
     return [
@@ -155,7 +170,7 @@ def try_judge(judge: Judge, name: str, prompts: Sequence[Prompt]) -> tuple[list[
     good = [open_picture(prompt.example) for prompt in examples[:TRIED] if prompt.example]
     good = [ImageOps.pad(one, noise.size) for one in good]  # servers stack the pictures of a request
     others = good if len(good) > 1 else [Image.new("RGB", noise.size, "gray")]
-    asked = [score(judge, examples[n], [one, others[n - 1], noise]) or [] for n, one in enumerate(good)]
+    asked = [_score(judge, examples[n], [one, others[n - 1], noise]) or [] for n, one in enumerate(good)]
     if answered := [[one.value for one in row] for row in asked if not any(one.problem for one in row)]:
         right, wrong, noisy = np.mean(answered, axis=0)
         lines.append(f"{right:.3g} for right pictures, {wrong:.3g} for wrong ones, {noisy:.3g} for noise")
@@ -163,13 +178,12 @@ def try_judge(judge: Judge, name: str, prompts: Sequence[Prompt]) -> tuple[list[
         if right <= noisy or right < wrong - 0.05 * (right - noisy):
             lines.append("does not prefer the right pictures; check that higher scores mean better ones")
     else:  # a server may know only the training's prompts
-        (blind,) = score(judge, own[0], [noise]) or []
-        if blind.problem:
+        (blind,) = _score(judge, own[0], [noise]) or []
+        if blind.problem and all(one.problem for row in asked for one in row):
             fix = "Check the judge, then run the same command again"
             raise UserError(f"no score for any picture ({blind.problem})", where, fix)
-        lines.append(
-            f"{blind.value:.3g} for noise; give some prompts an `example` to try it on good pictures"
-        )
+        said = f"no score ({blind.problem})" if blind.problem else f"{blind.value:.3g}"
+        lines.append(f"{said} for noise; give some prompts an `example` to try it on good pictures")
     return known, [f"reward {name}: {line}" for line in lines]
 
 
@@ -285,6 +299,24 @@ class VlmJudge(Judge):
         ]
 
 
+class _PluginJudge(Judge):
+    """The user's own code."""
+
+    def __init__(self, host: Host) -> None:
+        self._host = host
+
+    def __call__(self, prompt: Prompt, pictures: Pictures, /) -> list[Score]:
+        conditions = [open_picture(image) for image in prompt.images]
+        return [
+            Score(math.nan, problem=one.detail) if isinstance(one, PluginError) else Score(one)
+            for one in judged(self._host, pictures, prompt.text, _metadata(prompt), conditions)
+        ]
+
+
+def _metadata(prompt: Prompt) -> dict[str, Any]:
+    return (prompt.truth.to_dict() if prompt.truth else {}) | prompt.metadata
+
+
 _Edge = Annotated[float, Field(ge=-1, le=2)]
 """A box may reach beyond its picture, but one in pixels would silently cover all of it."""
 
@@ -314,7 +346,7 @@ class ServedJudge(Judge):
         asked = {
             "prompts": [prompt.text] * count,
             "images": [_base64(picture) for picture in pictures],
-            "metadata": [(prompt.truth.to_dict() if prompt.truth else {}) | prompt.metadata] * count,
+            "metadata": [_metadata(prompt)] * count,
             "conditions": [_base64(open_picture(image)) for image in prompt.images],
         }
         try:

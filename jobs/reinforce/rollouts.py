@@ -19,12 +19,13 @@ from torch import Tensor
 from nextscale.infra.errors import UserError
 from nextscale.jobs.generation.generator import Ask, Generator
 from nextscale.jobs.generation.output_files import IMAGE_MARK
+from nextscale.jobs.reinforce._identity import addresses, identity, note_asked
 from nextscale.jobs.reinforce.actors import Actors, publish
 from nextscale.jobs.reinforce.groups import Group, Order, Panel, draw, order_of, record, recorded
 from nextscale.jobs.reinforce.policy import Weights, snapshot, trained, with_weights
 from nextscale.jobs.reinforce.prompts import Prompt, open_picture, read_prompts
 from nextscale.jobs.reinforce.rewards import Judge, open_judge, score, try_judge
-from nextscale.jobs.reinforce.settings import ReinforceSettings
+from nextscale.jobs.reinforce.settings import PluginReward, ReinforceSettings
 from nextscale.jobs.train.loader import PackOrder
 from nextscale.jobs.train.loop import Task
 from nextscale.jobs.train.world import World
@@ -43,6 +44,7 @@ class Rollouts:
         self._panel = Panel(section)
         self._judges: dict[str, Judge] = {}
         if not section.rollout_actors:
+            self._require_gpu_to_share()
             self._judges = {n: open_judge(n, one, task.settings.vlm) for n, one in section.rewards.items()}
         elif world.rank == 0:
             self._actors = Actors(task, world.device.type, generator.transformer.lm_head.weight.dtype)
@@ -55,6 +57,12 @@ class Rollouts:
         self.prompts: list[Prompt] = []
         self.sync_seconds = 0.0
         """What copying and publishing the weights took in the last round."""
+
+    def _require_gpu_to_share(self) -> None:
+        for name, reward in self._section.rewards.items():
+            if isinstance(reward, PluginReward) and reward.gpus and self._world.device.type != "cuda":
+                what, where = "asks for a GPU, and the workers have none", f"reinforcement.rewards.{name}"
+                raise UserError(what, where, "Set `gpus: 0`, or `rollout_actors` to judge in actors")
 
     def prepare(self) -> None:
         """Read the prompts and try the judges; keep the prompts that can be learnt from.
@@ -71,10 +79,12 @@ class Rollouts:
         usable: set[int] = set()
         for name, reward in self._section.rewards.items():
             ask = self._actors.try_judge if self._actors else partial(try_judge, self._judges[name])
+            self._world.log(f"reward {name} is {identity(reward, self._task.settings.vlm)}")
             known, lines = ask(name, prompts)
             for line in lines:
                 self._world.log(line)
             usable |= {number for number, knows in enumerate(known) if knows and reward.weight}
+        note_asked(self._task.output, addresses(self._section, self._task.settings.vlm))
         if len(usable) < len(prompts):
             self._world.log(f"{len(prompts) - len(usable)} prompts are left out: no reward can judge them")
         return [prompts[number] for number in sorted(usable)]
@@ -172,6 +182,7 @@ class Rollouts:
 
     def close(self) -> None:
         """End the actors, and whatever waits for them."""
+        self._judges.clear()  # which ends the processes of plug-ins
         if self._actors:
             self._actors.close()
         self._threads.shutdown(cancel_futures=True)

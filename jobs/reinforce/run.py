@@ -13,7 +13,7 @@ from collections import Counter
 from collections.abc import Generator, Iterator, Sequence
 from contextlib import closing
 from dataclasses import dataclass
-from itertools import chain
+from itertools import chain, islice
 
 import numpy as np
 import numpy.typing as npt
@@ -36,7 +36,13 @@ from nextscale.jobs.reinforce.groups import Group, Order, draw, order_of
 from nextscale.jobs.reinforce.policy import start_generator, start_policy, trained, with_weights
 from nextscale.jobs.reinforce.prompts import Prompt
 from nextscale.jobs.reinforce.rollouts import Rollouts
-from nextscale.jobs.reinforce.settings import HOW_IT_RUNS, SCHEDULE, Reinforcement, ReinforceSettings
+from nextscale.jobs.reinforce.settings import (
+    HOW_IT_RUNS,
+    SCHEDULE,
+    Reinforcement,
+    ReinforceSettings,
+    _reward_gpus,
+)
 from nextscale.jobs.train.engine import start_engine
 from nextscale.jobs.train.harness import run_loop
 from nextscale.jobs.train.loop import Task, learning_rate, shared_checkpoints, sharing_task, train_to_end
@@ -70,7 +76,8 @@ def run(spec: JobSpec[ReinforceSettings], report: Reporter) -> Manifest:
     section, inputs = spec.settings.reinforcement, input_hashes(spec.inputs)
     if not is_trained(Output(spec.output)):
         settings = as_compared(spec.settings, {"reinforcement": HOW_IT_RUNS | SCHEDULE, "vlm": SPEED_ONLY})
-        task, actors = sharing_task(spec, settings), section.rollout_actors
+        task = sharing_task(spec, settings)
+        actors = section.rollout_actors + math.ceil(_reward_gpus(section))
         run_loop(reinforce, task, section.workers, spec.resources, spec.output, report, spare_gpus=actors)
     figures = {"text_tokenizer": spec.settings.model.text_tokenizer.partition(PIN)[0], INPUTS: inputs}
     return commit_training(spec, report, "Rewards", "mean over the pictures of a step", **figures)
@@ -276,7 +283,11 @@ class _Trainer:
                     f"reinforcement.rewards.{name}",
                     "Check the judge, then run the same command again",
                 )
-                raise SharedError(f"no picture got a score in {GIVE_UP} rounds", where, fix)
+                said = (
+                    line for group in new for line in group.problems if line.startswith(f"reward {name}:")
+                )
+                why = "".join(f"; {line.partition(': ')[2]}" for line in islice(said, 1))
+                raise SharedError(f"no picture got a score in {GIVE_UP} rounds{why}", where, fix)
 
     def speed(self, row: Row, seconds: float) -> Row:
         """Pictures per second, and the seconds of a step's parts, summed over those who share them."""

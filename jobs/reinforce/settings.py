@@ -4,9 +4,10 @@ from __future__ import annotations
 
 from typing import Annotated, Any, Literal, Self
 
-from pydantic import ConfigDict, Field, model_validator
+from pydantic import BeforeValidator, ConfigDict, Field, model_validator
 
-from nextscale.infra.section import Section, Weights
+from nextscale.infra.plugins.settings import Plugin
+from nextscale.infra.section import Section, Weights, is_none
 from nextscale.jobs.curate.pictures.settings import LaionAesthetic
 from nextscale.jobs.evaluate.settings import Sampling
 from nextscale.jobs.models.settings import Model
@@ -42,6 +43,9 @@ class ServedReward(Reward):
 
     kind: Literal["http"] = "http"
     url: str = Field(pattern="^https?://")
+    """No part of the fingerprint, because servers move."""
+    version: str | None = Field(default=None, coerce_numbers_to_str=True, exclude_if=is_none)
+    """Identifies the judge, with the reward's name: another version trains again."""
 
 
 class ClipReward(Reward):
@@ -84,9 +88,22 @@ class VlmReward(Reward):
     kind: Literal["vlm"] = "vlm"
 
 
+class PluginReward(Reward, Plugin):
+    """Your own function of lists of images and prompts, which returns a score each: docs/extending.md."""
+
+    kind: Literal["plugin"] = "plugin"
+    timeout: float = Field(default=120.0, gt=0, le=1_000_000)
+    """Seconds for loading, and for each call."""
+
+
+def _plugin_by_default(values: Any) -> Any:
+    return {"kind": "plugin", **values} if isinstance(values, dict) and "target" in values else values
+
+
+_BuiltIn = SceneReward | ObjectsReward | ClipReward | TextReward | LooksReward | VlmReward
+
 AnyReward = Annotated[
-    SceneReward | ObjectsReward | ClipReward | TextReward | LooksReward | VlmReward | ServedReward,
-    Field(discriminator="kind"),
+    _BuiltIn | ServedReward | PluginReward, Field(discriminator="kind"), BeforeValidator(_plugin_by_default)
 ]
 
 
@@ -191,6 +208,12 @@ class Reinforcement(Section):
         return self
 
 
+def _reward_gpus(section: Reinforcement) -> float:
+    """How many GPUs all reward actors take."""
+    each = sum(reward.gpus for reward in section.rewards.values() if isinstance(reward, PluginReward))
+    return each * section.reward_actors if section.rollout_actors else 0.0
+
+
 AT_LAUNCH = frozenset(
     {
         "workers",
@@ -206,7 +229,7 @@ AT_LAUNCH = frozenset(
 
 HOW_IT_RUNS: dict[str, Any] = {
     **dict.fromkeys(AT_LAUNCH, True),
-    "rewards": {"__all__": {"url", "timeout"}},  # the name identifies the judge
+    "rewards": {"__all__": {"url", "timeout"}},  # name and version identify the judge
 }
 """Settings that change the speed and the rounding, but not what is learnt, as pydantic's `exclude`."""
 

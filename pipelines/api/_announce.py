@@ -10,6 +10,7 @@ import dagster as dg
 
 from nextscale.assets.graph import job_assets
 from nextscale.assets.home._gaps import has_gaps
+from nextscale.assets.home._history.judges import describe_judges
 from nextscale.assets.home.project import Project
 from nextscale.assets.planner.plan import StageStatus, statuses
 
@@ -25,6 +26,8 @@ def announce(project: Project, instance: dg.DagsterInstance, keys: Container[str
     from nextscale.jobs.train.progress import read_standing
 
     outputs = [one for one in statuses(project, instance) if one.asset in keys]
+    for line in judges(project, outputs):
+        print(line, file=sys.stderr)
     reused = [one for one in outputs if _is_finished(project, one)]
     left = [one for one in outputs if not _is_finished(project, one)]
     if project.rebuild and project.rebuild.isdisjoint(one.asset for one in left):
@@ -46,6 +49,12 @@ def announce(project: Project, instance: dg.DagsterInstance, keys: Container[str
     lines += [f"left to do: {_names(left)}"] if left else []
     print("\n".join(lines), file=sys.stderr)
     return {one.asset for one in left}
+
+
+def judges(project: Project, outputs: Sequence[StageStatus]) -> list[str]:
+    """What identifies the judges, if the reinforcement is among some outputs."""
+    folders = [one.folder for one in outputs if one.asset == "training/rl"]
+    return [line for folder in folders for line in describe_judges(project, folder)]
 
 
 def _is_finished(project: Project, output: StageStatus) -> bool:

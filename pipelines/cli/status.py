@@ -36,7 +36,7 @@ def status(home: HomeOption = None, as_json: JsonOption = False) -> None:
 
     from nextscale.assets.planner.plan import statuses
     from nextscale.jobs.sources.discover import inventories
-    from nextscale.pipelines.api._announce import explain
+    from nextscale.pipelines.api._announce import explain, judges
     from nextscale.pipelines.api.console import (
         COUNTS,
         count_cells,
@@ -92,7 +92,8 @@ def status(home: HomeOption = None, as_json: JsonOption = False) -> None:
     print(", ".join(f"{count:,} {state}" for state, count in states.items()))
     for family, _, summary in sources:
         print(*summary.lines(f"raw/{family} {summary.part}".strip()), sep="\n")
-    for line in explain([output for output, _ in rows]):
+    outputs = [output for output, _ in rows]
+    for line in (*explain(outputs), *judges(project, outputs)):
         print(line)
     for output, published in rows:
         if published["training"]:
