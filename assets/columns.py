@@ -4,12 +4,16 @@ from __future__ import annotations
 
 from fnmatch import fnmatchcase
 
+from nextscale.jobs.curate.scores.settings import score_name
+
 Glossary = dict[str, str]
 """Descriptions by column. A name that ends in `*` stands for all that begin like it; `{}` is their rest."""
 
 
 def describe_column(asset_key: str, column: str) -> str | None:
     """What a column means in the first table of an asset such as `t2i/filtered`; None if it is not known."""
+    if column == score_name(asset_key):
+        return _SCORE
     for assets, glossary in _GLOSSARIES:
         if not fnmatchcase(asset_key, assets):
             continue
@@ -18,6 +22,8 @@ def describe_column(asset_key: str, column: str) -> str | None:
                 return words.format(column.removeprefix(name.removesuffix("*")))
     return None
 
+
+_SCORE = "What the plug-in of this name returned; null if it failed."
 
 _RECORDS = {
     "sample_id": "The record's id: a 64-bit hash of its content.",

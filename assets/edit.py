@@ -9,6 +9,7 @@ from typing import Any
 
 from nextscale.assets._asking import asking
 from nextscale.assets._readers import reading_version
+from nextscale.assets._scores import score_assets
 from nextscale.assets.checks import (
     ANSWERED,
     DECODABLE,
@@ -23,6 +24,7 @@ from nextscale.assets.checks import (
     spread,
     thresholds_hold,
 )
+from nextscale.assets.fetch import records_asset
 from nextscale.assets.job_asset import JobAsset, stage
 from nextscale.infra import storage
 from nextscale.infra.catalogue import CATALOGUE
@@ -39,6 +41,7 @@ from nextscale.jobs.curate.edit.settings import (
     EditSubsetSettings,
     SyntheticSettings,
 )
+from nextscale.jobs.curate.scores.settings import bounds_of
 from nextscale.jobs.recipe import Recipe
 from nextscale.jobs.sources.settings import Source
 from nextscale.jobs.vlm.settings import SPEED_ONLY, SourceText, VlmSettings
@@ -76,7 +79,7 @@ def assets(recipe: Recipe) -> list[JobAsset]:
                 version="2",
             )
         ]
-    found = _found(curation, source, recipe.vlm) if source is not None else []
+    found = _found(curation, source, recipe.vlm, records_asset(recipe, "edit")) if source is not None else []
     inputs = tuple(asset.key for asset in (*found[-1:], *synthetic))
     if not inputs:
         return []
@@ -97,25 +100,27 @@ def assets(recipe: Recipe) -> list[JobAsset]:
     return [*synthetic, *found, mixed]
 
 
-def _found(curation: EditCuration, source: Source, vlm: VlmSettings) -> list[JobAsset]:
+def _found(curation: EditCuration, source: Source, vlm: VlmSettings, listed: str) -> list[JobAsset]:
     """The stages for a source of edits."""
     no_model: VlmSettings = SourceText()
     # A model can see for itself how much has changed.
     max_changed = curation.max_changed if curation.judge == "measured" else None
+    scores = score_assets("edit/scored", curation.scores, source, curation.limits.max_bytes)
     return [
         stage(
             "edit/scored",
             "curate.edit.score",
-            ("raw/edit",),
+            (listed,),
             EditScoreSettings(source=source, limits=curation.limits),
             "Every pair, decoded and measured: how much differs, where, and how well the rest is preserved.",
             **reading_version(source, "3", "4"),
         ),
+        *scores,
         stage(
             "edit/size_matched",
             "curate.edit.match",
-            ("edit/scored",),
-            EditMatchSettings(filters=curation.filters),
+            ("edit/scored", *(one.key for one in scores)),
+            EditMatchSettings(filters=curation.filters, scores=bounds_of(curation.scores)),
             "Pairs of the same size that differ and have an instruction, without duplicates.",
             (UNIQUE_IDS, thresholds_hold(RULES, "filters")),
             version="3",

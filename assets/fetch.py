@@ -1,4 +1,4 @@
-"""Fetching, for families whose source lists URLs: the stage before all others."""
+"""The stages before all others: importing the records of a plug-in, and fetching those that are URLs."""
 
 from __future__ import annotations
 
@@ -7,10 +7,12 @@ import hashlib
 from nextscale.assets._readers import reading_version
 from nextscale.assets.checks import Check, Published, Row, Verdict, no_problems, read_member
 from nextscale.assets.job_asset import JobAsset, stage
+from nextscale.infra._terminal import printable
 from nextscale.infra.document import Family
+from nextscale.infra.job import Resources
 from nextscale.jobs.recipe import Recipe
 from nextscale.jobs.sources.discover import raw_asset
-from nextscale.jobs.sources.settings import FetchSettings, fetch_limits, is_fetched
+from nextscale.jobs.sources.settings import FetchSettings, Source, _plugins_of, fetch_limits, is_fetched
 
 HASHED = 64
 """How many pictures have their checksum verified per tar, spread evenly over it."""
@@ -20,12 +22,25 @@ _ONLY_PACE = {"fetch": {"connections", "per_host", "contact", "max_errored"}}
 
 
 def assets(recipe: Recipe) -> list[JobAsset]:
-    """A stage for each family that has URLs for all or some of its pictures."""
-    return [
+    """A stage for each family with a plug-in as its source or a part of it, and one for each with URLs."""
+    imported = [
+        stage(
+            f"{family}/imported",
+            "fetch._import",
+            (raw_asset(family),),
+            FetchSettings(source=source),
+            "The records that the source's plug-in yields, stored so that it is called only once.",
+            (ALL_USABLE,),
+            resources=Resources(gpus=max(plugin.gpus for plugin in plugins)),
+        )
+        for family, source in recipe.sources.given().items()
+        if (plugins := _plugins_of(source)) and getattr(recipe.curation, family) is not None
+    ]
+    return imported + [
         stage(
             f"{family}/fetched",
             "fetch.run",
-            (raw_asset(family),),
+            (_listing(family, source),),
             FetchSettings(source=source),
             "The pictures behind the source's URLs, and a ledger of the servers' responses.",
             (AS_LISTED, WITHIN_LIMITS, ENOUGH),
@@ -38,9 +53,21 @@ def assets(recipe: Recipe) -> list[JobAsset]:
 
 
 def records_asset(recipe: Recipe, family: Family) -> str:
-    """The asset whose shards hold a family's records: fetched pictures, or the raw data itself."""
+    """The asset whose shards hold a family's records: fetched or imported ones, or the raw data itself."""
     source = recipe.sources.given().get(family)
-    return f"{family}/fetched" if source and is_fetched(source) else raw_asset(family)
+    return f"{family}/fetched" if source and is_fetched(source) else _listing(family, source)
+
+
+def _listing(family: Family, source: Source | None) -> str:
+    return f"{family}/imported" if source and _plugins_of(source) else raw_asset(family)
+
+
+def _all_usable(output: Published) -> Verdict:
+    figures, total = output.manifest.metadata, output.manifest.counts.total
+    if not figures["unusable"]:
+        return Verdict(True, f"{total} records")
+    why = f"{figures['unusable']} of {total} records are unusable, first {figures['first_unusable']}"
+    return Verdict(False, printable(why), {"unusable": figures["unusable"]})
 
 
 def _as_listed(output: Published) -> Verdict:
@@ -95,6 +122,7 @@ def _links(output: Published) -> list[Row]:
     return [row for row in output.catalogue().select(columns).to_pylist() if row["url"] is not None]
 
 
+ALL_USABLE = Check("all_usable", "The plug-in yields only usable records.", _all_usable, blocks=False)
 AS_LISTED = Check(
     "as_listed", f"Tars hold each kept picture once, by size and by {HASHED} checksums per tar.", _as_listed
 )

@@ -20,6 +20,7 @@ from nextscale.assets.job_asset import JobAsset
 from nextscale.assets.tokens import TOKENIZER, tokens_read
 from nextscale.infra import storage
 from nextscale.infra.document import parse_id
+from nextscale.jobs.curate.scores.settings import score_key
 from nextscale.jobs.pack.settings import PackSettings
 from nextscale.jobs.recipe import Recipe
 
@@ -38,13 +39,19 @@ Values = npt.NDArray[Any]
 def assets(recipe: Recipe, stage: str, tokens: Sequence[JobAsset]) -> list[JobAsset]:
     """The packs of a stage, made from every drop's tokens at its level."""
     mixed = tokens_read(recipe, stage, tokens)
+    scores = {
+        score_key(family, name)
+        for portion in recipe.packed_stages[stage].portions.values()
+        for name in portion.scores
+        for family in recipe._scored_in(str(portion.family), name)
+    }
     return [
         JobAsset(
             key=f"packs/{stage}",
             group="packing",
             job="nextscale.jobs.pack.run:run",
             area=f"packs/{stage}",
-            inputs=(*mixed, TOKENIZER),
+            inputs=(*mixed, TOKENIZER, *sorted(scores)),
             records_from=tuple(mixed),
             settings=lambda recipe, _: _settings(recipe, stage),
             description=f"What stage {stage} trains on: one row is one pack.",

@@ -7,6 +7,7 @@ from collections import Counter
 from nextscale.assets._asking import asking
 from nextscale.assets._embedding import Encoder
 from nextscale.assets._readers import reading_version
+from nextscale.assets._scores import score_assets
 from nextscale.assets.checks import (
     ANSWERED,
     DECODABLE,
@@ -26,6 +27,7 @@ from nextscale.infra.manifest import read_table
 from nextscale.jobs.curate.pictures._thresholds import ENCODER, OWN, with_thresholds
 from nextscale.jobs.curate.pictures.rules import RULES as PICTURE_RULES
 from nextscale.jobs.curate.pictures.settings import EmbedSettings, ScoreSettings
+from nextscale.jobs.curate.scores.settings import bounds_of
 from nextscale.jobs.curate.subject.rules import RULES
 from nextscale.jobs.curate.subject.settings import CandidateSettings, ConfirmSettings, GroupSettings
 from nextscale.jobs.recipe import Recipe
@@ -48,6 +50,7 @@ def assets(recipe: Recipe, listed: str) -> list[JobAsset]:
     encoder = Encoder.of(recipe, embedding)
     if encoder.inputs:  # known to be our own, so `auto` and its value give one fingerprint
         curation = with_thresholds(curation, {ENCODER: OWN})
+    scores = score_assets("subject/scored", curation.scores, source, limits.max_bytes)
     return [
         stage(
             "subject/scored",
@@ -71,11 +74,17 @@ def assets(recipe: Recipe, listed: str) -> list[JobAsset]:
             (EMBEDDINGS,),
             **encoder.embedding_job("3", "4"),
         ),
+        *scores,
         stage(
             "subject/grouped",
             "curate.subject.group",
-            ("subject/scored",),
-            GroupSettings(filters=limits, duplicates=curation.duplicates, max_group=curation.max_group),
+            ("subject/scored", *(one.key for one in scores)),
+            GroupSettings(
+                filters=limits,
+                duplicates=curation.duplicates,
+                max_group=curation.max_group,
+                scores=bounds_of(curation.scores),
+            ),
             "Pictures that satisfy every threshold, without duplicates in a group and without groups of one.",
             (thresholds_hold(PICTURE_RULES, "filters"), GROUPS),
             version="2",

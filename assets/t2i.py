@@ -10,6 +10,7 @@ import pyarrow as pa
 from nextscale.assets._asking import asking
 from nextscale.assets._embedding import Encoder
 from nextscale.assets._readers import reading_version
+from nextscale.assets._scores import per_record, score_assets
 from nextscale.assets.checks import (
     ANSWERED,
     DECODABLE,
@@ -33,6 +34,7 @@ from nextscale.infra.manifest import read_table
 from nextscale.jobs.curate.pictures._thresholds import with_thresholds
 from nextscale.jobs.curate.pictures.rules import RULES
 from nextscale.jobs.curate.pictures.settings import EmbedSettings, ScoreSettings
+from nextscale.jobs.curate.scores.settings import CAPTIONER, bounds_of
 from nextscale.jobs.curate.t2i.rules import SELECTION
 from nextscale.jobs.curate.t2i.settings import (
     Balance,
@@ -65,11 +67,16 @@ def assets(recipe: Recipe, listed: str) -> list[JobAsset]:
     curation, source = recipe.curation.t2i, without_fetch(recipe.sources.t2i)
     limits, embedding = curation.filters, curation.embedded
     # What is required of the source's captions, if they are used.
-    captions = curation.captions if curation.captions.by == "source" else None
-    captioner = recipe.vlm if captions is None or fills_captions(recipe.vlm) else None
+    captions = curation.captions if curation.captions.by == "source" and not curation.captioner else None
+    asks = not curation.captioner and (captions is None or fills_captions(recipe.vlm))
+    captioner = recipe.vlm if asks else None
+    described = []
+    if curation.captioner:
+        described = [per_record(CAPTIONER, "t2i/scored", curation.captioner, source, limits.max_bytes)]
     encoder = Encoder.of(recipe, embedding)
     semantic = semantic_assets(recipe)
     is_last = any("t2i/captioned" in asset.inputs for asset in semantic)
+    scores = score_assets("t2i/scored", curation.scores, source, limits.max_bytes)
     stages = [
         stage(
             "t2i/scored",
@@ -80,11 +87,17 @@ def assets(recipe: Recipe, listed: str) -> list[JobAsset]:
             (SCORES,),
             **reading_version(source, "5", "6"),
         ),
+        *scores,
         stage(
             "t2i/filtered",
             "curate.t2i.filter",
-            ("t2i/scored",),
-            FilterSettings(filters=limits, duplicates=curation.duplicates, captions=captions),
+            ("t2i/scored", *(one.key for one in scores)),
+            FilterSettings(
+                filters=limits,
+                duplicates=curation.duplicates,
+                captions=captions,
+                scores=bounds_of(curation.scores),
+            ),
             "Pictures that satisfy every threshold and are not duplicates, according to their measures.",
             (UNIQUE_IDS, thresholds_hold(RULES, "filters"), DUPLICATES),
             version="2",
@@ -165,10 +178,11 @@ def assets(recipe: Recipe, listed: str) -> list[JobAsset]:
             earlier_drops=curation.across_drops,
             only_decides=True,
         ),
+        *described,
         stage(
             "t2i/captioned",
             "curate.t2i.caption",
-            ("t2i/deduplicated",),
+            ("t2i/deduplicated", *(one.key for one in described)),
             CaptionSettings(source=source, captions=curation.captions, vlm=captioner),
             "The curated documents: pictures with clean captions, as WebDataset tars.",
             (UNIQUE_IDS, ANSWERED, DECODABLE, DOCUMENTS, CAPTIONS),

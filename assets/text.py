@@ -5,6 +5,7 @@ from __future__ import annotations
 from fractions import Fraction
 
 from nextscale.assets._readers import reading_version
+from nextscale.assets._scores import score_assets
 from nextscale.assets.checks import (
     DOCUMENTS,
     UNIQUE_IDS,
@@ -14,7 +15,9 @@ from nextscale.assets.checks import (
     no_problems,
     thresholds_hold,
 )
+from nextscale.assets.fetch import records_asset
 from nextscale.assets.job_asset import JobAsset, stage
+from nextscale.jobs.curate.scores.settings import bounds_of
 from nextscale.jobs.curate.text.rules import RULES
 from nextscale.jobs.curate.text.settings import TextFilterSettings, TextMixSettings, TextScoreSettings
 from nextscale.jobs.recipe import Recipe
@@ -25,20 +28,24 @@ def assets(recipe: Recipe) -> list[JobAsset]:
     source, curation = recipe.sources.text, recipe.curation.text
     if source is None:
         return []
+    scores = score_assets("text/scored", curation.scores, source, curation.max_bytes)
     return [
         stage(
             "text/scored",
             "curate.text.score",
-            ("raw/text",),
+            (records_asset(recipe, "text"),),
             TextScoreSettings(source=source, max_bytes=curation.max_bytes),
             "Every text, measured: length, words, repetition, and a signature for finding duplicates.",
             **reading_version(source, "3", "4"),
         ),
+        *scores,
         stage(
             "text/filtered",
             "curate.text.filter",
-            ("text/scored",),
-            TextFilterSettings(filters=curation.filters, duplicates=curation.duplicates),
+            ("text/scored", *(one.key for one in scores)),
+            TextFilterSettings(
+                filters=curation.filters, duplicates=curation.duplicates, scores=bounds_of(curation.scores)
+            ),
             "Texts that satisfy every threshold and are not duplicates.",
             (UNIQUE_IDS, thresholds_hold(RULES, "filters")),
             version="4",

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from nextscale.assets._asking import asking
 from nextscale.assets._readers import reading_version
+from nextscale.assets._scores import score_assets
 from nextscale.assets.checks import (
     ANSWERED,
     DECODABLE,
@@ -15,8 +16,10 @@ from nextscale.assets.checks import (
     no_problems,
     thresholds_hold,
 )
+from nextscale.assets.fetch import records_asset
 from nextscale.assets.job_asset import JobAsset, stage
 from nextscale.jobs.curate.pictures.settings import Filters, ScoreSettings
+from nextscale.jobs.curate.scores.settings import bounds_of
 from nextscale.jobs.curate.thinking.rules import RULES, TEXT_RULES
 from nextscale.jobs.curate.thinking.settings import TripletSettings, WriteSettings
 from nextscale.jobs.recipe import Recipe
@@ -47,21 +50,23 @@ def assets(recipe: Recipe) -> list[JobAsset]:
     if source is None:
         return stages
     filters = curation.filters
+    scores = score_assets("thinking/scored", curation.scores, source, filters.max_bytes)
     return [
         *stages,
         stage(
             "thinking/scored",
             "curate.thinking.score",
-            ("raw/thinking",),
+            (records_asset(recipe, "thinking"),),
             ScoreSettings(source=source, max_bytes=filters.max_bytes, max_pixels=filters.max_pixels),
             "Every triplet of the source, its picture decoded and measured.",
             **reading_version(source, "1", "2"),
         ),
+        *scores,
         stage(
             "thinking/triplets",
             "curate.thinking.triplets",
-            ("thinking/scored",),
-            TripletSettings(source=source, filters=filters),
+            ("thinking/scored", *(one.key for one in scores)),
+            TripletSettings(source=source, filters=filters, scores=bounds_of(curation.scores)),
             "Triplets that satisfy every threshold, as WebDataset tars.",
             (UNIQUE_IDS, thresholds_hold(RULES, "filters"), DECODABLE, DOCUMENTS, ORDER),
             tokens="triplets",

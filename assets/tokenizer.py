@@ -49,7 +49,8 @@ def semantic_assets(recipe: Recipe) -> list[JobAsset]:
         return [imported(name, "semantic")]
     # It also learns from the captions that a model fills in, unless they come after a stage that needs it.
     embedding = recipe.curation.t2i.embedded
-    waits = fills_captions(recipe.vlm) and not (embedding and embedding.encoder.kind == "semantic")
+    is_written = fills_captions(recipe.vlm) or recipe.curation.t2i.captioner
+    waits = is_written and not (embedding and embedding.encoder.kind == "semantic")
     return [
         JobAsset(
             key="tokenizer/semantic",

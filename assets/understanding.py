@@ -7,6 +7,7 @@ from collections import Counter
 
 from nextscale.assets._asking import asking
 from nextscale.assets._readers import reading_version
+from nextscale.assets._scores import score_assets
 from nextscale.assets.checks import (
     ANSWERED,
     DECODABLE,
@@ -18,7 +19,9 @@ from nextscale.assets.checks import (
     no_problems,
     thresholds_hold,
 )
+from nextscale.assets.fetch import records_asset
 from nextscale.assets.job_asset import JobAsset, stage
+from nextscale.jobs.curate.scores.settings import bounds_of
 from nextscale.jobs.curate.understanding.rules import RULES
 from nextscale.jobs.curate.understanding.settings import (
     CheckDialoguesSettings,
@@ -75,21 +78,23 @@ def assets(recipe: Recipe) -> list[JobAsset]:
     if source is None:
         return stages
     limits = curation.dialogues
+    scores = score_assets("understanding/checked", curation.scores, source, limits.max_bytes)
     return [
         *stages,
         stage(
             "understanding/checked",
             "curate.understanding.check",
-            ("raw/understanding",),
+            (records_asset(recipe, "understanding"),),
             CheckDialoguesSettings(source=source, max_bytes=limits.max_bytes, max_pixels=limits.max_pixels),
             "Every dialogue of the source, decoded and measured.",
             **reading_version(source, "4", "5"),
         ),
+        *scores,
         stage(
             "understanding/dialogues",
             "curate.understanding.dialogues",
-            ("understanding/checked",),
-            DialoguesSettings(source=source, dialogues=limits),
+            ("understanding/checked", *(one.key for one in scores)),
+            DialoguesSettings(source=source, dialogues=limits, scores=bounds_of(curation.scores)),
             "Dialogues that satisfy every threshold, as WebDataset tars.",
             (UNIQUE_IDS, thresholds_hold(RULES, "dialogues"), DECODABLE, DOCUMENTS),
             tokens="dialogues",

@@ -8,6 +8,7 @@ from collections import Counter
 
 from nextscale.assets._asking import asking
 from nextscale.assets._readers import reading_version
+from nextscale.assets._scores import score_assets
 from nextscale.assets.checks import (
     ANSWERED,
     DECODABLE,
@@ -19,9 +20,11 @@ from nextscale.assets.checks import (
     no_problems,
     thresholds_hold,
 )
+from nextscale.assets.fetch import records_asset
 from nextscale.assets.job_asset import JobAsset, stage
 from nextscale.infra.catalogue import CATALOGUE
 from nextscale.infra.job import Resources
+from nextscale.jobs.curate.scores.settings import bounds_of
 from nextscale.jobs.curate.video.rules import MOTION_RULES, RULES, SOURCE_RULES
 from nextscale.jobs.curate.video.settings import (
     InterleaveSettings,
@@ -45,11 +48,12 @@ def assets(recipe: Recipe) -> list[JobAsset]:
         return []
     flow = curation.flow
     gpus = flow.gpus_per_worker if isinstance(flow, RaftFlow) and flow.device == "cuda" else 0.0
+    scores = score_assets("video/scored", curation.scores, source, curation.max_bytes)
     return [
         stage(
             "video/scored",
             "curate.video.score",
-            ("raw/video",),
+            (records_asset(recipe, "video"),),
             VideoScoreSettings(
                 source=source,
                 max_bytes=curation.max_bytes,
@@ -58,14 +62,19 @@ def assets(recipe: Recipe) -> list[JobAsset]:
             ),
             "Every clip between two cuts, with the looks of its middle, unless its source rates it too low.",
             (SOURCE_SCORES,),
+            records_from=(),  # a video has any number of clips
             **reading_version(source, "2", "3"),
         ),
+        *scores,
         stage(
             "video/filtered",
             "curate.video.filter",
-            ("video/scored",),
+            ("video/scored", *(one.key for one in scores)),
             VideoFilterSettings(
-                filters=curation.filters, duplicates=curation.duplicates, classes=curation.classes
+                filters=curation.filters,
+                duplicates=curation.duplicates,
+                classes=curation.classes,
+                scores=bounds_of(curation.scores),
             ),
             "Clips that satisfy every threshold, without duplicates and with fewer of some classes.",
             (UNIQUE_IDS, thresholds_hold(RULES, "filters"), CLASS_SHARES),

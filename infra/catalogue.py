@@ -17,6 +17,9 @@ CATALOGUE = "data/catalogue.parquet"
 
 Status = Literal["kept", "rejected", "errored"]
 
+PLUGIN_FAILED = "plugin_failed"
+"""The reason of a record for which a plug-in raised, hung, crashed or returned no usable value."""
+
 BASE_FIELDS = (
     pa.field("sample_id", pa.uint64(), nullable=False),
     pa.field("source", pa.string(), nullable=False),

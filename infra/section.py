@@ -30,6 +30,11 @@ def is_none(value: object) -> bool:
     return value is None
 
 
+def _is_empty(value: object) -> bool:
+    """The same for a mapping."""
+    return not value
+
+
 @dataclass(frozen=True)
 class Weights:
     """Marks a setting that names weights or a text tokenizer, as `Annotated[str, Weights()]`.

@@ -5,8 +5,11 @@ from __future__ import annotations
 import os
 from pathlib import Path
 
+from nextscale.assets.home._history.recipes import CURRENT
 from nextscale.assets.home.project import Project
-from nextscale.infra.settings import RECIPE_VARIABLE, resolve_home
+from nextscale.infra import storage
+from nextscale.infra.plugins._trust import trust
+from nextscale.infra.settings import RECIPE_VARIABLE, dagster_home, resolve_home
 from nextscale.infra.yaml_model import load_yaml_model
 from nextscale.jobs.recipe import Recipe
 
@@ -20,7 +23,16 @@ def load_recipe(path: str | None = None, overrides: list[str] | None = None) -> 
         UserError: the file cannot be read or is invalid; the message names the file and line.
     """
     chosen = path or os.environ.get(RECIPE_VARIABLE) or DEMO_RECIPE
-    return load_yaml_model(Recipe, chosen, overrides)
+    recipe = load_yaml_model(Recipe, chosen, overrides)
+    if path or not _is_stored(chosen):
+        trust(recipe)
+    return recipe
+
+
+def _is_stored(path: str) -> bool:
+    """Whether a file is the home's own recipe or its local copy, which `nextscale up` passes to Dagster."""
+    home = resolve_home()
+    return path in (storage.join(home, CURRENT), storage.join(dagster_home(home), "recipe.yaml"))
 
 
 def project_from_environment() -> Project:

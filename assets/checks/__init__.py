@@ -25,7 +25,7 @@ from nextscale.infra import storage
 from nextscale.infra.catalogue import CATALOGUE
 from nextscale.infra.manifest import Manifest, read_manifest, read_table
 from nextscale.jobs.curate.pictures._thresholds import with_thresholds
-from nextscale.jobs.curate.rules import Rule
+from nextscale.jobs.curate.rules import Rule, _score_rules, _with_bounds
 from nextscale.jobs.sources._uncounted import files_without_records, lost_records
 from nextscale.jobs.sources.shards import SHARDS, Shard, read_shards
 from nextscale.jobs.vlm._review import review
@@ -241,17 +241,22 @@ def thresholds_hold(rules: Sequence[Rule], section: str = "") -> Check:
         limits, records = with_thresholds(limits, output.manifest.metadata), output.kept()
         sources = records["source"].to_pylist()
         problems: list[str] = []
-        for rule in rules:
+        scores = getattr(output.settings, "scores", {})
+        limits, every = _with_bounds(limits, scores), (*rules, *_score_rules(scores))
+        for rule in every:
             limit = getattr(limits, rule.setting)
             if limit is None:
                 continue
             low, high = (limit, math.inf) if rule.setting.startswith("min_") else (-math.inf, limit)
             values = rule.values(records)
+            wrong = ~((low <= values) & (values <= high))  # NaN is never within
+            if rule not in rules:  # but a dialogue without an image has no score of one
+                wrong &= ~np.isnan(values)
             problems += [
                 f"{sources[row]} was kept with {values[row]:g} despite {rule.setting}: {limit:g}"
-                for row in np.flatnonzero(~((low <= values) & (values <= high)))  # NaN is never within
+                for row in np.flatnonzero(wrong)
             ]
-        fine = f"{len(records)} kept records satisfy {len(rules)} thresholds"
+        fine = f"{len(records)} kept records satisfy {len(every)} thresholds"
         return no_problems(problems, fine, kept=len(records))
 
     description = "Every kept record satisfies every threshold."

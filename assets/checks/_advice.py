@@ -85,6 +85,7 @@ _HINTS = {
     "t2i/balanced over_quota": "Give these topics a weight, or set {curation.t2i.balance.target=even}",
     "no_caption": "Add captions, or name their column or key in {source}: {inspect}",
     "no_answer": _MODEL,
+    "plugin_failed": "Fix the plug-in",
     "vlm_": "Check the model that the recipe's section vlm names, and its limit on tokens",
     "understanding/written not_chosen": _SHARES,
     "thinking/written not_chosen": "Set {curation.thinking.share=1}",
@@ -124,6 +125,8 @@ def advise(output: Published, reason: str | None) -> str:
             limits = with_thresholds(present(recipe, path), output.manifest.metadata)
             if changes := _limits_for(rows, reason, rules, limits):
                 return "Set " + " and ".join(change(recipe, f"{path}.{k}", v) for k, v in changes.items())
+    if reason in getattr(output.settings, "scores", {}):
+        return _for_score(recipe, f"curation.{asset.key.partition('/')[0]}.scores.{reason}", rows[reason])
     if reason == "no_caption" and asset.key == "t2i/captioned":
         return for_captions(recipe, rows["source"][0].as_py())
     keys = (f"{asset.key} {reason}", re.sub("(?<=^vlm_).*", "", reason or ""), asset.key)
@@ -134,6 +137,12 @@ def advise(output: Published, reason: str | None) -> str:
         return words.get(found["path"]) or change(recipe, found["path"], found["value"])
 
     return _PLACEHOLDER.sub(fill, next((_HINTS[key] for key in keys if key in _HINTS), _DATA))
+
+
+def _for_score(recipe: Recipe, path: str, rejected: pa.ChunkedArray) -> str:
+    values, least = rejected.to_numpy(), present(recipe, f"{path}.min")
+    is_low = least is not None and bool(values[0] < least)
+    return "Set " + change(recipe, f"{path}.{'min' if is_low else 'max'}", _admitting(values, is_low, 0.0))
 
 
 def for_captions(recipe: Recipe, record: str = "") -> str:

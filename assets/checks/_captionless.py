@@ -17,6 +17,8 @@ def require_captions(recipe: Recipe, home: str) -> None:
         UserError: there are images, but no caption, and no model writes any.
     """
     model = recipe.vlm
+    if recipe.curation.t2i.captioner:
+        return
     if isinstance(model, Asked) and (model.fill_captions or recipe.curation.t2i.captions.by == "vlm"):
         return
     drops = list(raw_outputs(recipe, home, "t2i").values())

@@ -25,6 +25,7 @@ from nextscale.assets.home._first_release.places import is_settled, is_stand_in
 from nextscale.assets.home._gaps import has_gaps, reopen
 from nextscale.assets.home._history.causes import why_outdated
 from nextscale.assets.home._history.origins import find_origin, record, remember
+from nextscale.assets.home._history.recipes import CURRENT
 from nextscale.assets.home._history.repeats import refuse_repeat
 from nextscale.assets.home._published import published
 from nextscale.assets.home.locate import Place, current_drops, describe, input_partitioning, latest, locate
@@ -38,6 +39,7 @@ from nextscale.infra.job import JobSpec
 from nextscale.infra.launch import submission_id
 from nextscale.infra.manifest import Manifest, find_manifest
 from nextscale.infra.plugins._archive import shipped
+from nextscale.infra.plugins._trust import require_trusted
 from nextscale.infra.plugins.settings import plugins_in
 from nextscale.infra.reporter import Reporter, SilentReporter
 from nextscale.jobs.fingerprints._pins import pin, pinned, revisions
@@ -179,6 +181,8 @@ def _run(place: Place, project: Project, context: dg.AssetExecutionContext) -> t
     settings = asset.settings(project.recipe, place.partition)
     pin(project.home, settings)
     spec = with_given(asset, spec_of(place, project), context.op_execution_context.op_config)
+    if storage.exists(stored := storage.join(project.home, CURRENT)):  # else the user has given the recipe
+        require_trusted(settings, stored)
     spec = shipped(project.home, spec)
     record(project, place, revisions(project.home, settings))
     if project.old_home and asset.key in project.rebuild:

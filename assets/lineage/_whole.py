@@ -18,6 +18,7 @@ def whole_home(stored: Sequence[Stored], project: Project) -> Home:
         stale={one.place.folder: one.recipe for one in stored if not one.is_current},
         old_sources=project.old_home.recipe.sources.given() if project.old_home else {},
         models=lambda folder: origin.models if (origin := find_origin(project, folder)) else {},
+        plugins=lambda folder: origin.plugins if (origin := find_origin(project, folder)) else (),
     )
 
 

@@ -11,6 +11,7 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Collection, Iterable
 from dataclasses import dataclass
+from functools import cache
 
 from nextscale.assets.home.locate import Place
 from nextscale.assets.lineage.home import Home, catalogue_rows, input_folders, is_first
@@ -32,6 +33,8 @@ class Fate:
     row: Row
     records: frozenset[str]
     """Locations of the source records that it is, or was made from."""
+    plugins: tuple[str, ...] = ()
+    """Those that the stage's output was made with."""
 
     @property
     def sample_id(self) -> str:
@@ -73,7 +76,7 @@ def descend(home: Home, records: Iterable[str]) -> list[Fate]:
     records = list(records)
     names: dict[str, _Known] = defaultdict(dict)  # by the folder whose rows have these names
     by_id: _Known = {}
-    fates = []
+    fates, plugins = [], cache(home.plugins)
     for place in home.curated:
         known: _Known = {}
         if is_first(place):
@@ -82,7 +85,7 @@ def descend(home: Home, records: Iterable[str]) -> list[Fate]:
             known |= names[folder]
         conditions: dict[str, Condition] = dict.fromkeys(("source", *PAIR), Among(known))
         for row in catalogue_rows(place, conditions | {PARENTS: Among(by_id)}):
-            fate = Fate(place, row, _records_of(row, known, by_id))
+            fate = Fate(place, row, _records_of(row, known, by_id), tuple(plugins(place.folder)))
             fates.append(fate)
             own = names[place.folder]
             own[row["source"]] = own.get(row["source"], frozenset()) | fate.records

@@ -31,6 +31,8 @@ class Home:
     """Those of release 0.1.0, if it ran in the home: it gave records other names."""
     models: Callable[[str], Mapping[str, str]] = lambda _folder: {}
     """The commits of the models on the hub that the job of an output loaded, by name."""
+    plugins: Callable[[str], Sequence[str]] = lambda _folder: ()
+    """The plug-ins that an output was made with."""
 
     @property
     def curated(self) -> list[Place]:

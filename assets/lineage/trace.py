@@ -118,6 +118,8 @@ class CheckpointTrace:
     after: Sequence[Checkpoint]
     models: dict[str, str] = field(default_factory=dict)
     """The commit of each model on the hub that it, or anything that it was made from, was made with."""
+    plugins: list[str] = field(default_factory=list)
+    """The same for plug-ins, each with the checksum of its source or its version."""
 
 
 Trace = RecordTrace | PackTrace | CheckpointTrace
@@ -262,12 +264,14 @@ def trace_checkpoint(home: Home, recipe: Recipe, place: Place) -> CheckpointTrac
         if reached & set(input_folders(one)):
             reached.add(one.folder)
             later.append(checkpoint(home, recipe, one, "start"))
-    behind, models = {place.folder}, dict[str, str]()
+    behind, models, plugins = {place.folder}, dict[str, str](), set[str]()
     for one in reversed(home.places):
         if one.folder in behind:
             behind.update(input_folders(one))
             models |= home.models(one.folder)
-    return CheckpointTrace(own, packs.metadata.get("mixture", {}) if packs else {}, later, models)
+            plugins.update(home.plugins(one.folder))
+    families = packs.metadata.get("mixture", {}) if packs else {}
+    return CheckpointTrace(own, families, later, models, sorted(plugins))
 
 
 def _finished(home: Home, group: str, asset: str) -> Place:

@@ -99,7 +99,7 @@ class _Loaded:
         values = self._function(method)(*arguments, **keywords)
         if isinstance(values, str | bytes | Mapping) or not isinstance(values, Iterable):
             raise BadValueError(f"{shown(values)}, not a list or a generator")
-        self._stream = map(check, values)
+        self._stream = (_checked(check, value, values) for value in values)
 
     def advance(self) -> list[Any]:
         """The next value in a list; an empty one at the end."""
@@ -157,10 +157,12 @@ def _require_accepted(function: Any, options: dict[str, Any]) -> None:
         inspect.signature(function).bind_partial(**options)
 
 
-def _checked(check: Callable[[Any], Any], value: Any) -> Any:
+def _checked(check: Callable[[Any], Any], value: Any, generator: Any = None) -> Any:
     try:
         return check(value)
     except BadValueError as error:
+        if frame := getattr(generator, "gi_frame", None):
+            return Problem(f"yielded {error}", ((frame.f_code.co_filename, frame.f_lineno),))
         return Problem(f"returned {error}")
 
 

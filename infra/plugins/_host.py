@@ -109,9 +109,22 @@ class Host:
 
     def stream(self, *arguments: Any, check: Callable[[Any], V], method: str | None = None) -> Iterator[V]:
         """The values of a list or generator that it returns, with a `timeout` for each. Errors as `call`."""
-        self._ask("begin", method, arguments, {}, check)
+        for value in self.stream_each(*arguments, check=check, method=method):
+            if isinstance(value, PluginError):
+                raise value
+            yield value
+
+    def stream_each(
+        self,
+        *arguments: Any,
+        check: Callable[[Any], V],
+        method: str | None = None,
+        keywords: Mapping[str, Any] | None = None,
+    ) -> Iterator[V | PluginError]:
+        """Like `stream`, but a value that fails the check gives an error, and the rest follows."""
+        self._ask("begin", method, arguments, keywords or {}, check)
         while values := self._ask("advance"):
-            yield values[0]
+            yield self._error(values[0]) if isinstance(values[0], Problem) else values[0]
 
     def each(
         self,
@@ -164,7 +177,7 @@ class Host:
             return
         plugin, root = self._plugin, str(self._root) if self._root else None
         seconds = max(plugin.timeout, LEAST_LOADING_SECONDS)
-        self._process = _Process()
+        self._process = _Process(self._root)
         try:
             self._definition = self._ask("find", root, *split_target(plugin.target), seconds=seconds)
             self._ask("build", plugin.options, "cuda" if plugin.gpus else "cpu", seconds=seconds)
@@ -227,14 +240,22 @@ def _is_not_ours(file: str) -> bool:
 class _Process:
     """The process of a plug-in, in a group of its own that ends when this object or this process does."""
 
-    def __init__(self) -> None:
+    def __init__(self, folder: Path | None) -> None:
         ours, theirs = socket.socketpair()
         watched, lifeline = os.pipe()
         self._traces = tempfile.TemporaryFile()  # noqa: SIM115
         passed = (theirs.fileno(), watched, self._traces.fileno())
         with theirs:
             self._child = subprocess.Popen(
-                [sys.executable, "-P", "-c", _START, *map(str, passed), *filter(None, sys.path)],
+                [
+                    sys.executable,
+                    "-P",
+                    "-c",
+                    _START,
+                    *map(str, passed),
+                    *map(os.path.abspath, filter(None, sys.path)),
+                ],
+                cwd=folder,  # so that its relative paths mean the same, whatever started the run
                 stdin=subprocess.DEVNULL,
                 stdout=2,  # the output of a job on a cluster carries its messages
                 pass_fds=passed,

@@ -15,7 +15,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from nextscale.infra import storage
-from nextscale.infra.catalogue import BASE_FIELDS
+from nextscale.infra.catalogue import BASE_FIELDS, PLUGIN_FAILED
 from nextscale.infra.catalogue import CATALOGUE as CATALOGUE
 from nextscale.infra.catalogue import count_rows as count_rows
 from nextscale.infra.job import commit as commit
@@ -29,7 +29,7 @@ from nextscale.jobs.vlm.question import Reply
 
 EARLIER = "data/earlier.parquet"
 
-ERRORED = frozenset({"vlm_unreachable", "not_fetched", WORKER_DIED, UNEXPECTED})
+ERRORED = frozenset({"vlm_unreachable", "not_fetched", WORKER_DIED, UNEXPECTED, PLUGIN_FAILED})
 """Reasons that say nothing about the record itself: a retry may succeed."""
 
 

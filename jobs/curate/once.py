@@ -39,12 +39,17 @@ def _once(unit: Unit[Shard], work: Work, output: Output, source: Source, folder:
     if files is None:
         return work(unit)
     place = storage.join(folder, f"{digest([unit.name, shard.start, shard.records, files])[:32]}.json")
+    return _once_at(place, output, partial(work, unit))
+
+
+def _once_at(place: str, output: Output, work: Callable[[], Receipt]) -> Receipt:
+    """The same for any work, given the place of its pointer."""
     if (made := read_pointer(place)) is not None:
         found = [(file, storage.join(made.output, file.path)) for file in made.receipt.files]
         # Copied to this output, the files must be as the receipt says.
         if all(output.publish(file.path, storage.read_bytes(uri), file.rows) == file for file, uri in found):
             return made.receipt
-    receipt = work(unit)
+    receipt = work()
     if receipt.counts.errored:  # a retry may succeed
         return receipt
     pointer = Pointer(output=storage.way(place, output.uri), receipt=receipt)

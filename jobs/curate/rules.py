@@ -6,15 +6,19 @@ funnel, the check of the kept records, and the table in docs/curation.md.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
+from functools import cache
 from typing import Any
 
 import numpy as np
 import numpy.typing as npt
 import pyarrow as pa
+from pydantic import create_model
 
+from nextscale.infra.catalogue import PLUGIN_FAILED
 from nextscale.infra.section import Section
+from nextscale.jobs.curate.scores.settings import Bounds
 
 Verdicts = tuple[list[str | None], list[str | None]]
 """The reason for rejecting each record, and its detail; both None for kept records."""
@@ -59,14 +63,53 @@ class Rule:
         return f"| `{self.reason}` | {self.about} | `{self.setting}: {default}` |"
 
 
-def judge(records: pa.Table, rules: Sequence[Rule], limits: Section) -> Verdicts:
-    """Find the first rule that each record breaks."""
+@dataclass(frozen=True)
+class _ScoreRule(Rule):
+    """A limit of a plug-in's score, whose name is the reason and the column."""
+
+    def beyond(self, values: npt.NDArray[np.float64], limit: float) -> npt.NDArray[np.bool_]:
+        """A record without a value is not rejected: it errored, or has nothing to score."""
+        return super().beyond(values, limit) & ~np.isnan(values)
+
+
+def _score_rules(scores: Mapping[str, Bounds]) -> tuple[Rule, ...]:
+    """Two rules for each score, in the order of their names: fingerprints ignore that of the recipe."""
+    return tuple(
+        _ScoreRule(name, f"{end}_score_{name}", name, f"the {word} score that is kept")
+        for name in sorted(scores)
+        for end, word in (("min", "lowest"), ("max", "highest"))
+    )
+
+
+def _with_bounds(limits: Section, scores: Mapping[str, Bounds]) -> Section:
+    """A section that also has the settings of the scores' rules."""
+    more = {rule.setting: getattr(scores[rule.reason], rule.setting[:3]) for rule in _score_rules(scores)}
+    return _extended(type(limits), tuple(more)).model_construct(**dict(limits), **more) if more else limits
+
+
+@cache
+def _extended(section: type[Section], settings: tuple[str, ...]) -> type[Section]:
+    fields: dict[str, Any] = dict.fromkeys(settings, (float | None, None))
+    return create_model(section.__name__, __base__=section, **fields)
+
+
+def judge(
+    records: pa.Table, rules: Sequence[Rule], limits: Section, scores: Mapping[str, Bounds] = {}
+) -> Verdicts:
+    """Find the first rule that each record breaks; the limits of plug-ins' `scores` come last.
+
+    A record that breaks none, but for which a score failed, keeps that reason.
+    """
+    rules, limits = (*rules, *_score_rules(scores)), _with_bounds(limits, scores)
     reasons: list[str | None] = [None] * len(records)
     details: list[str | None] = [None] * len(records)
     for rule in rules:
         for row, detail in rule.broken_by(records, limits).items():
             if reasons[row] is None:
                 reasons[row], details[row] = rule.reason, detail
+    for row, reason in enumerate(records["reason"].to_pylist() if scores else ()):
+        if reason == PLUGIN_FAILED and reasons[row] is None:
+            reasons[row], details[row] = reason, records["detail"][row].as_py()
     return reasons, details
 
 

@@ -11,6 +11,7 @@ from operator import attrgetter
 import numpy as np
 
 from nextscale.infra.document import Family
+from nextscale.infra.errors import UserError
 from nextscale.jobs.curate.video.clips import open_video
 from nextscale.jobs.estimate.settings import Records
 from nextscale.jobs.media.images import DecodeError, decode_reduced, shorter_side
@@ -18,7 +19,7 @@ from nextscale.jobs.models.load import load_text
 from nextscale.jobs.recipe import Recipe
 from nextscale.jobs.sources import AnyRecord, DialogueRecord, EditRecord, TextRecord, VideoRecord, read
 from nextscale.jobs.sources.discover import list_shards
-from nextscale.jobs.sources.settings import Source, UrlSource, part_of
+from nextscale.jobs.sources.settings import Source, UrlSource, _plugins_of, part_of
 from nextscale.jobs.sources.shards import Shard
 from nextscale.model.text import TextTokenizer
 
@@ -47,6 +48,11 @@ def survey(recipe: Recipe, family: Family) -> Records:
     if family in recipe.expected:
         return recipe.expected[family]
     source = recipe.sources.given()[family]
+    if plugins := _plugins_of(source):
+        fix = f"Say how many records to expect: --set expected.{family}.count=10000"
+        raise UserError(
+            f"only a run calls {plugins[0].target}, so its size is unknown", f"sources.{family}", fix
+        )
     shards, text = list_shards(family, source), load_text(recipe.model.text_tokenizer)
     found = merged([_part(family, source, list(own), text) for _, own in groupby(shards, attrgetter("part"))])
     drops = math.ceil(len(shards) / source.drop_shards)

@@ -51,7 +51,7 @@ PUBLISHED_ENCODER = Pass(flops=162e9)
 """Embedding one picture with a ViT-L/14, which stands for an encoder of unknown size."""
 _JUDGE_FLOPS = {ENCODER: 14e9, TEXT_ENCODER: 45e9, FID: 11e9}
 """For one image: DINOv2-S and SigLIP-B at 224 pixels, the latter with its share of the texts; Inception."""
-_COPY_PICTURES = ("fetch.run", "curate.edit.synthetic", "curate.edit.audit")
+_COPY_PICTURES = ("fetch.run", "fetch._import", "curate.edit.synthetic", "curate.edit.audit")
 _SCENE_TAGS, _SCENE_PROMPTS = 6, 100
 
 
@@ -152,6 +152,7 @@ class _Flow:
             embedding.encoder.kind != "semantic" or self._recipe.tokenizer.semantic.pretrained
         )
         name = embedding.encoder.model if embedding and embedding.encoder.kind == "transformers" else None
+        own_code = "not included: the plug-in" if step.job in ("curate.scores.run", "fetch._import") else ""
         encoder = (encoder_pass(name) if name else None) or PUBLISHED_ENCODER
         return Work(
             step,
@@ -162,7 +163,7 @@ class _Flow:
             answers=handled.count * sum(isinstance(value, Asked) for _, value in step.settings),
             jobs=jobs,
             workers=1 if step.only_decides else max(1, found.shards / jobs),
-            note="not included: the search in earlier drops" if searches and jobs > 1 else "",
+            note="not included: the search in earlier drops" if searches and jobs > 1 else own_code,
         )
 
     def semantic(self, step: Step) -> Work:

@@ -21,7 +21,7 @@ from nextscale.infra import storage
 from nextscale.infra.catalogue import CATALOGUE, count_rows
 from nextscale.infra.document import Family
 from nextscale.infra.errors import UserError
-from nextscale.infra.job import JobSpec, commit, only_input
+from nextscale.infra.job import JobSpec, commit
 from nextscale.infra.manifest import Manifest, Output, Receipt, read_table
 from nextscale.infra.reporter import Reporter
 from nextscale.infra.storage import FileInfo
@@ -48,7 +48,8 @@ def run(spec: JobSpec[FetchSettings], report: Reporter) -> Manifest:
     """
     output = Output(spec.output)
     family = cast(Family, spec.asset.partition("/")[0])
-    shards = read_shards(only_input(spec, f"raw/{family}"))
+    ((listed,),) = spec.inputs.values()
+    shards = read_shards(listed)
     units = [Unit(shard.name, shard, max(1, shard.records)) for shard in shards]
     noun = "pictures" if all(shard.records for shard in shards) else "shards"
     work = partial(fetch_shard, output=output, source=spec.settings.source, family=family, cache=spec.cache)

@@ -15,7 +15,7 @@ from pydantic import BaseModel
 
 from nextscale.infra.checksums import checksum
 from nextscale.infra.manifest import digest
-from nextscale.infra.plugins.settings import Plugin, map_plugins
+from nextscale.infra.plugins.settings import map_plugins
 from nextscale.infra.section import Weights
 from nextscale.jobs.fingerprints._new_settings import without_new_defaults
 from nextscale.jobs.fingerprints._shipped import find_shipped, is_shipped_model
@@ -66,7 +66,7 @@ def as_compared(settings: BaseModel, exclude: dict[str, Any] | None = None) -> d
         settings: a section of a recipe, or a job's settings.
         exclude: fields to ignore, as in pydantic's `exclude`.
     """
-    settings = map_plugins(settings, Plugin.as_compared)
+    settings = map_plugins(settings, lambda plugin: plugin.as_compared())
     dumped = map_places(settings, lambda _: "", content_of).model_dump(mode="json", exclude=exclude)
     return cast("dict[str, Any]", without_new_defaults(settings, dumped))
 

@@ -19,6 +19,7 @@ from nextscale.infra.errors import UserError
 from nextscale.infra.manifest import read_manifest
 from nextscale.jobs.formats.schemas import TOKENS_SCHEMA, lacking_columns, read_provenance, read_token_columns
 from nextscale.jobs.formats.token_readers import damage_named
+from nextscale.jobs.pack._scores import StoredScores, with_scores
 from nextscale.jobs.pack.portions import NONE, Mixture
 from nextscale.jobs.pack.records import (
     DOCUMENT,
@@ -46,6 +47,8 @@ class TokenFile:
     bytes: int
     number: int = 0
     """Its position in the order of labels."""
+    scores: tuple[tuple[str, str], ...] = ()
+    """The name and catalogue of each score of plug-ins that may be about its documents."""
 
     def check_rows(self, found: int) -> None:
         """Refuse a file with other rows than its manifest says.
@@ -58,16 +61,20 @@ class TokenFile:
             raise UserError(what, self.uri, "Extract the tokens again")
 
 
-def find_files(folders: Sequence[str]) -> list[TokenFile]:
-    """The token files of finished folders, numbered by label regardless of the order of the folders."""
-    found = []
+def find_files(folders: Sequence[str], scores: Sequence[str] = ()) -> list[TokenFile]:
+    """The token files of finished folders, numbered by label regardless of the order of the folders.
+
+    `scores` are the finished folders of the scores that the stage selects by.
+    """
+    found, stored = [], StoredScores(scores)
     for folder in folders:
         manifest = read_manifest(folder)
         prefix = "/".join([manifest.asset, *filter(None, [manifest.partition])])
+        own = stored.about(manifest)
         for entry in manifest.files:
             if entry.path.endswith(".parquet") and entry.path != CATALOGUE:
                 uri = storage.join(folder, entry.path)
-                found.append(TokenFile(uri, f"{prefix}/{entry.path}", entry.rows, entry.bytes))
+                found.append(TokenFile(uri, f"{prefix}/{entry.path}", entry.rows, entry.bytes, scores=own))
     found.sort(key=lambda file: file.label)
     return [replace(file, number=number) for number, file in enumerate(found)]
 
@@ -136,6 +143,7 @@ def read_documents(file: TokenFile, choice: Choice) -> tuple[Records, pa.Schema]
     made["id"], made["family"] = table["sample_id"].to_numpy(), family.to_numpy()
     made["tokens"], made["pairs"] = (table[name].to_numpy() for name in choice.sizes)
     made["file"], made["row"] = file.number, np.arange(len(table))
+    table = with_scores(table, choice.mixture, file.scores)
     portion = choice.mixture.assign(table, read_provenance(schema).get("level"), choice.seed)
     made["portion"] = portion.astype(np.uint8)
     made["reason"] = _held_out(table["origins"].combine_chunks(), choice.held_out, choice.seed)

@@ -5,6 +5,7 @@ Shapes: N documents.
 
 from __future__ import annotations
 
+import math
 import re
 from collections.abc import Mapping
 from dataclasses import dataclass
@@ -42,7 +43,7 @@ class Mixture:
         """The columns that the portions of a family, or of any family, select by."""
         found = [self[name] for name in self.weights if family in (None, self[name].family)]
         conditions = {
-            "source": any(one.sources for one in found),
+            "source": any(one.sources or one.scores for one in found),
             "topic": any(one.topics for one in found),
             "aesthetic": any(one.min_aesthetic is not None for one in found),
         }
@@ -56,7 +57,7 @@ class Mixture:
         its id, so at each level it is the same.
 
         Args:
-            documents: with the `columns`.
+            documents: with the `columns`, and those of the scores that portions select by.
             level: of the documents; texts have none, and belong to every level.
             seed: of the recipe.
         """
@@ -77,6 +78,10 @@ class Mixture:
         return chosen_N
 
 
+def _score_column(name: str) -> str:
+    return f"score {name}"
+
+
 def _belongs(documents: pa.Table, portion: Portion) -> npt.NDArray[np.bool_]:
     """Whether each document meets the conditions of a portion."""
     met = pc.equal(documents["family"], portion.family)
@@ -87,5 +92,9 @@ def _belongs(documents: pa.Table, portion: Portion) -> npt.NDArray[np.bool_]:
         met = pc.and_(met, pc.is_in(documents["topic"], pa.array(portion.topics)))
     if portion.min_aesthetic is not None:
         met = pc.and_(met, pc.greater_equal(documents["aesthetic"], portion.min_aesthetic))
+    for name, bounds in portion.scores.items():
+        values = documents[_score_column(name)]
+        met = pc.and_(met, pc.greater_equal(values, -math.inf if bounds.min is None else bounds.min))
+        met = pc.and_(met, pc.less_equal(values, math.inf if bounds.max is None else bounds.max))
     found: npt.NDArray[np.bool_] = met.fill_null(False).to_numpy()
     return found

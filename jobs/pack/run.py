@@ -21,6 +21,7 @@ from nextscale.infra.errors import UserError
 from nextscale.infra.job import JobSpec
 from nextscale.infra.manifest import Manifest, Output, Receipt
 from nextscale.infra.reporter import Reporter
+from nextscale.jobs.curate.scores.settings import score_name
 from nextscale.jobs.fingerprints.places import as_compared
 from nextscale.jobs.formats.schemas import PACKS_SCHEMA, SCHEDULES_KEY, with_metadata
 from nextscale.jobs.models.load import load_text, require_markers, tokenizer_config, transformer_config
@@ -79,8 +80,10 @@ def make_request(settings: PackSettings, inputs: Mapping[str, Sequence[str]], se
         inputs: those of `packs/<stage>`.
         seed: of the recipe.
     """
-    folders = [folder for name in sorted(inputs) if name != TOKENIZER for folder in inputs[name]]
-    files, documents = find_files(folders), count_documents(folders)
+    scores = [folder for name in sorted(inputs) if score_name(name) for folder in inputs[name]]
+    tokens = [name for name in sorted(inputs) if name != TOKENIZER and not score_name(name)]
+    folders = [folder for name in tokens for folder in inputs[name]]
+    files, documents = find_files(folders, scores), count_documents(folders)
     (tokenizer,) = inputs[TOKENIZER]
     text = load_text(settings.model.text_tokenizer)
     if settings.dialogue:

@@ -7,7 +7,8 @@ from typing import Annotated, Literal
 from pydantic import Field
 
 from nextscale.infra.document import Family
-from nextscale.infra.section import Section
+from nextscale.infra.section import Section, _is_empty
+from nextscale.jobs.curate.scores.settings import Bounds
 from nextscale.jobs.models.settings import Model
 
 
@@ -23,11 +24,13 @@ class Portion(Section):
     topics: list[str] = Field(default=[])
     min_aesthetic: float | None = None
     """Minimum aesthetic score, on the scale of `curation.t2i.embedding.aesthetic`."""
+    scores: dict[str, Bounds] = Field(default={}, exclude_if=_is_empty)
+    """Limits for the `scores` of the family's curation, by name. Documents without the score are left out."""
 
     @property
     def has_conditions(self) -> bool:
         """Whether it is only a part of its family."""
-        return bool(self.sources or self.topics) or self.min_aesthetic is not None
+        return bool(self.sources or self.topics or self.scores) or self.min_aesthetic is not None
 
 
 class Packing(Section):

@@ -192,6 +192,18 @@ class Recipe(Section):
         return self
 
     @model_validator(mode="after")
+    def _scores_have_records(self) -> Self:
+        for family, section in self.curation:
+            if section and section.scores and family not in self.sources.given():
+                raise ValueError(f"curation.{family}.scores are of the records of sources.{family}: add it")
+        for stage, section in self.stages.items():
+            for name, one in section.portions.items():
+                if unknown := [score for score in one.scores if not self._scored_in(str(one.family), score)]:
+                    where = f"stages.{stage}.select.{name}.scores"
+                    raise ValueError(f"{where} names {unknown[0]!r}; add it to curation.{one.family}.scores")
+        return self
+
+    @model_validator(mode="after")
     def _starts_are_there(self) -> Self:
         for number, (name, stage) in enumerate(self.stages.items()):
             start, earlier = stage.start_from, list(self.stages)[:number]
@@ -294,6 +306,11 @@ class Recipe(Section):
         sources = [source for name, source in self.sources.given().items() if name in named_after]
         parts = [set(source.parts) if isinstance(source, Mix) else set() for source in sources]
         return {name for names in parts for name in names} if all(parts) else set()
+
+    def _scored_in(self, family: str, score: str) -> list[str]:
+        """The families whose score of this name a family's documents have: their own, or their images'."""
+        families = dict.fromkeys([family, *(["t2i"] if family in WITH_TOPICS else [])])
+        return [one for one in families if score in getattr(getattr(self.curation, one), "scores", {})]
 
     def _curated_families(self) -> set[Family]:
         """The families that the sources and the curation provide."""

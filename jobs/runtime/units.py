@@ -311,6 +311,21 @@ def _default_workers(resources: Resources) -> int:
     raise UserError(what, "recipe", "Set its device to cpu, or its workers if GPUs are added on demand")
 
 
+def _require_gpus(resources: Resources, target: str) -> None:
+    """Refuse a plug-in that asks for GPUs where there are too few: Ray would wait for them.
+
+    Raises:
+        UserError: it does.
+    """
+    if resources.gpus:
+        ensure_ray()
+        if not workers_on(int(capacity("GPU")), resources.gpus):
+            what = f"it asks for {resources.gpus:g} GPUs, and Ray has {capacity('GPU'):g}"
+            raise UserError(
+                what, target, "Set its `gpus` to 0, or set NEXTSCALE_MAX_GPUS if they come on demand"
+            )
+
+
 def workers_on(gpus: int, share: float) -> int:
     """How many workers that need a share of a GPU, or several GPUs, have room. No share is split over two."""
     return gpus * int(1 / share + 1e-6) if share < 1 else int(gpus / share)

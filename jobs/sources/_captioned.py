@@ -12,7 +12,7 @@ from nextscale.jobs.sources._layouts.groups import groups_of
 from nextscale.jobs.sources.names import PICTURES
 from nextscale.jobs.sources.places import roots
 from nextscale.jobs.sources.read import read_pictures
-from nextscale.jobs.sources.settings import FolderSource, Mix, Source, UrlSource, part_of
+from nextscale.jobs.sources.settings import FolderSource, Mix, PluginSource, Source, UrlSource, part_of
 from nextscale.jobs.sources.shards import Shard, read_shards
 
 T = TypeVar("T")
@@ -52,7 +52,7 @@ def _search(source: Source, drops: Sequence[str], max_bytes: int) -> Iterator[bo
     for drop in drops if isinstance(source, Mix) else _some(drops):  # a part of a mix may be in one drop
         shards = read_shards(drop)
         for part in dict.fromkeys(shard.part for shard in shards):
-            if isinstance(part_of(source, part), UrlSource):  # its records cannot be read before a fetch
+            if isinstance(part_of(source, part), UrlSource | PluginSource):  # nothing to read yet
                 yield True
             for shard in _some([one for one in shards if one.part == part]):
                 records = islice(read_pictures(source, shard, max_bytes), _RECORDS)

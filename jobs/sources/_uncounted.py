@@ -37,11 +37,11 @@ def lost_records(family: str, source: Source, shards: list[Shard], rows: pa.Tabl
             if shard.records != len(names):
                 yield f"shard {shard.name} lists {shard.records} records, the catalogue has {len(names)}"
         elif not names:
-            if record := next(_read(family, source, shard, None), None):
+            if record := next(records_of(family, source, shard, None), None):
                 yield f"shard {shard.name} gave no row, but has the record {record.source!r}"
         elif (used := files.intersection(map(video_of, names))) and (left := frozenset(files - used)):
             # Here records are files. Those left should be captions and other companions.
-            again = (record.source for record in _read(family, source, shard, left))
+            again = (record.source for record in records_of(family, source, shard, left))
             yield from (f"{name!r} gave no row" for name in again if name in left)
 
 
@@ -59,9 +59,10 @@ def _by_shard(rows: pa.Table) -> defaultdict[str, list[str]]:
     return found
 
 
-def _read(
+def records_of(
     family: str, source: Source, shard: Shard, wanted: frozenset[str] | None
 ) -> Iterator[AnyRecord | Link]:
+    """The records or links of a listed shard, for their names."""
     if isinstance(part_of(source, shard.part), UrlSource):
         return read.read_links(source, shard)
     # With a limit of 0 bytes, records come without their content.

@@ -32,6 +32,7 @@ _MODULES: dict[str, type[Any] | tuple[type[Any], ...]] = {
         kinds.MegaMathSource,
     ),
     "url_lists": kinds.UrlSource,
+    "_imported": kinds.PluginSource,
     "scenes": (kinds.Drawn, kinds.SceneTextsSource),
     "video_lists": kinds.VideoListSource,
     "uniworld": kinds.UniWorldSource,

@@ -7,6 +7,7 @@ from typing import Annotated, Any, Generic, Literal, Self, TypeVar
 from pydantic import Field, PositiveFloat, model_validator
 
 from nextscale.infra.document import Family
+from nextscale.infra.plugins.settings import Plugin
 from nextscale.infra.section import Section, is_none
 
 EditTask = Literal[
@@ -125,6 +126,17 @@ class TextJsonlSource(Listed):
 
     kind: Literal["jsonl"] = "jsonl"
     text_key: str = "text"
+
+
+class PluginSource(Plugin):
+    """Your own generator of records, for any family: docs/extending.md. What it yields is stored."""
+
+    kind: Literal["plugin"] = "plugin"
+    shards: int = Field(default=1, ge=1, le=1_000_000)
+    """How often it is called, in parallel, with `shard` (from 0) and `shards`: each call yields its share."""
+    shard_records: int = Field(default=256, ge=1)
+    """Records per unit of work in later stages."""
+    drop_shards: int = Field(default=64, ge=1)
 
 
 # The embedded world --------------------------------------------------------------------------
@@ -380,17 +392,18 @@ OneUnderstanding = LlavaOneVisionSource
 OneVideo = SceneVideosSource | VideoFolderSource | VideoWebDatasetSource | KoalaSource | OmniCorpusYtSource
 OneThinking = TripletWebDatasetSource | TripletParquetSource | TripletJsonlSource
 OneText = SceneTextsSource | TextJsonlSource | NemotronCcSource | MegaMathSource
-
 _KIND = Field(discriminator="kind")
-T2ISource = Annotated[OneT2I | Mix[Annotated[OneT2I, _KIND]], _KIND]
-EditSource = Annotated[OneEdit | Mix[Annotated[OneEdit, _KIND]], _KIND]
-SubjectSource = Annotated[OneSubject | Mix[Annotated[OneSubject, _KIND]], _KIND]
-UnderstandingSource = Annotated[OneUnderstanding | Mix[OneUnderstanding], _KIND]
-VideoSource = Annotated[OneVideo | Mix[Annotated[OneVideo, _KIND]], _KIND]
-TextSource = Annotated[OneText | Mix[Annotated[OneText, _KIND]], _KIND]
-ThinkingSource = Annotated[OneThinking | Mix[Annotated[OneThinking, _KIND]], _KIND]
+T2ISource = Annotated[OneT2I | PluginSource | Mix[Annotated[OneT2I | PluginSource, _KIND]], _KIND]
+EditSource = Annotated[OneEdit | PluginSource | Mix[Annotated[OneEdit | PluginSource, _KIND]], _KIND]
+SubjectSource = Annotated[OneSubject | PluginSource | Mix[Annotated[OneSubject | PluginSource, _KIND]], _KIND]
+UnderstandingSource = Annotated[OneUnderstanding | PluginSource | Mix[OneUnderstanding | PluginSource], _KIND]
+VideoSource = Annotated[OneVideo | PluginSource | Mix[Annotated[OneVideo | PluginSource, _KIND]], _KIND]
+TextSource = Annotated[OneText | PluginSource | Mix[Annotated[OneText | PluginSource, _KIND]], _KIND]
+ThinkingSource = Annotated[
+    OneThinking | PluginSource | Mix[Annotated[OneThinking | PluginSource, _KIND]], _KIND
+]
 
-OneSource = OneT2I | OneEdit | OneSubject | OneUnderstanding | OneVideo | OneText | OneThinking
+OneSource = OneT2I | OneEdit | OneSubject | OneUnderstanding | OneVideo | OneText | OneThinking | PluginSource
 Source = (
     T2ISource | EditSource | SubjectSource | UnderstandingSource | VideoSource | TextSource | ThinkingSource
 )
@@ -400,6 +413,21 @@ def is_fetched(source: Source) -> bool:
     """Whether a source, or a part of it, lists its pictures as URLs."""
     parts = source.parts.values() if isinstance(source, Mix) else (source,)
     return any(isinstance(part, UrlSource) for part in parts)
+
+
+def _plugins_of(source: Source) -> list[PluginSource]:
+    """The source, or its parts, as far as they are plug-ins."""
+    parts = source.parts.values() if isinstance(source, Mix) else (source,)
+    return [part for part in parts if isinstance(part, PluginSource)]
+
+
+def _with_plugin_kind(source: Any) -> Any:
+    """The values of a source in which everything with a `target` says that it is a plug-in."""
+    if not isinstance(source, dict):
+        return source
+    if isinstance(parts := source.get("parts"), dict):
+        return source | {"parts": {name: _with_plugin_kind(part) for name, part in parts.items()}}
+    return {"kind": "plugin"} | source if "target" in source else source
 
 
 def part_of(source: Source, part: str) -> OneSource:
@@ -415,7 +443,7 @@ def fetch_limits(source: Source, part: str) -> Fetch:
 
 
 class FetchSettings(Section):
-    """Settings of <family>/fetched, whose input is raw/<family>."""
+    """Settings of <family>/imported and <family>/fetched, which come between raw/<family> and curation."""
 
     source: Source
 
@@ -449,6 +477,7 @@ class Sources(Section):
         """A source with only a `uri` is a folder, for families that have such sources."""
         if not isinstance(values, dict):
             return values
+        values = {family: _with_plugin_kind(source) for family, source in values.items()}
         plain = {
             family: {"kind": "folder", **source}
             for family, source in values.items()

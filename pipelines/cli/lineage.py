@@ -60,6 +60,7 @@ def to_json(trace: Trace, forgotten: Mapping[str, Sequence[str]]) -> dict[str, A
 def _fate(fate: Fate) -> dict[str, Any]:
     place = {"asset": fate.place.asset.key, "partition": fate.place.partition, "folder": fate.place.folder}
     said = {name: fate.row[name] for name in ("source", "status", "reason", "detail")}
+    said |= {"plugins": list(fate.plugins)} if fate.plugins else {}
     return place | {"sample_id": fate.sample_id} | said | {"records": sorted(fate.records)}
 
 
@@ -108,7 +109,8 @@ def _fate_line(fate: Fate, shown: dict[str, Any]) -> str:
         if isinstance(value, float) or name in WORDS
     }
     new = [f"{name} {value}" for name, value in figures.items() if shown.get(name) != value]
-    shown.update(figures)
+    new += [f"by {plugin}" for plugin in fate.plugins if plugin not in shown]
+    shown.update(figures | dict.fromkeys(fate.plugins))
     name = escape(title(fate.place.asset.key, fate.place.partition))
     said = f"{name}  [{_COLOURS[status]}]{status}{escape(why)}[/]{escape(detail)}"
     return f"{said}  [dim]{escape('  '.join(new))}[/]" if new else said
@@ -193,6 +195,8 @@ def _checkpoint_tree(trace: CheckpointTrace) -> Tree:
         tree.add(f"starts from {name}")
     for name, commit in trace.models.items():
         tree.add(f"made with {escape(name)}  [dim]{escape(commit)}[/]")
+    for plugin in trace.plugins:
+        tree.add(f"made with {escape(plugin)}")
     for asset, folder in own.evaluations:
         tree.add(f"{asset}  [dim]{escape(folder)}[/]")
     for later in trace.after:

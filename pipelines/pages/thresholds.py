@@ -27,7 +27,8 @@ from nextscale.infra.catalogue import Counts
 from nextscale.infra.errors import UserError
 from nextscale.infra.section import Section
 from nextscale.jobs.curate.pictures._thresholds import with_thresholds
-from nextscale.jobs.curate.rules import Rule
+from nextscale.jobs.curate.rules import Rule, _score_rules, _with_bounds
+from nextscale.jobs.curate.scores.settings import Bounds, score_key, score_name
 from nextscale.jobs.recipe import Recipe
 from nextscale.pipelines.pages.catalogues import Catalogues, Record
 from nextscale.pipelines.pages.home import Made, Snapshot, Stage
@@ -56,11 +57,32 @@ class Limits:
     path: tuple[str, ...]
     metadata: Mapping[str, Any] = field(default_factory=dict, compare=False)
     """Of an output: it says what `auto` stands for."""
+    scores: tuple[str, ...] = ()
+    """The plug-ins' scores that have rules here; their limits are below the family's `scores`."""
 
     def of(self, recipe: Recipe) -> Section:
         """The section, with numbers for its limits."""
         section: Section = reduce(getattr, self.path, recipe)
-        return with_thresholds(section, self.metadata)
+        scores = getattr(recipe.curation, self.path[1]).scores
+        return _with_bounds(
+            with_thresholds(section, self.metadata), {one: scores[one] for one in self.scores}
+        )
+
+    def path_of(self, rule: Rule) -> tuple[str, ...]:
+        """Where a rule's limit is in a recipe."""
+        if rule.reason in self.scores:
+            return (*self.path[:2], "scores", rule.reason, rule.setting[:3])
+        return (*self.path, rule.setting)
+
+    def piece(self, before: Section, after: Section) -> dict[str, Any]:
+        """The limits that differ, as a part of a recipe."""
+        found: dict[str, Any] = {}
+        paths = {rule.setting: self.path_of(rule) for rule in self.rules}
+        for setting, value in after:
+            if value != getattr(before, setting):
+                *groups, last = paths[setting]
+                reduce(lambda group, key: group.setdefault(key, {}), groups, found)[last] = value
+        return found
 
     def change(self, recipe: Recipe, typed: Mapping[str, str]) -> Recipe:
         """The recipe with the limits in a form; an empty field means no limit.
@@ -69,8 +91,9 @@ class Limits:
             UserError: the recipe does not allow one.
         """
         values = recipe.model_dump(mode="json")
-        section = reduce(dict.__getitem__, self.path, values)
-        section |= {rule.setting: typed[rule.setting] or None for rule in self.rules if rule.setting in typed}
+        for rule in (rule for rule in self.rules if rule.setting in typed):
+            *groups, last = self.path_of(rule)
+            reduce(dict.__getitem__, groups, values)[last] = typed[rule.setting] or None
         try:
             return Recipe.model_validate(values)
         except ValidationError as error:
@@ -85,7 +108,10 @@ def limits_of(stage: Stage) -> Limits | None:
     for check in stage.asset.checks:
         if isinstance(check, ThresholdCheck) and stage.family == stage.asset.family and stage.outputs:
             path = tuple(filter(None, ("curation", stage.family, check.section)))
-            return Limits(check.rules, path, next(iter(stage.outputs.values())).manifest.metadata)
+            metadata = next(iter(stage.outputs.values())).manifest.metadata
+            scores = tuple(filter(None, map(score_name, stage.asset.inputs)))
+            rules = (*check.rules, *_score_rules(dict.fromkeys(scores, Bounds())))
+            return Limits(rules, path, metadata, scores)
     return None
 
 
@@ -178,6 +204,11 @@ def page(site: Here, family: str, name: str, drop: str = "", saved: bool = False
         drop=drop,
         outputs=measured.outputs,
         saved=saved,
+        labels={
+            one.setting: ".".join(limits.path_of(one)[3:])
+            for one in limits.rules
+            if one.reason in limits.scores
+        },
         sliders=[slider(rule, measured.values[rule], section) for rule in rules.values()],
     )
 
@@ -191,8 +222,7 @@ def outcome(request: Request, site: Here, family: str, name: str, drop: str = ""
     measured = _measured(site, stage.chosen(drop), limits)
     reasons, rejected_N = measured.judge(after)
     moved = {"dropped": rejected_N & ~measured.rejected_N, "back": ~rejected_N & measured.rejected_N}
-    piece: dict[str, Any] = {setting: value for setting, value in after if value != getattr(before, setting)}
-    nested = reduce(lambda inner, key: {key: inner}, reversed(limits.path), piece)
+    piece = limits.piece(before, after)
     return site.page(
         "outcome",
         stage=stage,
@@ -203,7 +233,7 @@ def outcome(request: Request, site: Here, family: str, name: str, drop: str = ""
             way: cards(home, site.catalogues, measured.examples(site.catalogues, one))
             for way, one in moved.items()
         },
-        piece=yaml.safe_dump(nested, sort_keys=False) if piece else "",
+        piece=yaml.safe_dump(piece, sort_keys=False) if piece else "",
         again=f"/thresholds/{stage.key}/recount?{request.url.query}",
     )
 
@@ -255,9 +285,12 @@ def _find(site: Site, family: str, name: str) -> tuple[Snapshot, Stage, Limits]:
 
 
 def _measured(site: Site, outputs: tuple[Made, ...], limits: Limits) -> Measured:
+    home, family = site.home.last_look(), limits.path[1]
     with _measuring:  # or several requests would each read the same
         try:
-            return _measure(site.catalogues, outputs, limits.rules)
+            stored = (home.stages[score_key(family, name)].outputs for name in limits.scores)
+            scores = tuple(tuple(one[made.partition] for made in outputs) for one in stored)
+            return _measure(site.catalogues, outputs, limits.rules, scores)
         except KeyError as error:
             key = outputs[0].asset.key
             raise UserError(
@@ -266,16 +299,26 @@ def _measured(site: Site, outputs: tuple[Made, ...], limits: Limits) -> Measured
 
 
 @lru_cache(2)
-def _measure(catalogues: Catalogues, outputs: tuple[Made, ...], rules: tuple[Rule, ...]) -> Measured:
+def _measure(
+    catalogues: Catalogues,
+    outputs: tuple[Made, ...],
+    rules: tuple[Rule, ...],
+    scores: tuple[tuple[Made, ...], ...] = (),
+) -> Measured:
+    """`scores` has the outputs of each score: one without a limit is not in the stage's own catalogue."""
     reasons = pa.array([rule.reason for rule in rules])
     parts = [[np.empty(0, kind) for kind in (bool, np.int32, np.int32, *[float] * len(rules))]]
     for number, made in enumerate(outputs):
-        start = 0
+        start, own = 0, [_score_of(catalogues, one[number]) for one in scores]
         for batch in pq.ParquetFile(catalogues.local(made)).iter_batches(16_384, use_threads=False):
             rows = np.arange(start, start := start + len(batch), dtype=np.int32)
             table = pa.table(batch).append_column("row", pa.array(rows))
             if "stage" in table.column_names:  # it also lists what earlier stages rejected
                 table = table.filter(pc.equal(table["stage"], made.asset.key.rpartition("/")[2]))
+            for score in own:
+                name, rows_there = score.column_names[1], pc.index_in(table["source"], score["source"])
+                table = table.drop_columns({name}.intersection(table.column_names))
+                table = table.append_column(name, score[name].take(rows_there))
             places = [np.full(len(table), number, np.int32), table["row"].to_numpy()]
             rejected = pc.is_in(table["reason"], reasons).to_numpy()
             # Copies: Arrow cannot give back a block of memory while a view into it lives.
@@ -283,3 +326,7 @@ def _measure(catalogues: Catalogues, outputs: tuple[Made, ...], rules: tuple[Rul
         pa.default_memory_pool().release_unused()
     rejected_N, output_N, row_N, *values = map(np.concatenate, zip(*parts, strict=True))
     return Measured(outputs, dict(zip(rules, values, strict=True)), rejected_N, output_N, row_N)
+
+
+def _score_of(catalogues: Catalogues, made: Made) -> pa.Table:
+    return pq.read_table(catalogues.local(made), columns=["source", score_name(made.asset.key)])

@@ -29,6 +29,8 @@ from nextscale.infra import storage
 from nextscale.infra.alive import in_turn
 from nextscale.infra.errors import UserError
 from nextscale.infra.formats import NewerFormatError
+from nextscale.infra.plugins._trust import is_trusted, trust
+from nextscale.infra.plugins.settings import Plugin, map_plugins, plugins_in
 from nextscale.infra.settings import dagster_home, prepare_dagster_home, resolve_home
 from nextscale.jobs.fingerprints.places import is_own_path, map_places
 from nextscale.jobs.recipe import Recipe, read_recipe
@@ -150,6 +152,7 @@ class Workspace:
             UserError: the home is not writable.
         """
         self.remember_outputs()
+        self._trust_what_was_added()
         # A first fit goes before the recipe, or a kill would leave a home that began without one. A later fit
         # goes after it: until then, the old one must say what to undo.
         if self.fit and find_fit(self.home) is None:
@@ -158,16 +161,32 @@ class Workspace:
         if self.fit:
             store_fit(self.home, self.fit)
 
+    def _trust_what_was_added(self) -> None:
+        """Plug-ins are the user's own, unless they came with the home: no override vouches for those."""
+        if plugins := [plugin for _, plugin in plugins_in(self.recipe)]:
+            before = _find_stored(self.home)
+            foreign = {one.target for _, one in plugins_in(before and before.recipe) if not is_trusted(one)}
+            trust([plugin for plugin in plugins if plugin.target not in foreign])
+
     def _store_recipe(self) -> None:
         before, lay = _find_stored(self.home), storage.join(self.home, LAY)
         then = storage.find_bytes(lay)
         # An unchanged file stays as it is, so that the release that wrote it can go on reading it.
-        if before is None or before.recipe.model_dump_json() != self.recipe.model_dump_json():
+        if (
+            before is None
+            or before.recipe.model_dump_json() != self.recipe.model_dump_json()
+            or self._has_edited_plugins()
+        ):
             replace_current(self.home, self.recipe)
         elif then not in (None, self.home.encode()):
             update_paths(self.home, self.recipe)
         if then != self.home.encode():
             storage.publish_bytes(lay, self.home.encode())
+
+    def _has_edited_plugins(self) -> bool:
+        """Whether the stored file lacks a checksum. Reading it does not tell, as that looks at the files."""
+        checksums = [plugin.code.checksum.encode() for _, plugin in plugins_in(self.recipe) if plugin.code]
+        return any(one not in storage.read_bytes(storage.join(self.home, CURRENT)) for one in checksums)
 
     def remember_outputs(self) -> None:
         """Record what the outputs of the home's stored recipe were made from, before any become stale."""
@@ -217,6 +236,8 @@ def draft(home: str | None, recipe: str | None, overrides: list[str] | None = No
         fix = f"Use a YAML file, or the name of a shipped recipe: {', '.join(names)}"
         raise UserError("no such recipe", recipe, fix)
     model = read_recipe(path, overrides, stored.recipe.format if stored else None, resolve_home(home))
+    if recipe is not None:
+        trust(model)
     model = _with_text_as_trained(model, resolve_home(home))
     model = _with_metrics_as_begun(model, stored)
     # Dagster runs in another folder, where relative paths would not match.
@@ -298,7 +319,8 @@ def _stored(home: str) -> Workspace:
         require_not_newer(storage.join(home, CURRENT))
         raise
     then = storage.find_bytes(storage.join(home, LAY)) or home.encode()
-    return Workspace(home, follow_move(recipe, then.decode(), home))
+    moved = follow_move(recipe, then.decode(), home)
+    return Workspace(home, recipe if moved is recipe else map_plugins(moved, Plugin.refreshed))
 
 
 def _find_stored(home: str) -> Workspace | None:

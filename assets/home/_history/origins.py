@@ -19,6 +19,7 @@ from nextscale.assets.home.project import Project
 from nextscale.assets.partitions import Drops
 from nextscale.infra import storage
 from nextscale.infra.formats import require_json_format
+from nextscale.infra.plugins.settings import plugins_in
 from nextscale.jobs.recipe import Recipe
 
 FORMAT = 1
@@ -43,6 +44,8 @@ class Origin(BaseModel):
     """Folders below the home, by asset."""
     models: dict[str, str] = {}
     """The commit of each model on the hub that its settings name; none if an earlier release made it."""
+    plugins: list[str] = Field(default=[], exclude_if=lambda plugins: not plugins)
+    """The target of each plug-in in its settings, with the checksum of its source or its version."""
 
 
 def origin_of(place: Place, recipe: Recipe, home: str) -> Origin:
@@ -54,6 +57,7 @@ def origin_of(place: Place, recipe: Recipe, home: str) -> Origin:
         recipe=recipe_id(recipe),
         settings=place.asset.compared_settings(recipe, place.partition),
         inputs={key: [one.removeprefix(f"{home}/") for one in some] for key, some in place.upstream.items()},
+        plugins=[one.identity for _, one in plugins_in(place.asset.settings(recipe, place.partition))],
     )
 
 

@@ -7,6 +7,8 @@ in source order.
 
 from __future__ import annotations
 
+from collections.abc import Mapping
+
 import pyarrow as pa
 
 from nextscale.infra.job import JobSpec, only_input
@@ -17,17 +19,20 @@ from nextscale.jobs.curate.edit.rules import RULES
 from nextscale.jobs.curate.edit.settings import EditFilters, EditMatchSettings
 from nextscale.jobs.curate.edit.show import show_matched
 from nextscale.jobs.curate.rules import judge
+from nextscale.jobs.curate.scores._join import with_scores
+from nextscale.jobs.curate.scores.settings import Bounds
 from nextscale.jobs.curate.stages import publish_decided
 
 
 def run(spec: JobSpec[EditMatchSettings], report: Reporter) -> Manifest:
     """Decide from the stored measures; publish the catalogue and edit strips."""
     folder = only_input(spec, "edit/scored")
-    catalogue = decide(kept_rows(read_catalogue(folder)), spec.settings.filters)
+    scores = with_scores(kept_rows(read_catalogue(folder)), spec)
+    catalogue = decide(scores, spec.settings.filters, spec.settings.scores)
     show_matched(Output(spec.output), report, catalogue, folder)
     return publish_decided(spec, report, catalogue, folder, {}, "edits")
 
 
-def decide(scores: pa.Table, filters: EditFilters) -> pa.Table:
+def decide(scores: pa.Table, filters: EditFilters, bounds: Mapping[str, Bounds] = {}) -> pa.Table:
     """Set `status`, `reason` and `detail` of the rows of a table of measures sorted by source."""
-    return reject_with_copies(scores, *judge(scores, RULES, filters))
+    return reject_with_copies(scores, *judge(scores, RULES, filters, bounds))

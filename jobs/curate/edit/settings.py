@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from typing import Literal, Self
+from typing import Annotated, Literal, Self
 
 from pydantic import Field, model_validator
 
-from nextscale.infra.section import Section
+from nextscale.infra.section import Section, _is_empty
+from nextscale.jobs.curate.scores.settings import Bounds, Scores, scores_of
 from nextscale.jobs.sources.settings import EditTask, Source
 from nextscale.jobs.vlm.settings import VlmSettings
 
@@ -83,6 +84,8 @@ class EditCuration(Section):
 
     limits: EditLimits = EditLimits()
     filters: EditFilters = EditFilters()
+    scores: Annotated[Scores, scores_of("edit")] = Field(default={}, exclude_if=_is_empty)
+    """Your own, by name, of a source's edits: docs/extending.md."""
     judge: Literal["measured", "vlm"] = "measured"
     """What decides whether an edit follows its instruction. `measured`: no model; edits of drawn scenes are
     checked against their truth, and any other local edit is bad if it changed almost everything. `vlm`: the
@@ -128,6 +131,7 @@ class EditMatchSettings(Section):
     """edit/size_matched, input edit/scored (one drop)."""
 
     filters: EditFilters
+    scores: dict[str, Bounds] = Field(default={}, exclude_if=_is_empty)
 
 
 class EditJudgeSettings(Section):

@@ -6,6 +6,8 @@ pass the filters, so one that fails them never displaces one that passes, and th
 
 from __future__ import annotations
 
+from collections.abc import Mapping
+
 import pyarrow as pa
 
 from nextscale.jobs.curate.captions import judge_caption
@@ -15,9 +17,16 @@ from nextscale.jobs.curate.pictures.looks import Looks
 from nextscale.jobs.curate.pictures.rules import RULES
 from nextscale.jobs.curate.pictures.settings import Captions, Duplicates, Filters
 from nextscale.jobs.curate.rules import judge
+from nextscale.jobs.curate.scores.settings import Bounds
 
 
-def decide(scores: pa.Table, filters: Filters, duplicates: Duplicates, captions: Captions | None) -> pa.Table:
+def decide(
+    scores: pa.Table,
+    filters: Filters,
+    duplicates: Duplicates,
+    captions: Captions | None,
+    bounds: Mapping[str, Bounds] = {},
+) -> pa.Table:
     """Set `status`, `reason`, `detail` and `duplicate_of` in a table of measures sorted by source.
 
     Args:
@@ -25,8 +34,9 @@ def decide(scores: pa.Table, filters: Filters, duplicates: Duplicates, captions:
         filters: thresholds.
         duplicates: when two pictures count as duplicates.
         captions: what makes a caption usable, or None if the source's are not used.
+        bounds: the limits of plug-ins' scores, which are columns of the table.
     """
-    reasons, details = judge(scores, RULES, filters)
+    reasons, details = judge(scores, RULES, filters, bounds)
     order, checksums = by_worth(scores, captions), scores["sha256"].to_pylist()
 
     def same_file(rows: list[int]) -> list[int | None]:

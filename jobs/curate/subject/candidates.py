@@ -29,13 +29,11 @@ from nextscale.jobs.curate.catalogue import CATALOGUE, in_order, kept_rows, read
 from nextscale.jobs.curate.pictures._thresholds import encoder_figures, with_thresholds
 from nextscale.jobs.curate.pictures.embeddings import read_embeddings
 from nextscale.jobs.curate.rules import Verdicts, judge
+from nextscale.jobs.curate.subject import JOINT as JOINT
 from nextscale.jobs.curate.subject.rules import RULES
 from nextscale.jobs.curate.subject.settings import CandidateSettings
 from nextscale.jobs.curate.subject.show import show_candidates
 from nextscale.jobs.sources.shards import publish_shards, read_shards
-
-JOINT = " + "
-"""Separates the sources of the two pictures in the source of a pair."""
 
 Floats = npt.NDArray[np.float64]
 Numbers = npt.NDArray[np.int64]

@@ -20,6 +20,7 @@ from nextscale.jobs.curate.pictures.decisions import decide
 from nextscale.jobs.curate.pictures.measures import HIDDEN
 from nextscale.jobs.curate.pictures.settings import Captions
 from nextscale.jobs.curate.quotas import by_lot
+from nextscale.jobs.curate.scores._join import with_scores
 from nextscale.jobs.curate.stages import publish_decided, read_scores
 from nextscale.jobs.curate.subject.score import SCHEMA
 from nextscale.jobs.curate.subject.settings import GroupSettings
@@ -29,7 +30,7 @@ from nextscale.jobs.curate.subject.show import show_grouped
 def run(spec: JobSpec[GroupSettings], report: Reporter) -> Manifest:
     """Decide which pictures of the drop to keep, from their stored measures."""
     folder = only_input(spec, "subject/scored")
-    scores = read_scores(folder, SCHEMA, ("thumbnail",))
+    scores = with_scores(read_scores(folder, SCHEMA, ("thumbnail",)), spec)
     catalogue = in_order(decide_groups(scores, spec.settings, spec.seed), HIDDEN)
     show_grouped(Output(spec.output), report, catalogue, folder)
     sizes = Counter(kept_rows(catalogue)["group"].to_pylist())
@@ -55,7 +56,7 @@ def decide_groups(scores: pa.Table, settings: GroupSettings, seed: int) -> pa.Ta
 
 def _decide_group(scores: pa.Table, settings: GroupSettings, seed: int) -> pa.Table:
     """Do the same for one group, sorted by source."""
-    table = decide(scores, settings.filters, settings.duplicates, Captions())
+    table = decide(scores, settings.filters, settings.duplicates, Captions(), settings.scores)
     reasons, details = table["reason"].to_pylist(), table["detail"].to_pylist()
     ids = table["sample_id"].to_pylist()
     left = [number for number, reason in enumerate(reasons) if reason is None]

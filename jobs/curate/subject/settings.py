@@ -6,7 +6,7 @@ from typing import Annotated, Literal
 
 from pydantic import Field
 
-from nextscale.infra.section import Section, is_none
+from nextscale.infra.section import Section, _is_empty, is_none
 from nextscale.jobs.curate.pictures.settings import (
     AnyEmbedder,
     Duplicates,
@@ -14,6 +14,7 @@ from nextscale.jobs.curate.pictures.settings import (
     Filters,
     TransformersEmbedder,
 )
+from nextscale.jobs.curate.scores.settings import Bounds, Scores, scores_of
 from nextscale.jobs.sources.settings import Source
 from nextscale.jobs.vlm.settings import VlmSettings
 
@@ -54,6 +55,8 @@ class SubjectCuration(Section):
     """Which pictures of a group become pairs."""
 
     filters: Filters = Filters()
+    scores: Annotated[Scores, scores_of("subject")] = Field(default={}, exclude_if=_is_empty)
+    """Your own, by name: docs/extending.md."""
     duplicates: Duplicates = Duplicates()
     """Within a group: a pair of near copies teaches copying."""
     max_group: int = Field(default=32, ge=2)
@@ -82,6 +85,7 @@ class GroupSettings(Section):
     filters: Filters
     duplicates: Duplicates
     max_group: int
+    scores: dict[str, Bounds] = Field(default={}, exclude_if=_is_empty)
 
 
 class CandidateSettings(Section):

@@ -1,4 +1,4 @@
-"""t2i/captioned: clean the captions, from the source or a model, and write the curated documents.
+"""t2i/captioned: clean the captions, from the source, a model or a plug-in, and write the documents.
 
 A vision-language model receives the original picture and the source's caption, which may name what cannot be
 seen. Its answer is judged like any caption. With `vlm.fill_captions`, it gets only the pictures without a
@@ -38,6 +38,8 @@ from nextscale.jobs.curate.documents import picture_segment
 from nextscale.jobs.curate.originals import Row, ShardRows, cut, plan_units, read_originals
 from nextscale.jobs.curate.pictures.measures import FAMILY
 from nextscale.jobs.curate.pictures.settings import Captions
+from nextscale.jobs.curate.scores._join import rows_for
+from nextscale.jobs.curate.scores.settings import CAPTIONER
 from nextscale.jobs.curate.stages import write
 from nextscale.jobs.curate.t2i.settings import CaptionSettings
 from nextscale.jobs.curate.t2i.show import show_captioned
@@ -78,7 +80,14 @@ def run(spec: JobSpec[CaptionSettings], report: Reporter) -> Manifest:
     asked: list[FileEntry] = []
     figures: dict[str, Any] = {}
     verdicts = [judge_caption(row["caption"], row["caption_problem"], settings.captions) for row in rows]
-    if settings.vlm is not None:
+    if CAPTIONER in spec.inputs:
+        verdicts = [
+            (None, row["reason"], row["detail"])
+            if row["reason"]
+            else judge_caption(row["text"], None, settings.captions)
+            for row in rows_for(catalogue, only_input(spec, CAPTIONER)).to_pylist()
+        ]
+    elif settings.vlm is not None:
         only_fills = settings.captions.by == "source" and fills_captions(settings.vlm)
         wanted = [row for row, (text, *_) in zip(rows, verdicts, strict=True) if not (only_fills and text)]
         units = plan_units(wanted, read_shards(folder))

@@ -12,6 +12,7 @@ from nextscale.infra.reporter import Reporter
 from nextscale.jobs.curate.catalogue import in_order, kept_rows
 from nextscale.jobs.curate.pictures.decisions import decide
 from nextscale.jobs.curate.pictures.measures import HIDDEN, SCORES_SCHEMA
+from nextscale.jobs.curate.scores._join import with_scores
 from nextscale.jobs.curate.stages import publish_decided, read_scores
 from nextscale.jobs.curate.t2i.score import score_quantiles
 from nextscale.jobs.curate.t2i.settings import FilterSettings
@@ -21,9 +22,10 @@ from nextscale.jobs.curate.t2i.show import show_filtered
 def run(spec: JobSpec[FilterSettings], report: Reporter) -> Manifest:
     """Filter the drop's pictures; publish the catalogue and contact sheets."""
     folder, wanted = only_input(spec, "t2i/scored"), spec.settings
-    scores = read_scores(folder, SCORES_SCHEMA, ("thumbnail",))
-    catalogue = in_order(decide(scores, wanted.filters, wanted.duplicates, wanted.captions), HIDDEN)
-    show_filtered(Output(spec.output), report, catalogue, folder)
+    scores = with_scores(read_scores(folder, SCORES_SCHEMA, ("thumbnail",)), spec)
+    catalogue = decide(scores, wanted.filters, wanted.duplicates, wanted.captions, wanted.scores)
+    catalogue = in_order(catalogue, HIDDEN)
+    show_filtered(Output(spec.output), report, catalogue, folder, sorted(wanted.scores))
     kept = kept_rows(catalogue)
     figures = {
         "kept_bytes": sum(kept["bytes"].to_pylist()),

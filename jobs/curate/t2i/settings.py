@@ -6,8 +6,9 @@ from typing import Annotated, Literal, Self
 
 from pydantic import Field, model_validator
 
-from nextscale.infra.section import Section, Weights
+from nextscale.infra.section import Section, Weights, _is_empty, is_none
 from nextscale.jobs.curate.pictures.settings import Captions, Duplicates, Embedding, Filters, Topics
+from nextscale.jobs.curate.scores.settings import Bounds, PerRecord, Scores, scores_of
 from nextscale.jobs.sources.settings import Source
 from nextscale.jobs.vlm.settings import VlmSettings
 
@@ -50,6 +51,8 @@ class T2ICuration(Section):
     """Curation of text-to-image data."""
 
     filters: Filters = Filters()
+    scores: Annotated[Scores, scores_of("t2i")] = Field(default={}, exclude_if=_is_empty)
+    """Your own, by name: docs/extending.md."""
     duplicates: Duplicates = Duplicates()
     across_drops: bool = True
     """Whether copies are also searched for in earlier drops. That grows with the square of the data."""
@@ -59,11 +62,15 @@ class T2ICuration(Section):
     topics: Topics = Topics()
     balance: Balance = Balance()
     captions: Captions = Captions()
+    captioner: PerRecord | None = Field(default=None, exclude_if=is_none)
+    """A plug-in that writes the captions, in place of the source's; null: `captions.by` says who does."""
 
     @model_validator(mode="after")
     def _check(self) -> Self:
         if self.selection != Selection() and self.embedded is None:
             raise ValueError("selection needs embeddings; add `embedding: {}`")
+        if self.captioner and self.captions.by == "vlm":
+            raise ValueError("captioner and `captions.by: vlm` exclude each other; remove one of them")
         target = self.balance.target
         topics = sorted({*self.topics.taxonomy, self.topics.other})
         if isinstance(target, dict) and (unknown := sorted(target.keys() - set(topics))):
@@ -83,6 +90,7 @@ class FilterSettings(Section):
 
     filters: Filters
     duplicates: Duplicates
+    scores: dict[str, Bounds] = Field(default={}, exclude_if=_is_empty)
     captions: Captions | None = None
     """What makes a caption usable: of several copies, one with a usable caption is kept. None if a model
     writes the captions."""
@@ -125,7 +133,7 @@ class DeduplicateSettings(Section):
 
 
 class CaptionSettings(Section):
-    """t2i/captioned, input t2i/deduplicated: publishes the curated documents."""
+    """t2i/captioned, input t2i/deduplicated and, with a captioner, t2i/described: publishes the documents."""
 
     source: Source
     captions: Captions

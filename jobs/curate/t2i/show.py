@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from itertools import islice
 
 import numpy as np
@@ -10,6 +10,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 from PIL import Image
 
+from nextscale.infra.catalogue import PLUGIN_FAILED
 from nextscale.infra.document import TextSegment
 from nextscale.infra.manifest import Output
 from nextscale.infra.reporter import Reporter
@@ -37,11 +38,15 @@ def show_scored(output: Output, report: Reporter, catalogue: pa.Table) -> None:
         show(output, report, "scored", contact_sheet(shown, labels, title=title))
 
 
-def show_filtered(output: Output, report: Reporter, catalogue: pa.Table, scored: str) -> None:
+def show_filtered(
+    output: Output, report: Reporter, catalogue: pa.Table, scored: str, scores: Sequence[str] = ()
+) -> None:
     """The funnel by reason, and contact sheets of the kept pictures and of those each filter rejected."""
     counts, left = reasons_of(catalogue), len(catalogue)
     stages = []
-    for reason in REASONS:
+    copies = [reason for reason in REASONS if reason.endswith("duplicate")]
+    failed = [PLUGIN_FAILED] if counts[PLUGIN_FAILED] else []
+    for reason in (*REASONS[: -len(copies)], *scores, *failed, *copies):
         left -= counts[reason]
         stages.append(FunnelStage(reason.replace("_", " "), left, {reason: counts[reason]}))
     show(output, report, "funnel", funnel(stages, f"{len(catalogue):,} pictures, filter by filter"))

@@ -6,6 +6,8 @@ A rejected text has one reason, the first that applies: the rules, then `exact_d
 
 from __future__ import annotations
 
+from collections.abc import Mapping
+
 import numpy as np
 import pyarrow as pa
 from datasketch import MinHashLSH
@@ -17,6 +19,8 @@ from nextscale.jobs.charts.bars import histogram
 from nextscale.jobs.charts.sheets import text_sheet
 from nextscale.jobs.curate.catalogue import exact_duplicates, kept_rows, read_catalogue, reject, set_column
 from nextscale.jobs.curate.rules import judge
+from nextscale.jobs.curate.scores._join import with_scores
+from nextscale.jobs.curate.scores.settings import Bounds
 from nextscale.jobs.curate.show import by_reason, show
 from nextscale.jobs.curate.stages import publish_decided
 from nextscale.jobs.curate.text.rules import RULES
@@ -33,7 +37,8 @@ _PROPOSED = 0.99
 def run(spec: JobSpec[TextFilterSettings], report: Reporter) -> Manifest:
     """Decide which texts of the drop to keep; show openings by reason, and the lengths of the kept texts."""
     output, folder = Output(spec.output), only_input(spec, "text/scored")
-    catalogue = decide(kept_rows(read_catalogue(folder)), spec.settings.filters, spec.settings.duplicates)
+    scores = with_scores(kept_rows(read_catalogue(folder)), spec)
+    catalogue = decide(scores, spec.settings.filters, spec.settings.duplicates, spec.settings.scores)
     openings = {
         name.rpartition("-")[2]: [(row["opening"] or "", row["detail"] or "") for row in rows]
         for name, rows in by_reason(catalogue, SHEET_TEXTS).items()
@@ -46,9 +51,11 @@ def run(spec: JobSpec[TextFilterSettings], report: Reporter) -> Manifest:
     return publish_decided(spec, report, catalogue, folder, {"characters": sum(lengths)}, "texts")
 
 
-def decide(scores: pa.Table, filters: TextFilters, duplicates: TextDuplicates) -> pa.Table:
+def decide(
+    scores: pa.Table, filters: TextFilters, duplicates: TextDuplicates, bounds: Mapping[str, Bounds] = {}
+) -> pa.Table:
     """Set `status`, `reason`, `detail` and `duplicate_of` in a table of measures sorted by source."""
-    reasons, details = judge(scores, RULES, filters)
+    reasons, details = judge(scores, RULES, filters, bounds)
     ids, checksums, signatures = (scores[name].to_pylist() for name in ("sample_id", "sha256", "signature"))
 
     def same_text(rows: list[int]) -> list[int | None]:

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from typing import Self
+from typing import Annotated, Self
 
 from pydantic import Field, model_validator
 
-from nextscale.infra.section import Section
+from nextscale.infra.section import Section, _is_empty
+from nextscale.jobs.curate.scores.settings import Bounds, Scores, scores_of
 from nextscale.jobs.sources.settings import Source
 
 
@@ -46,6 +47,8 @@ class TextCuration(Section):
     max_bytes: int = Field(default=10_000_000, ge=1)
     """Size of one text, checked before anything else."""
     filters: TextFilters = TextFilters()
+    scores: Annotated[Scores, scores_of("text")] = Field(default={}, exclude_if=_is_empty)
+    """Your own, by name: docs/extending.md."""
     duplicates: TextDuplicates = TextDuplicates()
     weights: dict[str, float] = Field(default_factory=dict)
     """Relative share of each subset in the mix, by characters. Subsets are the parts of a `mix` source. By
@@ -71,6 +74,7 @@ class TextFilterSettings(Section):
 
     filters: TextFilters
     duplicates: TextDuplicates
+    scores: dict[str, Bounds] = Field(default={}, exclude_if=_is_empty)
 
 
 class TextMixSettings(Section):

@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+from typing import Annotated
+
 from pydantic import Field
 
-from nextscale.infra.section import Section
+from nextscale.infra.section import Section, _is_empty
 from nextscale.jobs.curate.pictures.settings import Filters
+from nextscale.jobs.curate.scores.settings import Bounds, Scores, scores_of
 from nextscale.jobs.sources.settings import Source
 from nextscale.jobs.vlm.settings import VlmSettings
 
@@ -31,6 +34,8 @@ class ThinkingCuration(Section):
     share: float = Field(default=0.1, ge=0, le=1)
     """Share of the curated pictures for which a vision-language model writes an instruction and reasoning."""
     filters: ThinkingFilters = ThinkingFilters()
+    scores: Annotated[Scores, scores_of("thinking")] = Field(default={}, exclude_if=_is_empty)
+    """Your own, by name, of a source's triplets: docs/extending.md."""
 
 
 class WriteSettings(Section):
@@ -46,3 +51,4 @@ class TripletSettings(Section):
 
     source: Source
     filters: ThinkingFilters
+    scores: dict[str, Bounds] = Field(default={}, exclude_if=_is_empty)

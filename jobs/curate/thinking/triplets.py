@@ -13,6 +13,7 @@ from nextscale.infra.reporter import Reporter
 from nextscale.jobs.curate.catalogue import kept_rows, read_catalogue, reject_with_copies
 from nextscale.jobs.curate.originals import ShardRows, read_originals
 from nextscale.jobs.curate.rules import judge
+from nextscale.jobs.curate.scores._join import with_scores
 from nextscale.jobs.curate.stages import write
 from nextscale.jobs.curate.thinking.documents import triplet_document
 from nextscale.jobs.curate.thinking.rules import RULES
@@ -25,8 +26,8 @@ from nextscale.jobs.sources.settings import Source
 def run(spec: JobSpec[TripletSettings], report: Reporter) -> Manifest:
     """Decide which triplets of the drop to keep, and publish them."""
     folder = only_input(spec, "thinking/scored")
-    scored = kept_rows(read_catalogue(folder))
-    own = reject_with_copies(scored, *judge(scored, RULES, spec.settings.filters))
+    scored = with_scores(kept_rows(read_catalogue(folder)), spec)
+    own = reject_with_copies(scored, *judge(scored, RULES, spec.settings.filters, spec.settings.scores))
     documents = partial(_documents, source=spec.settings.source)
     catalogue, entry, tars = write(spec, report, own, folder, documents, "triplets")
     show_thinking(Output(spec.output), report, catalogue, ("scored", "triplets"), tars)

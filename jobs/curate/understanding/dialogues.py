@@ -5,7 +5,7 @@ The user's turns and the pictures are context; only the assistant's turns are su
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from functools import partial
 
 import pyarrow as pa
@@ -19,6 +19,8 @@ from nextscale.jobs.curate.catalogue import kept_rows, read_catalogue, reject_wi
 from nextscale.jobs.curate.documents import picture_segment
 from nextscale.jobs.curate.originals import ShardRows, match
 from nextscale.jobs.curate.rules import judge
+from nextscale.jobs.curate.scores._join import with_scores
+from nextscale.jobs.curate.scores.settings import Bounds
 from nextscale.jobs.curate.stages import write
 from nextscale.jobs.curate.understanding import FAMILY
 from nextscale.jobs.curate.understanding.check import IMAGE_MARK, record_id
@@ -33,16 +35,17 @@ from nextscale.jobs.sources.read import read_dialogues
 def run(spec: JobSpec[DialoguesSettings], report: Reporter) -> Manifest:
     """Decide which dialogues of the drop to keep, and publish them."""
     folder = only_input(spec, "understanding/checked")
-    own = decide(kept_rows(read_catalogue(folder)), spec.settings.dialogues)
+    checked = with_scores(kept_rows(read_catalogue(folder)), spec)
+    own = decide(checked, spec.settings.dialogues, spec.settings.scores)
     documents = partial(_documents, settings=spec.settings)
     catalogue, entry, tars = write(spec, report, own, folder, documents, "dialogues")
     show_dialogues(Output(spec.output), report, catalogue, [tar.path for tar in tars])
     return commit(spec, [entry, *tars], count_rows(own), {"units": len(tars)})
 
 
-def decide(rows: pa.Table, limits: Dialogues) -> pa.Table:
+def decide(rows: pa.Table, limits: Dialogues, bounds: Mapping[str, Bounds] = {}) -> pa.Table:
     """Set status, reason and detail of rows sorted by source."""
-    return reject_with_copies(rows, *judge(rows, RULES, limits))
+    return reject_with_copies(rows, *judge(rows, RULES, limits, bounds))
 
 
 def _documents(part: ShardRows, settings: DialoguesSettings) -> Iterator[tuple[Document, Media]]:

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from typing import Self
+from typing import Annotated, Self
 
 from pydantic import Field, model_validator
 
-from nextscale.infra.section import Section
+from nextscale.infra.section import Section, _is_empty
+from nextscale.jobs.curate.scores.settings import Bounds, Scores, scores_of
 from nextscale.jobs.sources.settings import Source
 from nextscale.jobs.vlm.settings import VlmSettings
 
@@ -42,6 +43,8 @@ class UnderstandingCuration(Section):
     text_rich: TextRich | None = TextRich()
     """Pictures with text get a question about it, whatever their share; null disables the search for text."""
     dialogues: Dialogues = Dialogues()
+    scores: Annotated[Scores, scores_of("understanding")] = Field(default={}, exclude_if=_is_empty)
+    """Your own, by name, of a source's dialogues: docs/extending.md."""
 
     @model_validator(mode="after")
     def _check(self) -> Self:
@@ -77,3 +80,4 @@ class DialoguesSettings(Section):
 
     source: Source
     dialogues: Dialogues
+    scores: dict[str, Bounds] = Field(default={}, exclude_if=_is_empty)

@@ -26,6 +26,7 @@ from nextscale.jobs.curate.pictures.measures import HIDDEN
 from nextscale.jobs.curate.pictures.settings import Captions, Duplicates
 from nextscale.jobs.curate.quotas import choose
 from nextscale.jobs.curate.rules import judge
+from nextscale.jobs.curate.scores._join import with_scores
 from nextscale.jobs.curate.stages import publish_decided, read_scores
 from nextscale.jobs.curate.video.originals import CROP
 from nextscale.jobs.curate.video.rules import RULES
@@ -44,7 +45,7 @@ def run(spec: JobSpec[VideoFilterSettings], report: Reporter) -> Manifest:
     """Filter the drop's clips; publish the catalogue and contact sheets."""
     folder = only_input(spec, "video/scored")
     schema = CROPPED_SCHEMA if CROP in read_catalogue(folder).column_names else SCHEMA
-    scores = read_scores(folder, schema, ("thumbnail",))
+    scores = with_scores(read_scores(folder, schema, ("thumbnail",)), spec)
     catalogue, quotas = decide(scores, spec.settings, spec.seed)
     show_clips(Output(spec.output), report, catalogue, folder)
     return publish_decided(spec, report, catalogue, folder, {"quotas": quotas}, "clips")
@@ -58,7 +59,7 @@ def decide(scores: pa.Table, settings: VideoFilterSettings, seed: int) -> tuple[
             scores = scores.append_column(
                 rule.measure, pa.array(_places(scores, _RANKED_BY[rule.measure], earlier))
             )
-    reasons, details = judge(scores, RULES, settings.filters)
+    reasons, details = judge(scores, RULES, settings.filters, settings.scores)
     ids = scores["sample_id"].to_pylist()
     for row, first in _copies(scores, reasons, settings.duplicates).items():
         reasons[row], details[row] = "near_duplicate", f"like {format_id(ids[first])}"

@@ -6,8 +6,9 @@ from typing import Annotated, Any, Literal
 
 from pydantic import Field, field_validator
 
-from nextscale.infra.section import Section, Weights
+from nextscale.infra.section import Section, Weights, _is_empty
 from nextscale.jobs.curate.pictures.settings import Duplicates
+from nextscale.jobs.curate.scores.settings import Bounds, Scores, scores_of
 from nextscale.jobs.sources.settings import VideoSource
 from nextscale.jobs.vlm.settings import VlmSettings
 
@@ -99,6 +100,8 @@ class VideoCuration(Section):
     """Size of one video."""
     source_scores: SourceScores = SourceScores()
     filters: VideoFilters = VideoFilters()
+    scores: Annotated[Scores, scores_of("video")] = Field(default={}, exclude_if=_is_empty)
+    """Your own, by name: docs/extending.md."""
     duplicates: Duplicates = Duplicates()
     """Between clips of different videos."""
     classes: dict[str, VideoClass] = CLASSES
@@ -132,6 +135,7 @@ class VideoFilterSettings(Section):
     filters: VideoFilters
     duplicates: Duplicates
     classes: dict[str, VideoClass]
+    scores: dict[str, Bounds] = Field(default={}, exclude_if=_is_empty)
 
 
 class TrackSettings(Section):

@@ -1,0 +1,1 @@
+"""Plug-ins for nextscale. They import nothing of it."""

@@ -1,0 +1,105 @@
+"""What a plug-in gets of a record, family by family.
+
+A family's modules are imported when it is read, so that a worker for images loads nothing for videos.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import sys
+from collections.abc import Callable, Iterator, Mapping
+from dataclasses import dataclass, field
+from functools import partial
+
+from PIL import Image
+
+from nextscale.jobs.curate.originals import Row, ShardRows, match, read_originals
+from nextscale.jobs.curate.scores.settings import PerRecordSettings
+from nextscale.jobs.media.images import DecodeError, decode
+from nextscale.jobs.sources import TextRecord, VideoRecord
+from nextscale.jobs.sources.read import read_dialogues, read_texts
+
+_ANY_SIZE = sys.maxsize
+"""The stage that measured the records has applied the limits."""
+
+
+@dataclass(frozen=True)
+class Item:
+    """A record's row, its text, and its images by the plug-in's parameter; `image` is the first."""
+
+    row: Row
+    text: str
+    images: Mapping[str, Callable[[], Image.Image]] = field(default_factory=dict)
+
+
+def read_items(
+    family: str, part: ShardRows, settings: PerRecordSettings, with_images: bool
+) -> Iterator[Item]:
+    """The records of a unit, in a fixed order; without images, the source is read only for its texts.
+
+    Raises:
+        UserError: the source no longer matches the catalogue.
+    """
+    if family == "text":
+        return _texts(part, settings)
+    if family == "understanding":
+        return _dialogues(part, settings)
+    if not with_images:
+        return (Item(row, _text_of(row)) for row in part.rows)
+    return {"edit": _edits, "video": _clips}.get(family, _images)(part, settings)
+
+
+def _text_of(row: Row) -> str:
+    return "\n".join(filter(None, map(row.get, ("caption", "instruction", "reasoning"))))
+
+
+def _later(data: bytes) -> Callable[[], Image.Image]:
+    return partial(decode, data, _ANY_SIZE)
+
+
+def _images(part: ShardRows, settings: PerRecordSettings) -> Iterator[Item]:
+    for row, data in read_originals(part, settings.source):
+        yield Item(row, _text_of(row), {"image": _later(data)})
+
+
+def _edits(part: ShardRows, settings: PerRecordSettings) -> Iterator[Item]:
+    from nextscale.jobs.curate.edit.documents import read_again
+
+    for row, edit in read_again(part, settings.source):
+        assert edit.output is not None
+        images = {"image": _later(edit.output), "before": _later(edit.inputs[row["compared"]])}
+        yield Item(row, _text_of(row), images)
+
+
+def _clips(part: ShardRows, settings: PerRecordSettings) -> Iterator[Item]:
+    from nextscale.jobs.curate.video.clips import open_video
+    from nextscale.jobs.curate.video.originals import read_again
+    from nextscale.jobs.curate.video.score import _middle
+
+    def middle(clip: VideoRecord) -> Image.Image:
+        if clip.reason is None:
+            with open_video(clip) as video:
+                if frame := _middle(video, clip):
+                    return Image.fromarray(frame.pixels_hw3)
+        raise DecodeError(clip.reason or "no_frames", "the clip can no longer be read")
+
+    for row, clip in read_again(part, settings.source, settings.max_bytes):
+        yield Item(row, _text_of(row), {"image": partial(middle, clip)})
+
+
+def _dialogues(part: ShardRows, settings: PerRecordSettings) -> Iterator[Item]:
+    from nextscale.jobs.curate.understanding.check import IMAGE_MARK, record_id
+
+    records = read_dialogues(settings.source, part.shard, settings.max_bytes, part.sources)
+    for row, one in match(part, records, lambda row, one: record_id(one) == row["sample_id"], "dialogue"):
+        text = "\n".join(turn.text.replace(IMAGE_MARK, "").strip() for turn in one.turns)
+        yield Item(row, text, {"image": _later(one.images[0])} if one.images else {})
+
+
+def _texts(part: ShardRows, settings: PerRecordSettings) -> Iterator[Item]:
+    def is_same(row: Row, record: TextRecord) -> bool:
+        return record.text is not None and hashlib.sha256(record.text.encode()).hexdigest() == row["sha256"]
+
+    records = read_texts(settings.source, part.shard, settings.max_bytes, part.sources)
+    for row, record in match(part, records, is_same, "text"):
+        yield Item(row, record.text or "")

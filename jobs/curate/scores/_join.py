@@ -1,0 +1,32 @@
+"""Joins what plug-ins have stored to the table of a stage that decides."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pyarrow as pa
+import pyarrow.compute as pc
+
+from nextscale.infra.job import JobSpec, only_input
+from nextscale.jobs.curate.catalogue import read_catalogue
+from nextscale.jobs.curate.scores.settings import score_key
+
+
+def with_scores(records: pa.Table, spec: JobSpec[Any]) -> pa.Table:
+    """Add a column for each score that the settings limit. Where one failed, add its reason and detail."""
+    family = spec.asset.partition("/")[0]
+    for name in sorted(spec.settings.scores, reverse=True):  # of several failures, the first stays
+        found = rows_for(records, only_input(spec, score_key(family, name)))
+        for column in ("reason", "detail"):
+            merged = pc.coalesce(found[column], records[column])
+            records = records.set_column(records.schema.get_field_index(column), column, merged)
+        records = records.append_column(name, found[name])
+    return records
+
+
+def rows_for(records: pa.Table, folder: str) -> pa.Table:
+    """The rows of a plug-in's catalogue for some records, in their order."""
+    stored = read_catalogue(folder)
+    rows = pc.index_in(records["source"], stored["source"].combine_chunks())
+    assert not rows.null_count, "the plug-in got every record that was measured"
+    return stored.take(rows)

@@ -1,0 +1,170 @@
+"""<family>/score_<name> and t2i/described: the value that a plug-in gives each usable record of a drop.
+
+No limit decides which records it gets, so moving one never calls it again. A batch never spans two units, so
+its values are the same after a kill. A record for which it fails is `errored`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from functools import cached_property
+from typing import Any
+
+import pyarrow as pa
+
+from nextscale.infra import storage
+from nextscale.infra.catalogue import CATALOGUE, PLUGIN_FAILED, count_rows
+from nextscale.infra.errors import UserError
+from nextscale.infra.job import JobSpec, commit
+from nextscale.infra.manifest import Manifest, Output, Receipt, digest
+from nextscale.infra.plugins import _values
+from nextscale.infra.plugins._host import Host, PluginError
+from nextscale.infra.reporter import Reporter
+from nextscale.jobs.charts.bars import histogram
+from nextscale.jobs.curate.catalogue import in_order, kept_rows, quantiles, read_catalogue, read_parts, reject
+from nextscale.jobs.curate.once import _once_at
+from nextscale.jobs.curate.originals import Row, ShardRows, cut, plan_units
+from nextscale.jobs.curate.scores._inputs import Item, read_items
+from nextscale.jobs.curate.scores.settings import PerRecordSettings, score_name
+from nextscale.jobs.curate.show import show
+from nextscale.jobs.fingerprints.places import as_compared
+from nextscale.jobs.media.images import DecodeError
+from nextscale.jobs.runtime.units import Unit, _require_gpus, run_units
+from nextscale.jobs.sources.shards import read_shards
+
+BATCH_PIXELS = 100_000_000
+"""A batch of large images ends early, at about 300 MB."""
+
+_TEXTS = ("captions", "texts")
+"""Parameters by which a plug-in asks for the text of each image."""
+
+_NOT_NEEDED = ("signature", "metadata", "truth")
+_IDENTIFY = ("source", "sample_id", "sha256")
+
+
+def run(spec: JobSpec[PerRecordSettings], report: Reporter) -> Manifest:
+    """Call the plug-in for every record that the input kept; publish the values as a catalogue.
+
+    Raises:
+        UserError: it cannot be loaded, or fails for most records.
+    """
+    output, ((folder,),) = Output(spec.output), spec.inputs.values()
+    kept = kept_rows(read_catalogue(folder))
+    rows = kept.select([name for name in kept.column_names if name not in _NOT_NEEDED]).to_pylist()
+    units = plan_units([{"bytes": 0} | row for row in rows], read_shards(folder), None)
+    if units:
+        _require_gpus(spec.resources, spec.settings.plugin.target)
+    receipts = run_units(output, units, Caller, report, spec.resources, arguments=(spec,), noun="records")
+    files, schema = [file for receipt in receipts for file in receipt.files], _schema(spec.asset)
+    values = read_parts(spec.output, files, schema)
+    catalogue = in_order(reject(values, values["reason"].to_pylist(), values["detail"].to_pylist()))
+    _require_most(spec, catalogue, receipts)
+    figures = {}
+    if (name := score_name(spec.asset)) and len(found := catalogue[name].drop_null()):
+        show(output, report, "scores", histogram(found.to_numpy(), f"The score {name}", name))
+        figures = {"quantiles": {name: quantiles(found)}}
+    return commit(spec, [output.publish_table(CATALOGUE, catalogue), *files], count_rows(catalogue), figures)
+
+
+def _schema(asset: str) -> pa.Schema:
+    name = score_name(asset)
+    return pa.schema(
+        [
+            pa.field("sample_id", pa.uint64(), nullable=False),
+            pa.field("source", pa.string(), nullable=False),
+            ("reason", pa.string()),
+            ("detail", pa.string()),
+            ("shard", pa.string()),
+            (name, pa.float64()) if name else ("text", pa.string()),
+        ]
+    )
+
+
+def _require_most(spec: JobSpec[PerRecordSettings], catalogue: pa.Table, receipts: list[Receipt]) -> None:
+    """If most records errored, they are not to blame: end the run, and let the next one try them again."""
+    failed = catalogue.filter(catalogue["reason"].is_valid())
+    if len(failed) <= max(1, len(catalogue) // 2):
+        return
+    for receipt in receipts:
+        if receipt.counts.errored:
+            Output(spec.output).forget_unit(receipt.unit)
+    source, detail = (failed[name][0].as_py() for name in ("source", "detail"))
+    what = f"{len(failed)} of {len(catalogue)} records errored, first {source}: {detail}"
+    raise UserError(what, spec.settings.plugin.target, "Fix the plug-in")
+
+
+class Caller:
+    """A worker that loads the plug-in when it first needs it, and calls it for unit after unit."""
+
+    def __init__(self, spec: JobSpec[PerRecordSettings]) -> None:
+        self._spec, self._plugin = spec, spec.settings.plugin
+        self._family = spec.asset.partition("/")[0]
+        self._first = self._plugin.of or ("text" if self._family in ("text", "understanding") else "image")
+
+    def __call__(self, unit: Unit[ShardRows]) -> Receipt:
+        """Publish `data/<unit>.values.parquet`, from the cache if these very records had a turn before."""
+        spec, output = self._spec, Output(self._spec.output)
+        if spec.cache is None:
+            return self._publish(unit)
+        made_by = digest([spec.asset, spec.version, as_compared(self._plugin)])[:16]
+        content = digest([unit.name, [[row.get(name) for name in _IDENTIFY] for row in unit.payload.rows]])
+        place = storage.join(spec.cache, "plugins", made_by, f"{content[:32]}.json")
+        return _once_at(place, output, lambda: self._publish(unit))
+
+    def _publish(self, unit: Unit[ShardRows]) -> Receipt:
+        schema = _schema(self._spec.asset)
+        rows = [
+            {name: row[name] for name in ("sample_id", "source", "shard")} | _outcome(schema.names[-1], value)
+            for row, value in self._values(unit.payload)
+        ]
+        table = pa.Table.from_pylist(rows, schema=schema)
+        entry = Output(self._spec.output).publish_table(f"data/{unit.name}.values.parquet", table)
+        counts = count_rows(reject(table, table["reason"].to_pylist(), table["detail"].to_pylist()))
+        return Receipt(unit=unit.name, files=(entry,), counts=counts)
+
+    def _values(self, part: ShardRows) -> Iterator[tuple[Row, Any]]:
+        """Each row with its value or error; None for a dialogue without an image to score."""
+        items = read_items(self._family, part, self._spec.settings, self._first == "image")
+        for some in cut(items, lambda _: 1, self._plugin.batch_size):
+            for batch in cut(some, self._pixels, BATCH_PIXELS):
+                inputs = [(item.row, self._inputs(item)) for item in batch]
+                ready = [one for _, one in inputs if isinstance(one, dict)]
+                values = iter(self._call(ready) if ready else ())
+                yield from ((row, next(values) if isinstance(one, dict) else one) for row, one in inputs)
+
+    def _inputs(self, item: Item) -> dict[str, Any] | DecodeError | None:
+        if self._first == "text":
+            return {"text": item.text}
+        if not item.images:
+            return None
+        try:
+            images = {name: load() for name, load in item.images.items() if name in ("image", *self._asked)}
+        except DecodeError as error:
+            return error
+        return images | {name: item.text for name in _TEXTS if name in self._asked}
+
+    def _call(self, inputs: list[dict[str, Any]]) -> list[Any]:
+        columns = {name: [one[name] for one in inputs] for name in inputs[0]}
+        check: Any = _values.number if score_name(self._spec.asset) else _values.text
+        return self._host.each(columns.pop(self._first), check=check, keywords=columns)
+
+    def _pixels(self, item: Item) -> int:
+        sides = [item.row.get(name) or 0 for name in ("width", "height")] if item.images else [0, 0]
+        width, height = (sum(side) if isinstance(side, list) else side for side in sides)
+        return int(width * height)
+
+    @cached_property
+    def _host(self) -> Host:
+        return Host(self._plugin)
+
+    @cached_property
+    def _asked(self) -> list[str]:
+        return self._host.parameters()[1:]
+
+
+def _outcome(column: str, value: Any) -> Row:
+    if isinstance(value, PluginError):
+        return {"reason": PLUGIN_FAILED, "detail": value.detail}
+    if isinstance(value, DecodeError):
+        return {"reason": PLUGIN_FAILED, "detail": f"the image cannot be decoded: {value.detail}"}
+    return {column: value}

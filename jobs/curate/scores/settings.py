@@ -1,0 +1,127 @@
+"""Scores and captions by plug-ins: their sections of the recipe, and the settings of their stages."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from functools import partial
+from typing import Annotated, Any, Literal, Self
+
+from pydantic import AfterValidator, Field, model_validator
+
+from nextscale.infra.plugins.settings import Plugin
+from nextscale.infra.section import Section
+from nextscale.jobs.sources.settings import Source
+
+CAPTIONER = "t2i/described"
+"""The asset with the captions that a plug-in writes."""
+
+_PREFIX = "score_"
+
+_COMMON = (
+    "sample_id source status reason detail stage shard unit subset part bytes sha256 truth metadata row kept "
+    "caption caption_problem group parent parents duplicate_of"
+)
+_IMAGES = (
+    "format width height entropy sharpness contrast colourfulness border frame "
+    "perceptual_hash colours luminance thumbnail small aspect solid blurred aesthetic "
+    "similarity reference target"
+)
+_TAKEN = {
+    "t2i": f"{_IMAGES} text topic topic_probability low_aesthetic",
+    "subject": f"{_IMAGES} subject subject_type instruction alone dissimilar too_similar",
+    "thinking": f"{_IMAGES} instruction reasoning no_instruction instruction_long no_reasoning "
+    "reasoning_long only_repeats",
+    "video": f"{_IMAGES} start end fps rated looks_rank clarity_rank crop class intervals change speed "
+    "camera camera_kind magnitude direction_variance frames short plain unclear static",
+    "edit": "instruction source_task picture_bytes format width height compared changed left top right "
+    "bottom ssim psnr hash_distance before after judge follows score verdict task task_by maker made_by "
+    "no_instruction instruction_long small size_mismatch unchanged",
+    "understanding": "pictures turns characters opening task question answer small long",
+    "text": "opening characters words word_length symbols alphabetic stop_words bullet_lines ellipsis_lines "
+    "repeated_lines top_phrase signature drop short long few_words not_words no_stop_words "
+    "bullets ellipses repeated_phrase",
+}
+"""The columns and reasons that each family has already: a score's name becomes one of each."""
+
+_NO_REASONS = ("duplicate", "_failed", "_died", "_error", "_fetched", "_unreachable")
+"""Ends of reasons that say something else than "beyond a limit"."""
+
+
+class Bounds(Section):
+    """Limits of a score. Both ends are allowed; null is no limit."""
+
+    min: float | None = None
+    max: float | None = None
+
+    @model_validator(mode="after")
+    def _admit_something(self) -> Self:
+        if self.min is not None and self.max is not None and self.min > self.max:
+            raise ValueError(f"min is above max: {self.min:g} and {self.max:g}")
+        return self
+
+
+class PerRecord(Plugin):
+    """A plug-in that is called with a list of images or texts, and returns one value for each."""
+
+    of: Literal["image", "text"] | None = None
+    """What the list holds. Null: images, but texts in the families `text` and `understanding`."""
+    batch_size: int = Field(default=16, ge=1)
+    """The longest list."""
+    workers: int | None = Field(default=None, ge=1)
+    """How many load it at once. Null: one for each core, or as many as the GPUs hold."""
+
+    def as_compared(self) -> Self:
+        """With only what determines its results."""
+        return super().as_compared().model_copy(update={"workers": None})
+
+
+class Score(PerRecord, Bounds):
+    """A plug-in that returns numbers. Records beyond its limits are rejected, with its name as the reason."""
+
+    @property
+    def without_limits(self) -> PerRecord:
+        """What computes the column."""
+        return PerRecord.model_construct(**{name: getattr(self, name) for name in PerRecord.model_fields})
+
+
+def _check_scores(family: str, scores: dict[str, Score]) -> dict[str, Score]:
+    for name, score in scores.items():
+        if name in f"{_COMMON} {_TAKEN[family]}".split() or name.endswith(_NO_REASONS):
+            raise ValueError(f"{name!r} is taken by a column or a reason of {family}. Choose another name")
+        if family == "text" and score.of == "image":
+            raise ValueError(f"{name}: texts have no images. Remove `of`")
+    return scores
+
+
+def scores_of(family: str) -> Any:
+    """What checks the field `scores` of a family's section."""
+    return AfterValidator(partial(_check_scores, family))
+
+
+Scores = dict[Annotated[str, Field(pattern="^[a-z][a-z0-9]*(_[a-z0-9]+)*$", max_length=40)], Score]
+
+
+def bounds_of(scores: Mapping[str, Score]) -> dict[str, Bounds]:
+    """The limits of the scores that have any. The others change no decision, and so no later stage."""
+    found = {name: Bounds(min=score.min, max=score.max) for name, score in sorted(scores.items())}
+    return {name: bounds for name, bounds in found.items() if bounds != Bounds()}
+
+
+def score_key(family: str, name: str) -> str:
+    """The asset that stores a score."""
+    return f"{family}/{_PREFIX}{name}"
+
+
+def score_name(key: str) -> str | None:
+    """The score that an asset stores, if any."""
+    family, _, stage = key.partition("/")
+    return stage.removeprefix(_PREFIX) if family in _TAKEN and stage.startswith(_PREFIX) else None
+
+
+class PerRecordSettings(Section):
+    """<family>/score_<name> and t2i/described, input the family's first measures. It has no limits."""
+
+    source: Source
+    max_bytes: int
+    """As when the records were measured."""
+    plugin: PerRecord
