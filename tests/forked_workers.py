@@ -49,7 +49,7 @@ import json, os, socket, sys
 
 if sys.argv[1] == "-u" and os.path.basename(sys.argv[2]) in ("monitor.py", "log_monitor.py"):
     sys.exit()  # Ray's autoscaler has no nodes to start, and nobody asked for the logs of workers
-if os.path.basename(sys.argv[1]) not in ("default_worker.py", "nextscale"):
+if os.path.basename(sys.argv[1]) not in ("default_worker.py", "_lone_worker.py", "nextscale"):
     os.execv({python!r}, [{python!r}, *sys.argv[1:]])
 with socket.socket(socket.AF_UNIX) as forks:
     forks.connect({address!r})

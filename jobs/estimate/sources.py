@@ -7,21 +7,22 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from itertools import groupby, islice
 from operator import attrgetter
+from typing import TYPE_CHECKING
 
 import numpy as np
 
 from nextscale.infra.document import Family
 from nextscale.infra.errors import UserError
-from nextscale.jobs.curate.video.clips import open_video
 from nextscale.jobs.estimate.settings import Records
 from nextscale.jobs.media.images import DecodeError, decode_reduced, shorter_side
-from nextscale.jobs.models.load import load_text
 from nextscale.jobs.recipe import Recipe
 from nextscale.jobs.sources import AnyRecord, DialogueRecord, EditRecord, TextRecord, VideoRecord, read
 from nextscale.jobs.sources.discover import list_shards
 from nextscale.jobs.sources.settings import Source, UrlSource, _plugins_of, part_of
 from nextscale.jobs.sources.shards import Shard
-from nextscale.model.text import TextTokenizer
+
+if TYPE_CHECKING:
+    from nextscale.model.text import TextTokenizer
 
 SHARDS, RECORDS = 4, 16
 """The sample of each part of a source: the first records of some shards, spread over all."""
@@ -45,6 +46,8 @@ def survey(recipe: Recipe, family: Family) -> Records:
     Raises:
         UserError: the source has nothing to read, or cannot be reached.
     """
+    from nextscale.jobs.models.load import load_text  # torch, which `shorter_sides` does not need
+
     if family in recipe.expected:
         return recipe.expected[family]
     source = recipe.sources.given()[family]
@@ -107,6 +110,8 @@ def _bytes(shard: Shard) -> int:
 
 def _sizes(record: AnyRecord, text: TextTokenizer) -> tuple[float, float, float] | None:
     """Kilobytes, megapixels and text tokens; None for a record that cannot be read."""
+    from nextscale.jobs.curate.video.clips import open_video
+
     if record.reason is not None:
         return None
     pictures, words = _content(record)

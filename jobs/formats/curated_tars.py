@@ -1,14 +1,16 @@
 """Curated documents as WebDataset tars; the same documents give the same bytes.
 
 For each document, in the order of sample ids, a tar holds its media with the original bytes (`<id>.0.jpg`)
-and the document itself (`<id>.json`). Nothing is unpacked to disk, and webdataset does no decoding, as it
-would also unpickle.
+and the document itself (`<id>.json`). Nothing is unpacked to disk. The package `webdataset` reads them, but
+is not used here: importing it loads torch, which most stages do without.
 """
 
 from __future__ import annotations
 
 import io
+import tarfile
 from collections.abc import Iterable, Iterator
+from typing import IO, cast
 
 from PIL import Image
 
@@ -26,14 +28,15 @@ LARGEST_SQUARE = "largest_square"
 
 def tar_bytes(documents: Iterable[tuple[Document, Media]]) -> bytes:
     """A reproducible tar of documents: ordered by sample id, with fixed times, owners and modes."""
-    from webdataset import TarWriter  # loads torch, which most stages do without
-
     buffer = io.BytesIO()
-    with TarWriter(buffer, encoder=False, user="", group="", mode=0o644, mtime=0) as tar:
+    with tarfile.open(fileobj=buffer, mode="w|") as tar:
         for document, media in sorted(documents, key=lambda pair: pair[0].sample_id):
             key = format_id(document.sample_id)
             parts = {name.removeprefix(f"{key}."): data for name, data in media.items()}
-            tar.write({"__key__": key, **parts, "json": document.model_dump_json().encode()})
+            for suffix, data in sorted((parts | {"json": document.model_dump_json().encode()}).items()):
+                member = tarfile.TarInfo(f"{key}.{suffix}")
+                member.size = len(data)
+                tar.addfile(member, io.BytesIO(data))
     return buffer.getvalue()
 
 
@@ -48,15 +51,17 @@ def iter_unit(folder: str, tar_path: str) -> Iterator[tuple[Document, Media]]:
     Raises:
         ValueError: a document lacks a member it names.
     """
-    from webdataset.tariterators import tar_file_iterator
-
     media: Media = {}
-    with storage.open_input(storage.join(folder, tar_path)) as stream:
-        for member in tar_file_iterator(stream, skip_meta=None):
-            if not member["fname"].endswith(".json"):
-                media[member["fname"]] = member["data"]
+    with (
+        storage.open_input(storage.join(folder, tar_path)) as stream,
+        tarfile.open(fileobj=stream, mode="r|*") as tar,
+    ):
+        for member in filter(tarfile.TarInfo.isreg, tar):
+            data = cast(IO[bytes], tar.extractfile(member)).read()
+            if not member.name.endswith(".json"):
+                media[member.name] = data
                 continue
-            document = Document.model_validate_json(member["data"])
+            document = Document.model_validate_json(data)
             named = {s.member for s in document.segments if isinstance(s, ImageSegment)}
             if named != media.keys():
                 name = format_id(document.sample_id)

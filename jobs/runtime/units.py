@@ -4,6 +4,8 @@ Ray starts workers and replaces lost ones: tasks, or actors if something has to 
 recorded in the receipts, not in Ray: a killed run resumes with the units that have none. A unit streams its
 own records, so a run holds at most one unit per worker.
 
+A stage with a single unit does not start a local Ray: one process of our own does the work.
+
 Ray Data could do the same, but its workers idle between short units.
 """
 
@@ -11,23 +13,27 @@ from __future__ import annotations
 
 import gc
 import inspect
+import os
 import threading
 import traceback
 from collections import deque
 from collections.abc import Callable, Generator, Sequence
-from contextlib import closing
+from contextlib import ExitStack, closing, suppress
 from dataclasses import dataclass
 from functools import partial
 from typing import Any, Generic, TypeVar
 
 import ray
+from ray import cloudpickle
 
+from nextscale.infra._gpus import may_have_gpu
 from nextscale.infra.errors import UserError
 from nextscale.infra.job import Resources
 from nextscale.infra.local_ray import capacity, ensure_ray, own_ray
 from nextscale.infra.manifest import Output, Receipt
 from nextscale.infra.preflight import require_version
 from nextscale.infra.reporter import Reporter
+from nextscale.jobs.runtime._lone_worker import LoneWorker, WorkerDiedError
 
 P = TypeVar("P")
 
@@ -138,6 +144,56 @@ def _outcomes(
     """Start workers, and yield the outcomes of pending units as they finish them."""
     if not pending:
         return
+    if len(pending) == 1 and not _needs_ray(resources):
+        (unit,) = pending
+        yield unit, _alone(cloudpickle.dumps(partial(_do_alone, unit, output, work, arguments)), unit, tries)
+        return
+    _IDLE.take(_LONE)  # which ends it: Ray's workers do the rest of this run
+    yield from _on_ray(output, pending, work, resources, arguments, tries)
+
+
+def _needs_ray(resources: Resources) -> bool:
+    """Whether a Ray is there already, or must hand out GPUs."""
+    wants_gpu = may_have_gpu() if resources.gpus is None else resources.gpus > 0
+    return bool(ray.is_initialized() or wants_gpu or os.environ.get("RAY_ADDRESS"))
+
+
+def _alone(call: bytes, unit: Unit[Any], tries: int) -> _Outcome:
+    """Run a unit in a process that, like an actor, then waits for the next stage.
+
+    Raises:
+        UserError: workers keep dying on the unit.
+        RuntimeError: a worker cannot start.
+    """
+    for _ in range(tries):
+        with suppress(WorkerDiedError), ExitStack() as ending:
+            worker = ending.enter_context(closing(_lone_worker()))
+            outcome: _Outcome = worker.call(call)
+            if isinstance(outcome, Receipt):  # after a failure, it may be broken
+                ending.pop_all()
+                _IDLE.keep(_LONE, [worker])
+            return outcome
+    raise _died(unit, f"{tries} times", "this machine")
+
+
+def _lone_worker() -> LoneWorker:
+    """A waiting worker that is still alive, else a new one."""
+    waiting: LoneWorker | None = _IDLE.take(_LONE)
+    if waiting and waiting.why_dead() is None:
+        return waiting
+    if (printed := (worker := LoneWorker()).why_dead()) is not None:
+        raise RuntimeError(f"a worker cannot start\n{printed}")
+    return worker
+
+
+def _on_ray(
+    output: Output,
+    pending: Sequence[Unit[Any]],
+    work: Callable[..., Any],
+    resources: Resources,
+    arguments: tuple[Any, ...],
+    tries: int,
+) -> _Outcomes:
     ensure_ray()
     if resources.gpus is None:
         resources = resources.model_copy(update={"gpus": min(1.0, ray.cluster_resources().get("GPU", 0))})
@@ -167,6 +223,8 @@ def _outcomes(
     try:
         yield from _schedule(pending, [], starting)
         if session:  # after a failure, an actor may be busy or broken
+            for one in actors:
+                one.unload.remote()
             _IDLE.keep(session, actors)
             actors = []
     finally:
@@ -226,11 +284,15 @@ def _fetch(finished: Any, unit: Unit[Any]) -> _Outcome:
     try:
         outcome: _Outcome = ray.get(finished)
     except _DEATHS as error:
-        what = f"workers died on unit {unit.name}: {type(error).__name__}"
-        raise UserError(what, "Ray", "Check whether memory ran out, then run again") from error
+        raise _died(unit, type(error).__name__, "Ray") from error
     except ray.exceptions.RayError as error:
         raise RuntimeError(f"unit {unit.name} cannot start\n{error}") from error
     return outcome
+
+
+def _died(unit: Unit[Any], how: str, where: str) -> UserError:
+    fix = "Check whether memory ran out, then run again"
+    return UserError(f"workers died on unit {unit.name}: {how}", where, fix)
 
 
 def _do(unit: Unit[Any], output: Output, work: Callable[[Unit[Any]], Receipt]) -> _Outcome:
@@ -242,6 +304,17 @@ def _do(unit: Unit[Any], output: Output, work: Callable[[Unit[Any]], Receipt]) -
         return error
     except Exception:
         return _Failure(traceback.format_exc())
+
+
+def _do_alone(
+    unit: Unit[Any], output: Output, work: Callable[..., Any], arguments: tuple[Any, ...]
+) -> _Outcome:
+    """Run the only unit of a stage, and free what it loaded."""
+    if not inspect.isclass(work):
+        return _do(unit, output, work)
+    outcome = (loaded := _Loaded()).do(unit, (output, work, arguments))
+    loaded.unload()
+    return outcome
 
 
 class _Loaded:
@@ -269,7 +342,7 @@ class _Loaded:
 
 
 class _Idle:
-    """Actors between two stages, by their Ray's session. Ray ends an actor once nothing refers to it."""
+    """Actors between stages, by their Ray's session, or a lone worker. Each ends with its last reference."""
 
     def __init__(self) -> None:
         self._actors: dict[str | None, list[Any]] = {}
@@ -277,8 +350,6 @@ class _Idle:
 
     def keep(self, session: str, actors: Sequence[Any]) -> None:
         """Keep up to `MOST_IDLE` actors for `IDLE_SECONDS`."""
-        for actor in actors:
-            actor.unload.remote()
         if self._timer:
             self._timer.cancel()
         self._actors[session] = [*self._actors.get(session, []), *actors][-MOST_IDLE:]
@@ -295,6 +366,8 @@ class _Idle:
 
 
 _IDLE = _Idle()
+_LONE = "without Ray"
+"""In place of a session."""
 
 
 def _default_workers(resources: Resources) -> int:

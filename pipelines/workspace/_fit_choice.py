@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import os
+import sys
 from collections.abc import Sequence
 from typing import Any
 
 from nextscale.assets.home._history.fit import Fit
+from nextscale.infra._gpus import may_have_gpu
 from nextscale.infra.errors import UserError
 from nextscale.jobs.recipe import Recipe
 
@@ -88,9 +90,7 @@ def choose(recipe: Recipe, asked: str, downloads: bool) -> Fit:
 
 def _size(recipe: Recipe) -> tuple[int, str]:
     """The largest size that the machine can bear and for which few images are too small, and why."""
-    import torch
-
-    has_gpu = recipe.device == "cuda" or (recipe.device == "auto" and torch.cuda.is_available())
+    has_gpu = recipe.device == "cuda" or (recipe.device == "auto" and _has_gpu())
     machine = "there is a GPU" if has_gpu else f"a CPU learns at most {_ON_A_CPU} pixels in minutes"
     sizes = [size for size in SIZES if has_gpu or size <= _ON_A_CPU]
     if not (sides := _sides(recipe)):
@@ -100,6 +100,14 @@ def _size(recipe: Recipe) -> tuple[int, str]:
     images = f"{lost[size]} of {len(sides)} sampled images are too small for this size"
     larger = f" ({lost[2 * size]} for {2 * size})" if 2 * size in lost else ""
     return size, f"{machine}, and {images}{larger}"
+
+
+def _has_gpu() -> bool:
+    if "torch" not in sys.modules and not may_have_gpu():  # a run that only curates never needs torch
+        return False
+    import torch
+
+    return torch.cuda.is_available()
 
 
 def _sides(recipe: Recipe) -> Sequence[int]:

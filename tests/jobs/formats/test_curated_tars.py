@@ -37,6 +37,17 @@ def test_order_of_writing_does_not_matter() -> None:
     assert tar_bytes(pairs) != tar_bytes(pairs[1:])
 
 
+def test_the_bytes_are_those_of_earlier_releases_which_wrote_with_webdataset() -> None:
+    pairs, expected = [pair(n) for n in range(3)], io.BytesIO()
+    pairs[1][1].update({f"{format_id(1)}.{n}.jpg": bytes(600 * n) for n in (10, 2)})
+    with webdataset.TarWriter(expected, encoder=False, user="", group="", mode=0o644, mtime=0) as tar:
+        for document, media in pairs:
+            parts = {name.partition(".")[2]: data for name, data in media.items()}
+            key = format_id(document.sample_id)
+            tar.write({"__key__": key, "json": document.model_dump_json().encode(), **parts})
+    assert tar_bytes(pairs) == expected.getvalue()
+
+
 def test_documents_come_back_as_written(tmp_path: Path) -> None:
     pairs = [pair(n) for n in range(5)]
     publish(tmp_path, {"000000": pairs[:3], "000001": pairs[3:]})

@@ -10,7 +10,7 @@ from nextscale.jobs.recipe import read_recipe
 from nextscale.jobs.tokenizer._check import check_tokenizer
 from nextscale.model import _hub
 from nextscale.pipelines.api._first_samples import in_turn
-from nextscale.pipelines.cli.run import _with_selected
+from nextscale.pipelines.api.project import _with_selected
 from nextscale.pipelines.workspace import home as workspace_module
 from nextscale.pipelines.workspace._fit import fitted
 from nextscale.pipelines.workspace.home import SHIPPED, Workspace, begin, draft

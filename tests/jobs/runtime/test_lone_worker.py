@@ -1,0 +1,130 @@
+"""A single unit of work starts no Ray, and is as safe from its worker's death as on Ray."""
+
+from __future__ import annotations
+
+import os
+import signal
+import subprocess
+import sys
+import time
+from pathlib import Path
+
+import psutil
+import pytest
+import ray
+from ray import cloudpickle
+
+from nextscale.infra.catalogue import Counts
+from nextscale.infra.errors import UserError
+from nextscale.infra.job import Resources
+from nextscale.infra.manifest import Output, Receipt
+from nextscale.infra.reporter import SilentReporter
+from nextscale.jobs.runtime import units
+from nextscale.jobs.runtime.units import Unit, run_units
+
+# Workers cannot import test modules by name.
+cloudpickle.register_pickle_by_value(sys.modules[__name__])
+
+
+class RayWasAsked(Exception):  # noqa: N818
+    pass
+
+
+@pytest.fixture(autouse=True)
+def _without_ray(monkeypatch, ray_python):
+    def refuse():
+        raise RayWasAsked
+
+    monkeypatch.setattr(sys, "executable", ray_python)
+    monkeypatch.setattr(ray, "is_initialized", lambda: False)
+    monkeypatch.setattr(units, "ensure_ray", refuse)
+    monkeypatch.setattr(units, "_IDLE", units._Idle())
+    monkeypatch.delenv("RAY_ADDRESS", raising=False)
+    yield
+    units._IDLE.take(units._LONE)
+
+
+def tell_process(unit):
+    return Receipt(unit=unit.name, files=(), counts=Counts(total=os.getpid(), kept=os.getpid()))
+
+
+class Loading:
+    def __init__(self, problem=None):
+        if problem:
+            raise problem
+
+    def __call__(self, unit):
+        return tell_process(unit)
+
+
+def process_of(folder, work, count=1, **more):
+    some = [Unit(str(number), None) for number in range(count)]
+    (receipt,) = run_units(Output(str(folder)), some, work, SilentReporter(), **more)
+    return receipt.counts.total
+
+
+def wait_for_end(pid):
+    while psutil.pid_exists(pid) and psutil.Process(pid).status() != psutil.STATUS_ZOMBIE:
+        time.sleep(0.02)
+
+
+def test_stages_share_one_process_and_replace_it_if_it_died_meanwhile(tmp_path):
+    first = process_of(tmp_path / "a", tell_process)
+    assert os.getpid() != first == process_of(tmp_path / "b", Loading)
+    os.kill(first, signal.SIGKILL)
+    assert process_of(tmp_path / "c", tell_process, tries=1) != first
+
+
+def test_a_unit_is_tried_again_when_its_worker_dies(tmp_path):
+    def die_twice(unit):
+        with (tmp_path / "starts").open("a") as file:
+            file.write(".")
+        if len((tmp_path / "starts").read_text()) <= 2:
+            os.kill(os.getpid(), signal.SIGKILL)
+        return tell_process(unit)
+
+    with pytest.raises(UserError, match="workers died on unit 0"):
+        process_of(tmp_path / "out", die_twice, tries=1)
+    process_of(tmp_path / "out", die_twice, tries=2)
+    assert (tmp_path / "starts").read_text() == "..."
+
+
+@pytest.mark.parametrize(
+    ("problem", "kind", "words"),
+    [(UserError("no model", "here"), UserError, "here: no model"), (KeyError("k"), RuntimeError, "KeyError")],
+)
+def test_errors_arrive_as_from_ray(tmp_path, problem, kind, words):
+    with pytest.raises(kind, match=words):
+        process_of(tmp_path, Loading, arguments=(problem,))
+
+
+def test_a_worker_that_cannot_start_says_why_at_once(tmp_path, monkeypatch):
+    (python := tmp_path / "python").write_text("#!/bin/sh\necho no such library >&2")
+    python.chmod(0o700)
+    monkeypatch.setattr(sys, "executable", str(python))
+    with pytest.raises(RuntimeError, match="cannot start\nno such library"):
+        process_of(tmp_path, tell_process, tries=units.TRIES_IF_COUNTED)
+
+
+@pytest.mark.parametrize("case", ["two units", "a GPU", "a cluster"])
+def test_anything_else_goes_to_ray_and_ends_the_waiting_worker(tmp_path, monkeypatch, case):
+    waiting = process_of(tmp_path / "first", tell_process)
+    if case == "a cluster":
+        monkeypatch.setenv("RAY_ADDRESS", "auto")
+    resources = Resources(gpus=1 if case == "a GPU" else 0)
+    with pytest.raises(RayWasAsked):
+        process_of(tmp_path, tell_process, 1 + (case == "two units"), resources=resources)
+    wait_for_end(waiting)
+
+
+def test_work_ends_with_a_caller_that_is_killed(tmp_path):
+    work = f"import os, time; open({str(tmp_path / 'pid')!r}, 'w').write(str(os.getpid())); time.sleep(3600)"
+    code = f"""import functools, pickle
+from nextscale.jobs.runtime._lone_worker import LoneWorker
+LoneWorker().call(pickle.dumps(functools.partial(exec, {work!r})))"""
+    with subprocess.Popen([sys.executable, "-c", code]) as caller:
+        while not (tmp_path / "pid").exists() or not Path(tmp_path / "pid").read_text():
+            assert caller.poll() is None
+            time.sleep(0.02)
+        caller.kill()
+    wait_for_end(int((tmp_path / "pid").read_text()))
