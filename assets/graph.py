@@ -23,7 +23,7 @@ from nextscale.assets import (
     video,
 )
 from nextscale.assets.job_asset import JobAsset
-from nextscale.assets.partitions import DROPS
+from nextscale.assets.partitions import FAMILIES
 from nextscale.assets.selection import select as select
 from nextscale.infra.document import Family
 from nextscale.jobs.recipe import Recipe
@@ -77,4 +77,4 @@ def families_read(assets: list[JobAsset], selected: list[JobAsset]) -> list[Fami
     for asset in reversed(assets):  # inputs come first
         if asset.key in read:
             read.update(asset.inputs)
-    return [family for family in DROPS if raw_asset(family) in read]
+    return [family for family in FAMILIES if raw_asset(family) in read]

@@ -4,38 +4,50 @@ from __future__ import annotations
 
 import warnings
 from collections.abc import Mapping, Sequence
-from typing import Literal, get_args
+from typing import TYPE_CHECKING, Literal, get_args
 
-import dagster as dg
-
+from nextscale.assets._namespace import UNPREFIXED, Namespace
 from nextscale.infra.document import Family
+
+if TYPE_CHECKING:
+    import dagster as dg
 
 Partitioning = Literal["none", "drop", "level", "drop_level"]
 
 Drops = Mapping[Family, list[str]]
 """The drops of each family, in order."""
 
-DROPS: dict[Family, dg.DynamicPartitionsDefinition] = {
-    family: dg.DynamicPartitionsDefinition(name=f"{family}_drops") for family in get_args(Family)
-}
+FAMILIES: tuple[Family, ...] = get_args(Family)
+
+DROPS: dict[Family, dg.DynamicPartitionsDefinition]
 """Groups of shards in a family's source, as discovered. A drop is the unit that a person re-runs."""
 
 SEPARATOR = "|"
 """Between drop and level in a partition key; the one Dagster uses."""
 
 
+def __getattr__(name: str) -> object:
+    """`DROPS` is made on first use: commands that only read a home do not import Dagster."""
+    if name != "DROPS":
+        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+    return globals().setdefault(name, {family: partitions_of("drop", family, ()) for family in FAMILIES})
+
+
 def partitions_of(
-    kind: Partitioning, family: Family, levels: Sequence[str]
+    kind: Partitioning, family: Family, levels: Sequence[str], namespace: Namespace = UNPREFIXED
 ) -> dg.PartitionsDefinition[str] | None:
     """Dagster's definition of a partitioning."""
+    import dagster as dg
+
     if kind == "none":
         return None
+    by_drop = dg.DynamicPartitionsDefinition(name=namespace.drops(family))
     if kind == "drop":
-        return DROPS[family]
+        return by_drop
     by_level = dg.StaticPartitionsDefinition(list(levels))
     if kind == "level":
         return by_level
-    return dg.MultiPartitionsDefinition({"drop": DROPS[family], "level": by_level})
+    return dg.MultiPartitionsDefinition({"drop": by_drop, "level": by_level})
 
 
 def partition_keys(kind: Partitioning, levels: Sequence[str], drops: Sequence[str]) -> list[str | None]:
@@ -87,6 +99,8 @@ def upstream_partitions(
 
 def dagster_mapping(own: Partitioning, upstream: Partitioning) -> dg.PartitionMapping | None:
     """The same mapping for the graph in Dagster's UI; None keeps Dagster's default."""
+    import dagster as dg
+
     if upstream == "none":
         return None
     if own == "none":

@@ -110,6 +110,17 @@ def prepare_dagster_home(home: str) -> str:
     return str(folder)
 
 
+def default_history(home: str) -> Path | None:
+    """The folder of a home's SQLite files, unless its `dagster.yaml` is missing or may put them elsewhere."""
+    folder = Path(dagster_home(home))
+    try:
+        keys = set(yaml.safe_load(((_shared_folder() or folder) / "dagster.yaml").read_bytes()) or ())
+    except (OSError, TypeError, yaml.YAMLError):
+        return None
+    is_plain = keys.isdisjoint({"storage", "instance_class", "custom_instance_class_data", *_OLD_STORAGES})
+    return folder / "history" if is_plain else None
+
+
 def _shared_folder() -> Path | None:
     chosen = os.environ.get(SHARED_VARIABLE)
     return Path(absolute(chosen)) if chosen else None

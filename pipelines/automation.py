@@ -11,6 +11,7 @@ from collections.abc import Callable, Mapping
 
 import dagster as dg
 
+from nextscale.assets._namespace import UNPREFIXED, Namespace
 from nextscale.assets.execution.killed import end_killed_runs
 from nextscale.assets.execution.pools import ensure_limits
 from nextscale.assets.execution.sources import report_drops
@@ -47,11 +48,11 @@ _NOT_OVER = [
 ]
 
 
-def discovery(load: Load) -> dg.SensorDefinition:
+def discovery(load: Load, namespace: Namespace = UNPREFIXED) -> dg.SensorDefinition:
     """Look for new raw data once a minute. This only lists files; nothing is computed until a run starts."""
 
     @dg.sensor(
-        name="discover",
+        name=namespace.name("discover"),
         minimum_interval_seconds=DISCOVERY_SECONDS,
         # On by default: without drops there would be no partitions to materialize.
         default_status=dg.DefaultSensorStatus.RUNNING,
@@ -59,7 +60,7 @@ def discovery(load: Load) -> dg.SensorDefinition:
     )
     def discover(context: dg.SensorEvaluationContext) -> dg.SkipReason:
         end_killed_runs(context.instance)
-        ensure_limits(context.instance)
+        ensure_limits(context.instance, namespace)
         try:
             drops = report_drops(load(), context.instance)
         except UserError as error:
@@ -69,11 +70,11 @@ def discovery(load: Load) -> dg.SensorDefinition:
     return discover
 
 
-def packing(load: Load, job: dg.JobDefinition) -> dg.SensorDefinition:
+def packing(load: Load, job: dg.JobDefinition, namespace: Namespace = UNPREFIXED) -> dg.SensorDefinition:
     """Request runs that curate, extract and pack new drops, as far as that needs no training."""
 
     @dg.sensor(
-        name="pack_new_drops",
+        name=namespace.name("pack_new_drops"),
         job=job,
         minimum_interval_seconds=PACKING_SECONDS,
         default_status=dg.DefaultSensorStatus.STOPPED,
@@ -87,7 +88,8 @@ def packing(load: Load, job: dg.JobDefinition) -> dg.SensorDefinition:
         except UserError as error:
             return dg.SkipReason(str(error))
         context.update_cursor(backlog.words)
-        last = next(iter(context.instance.get_runs(dg.RunsFilter(job_name=NAME, tags=ASKED), limit=1)), None)
+        asked = dg.RunsFilter(job_name=job.name, tags=ASKED)
+        last = next(iter(context.instance.get_runs(asked, limit=1)), None)
         reason = _why_not(project, backlog, context.instance) or _asked_before(backlog, last)
         key = f"{backlog.state} after {last.run_id}" if last else backlog.state
         return _answer(backlog, reason, run_key=key, tags=ASKED | {STATE_TAG: backlog.state})
@@ -95,11 +97,11 @@ def packing(load: Load, job: dg.JobDefinition) -> dg.SensorDefinition:
     return pack_new_drops
 
 
-def nightly(load: Load, job: dg.JobDefinition) -> dg.ScheduleDefinition:
+def nightly(load: Load, job: dg.JobDefinition, namespace: Namespace = UNPREFIXED) -> dg.ScheduleDefinition:
     """Update the packs every night, as far as that needs no training."""
 
     @dg.schedule(
-        name="nightly",
+        name=namespace.name("nightly"),
         job=job,
         cron_schedule=NIGHT,
         default_status=dg.DefaultScheduleStatus.STOPPED,
@@ -136,13 +138,14 @@ def _why_not(project: Project, backlog: Backlog, instance: dg.DagsterInstance) -
         return "the packs hold every drop"
     if not backlog.ready:
         jobs = [
-            name
+            project.namespace.name(name)
             for name, assets in grouped(job_assets(project.recipe)).items()
             if any(asset.key in backlog.trainings for asset in assets)
         ]
         missing = f"the training of {', '.join(backlog.trainings)}"
         return f"everything left waits for {missing}: start {', then '.join(jobs)}"
-    if runs := instance.get_runs(dg.RunsFilter(job_name=NAME, statuses=_NOT_OVER), limit=1):
+    active = dg.RunsFilter(job_name=project.namespace.name(NAME), statuses=_NOT_OVER)
+    if runs := instance.get_runs(active, limit=1):
         return f"run {runs[0].run_id} is in progress"
     return None
 

@@ -9,6 +9,7 @@ from dataclasses import replace
 import dagster as dg
 from pydantic import Field
 
+from nextscale.assets.execution.killed import living_executor
 from nextscale.assets.execution.pools import CORES, GPU
 from nextscale.assets.execution.sources import report_drops
 from nextscale.assets.graph import job_assets
@@ -42,16 +43,23 @@ class BringUpToDate(dg.Config):
 
 def bring_up_to_date(project: Project) -> dg.JobDefinition:
     """The Dagster job for a project."""
+    names = project.namespace
 
     # A run holds the pools of all its steps: with one step in each pool, no other heavy run can start.
-    @dg.op(pool=GPU, out=dg.Out(dg.Nothing), description="Find new drops and log what the packs lack.")
+    @dg.op(
+        name=names.name("look"),
+        pool=names.pool(GPU),
+        out=dg.Out(dg.Nothing),
+        description="Find new drops and log what the packs lack.",
+    )
     def look(context: dg.OpExecutionContext) -> None:
         with failing_in_one_line():
             report_drops(project, context.instance)
         context.log.info(find_backlog(project, context.instance).words or "The packs are up to date.")
 
     @dg.op(
-        pool=CORES,
+        name=names.name("make"),
+        pool=names.pool(CORES),
         ins={"seen": dg.In(dg.Nothing)},
         out=dg.Out(dg.Nothing),
         description="Build what is missing or stale, inputs first.",
@@ -64,7 +72,7 @@ def bring_up_to_date(project: Project) -> dg.JobDefinition:
             select(assets, config.selection, "selection")  # for an error that names this field
             again = select(assets, config.rebuild, "rebuild") if config.rebuild else []
             watched = replace(watched, rebuild=frozenset(asset.key for asset in again))
-            for result in materialize_stale(watched, context.instance, config.selection):
+            for result in materialize_stale(watched, context.instance, config.selection, parent=context.run):
                 context.log.info(_line(result))
                 results.append(result)
         reused = sum(result.reused for result in results)
@@ -77,12 +85,14 @@ def bring_up_to_date(project: Project) -> dg.JobDefinition:
         )
 
     @dg.job(
-        name=NAME,
-        tags=ALONE,
+        name=names.name(NAME),
+        tags={tag: names.name(value) for tag, value in ALONE.items()},
+        executor_def=living_executor,
         description="Build what is missing or stale in a selection; by default, all that packing needs.",
     )
     def job() -> None:
-        make(look())
+        # Ops need names of their own in a code location; a run's configuration is the same under any prefix.
+        make.alias("make")(look.alias("look")())
 
     return job
 

@@ -8,6 +8,7 @@ from collections.abc import Mapping
 import dagster as dg
 from pydantic import Field
 
+from nextscale.assets.execution.killed import living_executor
 from nextscale.assets.execution.metadata import counts_metadata, picture_markdown
 from nextscale.assets.execution.pools import CORES
 from nextscale.assets.home.project import Project
@@ -56,8 +57,14 @@ class ComparePackers(dg.Config):
 
 def compare_packers(project: Project) -> dg.JobDefinition:
     """The Dagster job for a project."""
+    names = project.namespace
 
-    @dg.op(pool=CORES, out=dg.Out(dg.Nothing), description="Simulate every packer on the documents' columns.")
+    @dg.op(
+        name=names.name("simulate"),
+        pool=names.pool(CORES),
+        out=dg.Out(dg.Nothing),
+        description="Simulate every packer on the documents' columns.",
+    )
     def simulate(context: dg.OpExecutionContext, config: ComparePackers) -> None:
         packing = {
             "max_tokens": config.max_tokens,
@@ -74,9 +81,13 @@ def compare_packers(project: Project) -> dg.JobDefinition:
             | counts_metadata(manifest.counts)
         )
 
-    @dg.job(name=NAME, description="Simulate every packer on a stage's tokens; shows a table and a chart.")
+    @dg.job(
+        name=names.name(NAME),
+        executor_def=living_executor,
+        description="Simulate every packer on a stage's tokens; shows a table and a chart.",
+    )
     def job() -> None:
-        simulate()
+        simulate.alias("simulate")()
 
     return job
 

@@ -6,7 +6,8 @@ from collections.abc import Mapping, Sequence
 
 import dagster as dg
 
-from nextscale.assets.execution.build import asset_key
+from nextscale.assets._namespace import Namespace
+from nextscale.assets.execution.killed import living_executor
 from nextscale.assets.graph import job_assets
 from nextscale.assets.home.project import Project
 from nextscale.assets.job_asset import JobAsset
@@ -36,15 +37,29 @@ _STAGE = (
 
 def asset_jobs(project: Project) -> list[dg.UnresolvedAssetJobDefinition]:
     """Dagster jobs for the curation and tokens of one drop, to combine all drops, and for the trainings."""
-    groups = grouped(job_assets(project.recipe))
-    jobs = [
-        dg.define_asset_job(name, _selection(assets), description=_describe(name, assets))
-        for name, assets in groups.items()
-    ]
-    return jobs if _ALL_STAGES in groups or not project.recipe.stages else [*jobs, _all_stages(groups)]
+    groups, names = grouped(job_assets(project.recipe)), project.namespace
+    jobs = [_job(names, name, assets, _describe(name, assets)) for name, assets in groups.items()]
+    # Release 0.1.0 had no prefixes, so nobody relies on its job under one.
+    if _ALL_STAGES in groups or not project.recipe.stages or names.prefix:
+        return jobs
+    return [*jobs, _all_stages(names, groups)]
 
 
-def _all_stages(groups: Mapping[str, Sequence[JobAsset]]) -> dg.UnresolvedAssetJobDefinition:
+def _job(
+    names: Namespace, name: str, assets: Sequence[JobAsset], description: str, *hooks: dg.HookDefinition
+) -> dg.UnresolvedAssetJobDefinition:
+    return dg.define_asset_job(
+        names.name(name),
+        dg.AssetSelection.assets(*(names.key(asset.key) for asset in assets)),
+        description=description,
+        executor_def=living_executor,
+        hooks=set(hooks),
+    )
+
+
+def _all_stages(
+    names: Namespace, groups: Mapping[str, Sequence[JobAsset]]
+) -> dg.UnresolvedAssetJobDefinition:
     """The one Dagster job that release 0.1.0 had instead of one for each stage."""
     stages = [
         (name, asset)
@@ -59,16 +74,8 @@ def _all_stages(groups: Mapping[str, Sequence[JobAsset]]) -> dg.UnresolvedAssetJ
         context.log.warning(advice)
         warn(OldSpelling(advice))
 
-    return dg.define_asset_job(
-        _ALL_STAGES,
-        _selection([asset for _, asset in stages]),
-        description=f"{advice}. It does their work in one run.",
-        hooks={deprecated},
-    )
-
-
-def _selection(assets: Sequence[JobAsset]) -> dg.AssetSelection:
-    return dg.AssetSelection.assets(*(asset_key(asset.key) for asset in assets))
+    description = f"{advice}. It does their work in one run."
+    return _job(names, _ALL_STAGES, [asset for _, asset in stages], description, deprecated)
 
 
 def _describe(name: str, assets: Sequence[JobAsset]) -> str:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ast
+import re
 import subprocess
 import sys
 from fnmatch import fnmatch
@@ -207,10 +208,33 @@ def test_a_climbing_import_in_jobs_is_found(
     assert climbs_in_jobs(tmp_path) == ([f"jobs/{file} {problem}"] if problem else [])
 
 
+def uses_dagsters_internals(source: str) -> bool:
+    """By an import, or by a module's name in a string, as for `python -m`."""
+    return re.search(r"\bdagster\w*(\.\w+)*(\.| import \(?\s*)_[a-z]", source) is not None
+
+
+def test_one_file_knows_dagsters_private_modules() -> None:
+    files = [path for floor in MAY_IMPORT for path in (ROOT / floor).rglob("*.py")]
+    assert [path.name for path in files if uses_dagsters_internals(path.read_text())] == [
+        "_dagster_internals.py"
+    ]
+    assert all(map(uses_dagsters_internals, ["from dagster import _check", "import dagster_x.a._b"]))
+
+
 def test_our_code_uses_no_old_name() -> None:
     files = [path for floor in MAY_IMPORT for path in sorted((ROOT / floor).rglob("*.py"))]
     used = [(path, one) for path in files for one in _modules_imported(path, ROOT) if "nextscale." in one]
     assert [(path, one) for path, one in used if todays_name(one) != one] == []
+
+
+def test_the_planner_is_above_the_declarations() -> None:
+    """In `assets/`: declarations, then the home, then Dagster's steps, then the planner."""
+    rooms = ["home", "execution", "planner"]
+    for path in (ROOT / "assets").rglob("*.py"):
+        own = path.relative_to(ROOT / "assets").parts[0]
+        above = rooms[rooms.index(own) + 1 :] if own in rooms else rooms[1:] if own == "lineage" else rooms
+        used = _modules_imported(path, ROOT)
+        assert not [one for one in used if _within(one, {f"nextscale.assets.{room}" for room in above})], path
 
 
 def test_no_import_goes_up() -> None:
@@ -248,7 +272,7 @@ def test_what_dagster_loads_is_light() -> None:
         "infra.launch",
         "jobs.semantic.settings",
         "jobs.recipe",
-        "pipelines.definitions",
+        "pipelines.code_location",
         "pipelines.pages.server",
     )
     heavy = ("torch", "ray", "cv2", "av", "transformers", "deepspeed")

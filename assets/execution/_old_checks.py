@@ -21,11 +21,11 @@ _REPLACED: dict[str, dict[str, tuple[str, ...]]] = {
 """By asset and old name, today's checks."""
 
 
-def old_check_specs(key: dg.AssetKey) -> list[dg.AssetCheckSpec]:
-    """An asset's checks with old names."""
+def old_check_specs(asset: str, key: dg.AssetKey) -> list[dg.AssetCheckSpec]:
+    """An asset's checks with old names; `key` is Dagster's for it."""
     return [
         dg.AssetCheckSpec(old, asset=key, description=_deprecated(new), blocking=True)
-        for old, new in _REPLACED.get(key.to_user_string(), {}).items()
+        for old, new in _REPLACED.get(asset, {}).items()
     ]
 
 

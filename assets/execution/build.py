@@ -11,6 +11,7 @@ from typing import Any
 
 import dagster as dg
 
+from nextscale.assets._namespace import UNPREFIXED
 from nextscale.assets.checks import Check, Verdict
 from nextscale.assets.execution._models import check_models_of
 from nextscale.assets.execution._old_checks import old_check_results, old_check_specs
@@ -28,7 +29,9 @@ from nextscale.assets.home._history.origins import find_origin, record, remember
 from nextscale.assets.home._history.recipes import CURRENT
 from nextscale.assets.home._history.repeats import refuse_repeat
 from nextscale.assets.home._published import published
-from nextscale.assets.home.locate import Place, current_drops, describe, input_partitioning, latest, locate
+from nextscale.assets.home._records import CHECKS_TAG as CHECKS_TAG
+from nextscale.assets.home._records import InstanceRecords
+from nextscale.assets.home.locate import Place, describe, input_partitioning, locate
 from nextscale.assets.home.project import Project
 from nextscale.assets.job_asset import JobAsset
 from nextscale.assets.partitions import dagster_mapping, partitions_of
@@ -42,10 +45,8 @@ from nextscale.infra.plugins._archive import shipped
 from nextscale.infra.plugins._trust import require_trusted
 from nextscale.infra.plugins.settings import plugins_in
 from nextscale.infra.reporter import Reporter, SilentReporter
+from nextscale.infra.settings import dagster_home
 from nextscale.jobs.fingerprints._pins import pin, pinned, revisions
-
-CHECKS_TAG = "nextscale/checks"
-"""Tag of a materialization: `passed` or `failed`."""
 
 REUSED = "reused"
 """Metadata of a materialization: whether the output was already finished, so that nothing ran."""
@@ -57,39 +58,44 @@ SECONDS = "seconds"
 def build_assets(project: Project) -> list[dg.AssetsDefinition | dg.AssetSpec]:
     """Every asset of a project's recipe, including the raw data."""
     assets = {asset.key: asset for asset in job_assets(project.recipe)}
-    return [*raw_assets(project.recipe), *(_build_asset(asset, assets, project) for asset in assets.values())]
+    raw = raw_assets(project.recipe, project.namespace, project.has_pages)
+    return [*raw, *(_build_asset(asset, assets, project) for asset in assets.values())]
 
 
 def _build_asset(asset: JobAsset, assets: Mapping[str, JobAsset], project: Project) -> dg.AssetsDefinition:
     """One asset. Its step runs the job through the recipe's launcher."""
-    deps = []
+    names, deps = project.namespace, []
     for key in asset.inputs:
         partitioning, family = input_partitioning(key, assets)
         own = asset.partitioning if family == asset.family else "none"
-        deps.append(dg.AssetDep(asset_key(key), partition_mapping=dagster_mapping(own, partitioning)))
+        deps.append(dg.AssetDep(names.key(key), partition_mapping=dagster_mapping(own, partitioning)))
 
     @dg.asset(
-        key=asset_key(asset.key),
+        key=names.key(asset.key),
         deps=deps,
-        group_name=asset.group,
-        description=page_description(asset.key, asset.description),
-        partitions_def=partitions_of(asset.partitioning, asset.family, asset.levels),
+        group_name=names.name(asset.group),
+        description=page_description(asset.key, asset.description)
+        if project.has_pages
+        else asset.description,
+        partitions_def=partitions_of(asset.partitioning, asset.family, asset.levels, names),
         check_specs=[
             dg.AssetCheckSpec(
-                check.name, asset=asset_key(asset.key), description=check.description, blocking=check.blocks
+                check.name, asset=names.key(asset.key), description=check.description, blocking=check.blocks
             )
             for check in asset.checks
         ]
-        + old_check_specs(asset_key(asset.key)),
+        + old_check_specs(asset.key, names.key(asset.key)),
         code_version=asset.code_version(project.recipe),
         config_schema=form(asset, project.recipe),
         metadata={"job": asset.job, "recipe": project.recipe.name},
         kinds={"ray"},
-        pool=pool_of(asset),
+        pool=names.pool(pool_of(asset)),
     )
     def compute(context: dg.AssetExecutionContext) -> Iterator[dg.MaterializeResult[None]]:
         try:
-            yield _materialize(asset, project, context)
+            with project.around_step():
+                result = _materialize(asset, project, context)
+            yield result
         except UserError as error:
             raise dg.Failure(str(error), allow_retries=False) from error
 
@@ -97,8 +103,8 @@ def _build_asset(asset: JobAsset, assets: Mapping[str, JobAsset], project: Proje
 
 
 def asset_key(key: str) -> dg.AssetKey:
-    """Dagster's key for one of our assets."""
-    return dg.AssetKey(key.split("/"))
+    """Dagster's key for one of our assets, without a prefix."""
+    return UNPREFIXED.key(key)
 
 
 def run_checks(place: Place, manifest: Manifest, project: Project) -> list[tuple[Check, Verdict]]:
@@ -112,7 +118,8 @@ def _materialize(
 ) -> dg.MaterializeResult[None]:
     start = time.monotonic()
     partition = str(context.partition_key) if context.has_partition_key else None
-    drops = current_drops(context.instance)
+    records = InstanceRecords(project, context.instance)
+    drops = records.drops()
     place = locate(project, drops, asset.key, partition)
     remember(project, drops)
     if has_gaps(place.manifest):
@@ -120,7 +127,7 @@ def _materialize(
     manifest, reused = (place.manifest, True) if place.manifest else _run(place, project, context)
     if not is_stand_in(place):
         record(project, place)
-    if reused and is_settled(place, latest(context.instance, asset_key(asset.key), partition)):
+    if reused and is_settled(place, records.latest(asset.key, partition)):
         verdicts = [(check, Verdict(True, f"not run again: {why_outdated(place)}")) for check in asset.checks]
     else:
         verdicts = run_checks(place, manifest, project)
@@ -131,7 +138,9 @@ def _materialize(
     plugins = plugins_in(asset.settings(project.recipe, partition))
     made_by = models | {f"plug-in: {key}": plugin.identity for key, plugin in plugins}
     return dg.MaterializeResult(
-        metadata=output_metadata(asset.key, place.folder, manifest, {REUSED: reused, **took, **made_by}),
+        metadata=output_metadata(
+            asset.key, place.folder, manifest, {REUSED: reused, **took, **made_by}, project.has_pages
+        ),
         data_version=dg.DataVersion(manifest.hash),
         tags={CHECKS_TAG: "passed" if passed else "failed"},
         check_results=[
@@ -175,9 +184,9 @@ def _run(place: Place, project: Project, context: dg.AssetExecutionContext) -> t
     project.launcher.require_ready(project.home, bool(asset.resources.gpus))
     # A run from the UI must not train for days before a later step finds a wrong model.
     if asset.is_training and not project.models_checked:
-        keys = {key.to_user_string() for key in context.job_def.asset_layer.selected_asset_keys}
+        keys = context.job_def.asset_layer.selected_asset_keys
         assets = list(dropwhile(lambda one: one.key != asset.key, job_assets(project.recipe)))
-        check_models_of(project, [one for one in assets if one.key in keys], runs=True)
+        check_models_of(project, [one for one in assets if project.namespace.key(one.key) in keys], runs=True)
     settings = asset.settings(project.recipe, place.partition)
     pin(project.home, settings)
     spec = with_given(asset, spec_of(place, project), context.op_execution_context.op_config)
@@ -188,9 +197,11 @@ def _run(place: Place, project: Project, context: dg.AssetExecutionContext) -> t
     if project.old_home and asset.key in project.rebuild:
         mark_rebuilt(project.home, asset.key)
     context.log.info(f"{describe(asset.key, place.partition)} into {place.folder}")
+    # In the home if possible, where runs of all Dagster instances meet.
+    locks = context.instance.root_directory if storage.is_remote(project.home) else dagster_home(project.home)
     try:
         with in_turn(
-            Path(context.instance.root_directory, "at_work", submission_id(spec)),
+            Path(locks, "at_work", submission_id(spec)),
             lambda: report.log("another process is making this output; waiting for it to finish"),
         ):
             made = find_manifest(place.folder)

@@ -12,10 +12,6 @@ from pathlib import Path
 from typing import Any
 
 import dagster as dg
-from dagster._core.definitions.executor_definition import IN_PROC_CONFIG
-from dagster._core.execution.retries import RetryMode
-from dagster._core.execution.step_dependency_config import StepDependencyConfig
-from dagster._core.executor.in_process import InProcessExecutor
 
 from nextscale.infra.alive import find_dead, show_life
 
@@ -49,24 +45,32 @@ def end_killed_runs(instance: dg.DagsterInstance) -> list[str]:
     return ended
 
 
-class _LivingExecutor(InProcessExecutor):
-    """Executes a run's steps in the run's process, and shows that the process is alive."""
+class _LivingExecutor(dg.Executor):
+    """Executes a run's steps as another executor does, and shows that the run's process is alive."""
+
+    def __init__(self, executor: dg.Executor) -> None:
+        self._executor = executor
+
+    @property
+    def retries(self) -> Any:
+        return self._executor.retries
+
+    @property
+    def step_dependency_config(self) -> Any:
+        return self._executor.step_dependency_config
 
     def execute(self, plan_context: Any, execution_plan: Any) -> Iterator[dg.DagsterEvent]:
         # Not just until the last step: the end of the run is recorded after it.
         _process.enter_context(living(plan_context.instance, plan_context.run_id))
-        yield from super().execute(plan_context, execution_plan)
+        yield from self._executor.execute(plan_context, execution_plan)
 
 
-@dg.executor(name="in_process", config_schema=IN_PROC_CONFIG)
+@dg.executor(name="in_process", config_schema=dg.in_process_executor.config_schema.as_field())
 def living_executor(context: dg.InitExecutorContext) -> dg.Executor:
-    """Dagster's `in_process_executor`, for runs started by a server."""
-    config: Any = context.executor_config
-    return _LivingExecutor(
-        RetryMode.from_config(config["retries"]) or RetryMode.ENABLED,
-        StepDependencyConfig.from_config(config.get("step_dependency_config")),
-        config.get("marker_to_close"),
-    )
+    """Dagster's `in_process_executor`, for runs started by a server: their steps share one local Ray."""
+    create = dg.in_process_executor.executor_creation_fn
+    assert create is not None
+    return _LivingExecutor(create(context))
 
 
 def _signs(instance: dg.DagsterInstance) -> Path:

@@ -29,11 +29,13 @@ def page_description(key: str, words: str) -> str:
 
 
 def output_metadata(
-    key: str, folder: str, manifest: Manifest, more: dict[str, Any] | None = None
+    key: str, folder: str, manifest: Manifest, more: dict[str, Any] | None = None, has_pages: bool = True
 ) -> dict[str, Any]:
     """Metadata of an asset's finished output, and `more`, in the order shown: pictures first, JSON last."""
     stored = Output(folder).pictures()
-    pictures = {"current pictures": _linked_pictures(key, manifest.partition, list(stored))} if stored else {}
+    pictures = {}
+    if stored and has_pages:
+        pictures["current pictures"] = _linked_pictures(key, manifest.partition, list(stored))
     pictures |= {f"picture: {name}": picture_markdown(name, uri) for name, uri in stored.items()}
     values = pictures | _manifest_metadata(folder, manifest) | (more or {}) | _columns(key, folder, manifest)
     return dict(sorted(values.items(), key=lambda entry: _json_length(entry[1])))

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import dagster as dg
 
+from nextscale.assets._namespace import UNPREFIXED, Namespace
 from nextscale.assets.job_asset import JobAsset
 
 CORES = "cores"
@@ -25,7 +26,7 @@ def pool_of(asset: JobAsset) -> str:
     return GPU if asset.group in _GPU_GROUPS or asset.resources.gpus != 0 else CORES
 
 
-def ensure_limits(instance: dg.DagsterInstance) -> None:
+def ensure_limits(instance: dg.DagsterInstance, namespace: Namespace = UNPREFIXED) -> None:
     """Give each pool without a limit the default limit from Dagster's settings.
 
     Dagster does this when a run of the pool leaves the queue, too late for a second run in the same batch.
@@ -33,5 +34,5 @@ def ensure_limits(instance: dg.DagsterInstance) -> None:
     storage = instance.event_log_storage
     if instance.get_concurrency_config().pool_config.default_pool_limit is None:
         return
-    for pool in {CORES, GPU} - storage.get_concurrency_keys():
+    for pool in {namespace.pool(CORES), namespace.pool(GPU)} - storage.get_concurrency_keys():
         storage.initialize_concurrency_limit_to_default(pool)

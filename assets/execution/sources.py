@@ -7,10 +7,12 @@ from typing import Any
 
 import dagster as dg
 
+from nextscale.assets._namespace import UNPREFIXED, Namespace
 from nextscale.assets.execution.metadata import output_metadata, page_description
+from nextscale.assets.home._records import drops_of_home
 from nextscale.assets.home.locate import current_drops, latest, latest_by_partition
 from nextscale.assets.home.project import Project
-from nextscale.assets.partitions import DROPS, Drops
+from nextscale.assets.partitions import FAMILIES, Drops, partitions_of
 from nextscale.infra.document import Family
 from nextscale.infra.manifest import read_manifest
 from nextscale.jobs.recipe import Recipe
@@ -32,26 +34,28 @@ _WORDS: dict[Family, str] = {
 }
 
 
-def raw_assets(recipe: Recipe) -> list[dg.AssetSpec]:
+def raw_assets(
+    recipe: Recipe, namespace: Namespace = UNPREFIXED, has_pages: bool = True
+) -> list[dg.AssetSpec]:
     """The raw data of every source of a recipe."""
-    return [
-        dg.AssetSpec(
-            raw_key(family),
-            group_name="sources",
-            partitions_def=DROPS[family],
-            description=page_description(
-                raw_asset(family),
-                f"{_WORDS[family]}, as they are in the source, listed in drops. Nothing is copied.",
-            ),
-            kinds={"source"},
+    specs = []
+    for family in recipe.sources.given():
+        words = f"{_WORDS[family]}, as they are in the source, listed in drops. Nothing is copied."
+        specs.append(
+            dg.AssetSpec(
+                namespace.key(raw_asset(family)),
+                group_name=namespace.name("sources"),
+                partitions_def=partitions_of("drop", family, (), namespace),
+                description=page_description(raw_asset(family), words) if has_pages else words,
+                kinds={"source"},
+            )
         )
-        for family in recipe.sources.given()
-    ]
+    return specs
 
 
 def raw_key(family: Family) -> dg.AssetKey:
-    """Dagster's key of a family's raw data."""
-    return dg.AssetKey(raw_asset(family).split("/"))
+    """Dagster's key of a family's raw data, without a prefix."""
+    return UNPREFIXED.key(raw_asset(family))
 
 
 def report_drops(
@@ -64,20 +68,20 @@ def report_drops(
         UserError: a source has nothing to read, or cannot be reached.
     """
     found = discover(project.recipe, project.home, families)
-    known = current_drops(instance)
-    for family in DROPS if families is None else families:
+    known = current_drops(instance, project.namespace)
+    for family in FAMILIES if families is None else families:
         drops, old = found.get(family, []), set(known[family])
-        _add_drops(instance, family, [drop for drop in drops if drop not in old])
+        _add_drops(project, instance, family, [drop for drop in drops if drop not in old])
         for drop in old - set(drops):
-            instance.delete_dynamic_partition(str(DROPS[family].name), drop)
+            instance.delete_dynamic_partition(project.namespace.drops(family), drop)
         if drops:
             _report_listings(project, instance, family)
-    return current_drops(instance)
+    return current_drops(instance, project.namespace)
 
 
-def _add_drops(instance: dg.DagsterInstance, family: Family, drops: list[str]) -> None:
+def _add_drops(project: Project, instance: dg.DagsterInstance, family: Family, drops: list[str]) -> None:
     for start in range(0, len(drops), _AT_ONCE):
-        instance.add_dynamic_partitions(str(DROPS[family].name), drops[start : start + _AT_ONCE])
+        instance.add_dynamic_partitions(project.namespace.drops(family), drops[start : start + _AT_ONCE])
 
 
 def _report_listings(project: Project, instance: dg.DagsterInstance, family: Family) -> None:
@@ -85,21 +89,24 @@ def _report_listings(project: Project, instance: dg.DagsterInstance, family: Fam
 
     If only the inventory has changed, the last listing is reported again, with the same data version.
     """
-    events = latest_by_partition(instance, raw_key(family))
+    key = project.namespace.key(raw_asset(family))
+    events = latest_by_partition(instance, key)
     known = {event.partition: name.value for event in events if (name := event.metadata.get("fingerprint"))}
     folders = raw_outputs(project.recipe, project.home, family)
     drops = [drop for drop, folder in folders.items() if known.get(drop) != folder.rpartition("/")[2]]
     inventory = _inventory_metadata(project, family)
     if inventory and not drops:
-        last = latest(instance, raw_key(family), None)
+        last = latest(instance, key, None)
         drops = [] if last and last.metadata.get(_FILES) == inventory[_FILES] else list(folders)[-1:]
     for drop in drops:
         manifest = read_manifest(folders[drop])
         instance.report_runless_asset_event(
             dg.AssetMaterialization(
-                raw_key(family),
+                key,
                 partition=drop,
-                metadata=output_metadata(raw_asset(family), folders[drop], manifest, inventory),
+                metadata=output_metadata(
+                    raw_asset(family), folders[drop], manifest, inventory, project.has_pages
+                ),
                 tags={"dagster/data_version": manifest.hash},
             )
         )
@@ -117,8 +124,7 @@ def restore_drops(project: Project, instance: dg.DagsterInstance) -> None:
 
     Dagster's records of a home on S3 are kept on each machine, and are not copied with the home.
     """
-    known = current_drops(instance)
-    for family in project.recipe.sources.given():
+    known = current_drops(instance, project.namespace)
+    for family, drops in drops_of_home(project, known).items():
         if not known[family]:
-            old = project.old_home.drops[family] if project.old_home else []
-            _add_drops(instance, family, list(raw_outputs(project.recipe, project.home, family)) or old)
+            _add_drops(project, instance, family, drops)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from nextscale.assets.job_asset import JobAsset
-from nextscale.assets.partitions import DROPS, Drops, Partitioning, upstream_partitions
+from nextscale.assets.partitions import FAMILIES, Drops, Partitioning, upstream_partitions
 from nextscale.infra.document import Family
 from nextscale.infra.errors import UserError
 from nextscale.jobs.sources.discover import raw_asset
@@ -45,4 +45,4 @@ def input_partitioning(key: str, assets: Mapping[str, JobAsset]) -> tuple[Partit
 
 def raw_family(key: str) -> Family | None:
     """The family whose raw data a key refers to, or None."""
-    return next((family for family in DROPS if key == raw_asset(family)), None)
+    return next((family for family in FAMILIES if key == raw_asset(family)), None)

@@ -8,7 +8,7 @@ from functools import partial
 from nextscale.assets.checks import Context, Published
 from nextscale.assets.home.locate import Locator, Place
 from nextscale.assets.home.project import Project
-from nextscale.assets.partitions import DROPS, level_of, partition_keys
+from nextscale.assets.partitions import FAMILIES, level_of, partition_keys
 from nextscale.infra.manifest import Manifest
 from nextscale.jobs.sources.discover import raw_outputs
 
@@ -24,7 +24,9 @@ def published(place: Place, manifest: Manifest, project: Project) -> Published:
 def _all_drops(place: Place, project: Project) -> Iterator[Published | None]:
     asset, given = place.asset, project.recipe.sources.given()
     listed = {family: raw_outputs(project.recipe, project.home, family) for family in given}
-    drops = {family: sorted(listed.get(family, ()), key=lambda drop: (len(drop), drop)) for family in DROPS}
+    drops = {
+        family: sorted(listed.get(family, ()), key=lambda drop: (len(drop), drop)) for family in FAMILIES
+    }
     levels = [level_of(place.partition)] if place.partition and asset.levels else []
     locator = Locator(project, drops)
     for partition in reversed(partition_keys(asset.partitioning, levels, drops[asset.family])):

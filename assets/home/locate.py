@@ -8,12 +8,12 @@ is used.
 from __future__ import annotations
 
 import difflib
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, field, replace
 from functools import cached_property
+from typing import TYPE_CHECKING
 
-import dagster as dg
-
+from nextscale.assets._namespace import UNPREFIXED, Namespace
 from nextscale.assets.graph import job_assets
 from nextscale.assets.home import _first_release
 from nextscale.assets.home._first_release.adoption import adopt
@@ -23,12 +23,15 @@ from nextscale.assets.home._inputs import partitions_read
 from nextscale.assets.home._inputs import raw_family as raw_family
 from nextscale.assets.home.project import Project
 from nextscale.assets.job_asset import JobAsset
-from nextscale.assets.partitions import DROPS, Drops, partition_keys
+from nextscale.assets.partitions import FAMILIES, Drops, partition_keys
 from nextscale.infra import storage
 from nextscale.infra.document import Family
 from nextscale.infra.errors import UserError
 from nextscale.infra.manifest import Manifest, digest, find_manifest, fingerprint
 from nextscale.jobs.sources.discover import raw_asset, raw_outputs
+
+if TYPE_CHECKING:
+    import dagster as dg
 
 _AT_ONCE = 32
 
@@ -226,18 +229,22 @@ def all_places(project: Project, drops: Drops) -> list[Place]:
     return [place for place in places if place is not None]
 
 
-def current_drops(instance: dg.DagsterInstance) -> Drops:
-    """The drops of every family's last discovery, in order: `t2i-9999` comes before `t2i-10000`."""
-    return {
-        family: sorted(instance.get_dynamic_partitions(str(drops.name)), key=lambda drop: (len(drop), drop))
-        for family, drops in DROPS.items()
-    }
+def current_drops(instance: dg.DagsterInstance, namespace: Namespace = UNPREFIXED) -> Drops:
+    """The drops of every family's last discovery, in order."""
+    return {one: _in_order(instance.get_dynamic_partitions(namespace.drops(one))) for one in FAMILIES}
+
+
+def _in_order(drops: Iterable[str]) -> list[str]:
+    """`t2i-9999` comes before `t2i-10000`."""
+    return sorted(drops, key=lambda drop: (len(drop), drop))
 
 
 def latest(
     instance: dg.DagsterInstance, key: dg.AssetKey, partition: str | None = None
 ) -> dg.AssetMaterialization | None:
     """The latest materialization of an asset, or of one of its partitions."""
+    import dagster as dg
+
     partitions = None if partition is None else [partition]
     wanted = dg.AssetRecordsFilter(asset_key=key, asset_partitions=partitions)
     records = instance.fetch_materializations(wanted, limit=1).records
@@ -246,6 +253,8 @@ def latest(
 
 def latest_by_partition(instance: dg.DagsterInstance, key: dg.AssetKey) -> Iterator[dg.AssetMaterialization]:
     """The latest materialization of each partition, in few queries; they are large, with their pictures."""
+    import dagster as dg
+
     kind = dg.DagsterEventType.ASSET_MATERIALIZATION
     ids = list(instance.get_latest_storage_id_by_partition(key, kind).values())
     for start in range(0, len(ids), _AT_ONCE):
@@ -262,6 +271,8 @@ def data_version(instance: dg.DagsterInstance, key: dg.AssetKey, partition: str 
 
 def data_versions(instance: dg.DagsterInstance, key: dg.AssetKey) -> dict[str, str]:
     """The same for every partition that has one, in one query."""
+    import dagster as dg
+
     kind, tag = dg.DagsterEventType.ASSET_MATERIALIZATION, "dagster/data_version"
     found = instance.event_log_storage.get_latest_tags_by_partition(key, kind, [tag])
     return {partition: tags[tag] for partition, tags in found.items()}

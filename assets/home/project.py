@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass, field
 from functools import cached_property
 
+from nextscale.assets._namespace import UNPREFIXED, Namespace
 from nextscale.assets.home._first_release.fingerprints import OldHome, find_old_home
 from nextscale.assets.home._history.recipes import CURRENT
 from nextscale.assets.home.forgotten import merge_forgotten, read_forgotten
@@ -33,6 +35,12 @@ class Project:
     """Keys of the assets whose outputs are made again if older code made them."""
     models_checked: bool = False
     """Whether the models of everything that will be made were checked already."""
+    namespace: Namespace = UNPREFIXED
+    """The names of its definitions in Dagster."""
+    has_pages: bool = True
+    """Whether the Dagster that shows it runs beside the pages of `nextscale up`, and can link to them."""
+    around_step: Callable[[], AbstractContextManager[object]] = nullcontext
+    """Entered by every step, for a project whose home and process no command of ours has set up."""
     _manifests: dict[str, Manifest] = field(default_factory=dict, init=False, repr=False, compare=False)
 
     def __post_init__(self) -> None:

@@ -12,8 +12,6 @@ from dataclasses import dataclass
 
 import dagster as dg
 
-from nextscale.assets.execution.build import asset_key
-from nextscale.assets.execution.sources import raw_key
 from nextscale.assets.graph import job_assets
 from nextscale.assets.home.locate import current_drops, data_version, data_versions
 from nextscale.assets.home.project import Project
@@ -21,6 +19,7 @@ from nextscale.assets.job_asset import JobAsset
 from nextscale.assets.planner.plan import StageStatus, statuses
 from nextscale.assets.selection import select
 from nextscale.infra.manifest import digest
+from nextscale.jobs.sources.discover import raw_asset
 
 PACKS = "+packs/*"
 """Every stage's packs, and everything they are made from."""
@@ -81,10 +80,14 @@ def _words(behind: Sequence[StageStatus]) -> str:
 
 def _state(project: Project, instance: dg.DagsterInstance, assets: Sequence[JobAsset]) -> str:
     """A hash that changes with the recipe, the data and the trained weights, but not as outputs are made."""
-    families = {asset.family for asset in assets}
-    drops = {family: keys for family, keys in current_drops(instance).items() if family in families}
-    versions = {family: data_versions(instance, raw_key(family)) for family in drops}
+    families, key = {asset.family for asset in assets}, project.namespace.key
+    drops = {
+        family: keys
+        for family, keys in current_drops(instance, project.namespace).items()
+        if family in families
+    }
+    versions = {family: data_versions(instance, key(raw_asset(family))) for family in drops}
     data = {drop: versions[f].get(drop) for f, keys in drops.items() for drop in keys}
-    weights = {a.key: data_version(instance, asset_key(a.key)) for a in assets if a.job in TRAININGS}
+    weights = {a.key: data_version(instance, key(a.key)) for a in assets if a.job in TRAININGS}
     code = {asset.key: asset.code_version(project.recipe) for asset in assets}
     return digest({"code": code, "data": data, "weights": weights})[:16]

@@ -1,43 +1,37 @@
-"""Find stale outputs and make them, in groups of assets that share a partition, in order.
-
-An output is fresh if its folder is finished, Dagster has a materialization of exactly that content
-and code version, and its checks passed. It is outdated if older code made it, and is then used all the same.
-"""
+"""Find stale outputs and make them, in groups of assets that share a partition, in order."""
 
 from __future__ import annotations
 
 import uuid
 from collections.abc import Container, Iterator
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from functools import cache
 from itertools import groupby
-from typing import Literal
 
 import dagster as dg
-from dagster._core.definitions.assets.graph.asset_graph import AssetGraph
 
 from nextscale.assets.checks._captionless import require_captions
 from nextscale.assets.checks._kept import KEEPS_RECORDS, all_empty, is_derived, is_needed, why_empty
-from nextscale.assets.execution.build import CHECKS_TAG, REUSED, asset_key, build_assets, run_checks
+from nextscale.assets.execution.build import REUSED, build_assets, run_checks
 from nextscale.assets.execution.killed import end_killed_runs
 from nextscale.assets.execution.runs import execute
 from nextscale.assets.execution.sources import report_drops
 from nextscale.assets.graph import families_read, job_assets
 from nextscale.assets.home._first_release import VERSION as FIRST_RELEASE
-from nextscale.assets.home._first_release.places import is_settled
 from nextscale.assets.home._gaps import has_gaps
-from nextscale.assets.home._history.causes import why_outdated, why_stale
 from nextscale.assets.home._published import published
-from nextscale.assets.home.locate import Locator, Place, current_drops, describe, latest, latest_by_partition
+from nextscale.assets.home._records import CHECKS_TAG, InstanceRecords, Records
+from nextscale.assets.home.locate import Locator, Place, current_drops, describe
 from nextscale.assets.home.project import Project
 from nextscale.assets.job_asset import JobAsset
 from nextscale.assets.partitions import Drops, partition_keys
+from nextscale.assets.planner._status import StageStatus as StageStatus
+from nextscale.assets.planner._status import State as State
+from nextscale.assets.planner._status import all_statuses, status_of
 from nextscale.assets.planner.grouping import grouped
 from nextscale.assets.selection import select
 from nextscale.infra.catalogue import Counts
 from nextscale.infra.errors import UserError
-
-State = Literal["fresh", "outdated", "stale", "missing", "failed"]
 
 
 @dataclass(frozen=True)
@@ -52,30 +46,6 @@ class StageResult:
     folder: str
 
 
-@dataclass(frozen=True)
-class StageStatus:
-    """The state of one output.
-
-    `missing`: never made. `stale`: made from something else. `failed`: made, but a check failed. `outdated`:
-    made from the same settings and inputs by older code, and still in use.
-    """
-
-    asset: str
-    partition: str | None
-    state: State
-    counts: Counts | None
-    folder: str | None
-    earlier: str | None = None
-    """While `folder` is not finished: the one that was made last."""
-    why: str = ""
-    """For a stale or outdated one: which setting, input or version differs."""
-
-    @property
-    def is_usable(self) -> bool:
-        """Whether a run reuses it as it is."""
-        return self.state in ("fresh", "outdated")
-
-
 def materialize_stale(
     project: Project,
     instance: dg.DagsterInstance,
@@ -83,11 +53,13 @@ def materialize_stale(
     drops: Drops | None = None,
     *,
     wanted: Container[str] = (),
+    parent: dg.DagsterRun | None = None,
 ) -> Iterator[StageResult]:
     """Discover the drops that are needed, or take those given, and make stale outputs here, inputs first.
 
     Yields the outputs of each group when its run ends, including fresh ones, as reused. The stages
-    `wanted` must keep a record, even if no training needs them.
+    `wanted` must keep a record, even if no training needs them. If a run, `parent`, does this, the new
+    runs are listed under its code location.
 
     Raises:
         UserError: a job or a check reports something the user has to fix. This includes checks of inputs
@@ -95,11 +67,12 @@ def materialize_stale(
     """
     everything = job_assets(project.recipe)
     assets = select(everything, selection)
-    graph = cache(lambda: dg.Definitions(build_assets(project)).resolve_asset_graph())  # if anything is stale
+    definitions = cache(lambda: dg.Definitions(build_assets(project)))  # if anything is stale
+    records = InstanceRecords(project, instance)
     jobs = {asset.key: name for name, members in grouped(everything).items() for asset in members}
     end_killed_runs(instance)
     drops = drops or report_drops(project, instance, families_read(everything, assets))
-    locator = Locator(project, current_drops(instance))
+    locator = Locator(project, records.drops())
     if any(asset.key == "t2i/captioned" for asset in assets):
         require_captions(project.recipe, project.home)
     # Neighbouring assets with the same partitioning are made in one run for each partition and Dagster job.
@@ -108,7 +81,7 @@ def materialize_stale(
         members = list(neighbours)
         partitions = partition_keys(kind, levels, drops[family])
         for partition in partitions:
-            usable = {asset.key: _is_done(instance, locator, asset, partition) for asset in members}
+            usable = {asset.key: _is_done(records, locator, asset, partition) for asset in members}
             stale = [asset for asset in members if not usable[asset.key]]
             for asset in members:
                 if usable[asset.key]:
@@ -116,13 +89,15 @@ def materialize_stale(
                     assert place.manifest is not None
                     counts = place.manifest.counts
                     yield StageResult(asset.key, partition, counts, 0.0, True, place.folder)
-            _refuse_failed_inputs(stale, partition, instance, locator)
+            _refuse_failed_inputs(stale, partition, records, locator)
             if stale:  # before curation spends hours on what cannot be trained
                 later = assets[assets.index(stale[0]) :]
                 project.launcher.require_ready(project.home, any(asset.resources.gpus for asset in later))
             for job, together in groupby(stale, key=lambda asset: jobs[asset.key]):
-                yield from _materialize(job, list(together), partition, project, instance, graph())
-                locator = Locator(project, current_drops(instance))
+                yield from _materialize(
+                    job, list(together), partition, project, instance, definitions(), parent
+                )
+                locator = Locator(project, records.drops())
         for asset in members:
             # Their stored verdicts may be from a run that could do without them.
             is_mixed = (
@@ -136,64 +111,12 @@ def materialize_stale(
 
 def statuses(project: Project, instance: dg.DagsterInstance) -> list[StageStatus]:
     """The state of every output, inputs first. Read-only."""
-    drops = current_drops(instance)
-    locator = Locator(project, drops)
-    assets = {asset.key: asset for asset in job_assets(project.recipe)}
-    found = []
-    for asset in assets.values():
-        if asset.partitioning == "none":
-            found.append(_status(instance, locator, asset, None))
-            continue
-        wanted = dict.fromkeys(partition_keys(asset.partitioning, asset.levels, drops[asset.family]))
-        events = (
-            one for one in latest_by_partition(instance, asset_key(asset.key)) if one.partition in wanted
-        )
-        made = {event.partition: _status_after(event, locator, asset, event.partition) for event in events}
-        found += [made.get(one) or _status_after(None, locator, asset, one) for one in wanted]
-    return [_explained(status, locator, assets[status.asset]) for status in found]
+    return all_statuses(project, InstanceRecords(project, instance))
 
 
-def _explained(status: StageStatus, locator: Locator, asset: JobAsset) -> StageStatus:
-    if status.state == "outdated":
-        return replace(status, why=why_outdated(locator.place(asset.key, status.partition)))
-    if status.state != "stale":
-        return status
-    if status.counts is not None:
-        return replace(status, why="finished, but not yet checked with the present recipe")
-    return replace(status, why=why_stale(locator, asset, status.partition, status.earlier))
-
-
-def _is_done(instance: dg.DagsterInstance, locator: Locator, asset: JobAsset, partition: str | None) -> bool:
-    is_usable = _status(instance, locator, asset, partition).is_usable
+def _is_done(records: Records, locator: Locator, asset: JobAsset, partition: str | None) -> bool:
+    is_usable = status_of(records, locator, asset, partition).is_usable
     return is_usable and not has_gaps(locator.place(asset.key, partition).manifest)
-
-
-def _status(
-    instance: dg.DagsterInstance, locator: Locator, asset: JobAsset, partition: str | None
-) -> StageStatus:
-    return _status_after(latest(instance, asset_key(asset.key), partition), locator, asset, partition)
-
-
-def _status_after(
-    event: dg.AssetMaterialization | None, locator: Locator, asset: JobAsset, partition: str | None
-) -> StageStatus:
-    place = locator.find(asset.key, partition)
-    if place and place.manifest and is_settled(place, event):
-        return StageStatus(asset.key, partition, "outdated", place.manifest.counts, place.folder)
-    if event is None or place is None or place.manifest is None:
-        folder = place.folder if place else None
-        name = event.metadata.get("fingerprint") if event else None
-        earlier = asset.folder(locator.project.home, partition, str(name.value)) if name else None
-        return StageStatus(asset.key, partition, "stale" if event else "missing", None, folder, earlier)
-    tags = event.tags or {}
-    # Whichever version last checked an output of older code, from the one that made it to today's.
-    versions = (asset.version, *(asset.earlier_versions if place.older else ()))
-    checked = (replace(asset, version=one).code_version(locator.project.recipe) for one in versions)
-    state: State = "stale"
-    is_same_code = any(one == tags.get("dagster/code_version") for one in checked)
-    if tags.get("dagster/data_version") == place.content and is_same_code:
-        state = "failed" if tags.get(CHECKS_TAG) != "passed" else "outdated" if place.older else "fresh"
-    return StageStatus(asset.key, partition, state, place.manifest.counts, place.folder)
 
 
 def _materialize(
@@ -202,13 +125,15 @@ def _materialize(
     partition: str | None,
     project: Project,
     instance: dg.DagsterInstance,
-    graph: AssetGraph,
+    definitions: dg.Definitions,
+    parent: dg.DagsterRun | None,
 ) -> Iterator[StageResult]:
     """One Dagster run. If it fails, the outputs it made are yielded before the failure is raised."""
     run_id = str(uuid.uuid4())
+    name, keys = project.namespace.name(job), [project.namespace.key(asset.key) for asset in assets]
     failure: BaseException | None = None
     try:
-        execute(graph, job, [asset_key(asset.key) for asset in assets], partition, instance, run_id)
+        execute(definitions.resolve_asset_graph(), name, keys, partition, instance, run_id, parent)
     except Exception as error:
         failure = error
     yield from _made(assets, partition, project, instance, run_id)
@@ -217,7 +142,7 @@ def _materialize(
 
 
 def _refuse_failed_inputs(
-    assets: list[JobAsset], partition: str | None, instance: dg.DagsterInstance, locator: Locator
+    assets: list[JobAsset], partition: str | None, records: Records, locator: Locator
 ) -> None:
     """Make nothing from inputs whose checks failed, selected or not: blocking checks only block within a run.
 
@@ -227,7 +152,7 @@ def _refuse_failed_inputs(
     members = {asset.key for asset in assets}
     for asset in assets:
         for made, part in locator.read_by(asset, partition):
-            if made.key in members or _status(instance, locator, made, part).state != "failed":
+            if made.key in members or status_of(records, locator, made, part).state != "failed":
                 continue
             if error := _failed_check(locator.place(made.key, part), locator.project):
                 raise error
@@ -258,10 +183,10 @@ def _made(
     # Not the asset's latest materialization: another run may have found the output fresh in the meantime.
     logs = instance.all_logs(run_id, of_type=dg.DagsterEventType.ASSET_MATERIALIZATION)
     events = {event.asset_key: event for entry in logs if (event := entry.asset_materialization)}
-    locator = Locator(project, current_drops(instance))
+    locator = Locator(project, current_drops(instance, project.namespace))
     for asset in assets:
-        event = events.get(asset_key(asset.key))
-        stats = steps.get(asset.key.replace("/", "__"))
+        key = project.namespace.key(asset.key)
+        event, stats = events.get(key), steps.get(key.to_python_identifier())
         if event is None or stats is None or (event.tags or {}).get(CHECKS_TAG) != "passed":
             return
         place = locator.place(asset.key, partition)
@@ -284,7 +209,7 @@ def _explain(
         return error.__cause__
     if not isinstance(error, dg.DagsterError):
         return error
-    locator = Locator(project, current_drops(instance))
+    locator = Locator(project, current_drops(instance, project.namespace))
     for asset in assets:
         place = locator.find(asset.key, partition)
         if place is None or place.manifest is None:

@@ -40,7 +40,8 @@ def compare_packers(
     Raises:
         UserError: the stage does not exist, its tokens are not finished, or nothing can be packed.
     """
-    place = locate(project, current_drops(instance), f"packs/{stage or list(project.recipe.stages)[-1]}")
+    drops = current_drops(instance, project.namespace)
+    place = locate(project, drops, f"packs/{stage or list(project.recipe.stages)[-1]}")
     pack = place.asset.settings(project.recipe, None)
     assert isinstance(pack, PackSettings)
     changed = {name: value for name, value in packing.items() if value is not None}

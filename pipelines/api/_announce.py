@@ -5,14 +5,17 @@ from __future__ import annotations
 import sys
 from collections import defaultdict
 from collections.abc import Container, Iterator, Sequence
-
-import dagster as dg
+from typing import TYPE_CHECKING
 
 from nextscale.assets.graph import job_assets
 from nextscale.assets.home._gaps import has_gaps
 from nextscale.assets.home._history.judges import describe_judges
+from nextscale.assets.home._records import InstanceRecords
 from nextscale.assets.home.project import Project
-from nextscale.assets.planner.plan import StageStatus, statuses
+from nextscale.assets.planner._status import StageStatus, all_statuses
+
+if TYPE_CHECKING:
+    import dagster as dg
 
 _MOST_NAMED = 6
 
@@ -25,7 +28,7 @@ def announce(project: Project, instance: dg.DagsterInstance, keys: Container[str
     """
     from nextscale.jobs.train.progress import read_standing
 
-    outputs = [one for one in statuses(project, instance) if one.asset in keys]
+    outputs = [one for one in all_statuses(project, InstanceRecords(project, instance)) if one.asset in keys]
     for line in judges(project, outputs):
         print(line, file=sys.stderr)
     reused = [one for one in outputs if _is_finished(project, one)]

@@ -15,6 +15,7 @@ from nextscale.pipelines.workspace._fit import FOLDER, fitted
 from nextscale.pipelines.workspace.home import Workspace, draft, shipped_recipes, was_begun
 
 if TYPE_CHECKING:
+    import dagster as dg
     import pyarrow as pa
 
     from nextscale.assets.planner.plan import StageStatus
@@ -88,11 +89,7 @@ class Project:
 
     def status(self) -> list[StageStatus]:
         """The state of every output, inputs first: `fresh`, `outdated`, `stale`, `missing` or `failed`."""
-        from nextscale.assets.planner.plan import statuses
-
-        workspace = self._workspace()
-        with workspace.look_at_instance() as instance:
-            return statuses(workspace.project(), instance)
+        return self._workspace().statuses()
 
     def folders(self, key: str) -> list[str]:
         """The finished output of an asset: a folder or URI for each partition."""
@@ -148,6 +145,24 @@ class Project:
         reweight = recipe.stages[name].scale_reweight
         return PackDataset(folders, config, held_out, caption_dropout, reweight, recipe.seed)
 
+    def definitions(
+        self, key_prefix: str | Sequence[str] = (), *, pools: Mapping[str, str] | None = None
+    ) -> dg.Definitions:
+        """The recipe's assets, checks, jobs, sensors and schedules, to merge into your own Dagster project.
+
+        Loading them writes nothing. They leave your executor, resources and jobs alone; see docs/dagster.md.
+
+        Args:
+            key_prefix: comes before every asset key (`cats/t2i/filtered`), and before the name of every job,
+                group, sensor, schedule, pool and set of partitions (`cats_curate_t2i`).
+            pools: other names for the concurrency pools `cores` and `gpu`, to share them with other work.
+        """
+        from nextscale.pipelines.api._definitions import definitions
+
+        return definitions(
+            lambda: fitted(self.home, self._recipe, self._overrides, self._fit), key_prefix, pools
+        )
+
     def _workspace(self) -> Workspace:
         """The recipe with the home's own fit."""
         if not was_begun(self.home):
@@ -199,15 +214,14 @@ def _finished(workspace: Workspace, key: str) -> list[str]:
         UserError: there is no such asset, or a partition is not finished for this recipe.
     """
     from nextscale.assets.graph import job_assets
-    from nextscale.assets.home.locate import Locator, current_drops
+    from nextscale.assets.home.locate import Locator
     from nextscale.assets.partitions import partition_keys
     from nextscale.assets.selection import select
 
     asset, *others = select(job_assets(workspace.recipe), key or ",", "asset")
     if others:
         raise UserError("names several assets", key, f"Name one, such as {asset.key}")
-    with workspace.look_at_instance() as instance:
-        drops = current_drops(instance)
+    drops = workspace.drops()
     locator = Locator(workspace.project(), drops)
     partitions = partition_keys(asset.partitioning, asset.levels, drops[asset.family])
     places = [locator.find(asset.key, partition) for partition in partitions]

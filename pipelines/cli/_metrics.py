@@ -4,12 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 from fnmatch import fnmatchcase
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
-from nextscale.assets.planner.plan import StageResult, StageStatus
 from nextscale.infra.manifest import find_manifest
 from nextscale.jobs.recipe import Recipe
 from nextscale.pipelines.api.console import make_console, start_table
+
+if TYPE_CHECKING:
+    from nextscale.assets.planner.plan import StageResult, StageStatus
 
 
 def read_metrics(recipe: Recipe, outputs: Iterable[StageResult | StageStatus]) -> dict[str, dict[str, Any]]:

@@ -14,7 +14,7 @@ from nextscale.pipelines.cli.options import HomeOption, JsonOption
 
 if TYPE_CHECKING:
     from nextscale.assets.home.project import Project
-    from nextscale.assets.planner.plan import StageStatus
+    from nextscale.assets.planner._status import StageStatus
 
 ROOM_FOR_SIZES = 110
 """Minimum terminal width, in columns, to show files and bytes next to the counts."""
@@ -34,7 +34,6 @@ def status(home: HomeOption = None, as_json: JsonOption = False) -> None:
     """
     from rich.markup import escape
 
-    from nextscale.assets.planner.plan import statuses
     from nextscale.jobs.sources.discover import inventories
     from nextscale.pipelines.api._announce import explain, judges
     from nextscale.pipelines.api.console import (
@@ -49,9 +48,8 @@ def status(home: HomeOption = None, as_json: JsonOption = False) -> None:
     from nextscale.pipelines.workspace.home import resume
 
     workspace = resume(home)
-    with workspace.look_at_instance() as instance:
-        project = workspace.project()
-        rows = [(output, _published(project, output)) for output in statuses(project, instance)]
+    project = workspace.project()
+    rows = [(output, _published(project, output)) for output in workspace.statuses()]
     sources = [
         (family, uri, summary)
         for family, (uri, summaries) in inventories(workspace.recipe, workspace.home).items()

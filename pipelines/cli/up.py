@@ -24,7 +24,7 @@ from nextscale.pipelines.cli.options import HomeOption, SetOption
 LOOPBACK = "127.0.0.1"
 
 START_SECONDS = 120
-"""How long the server may take to answer; on two busy cores it takes about 20 s."""
+"""How long the server may take to answer."""
 
 TOKEN_VARIABLE = "NEXTSCALE_TOKEN"
 
@@ -222,7 +222,7 @@ def _answers(server: subprocess.Popen[bytes], port: int, log: Path, end: _End) -
         try:
             socket.create_connection((LOOPBACK, port), timeout=1).close()
         except OSError:
-            time.sleep(0.2)
+            time.sleep(0.05)
         else:
             return True
     raise UserError(f"the web server does not answer after {START_SECONDS} s", str(log), _tail(log))

@@ -6,7 +6,6 @@ from fastapi import APIRouter, Response
 
 from nextscale.infra import storage
 from nextscale.infra.manifest import Output, read_table
-from nextscale.jobs.benchmarks.summary import SCORES, WORST, read_summary, tabulate, worst
 from nextscale.pipelines.pages.pictures import address
 from nextscale.pipelines.pages.site import Here
 
@@ -16,6 +15,9 @@ routes = APIRouter()
 @routes.get("/benchmarks")
 def benchmarks(site: Here, name: str = "", stage: str = "") -> Response:
     """One benchmark up to a stage; by default the first, up to the last."""
+    # Not when the server starts: it loads matplotlib.
+    from nextscale.jobs.benchmarks.summary import SCORES, WORST, read_summary, tabulate, worst
+
     home = site.home.look()
     recipe = home.project.recipe
     name = name if name in recipe.benchmarks else next(iter(recipe.benchmarks), "")

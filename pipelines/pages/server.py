@@ -2,29 +2,29 @@
 
 `python -m nextscale.pipelines.pages.server PORT`; home, recipe and token come from the environment. Dagster's
 application runs in this server and not behind a proxy, so that no port leads to it without the `Guard`.
+Dagster takes several seconds longer to start than our pages, so only requests for it wait for it.
 """
 
 from __future__ import annotations
 
+import asyncio
 import os
 import socket
 import subprocess
 import sys
 import threading
 from collections.abc import Iterator
+from concurrent.futures import Future
 from contextlib import contextmanager, suppress
 from dataclasses import replace
 from pathlib import Path
+from typing import Any
 
 import dagster as dg
 import uvicorn
-import yaml
-from dagster._cli.proxy_server_manager import ProxyServerManager
-from dagster._core.workspace.context import WorkspaceProcessContext
-from dagster._core.workspace.load_target import ModuleTarget, WorkspaceFileTarget
-from dagster_webserver.app import create_app_from_workspace_process_context
 from starlette.types import ASGIApp, Receive, Scope, Send
 
+from nextscale.assets.execution._dagster_internals import code_server, daemon_command
 from nextscale.assets.execution.runs import LOCATION
 from nextscale.infra.settings import resolve_home
 from nextscale.infra.web import Guard
@@ -32,56 +32,75 @@ from nextscale.pipelines.cli.up import LOOPBACK, TOKEN_VARIABLE
 from nextscale.pipelines.pages.app import create_app, open_site
 from nextscale.pipelines.pages.site import DAGSTER
 
+_MODULE = "nextscale.pipelines.code_location"
+_GRACE_SECONDS = 5
+
 
 def main(port: int) -> None:
     """Serve until interrupted, or until the daemon ends."""
     token = os.environ.pop(TOKEN_VARIABLE, "")
+    workspace: Future[Any] = Future()
+    dagster: Future[ASGIApp] = Future()
     with (
         dg.DagsterInstance.get() as instance,
-        _dagster(instance) as (workspace, daemon),
-        open_site(resolve_home(), instance, lambda: workspace.reload_code_location(LOCATION)) as site,
+        open_site(
+            resolve_home(), instance, lambda: workspace.result().reload_code_location(LOCATION)
+        ) as site,
     ):
         pages = Guard(create_app(site))
-        dagster = Guard(create_app_from_workspace_process_context(workspace, DAGSTER))
         # A port of its own: through a proxy or a tunnel, visitors would seem to come from this machine.
-        shared = Guard(create_app(replace(site, read_only=True)), token)
+        shared = Guard(create_app(replace(site, read_only=True)), token) if token else None
         addresses = [(LOOPBACK, port), *([("0.0.0.0", port + 1)] if token else [])]
 
         async def app(scope: Scope, receive: Receive, send: Send) -> None:
-            own: ASGIApp = dagster if f"{scope['path']}/".startswith(f"{DAGSTER}/") else pages
-            await (own if scope["server"][1] == port else shared)(scope, receive, send)
+            chosen: ASGIApp = pages
+            if shared and scope["server"][1] != port:
+                chosen = shared
+            elif f"{scope['path']}/".startswith(f"{DAGSTER}/"):
+                # Shielded: a visitor who gives up waiting must not cancel the future for all others.
+                chosen = await asyncio.shield(asyncio.wrap_future(dagster))
+            await chosen(scope, receive, send)
 
-        def end_with_daemon() -> None:
-            daemon.wait()
-            server.should_exit = True
+        try:
+            with _serving(app, addresses), _dagster(instance) as (context, daemon):
+                # Only now: it takes a second, for which the first pages would wait.
+                from dagster_webserver.app import create_app_from_workspace_process_context
 
-        server = uvicorn.Server(
-            uvicorn.Config(app, lifespan="off", log_level="warning", timeout_graceful_shutdown=2)
-        )
-        threading.Thread(target=end_with_daemon, daemon=True).start()
-        server.run([socket.create_server(address) for address in addresses])
+                workspace.set_result(context)
+                dagster.set_result(Guard(create_app_from_workspace_process_context(context, DAGSTER)))
+                daemon.wait()
+        finally:
+            workspace.cancel()  # or a page that waits for it would keep this process alive
 
 
 @contextmanager
-def _dagster(
-    instance: dg.DagsterInstance,
-) -> Iterator[tuple[WorkspaceProcessContext, subprocess.Popen[bytes]]]:
-    """As in `dagster dev`: one server of our definitions, which the web server and the daemon share."""
-    module = ModuleTarget(
-        module_name=LOCATION, attribute=None, working_directory=os.getcwd(), location_name=None
+def _serving(app: ASGIApp, addresses: list[tuple[str, int]]) -> Iterator[None]:
+    """Answer requests in another thread, until the block ends."""
+    server = uvicorn.Server(
+        uvicorn.Config(app, lifespan="off", log_level="warning", timeout_graceful_shutdown=2)
     )
-    with ProxyServerManager(instance, module) as code:
-        file = Path(instance.root_directory, "up-workspace.yaml")
-        file.write_text(yaml.safe_dump({"load_from": code.get_code_server_specs()}))
-        with subprocess.Popen(
-            [sys.executable, "-m", "dagster._daemon", "run", "--workspace", str(file)]
-        ) as daemon:
-            try:
-                target = WorkspaceFileTarget(paths=[str(file)])
-                with WorkspaceProcessContext(instance, target, version=dg.__version__) as workspace:
-                    yield workspace, daemon
-            finally:
-                daemon.terminate()
+    sockets = [socket.create_server(address) for address in addresses]
+    thread = threading.Thread(target=server.run, args=(sockets,), daemon=True)
+    thread.start()
+    try:
+        yield
+    finally:
+        server.should_exit = True
+        thread.join(_GRACE_SECONDS)
+
+
+@contextmanager
+def _dagster(instance: dg.DagsterInstance) -> Iterator[tuple[Any, subprocess.Popen[bytes]]]:
+    """The workspace of our definitions, and Dagster's daemon, which shares it."""
+    file = Path(instance.root_directory, "up-workspace.yaml")
+    with (
+        code_server(instance, _MODULE, LOCATION, file) as workspace,
+        subprocess.Popen(daemon_command(file)) as daemon,
+    ):
+        try:
+            yield workspace, daemon
+        finally:
+            daemon.terminate()
 
 
 if __name__ == "__main__":

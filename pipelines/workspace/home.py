@@ -41,8 +41,11 @@ if TYPE_CHECKING:
     from dagster import DagsterInstance
 
     from nextscale.assets.home._history.stored import Stored
+    from nextscale.assets.home._records import Records
     from nextscale.assets.home.locate import Place
     from nextscale.assets.home.project import Project, Watch
+    from nextscale.assets.partitions import Drops
+    from nextscale.assets.planner._status import StageStatus
 
 SHIPPED = Path(__file__).parents[1] / "recipes"
 LAY = "recipes/home"
@@ -77,10 +80,36 @@ class Workspace:
 
     def places(self) -> list[Place]:
         """Where every output of the recipe is or will be, if its inputs are finished; inputs first."""
-        from nextscale.assets.home.locate import all_places, current_drops
+        from nextscale.assets.home.locate import all_places
 
+        return all_places(self.project(), self.drops())
+
+    def drops(self) -> Drops:
+        """The drops of every family's last discovery, in order."""
+        from nextscale.assets.home._records import drops_of_home
+
+        with self._records() as records:
+            return drops_of_home(self.project(), records.drops())
+
+    def statuses(self) -> list[StageStatus]:
+        """The state of every output of the recipe, inputs first."""
+        from nextscale.assets.home._records import drops_of_home
+        from nextscale.assets.planner._status import all_statuses
+
+        with self._records() as records:
+            project = self.project()
+            return all_statuses(project, records, drops_of_home(project, records.drops()))
+
+    @contextmanager
+    def _records(self) -> Iterator[Records]:
+        """What Dagster has recorded of this home; if possible, without the time that importing it takes."""
+        from nextscale.assets.home._records import InstanceRecords, read_records
+
+        if not self.is_read_only and (records := read_records(self.project())):
+            yield records
+            return
         with self.look_at_instance() as instance:
-            return all_places(self.project(), current_drops(instance))
+            yield InstanceRecords(self.project(), instance)
 
     def last_trained(self, what: str, keys: Collection[str], select: str | None = None) -> Place:
         """The last finished output of these assets.

@@ -61,10 +61,10 @@ def test_the_executor_takes_the_configuration_of_dagsters_own(tmp_path):
 
 
 def test_an_old_check_fails_if_any_of_its_successors_does():
-    replaced = [asset for asset in job_assets(recipe()) if old_check_specs(dg.AssetKey(asset.key.split("/")))]
+    replaced = [asset for asset in job_assets(recipe()) if old_check_specs(asset.key, dg.AssetKey("any"))]
     assert len(replaced) == 5
     for asset in replaced:
-        (spec,) = old_check_specs(dg.AssetKey(asset.key.split("/")))
+        (spec,) = old_check_specs(asset.key, dg.AssetKey("any"))
         for failing in (None, *asset.checks):
             verdicts = [(check, Verdict(check is not failing, check.name)) for check in asset.checks]
             (result,) = old_check_results(asset.key, verdicts)

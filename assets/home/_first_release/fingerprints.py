@@ -14,7 +14,7 @@ from nextscale.assets.home._first_release import KEPT_RECIPE, is_old_recipe
 from nextscale.assets.home._first_release.settings import Values, settings_of, source_of, version_of
 from nextscale.assets.home._inputs import NotReadyError, partitions_read
 from nextscale.assets.job_asset import JobAsset
-from nextscale.assets.partitions import DROPS, Drops, partition_keys
+from nextscale.assets.partitions import FAMILIES, Drops, partition_keys
 from nextscale.infra import storage
 from nextscale.infra._yaml import load_stored
 from nextscale.infra.manifest import digest, find_manifest, fingerprint
@@ -94,7 +94,7 @@ class OldHome:
         """The drops of every family, in order."""
         return {
             family: sorted(str(drop) for key, drop in self.listings if key == raw_asset(family))
-            for family in DROPS
+            for family in FAMILIES
         }
 
     @cached_property

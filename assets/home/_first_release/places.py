@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-import dagster as dg
-
 from nextscale.assets.home._first_release import VERSION
 from nextscale.assets.home._first_release.fingerprints import LATER_STAGE
+from nextscale.assets.home._records import CHECKS_TAG, Record
 from nextscale.assets.home.locate import Place
 
 
@@ -14,13 +13,13 @@ def is_stand_in(place: Place) -> bool:
     return place.older == VERSION and place.asset.key == LATER_STAGE
 
 
-def is_settled(place: Place, last: dg.AssetMaterialization | None) -> bool:
+def is_settled(place: Place, last: Record | None) -> bool:
     """Whether release 0.1.0 made an output and saw no check fail. Today's checks cannot read all its files.
 
     Args:
         place: of a finished output.
         last: the latest materialization of its asset and partition.
     """
-    tags = (last.tags if last else None) or {}
-    has_failed = (tags.get("dagster/data_version"), tags.get("nextscale/checks")) == (place.content, "failed")
+    tags = last.tags if last else {}
+    has_failed = (tags.get("dagster/data_version"), tags.get(CHECKS_TAG)) == (place.content, "failed")
     return place.older == VERSION and not has_failed

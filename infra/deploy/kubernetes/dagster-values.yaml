@@ -63,7 +63,7 @@ dagster-user-deployments:
       annotations: {cluster-autoscaler.kubernetes.io/safe-to-evict: "false"}
       deploymentStrategy: {type: Recreate} # its volume fits one node at a time
       port: 3030
-      codeServerArgs: [--module-name, nextscale.pipelines.definitions]
+      codeServerArgs: [--module-name, nextscale.pipelines.code_location]
       includeConfigInLaunchedRuns: {enabled: false}
       envSecrets: [name: bucket]
       env:

@@ -1,0 +1,56 @@
+"""All that we take from Dagster's private modules. Look here first when its pinned version is raised."""
+
+from __future__ import annotations
+
+import copy
+import os
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+import dagster as dg
+import yaml
+from dagster._core.remote_origin import RegisteredCodeLocationOrigin, RemoteRepositoryOrigin
+
+
+def listing_runs_under(
+    instance: dg.DagsterInstance, location: str, repository: str, job: str
+) -> dg.DagsterInstance:
+    """The same instance, but the runs that it creates name a job of a code location.
+
+    The UI's timeline leaves out other runs, and `execute_in_process` has no argument for this.
+    """
+    origin = RemoteRepositoryOrigin(RegisteredCodeLocationOrigin(location), repository).get_job_origin(job)
+    view: Any = copy.copy(instance)
+    view.create_run_for_job = partial(instance.create_run_for_job, remote_job_origin=origin)
+    same: dg.DagsterInstance = view
+    return same
+
+
+@contextmanager
+def code_server(instance: dg.DagsterInstance, module: str, location: str, file: Path) -> Iterator[Any]:
+    """As in `dagster dev`: serve a module's definitions to several processes, and let any of them reload it.
+
+    Writes the workspace `file` that leads other processes there. Yields the workspace for a web server in
+    this process, whose `reload_code_location(location)` loads the module again.
+    """
+    from dagster._cli.proxy_server_manager import ProxyServerManager
+    from dagster._core.workspace.context import WorkspaceProcessContext
+    from dagster._core.workspace.load_target import ModuleTarget, WorkspaceFileTarget
+
+    target = ModuleTarget(
+        module_name=module, attribute=None, working_directory=os.getcwd(), location_name=location
+    )
+    with ProxyServerManager(instance, target) as server:
+        file.write_text(yaml.safe_dump({"load_from": server.get_code_server_specs()}))
+        served = WorkspaceFileTarget(paths=[str(file)])
+        with WorkspaceProcessContext(instance, served, version=dg.__version__) as workspace:
+            yield workspace
+
+
+def daemon_command(workspace: Path) -> list[str]:
+    """`dagster-daemon run` in this Python, whether or not its scripts are on the PATH."""
+    return [sys.executable, "-m", "dagster._daemon", "run", "--workspace", str(workspace)]

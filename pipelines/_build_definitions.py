@@ -1,0 +1,33 @@
+"""A recipe's assets, Dagster jobs over them, sensors and schedules."""
+
+from __future__ import annotations
+
+import dagster as dg
+
+from nextscale.assets.execution.build import build_assets
+from nextscale.pipelines.automation import Load, discovery, nightly, packing
+from nextscale.pipelines.bring_up_to_date import bring_up_to_date
+from nextscale.pipelines.compare_packers import compare_packers
+from nextscale.pipelines.jobs import asset_jobs
+
+
+def build_definitions(load: Load) -> dg.Definitions:
+    """Dagster's definitions of a project. They set no executor, resource or logger for other jobs.
+
+    Args:
+        load: loads the project: once for the assets and Dagster jobs, and again at each tick of a sensor or
+            schedule.
+    """
+    project = load()
+    names, update = project.namespace, bring_up_to_date(project)
+    return dg.Definitions(
+        assets=build_assets(project),
+        jobs=[*asset_jobs(project), update, compare_packers(project)],
+        sensors=[discovery(load, names), packing(load, update, names)],
+        schedules=[nightly(load, update, names)],
+        metadata={
+            names.name("recipe"): project.recipe.name,
+            names.name("home"): project.home,
+            names.name("settings"): dg.MetadataValue.json(project.recipe.model_dump(mode="json")),
+        },
+    )
