@@ -53,8 +53,13 @@ class Model:
         )
 
     def __repr__(self) -> str:
-        size, device = self._generator.schedule, self.tokenizer.code_use.device
-        return f"<nextscale.Model {self.trained.name!r}: {size.width}x{size.height} pixels, on {device}>"
+        size = self._generator.schedule
+        return f"<nextscale.Model {self.trained.name!r}: {size.width}x{size.height} pixels, on {self.device}>"
+
+    @property
+    def device(self) -> torch.device:
+        """Where it computes."""
+        return self.tokenizer.code_use.device
 
     @property
     def transformer(self) -> NextScaleTransformer:
@@ -86,8 +91,10 @@ class Model:
         Args:
             prompt: `<image>` marks the places of several images in it.
             mask: white is redrawn. Results then have the image's size, and its very pixels elsewhere. The
-                prompt may also describe the whole result: see `read_image`.
+                prompt may also be a description: see `prompt_kind`.
         """
+        if isinstance(image, list | tuple) and not image:
+            raise UserError("there is none", "image", "Give the image to edit")
         mode: Mode = "think" if think else "picture"
         return _images(self.write(prompt, image, mode=mode, mask=mask, **options))
 
@@ -158,7 +165,7 @@ class Model:
             )
 
         made_by = task_of(texts[0]).made_by
-        settings = {"n": count, "seed": seed, "read_image": options.get("read_image"), **made_by}
+        settings = {"n": count, "seed": seed, **made_by}
         settings["max_text"] = options.get("max_text") if think else None
         progress = options.get("progress") or (lambda *_: None)
         with OutputFolder(Path(folder).expanduser(), texts, count, seed).opened(settings) as output:

@@ -7,12 +7,14 @@ import math
 import numbers
 import re
 from collections.abc import Callable, Mapping
-from typing import Any, TypedDict, cast
+from typing import Any, Literal, TypedDict, cast, get_args
 
 from nextscale.infra.errors import UserError
 
 MAX_IMAGE_BYTES = 50_000_000
 """Of the file of an input image or a mask."""
+
+PromptKind = Literal["instruction", "image", "region"]
 
 
 class Options(TypedDict, total=False):
@@ -54,9 +56,9 @@ class Options(TypedDict, total=False):
     """Decode with the model's diffusion decoder."""
     show_scales: bool | None
     """Return each image as it was after every scale."""
-    read_image: bool | None
-    """With a mask: whether the model also reads the image, which an instruction needs and a description is
-    better without. Default: if the prompt starts with a verb such as `add`, `make` or `remove`."""
+    prompt_kind: PromptKind | None
+    """With a mask: whether the prompt is an `instruction`, or describes the whole `image`, or only the masked
+    `region`. Default: guessed from its words."""
     progress: Callable[[int, int, str], None] | None
     """Called with the number done, the maximum, and the unit: `scales`, `tokens` or `refined`."""
 
@@ -107,6 +109,8 @@ def _value(name: str, value: Any) -> Any:
         return _number(name, value)
     if name in ("negative_prompt", "level") and not isinstance(value, str):
         raise UserError(f"cannot be {value!r}", name, "Give a string")
+    if name == "prompt_kind" and value not in get_args(PromptKind):
+        raise UserError(f"cannot be {value!r}", name, f"Use one of {', '.join(get_args(PromptKind))}")
     return _aspect(value) if name == "aspect" else value
 
 

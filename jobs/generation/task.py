@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import hashlib
-import re
 from collections.abc import Sequence
 from dataclasses import replace
 from typing import Any
@@ -16,6 +15,7 @@ from nextscale.infra.errors import UserError
 from nextscale.jobs.evaluate.settings import Sampling
 from nextscale.jobs.generation._frame import Frame, on_white
 from nextscale.jobs.generation._inputs import normalised
+from nextscale.jobs.generation._mask_prompts import guess_kind
 from nextscale.jobs.generation.generator import Ask, Generator, of_images
 from nextscale.jobs.generation.options import Options
 from nextscale.jobs.generation.output_files import Mode, Written, images, texts
@@ -24,14 +24,6 @@ from nextscale.model.scales import nearest
 from nextscale.model.tokenizer._inpainting import Inpainting
 from nextscale.model.transformer.generate import Progress
 from nextscale.model.transformer.writer import Request
-
-_INSTRUCTION = re.compile(
-    r"(please |(can|could) you )*(add|blur|brighten|change|colou?r|convert|darken|delete|double|enlarge|erase"
-    r"|exchange|fade|fill|fix|flip|get rid|give|halve|insert|invert|let|lighten|make|mirror|move|paint|place"
-    r"|put|recolou?r|remove|replace|rotate|scale|shift|shrink|swap|take|turn)(?! of\b)\s",
-    re.IGNORECASE,
-)
-"""How instructions for edits begin, unlike descriptions."""
 
 
 class Task:
@@ -53,10 +45,14 @@ class Task:
         given = [image for turn in turns for image in images(turn)]
         aspect = options.get("aspect")
         assert not isinstance(aspect, str)
-        _require_maskable(mask, mode, aspect)
+        _require_maskable(mask, mode, options)
         schedule = nearest(generator.schedules, *(aspect or (given[-1].size if given else (1, 1))))
-        self.generator = replace(generator, schedule=schedule, show_scales=bool(options.get("show_scales")))
         self._frame = Frame(given[-1], schedule, mask) if given and aspect is None else None
+        kind = "instruction" if mask is None else options.get("prompt_kind") or guess_kind(turns, mask)
+        if mask is not None and kind == "region":
+            self._frame = Frame.around_mask(given[-1], generator.schedules, mask)
+            schedule = self._frame.schedule
+        self.generator = replace(generator, schedule=schedule, show_scales=bool(options.get("show_scales")))
         changes = {name: value for name, value in options.items() if name in Sampling.model_fields}
         self._settings = sampling.model_copy(update=changes)
         self.sampling, self.text_sampling = of_images(self._settings), generator.of_texts(self._settings)
@@ -69,8 +65,8 @@ class Task:
         """What decides the result, besides the model, the prompt and the seed."""
 
         prompt = " ".join(texts(turns[-1]))
-        if mask is not None and not _reads_image(turns, options.get("read_image")):
-            turns = [*(turns[:-1]), texts(turns[-1])]
+        if kind != "instruction":
+            turns = [texts(turns[-1])]
         turns = [[self._padded(part) for part in turn] for turn in turns]
         # An instruction is no caption: "Remove the red circle." names what the image must not show.
         self._caption = "" if any(map(images, turns)) or mode == "interleaved" else prompt
@@ -80,6 +76,7 @@ class Task:
             self._avoid(negative, [image for turn in turns for image in images(turn)])
         if mask is not None:
             self._inpaint()
+            self.made_by |= {"mask": _hash(mask), "prompt_kind": options.get("prompt_kind")}
         try:
             self.positions = self._request.capacity(generator.transformer.config)
             """The most that a sample can grow to."""
@@ -119,29 +116,21 @@ class Task:
 
     def _inpaint(self) -> None:
         assert self._frame is not None
-        assert self._frame.mask is not None
         image_1CHW = to_tensor([self._frame.padded()])
         mask_HW = torch.tensor(np.asarray(self._frame.padded_mask())) / 255
         revise = Inpainting(self.generator.tokenizer, image_1CHW, mask_HW, self.generator.schedule)
         self._request = replace(self._request, revise=revise)
-        self.made_by["mask"] = _hash(self._frame.mask)
 
 
-def _require_maskable(mask: Image.Image | None, mode: Mode, aspect: object) -> None:
+def _require_maskable(mask: Image.Image | None, mode: Mode, options: Options) -> None:
     if mask is None:
+        if "prompt_kind" in options:
+            raise UserError("applies only with a mask", "prompt_kind", "Leave it out")
         return
     if mode in ("text", "interleaved"):
         raise UserError("applies only where a single image is generated", "mask", "Leave it out")
-    if aspect is not None:
+    if "aspect" in options:
         raise UserError("with a mask, the result has the size of the image", "aspect", "Leave it out")
-
-
-def _reads_image(turns: Sequence[Written], asked: bool | None) -> bool:
-    """Whether inpainting shows the image to the model, which then tends to copy what is under the mask."""
-    if asked is not None:
-        return asked
-    is_plain = len(turns) == 1 and len(images(turns[0])) == 1 and not isinstance(turns[0][0], str)
-    return not is_plain or bool(_INSTRUCTION.match(" ".join(texts(turns[0]))))
 
 
 def _hash(image: Image.Image) -> str:

@@ -53,6 +53,8 @@ class Inpainting:
         # The mean over the unmasked part of each cell. With unit codes, only its direction counts.
         outside_LC = shrink(lacking_1Chw * (1 - self._mask_11hw), schedule.grids[done])[0]
         outside_LC = self._quantizer.prepare(outside_LC / (1 - masked_L1).clamp(min=1e-6))
-        mixed_LC = outside_LC.lerp(self._codebook_VC[drawn_L.to(device)], masked_L1)
+        # The first code sets the colour of the whole canvas; any share of a drawn one would tint the mask.
+        drawn_share_L1 = masked_L1 if done else (masked_L1 > 0.999).float()
+        mixed_LC = outside_LC.lerp(self._codebook_VC[drawn_L.to(device)], drawn_share_L1)
         with full_float32(device):
             return nearest_codes(self._quantizer.prepare(mixed_LC), self._rows_VK)[0].cpu()

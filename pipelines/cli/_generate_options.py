@@ -7,6 +7,8 @@ from typing import Annotated
 
 from typer import Argument, Option
 
+from nextscale.jobs.generation.options import PromptKind
+
 RECIPES = "Default: as in the recipe."
 
 Prompts = Annotated[
@@ -36,12 +38,11 @@ Mask = Annotated[
     Path | None,
     Option(help="Inpaint the last --image: white is redrawn, and all other pixels stay exactly as they are."),
 ]
-ReadImage = Annotated[
-    bool | None,
+KindOfPrompt = Annotated[
+    PromptKind | None,
     Option(
-        "--read-image/--no-read-image",
-        help="With --mask: whether the prompt is an instruction, for which the model reads the image, or "
-        "describes the result. Default: by its first word.",
+        help="With --mask: whether the prompt is an instruction, describes the whole image, or only the "
+        "masked region. Default: guessed from its words."
     ),
 ]
 NegativePrompt = Annotated[

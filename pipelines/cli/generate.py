@@ -65,7 +65,7 @@ def generate(
     top_p: flags.TopP = None,
     negative_prompt: flags.NegativePrompt = None,
     mask: flags.Mask = None,
-    read_image: flags.ReadImage = None,
+    prompt_kind: flags.KindOfPrompt = None,
 ) -> None:
     """Generate pictures and text with the trained model of the home; without one, with that of nextscale.
 
@@ -92,7 +92,7 @@ def generate(
     options = Options(n=samples, seed=seed, aspect=aspect, level=level, negative_prompt=negative_prompt)
     options |= Options(show_scales=show_scales, refine=refine, max_text=max_text, max_images=max_images)
     options |= Options(guidance=guidance, image_guidance=image_guidance, top_k=top_k, top_p=top_p)
-    options |= Options(temperature=temperature, final_temperature=final_temperature, read_image=read_image)
+    options |= Options(temperature=temperature, final_temperature=final_temperature, prompt_kind=prompt_kind)
     texts, out = read_prompts(prompts or [], prompt_file, needed=not images), _output(out, mode)
     is_folder = mode in (Mode.picture, Mode.think) and _is_folder(out)
     try:
