@@ -135,3 +135,20 @@ def test_models_of_other_sizes_and_none_at_all_are_refused(tmp_path: Path) -> No
         load_vision_tower(other, str(tmp_path))
     with pytest.raises(ValueError, match="no such folder"):
         load_vision_tower(build_vision_tower(PENULTIMATE), str(tmp_path / "nothing"))
+
+
+@pytest.mark.parametrize("config", [LAST, replace(PENULTIMATE, vision_norm_eps=1e-3)])
+def test_a_siglip2_that_is_only_loaded_computes_the_bits_of_transformers(config: TokenizerConfig) -> None:
+    """Stored tokens and resumed trainings depend on every bit, and optimizers on the order of parameters."""
+    theirs = build_vision_tower(config)
+    with torch.device("meta"):
+        ours = build_vision_tower(config)
+    assert type(ours.core).__module__.startswith("nextscale.")
+    ours.load_state_dict({name: value.clone() for name, value in theirs.state_dict().items()}, assign=True)
+    states = [tower(IMAGES[:, :, :48]) for tower in (ours, theirs)]
+    assert torch.equal(*states)
+    for one in states:
+        one.sin().sum().backward()
+    for (name, mine), (same, other) in zip(ours.named_parameters(), theirs.named_parameters(), strict=True):
+        assert name == same
+        assert torch.equal(mine.grad, other.grad), name

@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 from pathlib import Path
 
+import numpy as np
 import pytest
 import torch
 from documents import SMALL, TEXTS, WIDE, image, make_model, text
@@ -31,6 +32,21 @@ def trained(**changes: bool) -> tuple[NextScaleTransformer, NextScaleTransformer
         for name, parameter in adapter_parameters(model).items():
             parameter.normal_(std=0.3 if name.endswith("up_OR") else 0.2)
     return base, model
+
+
+@pytest.mark.parametrize("context", [EDIT[1:], EDIT])
+def test_guidance_away_from_the_prompt_itself_is_no_guidance(context) -> None:
+    """A negative prompt is read with and without the adapter, and with the images if they have a row."""
+    _, model = trained()
+    request = Request(seed=1, context=context, schedule=WIDE, scored_scales=len(WIDE.grids))
+
+    def scores(guidance, negative):
+        sampling = SamplingOptions(guidance=guidance, image_guidance=1.0)
+        ((written,),) = generate(model, [replace(request, negative=negative)], sampling)
+        return written.log_probabilities
+
+    assert np.allclose(scores(3.0, context), scores(1.0, ()), atol=1e-3)
+    assert not np.allclose(scores(3.0, ()), scores(1.0, ()), atol=1e-3)
 
 
 @pytest.mark.parametrize("read_again", [False, True])
