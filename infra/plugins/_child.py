@@ -193,10 +193,11 @@ def _leave_traces(descriptor: int) -> None:
     """Write the stack to a file when this process crashes, exits at once, or is asked for it."""
     faulthandler.enable(descriptor, all_threads=False)
     faulthandler.register(signal.SIGUSR1, descriptor, all_threads=False)
-    real_exit = os._exit
+    real_exit, own = os._exit, os.getpid()
 
     def traced_exit(status: int) -> NoReturn:
-        faulthandler.dump_traceback(descriptor, all_threads=False)
+        if os.getpid() == own:  # the workers of a process pool end like this, too
+            faulthandler.dump_traceback(descriptor, all_threads=False)
         real_exit(status)
 
     os._exit = traced_exit

@@ -1,6 +1,6 @@
 """List the shards of any kind of source and read their records.
 
-Every kind has a module here with `list_shards(source, files)`, `read(source, shard, max_bytes, wanted)`, and
+Every kind has a module with `list_shards(source, files)`, `read(source, shard, max_bytes, wanted)`, and
 `WANTED`, which says what it looks for. These modules identify records by location, such as
 `/data/cats/tom.jpg`; the functions here return names instead (see `places`).
 """
@@ -21,25 +21,26 @@ from nextscale.jobs.sources.settings import OneSource, Source, UrlSource, part_o
 from nextscale.jobs.sources.shards import Shard
 
 _MODULES: dict[str, type[Any] | tuple[type[Any], ...]] = {
-    "videos": (kinds.VideoFolderSource, kinds.VideoWebDatasetSource),
-    "folder": kinds.FolderSource,
-    "webdataset": kinds.WebDatasetSource,
-    "jsonl": kinds.JsonlSource,
-    "parquet": (
+    "sources.videos": (kinds.VideoFolderSource, kinds.VideoWebDatasetSource),
+    "sources.folder": kinds.FolderSource,
+    "sources.webdataset": kinds.WebDatasetSource,
+    "sources.jsonl": kinds.JsonlSource,
+    "sources.parquet": (
         kinds.ParquetSource,
         kinds.CommonCatalogSource,
         kinds.LlavaOneVisionSource,
         kinds.MegaMathSource,
     ),
-    "url_lists": kinds.UrlSource,
-    "_imported": kinds.PluginSource,
-    "scenes": (kinds.Drawn, kinds.SceneTextsSource),
-    "video_lists": kinds.VideoListSource,
-    "uniworld": kinds.UniWorldSource,
-    "realedit": kinds.RealEditSource,
-    "sharegpt4o": kinds.ShareGpt4oSource,
-    "texts": (kinds.TextJsonlSource, kinds.NemotronCcSource),
+    "sources.url_lists": kinds.UrlSource,
+    "sources._imported": kinds.PluginSource,
+    "scenes.source": (kinds.Drawn, kinds.SceneTextsSource),
+    "sources.video_lists": kinds.VideoListSource,
+    "sources.uniworld": kinds.UniWorldSource,
+    "sources.realedit": kinds.RealEditSource,
+    "sources.sharegpt4o": kinds.ShareGpt4oSource,
+    "sources.texts": (kinds.TextJsonlSource, kinds.NemotronCcSource),
 }
+"""By the reader's module below `jobs`, which is imported only for a source of its kind."""
 
 R = TypeVar("R", bound=AnyRecord)
 N = TypeVar("N", bound=AnyRecord | Link)
@@ -64,7 +65,7 @@ class Reader(Protocol):
 def reader_of(source: OneSource) -> Reader:
     """The module that reads a kind of source."""
     module = next(name for name, kind in _MODULES.items() if isinstance(source, kind))
-    return cast(Reader, importlib.import_module(f"nextscale.jobs.sources.{module}"))
+    return cast(Reader, importlib.import_module(f"nextscale.jobs.{module}"))
 
 
 def read_pictures(

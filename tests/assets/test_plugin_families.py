@@ -126,3 +126,13 @@ def test_a_stage_selects_by_a_score_without_extracting_again(run):
     assert kept == {"t2i": 1, "high": 1, "text": 3}
     ids = {row["source"]: row["sample_id"] for row in rows(results["t2i/captioned"])}
     assert [row["sample_id"] for row in packed if row["portion"] == "high"] == [ids["r + 2"]]
+
+
+def test_a_mix_of_the_scenes_as_a_plugin_and_as_a_kind_has_each_image_twice(run):
+    outside = "{target: 'nextscale.jobs.scenes.source:scenes', version: 2, options: {count: 9}, shards: 2}"
+    mix = f"sources.t2i={{kind: mix, parts: {{a: {outside}, b: {{kind: scenes, count: 9}}}}}}"
+    found = rows(run("+t2i/scored", mix, "curation.t2i.scores={}")["t2i/scored"])
+    ours, theirs = ([row for row in found if row["shard"].startswith(part)] for part in "ab")
+    assert len(ours) == 9
+    assert [row["sample_id"] for row in ours] == [row["sample_id"] for row in theirs]
+    assert all(row["source"].startswith("a/") for row in ours)

@@ -10,10 +10,9 @@ from __future__ import annotations
 import json
 from typing import Any
 
+from nextscale.jobs.curate._oracle import Truth, oracle
 from nextscale.jobs.curate.edit.settings import TASKS
 from nextscale.jobs.media.images import DecodeError, decode
-from nextscale.jobs.scenes.truth import Truth
-from nextscale.jobs.scenes.verify import verify
 from nextscale.jobs.sources import EditRecord
 from nextscale.jobs.vlm.answers import EditVerdict
 
@@ -41,14 +40,14 @@ def measured_verdict(row: dict[str, Any], record: EditRecord) -> EditVerdict:
     pictures = (("before", compared, record.inputs[compared]), ("after", -1, record.output))
     try:
         checked = [
-            (which, clause)
+            (f"{claim} ({which})", holds)
             for (which, at, data), truth in zip(pictures, expected, strict=True)
             # They were decoded before, so their sizes are within the limits of scoring.
-            for clause in verify(decode(data, row["width"][at] * row["height"][at]), truth).clauses
+            for claim, holds in oracle().claims(decode(data, row["width"][at] * row["height"][at]), truth)
         ]
     except DecodeError as error:
         return EditVerdict(reason=f"A picture cannot be read: {error.detail}", score=0, follows=False)
-    wrong = [f"{clause.text} ({which})" for which, clause in checked if not clause.passed]
+    wrong = [claim for claim, holds in checked if not holds]
     if not wrong:
         return EditVerdict(reason="All that must be true is seen.", score=BEST, follows=True)
     score = (GOOD - 1) * (len(checked) - len(wrong)) // len(checked)
@@ -71,7 +70,7 @@ def _expected(truth: str | None) -> tuple[Truth, Truth] | None:
     known = _object(truth)
     if "before" not in known or "after" not in known:
         return None
-    return Truth.model_validate(known["before"]), Truth.model_validate(known["after"])
+    return known["before"], known["after"]
 
 
 def _object(truth: str | None) -> dict[str, Any]:

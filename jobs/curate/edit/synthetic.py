@@ -22,6 +22,7 @@ from nextscale.infra.document import Document, format_id
 from nextscale.infra.job import JobSpec, commit, only_input
 from nextscale.infra.manifest import Manifest, Output, Receipt
 from nextscale.infra.reporter import Reporter
+from nextscale.jobs.curate._oracle import oracle
 from nextscale.jobs.curate.catalogue import CATALOGUE, kept_rows, read_parts
 from nextscale.jobs.curate.documents import drawing_document
 from nextscale.jobs.curate.edit.operations.cutouts import make_cutout_edit
@@ -38,8 +39,6 @@ from nextscale.jobs.curate.originals import UNIT_BYTES, cut, tar_units
 from nextscale.jobs.formats.curated_tars import Media, tar_bytes
 from nextscale.jobs.media.images import DecodeError, decode, picture_format
 from nextscale.jobs.runtime.units import Unit, run_units
-from nextscale.jobs.scenes.draw import png_bytes
-from nextscale.jobs.scenes.edits import draw_edit, edit_truth
 
 ROWS_SCHEMA = pa.schema(
     [
@@ -167,8 +166,5 @@ def _make(
         return make_cutout_edit(material, task, company, rng, settings)
     if planned.maker == "picture":
         return make_whole_edit(material, task, rng, settings)
-    assert material.scene is not None
-    edit = draw_edit(material.scene, task, rng)
-    assert edit is not None, "only tasks that the scene allows are planned"
-    after = png_bytes(edit.picture_after(material.side))
-    return Made(material.data, after, edit.instruction, (material.sample_id,), edit_truth(edit))
+    after, instruction, truth = oracle().edit(material.scene, task, rng, material.side)
+    return Made(material.data, after, instruction, (material.sample_id,), truth)

@@ -15,15 +15,11 @@ from pathlib import PurePosixPath
 from typing import get_args
 
 from PIL import Image
-from pydantic import ValidationError
 
+from nextscale.jobs.curate._oracle import oracle
 from nextscale.jobs.curate.subject.settings import SubjectType
 from nextscale.jobs.media.images import decode
 from nextscale.jobs.media.words import fold, whole_words
-from nextscale.jobs.scenes.albums import AlbumTruth
-from nextscale.jobs.scenes.captions import phrase
-from nextscale.jobs.scenes.truth import Clause, Truth
-from nextscale.jobs.scenes.verify import verify
 from nextscale.jobs.vlm.answers import SubjectVerdict
 
 
@@ -53,9 +49,8 @@ class Own:
 def own_verdict(reference: Told, target: Told, words: SubjectWords, look_alike: bool = False) -> Own:
     """The source's verdict on a pair; `look_alike` is whether a published encoder finds one kind in both."""
     told = (reference, target)
-    truths = [_album_truth(one.truth) for one in told]
-    if truths[0] is not None and truths[1] is not None:
-        return _by_scene(told, truths[0], truths[1])
+    if reference.truth and target.truth and (known := oracle().subject(reference.truth, target.truth)):
+        return _by_scene(told, *known)
     # The last part of the name of a folder or page; empty for the source's own folder.
     texts = [one.caption or PurePosixPath(one.group).name.replace("_", " ") for one in told]
     if shared := words(*texts):
@@ -68,26 +63,17 @@ def own_verdict(reference: Told, target: Told, words: SubjectWords, look_alike: 
     return Own(words(either, either) or SubjectVerdict(shared=True, kind="object", subject="subject"))
 
 
-def _by_scene(told: Sequence[Told], reference: AlbumTruth, target: AlbumTruth) -> Own:
-    subject = target.subject
-    words = phrase(subject.kind or "shape", 1, subject.color or "", subject.size or "")
-    if reference.subject != subject or not (reference.shows_subject and target.shows_subject):
+def _by_scene(told: Sequence[Told], subject: object, words: str, is_in_both: bool) -> Own:
+    if not is_in_both:
         return _nothing("no_shared_subject", f"not in both: {words}")
     if not all(sees(decode(one.image, one.pixels), subject) for one in told):
         return _nothing("subject_not_seen", f"the pixels of one show no {words.partition(' ')[2]}")
     return Own(SubjectVerdict(shared=True, kind="object", subject=words), same=True)
 
 
-def sees(picture: Image.Image, subject: Clause) -> bool:
+def sees(picture: Image.Image, subject: object) -> bool:
     """Whether a scene's pixels show a shape."""
-    return verify(picture, Truth(tag="subject", include=(subject,))).passed
-
-
-def _album_truth(text: str | None) -> AlbumTruth | None:
-    try:
-        return AlbumTruth.model_validate_json(text or "")
-    except ValidationError:
-        return None
+    return oracle().sees(picture, subject)
 
 
 def _nothing(reason: str, detail: str) -> Own:

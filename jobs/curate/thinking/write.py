@@ -14,6 +14,7 @@ from nextscale.infra.document import Document, ImageSegment, format_id
 from nextscale.infra.job import JobSpec, commit
 from nextscale.infra.manifest import Manifest, Output
 from nextscale.infra.reporter import Reporter
+from nextscale.jobs.curate._oracle import oracle
 from nextscale.jobs.curate.asked import Asker, Plan, Row, ask_about_pictures
 from nextscale.jobs.curate.catalogue import with_stage
 from nextscale.jobs.curate.documents import caption_of
@@ -25,8 +26,6 @@ from nextscale.jobs.curate.thinking.rules import TEXT_RULES
 from nextscale.jobs.curate.thinking.settings import WriteSettings
 from nextscale.jobs.curate.thinking.show import show_thinking
 from nextscale.jobs.formats.curated_tars import Media
-from nextscale.jobs.scenes.riddles import riddle
-from nextscale.jobs.scenes.truth import Truth
 from nextscale.jobs.vlm.answers import Thought
 from nextscale.jobs.vlm.question import Question
 from nextscale.jobs.vlm.settings import VlmSettings
@@ -72,7 +71,7 @@ class Writer(Asker):
             return None
         own = None
         if truth:
-            instruction, reasoning = riddle(Truth.model_validate(truth), self._seed, id_)
+            instruction, reasoning = oracle().riddle(truth, self._seed, id_)
             own = Thought(instruction=instruction, reasoning=reasoning)
         values = {"caption": caption_of(parent)}
         return Plan(Question(format_id(id_), "thinking", Thought, images=(image,), values=values, own=own))

@@ -5,12 +5,12 @@ from __future__ import annotations
 from typing import Any, Literal
 
 from nextscale.infra.document import Document, format_id
+from nextscale.jobs.curate._oracle import oracle
 from nextscale.jobs.curate.documents import caption_of
 from nextscale.jobs.curate.quotas import fraction
 from nextscale.jobs.curate.understanding import FAMILY
 from nextscale.jobs.curate.understanding.read import FoundText
 from nextscale.jobs.curate.understanding.settings import WriteSettings
-from nextscale.jobs.scenes.truth import Truth
 from nextscale.jobs.vlm.answers import Answer, Caption, QuestionAnswer
 from nextscale.jobs.vlm.question import Question
 
@@ -26,8 +26,6 @@ DESCRIBE = (
 """Questions before a caption; a hash decides which one."""
 
 READ = "What does the text in this picture say?"
-
-_NUMBERS = {1: "One.", 2: "Two.", 3: "Three.", 4: "Four."}
 
 
 def choose_task(sample_id: int, found: FoundText | None, settings: WriteSettings, seed: int) -> Task | None:
@@ -82,9 +80,5 @@ def known_of(truth: dict[str, Any] | None) -> QuestionAnswer | None:
     """A question that the truth of a scene answers; None for a picture without truth."""
     if not truth:
         return None
-    clauses = Truth.model_validate(truth).include
-    first = clauses[0]
-    if len(clauses) == 1 and first.count == 1 and first.color and first.kind:
-        return QuestionAnswer(question=f"What colour is the {first.kind}?", answer=f"{first.color.title()}.")
-    total = sum(clause.count for clause in clauses)
-    return QuestionAnswer(question="How many shapes are there?", answer=_NUMBERS.get(total, f"{total}."))
+    question, answer = oracle().question(truth)
+    return QuestionAnswer(question=question, answer=answer)

@@ -10,21 +10,18 @@ import io
 import json
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
-from itertools import pairwise
 from typing import Any
 
 from PIL import Image
 
 from nextscale.infra.document import Document, Segment, TextSegment, format_id
+from nextscale.jobs.curate._oracle import oracle
 from nextscale.jobs.curate.captions import judge_caption
 from nextscale.jobs.curate.documents import picture_segment
 from nextscale.jobs.curate.pictures.settings import Captions
 from nextscale.jobs.curate.video.score import FAMILY
 from nextscale.jobs.formats.curated_tars import Media
 from nextscale.jobs.media.videos import Frame
-from nextscale.jobs.scenes.captions import listed, phrase
-from nextscale.jobs.scenes.truth import groups_of
-from nextscale.jobs.scenes.videos import sample_video, transition
 from nextscale.jobs.vlm.answers import Caption, Transition
 from nextscale.jobs.vlm.question import Question
 
@@ -63,7 +60,7 @@ def questions(clip: Row, stills: Sequence[Still]) -> list[Question[Any]]:
     key, pixels = format_id(clip["sample_id"]), stills[0].width * stills[0].height
     text, _, _ = judge_caption(clip["caption"], clip["caption_problem"], Captions())
     truth = json.loads(clip["truth"]) if clip["truth"] else None
-    own = _texts_of_scene(truth, [still.time for still in stills]) if truth else [text]
+    own: Sequence[str | None] = oracle().story(truth, [still.time for still in stills]) if truth else [text]
     first = Caption(caption=own[0]) if own[0] else None
     values = {"caption": text or ""}
     asked: list[Question[Any]] = [
@@ -101,12 +98,3 @@ def interleave(clip: Row, stills: Sequence[Still], texts: Sequence[str | None]) 
     return Document(
         sample_id=clip["sample_id"], family=FAMILY, segments=tuple(segments), metadata=metadata
     ), media
-
-
-def _texts_of_scene(truth: Mapping[str, Any], times: Sequence[float]) -> list[str]:
-    """What a drawn scene shows at the first time, and how it changes until each of the others."""
-    video = sample_video(truth["seed"], truth["index"], truth["motion"])
-    scene = video.scene(times[0])
-    shown = listed([phrase(shape.kind, count, shape.color) for shape, count in groups_of(scene)])
-    changes = (transition(video, *pair) for pair in pairwise(times))
-    return [f"a story about {shown} on a {scene.background} background", *changes]

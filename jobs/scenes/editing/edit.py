@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import itertools
-import random
 from collections import Counter
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
 
 from PIL import Image
 
+from nextscale.jobs.curate.edit.operations._wording import say as say
 from nextscale.jobs.scenes.draw import draw
 from nextscale.jobs.scenes.truth import RELATIONS, Clause, Relation, Truth, offsets
 from nextscale.jobs.scenes.world import Scene, Shape, too_close
@@ -23,7 +23,6 @@ MARGIN = 0.025
 """Least distance of a shape from the edge after an edit, as a share of the picture's side."""
 _GAP = 0.04
 _CLEARLY = 0.2
-_NO_FULL_STOP, _PLEASE = 0.15, 0.15
 
 
 @dataclass(frozen=True)
@@ -102,11 +101,3 @@ def new_relations(before: Scene, after: Scene, first: int, second: int) -> list[
     a, b = before.shapes[first], before.shapes[second]
     missing = [relation for relation in RELATIONS if offsets(relation, a.x - b.x, a.y - b.y)[0] <= 0.02]
     return [relation for relation in missing if clearly(relation, after.shapes[first], after.shapes[second])]
-
-
-def say(rng: random.Random, *wordings: str) -> str:
-    """Choose one of several wordings of an instruction, and vary it as people do."""
-    text = rng.choice(wordings)
-    if rng.random() < _PLEASE:
-        text = f"Please {text[0].lower()}{text[1:]}"
-    return text if rng.random() < _NO_FULL_STOP else f"{text}."

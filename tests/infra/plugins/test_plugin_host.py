@@ -123,6 +123,15 @@ def test_two_files_of_one_name_with_their_helpers_options_and_devices(tmp_path):
     assert [host.call() for host in found] == [(0, "a", "cpu"), (1, "b", "cuda")]
 
 
+@pytest.mark.parametrize("way", ["fork", "spawn"])
+def test_it_can_pass_its_own_functions_to_a_process_pool(tmp_path, way):
+    text = "import multiprocessing as mp, os\ndef twice(x): return 2 * x\ndef f(items):\n"
+    text += f"    with mp.get_context({way!r}).Pool(1) as pool: found = pool.map(twice, items)\n"
+    with Host(plugin(tmp_path, text + "    return found if all(found) else os._exit(1)")) as host:
+        assert host.each([1, 2], check=number) == [2, 4]
+        assert host.each([0], check=number)[0].detail.startswith("mine.py:5: ended")
+
+
 def test_random_numbers_depend_on_the_inputs_alone(tmp_path):
     with Host(
         plugin(tmp_path, "import random\ndef f(items): return [random.random() for _ in items]")

@@ -22,8 +22,8 @@ from nextscale.infra.reporter import SilentReporter
 from nextscale.infra.section import Section
 from nextscale.jobs.curate.stages import SUFFIX, Measures, measure
 from nextscale.jobs.runtime.attempts import Attempts, Parts, Span
+from nextscale.jobs.scenes.source import list_shards
 from nextscale.jobs.sources import TextRecord
-from nextscale.jobs.sources.scenes import list_shards
 from nextscale.jobs.sources.settings import SceneTextsSource
 from nextscale.jobs.sources.shards import Shard, publish_shards
 

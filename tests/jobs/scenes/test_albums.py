@@ -20,10 +20,10 @@ from nextscale.jobs.scenes.albums import (
     make_album_sample,
     sample_album,
 )
+from nextscale.jobs.scenes.source import list_shards
 from nextscale.jobs.scenes.truth import Truth
 from nextscale.jobs.scenes.verify import verify
 from nextscale.jobs.sources.read import read_pictures
-from nextscale.jobs.sources.scenes import list_shards
 from nextscale.jobs.sources.settings import SceneAlbumsSource
 
 seeds = st.integers(0, 2**31)

@@ -17,12 +17,12 @@ from nextscale.jobs.curate.edit.settings import TASKS
 from nextscale.jobs.scenes.draw import draw
 from nextscale.jobs.scenes.editing.edit import SceneEdit
 from nextscale.jobs.scenes.edits import EditSample, draw_edit, make_edit, sample_edit
+from nextscale.jobs.scenes.source import CARELESS, wrong_shares
 from nextscale.jobs.scenes.truth import Truth, truth_of
 from nextscale.jobs.scenes.verify import verify
 from nextscale.jobs.scenes.world import COLORS, KINDS, SIZES, Scene, random_for, sample_scene
 from nextscale.jobs.sources.discover import list_shards
 from nextscale.jobs.sources.read import read_edits
-from nextscale.jobs.sources.scenes import CARELESS, wrong_shares
 from nextscale.jobs.sources.settings import EditTask, SceneEditsSource
 
 SEEDS = st.integers(0, 2**31)

@@ -11,6 +11,7 @@ from contextlib import suppress
 from dataclasses import dataclass, replace
 
 from nextscale.jobs.curate.edit.operations import colours
+from nextscale.jobs.curate.edit.operations._wording import say
 from nextscale.jobs.curate.edit.operations.compose import (
     COLORS,
     Box,
@@ -29,7 +30,6 @@ from nextscale.jobs.curate.edit.operations.material import Material
 from nextscale.jobs.curate.edit.operations.names import NAMELESS
 from nextscale.jobs.curate.edit.settings import SyntheticSettings
 from nextscale.jobs.media.images import fit
-from nextscale.jobs.scenes.editing.edit import say
 from nextscale.jobs.sources.settings import EditTask
 
 Edit = tuple[Shot, Shot, str]

@@ -6,23 +6,19 @@ transparency leaves only part of it, and a *picture* otherwise.
 
 from __future__ import annotations
 
-import re
 from dataclasses import dataclass
-from typing import Literal
+from typing import Any, Literal
 
 from PIL import Image
 
 from nextscale.infra.document import Document, ImageSegment, TextSegment
+from nextscale.jobs.curate._oracle import oracle
 from nextscale.jobs.curate.edit.operations.names import Name, name_of
 from nextscale.jobs.formats.curated_tars import iter_unit
 from nextscale.jobs.media.images import DecodeError, decode, decode_rgba, picture_format
-from nextscale.jobs.scenes import _first
-from nextscale.jobs.scenes.draw import MAX_SIZE, MIN_SIZE, draw, png_bytes
-from nextscale.jobs.scenes.world import Scene, sample_scene
 
 Kind = Literal["scene", "cutout", "picture"]
 
-_PLACE = re.compile(r"^scenes:(-?\d+)/(\d+)#(\d+)$")
 _OPAQUE = 127
 _LEAST_OBJECT, _MOST_OBJECT = 0.02, 0.95
 """Lowest and highest share of opaque pixels in a cut-out object."""
@@ -42,7 +38,8 @@ class Material:
     """Width in pixels."""
     is_whole: bool
     """Whether nothing in it is transparent, so that it can serve as a background."""
-    scene: Scene | None = None
+    scene: Any = None
+    """The oracle's own object."""
 
     def picture(self, max_pixels: int) -> Image.Image:
         """The picture on white. Raises DecodeError."""
@@ -64,7 +61,7 @@ def _material(document: Document, media: dict[str, bytes], max_pixels: int) -> M
     caption = next((s.text for s in document.segments if isinstance(s, TextSegment)), "")
     data = media[segment.member]
     source = str(document.metadata["source"])
-    scene = _scene(source, segment, data)
+    scene = oracle().scene(source, segment.width, data)
     share = 1.0 if scene else _opaque_share(data, max_pixels)
     is_object = _LEAST_OBJECT <= share <= _MOST_OBJECT
     return Material(
@@ -77,18 +74,6 @@ def _material(document: Document, media: dict[str, bytes], max_pixels: int) -> M
         is_whole=share == 1,
         scene=scene,
     )
-
-
-def _scene(source: str, segment: ImageSegment, data: bytes) -> Scene | None:
-    """The scene at this place in the embedded world, if this is its picture."""
-    found = _PLACE.match(source)
-    if not found:
-        return None
-    seed, size, index = (int(text) for text in found.groups())
-    if size != segment.width or not MIN_SIZE <= size <= MAX_SIZE:
-        return None
-    scenes = (generator(seed, index) for generator in (sample_scene, _first.sample_scene))
-    return next((scene for scene in scenes if png_bytes(draw(scene, size)) == data), None)
 
 
 def _opaque_share(data: bytes, max_pixels: int) -> float:

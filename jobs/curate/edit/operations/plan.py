@@ -12,12 +12,12 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 
 from nextscale.infra.document import format_id
+from nextscale.jobs.curate._oracle import oracle
 from nextscale.jobs.curate.edit.operations.cutouts import CUTOUT_TASKS
 from nextscale.jobs.curate.edit.operations.material import Kind, Material
 from nextscale.jobs.curate.edit.operations.whole import WHOLE_TASKS
 from nextscale.jobs.curate.edit.settings import TASKS
 from nextscale.jobs.curate.quotas import lot, share_out
-from nextscale.jobs.scenes.edits import draw_edit
 from nextscale.jobs.sources.settings import EditTask
 
 
@@ -77,7 +77,9 @@ def _tasks(material: Material, weights: Mapping[str, float], seed: int) -> froze
     """The tasks that a picture allows and that have weight."""
     allowed: Iterable[EditTask] = TASKS
     if material.scene is not None:
-        allowed = [task for task in TASKS if draw_edit(material.scene, task, edit_rng(seed, material, task))]
+        allowed = [
+            task for task in TASKS if oracle().can_edit(material.scene, task, edit_rng(seed, material, task))
+        ]
     elif material.kind == "picture":
         allowed = WHOLE_TASKS
     return frozenset(task for task in allowed if weights.get(task, 0.0) > 0)

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import replace
 from itertools import count
+from typing import Any
 
 from nextscale.infra.manifest import digest
 from nextscale.infra.storage import FileInfo
@@ -96,6 +98,18 @@ def read(
                 else make_sample(_seed(source, index), index, source.size, source.groups or 0)
             )
             yield Record(place, sample.png, sample.caption, truth=sample.truth)
+
+
+def scenes(
+    count: int, size: int = 64, seed: int = 0, shard: int = 0, shards: int = 1
+) -> Iterator[dict[str, Any]]:
+    """The records of `kind: scenes`, as a source plug-in: a model for one that generates its own."""
+    source = ScenesSource(count=count, size=size, seed=seed, shard_records=-(-count // shards))
+    for one in list_shards(source, ())[shard::shards]:
+        for record in read(source, one, 0, None):
+            assert isinstance(record, Record)
+            truth = json.loads(record.truth or "")
+            yield {"name": record.source, "image": record.image, "caption": record.caption, "truth": truth}
 
 
 def wrong_shares(wrong: float) -> tuple[float, float]:

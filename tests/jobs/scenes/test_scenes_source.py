@@ -9,10 +9,10 @@ import pytest
 from PIL import Image
 
 from nextscale.jobs.scenes.find import find_shapes
+from nextscale.jobs.scenes.source import list_shards, read
 from nextscale.jobs.scenes.videos import sample_video
 from nextscale.jobs.scenes.world import is_held_out
 from nextscale.jobs.sources import EditRecord, Record, VideoRecord
-from nextscale.jobs.sources.scenes import list_shards, read
 from nextscale.jobs.sources.settings import SceneEditsSource, ScenesSource, SceneVideosSource
 
 Source = type[ScenesSource] | type[SceneEditsSource] | type[SceneVideosSource]
