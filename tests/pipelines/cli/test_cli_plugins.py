@@ -13,9 +13,11 @@ import sys
 import threading
 from pathlib import Path
 
+import numpy as np
 import pyarrow.parquet as pq
 import pytest
 import uvicorn
+from PIL import Image
 from tests.examples_installed import PACKAGE, install
 from tests.infra.test_launch import ray_jobs as ray_jobs
 from tests.pipelines.browser import needs_browser, open_browser, sees, until
@@ -69,6 +71,7 @@ class Folder:
         """The assets that were made."""
         code, out, err = self.command("run", "--json", *arguments)
         assert not code, err
+        assert out.startswith("{"), out
         self.warnings = json.loads(out)["warnings"]
         return [one["asset"] for one in json.loads(out)["assets"] if not one["reused"]]
 
@@ -86,17 +89,18 @@ class Folder:
 
 @pytest.fixture
 def folder(tmp_path, monkeypatch, capfd):
-    """With twelve images of dots, a third of them blue."""
+    """With twelve images, a third of them mostly blue."""
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "state"))
     monkeypatch.setattr(_trust, "_NAMED", set())
     monkeypatch.delenv("NEXTSCALE_HOME", raising=False)
     (pictures := tmp_path / "project" / "pictures").mkdir(parents=True)
-    code = (
-        "from my_plugins.sources import dots\nfor n, one in enumerate(dots(12)):\n"
-        f"    name = f'{pictures}/{{one[\"caption\"]}}_{{n}}'.replace(' dots', '')\n"
-        "    one['image'].save(name + '.png'); open(name + '.txt', 'w').write(one['caption'])"
-    )
-    subprocess.run([sys.executable, "-B", "-c", code], env=os.environ | {"PYTHONPATH": str(PACKAGE)}, check=True)
+    rng = np.random.default_rng(0)
+    for n in range(12):
+        color = ("red", "green", "blue")[n % 3]
+        cells_hw3 = rng.integers(0, 120, (12, 12, 3), np.uint8)
+        cells_hw3[:9, :, n % 3] += 130
+        Image.fromarray(cells_hw3.repeat(8, 0).repeat(8, 1)).save(pictures / f"{color}_{n}.png")
+        (pictures / f"{color}_{n}.txt").write_text(f"{color} squares")
     return Folder(pictures.parent, monkeypatch, capfd)
 
 
@@ -197,7 +201,7 @@ def test_a_kill_changes_no_byte(folder, ray_python, tmp_path):
     hold, reached = tmp_path / "hold", tmp_path / "reached"
     folder.write(
         "import os, random, time\ndef f(images, captions):\n"
-        f"    while 'red dots' in captions and os.path.exists({str(hold)!r}):\n"
+        f"    while 'red squares' in captions and os.path.exists({str(hold)!r}):\n"
         f"        open({str(reached)!r}, 'w'); time.sleep(0.1)\n"
         "    return [random.random() for _ in images]"
     )
@@ -205,7 +209,9 @@ def test_a_kill_changes_no_byte(folder, ray_python, tmp_path):
     start += ["--set", f"{BLUE}={{target: 'mine.py:f', max: 0.5, batch_size: 3, workers: 1}}"]
     hold.touch()
     command = [ray_python, str(Path(sys.executable).with_name("nextscale")), "run", *start]
-    with subprocess.Popen(command, cwd=folder.path, start_new_session=True) as first:
+    with subprocess.Popen(
+        command, cwd=folder.path, stdout=subprocess.DEVNULL, start_new_session=True
+    ) as first:
         until(lambda: reached.exists() or first.poll() is not None, str)
         os.killpg(first.pid, signal.SIGKILL)
     hold.unlink()
@@ -250,10 +256,8 @@ def test_a_score_has_a_slider_that_runs_no_code(folder, tmp_path):
             browser.get(f"http://127.0.0.1:{port}/thresholds/t2i/filtered")
             sees(browser, ["blue.max", "0 would be dropped"])
             slider = browser.find_element("css selector", "[type=range][aria-label='blue.max']")
-            slider.send_keys("\ue011", "\ue014" * 3)  # Home, then three steps to the right
+            slider.send_keys("\ue011", "\ue014" * 50)  # Home, then to the right
             sees(browser, ["4 would be dropped", "recounted", "scores:"])
-            if shot := os.environ.get("NEXTSCALE_SCREENSHOT"):
-                browser.save_screenshot(shot)
         finally:
             server.should_exit = True
             thread.join()
