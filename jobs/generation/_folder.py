@@ -95,7 +95,7 @@ class OutputFolder:
 
     def _own_files(self) -> Iterator[Path]:
         yield self._path / METADATA
-        yield from self._path.glob(f"{'[0-9]' * 6}-[0-9][0-9].png")
+        yield from self._path.glob(f"{'[0-9]' * 6}-[0-9]*[0-9].png")
 
     def _keep_settings(self, settings: dict[str, Any]) -> None:
         """Store them, unless there are images with others."""
@@ -145,7 +145,8 @@ class OutputFolder:
 
 
 def _flat(settings: Mapping[str, Any]) -> dict[str, Any]:
-    return {key: value for key, value in settings.items() if key != "sampling"} | settings.get("sampling", {})
+    others = {key: value for key, value in settings.items() if key != "sampling"}
+    return {**others, **settings.get("sampling", {})}
 
 
 def _change(key: str, before: Any, now: Any) -> str:

@@ -65,6 +65,8 @@ def read_image(image: object, name: str = "image") -> Image.Image:
         found = decode_rgba(image) if isinstance(image, bytes) else to_upright_rgba(image)
     except DecodeError as error:
         raise UserError(f"not a usable picture: {error.detail}", name, "Check the file") from error
+    if 0 in found.size:
+        raise UserError(f"has {found.width}x{found.height} pixels", name, "Give a larger one")
     return found.convert("RGB") if found.getchannel("A").getextrema()[0] == 255 else found
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import os
 import textwrap
 from collections import Counter
@@ -34,6 +35,9 @@ from nextscale.model.transformer.model import NextScaleTransformer
 
 Prompts = str | Iterable[str]
 Images = ImageInput | Sequence[ImageInput]
+
+_BATCH = 64
+"""The most samples that are generated together. Prompts never share a batch, so none affects another."""
 
 
 class Model:
@@ -121,16 +125,15 @@ class Model:
         options, prompts, inputs = checked(options, mode == "text"), normalised(prompt), read_images(images)
         mask, count = _mask_of(mask, inputs), options.get("n") or 1
         self._warn(prompts, options)
-        whole = _Whole(progress, len(prompts)) if (progress := options.get("progress")) else None
+        batches = len(prompts) * math.ceil(count / _BATCH)
+        whole = _Whole(progress, batches) if (progress := options.get("progress")) else None
         written, seeds, made_by = [], dict[str, list[int]](), dict[str, Any]()
         for text, first in _numbered(prompts, count):
             task = self.prepare([with_pictures(text, inputs)], mode, mask, **options)
             new = sample_seeds(options.get("seed") or 0, text, count, first)
-            written.append(task.run(new, whole))
+            written.append(_in_batches(task, new, whole))
             seeds.setdefault(text, []).extend(new)
             made_by = task.made_by
-            if whole:
-                whole.next()
         return Generation(prompts, written, {"prompts": seeds, **made_by})
 
     def generate_to_folder(
@@ -254,10 +257,19 @@ def _mask_of(mask: ImageInput | None, images: Sequence[Image.Image]) -> Image.Im
     return None if mask is None else read_mask(mask, images[-1])
 
 
+def _in_batches(task: Task, seeds: Sequence[int], whole: _Whole | None = None) -> list[Written]:
+    samples: list[Written] = []
+    for start in range(0, len(seeds), _BATCH):
+        samples += task.run(seeds[start : start + _BATCH], whole)
+        if whole:
+            whole.next()
+    return samples
+
+
 def _run(task_of: Callable[[str], Task], prompt: str, seeds: Sequence[int], index: int) -> list[Written]:
     """The samples of one of many prompts; an error says which."""
     try:
-        return task_of(prompt).run(seeds)
+        return _in_batches(task_of(prompt), seeds)
     except UserError as error:
         raise UserError(error.what, f"prompt {index + 1}", error.fix) from error
 

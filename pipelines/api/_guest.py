@@ -84,7 +84,7 @@ def _without_event_loop() -> Iterator[None]:
 def _without_script() -> Iterator[None]:
     """Processes that load data would each run the user's script again, unless it has a `__main__` guard."""
     main = vars(sys.modules["__main__"])
-    hidden = {name: main[name] for name in ("__file__", "__spec__") if name in main}
+    hidden: dict[str, object] = {name: main[name] for name in ("__file__", "__spec__") if name in main}
     main.pop("__file__", None)
     main["__spec__"] = None
     try:

@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 import nextscale
+from nextscale.infra._notices import Notice, warn
 from nextscale.infra.errors import UserError
 from nextscale.jobs.generation.options import MAX_IMAGE_BYTES as MAX_IMAGE_BYTES
 from nextscale.jobs.generation.options import Options, checked
@@ -204,6 +205,9 @@ def _read_file(file: Path) -> Iterator[str]:
     for place, entry in read_prompt_file(file):
         if not isinstance(prompt := entry if isinstance(entry, str) else entry.get("prompt"), str):
             raise UserError("no text in `prompt`", place, "Correct or remove this line")
+        for name in () if isinstance(entry, str) else sorted(entry.keys() & {"seed", "negative_prompt"}):
+            flag = f"--{name.replace('_', '-')}"
+            warn(Notice(f"{file}: the field `{name}` is ignored; {flag} sets it for all prompts"))
         yield prompt
 
 

@@ -61,6 +61,14 @@ def test_a_repeated_prompt_gets_new_samples(model):
     assert len(set(pixels(model.generate(["a star"] * 2, level="small")))) == 2
 
 
+def test_many_samples_come_in_several_batches(model, monkeypatch):
+    monkeypatch.setattr("nextscale.jobs.generation.model._BATCH", 2)
+    told = []
+    found = model.generate("a star", n=3, level="small", progress=lambda *at: told.append(at))
+    assert len(set(pixels(found))) == 3
+    assert told[-1] == (12, 12, "scales")
+
+
 def test_a_negative_prompt_leads_away_from_what_it_names(model):
     def red(**options):
         found = model.generate("a circle on a white background", n=4, guidance=3, **options)

@@ -12,6 +12,7 @@ from PIL import Image
 from tests.jobs.support import LEVEL, publish_tokenizer, publish_transformer
 from tests.model.pretend_cuda import pretend_cuda
 
+import nextscale
 from nextscale.jobs.evaluate.settings import Sampling
 from nextscale.jobs.extract.codes import Codes, PictureEncoder
 from nextscale.jobs.extract.prepare import Picture
@@ -49,6 +50,16 @@ def test_models_are_loaded_onto_a_gpu_in_half_precision(models: tuple[str, str])
     weight = generator.transformer.lm_head.weight
     assert (weight.device.type, weight.dtype) == ("cuda", torch.bfloat16)
     assert [image.size for image in images(written)] == [(64, 64)]
+
+
+def test_inpainting_with_a_negative_prompt_runs_on_a_gpu() -> None:
+    image, mask = Image.new("RGB", (48, 32), "white"), Image.linear_gradient("L").resize((48, 32))
+    with pretend_cuda():
+        model = nextscale.load("builtin")
+        (found,) = model.edit(image, "a star", mask=mask, negative_prompt="a circle", level="small")
+    assert model.device.type == "cuda"
+    assert np.array_equal(np.asarray(found)[:16], np.asarray(image)[:16])
+    assert found.tobytes() != image.tobytes()
 
 
 @pytest.mark.parametrize("predicted", [True, False])
