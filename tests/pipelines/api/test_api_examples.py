@@ -83,3 +83,14 @@ def test_a_folder_has_the_same_bytes_after_kills(tmp_path):
     whole, killed = ({p.name: p.read_bytes() for p in (tmp_path / n).iterdir()} for n in ("whole", "killed"))
     assert len(whole) == 62
     assert killed == whole
+
+
+@pytest.mark.chaos
+def test_an_interrupted_sheet_does_not_promise_to_continue(tmp_path):
+    command = [COMMAND, "generate", "--model", "builtin", *(f"{n} stars" for n in range(500))]
+    with subprocess.Popen(command, cwd=tmp_path, stderr=subprocess.PIPE, text=True) as process:
+        assert process.stderr.readline().endswith("started\n")
+        process.send_signal(signal.SIGINT)
+        said = process.stderr.read()
+    assert process.returncode == 130
+    assert said.endswith("interrupted: nothing was written. With -o FOLDER, finished images are kept\n")
