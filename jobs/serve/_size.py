@@ -29,7 +29,7 @@ def level_for(trained: Trained, size: Size | None) -> str:
 
 def resizing(own: Size, asked: Size) -> str:
     """What `resized` does, in words."""
-    how = "scaled and padded" if _needs_padding(own, asked) else "scaled"
+    how = "scaled and padded" if needs_padding(own, asked) else "scaled"
     return "size: generated at {}x{}, then {} to {}x{}".format(*own, how, *asked)
 
 
@@ -37,7 +37,7 @@ def resized(image: Image.Image, size: Size | None) -> Image.Image:
     """An RGB image in a size; another aspect ratio is padded with the median colour of its border."""
     if size is None or size == image.size:
         return image
-    if not _needs_padding(image.size, size):
+    if not needs_padding(image.size, size):
         return ImageOps.fit(image, size, Image.Resampling.LANCZOS)
     pixels_HWC = np.asarray(image)
     border_PC = np.concatenate([*pixels_HWC[[0, -1]], pixels_HWC[:, 0], pixels_HWC[:, -1]])
@@ -49,5 +49,6 @@ def resized(image: Image.Image, size: Size | None) -> Image.Image:
     return canvas
 
 
-def _needs_padding(own: Size, asked: Size) -> bool:
+def needs_padding(own: Size, asked: Size) -> bool:
+    """Whether two sizes have clearly different aspect ratios."""
     return abs(math.log(own[0] * asked[1] / (own[1] * asked[0]))) > _MOST_CROPPED

@@ -79,7 +79,8 @@ async def draw(request: Request, body: Drawing) -> Response:
 async def edit(request: Request, body: Annotated[Editing, Form()]) -> Response:
     """Draw pictures from a prompt and other pictures."""
     prompt, mask = await to_thread(body._inputs)
-    return await _draw(request, body, replace(body.order(prompt), mask=mask), "image_edit")
+    order = replace(body.order(prompt), mask=mask, prompt_kind=body.prompt_kind)
+    return await _draw(request, body, order, "image_edit")
 
 
 @_routes.get(ROUTE + "{name}")

@@ -14,6 +14,7 @@ from pydantic import AfterValidator, BaseModel, ConfigDict, Field, model_validat
 
 from nextscale.infra.errors import UserError
 from nextscale.jobs.curate.captions import normalise
+from nextscale.jobs.generation.options import PromptKind
 from nextscale.jobs.generation.output_files import IMAGE_MARK, Mode, Written, with_pictures
 from nextscale.jobs.media.images import DecodeError, decode, decode_rgba
 from nextscale.jobs.serve._conversation import Said, verbatim
@@ -143,6 +144,7 @@ class Editing(Drawing):
     image: list[UploadFile] = []
     several: list[UploadFile] = Field(default=[], alias="image[]")
     mask: UploadFile | None = None
+    prompt_kind: PromptKind | None = None
 
     def pictures(self) -> list[Image.Image]:
         """The decoded uploads."""

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any
 
 import numpy.typing as npt
+from PIL import Image
 
 from nextscale.infra.errors import UserError
 from nextscale.jobs.generation.generator import sample_seeds
@@ -19,7 +20,7 @@ from nextscale.jobs.models._own import text_tokenizer_of
 from nextscale.jobs.models.exported import unknown_words
 from nextscale.jobs.models.load import load_text
 from nextscale.jobs.serve._conversation import as_trained
-from nextscale.jobs.serve._size import level_for, resizing
+from nextscale.jobs.serve._size import level_for, needs_padding, resizing
 from nextscale.jobs.serve.order import Accepted, Ended, Order, Picture, Text
 from nextscale.jobs.serve.settings import Trained
 from nextscale.model.scales import ScaleSchedule, nearest
@@ -27,7 +28,7 @@ from nextscale.model.text import BUILTIN
 from nextscale.model.transformer.generate import generate
 from nextscale.model.transformer.layout import ImagePart, TextPart
 from nextscale.model.transformer.sampling import SamplingOptions, TextSampling
-from nextscale.model.transformer.writer import Request, Writer
+from nextscale.model.transformer.writer import Request, Writer, has_images
 
 USUAL_CONTEXT = 1024
 """Positions besides one picture that each document of a full batch may have."""
@@ -101,14 +102,7 @@ class Engine:
         task = self._prepare(order, turns)
         config = task.generator.transformer.config
         max_text = min(order.max_text, 1 + config.max_positions - task.positions)
-        if max_text < order.max_text and order.mode != "picture":
-            notes.append(f"max_tokens: lowered to {max_text:,}, which is what the context has room for")
-        schedule = task.generator.schedule
-        own = order.mask.size if order.mask else (schedule.width, schedule.height)
-        if order.size not in (None, own) and order.mode != "text":
-            notes.append(resizing(own, order.size))
-        if "image_guidance" in order.sampling and order.mode != "interleaved" and not any(map(images, turns)):
-            notes.append("image_guidance: there is no input image for it to weigh")
+        notes += _adjustments(order, task, max_text)
         words = " ".join(texts(turns[-1]))
         prompt = order.prompt or words
         seeds = sample_seeds(order.seed, prompt, order.samples)
@@ -124,10 +118,15 @@ class Engine:
 
     def _prepare(self, order: Order, turns: Sequence[Written]) -> Task:
         """With a single text token, so that only a prompt which is itself too long is refused."""
-        options: Any = {**order.sampling, "negative_prompt": order.negative_prompt, "max_text": 1}
-        options |= {
+        given = [image.size for turn in turns for image in images(turn)]
+        keeps_frame = order.mask or (given and order.size and not needs_padding(given[-1], order.size))
+        options: Any = {
+            **order.sampling,
+            "negative_prompt": order.negative_prompt,
+            "prompt_kind": order.prompt_kind,
+            "max_text": 1,
             "level": level_for(self.trained, order.size),
-            "aspect": None if order.mask else order.size,
+            "aspect": None if keeps_frame else order.size,
         }
         return self._model.prepare(turns, order.mode, order.mask, **options)
 
@@ -180,6 +179,20 @@ class Engine:
                 if not is_finished:  # with a mask it has the input's size, and many may wait for a client
                     framed.thumbnail(picture.size)
                 sample.order.tell(Picture(sample.number, framed, is_finished))
+
+
+def _adjustments(order: Order, task: Task, max_text: int) -> Iterator[str]:
+    """How a task differs from its order."""
+    if max_text < order.max_text and order.mode != "picture":
+        yield f"max_tokens: lowered to {max_text:,}, which is what the context has room for"
+    if order.size and order.mode != "text":
+        schedule = task.generator.schedule
+        own = (order.mask or task.finish(Image.new("RGB", (schedule.width, schedule.height)))).size
+        if own != order.size:
+            yield resizing(own, order.size)
+    reads_images = order.mode == "interleaved" or has_images(task.request(0).context)
+    if "image_guidance" in order.sampling and not reads_images:
+        yield "image_guidance: the model reads no image for it to weigh"
 
 
 def _shown(schedule: ScaleSchedule, previews: int) -> set[int]:

@@ -87,6 +87,8 @@ class Order:
     messages: Sequence[Said] = ()
     """If given, the model reads these in the form that it was trained on, instead of `turns`."""
     negative_prompt: str = ""
+    prompt_kind: str | None = None
+    """With a mask, as in `Options`."""
     mask: Image.Image | None = None
     """Of the last picture, in its size and in mode `1`: white is redrawn."""
 

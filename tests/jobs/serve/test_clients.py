@@ -13,11 +13,13 @@ import pytest
 from openai.types import ImageEditParams, ImageGenerateParams
 from openai.types.chat import CompletionCreateParams
 from PIL import Image
-from tests.jobs.serve.support import PROMPT, SEED, about, opened, shows
+from tests.jobs.serve.support import PROMPT, SEED, Together, about, opened, shows
 
 import nextscale
 from nextscale.jobs.serve import _store
+from nextscale.jobs.serve import engine as serving
 from nextscale.jobs.serve.bodies import Chat, Drawing, Editing
+from nextscale.jobs.serve.order import Order
 
 TOOLS = [{"type": "function", "function": {"name": "get_time", "parameters": {"type": "object"}}}]
 
@@ -202,6 +204,35 @@ def test_a_mask_keeps_every_pixel_outside(client, circle):
             client.images.edit(**ask, mask=png(mask))
 
 
+def test_masks_and_negative_prompts_share_a_batch_and_give_what_python_gives(engine, circle, monkeypatch):
+    image, mask = Image.open(io.BytesIO(circle)), Image.new("1", (64, 64))
+    mask.paste(1, (0, 0, 24, 24))
+    orders = [
+        {"turns": [[PROMPT]]},
+        {"turns": [[PROMPT]], "negative_prompt": "a large circle"},
+        {"turns": [[image, "a blue star"]], "mask": mask, "prompt_kind": "region"},
+    ]
+    batches, generate = [], serving.generate
+    monkeypatch.setattr(serving, "generate", lambda *a, **k: (batches.append(len(a[1])), generate(*a, **k)))
+
+    async def picture(models, more):
+        _, events = await Order(model=None, mode="picture", samples=1, **SEED, **more).place(models)
+        return (await anext(events)).image
+
+    async def all_three():
+        models = Together(engine, 3)
+        return await asyncio.gather(*(picture(models, more) for more in orders))
+
+    model = nextscale.load("builtin")
+    alone = [
+        *model.generate(PROMPT, **SEED),
+        *model.generate(PROMPT, negative_prompt="a large circle", **SEED),
+        *model.edit(image, "a blue star", mask=mask, prompt_kind="region", **SEED),
+    ]
+    assert np.abs(np.array(asyncio.run(all_three()), int) - np.array(alone)).max() <= 1
+    assert batches == [3]
+
+
 def test_an_edit_keeps_its_frame_and_a_stream_ends_with_a_url(client, circle):
     wide = png(Image.open(io.BytesIO(circle)).resize((200, 100)))
     early, last = client.images.edit(
@@ -209,6 +240,8 @@ def test_an_edit_keeps_its_frame_and_a_stream_ends_with_a_url(client, circle):
     )
     assert early.size == last.size == "64x32"
     assert httpx.get(last.url).content == base64.b64decode(last.b64_json)
+    same = client.images.edit(prompt="Make it blue.", image=wide, size="200x100")
+    assert same.adjustments == ["size: generated at 64x32, then scaled to 200x100"]
 
 
 def test_the_oldest_images_make_room_and_all_expire(monkeypatch):

@@ -22,7 +22,7 @@ RECIPE = """
 format: 2
 name: two-workers
 sources:
-  t2i: {kind: scenes, count: 24, size: 32}
+  t2i: {kind: scenes, count: 24, size: 32, shard_records: 12}
 curation:
   t2i:
     filters: {min_side: 32, min_entropy: 0.1, min_sharpness: 1, max_border: 0.99, max_frame: 1}
@@ -106,6 +106,7 @@ def test_servers_listen_on_loopback_only(command, arguments):
         httpx.post(
             f"http://127.0.0.1:{port}/v1/images/generations", json=body, timeout=None
         ).raise_for_status()
+        httpx.get(f"http://127.0.0.1:{port}/dagster/server_info", timeout=None)  # waits for that of `up`
     assert exposed(seen) == []
     assert port in {one[2] for one in seen}
 
