@@ -38,6 +38,9 @@ class Mode(StrEnum):
     interleaved = "interleaved"
 
 
+_ONE_IMAGE = (Mode.picture, Mode.think)
+
+
 def generate(
     prompts: flags.Prompts = None,
     out: flags.Out = None,
@@ -95,7 +98,7 @@ def generate(
     options |= Options(guidance=guidance, image_guidance=image_guidance, top_k=top_k, top_p=top_p)
     options |= Options(temperature=temperature, final_temperature=final_temperature, prompt_kind=prompt_kind)
     texts, out = read_prompts(prompts or [], prompt_file, needed=not images), _output(out, mode)
-    is_folder = mode in (Mode.picture, Mode.think) and _is_folder(out)
+    is_folder = mode in _ONE_IMAGE and _is_folder(out)
     try:
         with _options_as_flags():
             # Before the model, which may take minutes to load.
@@ -105,9 +108,8 @@ def generate(
     except KeyboardInterrupt as interrupt:
         if is_folder:
             raise
-        raise NothingWritten(
-            ". With -o FOLDER, finished images are kept" * (out.suffix == ".png")
-        ) from interrupt
+        advice = ". With -o FOLDER, finished images are kept" if mode in _ONE_IMAGE else ""
+        raise NothingWritten(advice) from interrupt
 
 
 @dataclass(frozen=True)
@@ -124,10 +126,8 @@ class _Call:
         from nextscale.pipelines.api.console import make_view
 
         with make_view() as view:
-            options = self.options | Options(
-                progress=view.watch(f"generate {model.trained.name}", None).progress
-            )
-            think = self.mode is Mode.think
+            report = view.watch(f"generate {model.trained.name}", None)
+            options, think = self.options | Options(progress=report.progress), self.mode is Mode.think
             model.generate_to_folder(self.prompts, out, self.images, mask=self.mask, think=think, **options)
         print(out)
 
@@ -141,9 +141,8 @@ class _Call:
             made = model.write(different, self.images, mode=self.mode.value, mask=self.mask, **options)
         # On a sheet, a repeated prompt repeats its row.
         rows = dict(zip(different, made.written, strict=True))
-        _write(
-            replace(made, prompts=self.prompts, written=[rows[one] for one in self.prompts]), self.mode, out
-        )
+        written = [rows[prompt] for prompt in self.prompts]
+        _write(replace(made, prompts=self.prompts, written=written), self.mode, out)
 
 
 def _mode(text: bool, think: bool, interleaved: bool) -> Mode:
