@@ -83,8 +83,8 @@ def _installed_roots(top: str) -> list[Path]:
         return []
     if spec is None:
         return []
-    places = spec.submodule_search_locations or ([spec.origin] if spec.has_location else [])
-    return [Path(str(place)).parent for place in places]
+    places = spec.submodule_search_locations or ([str(spec.origin)] if spec.has_location else [])
+    return [Path(place).parent for place in places]
 
 
 def _read(target: str, root: Path, entry: list[str], package: str | None, has_version: bool) -> Source | None:

@@ -65,7 +65,7 @@ def as_record(family: str, value: Any) -> AnyRecord:
         reasoning = {"reasoning": text(given.pop("reasoning"))}
         metadata = json.loads(_json(given.get("metadata", {}))) | reasoning
         given |= {"caption": given.pop("instruction"), "metadata": metadata}
-    fields = {_FIELDS.get(key, key): _CONVERT.get(key, text)(one) for key, one in given.items()}
+    fields = {_FIELDS.get(key, key): _CONVERT[key](one) for key, one in given.items()}
     return RECORD_TYPES[family](**{"source": ""} | fields)
 
 
@@ -125,6 +125,6 @@ _CONVERT: dict[str, Callable[[Any], Any]] = {
     **dict.fromkeys(("before", "images"), _contents),
     **dict.fromkeys(("metadata", "truth"), _json),
     **dict.fromkeys(("name", "group", "subset"), _label),
+    **dict.fromkeys(("caption", "instruction", "task", "text"), text),
     "turns": _turns,
 }
-"""By key; all others are texts."""
