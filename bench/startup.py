@@ -3,8 +3,10 @@
     git worktree add --detach /tmp/before 2854385
     python bench/startup.py --before /tmp/before
 
-All commands run in turn, each in a new process, after one round that fills the caches. CPU time includes that
-of the child processes that a command waits for; wall time means something only on an idle machine.
+All commands run in turn, each in a new process, after one round that fills the caches. `curate` takes ten new
+images through `t2i/captioned` in a new home, which `status` and `up` then use. `up` counts until its first page
+has arrived, `up-dagster` until Dagster has answered too. CPU time is that of all processes of a command; wall
+time means something only on an idle machine.
 """
 
 from __future__ import annotations
@@ -12,32 +14,96 @@ from __future__ import annotations
 import argparse
 import os
 import resource
+import shutil
+import socket
 import statistics
 import subprocess
 import sys
+import threading
 import time
-from collections.abc import Callable, Mapping
+import urllib.request
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager, suppress
 from functools import partial
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
+import numpy as np
+import psutil
 from harness import write_result
+from PIL import Image
 
 TORCH = "import torch"
 MAIN = "import sys; from nextscale.pipelines.cli.main import main; sys.exit(main())"
 
-Command = Callable[[Path, Path], object]
+SAMPLING_SECONDS = 0.2
+
+Seconds = tuple[float, float]
+"""Wall and CPU time."""
+
+Command = Callable[[Path, Path], Seconds]
 """Runs with the code of a checkout, in a folder that is kept between rounds."""
 
 
-def python(code: str, checkout: Path, folder: Path, *arguments: str) -> None:
-    """Run a program in a new process that imports nextscale from a checkout."""
+def python(code: str, checkout: Path, folder: Path, *arguments: str, until: str | None = None) -> Seconds:
+    """Run a program that imports nextscale from a checkout: to its end, or until a URL has answered."""
     changed = {"PYTHONPATH": str(checkout / "src"), "NEXTSCALE_HOME": str(folder / "home")}
     environment = os.environ | changed | {"PYTHONDONTWRITEBYTECODE": ""}
-    command = [sys.executable, "-c", code, *arguments]
-    done = subprocess.run(command, cwd=folder, env=environment, capture_output=True, text=True, check=False)
-    if done.returncode:
-        sys.exit(done.stderr)
+    log, command = folder / "log", [sys.executable, "-c", code, *arguments]
+    start, waited_for = time.perf_counter(), _cpu_of_children()
+    with (
+        log.open("w") as stream,
+        subprocess.Popen(command, cwd=folder, env=environment, stdout=stream, stderr=stream) as process,
+        _cpu_of_family(process.pid) as sampled,
+    ):
+        while until and process.poll() is None and not _answers(until):
+            time.sleep(0.05)
+        if not until:
+            process.wait()
+        seconds = time.perf_counter() - start, max(sampled(), _cpu_of_children() - waited_for)
+        has_failed = process.poll() != (None if until else 0)
+        process.terminate()
+    if has_failed:
+        sys.exit(log.read_text())
+    return seconds
+
+
+def _answers(url: str) -> bool:
+    try:
+        with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(url) as answer:
+            return bool(answer.read())
+    except OSError:
+        return False
+
+
+def _cpu_of_children() -> float:
+    """Exact, but only of processes that have ended and were waited for, which Ray's workers are not."""
+    usage = resource.getrusage(resource.RUSAGE_CHILDREN)
+    return usage.ru_utime + usage.ru_stime
+
+
+@contextmanager
+def _cpu_of_family(pid: int) -> Iterator[Callable[[], float]]:
+    """A function that gives the CPU time of a process and its descendants, each as it was last seen."""
+    seen: dict[int, float] = {}
+    over = threading.Event()
+
+    def total() -> float:
+        with suppress(psutil.Error):
+            for one in (first := psutil.Process(pid), *first.children(recursive=True)):
+                with suppress(psutil.Error):
+                    seen[one.pid] = sum(one.cpu_times()[:2])
+        return sum([*seen.values()])
+
+    def sample() -> None:
+        while not over.wait(SAMPLING_SECONDS):
+            total()
+
+    threading.Thread(target=sample, daemon=True).start()
+    try:
+        yield total
+    finally:
+        over.set()
 
 
 def nextscale(*arguments: str) -> Command:
@@ -45,32 +111,48 @@ def nextscale(*arguments: str) -> Command:
     return lambda checkout, folder: python(MAIN, checkout, folder, *arguments)
 
 
+def curate(checkout: Path, folder: Path) -> Seconds:
+    """Curate ten captioned images of 512 pixels in a new home."""
+    shutil.rmtree(folder / "home", ignore_errors=True)
+    (folder / "images").mkdir(exist_ok=True)
+    for number in range(10):
+        pixels = np.random.default_rng(number).integers(256, size=(128, 128, 3), dtype=np.uint8)
+        Image.fromarray(pixels).resize((512, 512)).save(folder / f"images/{number}.jpg")
+        (folder / f"images/{number}.txt").write_text(f"Colourful noise, number {number}.")
+    recipe = ("--recipe", "folder", "--set", "sources.t2i.uri=images")
+    return python(MAIN, checkout, folder, "run", *recipe, "--select", "t2i/captioned")
+
+
+def up(path: str, checkout: Path, folder: Path) -> Seconds:
+    """Start the web server, and wait for one of its pages."""
+    with socket.create_server(("127.0.0.1", 0)) as free:
+        port = free.getsockname()[1]
+    return python(MAIN, checkout, folder, "up", "--port", str(port), until=f"http://127.0.0.1:{port}{path}")
+
+
 COMMANDS: dict[str, Command] = {
     "generate": nextscale("generate", "a red circle", "--model", "builtin", "--n", "1", "-o", "circle.png"),
     "edit": nextscale("generate", "Make it blue.", "--model", "builtin", "--n", "1", "-i", "circle.png"),
+    "curate": curate,
+    "status": nextscale("status"),
+    "up": partial(up, "/"),
+    "up-dagster": partial(up, "/dagster/server_info"),
 }
 """In the order in which they run."""
 
 
-def measure(calls: Mapping[str, Callable[[], object]], rounds: int) -> dict[str, dict[str, float]]:
+def measure(calls: Mapping[str, Callable[[], Seconds]], rounds: int) -> dict[str, dict[str, float]]:
     """Median wall and CPU seconds of each call, after a round that is not counted."""
-    found: dict[str, list[tuple[float, float]]] = {name: [] for name in calls}
+    found: dict[str, list[Seconds]] = {name: [] for name in calls}
     for _ in range(rounds + 1):
         for name, call in calls.items():
-            wall, cpu = time.perf_counter(), _cpu_seconds()
-            call()
-            found[name].append((time.perf_counter() - wall, _cpu_seconds() - cpu))
+            found[name].append(call())
     return {
         name: {
             kind: statistics.median(pair[n] for pair in pairs[1:]) for n, kind in enumerate(("wall", "cpu"))
         }
         for name, pairs in found.items()
     }
-
-
-def _cpu_seconds() -> float:
-    usage = resource.getrusage(resource.RUSAGE_CHILDREN)
-    return usage.ru_utime + usage.ru_stime
 
 
 def main() -> None:
@@ -84,7 +166,7 @@ def main() -> None:
     checkouts |= {" before": options.before.resolve()} if options.before else {}
     names, load = options.only or list(COMMANDS), os.getloadavg()[0]
     with TemporaryDirectory() as work:
-        calls: dict[str, Callable[[], object]] = {TORCH: partial(python, TORCH, checkouts[""], Path(work))}
+        calls: dict[str, Callable[[], Seconds]] = {TORCH: partial(python, TORCH, checkouts[""], Path(work))}
         for name in names:
             for number, (label, checkout) in enumerate(checkouts.items()):
                 (folder := Path(work, str(number))).mkdir(exist_ok=True)

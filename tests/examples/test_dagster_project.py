@@ -56,6 +56,8 @@ def test_prefixes_keep_every_name_apart(tmp_path):
     plain, prefixed = (names_in(project.definitions(prefix)) for prefix in ((), ["team", "cats"]))
     assert [kind for kind in plain if not plain[kind] or plain[kind] & prefixed[kind]] == []
     assert {key.with_prefix(["team", "cats"]) for key in plain["assets"]} == prefixed["assets"]
+    specs = project.definitions("cats").resolve_all_asset_specs()
+    assert {dep.asset_key.path[0] for spec in specs for dep in spec.deps} == {"cats"}
     assert "curate_t2i" in plain["jobs"]
     assert "team_cats_curate_t2i" in prefixed["jobs"]
     assert not (tmp_path / "home").exists(), "loading writes nothing"
@@ -102,6 +104,7 @@ class Refusing(dg.IOManager):
 
 def test_the_example_runs(example, instance, ray_session):
     defs = dg.Definitions.merge(example["defs"], dg.Definitions(resources={"io_manager": Refusing()}))
+    dg.Definitions.validate_loadable(defs)
     executors = {
         name: defs.resolve_job_def(name).executor_def.name for name in ("report", "small_curate_t2i")
     }
