@@ -3,10 +3,10 @@
     git worktree add --detach /tmp/before 2854385
     python bench/startup.py --before /tmp/before
 
-All commands run in turn, each in a new process, after one round that fills the caches. `curate` takes ten new
-images through `t2i/captioned` in a new home, which `status` and `up` then use. `up` counts until its first page
-has arrived, `up-dagster` until Dagster has answered too. CPU time is that of all processes of a command; wall
-time means something only on an idle machine.
+All commands run in turn, each in a new process, after one round that fills the caches. `curate` takes ten
+images through `t2i/captioned` in a new home, which `status` and `up` then use. `up` counts until its first
+page has arrived, `up-dagster` until Dagster has answered. CPU time is that of all processes of a command;
+wall time means something only on an idle machine.
 """
 
 from __future__ import annotations

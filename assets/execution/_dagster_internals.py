@@ -5,15 +5,18 @@ from __future__ import annotations
 import copy
 import os
 import sys
+from collections import OrderedDict
 from collections.abc import Iterator
 from contextlib import contextmanager
-from functools import partial
+from functools import cache, partial
 from pathlib import Path
 from typing import Any
 
 import dagster as dg
 import yaml
 from dagster._core.remote_origin import RegisteredCodeLocationOrigin, RemoteRepositoryOrigin
+
+_MOST_ENGINES = 16
 
 
 def listing_runs_under(
@@ -28,6 +31,26 @@ def listing_runs_under(
     view.create_run_for_job = partial(instance.create_run_for_job, remote_job_origin=origin)
     same: dg.DagsterInstance = view
     return same
+
+
+@cache
+def reuse_sqlite_engines() -> None:
+    """Let this process keep SQLAlchemy's engine for each of Dagster's event logs. No connection stays open.
+
+    Dagster makes a new engine for every query, which then compiles the statement anew.
+    """
+    from dagster._core.storage.event_log.sqlite import sqlite_event_log
+
+    module: Any = sqlite_event_log
+    create, engines = module.create_engine, OrderedDict[str, Any]()
+
+    def create_engine(url: str, **options: Any) -> Any:
+        engines[url] = engine = engines.pop(url, None) or create(url, **options)
+        if len(engines) > _MOST_ENGINES:  # each run has a database of its own
+            engines.popitem(last=False)
+        return engine
+
+    module.create_engine = create_engine
 
 
 @contextmanager

@@ -28,6 +28,12 @@ START_SECONDS = 120
 
 TOKEN_VARIABLE = "NEXTSCALE_TOKEN"
 
+_SERVER = (
+    "import gc, runpy; gc.set_threshold(50_000);"
+    "runpy.run_module('nextscale.pipelines.pages.server', run_name='__main__')"
+)
+"""`python -m`, but with rare garbage collections from the first import on, as in the command itself."""
+
 LOG_LINES = 5
 """Log lines shown in an error."""
 
@@ -187,7 +193,7 @@ def _server(
     """Run the web server under a supervisor that ends it with this block, or when this process dies."""
     from nextscale.pipelines.cli.supervisor import adopt_orphans, end_descendants
 
-    command = [sys.executable, "-P", "-m", "nextscale.pipelines.pages.server", str(port)]
+    command = [sys.executable, "-P", "-c", _SERVER, str(port)]
     supervisor = [sys.executable, "-P", "-m", "nextscale.pipelines.cli.supervisor", str(end.pipe)]
     end.raises = False  # from here on, wait for the supervisor to end
     adopt_orphans()

@@ -137,6 +137,9 @@ class Workspace:
         """
         from dagster import DagsterInstance
 
+        from nextscale.assets.execution._dagster_internals import reuse_sqlite_engines
+
+        reuse_sqlite_engines()
         if self.is_read_only:
             raise UserError("the home is read-only", self.home, "Choose another --home")
         folder = prepare_dagster_home(self.home)
