@@ -35,7 +35,7 @@ class LoneWorker:
         with theirs:
             process = subprocess.Popen(
                 [sys.executable, __file__, *filter(None, sys.path)],
-                stdin=theirs,
+                stdin=theirs.fileno(),
                 stdout=self._printed,
                 stderr=self._printed,
                 # As Ray does: sums of floats depend on the number of threads.

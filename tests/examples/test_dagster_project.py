@@ -15,6 +15,7 @@ from nextscale.pipelines.bring_up_to_date import run_config
 
 EXAMPLE = Path(__file__).parents[2] / "examples/dagster_project"
 DROP = "t2i-0000"
+FIRST_STAGES = [dg.AssetKey(["large", "t2i", stage]) for stage in ("scored", "filtered")]
 
 
 @pytest.fixture
@@ -26,7 +27,7 @@ def example(tmp_path, monkeypatch):
 @pytest.fixture
 def instance(tmp_path):
     (folder := tmp_path / "dagster").mkdir()
-    with dg.DagsterInstance.local_temp(str(folder)) as instance:
+    with dg.DagsterInstance.local_temp(str(folder), {"telemetry": {"enabled": False}}) as instance:
         yield instance
 
 
@@ -115,9 +116,10 @@ def test_the_example_runs(example, instance, ray_session):
     assert update.execute_in_process(run_config("+t2i/filtered"), instance).success
     assert instance.get_dynamic_partitions("large_t2i_drops") == []
     defs.resolve_sensor_def("large_discover")(dg.build_sensor_context(instance))
-    keys = [dg.AssetKey(["large", "t2i", stage]) for stage in ("scored", "filtered")]
     curate = defs.resolve_job_def("large_curate_t2i")
-    assert curate.execute_in_process(instance=instance, partition_key=DROP, asset_selection=keys).success
+    assert curate.execute_in_process(
+        instance=instance, partition_key=DROP, asset_selection=FIRST_STAGES
+    ).success
 
     (made,) = (
         defs.resolve_job_def("report")
@@ -138,25 +140,31 @@ def test_the_example_runs(example, instance, ray_session):
 
 
 def job_of_example(name):
-    return runpy.run_path(str(EXAMPLE / "definitions.py"))["defs"].resolve_job_def(name)
+    mine = dg.Definitions(jobs=[dg.define_asset_job("mine", FIRST_STAGES)])
+    defs = runpy.run_path(str(EXAMPLE / "definitions.py"))["defs"]
+    return dg.Definitions.merge(defs, mine).resolve_job_def(name)
 
 
 @pytest.mark.chaos
-def test_the_example_runs_with_its_executors(example, instance, monkeypatch):
-    monkeypatch.syspath_prepend(Path(__file__).parent)
-    monkeypatch.setenv(
-        "PYTHONPATH", os.pathsep.join([str(Path(__file__).parent), os.getenv("PYTHONPATH", "")])
-    )
-
+def test_the_example_runs_with_its_executors(example, instance):
     def launch(name, **more):
-        job = dg.build_reconstructable_job(Path(__file__).stem, "job_of_example", (name,))
+        here = Path(__file__)
+        job = dg.build_reconstructable_job(here.stem, "job_of_example", (name,), None, str(here.parent))
         with dg.execute_job(job, instance, raise_on_error=True, **more) as result:
             assert result.success
             return {event.pid for event in result.all_events if event.is_step_success}
 
-    assert launch("small_bring_up_to_date", run_config=run_config("+t2i/filtered")) == {os.getpid()}
+    config = run_config("+t2i/filtered").to_config_dict()
+    assert launch("small_bring_up_to_date", run_config=config) == {os.getpid()}
     example["defs"].resolve_sensor_def("large_discover")(dg.build_sensor_context(instance))
-    keys = [dg.AssetKey(["large", "t2i", stage]) for stage in ("scored", "filtered")]
-    steps = launch("__ASSET_JOB", asset_selection=keys, tags={"dagster/partition": DROP})
+    steps = launch("mine", tags={"dagster/partition": DROP})
     assert len(steps - {os.getpid()}) == 2, "ours work under the user's executor, too"
     assert os.getpid() not in launch("report")
+
+
+@pytest.mark.chaos
+def test_a_model_trained_in_the_example_generates(example, instance):
+    update = example["defs"].resolve_job_def("large_bring_up_to_date")
+    assert update.execute_in_process(run_config("+training/pretrain"), instance).success
+    (image,) = nextscale.load(example["PROJECTS"]["large"].home).generate("a red circle", seed=0)
+    assert image.size == (64, 64)
