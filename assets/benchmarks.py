@@ -112,9 +112,10 @@ def assets(recipe: Recipe, stage: str) -> Iterator[JobAsset]:
             checks=(INTACT,),
             resources=gpus,
         )
-        is_own = isinstance(benchmark, PluginBenchmark)
-        scorer = _part(PluginScorer, benchmark) if is_own else benchmark.scorer
-        repository = benchmark.repository if not is_own and scorer.kind == "official" else None
+        scorer = (
+            _part(PluginScorer, benchmark) if isinstance(benchmark, PluginBenchmark) else benchmark.scorer
+        )
+        repository = getattr(benchmark, "repository", None) if scorer.kind == "official" else None
         yield _asset(
             key,
             "score",

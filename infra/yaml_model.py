@@ -6,6 +6,7 @@ import difflib
 import re
 from collections.abc import Iterator
 from copy import deepcopy
+from fnmatch import fnmatch
 from functools import lru_cache
 from itertools import takewhile
 from typing import Any, TypeVar, get_args, get_origin
@@ -264,7 +265,8 @@ def _without_tags(location: list[Key], data: Any) -> list[Key]:
         found = found or (isinstance(data, list) and isinstance(part, int) and part < len(data))
         if found:
             data = data[part]
-        last_of_group = index == len(location) - 1 and isinstance(data, dict) and part != "[key]"
+        is_added = part in ("[key]", "plugin")  # the kind of a plug-in is never written
+        last_of_group = index == len(location) - 1 and isinstance(data, dict) and not is_added
         if found or last_of_group:
             kept.append(part)
     return kept
@@ -306,8 +308,10 @@ def _elsewhere(model: type[BaseModel], dotted: str) -> list[str]:
     """Where a key belongs that was moved or misplaced: the places that share most groups with its own."""
     here = tuple(dotted.split("."))
     places = list(dict.fromkeys(_places(model, here[-1])))
-    if here in places:  # only another kind has this key
-        return []
+    if any(
+        fnmatch(dotted, ".".join(place).replace("<name>", "*")) for place in places if len(place) == len(here)
+    ):
+        return []  # only another kind has this key
     pairs = [zip(place, here, strict=False) for place in places]
     shared = [len(list(takewhile(lambda pair: pair[0] == pair[1], both))) for both in pairs]
     return [".".join(place) for place, n in zip(places, shared, strict=True) if n == max(shared)]

@@ -14,7 +14,7 @@ import torch.distributed as dist
 from ray.train.torch import TorchConfig
 
 
-class LoopbackConfig(TorchConfig):
+class LoopbackConfig(TorchConfig):  # type: ignore[misc]
     """Ray Train's setup of torch, with the store on loopback if that is where the workers look for it."""
 
     @property
@@ -34,8 +34,8 @@ def _replace_store() -> None:
     vars(import_module("torch.distributed.rendezvous"))["TCPStore"] = _store
 
 
-def _store(host_name: str, port: int, **options: Any) -> dist.TCPStore:
+def _store(host_name: str, port: int, **options: Any) -> Any:
     if options.get("is_master") and host_name in ("127.0.0.1", "::1"):
         family = socket.AF_INET6 if ":" in host_name else socket.AF_INET
         options["master_listen_fd"] = socket.create_server((host_name, port), family=family).detach()
-    return dist.TCPStore(host_name, port, **options)
+    return dist.TCPStore(host_name, port, **options)  # type: ignore[attr-defined]

@@ -147,3 +147,15 @@ def test_failed_groups_are_errored_and_actors_give_the_same_weights(reinforce, r
 def test_a_reward_that_stops_answering_ends_the_training_with_its_line(reinforce):
     with pytest.raises(UserError, match=r"in 5 rounds; .*mine\.py:18: OSError: gone"):
         reinforce(steps=6, prompts_per_step=1, rewards={"mine": {"target": "mine.py:tires"}})
+
+
+@pytest.mark.parametrize(
+    ("setting", "words"),
+    [
+        ("x.target=nope.py:f", r"rewards\.x: there is no file nope\.py"),
+        ("claims.target=mine.py:bright", "Known keys: kind, strict"),
+    ],
+)
+def test_errors_name_the_keys_as_they_were_written(setting, words):
+    with pytest.raises(UserError, match=words):
+        load_recipe(DEMO_RECIPE, [f"reinforcement.rewards.{setting}"])
