@@ -7,6 +7,7 @@ which must outlive a record that crashes its decoder. This file is also the work
 from __future__ import annotations
 
 import gc
+import importlib
 import os
 import pickle
 import queue
@@ -27,14 +28,18 @@ class WorkerDiedError(Exception):
 
 
 class LoneWorker:
-    """A process that makes one call at a time. It ends with `close`, this object or this process."""
+    """A process that makes one call at a time. It ends with `close`, this object or this process.
 
-    def __init__(self) -> None:
+    Args:
+        preload: a module that it imports at once, while the caller goes on.
+    """
+
+    def __init__(self, preload: str = __name__) -> None:
         ours, theirs = socket.socketpair()
         self._printed = tempfile.TemporaryFile()  # noqa: SIM115
         with theirs:
             process = subprocess.Popen(
-                [sys.executable, __file__, *filter(None, sys.path)],
+                [sys.executable, __file__, preload, *filter(None, sys.path)],
                 stdin=theirs.fileno(),
                 stdout=self._printed,
                 stderr=self._printed,
@@ -77,7 +82,7 @@ def _end(process: subprocess.Popen[bytes], channel: Connection, printed: IO[byte
     printed.close()
 
 
-def _serve() -> None:
+def _serve(preload: str) -> None:
     """Answer the calls that come through the socket that is standard input."""
     signal.signal(signal.SIGINT, signal.SIG_IGN)  # Ctrl-C reaches the caller too, which ends this process
     gc.set_threshold(50_000)  # imports make many objects, and little garbage
@@ -93,6 +98,7 @@ def _serve() -> None:
             os._exit(0)
 
     threading.Thread(target=listen, daemon=True).start()
+    importlib.import_module(preload)
     while True:
         try:
             channel.send((pickle.loads(calls.get())(), None))
@@ -101,5 +107,5 @@ def _serve() -> None:
 
 
 if __name__ == "__main__":
-    sys.path[:] = sys.argv[1:]
-    _serve()
+    sys.path[:] = sys.argv[2:]
+    _serve(sys.argv[1])

@@ -152,6 +152,12 @@ def _outcomes(
     yield from _on_ray(output, pending, work, resources, arguments, tries)
 
 
+def _start_ahead(module: str) -> None:
+    """For a stage that will have a single unit: its worker imports a module while the caller goes on."""
+    if not _needs_ray(ALL_CORES):
+        _IDLE.keep(_LONE, [_IDLE.take(_LONE) or LoneWorker(module)])
+
+
 def _needs_ray(resources: Resources) -> bool:
     """Whether a Ray is there already, or must hand out GPUs."""
     wants_gpu = may_have_gpu() if resources.gpus is None else resources.gpus > 0

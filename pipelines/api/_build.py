@@ -11,6 +11,9 @@ from nextscale.assets.execution._models import check_models_of
 from nextscale.assets.execution.sources import report_drops
 from nextscale.assets.graph import families_read, job_assets
 from nextscale.assets.home.locate import Locator, all_places, current_drops
+from nextscale.assets.home.project import Project
+from nextscale.assets.job_asset import JobAsset
+from nextscale.assets.partitions import Drops
 from nextscale.assets.planner.plan import StageResult, materialize_stale
 from nextscale.assets.selection import select as selected
 from nextscale.infra.errors import UserError
@@ -62,6 +65,7 @@ def build(workspace: Workspace, select: str | None = None, rebuild: str | None =
         project = replace(workspace.project(view.watch), rebuild=again, models_checked=True)
         drops = report_drops(project, instance, needed)
         left = announce(project, instance, {asset.key for asset in chosen})
+        _start_lone_worker(project, [one for one in chosen if one.key in left], drops)
         for line in check_models_of(project, [one for one in chosen if one.key in left], runs=True):
             print(f"warning: {line}", file=sys.stderr, flush=True)
         # Only now: a recipe that cannot even start must not replace the home's own.
@@ -89,3 +93,19 @@ def build(workspace: Workspace, select: str | None = None, rebuild: str | None =
         places = all_places(workspace.project(), current_drops(instance))
         broken = broken_links(p for p in places if (p.asset.key, p.partition) in touched)
         return RunResult(workspace.home, workspace.recipe, results, warnings.summary(), broken)
+
+
+def _start_lone_worker(project: Project, left: Sequence[JobAsset], drops: Drops) -> None:
+    """If the run begins with a source of one shard, load the worker for it while Dagster sets the run up."""
+    from nextscale.jobs.sources.discover import raw_asset, raw_output
+    from nextscale.jobs.sources.shards import read_shards
+
+    if not left or project.recipe.launcher != "in_process":
+        return
+    first, own = left[0], drops[left[0].family]
+    if raw_asset(first.family) not in first.inputs or len(own) != 1:
+        return
+    if len(read_shards(raw_output(project.recipe, project.home, first.family, own[0]))) == 1:
+        from nextscale.jobs.runtime.units import _start_ahead
+
+        _start_ahead(first.job.partition(":")[0])

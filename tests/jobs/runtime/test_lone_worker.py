@@ -75,6 +75,16 @@ def test_stages_share_one_process_and_replace_it_if_it_died_meanwhile(tmp_path):
     assert process_of(tmp_path / "c", tell_process, tries=1) != first
 
 
+@pytest.mark.parametrize("module", ["tabnanny", "no_such_module"])
+def test_a_worker_that_started_ahead_is_used_unless_its_import_failed(tmp_path, module):
+    def check(unit):
+        assert module == "no_such_module" or module in sys.modules
+        return tell_process(unit)
+
+    units._start_ahead(module)
+    assert process_of(tmp_path, check, tries=1) != os.getpid()
+
+
 def test_a_unit_is_tried_again_when_its_worker_dies(tmp_path):
     def die_twice(unit):
         with (tmp_path / "starts").open("a") as file:
