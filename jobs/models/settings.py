@@ -21,6 +21,7 @@ class ModelSizes(Section):
     heads: int | None = Field(default=None, ge=1)
     """Of attention; `hidden` must be an even multiple of it."""
     kv_heads: int | None = Field(default=None, ge=1)
+    """A model to start from gets them too, as copies of its own."""
     intermediate: int | None = Field(default=None, ge=1, le=2**17)
     """Width of the feed-forward layers."""
 

@@ -26,13 +26,13 @@ from nextscale.jobs.encoders.encoder import TrainedOn
 from nextscale.jobs.media.tensors import computing_on, mixed_precision, to_images
 from nextscale.jobs.models.load import load_text, preset_config, published_folder
 from nextscale.jobs.semantic.dataset import Captioned, Drop, Pairs, batches, find_captioned, read_pairs
-from nextscale.jobs.semantic.muon import Muon
 from nextscale.jobs.semantic.settings import SemanticSettings
 from nextscale.jobs.tokenizer.dataset import hold_out
 from nextscale.jobs.train.checkpoints import Checkpoints
 from nextscale.jobs.train.harness import run_loop
 from nextscale.jobs.train.loop import Task, is_sound, learning_rate, task_of, train_to_end
 from nextscale.jobs.train.moments import moments, restore_moments
+from nextscale.jobs.train.muon import Muon
 from nextscale.jobs.train.publish import Row, commit_training, finish_training, is_trained, to_rows
 from nextscale.jobs.train.world import Ending, World
 from nextscale.model.semantic import (

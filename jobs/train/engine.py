@@ -20,6 +20,7 @@ import torch
 from torch import Tensor, nn
 from torch.nn import functional
 
+from nextscale.jobs.train._optimizer import BETAS, MOMENTS, AdamWAndMuon, parameter_groups, set_rates
 from nextscale.jobs.train.loop import is_sound
 from nextscale.jobs.train.world import World
 from nextscale.model.transformer._lora import merged
@@ -28,14 +29,7 @@ from nextscale.model.transformer.decoder import DecoderLayer
 from nextscale.model.transformer.experts import Experts
 from nextscale.model.transformer.model import NextScaleTransformer
 
-BETAS = (0.9, 0.95)
 GRADIENT_CLIP = 1.0
-
-_MOMENTS = ("exp_avg", "exp_avg_sq")
-"""AdamW's names."""
-
-_RELATIVE_RATE = "relative_rate"
-"""Key of a parameter group: its learning rate, relative to that of the step."""
 
 
 Loss = Callable[[NextScaleTransformer, Any], Any]
@@ -89,6 +83,8 @@ def start_engine(
     offload: bool = False,
     loss: Loss | None = None,
     decay_embeddings: bool = False,
+    embedding_rate: float = 1.0,
+    muon: bool = False,
 ) -> Engine:
     """Prepare a transformer for training.
 
@@ -104,58 +100,68 @@ def start_engine(
         offload: whether DeepSpeed keeps fp32 weights and moments in the CPU's memory, and updates them there.
         loss: what to minimise, given the model and a batch; None: the loss of packs.
         decay_embeddings: whether `weight_decay` also applies to embeddings.
+        embedding_rate: learning rate of the text embeddings, relative to that of the other weights.
+        muon: whether Muon updates the decoder's matrices. It needs them whole, so `zero_stage` must be None.
     """
-    groups = _parameter_groups(model, weight_decay, new_rate, decay_embeddings)
+    assert zero_stage is None or not muon
     if zero_stage is None:
-        return _LocalEngine(model, groups, loss)
+        model.to(world.device)
+    groups = parameter_groups(model, weight_decay, new_rate, embedding_rate, decay_embeddings, muon)
+    if zero_stage is None:
+        return _LocalEngine(model, groups, world, loss)
     return _ZeroEngine(model, groups, world, zero_stage, batches, dtype, offload, loss)
 
 
 class _LocalEngine:
-    """Trains in this process alone: nothing to shard, and no overhead."""
+    """Trains the whole model in every process, in fp32: nothing is sharded, and alone it has no overhead."""
 
-    def __init__(self, model: NextScaleTransformer, groups: list[dict[str, Any]], loss: Loss | None) -> None:
-        self._model, self._loss = model, loss
-        self._optimizer = torch.optim.AdamW(groups, betas=BETAS, fused=True)
+    def __init__(
+        self, model: NextScaleTransformer, groups: list[dict[str, Any]], world: World, loss: Loss | None
+    ) -> None:
+        self._model, self._world, self._loss = model, world, loss
+        self._optimizer = AdamWAndMuon(groups)
 
     def update(
         self, batches: Sequence[Any], total_weight: float, rate: float, most_norm: float = math.inf
     ) -> tuple[list[Any], float]:
         reports = []
         for batch in batches:
-            report = self._model(batch, self._loss)
+            report = self._model(batch.to(self._world.device), self._loss)
             torch.autograd.backward(report.loss_sum / total_weight)
             reports.append(report)
         trained = _trainable(self._model).values()
+        if self._world.size > 1:
+            for p in trained:
+                p.grad = self._world.sum(torch.zeros_like(p) if p.grad is None else p.grad).to(p.device)
         # Sums of so many squares are too inexact in fp32.
         norms = [torch.linalg.vector_norm(p.grad, dtype=torch.float64) for p in trained if p.grad is not None]
         norm = torch.linalg.vector_norm(torch.stack(norms))
         nn.utils.clip_grads_with_norm_(trained, GRADIENT_CLIP, norm)
-        _set_rates(self._optimizer, rate)
+        set_rates(self._optimizer, rate)
         if is_sound(float(norm), most_norm):
             self._optimizer.step()
-        self._optimizer.zero_grad()
+        self._model.zero_grad()
         return reports, float(norm)
 
     @torch.no_grad()
     def measure(self, batches: Sequence[Any]) -> list[Any]:
-        return [self._model(batch, self._loss) for batch in batches]
+        return [self._model(batch.to(self._world.device), self._loss) for batch in batches]
 
     def tensors(self) -> Iterator[tuple[str, Tensor]]:
         for name, parameter in _trainable(self._model).items():
             yield name, parameter
-            state = self._optimizer.state[parameter]  # empty for a weight that the loss does not use
-            for moment in _MOMENTS:
-                yield f"{name}/{moment}", state.get(moment, torch.zeros_like(parameter))
+            for moment, value in self._optimizer.moments(parameter).items():
+                yield f"{name}/{moment}", value
 
     def restore(self, tensors: Mapping[str, Tensor], steps: int) -> None:
         for name, parameter in _trainable(self._model).items():
             parameter.data.copy_(tensors[name])
-            moments = {moment: tensors[f"{name}/{moment}"] for moment in _MOMENTS}
-            self._optimizer.state[parameter] = {"step": torch.tensor(float(steps)), **moments}
+            moments = {moment: tensors[f"{name}/{moment}"].to(parameter.device) for moment in MOMENTS}
+            self._optimizer.restore(parameter, moments, steps)
 
     def save_model(self, folder: str) -> None:
-        self._model.save_pretrained(folder)
+        if self._world.rank == 0:
+            self._model.save_pretrained(folder)
 
 
 def zero_config(
@@ -231,7 +237,7 @@ class _ZeroEngine:
         )
         optimizer = self._engine.optimizer
         for shard in _shards(optimizer):
-            moments = {moment: torch.zeros_like(shard) for moment in _MOMENTS}
+            moments = {moment: torch.zeros_like(shard) for moment in MOMENTS}
             optimizer.optimizer.state[shard] = {"step": torch.tensor(0.0, device=shard.device), **moments}
         if zero_stage < 3:
             # Parameters find their moments. DeepSpeed does this after updating the first group, too early for
@@ -244,7 +250,7 @@ class _ZeroEngine:
         self, batches: Sequence[Any], total_weight: float, rate: float, most_norm: float = math.inf
     ) -> tuple[list[Any], float]:
         self._most_norm = most_norm
-        _set_rates(self._engine.optimizer, rate)
+        set_rates(self._engine.optimizer, rate)
         reports = []
         for batch in batches:
             report = self._engine(batch.to(self._world.device), self._loss)
@@ -272,7 +278,7 @@ class _ZeroEngine:
 
         for name, parameter in _trainable(self._model).items():
             yield name, safe_get_full_fp32_param(parameter)
-            for moment in _MOMENTS:
+            for moment in MOMENTS:
                 yield f"{name}/{moment}", safe_get_full_optimizer_state(parameter, moment)
 
     def restore(self, tensors: Mapping[str, Tensor], steps: int) -> None:
@@ -282,7 +288,7 @@ class _ZeroEngine:
         shapes = {
             name: getattr(parameter, "ds_shape", parameter.shape)  # ZeRO 3 leaves an empty one
             for key, parameter in _trainable(self._model).items()
-            for name in (key, *(f"{key}/{moment}" for moment in _MOMENTS))
+            for name in (key, *(f"{key}/{moment}" for moment in MOMENTS))
         }
         self._assign(self._world.read_once(tensors, shapes))
 
@@ -347,28 +353,6 @@ def original_linear() -> Iterator[None]:
 
 def _trainable(model: nn.Module) -> dict[str, nn.Parameter]:
     return {name: parameter for name, parameter in model.named_parameters() if parameter.requires_grad}
-
-
-def _parameter_groups(
-    model: NextScaleTransformer, weight_decay: float, new_rate: float, decay_embeddings: bool
-) -> list[dict[str, Any]]:
-    """Trainable parameters by weight decay and relative learning rate."""
-    embeddings = {module.weight for module in model.modules() if isinstance(module, nn.Embedding)}
-    new = model.new_parameters()
-    groups: dict[tuple[float, float], list[nn.Parameter]] = {}
-    for name, parameter in _trainable(model).items():
-        decays = parameter.ndim >= 2 and (decay_embeddings or parameter not in embeddings)
-        kind = weight_decay if decays else 0.0, new_rate if name in new else 1.0
-        groups.setdefault(kind, []).append(parameter)
-    return [
-        {"params": found, "weight_decay": decay, _RELATIVE_RATE: rate}
-        for (decay, rate), found in groups.items()
-    ]
-
-
-def _set_rates(optimizer: Any, rate: float) -> None:
-    for group in optimizer.param_groups:
-        group["lr"] = rate * group[_RELATIVE_RATE]
 
 
 def _shards(optimizer: Any) -> list[Tensor]:

@@ -144,11 +144,12 @@ class _Trainer:
             "parameters": parameters,
             "trained_parameters": sum(p.numel() for p in self.model.parameters() if p.requires_grad),
         }
-        alone = world.size == 1 and world.device.type == "cpu"
-        zero_stage = None if alone else stage.zero_stage
-        new_rate = 1.0
-        if stage.learning_rate and stage.new_learning_rate is not None:
-            new_rate = stage.new_learning_rate / stage.learning_rate
+        alone, muon = world.size == 1 and world.device.type == "cpu", stage.optimizer == "muon"
+        zero_stage = None if alone or muon else stage.zero_stage
+        new_rate, embedding_rate = (
+            rate / stage.learning_rate if stage.learning_rate and rate is not None else 1.0
+            for rate in (stage.new_learning_rate, stage.embedding_learning_rate)
+        )
         self._engine = start_engine(
             self.model,
             world,
@@ -159,6 +160,8 @@ class _Trainer:
             new_rate,
             stage.offload_optimizer,
             decay_embeddings=stage.decay_embeddings,
+            embedding_rate=embedding_rate,
+            muon=muon,
         )
         held_out = PackReader(task.inputs[f"packs/{task.settings.stage_name}"], held_out=True)
         self._held_out: list[Slot] = []

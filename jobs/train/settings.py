@@ -84,6 +84,12 @@ class Stage(Section):
     new_learning_rate: float | None = Field(default=None, ge=0)
     """Of the weights added for images, if they should learn faster than those of a published language model.
     It rises and falls with `learning_rate`."""
+    embedding_learning_rate: float | None = Field(default=None, ge=0, exclude_if=is_none)
+    """Of the text embeddings, such as ten times `learning_rate` where most words are rare. It rises and falls
+    with `learning_rate`."""
+    optimizer: Literal["adamw", "muon"] = Field(default="adamw", exclude_if=lambda name: name == "adamw")
+    """`muon` updates the decoder's matrices with Muon, and the rest with AdamW. It is for small models: every
+    worker holds all weights and computes in fp32, whatever `zero_stage` and `offload_optimizer` say."""
     warmup_steps: int = Field(default=20, ge=0)
     final_learning_rate: float = Field(default=0.1, ge=0, le=1)
     """At the last step, as a share of `learning_rate`."""

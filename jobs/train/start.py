@@ -20,6 +20,7 @@ from nextscale.infra.job import JobSpec
 from nextscale.infra.manifest import FileEntry, Manifest, Output, find_manifest, read_manifest
 from nextscale.jobs.formats.schemas import OLDEST_FORMAT
 from nextscale.jobs.formats.token_readers import PackReader
+from nextscale.jobs.models._errors import blaming
 from nextscale.jobs.models.load import (
     REBUILD,
     load_text,
@@ -114,12 +115,15 @@ def start_model(task: Task[TrainSettings], first: Saved | None, world: World = A
 def _as_the_recipe_says(
     model: NextScaleTransformer, base: Base | None, task: Task[TrainSettings]
 ) -> NextScaleTransformer:
-    """The model to start from, with the recipe's codes, experts, extra inputs and heads."""
+    """The model to start from, with the recipe's codes, KV heads, experts, extra inputs and heads."""
     own = task.settings.model
     if base:
         tokenizer = task.inputs["tokenizer/joint"][0]
         if base.has_semantic_codes_unlike(tokenizer_config(tokenizer)):
             model = model.with_pixel_codes(load_tokenizer(tokenizer).codebook())
+    if (kv_heads := own.sizes and own.sizes.kv_heads) and kv_heads != model.config.kv_heads:
+        with blaming("model.sizes.kv_heads", "Set it to null to keep those of the model to start from"):
+            model = model.with_kv_heads(kv_heads)
     model = with_experts_of(own, model, task.seed).with_extra_inputs(own.extra_inputs or (), task.seed)
     if own.separate_heads is not None:
         model.config = replace(model.config, separate_heads=own.separate_heads)

@@ -234,6 +234,21 @@ class NextScaleTransformer(nn.Module):
             extra.reset_parameters(is_trained=True)
         return self._rebuilt(config, extra.state_dict(prefix="visual.extra.") | self.state_dict())
 
+    def with_kv_heads(self, kv_heads: int) -> Self:
+        """This model with more key and value heads, copies of its own. It computes the same.
+
+        Raises:
+            ValueError: they are no multiple of its own, or do not divide its heads.
+        """
+        own = self.config.kv_heads
+        if kv_heads % own or self.config.prefix_rank:
+            raise ValueError(f"only a model without an adapter can go from {own} KV heads to a multiple")
+        weights = self.state_dict()
+        for name in [name for name in weights if ".k_proj." in name or ".v_proj." in name]:
+            by_head = torch.unflatten(weights[name], 0, (own, -1))
+            weights[name] = by_head.repeat_interleave(kv_heads // own, dim=0).flatten(0, 1)
+        return self._rebuilt(replace(self.config, kv_heads=kv_heads), weights)
+
     def with_pixel_codes(self, codebook_VC: Tensor) -> Self:
         """This model for the pixel branch alone of its tokenizer, given that branch's codebook.
 

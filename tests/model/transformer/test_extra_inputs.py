@@ -65,6 +65,16 @@ def test_a_model_that_gets_extra_inputs_computes_the_same_and_can_learn_them(tmp
     assert NextScaleTransformer.from_pretrained(tmp_path).config == more.config
 
 
+def test_a_model_that_gets_more_kv_heads_computes_the_same():
+    model = make_model()
+    more = model.with_kv_heads(6)
+    assert more.model.layers[0].self_attn.v_proj.out_features == CONFIG.hidden
+    torch.testing.assert_close(*(one(pack(DOCUMENTS, one.config)).losses_P for one in (model, more)))
+    for unfit in (3, 4):
+        with pytest.raises(ValueError, match=r"(?i)kv.heads"):
+            model.with_kv_heads(unfit)
+
+
 def test_every_weight_has_a_gradient_in_a_pack_without_images():
     """Workers that train together must reduce the same gradients."""
     model = make_model(extra_inputs=ALL, separate_heads=True)

@@ -6,7 +6,7 @@ import pytest
 import torch
 from torch import nn
 
-from nextscale.jobs.semantic.muon import Muon, orthogonal
+from nextscale.jobs.train.muon import Muon, orthogonal
 
 
 @pytest.mark.parametrize("shape", [(6, 6), (12, 5), (5, 12)])
