@@ -1,4 +1,4 @@
-"""Write the source of the `emoji` recipe: captioned compositions of emoji, and a text tokenizer for them.
+"""Write the source of the `emoji` recipe: captioned compositions of emoji, and an untrained model for them.
 
     python bench/emoji_data.py ./emoji-data
 
@@ -11,17 +11,16 @@ import argparse
 import io
 import random
 import shutil
-import string
 import sys
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from itertools import count, islice
 from pathlib import Path
 
 import pyarrow as pa
 import pyarrow.parquet as pq
+from emoji_model import write_backbone, write_text_tokenizer
 from emoji_scenes import Scene, random_scene
 from emoji_things import CLDR, FONT, Thing, read_things
-from tokenizers import Tokenizer, decoders, models, normalizers, pre_tokenizers
 
 from nextscale.infra.errors import UserError
 
@@ -35,8 +34,6 @@ _SHADES = 4
 has only three, but needs many captions."""
 MOST_IMAGES = 300_000
 """Beyond this, the shades run out."""
-
-_END, _UNKNOWN = "<|endoftext|>", "<|unknown|>"
 
 
 def main() -> None:
@@ -59,7 +56,9 @@ def main() -> None:
 
 
 def write_source(folder: Path, things: Sequence[Thing], images: int, seed: int) -> None:
-    """Write Parquet files into `images/` and the text tokenizer into `text/`, all or nothing.
+    """Write Parquet files into `images/`, the text tokenizer into `text/` and a backbone into `backbone/`.
+
+    Either all is written or nothing.
 
     Raises:
         UserError: the folder exists.
@@ -69,15 +68,14 @@ def write_source(folder: Path, things: Sequence[Thing], images: int, seed: int) 
     unfinished = folder.with_name(f".{folder.name}.unfinished")
     shutil.rmtree(unfinished, ignore_errors=True)
     (unfinished / "images").mkdir(parents=True)
-    samples, captions = islice(training_samples(things, seed), images), []
+    samples = islice(training_samples(things, seed), images)
     for number in range(0, images, SHARD_IMAGES):
         rows = [
             {"image": _png(scene, shade), "caption": caption}
             for scene, shade, caption in islice(samples, SHARD_IMAGES)
         ]
         pq.write_table(pa.Table.from_pylist(rows), unfinished / f"images/{number:06d}.parquet")
-        captions += [str(row["caption"]) for row in rows]
-    _write_text_tokenizer(unfinished / "text", [*captions, *(thing.name for thing in things)])
+    write_backbone(unfinished / "backbone", write_text_tokenizer(unfinished / "text", things), seed)
     unfinished.rename(folder)
 
 
@@ -98,26 +96,6 @@ def training_samples(things: Sequence[Thing], seed: int) -> Iterator[tuple[Scene
 def _png(scene: Scene, shade: Sequence[int]) -> bytes:
     scene.image(shade).save(data := io.BytesIO(), "PNG", compress_level=1)
     return data.getvalue()
-
-
-def _write_text_tokenizer(folder: Path, texts: Iterable[str]) -> None:
-    """A WordPiece tokenizer with a token for each word of the texts; other words are spelt out.
-
-    The built-in tokenizer splits a name into five tokens on average, which the transformer would have to
-    learn to put together.
-    """
-    from transformers import PreTrainedTokenizerFast  # takes seconds
-
-    normalizer, splitter = normalizers.BertNormalizer(), pre_tokenizers.BertPreTokenizer()
-    words = {word for text in texts for word, _ in splitter.pre_tokenize_str(normalizer.normalize_str(text))}
-    letters = string.ascii_lowercase + string.digits
-    tokens = [_END, _UNKNOWN, *sorted({*words, *letters}), *(f"##{letter}" for letter in letters)]
-    tokenizer = Tokenizer(models.WordPiece({token: n for n, token in enumerate(tokens)}, unk_token=_UNKNOWN))
-    tokenizer.normalizer, tokenizer.pre_tokenizer = normalizer, splitter
-    tokenizer.decoder = decoders.WordPiece()
-    PreTrainedTokenizerFast(tokenizer_object=tokenizer, eos_token=_END, unk_token=_UNKNOWN).save_pretrained(
-        folder
-    )
 
 
 if __name__ == "__main__":

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import hashlib
 import random
+import re
 from collections.abc import Sequence
 from dataclasses import dataclass
 from functools import cache
@@ -138,6 +139,13 @@ def random_scene(
             scene = Scene((thing,), (rng.choice(list(PLACES)),) if layout == "small" else (), background)
         if scene.is_held_out == held_out and len(set(scene.things)) == len(scene.things):
             return scene
+
+
+def caption_words() -> set[str]:
+    """The words of captions besides the things' names."""
+    templates = [*_FRAMES, *_ON_BACKGROUND, *(one for ways in _RELATIONS.values() for one in ways)]
+    texts = [*templates, *BACKGROUNDS, *(one for place in PLACES for one in _phrases(place)), "an the small"]
+    return set(re.findall("[a-z]+|,", " ".join(texts)))
 
 
 def _noun(thing: Thing, adjective: str, rng: random.Random, synonyms: bool) -> str:

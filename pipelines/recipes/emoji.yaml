@@ -34,7 +34,7 @@ tokenizer:              # the pixel branch alone, so that a thing's features har
     codebook_size: 2048
     pixel_width: 16
     multipliers: [1]
-    decoder_channels: 64
+    decoder_channels: 96
   codebook_fit: damped
   level: emoji
   batch_size: 8
@@ -46,7 +46,7 @@ tokenizer:              # the pixel branch alone, so that a thing's features har
   min_psnr: 22
   min_codebook_use: 0.3
   pixel:
-    steps: 14000
+    steps: 7000
     learning_rate: 2e-3
     warmup_steps: 50
 
@@ -57,8 +57,8 @@ tokens:
     top_k: 2
 
 model:
-  preset: tiny
-  text_tokenizer: ./emoji-data/text   # a token for each word
+  pretrained: ./emoji-data/backbone   # random weights, with 20 embeddings for each name
+  text_tokenizer: ./emoji-data/text
   input_features: accumulated
   extra_inputs: [position, neighbours]
   separate_heads: true
@@ -66,14 +66,19 @@ model:
 stages:
   pretrain:
     level: emoji
-    tokens: 4e7
+    tokens: 6e7
     packs_per_step: 2
     workers: 1
-    learning_rate: 2e-3
+    dialogue: true      # so that it does not learn to predict prompts
+    optimizer: muon
+    learning_rate: 3e-3
+    new_learning_rate: 2e-3
+    embedding_learning_rate: 4e-2
     warmup_steps: 50
     final_learning_rate: 0.02
-    decay: 0.6          # more tokens continue from before the decay
+    decay: 0.5          # more tokens continue from before the decay
     weight_decay: 0.01  # it has to memorise
+    caption_dropout: 0.02
     scale_reweight: 0.5
     checkpoint_every: 500
     keep_every: 2000
@@ -91,9 +96,8 @@ evaluation:
     - a crown above a frog on pink
   samples_per_prompt: 2
   sampling:             # a prompt has one right image
-    guidance: 1.5
-    temperature: 0.5
-    final_temperature: 0.1
+    guidance: 1
+    top_k: 1
 
 card:
   license: apache-2.0

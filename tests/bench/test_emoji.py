@@ -24,7 +24,9 @@ from nextscale.pipelines.workspace.home import draft
 def bench():
     with pytest.MonkeyPatch.context() as patch:
         patch.syspath_prepend(Path(__file__).parents[2] / "bench")
-        modules = {name: importlib.import_module(f"emoji_{name}") for name in ("things", "scenes", "data")}
+        modules = {
+            name: importlib.import_module(f"emoji_{name}") for name in ("things", "scenes", "model", "data")
+        }
         return SimpleNamespace(**modules, measures=importlib.import_module("emoji"))
 
 
@@ -77,7 +79,7 @@ def test_captions_of_pairs_say_which_thing_is_where(bench, things):
         )
 
 
-def test_a_seed_gives_the_same_source_and_each_word_one_token(bench, things, tmp_path):
+def test_a_seed_gives_the_same_source_and_each_thing_its_own_tokens(bench, things, tmp_path):
     def written(name, seed):
         bench.data.write_source(tmp_path / name, things[::100], 100, seed)
         return [path.read_bytes() for path in sorted((tmp_path / name).glob("*/*"))]
@@ -90,6 +92,17 @@ def test_a_seed_gives_the_same_source_and_each_word_one_token(bench, things, tmp
     text = load_text_tokenizer(str(tmp_path / "one/text"))
     assert len(text.encode("A drawing on pink")) == 4
     assert text.decode(text.encode("an unseen zyx")) == "an unseen zyx"
+
+
+def test_names_and_their_synonyms_have_tokens_that_no_other_thing_has(bench, things, tmp_path):
+    few = [one for one in things if one.name in ("cat", "cat face", "Mrs. Claus", "hedgehog", "top hat")]
+    bench.model.write_text_tokenizer(tmp_path, few)
+    text = load_text_tokenizer(str(tmp_path))
+    ids = [text.encode(one.name) for one in few]
+    assert len({id_ for own in ids for id_ in own}) == len(few) * bench.model.NAME_TOKENS
+    assert text.encode("spiny") == text.encode("Hedgehog")
+    assert text.decode(text.encode("A top hat at the top, cat face")) == "a top hat at the top, cat face"
+    assert len(text.encode("a cat face")) == 1 + bench.model.NAME_TOKENS
 
 
 @pytest.mark.parametrize("layout", ["alone", "small", "pair"])
