@@ -112,6 +112,15 @@ def scenes(
             yield {"name": record.source, "image": record.image, "caption": record.caption, "truth": truth}
 
 
+def dialogues(
+    count: int, size: int = 64, seed: int = 0, shard: int = 0, shards: int = 1
+) -> Iterator[dict[str, Any]]:
+    """A source plug-in for `understanding`: descriptions of scenes, and questions about places and edits."""
+    from nextscale.jobs.scenes._dialogues import dialogue
+
+    return (dialogue(seed, index, size) for index in range(shard, count, shards))
+
+
 def wrong_shares(wrong: float) -> tuple[float, float]:
     """The shares of wrong edits in `careless` and in the other subsets, given the overall share."""
     careless = min(1.0, wrong * _SHARE_OF_WRONG / _CARELESS_SHARE)

@@ -1,0 +1,74 @@
+"""Dialogues that teach a model to see scenes: what is there, where a shape is, and what an edit changes.
+
+An edited image teaches this only through a few noisy codes, but here every word of an answer depends on it.
+"""
+
+from __future__ import annotations
+
+import itertools
+import random
+from collections.abc import Iterable, Iterator
+from typing import Any
+
+from nextscale.jobs.scenes.captions import listed, phrase
+from nextscale.jobs.scenes.draw import draw, png_bytes
+from nextscale.jobs.scenes.editing.refer import single_targets
+from nextscale.jobs.scenes.edits import draw_edit
+from nextscale.jobs.scenes.truth import groups_of
+from nextscale.jobs.scenes.world import Scene, Shape, is_held_out, place_name, random_for, sample_scene
+from nextscale.jobs.sources.settings import EditTask
+
+_TASKS: tuple[EditTask, ...] = ("add", "recolour", "move", "remove")
+_DESCRIBED_SHARE = 0.3
+_KEPT_BY_LOOKS = {1: 0.1, 2: 0.5}
+"""Share of the scenes with so many different looks that are used; those with more teach more."""
+
+
+def dialogue(seed: int, index: int, size: int) -> dict[str, Any]:
+    """Dialogue number `index` of a seed, as a source plug-in yields it. Nothing in it is held out."""
+    rng = random_for("dialogue", seed, index)
+    is_described = rng.random() < _DESCRIBED_SHARE
+    for scene in _scenes(rng):
+        if turns := ["<image>", _description(scene)] if is_described else _questions(scene, rng):
+            break
+    return {"name": f"{seed}/{index:09d}", "images": [png_bytes(draw(scene, size))], "turns": turns}
+
+
+def _scenes(rng: random.Random) -> Iterator[Scene]:
+    for scene in (sample_scene(rng.getrandbits(31), 0) for _ in itertools.count()):
+        if rng.random() < _KEPT_BY_LOOKS.get(len(groups_of(scene)), 1) and not _any_held_out(scene):
+            yield scene
+
+
+def _any_held_out(scene: Scene) -> bool:
+    return any(is_held_out(shape.kind, shape.color, shape.x, shape.y) for shape in scene.shapes)
+
+
+def _description(scene: Scene) -> str:
+    groups = groups_of(Scene(tuple(_in_reading_order(scene.shapes)), scene.background))
+    phrases = [phrase(shape.kind, count, shape.color, shape.size) for shape, count in groups]
+    return f"{listed(phrases)} on a {scene.background} background"
+
+
+def _questions(scene: Scene, rng: random.Random) -> list[str]:
+    """What an edit would change, then where each shape is; nothing if the scene has no room for the edit."""
+    edit = draw_edit(scene, rng.choice(_TASKS), rng)
+    if edit is None or _any_held_out(edit.after):
+        return []
+    before, after = set(scene.shapes), set(edit.after.shapes)
+    turns = [f"{edit.instruction} What changes?", f"{_placed(before - after)} to {_placed(after - before)}"]
+    targets = single_targets(scene, rng)
+    for target in rng.sample(targets, len(targets)):
+        shape = scene.shapes[min(target.members)]
+        turns += [f"Where is {target.words}?", place_name(shape.x, shape.y)]
+    return turns
+
+
+def _placed(shapes: Iterable[Shape]) -> str:
+    """Such as `top left: red star, bottom: blue cross`."""
+    named = (f"{place_name(one.x, one.y)}: {one.color} {one.kind}" for one in _in_reading_order(shapes))
+    return ", ".join(named) or "nothing"
+
+
+def _in_reading_order(shapes: Iterable[Shape]) -> list[Shape]:
+    return sorted(shapes, key=lambda shape: (int(shape.y * 3), shape.x, shape.y))

@@ -1,0 +1,135 @@
+# Continues `builtin` on edits and descriptions. docs/findings.md says why it is poor at them.
+#
+#     nextscale run --recipe scenes-edits --home ./edits
+#     nextscale export --home ./edits -o my-model
+
+format: 2
+name: scenes-edits
+seed: 0
+
+sources:
+  t2i: {kind: scenes, count: 16000, hold_out: true, seed: 40, groups: 0.25}
+  edit:
+    kind: scene_edits
+    count: 18000
+    hold_out: true
+    seed: 41
+    wrong: 0
+    tasks: {add: 5, recolour: 4, move: 6, remove: 3, replace: 1, background: 0.5}
+  video: {kind: scene_videos, count: 200, hold_out: true, seed: 43, only: object}
+  understanding:        # what is there, where a shape is, and what an edit changes
+    target: nextscale.jobs.scenes.source:dialogues
+    options: {count: 24000, seed: 44}
+    version: "1"
+    shards: 4
+    shard_records: 1000
+
+expected:
+  understanding: {count: 24000}
+
+curation:
+  t2i:
+    filters:
+      min_side: 64
+      min_entropy: 0.27
+      min_sharpness: 10
+      max_border: 0.94
+      max_frame: 1
+    duplicates:
+      max_distance: 2
+      max_colour_difference: 4
+  understanding:        # a picture, then its caption or answers about it
+    rewritten: 0
+    knowledge: 0.1
+    inverted: 0.9
+    text_rich: null
+  edit:
+    met: 0              # keeps all: the source has the tasks in the right proportions
+  video:
+    filters:
+      max_looks_rank: 1
+      max_clarity_rank: 1
+  thinking:
+    share: 0.05
+
+levels:
+  demo:
+    schedule: [1, 2, 3, 4, 6, 8]
+    cell: 8
+    max_frames: 3
+
+tokenizer:              # builtin's, without the semantic branch, whose codes change all over an edited image
+  preset: scenes
+  sizes: {decoder_channels: 64, decoder_blocks: 2}
+  level: demo
+  workers: 1
+  losses:
+    perceptual: 0
+  min_psnr: 25
+  min_codebook_use: 0.5
+  pixel: {start_from: builtin/decoder, steps: 120, learning_rate: 1e-4, warmup_steps: 20}
+
+tokens:
+  self_correction:
+    probability: 1.0
+    share: 0.1
+    top_k: 2
+
+model:
+  preset: tiny
+  sizes: {kv_heads: 3}
+  input_features: accumulated
+  context_mode: final   # half as many positions for an image that is read
+  extra_inputs: [position, neighbours, source]
+  separate_heads: true
+
+stages:
+  look:                 # words teach it to find a named shape sooner than edited images do
+    start_from: builtin/transformer
+    level: demo
+    steps: 1600
+    packs_per_step: 2
+    workers: 1
+    mixture: {understanding: 0.9, t2i: 0.1}
+    dialogue: true
+    optimizer: muon
+    learning_rate: 2e-3
+    warmup_steps: 50
+    decay: 0
+    packing:
+      max_tokens: 1280
+      fill: 1.0
+  edits:
+    level: demo
+    steps: 9000
+    packs_per_step: 2
+    workers: 1
+    mixture:
+      t2i: 0.28
+      understanding: 0.15
+      edit: 0.535
+      video: 0.025
+      thinking: 0.01
+    dialogue: true
+    optimizer: muon
+    learning_rate: 2e-3
+    warmup_steps: 100
+    final_learning_rate: 0.02
+    decay: 0.5
+    scale_reweight: 0.5
+    checkpoint_every: 250
+    keep_every: 1000    # the evaluation shows what was drawn after so many steps
+    packing:
+      max_tokens: 1280
+      fill: 1.0
+      repeats: {video: 5}
+
+evaluation:
+  stages: [edits]
+  prompts: 1000         # random ones, and some about the combinations that were held out
+  samples_per_prompt: 1
+  sampling:
+    guidance: 1.3
+    temperature: 0.8
+    final_temperature: 0.1
+    text_temperature: 0.3   # descriptions are either right or wrong
