@@ -9,10 +9,12 @@ import ast
 import warnings
 from functools import lru_cache
 
-_BY_NAME = frozenset(
-    {"globals", "locals", "vars", "eval", "exec", "modules", "__globals__", "__getattr__", "__dict__"}
-)
-"""With these, code can reach a definition without naming it."""
+_BY_NAME = frozenset({"globals", "locals", "vars", "eval", "exec", "modules"})
+_BY_ATTRIBUTE = frozenset({"modules", "__globals__", "__dict__"})
+"""With these, code can reach a definition without naming it. Not so with the methods of torch's modules."""
+
+_OF_A_MODULE = frozenset({"getattr", "getmembers", "vars", "__dict__"})
+"""The same for code that has imported the module."""
 
 _PLAIN_DECORATORS = frozenset({"cache", "lru_cache", "dataclass", "no_grad", "inference_mode"})
 """Any other may register what it decorates."""
@@ -30,23 +32,37 @@ def parsed(text: str) -> ast.Module | None:
 
 
 @lru_cache(maxsize=64)
-def used_by(text: str, name: str) -> str:
-    """A module's text without the definitions that `name` does not need, and the comments above them."""
+def used_by(text: str, names: frozenset[str]) -> str:
+    """A module's text without the definitions that `names` do not need, and the comments above them."""
     tree = parsed(text)
-    if tree is None:
+    if tree is None or names & _OF_A_MODULE:
         return text
     statements = tree.body
-    named = {word for statement in statements for word in _words(statement)} | {name}
+    named = {word for statement in statements for word in _words(statement)} | names
     kept = {one for one in statements if not _only_defines(one, named)}
     while True:
-        needed = {word for statement in kept for word in _words(statement)} | {name}
+        needed = {word for statement in kept for word in _words(statement)} | names
         more = {one for one in statements if one not in kept and _bound(one) & needed}
         if not more:
             break
         kept |= more
-    if needed & _BY_NAME or any("__getattr__" in _bound(one) for one in statements):
+    if any(map(_looks_up_names, kept)) or any("__getattr__" in _bound(one) for one in statements):
         return text
     return _text_of(text, statements, kept)
+
+
+def wanted_by(text: str) -> frozenset[str]:
+    """The names that a module may take from another one that it imports."""
+    tree = parsed(text) or ast.Module([], [])
+    return frozenset(_words(tree) | {one.name for one in ast.walk(tree) if isinstance(one, ast.alias)})
+
+
+def _looks_up_names(statement: ast.stmt) -> bool:
+    nodes = list(ast.walk(statement))
+    called = {one.func for one in nodes if isinstance(one, ast.Call)}
+    return any(isinstance(one, ast.Name) and one.id in _BY_NAME for one in nodes) or any(
+        isinstance(one, ast.Attribute) and one.attr in _BY_ATTRIBUTE and one not in called for one in nodes
+    )
 
 
 def _text_of(text: str, statements: list[ast.stmt], kept: set[ast.stmt]) -> str:
@@ -66,14 +82,26 @@ def _only_defines(statement: ast.stmt, named: set[str]) -> bool:
     if isinstance(statement, ast.Import | ast.ImportFrom):
         return _bound(statement) <= named  # otherwise it is there for its effect, or is a `*`
     if isinstance(statement, ast.Assign | ast.AnnAssign):
-        nodes = list(ast.walk(statement))
-        changes = any(isinstance(one, ast.Attribute | ast.Subscript) and _is_stored(one) for one in nodes)
-        return not changes and not any(isinstance(one, ast.Call) for one in nodes)
+        return _is_member(statement) and not any(isinstance(one, ast.Call) for one in ast.walk(statement))
+    if isinstance(statement, ast.ClassDef) and (
+        statement.keywords or not all(map(_is_member, statement.body))
+    ):
+        return False  # a metaclass may register it, and its body runs at once
     if isinstance(statement, ast.FunctionDef | ast.AsyncFunctionDef | ast.ClassDef):
         bases = getattr(statement, "bases", [])
         is_plain = all(_last_name(one) in _PLAIN_DECORATORS for one in statement.decorator_list)
         return is_plain and all(_last_name(one) in _PLAIN_BASES for one in bases)
     return False
+
+
+def _is_member(statement: ast.stmt) -> bool:
+    """Whether a statement is a method, a docstring, or an assignment that changes no other object."""
+    if isinstance(statement, ast.Assign | ast.AnnAssign):
+        nodes = ast.walk(statement)
+        return not any(isinstance(one, ast.Attribute | ast.Subscript) and _is_stored(one) for one in nodes)
+    if isinstance(statement, ast.Expr):
+        return isinstance(statement.value, ast.Constant)
+    return isinstance(statement, ast.FunctionDef | ast.AsyncFunctionDef | ast.Pass)
 
 
 def _bound(statement: ast.stmt) -> set[str]:
@@ -84,7 +112,7 @@ def _bound(statement: ast.stmt) -> set[str]:
     return {one.id for one in ast.walk(statement) if isinstance(one, ast.Name) and _is_stored(one)}
 
 
-def _words(statement: ast.stmt) -> set[str]:
+def _words(statement: ast.AST) -> set[str]:
     """What a statement may refer to: names, attributes, and names in quotes."""
     found = set()
     for node in ast.walk(statement):

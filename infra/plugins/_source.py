@@ -15,7 +15,7 @@ from importlib.util import decode_source, find_spec
 from pathlib import Path
 
 from nextscale.infra.manifest import digest
-from nextscale.infra.plugins._slice import parsed, used_by
+from nextscale.infra.plugins._slice import parsed, used_by, wanted_by
 
 MOST_FILES = 200
 """More are a library, which takes too long to read for every command."""
@@ -95,12 +95,28 @@ def _read(target: str, root: Path, entry: list[str], package: str | None, has_ve
             if has_version:
                 return None
             raise ValueError(f"{target} imports more than {MOST_FILES} files. Declare a `version` for it")
-        part = used_by(_text(files[entry[-1]]), split_target(target)[1].partition(".")[0])
-        used = _closure(root, entry, package, {entry[-1]: part.encode()})
+        used = _used(root, entry, package, _text(files[entry[-1]]), split_target(target)[1].partition(".")[0])
     except OSError:
         return None
     checksum = digest({path: _text(data) for path, data in used.items()})[:16]
     return Source(target, root, package is not None, files, checksum)
+
+
+def _used(root: Path, entry: list[str], package: str | None, text: str, name: str) -> dict[str, bytes]:
+    """What a name of a module needs. Files that import that module in turn may need more of it."""
+    own, names = entry[-1], frozenset({name})
+    while True:
+        used = _closure(root, entry, package, {own: used_by(text, names).encode()})
+        more = names.union(
+            *(
+                wanted_by(_text(data))
+                for path, data in used.items()
+                if any(own in _files_of(root, module) for module in _imported(_text(data), path))
+            )
+        )
+        if more == names:
+            return used
+        names = more
 
 
 def _closure(root: Path, entry: list[str], package: str | None, given: dict[str, bytes]) -> dict[str, bytes]:
@@ -137,11 +153,24 @@ def _names(node: ast.AST, path: str) -> Iterable[str]:
     if isinstance(node, ast.Import):
         return [alias.name for alias in node.names]
     if isinstance(node, ast.ImportFrom):
-        parts = [*(path.split("/")[: -node.level] if node.level else []), *filter(None, [node.module])]
-        return [".".join([*parts, alias.name]) for alias in node.names]
+        start = "." * node.level + (f"{node.module}." if node.module else "")
+        return [_absolute(start + alias.name, path) for alias in node.names]
     if isinstance(node, ast.Call) and ast.unparse(node.func).endswith(("import_module", "__import__")):
-        return [str(one.value) for one in node.args[:1] if isinstance(one, ast.Constant)]
+        return [_absolute(str(one.value), path) for one in node.args[:1] if isinstance(one, ast.Constant)]
+    if (
+        isinstance(node, ast.Assign)
+        and path.endswith("__init__.py")
+        and ast.unparse(node.targets[0]) == "__all__"
+    ):
+        listed = (one.value for one in ast.walk(node) if isinstance(one, ast.Constant))
+        return [_absolute(f".{name!s}", path) for name in listed]  # `*` imports the modules among them
     return []
+
+
+def _absolute(name: str, path: str) -> str:
+    """The name of a module as a file imports it, without leading dots."""
+    level = len(name) - len(name.lstrip("."))
+    return ".".join([*path.split("/")[:-level], name[level:]]) if level else name
 
 
 def _files_of(root: Path, module: str) -> Iterator[str]:

@@ -72,7 +72,7 @@ class Plugin(Section):
         if source := find_source(target, folders, values.get("version") is not None):
             return values | {"target": source.target, "code": _code_of(source)}
         if code is None and "path" in context and (is_file(target) or values.get("version") is None):
-            raise ValueError(_missing(target))
+            raise ValueError(_missing(target, is_written))
         return values | {"code": code}
 
     @property
@@ -138,15 +138,16 @@ def _children(node: Any) -> Mapping[Any, Any]:
 
 
 def _mentions(node: Any, target: str) -> bool:
-    return bool(node == target) or any(_mentions(child, target) for child in _children(node).values())
+    """Whether these very values have a target: an equal one from `--set` may mean another file."""
+    return node is target or any(_mentions(child, target) for child in _children(node).values())
 
 
 def _code_of(source: Source) -> Code:
     return Code(checksum=source.checksum, folder=None if source.is_installed else str(source.root))
 
 
-def _missing(target: str) -> str:
+def _missing(target: str, is_written: bool) -> str:
     place = split_target(target)[0]
     if is_file(target):
-        return f"there is no file {place} next to the recipe or in the current folder"
+        return f"there is no file {place} {'next to the recipe or ' * is_written}in the current folder"
     return f"there is no module {place}. Install it, or declare a `version` if only the workers have it"

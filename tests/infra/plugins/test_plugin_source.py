@@ -68,6 +68,8 @@ def edit(path, old, new):
         ("mine.py", "", "math.pi = 3\n"),
         ("mine.py", "", "import other\n"),
         ("mine.py", "", "@register\ndef red(items): ...\n"),
+        ("mine.py", "", "class Red(metaclass=Registry): ...\n"),
+        ("mine.py", "", "class Red:\n    math.pi = 3\n"),
         ("mine.py", "", "def _inner(x): return 0\n"),
         ("mine.py", "", "def broken(:\n"),
         ("helper.py", "x * TWO", "x + TWO"),
@@ -94,11 +96,40 @@ def test_what_a_target_does_not_use_leaves_it_the_same(folder):
     assert as_compared(read(moved, overrides=["options.k=1"])) != before
 
 
-def test_a_definition_that_is_looked_up_by_its_name_counts(folder):
-    (folder / "mine.py").write_text("def k_a(): return 1\ndef blue(x): return globals()['k_' + x]()\n")
+@pytest.mark.parametrize(
+    ("code", "counts"),
+    [
+        ("globals()['k_' + x]()", True),
+        ("eval(x)", True),
+        ("getattr(sys.modules[__name__], x)", True),
+        ("x.eval().modules(), getattr(x, 'eval')", False),
+    ],
+)
+def test_a_definition_counts_if_it_may_be_looked_up_by_its_name(folder, code, counts):
+    (folder / "mine.py").write_text(f"def k_a(): return 1\ndef blue(x): return {code}\n")
     before = read(folder).code
     edit(folder / "mine.py", "return 1", "return 2")
-    assert read(folder).code != before
+    assert (read(folder).code != before) == counts
+
+
+@pytest.mark.parametrize(
+    ("target", "files"),
+    [
+        ("p:f", {"p/__init__.py": "K = 1\nfrom .a import f", "p/a.py": "from . import K\nf = lambda: K"}),
+        ("p:f", {"p/__init__.py": "K = 1\nfrom .a import f", "p/a.py": "import p\nf = lambda: p.K"}),
+        ("m.py:f", {"m.py": "K = 1\ndef f(): import a", "a.py": "from m import *\nprint(K)"}),
+        ("m.py:f", {"m.py": "K = 1\ndef f(x): import m; getattr(m, x)"}),
+        ("p.b:f", {"p/a.py": "K = 1", "p/b.py": "def f(): import_module('.a', __package__)"}),
+        ("m.py:f", {"p/a.py": "K = 1", "p/__init__.py": "__all__ = ['a']", "m.py": "from p import *"}),
+    ],
+)
+def test_what_is_reached_by_a_detour_counts(tmp_path, target, files):
+    (tmp_path / "p").mkdir()
+    for name, text in files.items():
+        (tmp_path / name).write_text(text)
+    before = read(tmp_path, f"target: {target}").code
+    edit(tmp_path / next(iter(files)), "K = 1", "K = 2")
+    assert read(tmp_path, f"target: {target}").code != before
 
 
 def test_an_installed_package_is_read_but_not_imported(folder, tmp_path, monkeypatch):
@@ -116,6 +147,11 @@ def test_a_file_is_next_to_its_recipe_and_an_override_in_the_current_folder(fold
     monkeypatch.chdir(tmp_path)
     assert read(folder).code.folder == str(folder)
     assert read(folder, overrides=["target=mine.py:red"]).code.folder == str(tmp_path)
+    stored = dump(read(folder).model_dump(mode="json"), allow_unicode=True)
+    assert read(folder, stored, ["gpus=1"]).code.folder == str(folder)
+    assert read(folder, stored, ["target=mine.py:blue"]).code.folder == str(tmp_path), "a file of one name"
+    with pytest.raises(UserError, match=r"no file helper\.py in the current folder"):
+        read(folder, overrides=["target=helper.py:scale"])
 
 
 def test_a_stored_recipe_opens_without_the_files_and_notices_edits(folder, tmp_path):
