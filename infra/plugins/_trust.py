@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import hashlib
 import os
+import pkgutil
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
@@ -51,6 +52,12 @@ def _marks(plugin: Plugin) -> list[Path]:
     state = Path(os.environ.get("XDG_STATE_HOME") or Path.home() / ".local" / "state")
     known_by: list[Any] = [plugin.code.folder if plugin.code else None]
     if source := plugin.source():
-        known_by.append({path: hashlib.sha256(data).hexdigest() for path, data in source.files.items()})
+        files = {path: hashlib.sha256(data).hexdigest() for path, data in source.files.items()}
+        known_by.append([files, [] if source.is_installed else _modules_in(source.root)])
     names = (digest([plugin.target, plugin.options, one]) for one in known_by)
     return [state / "nextscale" / "plugins" / name[:32] for name in names]
+
+
+def _modules_in(folder: Path) -> list[str]:
+    """What else a plug-in's folder offers to import: a library would take it for the module of that name."""
+    return sorted(one.name for one in pkgutil.iter_modules([str(folder)]))
