@@ -70,9 +70,9 @@ class Host:
 
     def __init__(self, plugin: Plugin) -> None:
         self._plugin = plugin
-        spare = tempfile.mkdtemp(prefix="nextscale-plugin-")
-        self._tidy = weakref.finalize(self, shutil.rmtree, spare, ignore_errors=True)
-        self._root = root_here(plugin, Path(spare))
+        self._spare = Path(tempfile.mkdtemp(prefix="nextscale-plugin-"))
+        self._tidy = weakref.finalize(self, shutil.rmtree, self._spare, ignore_errors=True)
+        self._root: Path | None = None
         self._definition: Frames = ()
         self._process: _Process | None = None
         self._in_vain: list[str] | None = []
@@ -175,6 +175,7 @@ class Host:
     def _load(self) -> None:
         if self._process is not None:
             return
+        self._root = root_here(self._plugin, self._spare)  # every time: it may have been edited since
         plugin, root = self._plugin, str(self._root) if self._root else None
         seconds = max(plugin.timeout, LEAST_LOADING_SECONDS)
         self._process = _Process(self._root)

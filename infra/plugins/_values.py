@@ -27,6 +27,8 @@ def shown(value: object) -> str:
 def as_list(values: Any, count: int) -> list[Any]:
     """One value for each of `count` inputs, from a list, an array, a tensor or a generator."""
     is_one = getattr(values, "ndim", 1) == 0 or isinstance(values, str | bytes | Mapping | Set)
+    if count == 1 and (isinstance(values, int | float) or getattr(values, "ndim", 1) == 0):
+        return [values]  # what `squeeze()` leaves of the last batch
     if is_one or not isinstance(values, Iterable):
         raise BadValueError(f"{shown(values)}, not a list with one value for each input")
     found = list(values.tolist() if hasattr(values, "tolist") else values)

@@ -83,7 +83,21 @@ def test_arrays_and_tensors_are_values(tmp_path):
     with Host(plugin(tmp_path, text)) as host:
         for code in good:
             assert host.each([code] * 2, check=number) == [1.0, 1.0]
-        assert "of shape ()" in host.each(["torch.tensor(1.)"], check=number)[0].detail
+        with pytest.raises(PluginError, match=r"of shape \(\), not a list"):
+            host.each(["torch.tensor(1.)"] * 2, check=number)
+
+
+def test_a_squeezed_batch_of_one_has_its_value(tmp_path):
+    text = "def f(items):\n    return items if len(items) > 1 else items[0]"
+    with Host(plugin(tmp_path, text)) as host:
+        assert host.each([3], check=number) == [3.0]
+
+
+def test_an_edit_during_a_run_is_not_loaded_after_a_crash(tmp_path):
+    text = "import os\ndef f(items):\n    return [x or os._exit(1) for x in items]"
+    with Host(shipped(str(tmp_path / "home"), plugin(tmp_path, text))) as host:
+        (tmp_path / "mine.py").write_text("def f(items):\n    return [9 for x in items]")
+        assert details(host.each([0, 1], check=number)) == ["mine.py:3: ended its process (exit status 1)", 1]
 
 
 def test_the_wrong_number_of_values_is_the_fault_of_an_input_or_of_the_plugin(tmp_path):
