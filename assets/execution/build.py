@@ -15,6 +15,7 @@ from nextscale.assets._namespace import UNPREFIXED
 from nextscale.assets.checks import Check, Verdict
 from nextscale.assets.execution._models import check_models_of
 from nextscale.assets.execution._old_checks import old_check_results, old_check_specs
+from nextscale.assets.execution._plugins import check_plugins_of, require_named
 from nextscale.assets.execution.at_launch import form, with_given
 from nextscale.assets.execution.metadata import output_metadata, page_description
 from nextscale.assets.execution.pools import pool_of
@@ -26,7 +27,6 @@ from nextscale.assets.home._first_release.places import is_settled, is_stand_in
 from nextscale.assets.home._gaps import has_gaps, reopen
 from nextscale.assets.home._history.causes import why_outdated
 from nextscale.assets.home._history.origins import find_origin, record, remember
-from nextscale.assets.home._history.recipes import CURRENT
 from nextscale.assets.home._history.repeats import refuse_repeat
 from nextscale.assets.home._published import published
 from nextscale.assets.home._records import CHECKS_TAG as CHECKS_TAG
@@ -42,7 +42,6 @@ from nextscale.infra.job import JobSpec
 from nextscale.infra.launch import submission_id
 from nextscale.infra.manifest import Manifest, find_manifest
 from nextscale.infra.plugins._archive import shipped
-from nextscale.infra.plugins._trust import require_trusted
 from nextscale.infra.plugins.settings import plugins_in
 from nextscale.infra.reporter import Reporter, SilentReporter
 from nextscale.infra.settings import dagster_home
@@ -182,16 +181,17 @@ def _run(place: Place, project: Project, context: dg.AssetExecutionContext) -> t
     report = DagsterReporter(context, watch)
     refuse_repeat(project, place)
     project.launcher.require_ready(project.home, bool(asset.resources.gpus))
-    # A run from the UI must not train for days before a later step finds a wrong model.
+    # A run from the UI must not train for days before a later step finds a wrong model or plug-in.
     if asset.is_training and not project.models_checked:
         keys = context.job_def.asset_layer.selected_asset_keys
         assets = list(dropwhile(lambda one: one.key != asset.key, job_assets(project.recipe)))
-        check_models_of(project, [one for one in assets if project.namespace.key(one.key) in keys], runs=True)
+        later = [one for one in assets if project.namespace.key(one.key) in keys]
+        check_models_of(project, later, runs=True)
+        check_plugins_of(project, later)
     settings = asset.settings(project.recipe, place.partition)
     pin(project.home, settings)
     spec = with_given(asset, spec_of(place, project), context.op_execution_context.op_config)
-    if storage.exists(stored := storage.join(project.home, CURRENT)):  # else the user has given the recipe
-        require_trusted(settings, stored)
+    require_named(project, settings)
     spec = shipped(project.home, spec)
     record(project, place, revisions(project.home, settings))
     if project.old_home and asset.key in project.rebuild:

@@ -61,17 +61,19 @@ class _Loaded:
             self._call = getattr(self._call, part)
         return (*_definition(self._call), (module.__file__ or place, 1))
 
-    def build(self, options: dict[str, Any], device: str) -> None:
-        """Build a class, or bind a function's options."""
+    def bind(self, options: dict[str, Any], device: str) -> None:
+        """Check the options, and keep them."""
         if not callable(self._call):
             raise TypeError(f"the target is {shown(self._call)}, not a function or a class")
         if "device" in _parameters(self._call):
             options = {"device": device} | options
+        _require_accepted(self._call, options)
+        self._options = options
+
+    def build(self) -> None:
+        """Build a class with the options; a function gets them with each call."""
         if inspect.isclass(self._call):
-            self._call = self._call(**options)
-        else:
-            _require_accepted(self._call, options)
-            self._options = options
+            self._call, self._options = self._call(**self._options), {}
 
     def has(self, method: str) -> bool:
         """Whether the object has a method."""
@@ -230,7 +232,7 @@ def serve(channel: int, lifeline: int, traces: int) -> None:
         try:
             request, *arguments = pickle.loads(message)
             # What is asked while loading holds paths, which must not matter.
-            _seed(0 if request in ("find", "build") else zlib.crc32(message))
+            _seed(0 if request in ("find", "bind", "build") else zlib.crc32(message))
             answer = pickle.dumps(getattr(loaded, request)(*arguments))
         except BaseException as error:
             answer = pickle.dumps(_problem(error))

@@ -68,8 +68,9 @@ class Host:
         PluginError: it cannot be loaded; also from any call, which loads it again after a hang or a crash.
     """
 
-    def __init__(self, plugin: Plugin) -> None:
-        self._plugin = plugin
+    def __init__(self, plugin: Plugin, *, only_imports: bool = False) -> None:
+        """With `only_imports`, it checks the options, but builds no class, and so cannot be called."""
+        self._plugin, self._only_imports = plugin, only_imports
         self._spare = Path(tempfile.mkdtemp(prefix="nextscale-plugin-"))
         self._tidy = weakref.finalize(self, shutil.rmtree, self._spare, ignore_errors=True)
         self._root: Path | None = None
@@ -181,7 +182,9 @@ class Host:
         self._process = _Process(self._root)
         try:
             self._definition = self._ask("find", root, *split_target(plugin.target), seconds=seconds)
-            self._ask("build", plugin.options, "cuda" if plugin.gpus else "cpu", seconds=seconds)
+            self._ask("bind", plugin.options, "cuda" if plugin.gpus else "cpu", seconds=seconds)
+            if not self._only_imports:
+                self._ask("build", seconds=seconds)
         except PluginError as error:
             self._stop()
             raise PluginError(f"cannot load {plugin.target}: {error.what}", error.where, error.fix) from None

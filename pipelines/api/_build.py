@@ -8,6 +8,7 @@ from dataclasses import dataclass, replace
 from itertools import chain
 
 from nextscale.assets.execution._models import check_models_of
+from nextscale.assets.execution._plugins import check_plugins_of
 from nextscale.assets.execution.sources import report_drops
 from nextscale.assets.graph import families_read, job_assets
 from nextscale.assets.home.locate import Locator, all_places, current_drops
@@ -65,11 +66,13 @@ def build(workspace: Workspace, select: str | None = None, rebuild: str | None =
         project = replace(workspace.project(view.watch), rebuild=again, models_checked=True)
         drops = report_drops(project, instance, needed)
         left = announce(project, instance, {asset.key for asset in chosen})
-        _start_lone_worker(project, [one for one in chosen if one.key in left], drops)
-        for line in check_models_of(project, [one for one in chosen if one.key in left], runs=True):
+        to_make = [one for one in chosen if one.key in left]
+        _start_lone_worker(project, to_make, drops)
+        for line in check_models_of(project, to_make, runs=True):
             print(f"warning: {line}", file=sys.stderr, flush=True)
         # Only now: a recipe that cannot even start must not replace the home's own.
         workspace.keep_recipe()
+        check_plugins_of(project, to_make)  # after it, as it records which ones the user has named
         if workspace.fit_note:
             print(workspace.fit_note, file=sys.stderr, flush=True)
         parts: Sequence[str | None] = [selection]

@@ -28,7 +28,7 @@ Selection = str | Sequence[str]
 
 
 class Project:
-    """A recipe and the home that stores its results. Creating one writes nothing.
+    """A recipe and the home that stores its results. Creating one leaves the home as it is.
 
     Every call reads the recipe again, so an edit of its file counts at once. All raise `UserError` for what a
     caller can fix.
@@ -150,7 +150,7 @@ class Project:
     ) -> dg.Definitions:
         """The recipe's assets, checks, jobs, sensors and schedules, to merge into your own Dagster project.
 
-        Loading them writes nothing. They leave your executor, resources and jobs alone; see docs/dagster.md.
+        Loading them leaves the home, and your executor, resources and jobs alone; see docs/dagster.md.
 
         Args:
             key_prefix: comes before every asset key (`cats/t2i/filtered`), and before the name of every job,

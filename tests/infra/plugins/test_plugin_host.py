@@ -126,6 +126,13 @@ def test_what_cannot_be_loaded_names_the_line(tmp_path, text, message):
         Host(plugin(tmp_path, text, options={"k": 1}))
 
 
+def test_a_class_is_not_built_to_see_that_it_imports(tmp_path):
+    text = "class f:\n    def __init__(self, k): raise OSError"
+    Host(plugin(tmp_path, text, options={"k": 1}), only_imports=True).close()
+    with pytest.raises(PluginError, match=r"mine\.py:1: .*unexpected keyword argument 'j'"):
+        Host(plugin(tmp_path, text, options={"j": 1}), only_imports=True)
+
+
 def test_two_files_of_one_name_with_their_helpers_options_and_devices(tmp_path):
     text = "import helper\nclass f:\n    def __init__(self, k, device): self.v = (helper.N, k, device)\n"
     text += "    def __call__(self): return self.v"

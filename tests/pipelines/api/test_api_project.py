@@ -49,6 +49,15 @@ def test_what_is_not_there_says_why(project, tmp_path):
     assert not (tmp_path / "new").exists()
 
 
+def test_a_reward_that_does_not_import_ends_the_run_before_any_stage(tmp_path, monkeypatch):
+    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "state"))
+    (tmp_path / "mine.py").write_text("\nimport not_installed\ndef f(images, prompts): ...")
+    overrides = {"reinforcement.rewards.mine.target": f"{tmp_path}/mine.py:f"}
+    with pytest.raises(UserError, match=r"mine\.py:2: cannot load mine\.py:f: ModuleNotFoundError"):
+        nextscale.Project("demo", tmp_path / "home", overrides).run("training/rl")
+    assert not (tmp_path / "home/curated").exists()
+
+
 def test_workers_deliver_every_pack_once_and_the_home_s_model_reads_them(project):
     packs = project.packs("second")
 
