@@ -21,7 +21,7 @@ from nextscale.jobs.fingerprints._shipped import is_shipped_model
 from nextscale.jobs.generation import output_files
 from nextscale.jobs.generation._folder import OutputFolder
 from nextscale.jobs.generation._inputs import ImageInput, normalised, read_images, read_mask
-from nextscale.jobs.generation.generator import Generator, _Whole, refined_by, sample_seeds
+from nextscale.jobs.generation.generator import Ask, Generator, _Whole, refined_by, sample_seeds
 from nextscale.jobs.generation.options import Options, checked
 from nextscale.jobs.generation.output_files import IMAGE_MARK, Generation, Mode, Written, with_pictures
 from nextscale.jobs.generation.task import Task
@@ -169,7 +169,8 @@ class Model:
 
         made_by = task_of(texts[0]).made_by
         settings = {"n": count, "seed": seed, **made_by}
-        settings["max_text"] = options.get("max_text") if think else None
+        settings["max_text"] = (options.get("max_text") or Ask.max_text) if think else None
+        settings["aspect"] = options.get("aspect") if inputs else None  # else the schedule says all
         progress = options.get("progress") or (lambda *_: None)
         with OutputFolder(Path(folder).expanduser(), texts, count, seed).opened(settings) as output:
             for index, (text, first) in enumerate(_numbered(texts, count)):

@@ -217,6 +217,14 @@ def test_a_folder_of_other_settings_is_refused_and_left_alone(
     assert files(folder) == whole
 
 
+def test_a_folder_of_edits_does_not_change_its_frame(model, tmp_path):
+    model.generate_to_folder(["Make it blue."], tmp_path, WIDE, level="small")
+    with pytest.raises(UserError, match=r"other settings \(aspect null, now \[1, 1\]\)"):
+        model.generate_to_folder(
+            ["Make it blue.", "Make it red."], tmp_path, WIDE, level="small", aspect="1:1"
+        )
+
+
 def test_a_folder_in_use_and_someone_else_s_metadata_are_refused(model, folder):
     with show_life(folder / ".writing"), pytest.raises(UserError, match="another process writes to it"):
         model.generate_to_folder(PROMPTS, folder, **QUICK)
