@@ -83,10 +83,6 @@ class _Loaded:
         """The names of the parameters that no option fills."""
         return [name for name in _parameters(self._function(method)) if name not in self._options]
 
-    def call(self, method: str | None, arguments: Any, keywords: Any, check: Callable[[Any], Any]) -> Any:
-        """Call it once."""
-        return check(self._function(method)(*arguments, **keywords))
-
     def each(self, method: str | None, arguments: Any, keywords: Any, check: Callable[[Any], Any]) -> Any:
         """Call it with lists, for a list."""
         count = len(arguments[0])  # before the plug-in can change it

@@ -54,10 +54,6 @@ class PluginError(UserError):
     """Or `misshapen`, `hung` or `died`."""
 
 
-def _as_it_is(value: Any) -> Any:
-    return value
-
-
 class Host:
     """A loaded plug-in. Use it in `with`, or keep it for the life of an actor; from one thread at a time.
 
@@ -99,17 +95,12 @@ class Host:
         """The names of its parameters that no option fills, for inputs that it gets only if it asks."""
         return list(self._ask("parameters", method))
 
-    def call(self, *arguments: Any, check: Callable[[Any], V] = _as_it_is, method: str | None = None) -> V:
-        """Call it once.
+    def stream(self, *arguments: Any, check: Callable[[Any], V], method: str | None = None) -> Iterator[V]:
+        """The values of a list or generator that it returns, with a `timeout` for each.
 
         Raises:
-            PluginError: it raised, hung, died, or failed the check.
+            PluginError: it raised, hung, died, or a value failed the check.
         """
-        found: V = self._ask("call", method, arguments, {}, check)
-        return found
-
-    def stream(self, *arguments: Any, check: Callable[[Any], V], method: str | None = None) -> Iterator[V]:
-        """The values of a list or generator that it returns, with a `timeout` for each. Errors as `call`."""
         for value in self.stream_each(*arguments, check=check, method=method):
             if isinstance(value, PluginError):
                 raise value

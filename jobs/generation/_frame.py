@@ -43,9 +43,7 @@ class Frame:
     def padded(self) -> Image.Image:
         """The canvas in RGB; what the image leaves free has the median colour of its border."""
         image = on_white(self.image)
-        pixels_HWC = np.asarray(image)
-        border_PC = np.concatenate([*pixels_HWC[[0, -1]], pixels_HWC[:, 0], pixels_HWC[:, -1]])
-        return self._on_canvas(image, tuple(map(int, np.median(border_PC, axis=0))), Image.Resampling.LANCZOS)
+        return self._on_canvas(image, border_colour(image), Image.Resampling.LANCZOS)
 
     def padded_mask(self) -> Image.Image:
         """The masked share of each pixel of the canvas, in mode `L`."""
@@ -88,6 +86,13 @@ class Frame:
 
 def _size(box: Box) -> tuple[int, int]:
     return box[2] - box[0], box[3] - box[1]
+
+
+def border_colour(image: Image.Image) -> tuple[int, ...]:
+    """The median of an RGB image's outermost pixels."""
+    pixels_HWC = np.asarray(image)
+    border_PC = np.concatenate([*pixels_HWC[[0, -1]], pixels_HWC[:, 0], pixels_HWC[:, -1]])
+    return tuple(map(int, np.median(border_PC, axis=0)))
 
 
 def on_white(image: Image.Image) -> Image.Image:

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import math
 
-import numpy as np
 from PIL import Image, ImageOps
 
+from nextscale.jobs.generation._frame import border_colour
 from nextscale.jobs.serve.settings import Trained
 from nextscale.model.scales import nearest
 
@@ -39,9 +39,7 @@ def resized(image: Image.Image, size: Size | None) -> Image.Image:
         return image
     if not needs_padding(image.size, size):
         return ImageOps.fit(image, size, Image.Resampling.LANCZOS)
-    pixels_HWC = np.asarray(image)
-    border_PC = np.concatenate([*pixels_HWC[[0, -1]], pixels_HWC[:, 0], pixels_HWC[:, -1]])
-    canvas = Image.new("RGB", size, tuple(map(int, np.median(border_PC, axis=0))))
+    canvas = Image.new("RGB", size, border_colour(image))
     scale = min(canvas.width / image.width, canvas.height / image.height)
     width, height = (max(1, round(side * scale)) for side in image.size)
     place = (canvas.width - width) // 2, (canvas.height - height) // 2

@@ -13,7 +13,7 @@ from PIL import Image, ImageOps
 from pydantic import AfterValidator, BaseModel, ConfigDict, Field, model_validator
 
 from nextscale.infra.errors import UserError
-from nextscale.jobs.curate.captions import normalise
+from nextscale.jobs.generation._inputs import normalised
 from nextscale.jobs.generation.options import PromptKind
 from nextscale.jobs.generation.output_files import IMAGE_MARK, Mode, Written, with_pictures
 from nextscale.jobs.media.images import DecodeError, decode, decode_rgba
@@ -34,8 +34,8 @@ _OF_ANY = ("temperature", "top_k", "top_p")
 
 
 def _as_in_training(text: str) -> str:
-    whole = text.encode(errors="replace").decode()  # JSON can hold half a surrogate pair
-    return "\n".join(map(normalise, whole.splitlines())).strip()
+    (prompt,) = normalised(text)
+    return prompt
 
 
 Prompt = Annotated[str, Field(max_length=MAX_CHARACTERS), AfterValidator(_as_in_training)]

@@ -141,7 +141,7 @@ def test_two_files_of_one_name_with_their_helpers_options_and_devices(tmp_path):
         (tmp_path / name).mkdir()
         (tmp_path / name / "helper.py").write_text(f"N = {n}")
         found.append(Host(plugin(tmp_path / name, text, options={"k": name}, gpus=n)))
-    assert [host.call() for host in found] == [(0, "a", "cpu"), (1, "b", "cuda")]
+    assert ["".join(host.stream(check=str)) for host in found] == ["0acpu", "1bcuda"]
 
 
 @pytest.mark.parametrize("way", ["fork", "spawn"])
@@ -183,7 +183,8 @@ def test_a_machine_without_the_files_runs_their_copy(tmp_path):
 def test_its_processes_end_when_the_worker_is_killed(tmp_path):
     text = f"import ctypes, os\ndef f():\n    open({str(tmp_path / 'pid')!r}, 'w').write(str(os.getpid()))\n"
     one = plugin(tmp_path, text + "    ctypes.PyDLL(None).sleep(999)")
-    code = "from nextscale.infra.plugins._host import *; Host(Plugin.model_validate_json(sys.argv[1])).call()"
+    code = "from nextscale.infra.plugins._host import *; "
+    code += "list(Host(Plugin.model_validate_json(sys.argv[1])).stream(check=str))"
     worker = subprocess.Popen([sys.executable, "-c", code, one.model_dump_json()])
     while not ((tmp_path / "pid").exists() and (pid := (tmp_path / "pid").read_text())):
         assert worker.poll() is None
