@@ -54,8 +54,8 @@ def as_dialogue(document: DocumentTokens, text: TextTokenizer) -> DocumentTokens
         raise ValueError("the text tokenizer has no markers for dialogues")
     if all(segment.kind == "text" and segment.loss for segment in document.segments):
         return document
-    line_break = text.encode(LINE_BREAK)
-    turns = [segment for segment in document.segments if segment.ids.tolist() != line_break]
+    line_break = text.encode(LINE_BREAK)  # no ids at all for some tokenizers, as for an image
+    turns = [one for one in document.segments if one.kind == "image" or one.ids.tolist() != line_break]
     return replace(document, segments=tuple(_marked(turns, text.markers, text)))
 
 
