@@ -30,7 +30,7 @@ def parameter_groups(
 ) -> list[dict[str, Any]]:
     """Trainable parameters by weight decay, relative learning rate and rule; see `start_engine`."""
     embeddings = {module.weight for module in model.modules() if isinstance(module, nn.Embedding)}
-    rates = dict.fromkeys(model.new_parameters().values(), new_rate)
+    rates: dict[Tensor, float] = dict.fromkeys(model.new_parameters().values(), new_rate)
     rates[model.model.embed_tokens.weight] = embedding_rate
     matrices = {p for p in model.model.layers.parameters() if muon and p.ndim == 2}
     groups: dict[tuple[float, float, bool], list[nn.Parameter]] = {}

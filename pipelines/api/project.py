@@ -50,7 +50,8 @@ class Project:
     ) -> None:
         self.home = resolve_home(None if home is None else os.fspath(home))
         """As an absolute path or a URI."""
-        self._recipe = None if recipe is None else _anchored(os.fspath(recipe))
+        self._named = None if recipe is None else os.fspath(recipe)
+        self._found = self._named and _anchored(self._named)
         self._overrides = _as_lines(overrides or ())
         self._fit = None if fit is None else str(fit)
         if self._recipe not in (None, FOLDER):  # whose overrides may depend on a fit, which takes time
@@ -162,6 +163,11 @@ class Project:
         return definitions(
             lambda: fitted(self.home, self._recipe, self._overrides, self._fit), key_prefix, pools
         )
+
+    @property
+    def _recipe(self) -> str | None:
+        """As the user wrote it, for errors, unless that means another file in the current folder."""
+        return self._named if self._named and _anchored(self._named) == self._found else self._found
 
     def _workspace(self) -> Workspace:
         """The recipe with the home's own fit."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import numpy as np
@@ -52,6 +53,14 @@ def read(segments: tuple[SegmentTokens, ...]) -> str:
         words = "".join(special) or TEXT.decode(segment.ids.tolist()) if segment.kind == "text" else "image"
         found.append(f"[{words}]" if segment.loss else words)
     return " ".join(found)
+
+
+def test_a_tokenizer_without_line_breaks_keeps_the_images():
+    like_bert = SimpleNamespace(
+        markers=TEXT.markers, end_id=TEXT.end_id, encode=lambda s: TEXT.encode(s.strip())
+    )
+    document = DocumentTokens(1, "t2i", (text("a cat", True), image(True)))
+    assert read(as_dialogue(document, like_bert).segments) == "<user> a cat <assistant> [image]"
 
 
 @pytest.mark.parametrize(

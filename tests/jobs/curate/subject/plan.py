@@ -42,6 +42,7 @@ def steps(
         "pairs_per_picture": 32,
         "vlm": SourceText(),
         "words": WORDS,
+        "scores": {},
     } | changes
     plan: dict[str, tuple[Any, type[Any], tuple[str, ...]]] = {
         "scored": (score.run, ScoreSettings, ("raw/subject",)),
