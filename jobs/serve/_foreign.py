@@ -1,7 +1,8 @@
 """Parameters of OpenAI's and other servers for which our models have no setting.
 
 None passes in silence. A value that describes what happens anyway is accepted. Another is mapped if the
-answer still is what the client asked for, and the reply says so; otherwise it is refused.
+answer is still of use, and the reply says so; otherwise it is refused. Unknown parameters are named in the
+reply too, but not refused: clients of release 0.1.1 could send any.
 """
 
 from __future__ import annotations
@@ -28,6 +29,10 @@ class Foreign:
     """What the reply says about other values; None refuses them."""
 
 
+_IGNORED = "is not supported, and was ignored"
+_MOST_UNKNOWN = 16
+"""Of those that a reply names."""
+
 _NOT_KEPT = Foreign((False, {}, ""), "nothing is kept about a request")
 _NO_CACHE = Foreign((), "prompts are not cached")
 _NO_TOOLS = Foreign(([],), "the model calls no tools, and answered without them")
@@ -41,7 +46,7 @@ OF_IMAGES = _ANYWHERE | {
     "quality": Foreign(("auto", "standard"), "the model's only quality was used"),
     "style": Foreign((), "the model's only style was used"),
     "input_fidelity": Foreign((), "input images were read at the model's only resolution"),
-    "moderation": Foreign(("auto", "low")),
+    "moderation": Foreign(("auto", "low"), _IGNORED),
     "background": Foreign(("auto", "opaque")),
 }
 
@@ -53,9 +58,12 @@ OF_CHATS = _ANYWHERE | {
     "prediction": Foreign((), "the answer was generated in full"),
     "reasoning_effort": Foreign(("none",), "the model answered without reasoning first"),
     "verbosity": Foreign(("medium",), "the model's only verbosity was used"),
-    **dict.fromkeys(("frequency_penalty", "presence_penalty", "min_p", "top_logprobs"), Foreign((0,))),
-    **dict.fromkeys(("repetition_penalty", "repeat_penalty"), Foreign((1,))),
-    "logit_bias": Foreign(({},)),
+    **dict.fromkeys(
+        ("frequency_penalty", "presence_penalty", "min_p", "top_logprobs"), Foreign((0,), _IGNORED)
+    ),
+    **dict.fromkeys(("repetition_penalty", "repeat_penalty"), Foreign((1,), _IGNORED)),
+    "logit_bias": Foreign(({},), _IGNORED),
+    "audio": Foreign(({},)),
     "logprobs": Foreign((False,)),
 }
 
@@ -67,14 +75,14 @@ def mapped(given: Mapping[str, Any], known: Mapping[str, Foreign], own: Collecti
         given: the parameters of a request that are not among its `own`, which the model applies.
 
     Raises:
-        UserError: one is unknown, or asks for what the model cannot do.
+        UserError: one asks for what the model cannot do.
     """
     lines = []
+    for name in [name[:60] for name in given if name not in known][:_MOST_UNKNOWN]:
+        close = get_close_matches(name, own, 1, 0.8)
+        lines.append(f"{name}: {_IGNORED}" + (f"; did you mean {close[0]}?" if close else ""))
     for name, value in given.items():
-        if (rule := known.get(name)) is None:
-            close = get_close_matches(name[:60], own, 1, 0.8)
-            raise UserError("is not supported", name[:60], f"Use {close[0]}" if close else "Leave it out")
-        if value in rule.met:
+        if (rule := known.get(name)) is None or value in rule.met:
             continue
         if rule.mapped is None:
             choices = " or ".join(map(str, rule.met))

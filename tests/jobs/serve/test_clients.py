@@ -131,17 +131,23 @@ def test_no_parameter_of_the_official_client_passes_in_silence(body, sent):
         assert said == [name]
 
 
+def test_what_release_0_1_1_ignored_is_still_answered_and_now_named(client, circle):
+    sent = {"frequency_penalty": 0.5, "max_tokenz": 3}
+    reply = client.chat.completions.create(model="builtin", messages=about(circle), extra_body=sent)
+    assert sorted(adjusted(reply.adjustments)) == sorted(sent)
+    assert any("did you mean max_tokens?" in line for line in reply.adjustments)
+
+
 def test_what_cannot_be_applied_is_refused(client, circle):
     draw, edit, chat = client.images.generate, client.images.edit, client.chat.completions.create
     for call, options, words in [
         (draw, {"background": "transparent"}, "background: 'transparent' is not supported"),
         (draw, {"output_compression": 50}, "PNG is lossless"),
-        (draw, {"negativ_prompt": "a"}, "Use negative_prompt"),
         (draw, {"negative_prompt": "a star", "guidance_scale": 1}, "no effect without guidance"),
         (draw, {"guidance": 2, "guidance_scale": 3}, "only one of them"),
-        (edit, {"strength": 0.5}, "strength: is not supported"),
+        (edit, {"background": "transparent"}, "background"),
         (chat, {"tools": TOOLS, "tool_choice": "required"}, "tool_choice"),
-        (chat, {"frequency_penalty": 0.5}, "frequency_penalty"),
+        (chat, {"audio": {"voice": "alloy"}}, "audio"),
         (chat, {"logprobs": True}, "logprobs"),
         (chat, {"negative_prompt": "a"}, "applies only to images"),
     ]:
