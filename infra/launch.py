@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import hashlib
 import json
+import os
 import re
 import secrets
 import shlex
@@ -24,8 +25,10 @@ from nextscale.infra import storage
 from nextscale.infra._job_server import FINAL as FINAL
 from nextscale.infra._job_server import MISSING as MISSING
 from nextscale.infra._job_server import RECONNECTS as RECONNECTS
+from nextscale.infra._machines import Machine, on_every_node, this_machine, this_node
 from nextscale.infra.errors import UserError
 from nextscale.infra.job import JobSpec, load_job
+from nextscale.infra.local_ray import ensure_ray
 from nextscale.infra.manifest import Manifest, find_manifest
 from nextscale.infra.messages import deliver
 from nextscale.infra.preflight import MARK, VERSION_VARIABLE, Cluster, own_version, require_healthy
@@ -47,6 +50,9 @@ class Launcher(Protocol):
     def require_ready(self, home: str, needs_gpus: bool) -> None:
         """Raise a UserError if jobs that publish to a home would fail for what their machines are like."""
 
+    def machines(self, home: str) -> list[Machine]:
+        """The machines that run now, without those that an autoscaler may start."""
+
 
 class InProcessLauncher:
     """Calls the job in this process, and runs its Ray work on this process's Ray."""
@@ -58,6 +64,13 @@ class InProcessLauncher:
 
     def require_ready(self, home: str, needs_gpus: bool) -> None:
         """Nothing to find out: there is only this machine."""
+
+    def machines(self, home: str) -> list[Machine]:  # noqa: ARG002
+        """This machine, or the nodes of the Ray at RAY_ADDRESS."""
+        if not os.environ.get("RAY_ADDRESS"):
+            return [this_machine()]
+        ensure_ray()
+        return on_every_node(this_node)
 
 
 @contextmanager
@@ -125,6 +138,10 @@ class RayJobsLauncher:
             raise UserError(
                 "the recipe wants GPUs, and the cluster has none and can start none", self.address, fix
             )
+
+    def machines(self, home: str) -> list[Machine]:
+        """The nodes that answered the checks of `require_ready`."""
+        return [node.machine for node in _preflight(self.address, home).nodes if node.machine]
 
     def _start(self, client: JobSubmissionClient, job: str, spec: JobSpec[Any], report: Reporter) -> str:
         """Submit the job, unless an attempt at it has not ended; return the id of the attempt.

@@ -21,6 +21,7 @@ from pathlib import Path
 from pydantic import BaseModel
 
 from nextscale.infra import storage
+from nextscale.infra._machines import Machine, on_every_node, this_node
 from nextscale.infra.errors import UserError
 from nextscale.infra.local_ray import capacity
 from nextscale.infra.manifest import digest
@@ -45,6 +46,8 @@ class Node(BaseModel):
     free_bytes: dict[str, int]
     """By temporary folder."""
     storage_error: str
+    machine: Machine | None = None
+    """None from an earlier version, which is then refused."""
 
 
 class Cluster(BaseModel):
@@ -114,27 +117,18 @@ def describe_node(probe: str) -> str:
         time=time.time(),
         free_bytes={folder: shutil.disk_usage(folder).free for folder in folders},
         storage_error=error,
+        machine=this_node(),
     ).model_dump_json()
 
 
 def describe_cluster(probe: str) -> Cluster:
     """Ask every node. One that is just going away is left out."""
     import ray
-    from ray.exceptions import RayError, RayTaskError
-    from ray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
 
     ray.init(logging_level="error")
-    places = (
-        NodeAffinitySchedulingStrategy(one["NodeID"], soft=False) for one in ray.nodes() if one["Alive"]
+    return Cluster(
+        nodes=list(map(Node.model_validate_json, on_every_node(describe_node, probe))), gpus=capacity("GPU")
     )
-    task, nodes = ray.remote(describe_node), []
-    for answer in [task.options(num_cpus=0, scheduling_strategy=place).remote(probe) for place in places]:
-        try:
-            nodes.append(Node.model_validate_json(ray.get(answer)))
-        except RayError as error:
-            if isinstance(error, RayTaskError):
-                raise
-    return Cluster(nodes=nodes, gpus=capacity("GPU"))
 
 
 if __name__ == "__main__":

@@ -1,0 +1,105 @@
+"""Which transport NCCL will choose between machines, without taking a GPU that another run may be using.
+
+NCCL tries a network plug-in, then InfiniBand verbs (also RoCE), and otherwise falls back to TCP silently.
+"""
+
+from __future__ import annotations
+
+import ctypes
+import os
+import resource
+from pathlib import Path
+from typing import Literal
+
+from pydantic import BaseModel
+
+_MIN_LOCKED_BYTES = 1 << 30
+"""NCCL pins the buffers of every connection. Containers often allow 8 MiB."""
+
+
+class Transport(BaseModel, frozen=True):
+    """How a machine's GPUs reach those of others."""
+
+    name: Literal["plug-in", "InfiniBand", "RoCE", "TCP"]
+    detail: str
+    """The devices, or for TCP the reason."""
+    problem: str = ""
+    """What will make it fail."""
+
+
+def nccl_transport(root: Path = Path("/")) -> Transport:
+    """The transport of this process, from its variables and libraries, and `sys` and `dev` below `root`."""
+    if os.environ.get("NCCL_NET", "").lower() == "socket":
+        return Transport(name="TCP", detail="NCCL_NET is Socket")
+    if plugin := _plugin():
+        return Transport(name="plug-in", detail=plugin)
+    if os.environ.get("NCCL_IB_DISABLE", "0") not in ("", "0"):
+        return Transport(name="TCP", detail="NCCL_IB_DISABLE is set")
+    ports = _ports(root)
+    usable = {name: layer for name, (state, layer) in ports.items() if state == "ACTIVE" and _is_chosen(name)}
+    if not ports:
+        return Transport(name="TCP", detail="it has no RDMA device")
+    if not any(os.access(file, os.R_OK | os.W_OK) for file in root.glob("dev/infiniband/uverbs*")):
+        return Transport(name="TCP", detail="it may not open /dev/infiniband/uverbs*")
+    if not _loads("libibverbs.so.1"):
+        return Transport(name="TCP", detail="libibverbs is not installed")
+    if not usable:
+        among = " among NCCL_IB_HCA" if os.environ.get("NCCL_IB_HCA") else ""
+        return Transport(name="TCP", detail=f"no RDMA port{among} is active")
+    locked = resource.getrlimit(resource.RLIMIT_MEMLOCK)[0]
+    is_short = 0 <= locked < _MIN_LOCKED_BYTES and not _may_lock_any(root)
+    return Transport(
+        name="InfiniBand" if "InfiniBand" in usable.values() else "RoCE",
+        detail=", ".join(usable),
+        problem=f"it may lock only {locked >> 10:,} KiB of memory" if is_short else "",
+    )
+
+
+def _plugin() -> str | None:
+    """The library of a cloud's own network, such as AWS's EFA."""
+    named = os.environ.get("NCCL_NET_PLUGIN", "")
+    if named.lower() == "none":
+        return None
+    names = [name for one in named.split(",") if one for name in (one, f"libnccl-net-{one}.so")]
+    return next(filter(_loads, names or ["libnccl-net.so"]), None)
+
+
+def _loads(library: str) -> bool:
+    try:
+        ctypes.CDLL(library)
+    except OSError:
+        return False
+    return True
+
+
+def _ports(root: Path) -> dict[str, tuple[str, str]]:
+    """State and link layer, by `device:port`."""
+    found = {}
+    for port in sorted(root.glob("sys/class/infiniband/*/ports/*")):
+        try:
+            state, layer = ((port / name).read_text().split()[-1] for name in ("state", "link_layer"))
+        except OSError:  # a device of another container
+            continue
+        found[f"{port.parents[1].name}:{port.name}"] = state, layer
+    return found
+
+
+def _is_chosen(port: str) -> bool:
+    """NCCL_IB_HCA lists `device[:port]`, by prefix; `^` in front excludes them, and `=` matches exactly."""
+    chosen = os.environ.get("NCCL_IB_HCA", "")
+    excludes, chosen = chosen.startswith("^"), chosen.removeprefix("^")
+    is_exact, chosen = chosen.startswith("="), chosen.removeprefix("=")
+    device, _, number = port.partition(":")
+    entries = (entry.partition(":") for entry in chosen.split(",") if entry)
+    is_listed = any(
+        (device == name if is_exact else device.startswith(name)) and wanted in ("", number)
+        for name, _, wanted in entries
+    )
+    return not chosen or is_listed != excludes
+
+
+def _may_lock_any(root: Path) -> bool:
+    """Whether the process has CAP_IPC_LOCK, which lifts the limit."""
+    lines = (root / "proc/self/status").read_text().splitlines()
+    [mask] = (line.split()[1] for line in lines if line.startswith("CapEff:"))
+    return bool(int(mask, 16) >> 14 & 1)
