@@ -110,7 +110,7 @@ def assets(recipe: Recipe) -> list[JobAsset]:
             settings=partial(_settings, stage),
             description=description,
             checks=(PSNR, CODEBOOK_USE, RESUMABLE),
-            thresholds={"tokenizer": {"min_psnr", "min_codebook_use"} | HOW_IT_RUNS},
+            thresholds={"tokenizer": {"min_psnr", "min_codebook_use", "micro_batch"} | HOW_IT_RUNS},
             resources=Resources(gpus=GPUS[recipe.device]),
             version="3",
         )

@@ -117,6 +117,11 @@ class TokenizerShared(Section):
     batch_size: int = Field(default=16, ge=1)
     """Pictures per step, over all workers; a multiple of `workers`. With several levels, those of the
     smallest: steps at larger levels have fewer pictures, with as many pixels."""
+    micro_batch: int | None = Field(default=None, ge=1, exclude_if=is_none)
+    """Images that a worker computes at once, at the smallest level; it changes only the rounding. Null: its
+    whole share of a step, or on a GPU as many as fit."""
+    gradient_checkpointing: bool | None = Field(default=None, exclude_if=is_none)
+    """Far less memory for a third more compute. Null: only if a GPU needs it."""
     workers: int = Field(default=2, ge=1)
     threads: int = Field(default=1, ge=1)
     """CPU threads of each worker. Rounding depends on it, so the recipe sets it, never the machine."""
@@ -163,6 +168,13 @@ class TokenizerShared(Section):
                     f"level {name!r} are {larger} times as large, and the workers share them equally"
                 )
         return [self.batch_size // larger for larger in times]
+
+    def at_once(self, images: int, workers: int) -> int:
+        """The size of a micro-batch in a step with so many images, over all workers."""
+        share = max(1, images // workers)
+        if self.micro_batch is None:
+            return share
+        return min(share, max(1, self.micro_batch * images // self.batch_size))
 
 
 class Tokenizer(TokenizerShared):

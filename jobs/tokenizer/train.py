@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Generator, Iterator, Sequence
+from functools import partial
 from typing import Any
 
 import torch
@@ -23,6 +24,7 @@ from nextscale.infra.reporter import Reporter
 from nextscale.jobs.formats.curated_tars import LARGEST_SQUARE
 from nextscale.jobs.media.images import MAX_ENLARGEMENT
 from nextscale.jobs.media.tensors import computing_on, mixed_precision
+from nextscale.jobs.tokenizer._gradient import Gradient
 from nextscale.jobs.tokenizer.dataset import (
     Batch,
     BatchOrder,
@@ -44,6 +46,7 @@ from nextscale.jobs.train.publish import Row, commit_training, finish_training, 
 from nextscale.jobs.train.world import Ending, World
 from nextscale.model.scales import ScaleSchedule, nearest
 from nextscale.model.tokenizer import ImageTokenizer
+from nextscale.model.tokenizer._checkpointing import checkpoint_blocks
 from nextscale.model.tokenizer.codebook import revive_dead_codes
 from nextscale.model.tokenizer.losses import DiscriminatorLoss, PatchDiscriminator
 
@@ -130,7 +133,8 @@ class _Judge:
         """Run one update; return the loss before it."""
         with mixed_precision(images_BCHW.device):
             loss: Tensor = self._loss(images_BCHW, reconstructions_BCHW.detach())
-        _update(self.optimizer, loss, rate)
+        torch.autograd.backward(loss)
+        _update(self.optimizer, rate)
         return loss.detach()
 
 
@@ -144,8 +148,11 @@ class _Trainer:
         numbers, self._held_out = hold_out([ref.sample_id for ref in self._pictures.refs])
         self._trained = len(numbers)
         self._order = BatchOrder(self._buckets(numbers), task.seed)
-        self._losses: nn.Module = build(task, world.device)
-        self._tokenizer: ImageTokenizer = self._losses.tokenizer
+        losses = build(task, world.device)
+        self._gradient, self._tokenizer = (
+            Gradient(losses, self._settings.losses.adversarial),
+            losses.tokenizer,
+        )
         self._parameters = [p for p in self._tokenizer.parameters() if p.requires_grad]
         self._optimizer = torch.optim.Adam(self._parameters, lr=self._stage.learning_rate, betas=BETAS)
         self._learning = nn.ModuleDict({"tokenizer": self._tokenizer})  # everything that training changes
@@ -160,6 +167,8 @@ class _Trainer:
             average: Any = get_ema_multi_avg_fn(self._settings.ema)  # type: ignore[no-untyped-call]
             self._average = AveragedModel(self._tokenizer, multi_avg_fn=average)
             self._learning["average"] = self._average
+        if self._settings.gradient_checkpointing:
+            checkpoint_blocks(self._tokenizer)
         self.checkpoints = Checkpoints(task.output, world, lambda _: task.origin)
 
     def _buckets(self, numbers: Sequence[int]) -> list[Bucket]:
@@ -201,8 +210,7 @@ class _Trainer:
             if self._world.rank != 0:
                 self._tokenizer.code_use.zero_()
         if self._world.size > 1:
-            # Not the buffers: each process counts its own use of the codes.
-            self._losses = DistributedDataParallel(self._losses, broadcast_buffers=False)
+            self._gradient.distribute()
         return to_rows(saved.metrics) if saved is not None else []
 
     def step(self, step: int, data: Tensor, most_norm: float) -> Row:
@@ -210,14 +218,15 @@ class _Trainer:
         s = self._stage
         rate = learning_rate(step, s.steps, s.learning_rate, s.warmup_steps, FINAL_LEARNING_RATE)
         judge = self._judge if s.adversarial_start is not None and step >= s.adversarial_start else None
-        with mixed_precision(self._world.device):
-            losses, reconstructions_BCHW = self._losses(
-                data,
-                self._order.batch(step).schedule,
-                self._generator(step),
-                judge.discriminator if judge else None,
-            )
-        norm = _update(self._optimizer, losses["loss"], rate, most_norm)
+        schedule, numbers = self._order.batch(step)
+        losses, reconstructions_BCHW = self._gradient.compute(
+            data,
+            schedule,
+            partial(self._generator, step),
+            judge.discriminator if judge else None,
+            self._settings.at_once(len(numbers), self._world.size),
+        )
+        norm = _update(self._optimizer, rate, most_norm)
         if judge:
             losses["discriminator"] = judge.step(data, reconstructions_BCHW, rate)
         if self._average is not None:
@@ -296,15 +305,12 @@ class _Trainer:
         self._world.barrier()
 
 
-def _update(
-    optimizer: torch.optim.Optimizer, loss: Tensor, rate: float, most_norm: float = math.inf
-) -> float:
-    """Run one optimizer step, if the gradient is sound; return its norm before clipping."""
+def _update(optimizer: torch.optim.Optimizer, rate: float, most_norm: float = math.inf) -> float:
+    """Run one optimizer step, if the gradient is sound, and free it; return its norm before clipping."""
     (group,) = optimizer.param_groups
     group["lr"] = rate
-    optimizer.zero_grad(set_to_none=True)
-    torch.autograd.backward(loss)
     norm = float(nn.utils.clip_grad_norm_(group["params"], GRADIENT_CLIP))
     if is_sound(norm, most_norm):
         optimizer.step()
+    optimizer.zero_grad(set_to_none=True)
     return norm

@@ -75,7 +75,8 @@ class Stage(Section):
     threads: int = Field(default=1, ge=1)
     """CPU threads of each worker. Rounding depends on it, so it is set here and never by the machine."""
     zero_stage: int = Field(default=1, ge=1, le=3)
-    """What DeepSpeed shards over the workers. 1: moments; 2: also gradients; 3: also weights."""
+    """What DeepSpeed shards over the workers. 1: moments; 2: also gradients; 3: also weights. Left out, it
+    is the lowest that fits the GPUs."""
     offload_optimizer: bool = False
     """Keep fp32 weights and moments in the CPU's memory and update them there, with `threads`: 12 bytes per
     weight less on the GPUs, over all workers, but slower steps."""
@@ -108,7 +109,8 @@ class Stage(Section):
     scale_reweight: float = Field(default=0.0, ge=0)
     """Alpha of eq. 2; the paper uses 0.9 from the 512-level on."""
     gradient_checkpointing: bool = False
-    """Keep only the layer inputs for the backward pass: far less memory for a third more compute."""
+    """Keep only the layer inputs for the backward pass: far less memory for a third more compute. Left
+    out, it is on if the GPUs need it."""
     checkpoint_every: int = Field(default=200, ge=1)
     """Steps between two checkpoints. The two newest stay, and the one with the lowest loss of held-out
     documents."""

@@ -85,17 +85,9 @@ class TokenizerLoss(nn.Module):
         """
         tokenizer = self.tokenizer
         tokenizer.check(images_BCHW, schedule)
-        parts: dict[str, Tensor] = {}
-        if self._decoder_alone:
-            with torch.no_grad():
-                quantized = tokenizer.quantizer(tokenizer.features(images_BCHW), schedule.grids)
-        else:
-            grids = kept_grids(schedule, tokenizer.config.scale_dropout, generator)
-            quantized = tokenizer.quantizer(tokenizer.features(images_BCHW), grids)
-            parts = self._code_losses(images_BCHW, quantized)
-        reconstructions_BCHW = tokenizer.reconstruct(quantized.features, schedule).float()
-        if self._weights.clamp:
-            reconstructions_BCHW = _without_overshoot(reconstructions_BCHW, images_BCHW)
+        quantized = self._quantize(images_BCHW, schedule, generator)
+        parts = {} if self._decoder_alone else self._code_losses(images_BCHW, quantized)
+        reconstructions_BCHW = self._decode(images_BCHW, quantized, schedule)
         parts["reconstruction"] = functional.mse_loss(reconstructions_BCHW, images_BCHW)
         perceptual = self._frozen[1]
         if perceptual is not None:
@@ -104,6 +96,26 @@ class TokenizerLoss(nn.Module):
             parts["adversarial"] = adversarial_loss(discriminator, reconstructions_BCHW)
         total = torch.stack([getattr(self._weights, name) * part for name, part in parts.items()]).sum()
         return {"loss": total, **parts}, reconstructions_BCHW
+
+    @torch.no_grad()
+    def reconstruct(self, images_BCHW: Tensor, schedule: ScaleSchedule, generator: torch.Generator) -> Tensor:
+        """The reconstructions that `forward` returns for a generator in the same state; counts no codes."""
+        return self._decode(images_BCHW, self._quantize(images_BCHW, schedule, generator), schedule)
+
+    def _quantize(
+        self, images_BCHW: Tensor, schedule: ScaleSchedule, generator: torch.Generator
+    ) -> Quantized:
+        tokenizer, is_frozen = self.tokenizer, self._decoder_alone
+        grids = (
+            schedule.grids if is_frozen else kept_grids(schedule, tokenizer.config.scale_dropout, generator)
+        )
+        with torch.set_grad_enabled(torch.is_grad_enabled() and not is_frozen):
+            quantized: Quantized = tokenizer.quantizer(tokenizer.features(images_BCHW), grids)
+        return quantized
+
+    def _decode(self, images_BCHW: Tensor, quantized: Quantized, schedule: ScaleSchedule) -> Tensor:
+        decoded_BCHW = self.tokenizer.reconstruct(quantized.features, schedule).float()
+        return _without_overshoot(decoded_BCHW, images_BCHW) if self._weights.clamp else decoded_BCHW
 
     def _code_losses(self, images_BCHW: Tensor, quantized: Quantized) -> dict[str, Tensor]:
         """The losses of encoders, codes and semantic decoder; also counts the use of codes."""

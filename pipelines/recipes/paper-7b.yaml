@@ -96,6 +96,7 @@ stages:
     learning_rate: 1e-3
     packs_per_step: 1024
     workers: 1024
+    gradient_checkpointing: true       # frozen layers also keep activations for the connector's gradient
     packing: &packing {max_tokens: 32_768, held_out: 0.001}
   pretrain_256:
     level: "256"

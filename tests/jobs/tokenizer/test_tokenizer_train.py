@@ -182,8 +182,25 @@ def test_two_workers_train_what_one_does(make_spec: Any, pixel: dict[str, list[s
 @pytest.mark.usefixtures("ray_session")
 def test_two_workers_with_a_discriminator_keep_it_the_same(make_spec: Any) -> None:
     spec = make_spec("run", steps=3, workers=2, adversarial_start=0)
+    lean = make_spec(
+        "lean", steps=3, workers=2, adversarial_start=0, micro_batch=1, gradient_checkpointing=True
+    )
     run(spec, SilentReporter())
     assert all(math.isfinite(row["loss/discriminator"]) for row in rows_of(spec))
+    run(lean, SilentReporter())
+    for a, b in zip(rows_of(spec), rows_of(lean), strict=True):
+        assert a == pytest.approx(b, rel=1e-2)
+
+
+@pytest.mark.chaos
+def test_a_run_resumes_with_less_memory(make_spec: Any) -> None:
+    whole, first = (make_spec(name, steps=4, ema=0.5) for name in ("whole", "run"))
+    run(whole, SilentReporter())
+    with pytest.raises(KilledError):
+        run(first, KillAt(3))
+    run(make_spec("run", steps=4, ema=0.5, micro_batch=3, gradient_checkpointing=True), SilentReporter())
+    assert rows_of(first)[:2] == rows_of(whole)[:2]
+    assert rows_of(first)[-1] == pytest.approx(rows_of(whole)[-1], rel=1e-3)
 
 
 @pytest.mark.chaos
