@@ -133,10 +133,11 @@ class _LocalEngine:
         if self._world.size > 1:
             for p in trained:
                 p.grad = self._world.sum(torch.zeros_like(p) if p.grad is None else p.grad).to(p.device)
-        # Sums of so many squares are too inexact in fp32.
-        norms = [torch.linalg.vector_norm(p.grad, dtype=torch.float64) for p in trained if p.grad is not None]
-        norm = torch.linalg.vector_norm(torch.stack(norms))
-        nn.utils.clip_grads_with_norm_(trained, GRADIENT_CLIP, norm)
+        # Sums of so many squares are too inexact in fp32; those of one row are not.
+        rows = [torch.linalg.vector_norm(p.grad, dim=-1).flatten() for p in trained if p.grad is not None]
+        norm = torch.linalg.vector_norm(torch.cat(rows), dtype=torch.float64)
+        if norm > GRADIENT_CLIP:
+            nn.utils.clip_grads_with_norm_(trained, GRADIENT_CLIP, norm)
         set_rates(self._optimizer, rate)
         if is_sound(float(norm), most_norm):
             self._optimizer.step()

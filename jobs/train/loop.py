@@ -19,6 +19,7 @@ from torch import Tensor
 from nextscale.infra.errors import UserError
 from nextscale.infra.job import JobSpec
 from nextscale.infra.manifest import digest, input_hashes
+from nextscale.jobs.train._allocator import keep_freed_memory
 from nextscale.jobs.train.checkpoints import Checkpoints
 from nextscale.jobs.train.publish import Row, loss_names, to_table
 from nextscale.jobs.train.world import Ending, Pause, SharedError, World
@@ -133,6 +134,7 @@ def train_to_end(world: World, trainer: Trainer[D], steps: int, checkpoint_every
     Returns:
         An error if there are too many of them, or a pause if more processes could join.
     """
+    keep_freed_memory()
     with trainer.checkpoints as checkpoints:
         try:
             rows = trainer.resume()

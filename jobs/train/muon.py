@@ -37,12 +37,31 @@ class Muon(torch.optim.Muon):
 
 def orthogonal(matrix_OI: Tensor) -> Tensor:
     """The nearest matrix with equal singular values, roughly (Newton-Schulz iteration)."""
-    a, b, c = _COEFFICIENTS
     x = matrix_OI / matrix_OI.norm().clamp(min=1e-7)
     is_tall = x.shape[0] > x.shape[1]
     x = x.T if is_tall else x
-    for _ in range(_ITERATIONS):
-        gram = x @ x.T
-        x = torch.addmm(x, torch.addmm(gram, gram, gram, beta=b, alpha=c), x, beta=a)
+    if x.shape[1] > 1.5 * x.shape[0]:
+        x = _all_factors(x @ x.T) @ x
+    else:
+        for _ in range(_ITERATIONS):
+            x = _factor(x @ x.T) @ x
     found: Tensor = x.T if is_tall else x
     return found
+
+
+def _factor(gram: Tensor) -> Tensor:
+    """What one iteration multiplies a matrix by, given its Gram matrix."""
+    a, b, c = _COEFFICIENTS
+    factor = torch.addmm(gram, gram, gram, beta=b, alpha=c)
+    factor.diagonal().add_(a)
+    return factor
+
+
+def _all_factors(gram: Tensor) -> Tensor:
+    """The product of all iterations' factors, from square products alone: cheaper for an oblong matrix."""
+    product = factor = _factor(gram)
+    for _ in range(_ITERATIONS - 1):
+        gram = factor @ gram @ factor.T
+        factor = _factor(gram)
+        product = factor @ product
+    return product

@@ -9,7 +9,7 @@ Shapes: E inputs, O outputs, R rank.
 from __future__ import annotations
 
 from collections.abc import Iterator
-from contextlib import AbstractContextManager, contextmanager, nullcontext
+from contextlib import contextmanager
 
 import torch
 from torch import Tensor, nn
@@ -58,10 +58,3 @@ def adapter_parameters(module: nn.Module) -> dict[str, nn.Parameter]:
         if isinstance(layer, AdaptedLinear)
         for part, parameter in (("down_RE", layer.down_RE), ("up_OR", layer.up_OR))
     }
-
-
-def _checkpoint_contexts(
-    module: nn.Module,
-) -> tuple[AbstractContextManager[None], AbstractContextManager[None]]:
-    """A `context_fn` for gradient checkpointing: the backward pass finds the adapters as they are now."""
-    return nullcontext(), adapted(module, any(getattr(layer, "is_on", False) for layer in module.modules()))

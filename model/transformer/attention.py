@@ -12,12 +12,15 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import contextmanager
+from functools import cached_property
 from typing import TYPE_CHECKING, Any, Protocol
 
 import torch
 from torch import Tensor
 from torch.nn.functional import scaled_dot_product_attention
 
+from nextscale.model.transformer._cpu_training import trains_on_cpu
+from nextscale.model.transformer._tiled_attention import LONGEST_TILED, Tile, TiledAttention, tiles
 from nextscale.model.transformer.kernels import compiled_on_gpu
 from nextscale.model.transformer.layout import PADDING, PackedBatch, allowed
 
@@ -43,12 +46,25 @@ class PackedAttention:
     def __init__(self, batch: PackedBatch) -> None:
         self.padding = len(batch.tokens_T) - batch.spans[-1][1]
         self.lengths = [stop - start for start, stop in batch.spans] + [self.padding]
-        self.masks = [
+        self._batch = batch
+
+    @cached_property
+    def masks(self) -> list[Tensor]:
+        """Of each document: [L, L]."""
+        batch = self._batch
+        return [
             allowed(batch.document_T[start:stop], batch.step_T[start:stop]) for start, stop in batch.spans
         ]
 
+    @cached_property
+    def _tiles(self) -> list[Tile]:
+        return list(tiles(self._batch))
+
     def __call__(self, _layer: int, queries: Tensor, keys: Tensor, values: Tensor, /) -> Tensor:
         """[T, heads, D] -> [T, H, D]; padding gets zeros."""
+        if trains_on_cpu(queries) and max(self.lengths[:-1]) <= LONGEST_TILED:
+            mixed_THD: Tensor = TiledAttention.apply(queries, keys, values, self._tiles)
+            return mixed_THD
         pieces = (torch.split(x, self.lengths) for x in (queries, keys, values))
         *documents, padding = zip(*pieces, strict=True)
         mixed = [
@@ -112,8 +128,6 @@ def dot_product_attention(
     queries_BQHD: Tensor, keys_BSGD: Tensor, values_BSGD: Tensor, mask: Tensor | None
 ) -> Tensor:
     """Grouped-query attention: [B, Q, H, D]. The mask broadcasts to [B, H, Q, S]; None allows every key."""
-    # Measured on CPU, forward and backward, one thread, 3 and 12 heads of 64 over documents of 50 to 1,000
-    # positions: an explicit softmax of products is at best 10% faster (12 heads at 136), 50% slower at 1,000.
     mixed_BHQD = scaled_dot_product_attention(
         queries_BQHD.transpose(1, 2),
         keys_BSGD.transpose(1, 2),

@@ -3,13 +3,14 @@
 Parameters are named as in transformers, so that its checkpoints load unchanged. Positions and masks are
 passed in: rotations as cosines and sines, attention as a callable.
 
-Shapes: T positions, of a pack or of growing rows; E hidden width, H heads, G key and value heads, D width of
-a head, K active experts, A choices for each.
+Shapes: T positions, of a pack or of growing rows, P some of them; E hidden width, H heads, G key and value
+heads, D width of a head, K active experts, A choices for each.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import AbstractContextManager, contextmanager, nullcontext
 from functools import cached_property, partial
 from typing import Any
 
@@ -18,7 +19,8 @@ from torch import Tensor, nn
 from torch.nn.functional import silu
 from torch.utils.checkpoint import checkpoint
 
-from nextscale.model.transformer.adapter import AdaptedLinear, _checkpoint_contexts
+from nextscale.model.transformer._cpu_training import IN_LOSS, Normalisation, in_loss, trains_on_cpu
+from nextscale.model.transformer.adapter import AdaptedLinear, adapted
 from nextscale.model.transformer.attention import Attend
 from nextscale.model.transformer.config import TransformerConfig
 from nextscale.model.transformer.experts import Experts
@@ -39,6 +41,14 @@ def _linear(config: TransformerConfig, inputs: int, outputs: int, bias: bool = T
     return nn.Linear(inputs, outputs, bias)
 
 
+class _RMSNorm(nn.RMSNorm):
+    def forward(self, x: Tensor) -> Tensor:
+        result: Tensor = (
+            Normalisation.apply(x, self.weight, self.eps) if trains_on_cpu(x) else super().forward(x)
+        )
+        return result
+
+
 class SelfAttention(nn.Module):
     """The projections of one layer's attention; the attention function itself is passed in elsewhere."""
 
@@ -51,7 +61,7 @@ class SelfAttention(nn.Module):
         self.k_proj = _linear(config, config.hidden, narrow, bias)
         self.v_proj = _linear(config, config.hidden, narrow, bias)
         self.o_proj = _linear(config, wide, config.hidden, bias=config.attention_bias == "all")
-        norm = nn.RMSNorm if config.qk_norm else nn.Identity
+        norm = _RMSNorm if config.qk_norm else nn.Identity
         self.q_norm = norm(config.head_width, config.norm_epsilon)
         self.k_norm = norm(config.head_width, config.norm_epsilon)
 
@@ -85,15 +95,22 @@ class DecoderLayer(nn.Module):
         self.layer = layer
         self.self_attn = SelfAttention(config)
         self.mlp = Experts(config) if config.experts else FeedForward(config)
-        self.input_layernorm = nn.RMSNorm(config.hidden, config.norm_epsilon)
-        self.post_attention_layernorm = nn.RMSNorm(config.hidden, config.norm_epsilon)
+        self.input_layernorm = _RMSNorm(config.hidden, config.norm_epsilon)
+        self.post_attention_layernorm = _RMSNorm(config.hidden, config.norm_epsilon)
 
     def forward(
-        self, x_TE: Tensor, rotation: Rotation, attend: Attend, pieces: Pieces | None = None
+        self,
+        x_TE: Tensor,
+        rotation: Rotation,
+        attend: Attend,
+        pieces: Pieces | None = None,
+        wanted_P: Tensor | None = None,
     ) -> Routed:
-        """[T, E] -> [T, E]. `pieces` are `project` and `combine`, or equivalents."""
+        """[T, E] -> [T, E], or the wanted [P, E]. `pieces` are `project` and `combine`, or equivalents."""
         project, combine = pieces or (DecoderLayer.project, DecoderLayer.combine)
         mixed_THD = attend(self.layer, *project(self, x_TE, *rotation))
+        if wanted_P is not None:
+            x_TE, mixed_THD = x_TE.index_select(0, wanted_P), mixed_THD.index_select(0, wanted_P)
         result: Routed = combine(self, x_TE, mixed_THD.flatten(1))
         return result
 
@@ -116,7 +133,7 @@ class Decoder(nn.Module):
         super().__init__()
         self.embed_tokens = nn.Embedding(config.text_vocabulary, config.hidden)
         self.layers = nn.ModuleList(DecoderLayer(config, layer) for layer in range(config.layers))
-        self.norm = nn.RMSNorm(config.hidden, config.norm_epsilon)
+        self.norm = _RMSNorm(config.hidden, config.norm_epsilon)
         self.checkpointing = False
         self.pieces: Pieces | None = None
 
@@ -140,21 +157,40 @@ class Decoder(nn.Module):
         return compiled_for_any_length(DecoderLayer.project), compiled_for_any_length(DecoderLayer.combine)
 
     def forward(
-        self, x_TE: Tensor, rotation: Rotation, attend: Attend, note: Callable[[Tensor], None] | None = None
+        self,
+        x_TE: Tensor,
+        rotation: Rotation,
+        attend: Attend,
+        note: Callable[[Tensor], None] | None = None,
+        wanted_P: Tensor | None = None,
     ) -> Tensor:
         """Hidden states [T, E] of embedded inputs [T, E].
 
         `note` gets the probabilities [T, K, A] of each router, once, also if its layer is computed again.
+        With `wanted_P`, the result is [P, E], and the last layer skips what only other positions would need.
         """
         for layer in self.layers:
+            inputs = x_TE, rotation, attend, self.pieces, wanted_P if layer is self.layers[-1] else None
             if self.checkpointing and torch.is_grad_enabled():
                 contexts = partial(_checkpoint_contexts, layer)
-                x_TE, routing_TKA = checkpoint(
-                    layer, x_TE, rotation, attend, self.pieces, use_reentrant=False, context_fn=contexts
-                )
+                x_TE, routing_TKA = checkpoint(layer, *inputs, use_reentrant=False, context_fn=contexts)
             else:
-                x_TE, routing_TKA = layer(x_TE, rotation, attend, self.pieces)
+                x_TE, routing_TKA = layer(*inputs)
             if note and routing_TKA is not None:
                 note(routing_TKA)
         result_TE: Tensor = self.norm(x_TE)
         return result_TE
+
+
+def _checkpoint_contexts(
+    layer: nn.Module,
+) -> tuple[AbstractContextManager[None], AbstractContextManager[None]]:
+    """A `context_fn` for gradient checkpointing: the backward pass computes a layer as it is computed now."""
+    is_on, is_in_loss = any(getattr(part, "is_on", False) for part in layer.modules()), IN_LOSS.get()
+
+    @contextmanager
+    def as_now() -> Iterator[None]:
+        with adapted(layer, is_on), in_loss(is_in_loss):
+            yield
+
+    return nullcontext(), as_now()

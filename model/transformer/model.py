@@ -16,6 +16,7 @@ import torch
 from torch import Tensor, nn
 
 from nextscale.model._unallocated import unallocated
+from nextscale.model.transformer._cpu_training import in_loss
 from nextscale.model.transformer._extra_inputs import ExtraInputs
 from nextscale.model.transformer._lora import add_factors, merged
 from nextscale.model.transformer.adapter import AdaptedLinear, adapted, adapter_parameters
@@ -81,46 +82,57 @@ class NextScaleTransformer(nn.Module):
         process has which packs. Its value stays the cross-entropy, as that of a dense model.
         """
         routings: list[Tensor] = []
-        hidden_TE = self._as_generated(batch, routings.append)
-        report = self._cross_entropy(hidden_TE, batch)
+        supervised_P = (batch.targets_T != IGNORED).nonzero().squeeze(1)
+        with in_loss():
+            hidden_PE = self._as_generated(batch, supervised_P, routings.append)
+        report = self._cross_entropy(hidden_PE, supervised_P, batch)
         if not routings:
             return report
         uneven, loads_LX = balance(torch.stack(routings), batch.document_T != PADDING)
         pull = BALANCE_WEIGHT * report.weight_sum * (uneven - uneven.detach())
         return replace(report, loss_sum=report.loss_sum + pull, loads_LX=loads_LX)
 
-    def _cross_entropy(self, hidden_TE: Tensor, batch: PackedBatch) -> LossReport:
+    def _cross_entropy(self, hidden_PE: Tensor, supervised_P: Tensor, batch: PackedBatch) -> LossReport:
         """Over the unified vocabulary; with `separate_heads`, that of codes over the visual head alone."""
-
-        def loss(places_P: Tensor, first_id: int, *heads: OutputHead) -> LossReport:
-            targets_P = batch.targets_T[places_P] - first_id
-            return weighted_loss(hidden_TE[places_P], targets_P, batch.weights_T[places_P], heads)
-
-        supervised_P = (batch.targets_T != IGNORED).nonzero().squeeze(1)
+        targets_P, weights_P = batch.targets_T[supervised_P], batch.weights_T[supervised_P]
         if not self.config.separate_heads:
-            return loss(supervised_P, 0, self.lm_head, self.visual_head)
+            return weighted_loss(hidden_PE, targets_P, weights_P, (self.lm_head, self.visual_head))
+
+        def loss(is_chosen_P: Tensor, first_id: int, *heads: OutputHead) -> LossReport:
+            chosen = is_chosen_P.nonzero().squeeze(1)
+            return weighted_loss(
+                hidden_PE.index_select(0, chosen), targets_P[chosen] - first_id, weights_P[chosen], heads
+            )
+
         is_code_P = batch.scale_T[supervised_P] > 0
-        text = loss(supervised_P[~is_code_P], 0, self.lm_head, self.visual_head)
-        codes = loss(supervised_P[is_code_P], self.config.text_vocabulary, self.visual_head)
+        text = loss(~is_code_P, 0, self.lm_head, self.visual_head)
+        codes = loss(is_code_P, self.config.text_vocabulary, self.visual_head)
         losses_P = text.losses_P.new_empty(len(supervised_P))
         losses_P[~is_code_P], losses_P[is_code_P] = text.losses_P, codes.losses_P
         return LossReport(text.loss_sum + codes.loss_sum, text.weight_sum + codes.weight_sum, losses_P)
 
-    def _as_generated(self, batch: PackedBatch, note: Callable[[Tensor], None]) -> Tensor:
-        """The hidden states [T, E] from which generation predicts each position's target.
+    def _as_generated(self, batch: PackedBatch, places_P: Tensor, note: Callable[[Tensor], None]) -> Tensor:
+        """The hidden states [P, E] from which generation predicts the targets of some positions.
 
         The adapter of the first scales also reads all that comes before them, and nothing else sees what it
         computes. So a model that has one needs two passes.
         """
-        if not self.config.prefix_rank:
-            return self.hidden(batch, note)
         inputs = self.embed(batch), rotations(batch.positions_T3, self.config), pack_attention(batch)
+
+        def states(note: Callable[[Tensor], None] | None) -> Tensor:
+            # Routers are balanced over all positions, and compiled layers would need versions for 0 and 1.
+            needs_all = self.config.experts or self.model.pieces
+            found: Tensor = self.model(*inputs, note, None if needs_all else places_P)
+            return found[places_P] if needs_all else found
+
+        if not self.config.prefix_rank:
+            return states(note)
         with adapted(self, on=False):
-            plain_TE: Tensor = self.model(*inputs, note)
+            plain_PE = states(note)
         with adapted(self):
-            adapted_TE: Tensor = self.model(*inputs)
-        is_prefix_T = (batch.scale_T > 0) & (batch.scale_T <= self.config.prefix_scales)
-        return adapted_TE.where(is_prefix_T[:, None], plain_TE)
+            adapted_PE = states(None)
+        scale_P1 = batch.scale_T[places_P, None]
+        return adapted_PE.where((scale_P1 > 0) & (scale_P1 <= self.config.prefix_scales), plain_PE)
 
     def hidden(self, batch: PackedBatch, note: Callable[[Tensor], None] | None = None) -> Tensor:
         """Last hidden states of a pack: [T, E]. `note` gets the probabilities of each router."""

@@ -16,6 +16,7 @@ import numpy.typing as npt
 import torch
 from torch import Tensor
 
+from nextscale.model.transformer._cpu_training import Rotation, trains_on_cpu
 from nextscale.model.transformer.config import TransformerConfig
 
 Positions = npt.NDArray[np.float32]
@@ -79,7 +80,10 @@ def _frequencies(config: TransformerConfig, device: torch.device) -> Tensor:
 
 def rotate(x: Tensor, cos: Tensor, sin: Tensor) -> Tensor:
     """Rotate queries or keys [..., T, heads, 2F] by rotations [..., T, 2F]."""
+    cos, sin = cos.unsqueeze(-2), sin.unsqueeze(-2)
+    if trains_on_cpu(x):
+        rotated: Tensor = Rotation.apply(x, cos, sin)
+        return rotated
     first, second = x.chunk(2, dim=-1)
     turned = torch.cat([-second, first], dim=-1)
-    cos, sin = cos.unsqueeze(-2), sin.unsqueeze(-2)
     return (x * cos + turned * sin).to(x.dtype)
