@@ -22,14 +22,19 @@ def unallocated() -> Iterator[None]:
         yield
 
 
-def allocate(module: nn.Module) -> None:
-    """Give such a module uninitialised tensors on the CPU, as `to_empty` does; shared ones stay shared."""
-    tensors: dict[int, torch.Tensor] = {}
+def allocate(module: nn.Module, device: str | torch.device = "cpu", dtype: torch.dtype | None = None) -> None:
+    """Give such a module uninitialised tensors, as `to_empty` does; shared ones stay shared.
+
+    `dtype` replaces that of floating-point tensors. Parts that were allocated before stay as they are.
+    """
+    tensors: dict[torch.Tensor, torch.Tensor] = {}
     for owner in module.modules():
         for name, old in [*owner.named_parameters(recurse=False), *owner.named_buffers(recurse=False)]:
-            new = torch.empty(old.shape, dtype=old.dtype, device="cpu")
-            new = nn.Parameter(new, old.requires_grad) if isinstance(old, nn.Parameter) else new
-            setattr(owner, name, tensors.setdefault(id(old), new))
+            if old.is_meta and old not in tensors:
+                kind = dtype if dtype and old.is_floating_point() else old.dtype
+                new = torch.empty(old.shape, dtype=kind, device=device)
+                tensors[old] = nn.Parameter(new, old.requires_grad) if isinstance(old, nn.Parameter) else new
+            setattr(owner, name, tensors.get(old, old))
 
 
 class _WithoutValues(TorchFunctionMode):

@@ -217,7 +217,7 @@ def s3_server() -> Iterator[str]:
 
 
 @pytest.fixture
-def s3_root(s3_server: str, monkeypatch: pytest.MonkeyPatch) -> str:
+def s3_root(s3_server: str, monkeypatch: pytest.MonkeyPatch, tmp_path_factory: pytest.TempPathFactory) -> str:
     """A fresh bucket as `s3://name`, with the environment set so that every process reaches it."""
     import boto3
     from s3fs import S3FileSystem
@@ -229,6 +229,7 @@ def s3_root(s3_server: str, monkeypatch: pytest.MonkeyPatch) -> str:
         "AWS_ACCESS_KEY_ID": "test",
         "AWS_SECRET_ACCESS_KEY": "test",
         "AWS_DEFAULT_REGION": "us-east-1",
+        "NEXTSCALE_MODEL_CACHE": str(tmp_path_factory.mktemp("models")),
     }.items():
         monkeypatch.setenv(name, value)
     bucket = f"bucket-{uuid.uuid4().hex}"

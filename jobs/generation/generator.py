@@ -18,6 +18,8 @@ from nextscale.infra.errors import UserError
 from nextscale.jobs.diffusion.settings import Denoising, Refiner
 from nextscale.jobs.evaluate.settings import Sampling
 from nextscale.jobs.formats.sequences import LINE_BREAK
+from nextscale.jobs.generation._device import choose_device, choose_dtype, to_fit, tokenizer_dtype
+from nextscale.jobs.generation._out_of_memory import within_memory
 from nextscale.jobs.generation.output_files import Generation, Mode, Written, images, with_pictures
 from nextscale.jobs.media.images import fit_to
 from nextscale.jobs.media.tensors import to_images, to_tensor
@@ -90,6 +92,7 @@ class Generator:
         aspect: tuple[int, int] = (1, 1),
         show_scales: bool = False,
         device: str | torch.device | None = None,
+        dtype: str | torch.dtype | None = None,
     ) -> Self:
         """Load the models from finished outputs of `training/<stage>` and `tokenizer/decoder`.
 
@@ -97,16 +100,20 @@ class Generator:
             aspect: width and height of the pictures to generate; the level's nearest schedule is used.
             show_scales: whether to return each picture as it was after every scale.
             device: default: a GPU if there is one.
+            dtype: default: bfloat16 on a GPU that has it, else float32. Guidance and sampling use fp32.
 
         Raises:
-            UserError: a folder holds no readable model, the vocabularies differ, or the device is missing.
+            UserError: a folder holds no readable model, the vocabularies differ, or the device is missing or
+                too small.
         """
-        device = _available(device)
-        schedules = level.schedules()
-        # GPUs multiply bf16 ten times faster, with half the memory; logits are fp32 either way.
-        precision = torch.bfloat16 if device.type == "cuda" else torch.float32
-        transformer = load_transformer(checkpoint).to(device, precision)
-        image_tokenizer = load_tokenizer(tokenizer).to(device)
+        device, schedules = choose_device(device), level.schedules()
+        dtype = choose_dtype(dtype, device)
+
+        def load() -> tuple[NextScaleTransformer, ImageTokenizer]:
+            transformer = load_transformer(checkpoint, device, dtype)
+            return transformer, load_tokenizer(tokenizer, device, tokenizer_dtype(dtype))
+
+        transformer, image_tokenizer = within_memory(load, "load the model", device, to_fit(device, dtype))
         text = load_text(text_tokenizer)
         # A published model may have been trained on far fewer text ids than it has rows for.
         require_match(checkpoint, transformer.config, text, image_tokenizer.config.codebook_size, math.inf)
@@ -293,16 +300,6 @@ class Generator:
                 codes_BN = codes_BN.to(self.transformer.lm_head.weight.device)
                 pictures += to_images(self.tokenizer.decode(codes_BN, self.schedule, scales))
         return pictures
-
-
-def _available(name: str | torch.device | None) -> torch.device:
-    if name is None:
-        return torch.device("cuda" if torch.cuda.is_available() else "cpu")
-    try:
-        return torch.empty(0, device=name).device
-    except (RuntimeError, AssertionError, ImportError) as error:  # by what this torch was built without
-        what = f"{str(name)!r} cannot be used ({str(error).splitlines()[0][:200]})"
-        raise UserError(what, "device", "Use `cpu`, or a GPU of this machine") from error
 
 
 def of_images(sampling: Sampling) -> SamplingOptions:

@@ -48,12 +48,17 @@ class Model:
     ratio, never cropped.
     """
 
-    def __init__(self, trained: Trained, device: str | torch.device | None = None) -> None:
+    def __init__(
+        self,
+        trained: Trained,
+        device: str | torch.device | None = None,
+        dtype: str | torch.dtype | None = None,
+    ) -> None:
         self.trained = trained
         """Its name, folders, levels and default sampling."""
         level = trained.levels[trained.level]
         self._generator = Generator.load(
-            trained.transformer, trained.tokenizer, level, trained.text_tokenizer, device=device
+            trained.transformer, trained.tokenizer, level, trained.text_tokenizer, device=device, dtype=dtype
         )
 
     def __repr__(self) -> str:

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager, nullcontext
 from dataclasses import replace
 from pathlib import Path, PurePosixPath
-from tempfile import TemporaryDirectory
 from typing import Any
+
+import torch
 
 from nextscale.infra import storage
 from nextscale.infra.errors import UserError
@@ -16,6 +17,8 @@ from nextscale.infra.manifest import Output, find_manifest, read_manifest
 from nextscale.jobs.fingerprints._shipped import find_shipped
 from nextscale.jobs.fingerprints.places import content_of
 from nextscale.jobs.models._errors import blaming
+from nextscale.jobs.models._node_cache import REBUILD as REBUILD
+from nextscale.jobs.models._node_cache import cached_copy, damaged, temporary_copy
 from nextscale.jobs.models._own import own_folder, text_tokenizer_of
 from nextscale.jobs.models.settings import Model
 from nextscale.model._format import FORMAT
@@ -29,12 +32,11 @@ from nextscale.model.transformer.model import NextScaleTransformer
 _CONFIG = "config.json"
 _TRANSFORMER = "transformer"
 NAME_A_BACKBONE = "Name another language model, `builtin`, or a folder that `nextscale export` wrote"
-REBUILD = "Remove this folder and run again to rebuild it"
 
 
 @contextmanager
 def model_folder(output: str, suffix: str = "") -> Iterator[Path]:
-    """A local folder with the model of a finished output, downloaded if the output is remote.
+    """A local folder with the model of a finished output; for a remote one, in this node's cache.
 
     With a `suffix`, only the model's files that end in it are checked and downloaded.
 
@@ -48,17 +50,14 @@ def model_folder(output: str, suffix: str = "") -> Iterator[Path]:
         raise UserError(f"expected one model, found {len(parents)}", output, "Train it again")
     model = (file for file in published if PurePosixPath(file.path).parent == parents[0])
     files = [file for file in model if file.path.endswith(suffix)]
-    with TemporaryDirectory() as folder:
-        place = folder if storage.is_remote(output) else output
-        if place != output:
-            for file in files:
-                data = storage.read_bytes(storage.join(output, file.path))
-                storage.publish_bytes(storage.join(folder, file.path), data)
-        if changed := Output(place).changed(files):
-            what = f"the model cannot be read ({', '.join(changed)} missing or damaged)"
-            raise UserError(what, output, REBUILD)
-        require_model_format(Path(place) / parents[0], output)
-        yield Path(place) / parents[0]
+    local: AbstractContextManager[Path] = nullcontext(Path(output) / parents[0])
+    if storage.is_remote(output):
+        local = (temporary_copy if suffix else cached_copy)(output, files)
+    elif changed := Output(output).changed(files):
+        raise damaged(output, changed)
+    with local as folder:
+        require_model_format(folder, output)
+        yield folder
 
 
 def require_model_format(folder: Path, name: str) -> None:
@@ -109,21 +108,26 @@ def tokenizer_config(output: str) -> TokenizerConfig:
         return TokenizerConfig.load(folder)
 
 
-def load_tokenizer(name: str) -> ImageTokenizer:
-    """An image tokenizer, on the CPU, ready to encode.
+def load_tokenizer(
+    name: str, device: str | torch.device = "cpu", dtype: torch.dtype = torch.float32
+) -> ImageTokenizer:
+    """An image tokenizer, ready to encode. Its weights are read straight to the device.
 
     Args:
         name: a finished `tokenizer/<stage>`, a folder with a tokenizer, or its name on Hugging Face.
+        dtype: of its networks; the quantiser always has fp32.
 
     Raises:
         UserError: there is none, or its files are damaged.
     """
     with published_folder(name) as folder, _damage_named(name):
-        return ImageTokenizer.from_pretrained(_downloaded(folder)).eval()
+        return ImageTokenizer.from_pretrained(_downloaded(folder), device, dtype).eval()
 
 
-def load_transformer(name: str) -> NextScaleTransformer:
-    """A transformer of ours, on the CPU, ready to sample.
+def load_transformer(
+    name: str, device: str | torch.device = "cpu", dtype: torch.dtype = torch.float32
+) -> NextScaleTransformer:
+    """A transformer of ours, ready to sample. Its weights are read straight to the device and the dtype.
 
     Args:
         name: a finished `training/<stage>`, a folder with a model, or its name on Hugging Face.
@@ -132,7 +136,7 @@ def load_transformer(name: str) -> NextScaleTransformer:
         UserError: there is no such model, or its files are damaged.
     """
     with published_folder(name) as folder, _damage_named(name):
-        return NextScaleTransformer.from_pretrained(_downloaded(folder)).eval()
+        return NextScaleTransformer.from_pretrained(_downloaded(folder), device, dtype).eval()
 
 
 def _downloaded(name: str) -> str:

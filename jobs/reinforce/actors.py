@@ -72,9 +72,7 @@ class RolloutActor:
         """Load the models that the training starts from."""
         self._section = task.settings.reinforcement
         torch.set_num_threads(self._section.threads)
-        self._generator = start_generator(task)
-        self._generator.transformer.to(device, dtype)
-        self._generator.tokenizer.to(device)
+        self._generator = start_generator(task, device, dtype)
         self._step = -1
 
     def draw(

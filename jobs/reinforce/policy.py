@@ -9,6 +9,7 @@ import torch
 from torch import Tensor, nn
 
 from nextscale.infra.errors import UserError
+from nextscale.jobs.generation._device import tokenizer_dtype
 from nextscale.jobs.generation.generator import Generator
 from nextscale.jobs.models.load import load_text, load_tokenizer, load_transformer, require_match
 from nextscale.jobs.reinforce.settings import ReinforceSettings
@@ -22,30 +23,34 @@ Weights = dict[str, Tensor]
 """Those that learn, by name, on the CPU."""
 
 
-def start_policy(task: Task[ReinforceSettings]) -> NextScaleTransformer:
+def start_policy(
+    task: Task[ReinforceSettings], device: str | torch.device = "cpu", dtype: torch.dtype = torch.float32
+) -> NextScaleTransformer:
     """The model to start from, with a new adapter if only that is to learn.
 
     Raises:
         UserError: there is none, or it has an adapter already.
     """
     section, where = task.settings.reinforcement, _start(task)
-    model = load_transformer(where)
+    model = load_transformer(where, device, dtype)
     if model.config.prefix_rank:
         raise UserError("the model was reinforced already", where, "Start from the model before that")
     if not section.adapter_rank:
         return model
     scales = min(section.scales, max(len(schedule.grids) for schedule in task.settings.level.schedules()))
-    return model.with_adapter(scales, section.adapter_rank, task.seed)
+    return model.with_adapter(scales, section.adapter_rank, task.seed).to(device, dtype)
 
 
-def start_generator(task: Task[ReinforceSettings]) -> Generator:
-    """`start_policy` with its tokenizers, on the CPU.
+def start_generator(
+    task: Task[ReinforceSettings], device: str | torch.device = "cpu", dtype: torch.dtype = torch.float32
+) -> Generator:
+    """`start_policy` with its tokenizers, all read straight to the device.
 
     Raises:
         UserError: one cannot be loaded, or the model was trained with other tokenizers.
     """
-    model, where = start_policy(task), _start(task)
-    tokenizer = load_tokenizer(task.inputs["tokenizer/decoder"][0])
+    model, where = start_policy(task, device, dtype), _start(task)
+    tokenizer = load_tokenizer(task.inputs["tokenizer/decoder"][0], device, tokenizer_dtype(dtype))
     text = load_text(task.settings.model.text_tokenizer)
     if base := _base(task):
         base.require_tokenizers(task.settings.model, tokenizer.config, task.inputs["tokenizer/decoder"][0])

@@ -16,7 +16,7 @@ from safetensors.torch import save_model
 from torch import Tensor, nn
 from torch.nn import functional
 
-from nextscale.model._unallocated import unallocated
+from nextscale.model._unallocated import allocate, unallocated
 from nextscale.model.scales import ScaleSchedule
 from nextscale.model.tokenizer.branches import PixelDecoder, PixelEncoder, SemanticDecoder
 from nextscale.model.tokenizer.config import TokenizerConfig
@@ -101,11 +101,10 @@ class ImageTokenizer(nn.Module):
         """The encoders' [semantic | pixel] features [B, C, h, w], to be quantised."""
         grid = (images_BCHW.shape[-2] // self.config.stride, images_BCHW.shape[-1] // self.config.stride)
         stride = self.config.cnn_stride
-        pixel_BPhw = self.pixel_encoder(resize(images_BCHW, grid[0] * stride, grid[1] * stride))
+        pixel_BPhw = _through(self.pixel_encoder, resize(images_BCHW, grid[0] * stride, grid[1] * stride))
         if self.semantic_encoder is None or self.semantic_projection is None:
-            features_BPhw: Tensor = pixel_BPhw
-            return features_BPhw
-        semantic_BNS = self.semantic_projection(self.semantic_encoder(images_BCHW))
+            return pixel_BPhw
+        semantic_BNS = _through(self.semantic_projection, _through(self.semantic_encoder, images_BCHW))
         semantic_BShw = semantic_BNS.transpose(1, 2).reshape(len(pixel_BPhw), -1, *grid)
         return torch.cat([semantic_BShw, pixel_BPhw], dim=1)
 
@@ -148,29 +147,30 @@ class ImageTokenizer(nn.Module):
 
     def reconstruct(self, features_BChw: Tensor, schedule: ScaleSchedule) -> Tensor:
         """Images [B, 3, H, W] from quantised features; values may exceed [-1, 1]."""
-        images_BCHW = self.pixel_decoder(features_BChw[:, self.config.semantic_width :])
+        images_BCHW = _through(self.pixel_decoder, features_BChw[:, self.config.semantic_width :])
         return resize(images_BCHW, schedule.height, schedule.width)
 
     @torch.no_grad()
-    def decode_semantics(self, indices_BN: Tensor, schedule: ScaleSchedule) -> Tensor:
-        """Features [B, h * w, D] in the teacher's space, from indices."""
+    def decode_semantics(
+        self, indices_BN: Tensor, schedule: ScaleSchedule, scales: int | None = None
+    ) -> Tensor:
+        """Features [B, h * w, D] in the teacher's space, from indices; `scales` as for `decode`."""
         if self.semantic_decoder is None:
             raise ValueError("this tokenizer has no semantic branch")
-        features_BChw = self._quantized_features(indices_BN, schedule)
-        decoded_BND: Tensor = self.semantic_decoder(features_BChw[:, : self.config.semantic_width])
-        return decoded_BND
+        features_BChw = self._quantized_features(indices_BN, schedule, scales)
+        return _through(self.semantic_decoder, features_BChw[:, : self.config.semantic_width])
 
     @torch.no_grad()
-    def code_features(self, indices_BN: Tensor, schedule: ScaleSchedule) -> Tensor:
-        """What a diffusion decoder draws from, [B, C + D, h, w] (paper 2.3).
+    def code_features(self, indices_BN: Tensor, schedule: ScaleSchedule, scales: int | None = None) -> Tensor:
+        """What a diffusion decoder draws from, [B, C + D, h, w] (paper 2.3); `scales` as for `decode`.
 
         The semantic and the pixel embeddings, summed over the scales, then the decoded semantic features.
         These have unit length, since training determines only their direction. D is 0 without that branch.
         """
-        embeddings_BChw = self._quantized_features(indices_BN, schedule)
+        embeddings_BChw = self._quantized_features(indices_BN, schedule, scales)
         if self.semantic_decoder is None:
             return embeddings_BChw
-        decoded_BND = functional.normalize(self.decode_semantics(indices_BN, schedule), dim=-1)
+        decoded_BND = functional.normalize(self.decode_semantics(indices_BN, schedule, scales), dim=-1)
         decoded_BDhw = decoded_BND.mT.reshape(len(decoded_BND), -1, *schedule.grids[-1])
         return torch.cat([embeddings_BChw, decoded_BDhw], dim=1)
 
@@ -226,8 +226,12 @@ class ImageTokenizer(nn.Module):
         save_model(self, str(path / WEIGHTS_FILE))
 
     @classmethod
-    def from_pretrained(cls, folder: str | Path) -> Self:
+    def from_pretrained(
+        cls, folder: str | Path, device: str | torch.device = "cpu", dtype: torch.dtype = torch.float32
+    ) -> Self:
         """Load a tokenizer written by `save_pretrained`, ready to encode (in evaluation mode).
+
+        `dtype` is that of the networks. The quantiser, and all images and features, stay in fp32.
 
         Raises:
             ValueError: the files are damaged or not a tokenizer's, or weights are missing, unknown, of the
@@ -236,12 +240,22 @@ class ImageTokenizer(nn.Module):
         path = Path(folder)
         with unallocated():
             tokenizer = cls(TokenizerConfig.load(path))
-        load_weights(tokenizer, path)
+        allocate(tokenizer.quantizer, device)
+        load_weights(tokenizer, path, device, dtype)
         # Finding the extremes is much faster than checking each value.
         extremes = {name: torch.stack(value.aminmax()) for name, value in tokenizer.state_dict().items()}
         if broken := [name for name, values_2 in extremes.items() if not values_2.isfinite().all()]:
             raise ValueError(f"{path / WEIGHTS_FILE}: {broken[0]} holds values that are not finite")
         return tokenizer.eval()
+
+
+def _through(network: nn.Module, inputs: Tensor) -> Tensor:
+    """A network's result. One with weights in half precision takes and gives fp32 all the same."""
+    dtype = next(network.parameters()).dtype
+    result: Tensor = (
+        network(inputs) if dtype == inputs.dtype or dtype.itemsize > 2 else network(inputs.to(dtype)).float()
+    )
+    return result
 
 
 def resize(images_BCHW: Tensor, height: int, width: int) -> Tensor:

@@ -287,15 +287,17 @@ class NextScaleTransformer(nn.Module):
         save_model(weights, self.config, Path(folder), max_file_bytes)
 
     @classmethod
-    def from_pretrained(cls, folder: Path | str) -> Self:
-        """Load a model written by `save_pretrained`.
+    def from_pretrained(
+        cls, folder: Path | str, device: str | torch.device = "cpu", dtype: torch.dtype = torch.float32
+    ) -> Self:
+        """Load a model written by `save_pretrained`, straight to a device and a dtype.
 
         Raises:
             ValueError: the configuration or the weights do not fit this code.
         """
         with unallocated():
             model = cls(TransformerConfig.load(Path(folder)))
-        load_weights(model, Path(folder))
+        load_weights(model, Path(folder), device, dtype)
         return model
 
 

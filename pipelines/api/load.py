@@ -24,6 +24,7 @@ def load(
     stage: str | None = None,
     step: int | str | None = None,
     device: str | torch.device | None = None,
+    dtype: str | torch.dtype | None = None,
 ) -> Model:
     """Load a model. None of its author's code runs.
 
@@ -34,10 +35,11 @@ def load(
         home: a folder or `s3://bucket/prefix`. Default: `$NEXTSCALE_HOME`, else `./.nextscale`.
         stage: the home's training stage. Default: the last trained one.
         step: the checkpoint of this step, also while the stage trains; or the mean of several: `"400+500"`.
-        device: default: a GPU if there is one, where the transformer computes in bfloat16.
+        device: default: a GPU if there is one.
+        dtype: `bfloat16`, `float16` or `float32`. Default: bfloat16 on a GPU that has it, else float32.
 
     Raises:
-        UserError: there is no such model, or its files are damaged.
+        UserError: there is no such model, its files are damaged, or it does not fit the device.
     """
     name, place = (None if one is None else os.fspath(one) for one in (model, home))
     if name is not None and place is None and _is_home(name):
@@ -46,7 +48,7 @@ def load(
 
     from nextscale.jobs.generation.model import Model  # loads torch, so errors in the name come first
 
-    return Model(trained, device)
+    return Model(trained, device, dtype)
 
 
 def _is_home(name: str) -> bool:

@@ -80,7 +80,7 @@ class _Gpu(TorchDispatchMode):
             on_gpu = _on_gpu(args[0])
         elif kwargs.get("device") is not None:
             on_gpu = torch.device(kwargs["device"]).type == "cuda"
-            kwargs["device"] = torch.device("cpu")
+            kwargs["device"] = torch.device("cpu") if on_gpu else kwargs["device"]
         else:
             on_gpu = reads_gpu
         _refuse(operation, args, kwargs, reads_gpu, on_gpu)
@@ -123,6 +123,8 @@ def _waits(operation: Any, args: Any, kwargs: Any, reads_gpu: bool, on_gpu: bool
 def _compute(operation: Any, args: Any, kwargs: Any) -> Any:
     if operation is aten.mm.dtype:  # only GPUs have it
         return torch.mm(args[0].to(args[2]), args[1].to(args[2]))
+    if operation in (aten._upsample_bilinear2d_aa.default, aten._upsample_bicubic2d_aa.default):
+        return operation(args[0].float(), *args[1:], **kwargs).to(args[0].dtype)  # only GPUs have it in bf16
     if operation is aten.histc.default:  # only GPUs count integers
         return torch.histc(args[0].float(), *args[1:], **kwargs).to(args[0].dtype)
     return operation(*args, **kwargs)

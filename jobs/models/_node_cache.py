@@ -1,0 +1,164 @@
+"""Local copies of models in a store, shared by all processes of a node.
+
+    <key>/            a model's files; the key is a hash of their checksums
+    <key>.turn        held while they are verified, downloaded or removed
+    users/<key>-*     one for each process that reads them
+
+A copy is never trusted for being there: each use compares its checksums with the manifest's. So whatever a
+kill or a failing disk leaves behind is simply downloaded again, file by file.
+"""
+
+from __future__ import annotations
+
+import errno
+import math
+import os
+import secrets
+import shutil
+from collections.abc import Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, contextmanager, suppress
+from functools import partial
+from pathlib import Path, PurePosixPath
+from tempfile import TemporaryDirectory, gettempdir
+
+from nextscale.infra import storage
+from nextscale.infra.alive import TakenError, find_dead, in_turn, show_life
+from nextscale.infra.checksums import checksum
+from nextscale.infra.errors import UserError
+from nextscale.infra.manifest import FileEntry, digest
+
+FOLDER_VARIABLE, LIMIT_VARIABLE = "NEXTSCALE_MODEL_CACHE", "NEXTSCALE_MODEL_CACHE_GB"
+REBUILD = "Remove this folder and run again to rebuild it"
+
+_DEFAULT_GB = 40
+"""Room for a 7B model in fp32 with its tokenizers."""
+_KEY_DIGITS = 32
+_BLOCK_BYTES, _READERS = 32 << 20, 8
+"""A store sends several ranges much faster than one stream. No more than these are in memory."""
+
+
+def damaged(output: str, paths: Sequence[str]) -> UserError:
+    """The error for files of a model that are not those in its manifest."""
+    return UserError(f"the model cannot be read ({', '.join(paths)} missing or damaged)", output, REBUILD)
+
+
+@contextmanager
+def cached_copy(output: str, files: Sequence[FileEntry]) -> Iterator[Path]:
+    """A folder with these files of a remote output, by their names. It stays until the block ends.
+
+    If the cache cannot be written, the copy is a temporary one.
+
+    Raises:
+        UserError: a file is missing or damaged in the store, or no disk has room.
+    """
+    caches = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache")
+    root = Path(os.environ.get(FOLDER_VARIABLE) or caches / "nextscale" / "models").expanduser()
+    with ExitStack() as using:
+        try:
+            folder = _use(root, output, files, using)
+        except OSError as error:
+            fix = f"Name another folder in {FOLDER_VARIABLE}"
+            storage.warn_once(f"{root}: {error.strerror}, so every process downloads its models. {fix}")
+            folder = using.enter_context(temporary_copy(output, files))
+        yield folder
+
+
+@contextmanager
+def temporary_copy(output: str, files: Sequence[FileEntry]) -> Iterator[Path]:
+    """As `cached_copy`, for this process alone."""
+    with TemporaryDirectory() as folder:
+        try:
+            _download(output, files, Path(folder))
+        except OSError as error:
+            fix = f"Name a folder with {_gigabytes(files):.1f} GB of free space in {FOLDER_VARIABLE}"
+            raise UserError(f"cannot take the model ({error.strerror})", gettempdir(), fix) from error
+        yield Path(folder)
+
+
+def _use(root: Path, output: str, files: Sequence[FileEntry], using: ExitStack) -> Path:
+    """Complete a model's folder, and protect it from removal for as long as `using` lasts."""
+    key = digest([[_name(file), file.sha256] for file in files])[:_KEY_DIGITS]
+    folder, limit = root / key, _limit_bytes()
+    root.mkdir(mode=0o700, parents=True, exist_ok=True)  # the store may be private
+    with in_turn(folder.with_suffix(".turn")):
+        folder.mkdir(exist_ok=True)
+        folder.touch()  # the time of its last use
+        if missing := [file for file in files if not _is_whole(folder, file)]:
+            for file in missing:  # a reader may have it mapped, so it must not be overwritten
+                (folder / _name(file)).unlink(missing_ok=True)
+            _make_room(root, sum(file.bytes for file in missing), limit)
+            _download(output, missing, folder)
+        using.enter_context(show_life(root / "users" / f"{key}-{secrets.token_hex(8)}"))
+    return folder
+
+
+def _limit_bytes() -> float:
+    text = os.environ.get(LIMIT_VARIABLE) or str(_DEFAULT_GB)
+    with suppress(ValueError):
+        if (gigabytes := float(text)) >= 0:
+            return gigabytes * 1e9
+    raise UserError(f"cannot be {text!r}", LIMIT_VARIABLE, f"Give a number, such as {_DEFAULT_GB}")
+
+
+def _make_room(root: Path, needed: int, limit: float) -> None:
+    """Remove the models that were unused longest, until more bytes fit both the limit and the disk."""
+    found: list[tuple[int, Path, int]] = []
+    for folder in root.glob("[0-9a-f]" * _KEY_DIGITS):
+        with suppress(FileNotFoundError):  # another process is removing it
+            size = sum(file.stat().st_size for file in folder.iterdir())
+            found.append((folder.stat().st_mtime_ns, folder, size))
+    excess = max(needed + sum(size for *_, size in found) - limit, needed - shutil.disk_usage(root).free)
+    for _, folder, size in sorted(found):
+        if excess > 0 and _remove_unless_used(folder):
+            excess -= size
+    if needed > shutil.disk_usage(root).free:  # or a part of the model would fill the disk for nothing
+        raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
+
+
+def _remove_unless_used(folder: Path) -> bool:
+    users = folder.with_name("users")
+    with suppress(TakenError), show_life(folder.with_suffix(".turn")):
+        for dead in find_dead(users):
+            dead.unlink(missing_ok=True)
+        if not any(users.glob(f"{folder.name}-*")):
+            shutil.rmtree(folder, ignore_errors=True)
+            return True
+    return False
+
+
+def _download(output: str, files: Sequence[FileEntry], folder: Path) -> None:
+    for file in files:
+        uri, path = storage.join(output, file.path), folder / _name(file)
+        if not storage.exists(uri) or storage.file_info(uri).bytes != file.bytes:
+            raise damaged(output, [file.path])
+        try:
+            _fetch(uri, file.bytes, path)
+            if not _is_whole(folder, file):
+                raise damaged(output, [file.path])
+        except BaseException:
+            path.unlink(missing_ok=True)
+            raise
+
+
+def _fetch(uri: str, size: int, path: Path) -> None:
+    starts = range(0, size, _BLOCK_BYTES)
+    with path.open("wb") as stream, ThreadPoolExecutor(_READERS) as readers:
+        read = partial(storage.read_range, uri, length=_BLOCK_BYTES)
+        for first in range(0, len(starts), _READERS):
+            stream.writelines(readers.map(read, starts[first : first + _READERS]))
+        stream.flush()
+        os.fsync(stream.fileno())  # its checksum is remembered, also after a power cut
+
+
+def _is_whole(folder: Path, file: FileEntry) -> bool:
+    path = folder / _name(file)
+    return path.is_file() and path.stat().st_size == file.bytes and checksum(path) == file.sha256
+
+
+def _name(file: FileEntry) -> str:
+    return PurePosixPath(file.path).name
+
+
+def _gigabytes(files: Sequence[FileEntry]) -> float:
+    return math.ceil(sum(file.bytes for file in files) / 1e8) / 10
