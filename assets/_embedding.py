@@ -7,7 +7,6 @@ from typing import Any
 
 from nextscale.assets.checks import Check, Published, Verdict, no_problems
 from nextscale.assets.tokenizer import semantic_assets
-from nextscale.assets.training import GPUS
 from nextscale.infra.job import Resources
 from nextscale.jobs.curate.pictures._thresholds import ENCODER, OWN, thresholds_of, with_thresholds
 from nextscale.jobs.curate.pictures.settings import AUTO, Embedding
@@ -30,14 +29,19 @@ class Encoder:
 
     @classmethod
     def of(cls, recipe: Recipe, embedding: Embedding | None) -> Encoder:
-        """The encoder of a section. The small one that a project trains gains nothing from a GPU."""
+        """The encoder of a section."""
         if embedding is None:
             return cls()
-        is_semantic = embedding.encoder.kind == "semantic"
+        inference, is_semantic = recipe._inference, embedding.encoder.kind == "semantic"
+        resources = Resources(workers=inference.workers, gpus=inference.gpus)
         if is_semantic and (made := semantic_assets(recipe)):
-            return cls(inputs=tuple(asset.key for asset in made))
-        pretrained = recipe.tokenizer.semantic.pretrained if is_semantic else None
-        return cls(pretrained=pretrained, resources=Resources(gpus=GPUS[recipe.device]))
+            # One that a project trains is usually small: all cores are faster than one worker on a GPU.
+            if inference.device == "auto" and embedding.aesthetic.kind == "measures":
+                resources = Resources(workers=inference.workers)
+            return cls(inputs=tuple(asset.key for asset in made), resources=resources)
+        return cls(
+            pretrained=recipe.tokenizer.semantic.pretrained if is_semantic else None, resources=resources
+        )
 
     def embedding_job(self, before: str, corrected: str) -> dict[str, Any]:
         """Fields of the stage that embeds; its version is `corrected` where 0.1.1 embedded wrongly."""

@@ -115,6 +115,9 @@ def assets(recipe: Recipe, stage: str) -> Iterator[JobAsset]:
         scorer = (
             _part(PluginScorer, benchmark) if isinstance(benchmark, PluginBenchmark) else benchmark.scorer
         )
+        resources = _for_plugin(benchmark)
+        if scorer.kind == "objects":
+            resources = Resources(gpus=recipe._inference.gpus, without_workers=True)
         repository = getattr(benchmark, "repository", None) if scorer.kind == "official" else None
         yield _asset(
             key,
@@ -125,7 +128,7 @@ def assets(recipe: Recipe, stage: str) -> Iterator[JobAsset]:
             checks=(SCORED, NO_REGRESSION),
             records_from=(pictures,),
             thresholds={"scorer": SPEED_ONLY, "min_scored": True},
-            resources=own_gpu if repository else _for_plugin(benchmark),
+            resources=own_gpu if repository else resources,
         )
 
 

@@ -69,6 +69,7 @@ def _family(documents: str) -> Family:
 
 def _asset(recipe: Recipe, documents: JobAsset, levels: tuple[str, ...]) -> JobAsset:
     tokens, is_cuda = recipe.tokens, recipe.tokens.device == "cuda"
+    workers = tokens.workers or recipe.inference.workers
     common: dict[str, Any] = {
         "key": f"tokens/{documents.tokens}",
         "group": "tokens",
@@ -97,7 +98,7 @@ def _asset(recipe: Recipe, documents: JobAsset, levels: tuple[str, ...]) -> JobA
         levels=levels,
         checks=(CONSERVATION, FEW_ERRORS, IDS_IN_RANGE, LENGTHS, DECODED_BACK, KEEPS_RECORDS, NOT_EMPTY),
         thresholds=_NOT_OF_VIDEOS if documents.tokens == "video" else _NOT_OF_CONTENT,
-        resources=Resources(workers=tokens.workers, gpus=tokens.gpus_per_worker if is_cuda else 0.0),
+        resources=Resources(workers=workers, gpus=tokens.gpus_per_worker if is_cuda else 0.0),
         **common,
     )
 

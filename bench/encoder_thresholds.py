@@ -25,6 +25,7 @@ from PIL import Image, ImageDraw, ImageEnhance, ImageOps
 
 from nextscale.jobs.encoders._published_encoder import PublishedEncoder
 from nextscale.jobs.media.images import decode
+from nextscale.jobs.runtime._runner import Runner
 from nextscale.model._encoder_config import read_encoder_config
 
 EDITED = 24
@@ -91,9 +92,8 @@ def embeddings(name: str, files: list[Path], edited: np.ndarray, keep: Path | No
         yield from (decode(file.read_bytes()) for file in files)
         yield from (edit(decode(files[n].read_bytes())) for n in edited for edit in EDITS.values())
 
-    vectors_ND = (
-        PublishedEncoder(name, "cuda" if torch.cuda.is_available() else "cpu").images(images()).numpy()
-    )
+    runner = Runner("cuda" if torch.cuda.is_available() else "cpu")
+    vectors_ND = PublishedEncoder(name, runner).images(images()).numpy()
     if kept:
         np.save(kept, vectors_ND)
     return vectors_ND

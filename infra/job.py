@@ -10,6 +10,7 @@ from typing import Any, Generic, TypeVar, cast
 from pydantic import BaseModel, ConfigDict, field_serializer
 
 from nextscale.infra.catalogue import Counts
+from nextscale.infra.inference import Inference
 from nextscale.infra.manifest import FileEntry, Manifest, Output
 from nextscale.infra.reporter import Reporter
 
@@ -51,6 +52,8 @@ class JobSpec(BaseModel, Generic[S]):
     """Folder for what other outputs can reuse, such as a model's answers; never affects the output."""
     settings: S
     resources: Resources = Resources()
+    inference: Inference = Inference()
+    """How networks run over records; its `device` is filled in."""
 
     @field_serializer("settings")
     def _as_declared(self, settings: S) -> dict[str, Any]:

@@ -171,6 +171,7 @@ def spec_of(place: Place, project: Project) -> JobSpec[Any]:
         cache=storage.join(project.home, "cache"),
         settings=pinned(project.home, asset.settings(recipe, place.partition)),
         resources=asset.resources,
+        inference=recipe._inference,
     )
 
 

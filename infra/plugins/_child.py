@@ -22,6 +22,7 @@ from multiprocessing.connection import Connection
 from types import CodeType, ModuleType
 from typing import Any, NoReturn
 
+from nextscale.infra._out_of_memory import is_out_of_memory
 from nextscale.infra.plugins._values import BadValueError, as_list, shown
 
 Frames = tuple[tuple[str, int], ...]
@@ -36,6 +37,7 @@ class Problem:
     frames: Frames = ()
     is_misshapen: bool = False
     """Whether a call returned something else than one value for each input."""
+    is_out_of_memory: bool = False
 
 
 class _Loaded:
@@ -175,7 +177,7 @@ def _problem(error: BaseException) -> Problem:
         frames.append((error.filename, error.lineno or 1))
     else:
         what = f"{type(error).__name__}: {error}".removesuffix(": ")
-    return Problem(what, tuple(reversed(frames)))
+    return Problem(what, tuple(reversed(frames)), is_out_of_memory=is_out_of_memory(error))
 
 
 def _seed(seed: int) -> None:

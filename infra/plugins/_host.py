@@ -22,6 +22,7 @@ from multiprocessing.connection import Connection
 from pathlib import Path
 from typing import Any, Self, TypeVar
 
+from nextscale.infra._out_of_memory import OutOfMemoryError, oom_kills
 from nextscale.infra.errors import UserError
 from nextscale.infra.plugins._archive import root_here
 from nextscale.infra.plugins._child import Frames, Problem
@@ -51,7 +52,7 @@ class PluginError(UserError):
     detail: str = ""
     """For catalogues: the same without folders or addresses, as `mine.py:7: ValueError: too dark`."""
     cause: str = "raised"
-    """Or `misshapen`, `hung` or `died`."""
+    """Or `misshapen`, `hung`, `died` or `memory`."""
 
 
 class Host:
@@ -74,6 +75,8 @@ class Host:
         self._process: _Process | None = None
         self._in_vain: list[str] | None = []
         """The causes of all failures of single inputs; None after the first good value."""
+        self._fitting: int | None = None
+        """The length to which lists were halved, because a GPU's memory ran out."""
         self._load()
 
     def __enter__(self) -> Self:
@@ -127,24 +130,42 @@ class Host:
     ) -> list[V | PluginError]:
         """Call it with lists of one length, for one value each. If that fails, each input is tried alone.
 
+        If memory runs out, the lists are halved instead.
+
         Returns:
             For each input its value, or why it has none.
 
         Raises:
             PluginError: no single input is to blame.
+            OutOfMemoryError: there is too little memory even for one.
         """
+
+        def ask(start: int, end: int) -> list[V | PluginError]:
+            named = {name: list(column[start:end]) for name, column in (keywords or {}).items()}
+            return self._values(method, [list(column[start:end]) for column in columns], named, check)
+
         count = len(columns[0])
+        values: list[V | PluginError] = []
+        size = self._fitting or count
+        while (start := len(values)) < count:
+            end = min(start + size, count)
+            try:
+                values += self._together_or_alone(ask, start, end)
+            except OutOfMemoryError:
+                if end - start == 1:
+                    raise
+                size = (end - start) // 2
+                # On a CPU, what a call gets must not depend on the calls before a kill.
+                self._fitting = size if self._plugin.gpus else None
+        return values
 
-        def ask(part: slice) -> list[V | PluginError]:
-            named = {name: list(column[part]) for name, column in (keywords or {}).items()}
-            return self._values(method, [list(column[part]) for column in columns], named, check)
-
-        whole = ask(slice(None)) if count else []
-        if count < 2 or len(whole) == count:
+    @staticmethod
+    def _together_or_alone(ask: Callable[[int, int], list[Any]], start: int, end: int) -> list[Any]:
+        whole = ask(start, end)
+        if len(whole) == end - start:
             return whole
-        alone = [ask(slice(at, at + 1))[0] for at in range(count)]
+        alone = [ask(at, at + 1)[0] for at in range(start, end)]
         (failure,) = whole
-        assert isinstance(failure, PluginError)
         if failure.cause == "misshapen" and not any(isinstance(one, PluginError) for one in alone):
             raise failure
         return alone
@@ -155,6 +176,9 @@ class Host:
         try:
             values = self._ask("each", method, columns, named, check)
         except PluginError as error:
+            if error.cause == "memory":
+                what = f"{self._plugin.target} has too little memory for one record"
+                raise OutOfMemoryError(what, error.where, error.fix) from None
             if self._in_vain is not None and len(columns[0]) == 1:
                 self._in_vain.append(error.cause)
                 hangs, deaths = map(self._in_vain.count, ("hung", "died"))
@@ -214,6 +238,9 @@ class Host:
         what = _ADDRESS.sub("", " ".join(problem.what.split())).encode(errors="replace").decode()
         what = (what.replace(f"{self._root}/", "") if self._root else what)[:300]
         fix = "Fix the plug-in, or raise its `timeout`" if cause == "hung" else "Fix the plug-in"
+        if problem.is_out_of_memory:
+            change = "Raise its `gpus`" if self._plugin.gpus else "Lower its `workers`"
+            cause, fix = "memory", f"{change} or make it need less, then run again: finished work is kept"
         error = PluginError(what.removesuffix("."), os.path.join(folder or "", at), fix)
         error.detail, error.cause = f"{at}: {what}", cause
         return error
@@ -260,7 +287,7 @@ class _Process:
         os.close(watched)
         self._channel = Connection(ours.detach())
         self.end = weakref.finalize(self, _end, self._child, self._channel, lifeline, self._traces)
-        self._is_up = False
+        self._is_up, self._oom_kills = False, oom_kills()
 
     def ask(self, request: tuple[Any, ...], seconds: float) -> Any:
         """Send a request and return the answer.
@@ -297,7 +324,8 @@ class _Process:
         status = self._child.returncode or 0
         how = signal.strsignal(-status) if status < 0 else f"exit status {status}"
         hint = ", as when memory runs out" if status == -signal.SIGKILL else ""
-        return Problem(f"ended its process ({how}{hint})", self._frames())
+        by_kernel = status == -signal.SIGKILL and oom_kills() > self._oom_kills
+        return Problem(f"ended its process ({how}{hint})", self._frames(), is_out_of_memory=by_kernel)
 
     def _trace(self) -> bytes:
         return os.pread(self._traces.fileno(), 1 << 16, 0)

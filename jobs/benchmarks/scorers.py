@@ -44,6 +44,7 @@ from nextscale.jobs.fingerprints.places import as_compared, content_of
 from nextscale.jobs.media.images import decode
 from nextscale.jobs.reinforce._plugin import judged
 from nextscale.jobs.reinforce.settings import ObjectsReward
+from nextscale.jobs.runtime.ahead import Load, ahead
 from nextscale.jobs.scenes.find import find_shapes
 from nextscale.jobs.scenes.truth import Truth
 from nextscale.jobs.scenes.verify import judge
@@ -126,7 +127,7 @@ def ask_once(
         elif isinstance(scorer, PluginScorer):
             _ask_plugin(scorer, queries, pending, store.keep)
         else:
-            _ask_detector(scorer, pending, store.keep)
+            _ask_detector(scorer, spec, queries, pending, store.keep)
     answers = [store.answers[store.uri(query)] for query in queries]
     lost = sum(answer.problem is not None for answer in answers)
     if isinstance(scorer, Judge) and len(answers) - lost < scorer.min_answered * len(answers):
@@ -181,21 +182,38 @@ class _Store:
         self.report.progress(len(self.answers), self.total, "answers")
 
 
-def _ask_detector(settings: Verifier | ObjectsReward, queries: Sequence[Query], keep: Keep) -> None:
-    detector, version = None, "verifier"
+def _ask_detector(
+    settings: Verifier | ObjectsReward,
+    spec: JobSpec[Any],
+    queries: Sequence[Query],
+    pending: Sequence[Query],
+    keep: Keep,
+) -> None:
+    """A batch has the same images after a kill: their rounding may depend on each other."""
+    detector, version, size = None, "verifier", 1
     if isinstance(settings, ObjectsReward):
         from nextscale.jobs.reinforce.detector import Detector  # loads torch
+        from nextscale.jobs.runtime._runner import Runner
 
-        detector, version = Detector(settings, "scorer"), f"detector {content_of(settings.detector)}"
-    for query in queries:
-        truth = Truth.model_validate_json(query.question.text, extra="ignore")
-        if detector and not detector.knows(truth):
+        detector = Detector(settings, "scorer", Runner.of(spec))
+        version, size = f"detector {content_of(settings.detector)}", detector.batch_size
+    truths = {query.key: Truth.model_validate_json(query.question.text, extra="ignore") for query in queries}
+    unknown = {key for key, truth in truths.items() if detector and not detector.knows(truth)}
+    for query in pending:
+        if query.key in unknown:
             keep(query, Answer(problem="unknown_to_detector"), version)
-            continue
-        (picture,) = query.images()
-        found = detector.find(picture, truth) if detector else find_shapes(picture)
-        missed = [f"expected {clause.text}" for clause in judge(found, truth) if not clause.passed]
-        keep(query, Answer(text=json.dumps({"correct": not missed, "reason": "; ".join(missed)})), version)
+    known, unanswered = [query for query in queries if query.key not in unknown], {one.key for one in pending}
+    batches = [known[start : start + size] for start in range(0, len(known), size)]
+    batches = [batch for batch in batches if any(query.key in unanswered for query in batch)]
+    decoded = ahead(batches, lambda batch: [one.images()[-1] for one in batch], lambda _: Load(1, 0), 2, 2)
+    for batch, images in zip(batches, decoded, strict=True):
+        own = [truths[query.key] for query in batch]
+        found = detector.find_each(images, own) if detector else map(find_shapes, images)
+        for query, truth, objects in zip(batch, own, found, strict=True):
+            missed = [f"expected {clause.text}" for clause in judge(objects, truth) if not clause.passed]
+            keep(
+                query, Answer(text=json.dumps({"correct": not missed, "reason": "; ".join(missed)})), version
+            )
 
 
 def _ask_plugin(scorer: PluginScorer, queries: Sequence[Query], pending: Sequence[Query], keep: Keep) -> None:

@@ -17,7 +17,6 @@ from typing import Any
 
 import numpy as np
 import pyarrow as pa
-import torch
 from PIL import Image
 from scipy.ndimage import laplace
 from torch import Tensor, nn
@@ -38,6 +37,7 @@ from nextscale.jobs.diffusion.settings import UPSCALE, Denoising, DiffusionEvalu
 from nextscale.jobs.media.images import fit_to
 from nextscale.jobs.media.tensors import computing_on, to_images, to_tensor
 from nextscale.jobs.models.load import load_tokenizer
+from nextscale.jobs.runtime._runner import Runner
 from nextscale.jobs.scenes.truth import Truth
 from nextscale.jobs.scenes.verify import verify
 from nextscale.jobs.tokenizer.dataset import Pictures, find_documents, hold_out
@@ -86,11 +86,12 @@ def run(spec: JobSpec[DiffusionEvaluationSettings], report: Reporter) -> Manifes
         UserError: no held-out picture is large enough, or a model cannot be loaded.
     """
     settings, output = spec.settings, Output(spec.output)
-    device = "cuda" if torch.cuda.is_available() else "cpu"
+    runner = Runner.of(spec)
+    device = runner.device
     stages = [name for name in UPSCALE if f"diffusion/{name}" in spec.inputs]
     units = {f"{kind}-x{UPSCALE[stage]}": (kind, stage) for stage in stages for kind in ("vq", "diffusion")}
     receipts = output.receipts()
-    with computing_on(1):
+    with computing_on(1), runner.one_at_a_time():
         tokenizer = load_tokenizer(only_input(spec, "tokenizer/decoder")).to(device)
         comparison = Comparison(tokenizer, *load_judges(settings.evaluation, settings.vgg16, device))
         cases, counts = _held_out(spec, comparison, UPSCALE[stages[-1]], report)

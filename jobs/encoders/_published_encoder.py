@@ -6,24 +6,29 @@ Shapes: B images or texts, D width of an embedding, T positions of a text.
 from __future__ import annotations
 
 import math
-from collections.abc import Iterable, Iterator, Sequence
-from functools import cached_property
-from itertools import islice
+import threading
+from collections.abc import Iterable, Sequence
+from functools import cached_property, partial
 from pathlib import Path
-from typing import Any
+from typing import Any, Literal, cast
 
 import torch
 import transformers
 from PIL import Image
 from torch import Tensor, nn
 from torch.nn import functional
+from torch.nn.utils.rnn import pad_sequence
 
 from nextscale.jobs.encoders._int8 import probe_images, quantize
+from nextscale.jobs.runtime._decoding import AnyImage
+from nextscale.jobs.runtime._runner import ON_CPU, Network, Runner
 from nextscale.model._encoder_config import EncoderConfig, read_encoder_config
 from nextscale.model.pretrained import load_published, quiet
 
-BATCH_SIZES = {"cpu": 4, "cuda": 64}
-"""By type of device. On a CPU, larger batches only leave the cache."""
+Tower = Literal["vision", "text"]
+
+CPU_BATCH = 4
+"""Larger batches only leave the cache."""
 
 _DINOV2_SIDE = 224
 """Its configuration has the 518 of the last steps of its training."""
@@ -32,51 +37,76 @@ _MAX_ASPECT = 32
 """Processors scale the shorter side before they crop, which would turn a thin line into gigabytes."""
 
 
-class PublishedEncoder:
-    """SigLIP, SigLIP 2, CLIP or DINOv2. On a GPU, images are embedded in bfloat16."""
+_QUIET = threading.Lock()
+"""`quiet` changes a global setting, and images are prepared in threads."""
 
-    def __init__(self, name: str | Path, device: str = "cpu", int8: bool = False) -> None:
+
+class PublishedEncoder:
+    """SigLIP, SigLIP 2, CLIP or DINOv2. The weights of a tower are read only if it is needed."""
+
+    def __init__(
+        self, name: str | Path, runner: Runner = ON_CPU, int8: bool = False, tower: Tower = "vision"
+    ) -> None:
         """Load a model, by folder or hub name.
 
         Args:
             int8: on a CPU, multiply in 8 bits in the vision tower.
+            tower: the one to load now; the other is loaded when it is first used.
 
         Raises:
             ValueError: it does not exist, is incomplete, or has another architecture.
+            UserError: memory ran out.
         """
         self.config = read_encoder_config(name)
         self.config.require_embeddings()
+        self._name, self._runner, self._int8 = name, runner, int8 and not runner.on_gpu
         self._process = self.config.image_processor()
-        self._device = torch.device(device)
-        self.model: Any = load_published(getattr(transformers, self.config.architecture), name).eval()
-        self._vision = getattr(self.model, "vision_model", self.model).to(self._device)
-        self._projection = getattr(self.model, "visual_projection", nn.Identity()).to(self._device)
-        if self._device.type == "cpu" and _TanhGelu.suits(self.config):
-            for layer in self._vision.encoder.layers:
-                layer.mlp.activation_fn = _TanhGelu()
-        if self._device.type == "cpu" and int8:
-            quantize(self._vision.encoder, lambda: self.images(probe_images()))
+        self._models: dict[Tower, Any] = {}
+        self._of_size: dict[int, Network] = {}
+        self._of_texts = Network(self._pool_texts, finish=Tensor.float, gpu_batch=256)
+        self.network = Network(self._pool, self._prepare, unit_length, CPU_BATCH)
+        """From RGB images to unit-length embeddings [D]."""
+        self.load(tower if self.config.has_text else "vision")
 
-    def images(self, images: Iterable[Image.Image], /) -> Tensor:
+    def load(self, tower: Tower) -> Any:
+        """The model of transformers with only this tower, on the device. Errors are those of the class."""
+        if tower not in self._models:
+            kind = getattr(transformers, self.config.architecture)
+            with self._runner.loading():
+                model = load_published(_only(tower, kind) if self.config.has_text else kind, self._name)
+                self._models[tower] = model.eval().to(self._runner.device)
+            if tower == "vision" and not (self._runner.on_gpu or self._runner.in_bf16):
+                self._tune_for_cpu(getattr(model, "vision_model", model).encoder)
+        return self._models[tower]
+
+    def _tune_for_cpu(self, encoder: Any) -> None:
+        if _TanhGelu.suits(self.config):
+            for layer in encoder.layers:
+                layer.mlp.activation_fn = _TanhGelu()
+        if self._int8:
+            quantize(encoder, lambda: self.images(probe_images()))
+
+    def images(self, images: Iterable[AnyImage], /) -> Tensor:
         """Unit-length embeddings [B, D] of RGB images, on the CPU.
 
-        They are embedded in batches, in order, and rounding depends on an image's batch. Each is scaled down
-        before the next is taken.
+        They are embedded in batches, in order, and rounding depends on an image's batch.
         """
-        pooled_BD = self._pooled(map(self._prepare, images), BATCH_SIZES[self._device.type])
-        return functional.normalize(pooled_BD, dim=-1).cpu()
+        return torch.stack(*self._runner.over_images(images, self.network)).cpu()
 
-    def features(self, images: Iterable[Image.Image], side: int) -> Tensor:
+    def features(self, images: Iterable[AnyImage], side: int) -> Tensor:
         """The same before they are normalised, of whole images that are resized to `side` pixels a side."""
-        options: dict[str, Any] = {"do_resize": False, "do_center_crop": False}
-        if self.config.family == "siglip2":
-            options = {"max_num_patches": (side // self.config.vision.patch_size) ** 2}
-        resized = (image.resize((side, side), Image.Resampling.BICUBIC) for image in images)
-        prepared = (self._process(images=[image], return_tensors="pt", **options) for image in resized)
-        batch_size = BATCH_SIZES[self._device.type] * max(1, (self.side // side) ** 2)
-        if side != self.side and self.config.family in ("siglip", "clip"):  # the others do it unasked
-            return self._pooled(prepared, batch_size, interpolate_pos_encoding=True).cpu()
-        return self._pooled(prepared, batch_size).cpu()
+        if side not in self._of_size:
+            is_fixed = self.config.family in ("siglip", "clip")  # the others interpolate unasked
+            options = {"interpolate_pos_encoding": True} if is_fixed and side != self.side else {}
+            times = max(1, (self.side // side) ** 2)
+            self._of_size[side] = Network(
+                partial(self._pool, **options),
+                partial(self._prepare_whole, side),
+                Tensor.float,
+                times * self.network.cpu_batch,
+                times * self.network.gpu_batch,
+            )
+        return torch.stack(*self._runner.over_images(images, self._of_size[side])).cpu()
 
     @property
     def side(self) -> int:
@@ -86,40 +116,51 @@ class PublishedEncoder:
             return int(math.isqrt(vision.num_patches) * vision.patch_size)
         return _DINOV2_SIDE if self.config.family == "dinov2" else int(vision.image_size)
 
-    @torch.no_grad()
-    def _pooled(self, prepared: Iterator[Any], batch_size: int, **options: bool) -> Tensor:
-        batches = []
-        while batch := list(islice(prepared, batch_size)):
-            inputs = {key: torch.cat([one[key] for one in batch]) for key in batch[0]}
-            # NaFlex reads its grids on the CPU alone.
-            inputs |= {key: inputs[key].to(self._device) for key in inputs.keys() - {"spatial_shapes"}}
-            with torch.autocast(self._device.type, torch.bfloat16, enabled=self._device.type == "cuda"):
-                batches.append(self._projection(self._vision(**inputs, **options).pooler_output).float())
-        return torch.cat(batches)
-
-    @torch.no_grad()
     def texts(self, texts: Sequence[str], /) -> Tensor:
-        """Unit-length embeddings [B, D], computed on the CPU and one at a time.
+        """Unit-length embeddings [B, D], on the CPU.
 
         Raises:
             ValueError: the model has no text tower, or no tokenizer.
         """
-        ids = [self._ids(text) for text in texts]
-        pooled_BD = torch.cat([self.model.text_model(input_ids=ids_1T).pooler_output for ids_1T in ids])
-        return functional.normalize(getattr(self.model, "text_projection", nn.Identity())(pooled_BD), dim=-1)
+        ids = [self._ids(text)[0] for text in texts]
+        projection = getattr(self.load("text"), "text_projection", nn.Identity())
+        with torch.no_grad():
+            return unit_length(projection(torch.stack(list(self._runner.over(ids, self._of_texts))))).cpu()
 
     @property
     def scale(self) -> float:
         """The factor that turns the cosine of an image and a text into a logit."""
-        return float(self.model.logit_scale.detach().exp())
+        return float(next(iter(self._models.values())).logit_scale.detach().exp())
+
+    def _pool(self, batch: list[Any], **options: bool) -> Tensor:
+        model = self.load("vision")
+        inputs = {key: torch.cat([one[key] for one in batch]) for key in batch[0]}
+        for key in inputs.keys() - {"spatial_shapes"}:  # NaFlex reads its grids on the CPU alone
+            inputs[key] = inputs[key].to(self._runner.device, non_blocking=True)
+        pooled_BD: Tensor = getattr(model, "vision_model", model)(**inputs, **options).pooler_output
+        return cast(Tensor, getattr(model, "visual_projection", nn.Identity())(pooled_BD))
+
+    def _pool_texts(self, batch: list[Tensor]) -> Tensor:
+        # Only CLIP's differ in length. It is causal and pools at the end token, so padding changes nothing.
+        ids_BT = pad_sequence(batch, batch_first=True).to(self._runner.device)
+        return cast(Tensor, self.load("text").text_model(input_ids=ids_BT).pooler_output)
 
     def _prepare(self, image: Image.Image) -> Any:
         width, height = image.size
         if self._process.do_center_crop and max(width, height) > (most := _MAX_ASPECT * min(width, height)):
             left, top = max(0, width - most) // 2, max(0, height - most) // 2
             image = image.crop((left, top, width - left, height - top))
-        with quiet():  # with a side of 1 or 3 pixels, it remarks that this might be the channels
+        if min(image.size) > 3:
             return self._process(images=[image], return_tensors="pt")
+        with _QUIET, quiet():  # it remarks that such a side might be the channels
+            return self._process(images=[image], return_tensors="pt")
+
+    def _prepare_whole(self, side: int, image: Image.Image) -> Any:
+        options: dict[str, Any] = {"do_resize": False, "do_center_crop": False}
+        if self.config.family == "siglip2":
+            options = {"max_num_patches": (side // self.config.vision.patch_size) ** 2}
+        resized = image.convert("RGB").resize((side, side), Image.Resampling.BICUBIC)
+        return self._process(images=[resized], return_tensors="pt", **options)
 
     def _ids(self, text: str) -> Tensor:
         """SigLIP was trained on lower case, and pools the last position of padded text, without a mask."""
@@ -133,6 +174,21 @@ class PublishedEncoder:
     @cached_property
     def _tokenizer(self) -> Any:
         return self.config.text_tokenizer()
+
+
+def unit_length(vectors_BD: Tensor) -> Tensor:
+    """Embeddings in float32, each scaled to length 1."""
+    return functional.normalize(vectors_BD.float(), dim=-1)
+
+
+def _only(tower: Tower, kind: Any) -> Any:
+    """A class of transformers with two towers, without the other one: its weights are then never read."""
+
+    def build(self: Any, config: Any) -> None:
+        kind.__init__(self, config)
+        setattr(self, "text_model" if tower == "vision" else "vision_model", None)
+
+    return type(kind.__name__, (kind,), {"__init__": build, "__module__": kind.__module__})
 
 
 class _TanhGelu(nn.Module):

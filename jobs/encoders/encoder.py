@@ -14,15 +14,17 @@ from typing import Self
 
 import torch
 from PIL import Image
-from torch import Tensor
+from torch import Tensor, nn
 from transformers import Siglip2Model
 
 from nextscale.jobs.encoders._published import FIX, INPUTS_FILE, SEMANTIC_SETTING, published_config
-from nextscale.jobs.encoders._published_encoder import PublishedEncoder
+from nextscale.jobs.encoders._published_encoder import PublishedEncoder, Tower
 from nextscale.jobs.media.images import fit
 from nextscale.jobs.media.tensors import to_tensor
 from nextscale.jobs.models._errors import blaming
 from nextscale.jobs.models.load import load_text, published_folder
+from nextscale.jobs.runtime._decoding import AnyImage
+from nextscale.jobs.runtime._runner import ON_CPU, Network, Runner
 from nextscale.model._format import read_config
 from nextscale.model._hub import local_folder
 from nextscale.model.semantic import embed_images, embed_texts, load_semantic_encoder, text_ids
@@ -53,23 +55,35 @@ class TrainedOn:
 
 
 class DualEncoder:
-    """An encoder that a project trained. It is small, and embeds pictures and texts one at a time."""
+    """An encoder that a project trained. Each tower moves to the device when it is first used."""
 
-    def __init__(self, model: Siglip2Model, tokenize: Tokenize, side: int) -> None:
+    def __init__(self, model: Siglip2Model, tokenize: Tokenize, side: int, runner: Runner = ON_CPU) -> None:
         self.model = model
-        self._tokenize = tokenize
-        self._side = side
+        self._tokenize, self._runner = tokenize, runner
+        self._of_texts = Network(self._embed_texts, finish=Tensor.float, gpu_batch=256)
+        self.network = Network(self._embed_images, lambda image: fit(image, side, side), Tensor.float)
+        """From RGB images to unit-length embeddings [D]."""
 
-    @torch.no_grad()
-    def images(self, pictures: Iterable[Image.Image]) -> Tensor:
+    def images(self, pictures: Iterable[AnyImage]) -> Tensor:
         """Unit-length embeddings [B, D] of RGB pictures, scaled and cropped to the encoder's square."""
-        cropped = (fit(picture, self._side, self._side) for picture in pictures)
-        return torch.cat([embed_images(self.model, to_tensor([picture])) for picture in cropped])
+        return torch.stack(*self._runner.over_images(pictures, self.network)).cpu()
 
-    @torch.no_grad()
     def texts(self, texts: Sequence[str]) -> Tensor:
         """Unit-length embeddings [B, D]."""
-        return torch.cat([embed_texts(self.model, self._tokenize([text])) for text in texts])
+        return torch.stack(list(self._runner.over(texts, self._of_texts))).cpu()
+
+    def _embed_images(self, batch: list[Image.Image]) -> Tensor:
+        self._move(self.model.vision_model)
+        return embed_images(self.model, to_tensor(batch).to(self._runner.device, non_blocking=True))
+
+    def _embed_texts(self, batch: list[str]) -> Tensor:
+        self._move(self.model.text_model)
+        return embed_texts(self.model, self._tokenize(batch).to(self._runner.device))
+
+    def _move(self, tower: nn.Module) -> None:
+        if self._runner.on_gpu and next(tower.parameters()).is_cpu:
+            with self._runner.loading():
+                tower.to(self._runner.device)
 
     @property
     def scale(self) -> float:
@@ -78,27 +92,35 @@ class DualEncoder:
 
 
 def load_encoder(
-    place: str, *, device: str = "cpu", int8: bool = False, setting: str = SEMANTIC_SETTING
+    place: str,
+    *,
+    runner: Runner = ON_CPU,
+    int8: bool = False,
+    setting: str = SEMANTIC_SETTING,
+    tower: Tower = "vision",
 ) -> DualEncoder | PublishedEncoder:
-    """Load an encoder. One that a project trained always runs on the CPU, in float32.
+    """Load an encoder.
 
     Args:
         place: the output of a finished `tokenizer/semantic`, or a folder or hub name: of one of ours, or of
             SigLIP, SigLIP 2, CLIP or DINOv2.
-        device: where a published one embeds images.
-        int8: whether it multiplies in 8 bits on a CPU.
+        runner: where and how it runs.
+        int8: whether a published one multiplies in 8 bits on a CPU.
         setting: what errors name.
+        tower: the one that a published model loads now.
 
     Raises:
         UserError: it cannot be loaded.
     """
     with blaming(setting, FIX):
         if published_config(place):
-            return PublishedEncoder(place, device, int8)
-        with published_folder(place) as name:
+            return PublishedEncoder(place, runner, int8, tower)
+        with published_folder(place) as name, runner.loading():
             model, trained_on = load_semantic_encoder(name), TrainedOn.load(local_folder(name))
         if trained_on is None:
             raise ValueError(f"{place!r} is no semantic encoder: it lacks {INPUTS_FILE}")
     # Loaded only for texts: if it is a local folder, it may have moved by now.
     text = cache(lambda: load_text(trained_on.text_tokenizer))
-    return DualEncoder(model, lambda texts: text_ids(text(), texts, trained_on.context), trained_on.side)
+    return DualEncoder(
+        model, lambda texts: text_ids(text(), texts, trained_on.context), trained_on.side, runner
+    )

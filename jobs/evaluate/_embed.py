@@ -9,9 +9,9 @@ Shapes: N images or prompts, D width of an embedding, H W pixels.
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
-from functools import cache, partial
+from functools import partial
 from typing import Any
 
 import numpy as np
@@ -22,14 +22,17 @@ from torch import Tensor
 from torch.nn import functional
 
 from nextscale.infra import storage
+from nextscale.infra._out_of_memory import OutOfMemoryError
 from nextscale.infra.catalogue import Counts
 from nextscale.infra.errors import UserError
 from nextscale.infra.manifest import FileEntry, Output, Receipt
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.evaluate._report import OWN, SHUFFLED, TRAINING
-from nextscale.jobs.evaluate._sets import SEARCHED, Item, Sets
+from nextscale.jobs.evaluate._sets import SEARCHED, Sets
 from nextscale.jobs.evaluate.judges import load_judge
 from nextscale.jobs.evaluate.settings import FID, TEXT_ENCODER, MetricsSettings
+from nextscale.jobs.runtime._runner import Runner
+from nextscale.jobs.runtime.ahead import Load, ahead
 
 PIXELS = "pixels"
 """The judge that is always there: it sees thumbnails, which the tokenizer's errors hardly change."""
@@ -65,7 +68,12 @@ class Embedded:
 
 
 def embed(
-    sets: Sets, prompts: Sequence[str], settings: MetricsSettings, output: Output, report: Reporter
+    sets: Sets,
+    prompts: Sequence[str],
+    settings: MetricsSettings,
+    output: Output,
+    report: Reporter,
+    runner: Runner,
 ) -> Embedded:
     """Embed what earlier runs did not. A judge is loaded only if it has work left."""
     sources: dict[str, Sequence[Any]] = {**sets, PROMPTS: prompts}
@@ -75,18 +83,20 @@ def embed(
     for judge, own in units.items():
         left = [unit for unit in own if _name(judge, *unit) not in receipts]
         try:
-            judges[judge] = _load(judge, settings) if left else None
+            judges[judge] = _load(judge, settings, runner) if left else None
+        except OutOfMemoryError:
+            raise
         except UserError as error:
             found.failures[judge] = error
             continue
         for unit in left:
             pending[unit].append(judge)
     total, done = sum(stop - start for _, start, stop in pending), 0
-    for (name, start, stop), waiting in pending.items():
-        some = sources[name][start:stop]
-        load = cache(partial(_images, some))  # decoded once for all judges
+    # Decoded once for all judges, while they work on the unit before.
+    loaded = ahead(pending, partial(_load_unit, sources), lambda _: Load(1, 0), 2, threads=1)
+    for ((name, start, stop), waiting), some in zip(pending.items(), loaded, strict=True):
         for judge in waiting:
-            embeddings_ND = judges[judge].texts(some) if name == PROMPTS else judges[judge].images(load())
+            embeddings_ND = judges[judge].texts(some) if name == PROMPTS else judges[judge].images(some)
             key = _name(judge, name, start, stop)
             receipts[key] = _publish(output, key, embeddings_ND, judges[judge].size)
         report.progress(done := done + len(some), total, "images and prompts judged")
@@ -120,14 +130,16 @@ def _name(judge: str, name: str, start: int, stop: int) -> str:
     return f"{judge.rpartition('.')[2]}-{name}-{start:06d}-{stop:06d}"
 
 
-def _load(judge: str, settings: MetricsSettings) -> Any:
+def _load(judge: str, settings: MetricsSettings, runner: Runner) -> Any:
     if judge == PIXELS:
         return _Thumbnails()
-    return load_judge(*settings.judges[judge], "cuda" if torch.cuda.is_available() else "cpu", judge)
+    return load_judge(*settings.judges[judge], runner.device, judge, runner.settings)
 
 
-def _images(items: Sequence[Item]) -> list[Image.Image]:
-    return [item.load() for item in items]
+def _load_unit(sources: Mapping[str, Sequence[Any]], unit: tuple[str, int, int]) -> list[Any]:
+    """The prompts or the decoded images of a unit."""
+    name, start, stop = unit
+    return [one if name == PROMPTS else one.load() for one in sources[name][start:stop]]
 
 
 def _publish(output: Output, unit: str, embeddings_ND: Tensor, size: int) -> Receipt:

@@ -31,6 +31,7 @@ from nextscale.jobs.evaluate._sheets import Rows, sheets
 from nextscale.jobs.evaluate.scores import find_copies, frechet_distance, precision_recall, prompt_agreement
 from nextscale.jobs.evaluate.settings import ENCODER, FID, LEAST_IMAGES, TEXT_ENCODER, MetricsSettings
 from nextscale.jobs.media.tensors import computing_on
+from nextscale.jobs.runtime._runner import Runner
 from nextscale.model._hub import PIN
 
 IMAGES_SCHEMA = pa.schema(
@@ -72,7 +73,7 @@ def run(spec: JobSpec[MetricsSettings], report: Reporter) -> Manifest:
         split = read_split(spec, report)
         sets, receipts = make_sets(spec, split, report)
         prompts = _distinct_prompts(sets)
-        judged = embed(sets, list(prompts.values()), settings, output, report)
+        judged = embed(sets, list(prompts.values()), settings, output, report, Runner.of(spec))
         rows = _score_images(sets, list(prompts), judged.embeddings)
         scores = _score_sets(rows, judged.embeddings)
     schedule = schedule_of(settings)

@@ -6,16 +6,18 @@ Shapes: N images, P prompts, D width of an embedding.
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
-from itertools import islice
+from typing import Any
 
 import numpy as np
 import torch
 from PIL import Image
 from torch import Tensor
 
-from nextscale.jobs.encoders._published_encoder import BATCH_SIZES, PublishedEncoder
+from nextscale.infra.inference import Inference
+from nextscale.jobs.encoders._published_encoder import CPU_BATCH, PublishedEncoder
 from nextscale.jobs.evaluate.settings import FID, INCEPTION, TEXT_ENCODER, is_inception
 from nextscale.jobs.models._errors import blaming
+from nextscale.jobs.runtime._runner import Network, Runner
 from nextscale.model._encoder_config import read_encoder_config
 from nextscale.model._hub import local_file
 
@@ -23,7 +25,11 @@ _FIX = "Use a folder or hub name of DINOv2, SigLIP, SigLIP 2 or CLIP, or `incept
 
 
 def load_judge(
-    name: str, size: int | None = None, device: str = "cpu", setting: str = "judge"
+    name: str,
+    size: int | None = None,
+    device: str = "cpu",
+    setting: str = "judge",
+    inference: Inference | None = None,
 ) -> EncoderJudge | InceptionJudge:
     """Load a judge, and download it if necessary.
 
@@ -32,15 +38,20 @@ def load_judge(
         size: pixels per side that images are resized to, rounded down to whole patches; default: those of
             its training. Inception always takes 299.
         setting: what errors name.
+        inference: the batch size and the precision.
 
     Raises:
         UserError: it cannot be loaded.
     """
     require_judge(name, setting)
+    runner = Runner(device, inference or Inference())
     with blaming(setting, _FIX):
         if is_inception(name) or setting == FID:
-            return InceptionJudge(name, device, setting)
-        return EncoderJudge(PublishedEncoder(name, device), size)
+            return InceptionJudge(name, runner, setting)
+        encoder = PublishedEncoder(name, runner)
+        if setting == TEXT_ENCODER:
+            encoder.load("text")
+        return EncoderJudge(encoder, size)
 
 
 def require_judge(name: str, setting: str) -> None:
@@ -70,7 +81,7 @@ class EncoderJudge:
 
     def images(self, images: Iterable[Image.Image]) -> Tensor:
         """Embeddings [N, D] on the CPU, not normalised. Their rounding depends on the order of the images."""
-        return self._encoder.features((image.convert("RGB") for image in images), self.size)
+        return self._encoder.features(images, self.size)
 
     def texts(self, texts: Sequence[str]) -> Tensor:
         """Unit-length embeddings [P, D]. Long texts are cut off before their end token.
@@ -86,18 +97,20 @@ class InceptionJudge:
 
     size = 299
 
-    def __init__(self, name: str, device: str, setting: str) -> None:
+    def __init__(self, name: str, runner: Runner, setting: str) -> None:
         from nextscale.jobs.tokenizer.metrics import load_inception  # torchmetrics takes seconds to import
 
-        self._device = torch.device(device)
+        # FID is compared with published figures, which were computed in float32.
+        self._runner = Runner(runner.device, runner.settings.model_copy(update={"precision": "fp32"}))
         fix = "Name a .pth file with torch-fidelity's Inception weights"
         file = None if name == INCEPTION else str(local_file(name))
-        self._model = load_inception(file, setting, fix).to(device)
+        with runner.loading():
+            self._model = load_inception(file, setting, fix).to(runner.device)
+        self._network = Network(self._embed, lambda one: np.asarray(one.convert("RGB")), cpu_batch=CPU_BATCH)
 
-    @torch.no_grad()
     def images(self, images: Iterable[Image.Image]) -> Tensor:
         """Embeddings [N, 2048] on the CPU, of images that all have one size."""
-        pixels, found = (np.asarray(image.convert("RGB")) for image in images), []
-        while batch := list(islice(pixels, BATCH_SIZES[self._device.type])):
-            found.append(self._model(torch.from_numpy(np.stack(batch)).permute(0, 3, 1, 2).to(self._device)))
-        return torch.cat(found).cpu()
+        return torch.stack(*self._runner.over_images(images, self._network)).cpu()
+
+    def _embed(self, batch: list[Any]) -> Any:
+        return self._model(torch.from_numpy(np.stack(batch)).permute(0, 3, 1, 2).to(self._runner.device))

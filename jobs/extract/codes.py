@@ -3,6 +3,7 @@
 Float sums depend on the batch size, the number of threads and the device, and a single changed bit can select
 another code. By default a CPU encodes each picture alone, on one thread. Otherwise pictures of one schedule
 are encoded together, always the same number; the last batch is filled up with repeats. Rows do not mix.
+On a GPU the encoders multiply in bfloat16; the quantiser always works in float32.
 
 Shapes: B batch, H W pixels, N tokens of a picture.
 """
@@ -11,6 +12,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
+from itertools import islice
 from typing import TypeVar
 
 import numpy as np
@@ -21,6 +23,7 @@ from torch import Tensor
 from nextscale.infra.errors import UserError
 from nextscale.jobs.extract.prepare import Picture
 from nextscale.jobs.extract.settings import Device
+from nextscale.jobs.runtime._runner import Network, Runner
 from nextscale.jobs.runtime.attempts import die
 from nextscale.model.scales import ScaleSchedule
 from nextscale.model.tokenizer import Correction, ImageTokenizer
@@ -55,7 +58,7 @@ def bucketed(pictures: Iterable[P], size: BatchSize) -> Iterator[list[P]]:
         key = (picture.schedule, picture.predicted)
         bucket = buckets.setdefault(key, [])
         bucket.append(picture)
-        if len(bucket) == size(picture.schedule):
+        if len(bucket) >= size(picture.schedule):
             yield buckets.pop(key)
     yield from buckets.values()
 
@@ -67,17 +70,26 @@ class PictureEncoder:
     """
 
     def __init__(
-        self, tokenizer: ImageTokenizer, correction: Correction, device: Device, size: BatchSize | None = None
+        self,
+        tokenizer: ImageTokenizer,
+        correction: Correction,
+        device: Device,
+        size: BatchSize | None = None,
+        runner: Runner | None = None,
     ) -> None:
         if device == "cuda":
             if not torch.cuda.is_available():
                 raise UserError("there is no CUDA device", "tokens.device", "Set it to cpu, or add a GPU")
             torch.backends.cudnn.deterministic = True
             torch.backends.cudnn.benchmark = False
-        self._tokenizer = tokenizer.to(device)
+        self._runner = runner or Runner(device, section="tokens")
+        with self._runner.loading():
+            self._tokenizer = tokenizer.to(device)
         self._correction = correction
-        self._device = device
-        self.size = size or batch_size(device)
+        self._device, self.on_gpu = device, self._runner.on_gpu
+        self._usual_size = size or batch_size(device)
+        self._networks: dict[ScaleSchedule, Network] = {}
+        self.size: BatchSize = lambda schedule: self._runner.batch_size(self._network(schedule))
 
     def encode(
         self, pictures: Sequence[Picture], seeds: Sequence[int]
@@ -89,7 +101,7 @@ class PictureEncoder:
             seeds: for sampling, one for each picture.
 
         Raises:
-            UserError: the GPU has too little memory, which is not the fault of a picture.
+            UserError: memory ran out, which is not the fault of a picture.
         """
         try:
             return [(codes, 1) for codes in self._encode(pictures, seeds)]
@@ -110,22 +122,32 @@ class PictureEncoder:
     def _encode(self, pictures: Sequence[Picture], seeds: Sequence[int]) -> list[Codes]:
         """The codes of pictures. Failures of the machine are not blamed on the pictures."""
         schedule = pictures[0].schedule
-        size = self.size(schedule)
+        given = list(zip(pictures, seeds, strict=True))
+        filled = given + given[-1:] * (self.size(schedule) - len(given))
         try:
-            places = [min(place, len(pictures) - 1) for place in range(size)]
-            pixels_B3HW = to_pixels([pictures[place].pixels_HW3 for place in places], self._device)
-            generators = [torch.Generator().manual_seed(seeds[place]) for place in places]
-            correction = self._correction if pictures[0].predicted else AS_IT_IS
-            found = self._tokenizer.encode_corrected(pixels_B3HW, schedule, correction, generators)
-            targets_BN, inputs_BN = (codes_BN.cpu().numpy().astype(np.uint16) for codes_BN in found)
-            return [Codes(targets_BN[row], inputs_BN[row]) for row in range(len(pictures))]
-        except torch.OutOfMemoryError as error:
-            what = f"the GPU has too little memory for {size} pictures at once"
-            fix = "Raise it, so that fewer workers share a GPU, or use a larger GPU"
-            raise UserError(what, "tokens.gpus_per_worker", fix) from error
-        except (torch.AcceleratorError, MemoryError):
+            return list(islice(self._runner.over(filled, self._network(schedule)), len(given)))
+        except torch.AcceleratorError:
             # After an error the device is unusable in this process; a new worker starts afresh.
             die()
+
+    def _network(self, schedule: ScaleSchedule) -> Network:
+        if schedule not in self._networks:
+            size = self._usual_size(schedule)
+            self._networks[schedule] = Network(
+                self._forward, finish=_as_codes, cpu_batch=size, gpu_batch=size
+            )
+        return self._networks[schedule]
+
+    def _forward(self, batch: list[tuple[Picture, int]]) -> tuple[Tensor, Tensor]:
+        first = batch[0][0]
+        pixels_B3HW = to_pixels([picture.pixels_HW3 for picture, _ in batch], self._device)
+        generators = [torch.Generator().manual_seed(seed) for _, seed in batch]
+        correction = self._correction if first.predicted else AS_IT_IS
+        return self._tokenizer.encode_corrected(pixels_B3HW, first.schedule, correction, generators)
+
+
+def _as_codes(found: tuple[Tensor, Tensor]) -> Iterator[Codes]:
+    return map(Codes, *(codes_BN.cpu().numpy().astype(np.uint16) for codes_BN in found))
 
 
 def to_pixels(pictures: Sequence[npt.NDArray[np.uint8]], device: Device) -> Tensor:

@@ -16,12 +16,13 @@ import numpy as np
 import pyarrow as pa
 
 from nextscale.infra.document import Document, TextSegment, parse_id
-from nextscale.jobs.extract.ahead import ahead
 from nextscale.jobs.extract.codes import Codes, PictureEncoder, bucketed
 from nextscale.jobs.extract.prepare import Picture, Prepared, Refusal, load, prepare
 from nextscale.jobs.formats.curated_tars import Media
 from nextscale.jobs.formats.schemas import TOKENS_SCHEMA, DocumentTokens, SegmentTokens, to_row
 from nextscale.jobs.formats.sequences import LINE_BREAK, as_dialogue, to_parts
+from nextscale.jobs.runtime._decoding import decoding_threads
+from nextscale.jobs.runtime.ahead import ahead
 from nextscale.jobs.runtime.attempts import die
 from nextscale.model.scales import ScaleSchedule
 from nextscale.model.text import TextTokenizer
@@ -100,8 +101,13 @@ class Encoder:
             prefetch: number of pictures to decode ahead.
         """
         piece = Piece()
+        threads = decoding_threads(self.pictures is not None and self.pictures.on_gpu)
         prepared = ahead(
-            documents, lambda pair: prepare(*pair, self.schedules), lambda pair: load(*pair), prefetch
+            documents,
+            lambda pair: prepare(*pair, self.schedules),
+            lambda pair: load(*pair),
+            prefetch,
+            threads,
         )
         places = self._places(prepared, piece)
         if self.pictures is None:

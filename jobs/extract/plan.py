@@ -12,6 +12,7 @@ from typing import Any
 from nextscale.infra import storage
 from nextscale.infra.document import Document, ImageSegment
 from nextscale.infra.errors import UserError
+from nextscale.infra.inference import Inference
 from nextscale.infra.manifest import FileEntry, Output, read_manifest
 from nextscale.jobs.extract.settings import TokensSettings
 from nextscale.jobs.fingerprints.places import as_compared
@@ -33,6 +34,7 @@ class Plan:
     seed: int
     session: str
     """The session, see `jobs.runtime.attempts`."""
+    inference: Inference = Inference()  # noqa: RUF009  (frozen)
 
     def schedules(self) -> tuple[ScaleSchedule, ...]:
         """The schedules of the level."""

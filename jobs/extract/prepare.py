@@ -14,9 +14,9 @@ import numpy as np
 import numpy.typing as npt
 
 from nextscale.infra.document import Document, ImageSegment, format_id
-from nextscale.jobs.extract.ahead import Load
 from nextscale.jobs.formats.curated_tars import Media
 from nextscale.jobs.media.images import DecodeError, decode, fit_to, require_size
+from nextscale.jobs.runtime.ahead import Load
 from nextscale.jobs.runtime.attempts import UNEXPECTED, die
 from nextscale.model.scales import ScaleSchedule, nearest
 

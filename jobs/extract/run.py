@@ -18,6 +18,7 @@ from nextscale.infra.document import format_id, parse_id
 from nextscale.infra.job import JobSpec
 from nextscale.infra.manifest import Manifest, Output, Receipt, read_manifest
 from nextscale.infra.reporter import Reporter
+from nextscale.jobs.encoders._memory import worker_bytes
 from nextscale.jobs.extract.figures import total_figures
 from nextscale.jobs.extract.plan import Plan, Tar, tar_units
 from nextscale.jobs.extract.settings import TokensSettings
@@ -40,10 +41,12 @@ def run(spec: JobSpec[TokensSettings], report: Reporter) -> Manifest:
     output = Output(spec.output)
     (tokenizer,) = spec.inputs.get(TOKENIZER, [None])
     hash_ = None if tokenizer is None else read_manifest(tokenizer).hash
-    plan = Plan(output, tokenizer, hash_, spec.settings, spec.seed, new_session())
+    plan = Plan(output, tokenizer, hash_, spec.settings, spec.seed, new_session(), spec.inference)
     sizes = _check(plan)
     curated = [f for key, folders in sorted(spec.inputs.items()) if key != TOKENIZER for f in folders]
     units = tar_units(curated)
+    if tokenizer and spec.settings.tokens.device == "cpu" and spec.inference.wants_gpu:
+        report.log("images are encoded on CPUs; for GPUs, set tokens.device=cuda")
     receipts = run_units(
         output,
         units,
@@ -53,6 +56,7 @@ def run(spec: JobSpec[TokensSettings], report: Reporter) -> Manifest:
         arguments=(plan,),
         noun="documents",
         tries=TRIES_IF_COUNTED,
+        worker_bytes=worker_bytes([tokenizer]) if tokenizer else 0,
     )
     files = [output.publish_table(CATALOGUE, _catalogue(output, units, receipts))]
     files += [entry for receipt in receipts for entry in receipt.files]

@@ -14,6 +14,7 @@ from nextscale.jobs.extract.plan import Plan, Tar, iter_span
 from nextscale.jobs.extract.prepare import Refusal
 from nextscale.jobs.formats.schemas import TOKENS_SCHEMA, with_metadata
 from nextscale.jobs.models.load import load_text, load_tokenizer
+from nextscale.jobs.runtime._runner import Runner
 from nextscale.jobs.runtime.attempts import DEATHS_OF_ONE, WORKER_DIED, Attempts, Parts, Span, check_deaths
 from nextscale.jobs.runtime.units import Unit
 from nextscale.model.tokenizer import Correction
@@ -35,7 +36,11 @@ def load_encoder(plan: Plan) -> Encoder:
     correction = Correction(**settings.tokens.self_correction.model_dump())
     together = settings.tokens.batch_size
     size = (lambda _: together) if together else None
-    pictures = PictureEncoder(load_tokenizer(plan.tokenizer), correction, settings.tokens.device, size)
+    runner = Runner.capped("tokens", settings.tokens.device, settings.tokens.gpus_per_worker, plan.inference)
+    with runner.loading():
+        tokenizer = load_tokenizer(plan.tokenizer)
+    del tokenizer.pixel_decoder, tokenizer.semantic_decoder  # they would only take memory
+    pictures = PictureEncoder(tokenizer, correction, settings.tokens.device, size, runner)
     return Encoder(
         text,
         settings.context_mode,

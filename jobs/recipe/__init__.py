@@ -13,6 +13,7 @@ from pydantic import Field, ModelWrapValidatorHandler, ValidationInfo, model_val
 
 from nextscale.infra._notices import warn
 from nextscale.infra.document import Family
+from nextscale.infra.inference import Inference
 from nextscale.infra.section import Section, is_none
 from nextscale.infra.yaml_model import load_yaml_model
 from nextscale.jobs.benchmarks.settings import Benchmarks
@@ -77,6 +78,8 @@ class Recipe(Section):
     """For `ray_jobs` only."""
     device: Device = "auto"
     """What trains models. `auto`: one GPU per worker, and no more workers than GPUs, if there are any."""
+    inference: Inference = Field(default=Inference(), exclude_if=lambda section: section == Inference())
+    """How trained networks run over records."""
     sources: Sources
     expected: dict[Family, Records] = Field(default={})
     """For `nextscale plan` only: the size of sources that it should not list, such as those still to come."""
@@ -252,6 +255,11 @@ class Recipe(Section):
         for notice in notices:
             warn(notice)
         return recipe
+
+    @property
+    def _inference(self) -> Inference:
+        """The section with its device filled in."""
+        return self.inference.model_copy(update={"device": self.inference.device or self.device})
 
     @property
     def trainings(self) -> list[str]:

@@ -31,7 +31,14 @@ from nextscale.jobs.reinforce.rewards import (
     score,
     try_judge,
 )
-from nextscale.jobs.reinforce.settings import PluginReward, ReinforceSettings, _reward_gpus
+from nextscale.jobs.reinforce.settings import (
+    PluginReward,
+    ReinforceSettings,
+    _gpus_of_rewards,
+    _reward_gpus,
+    _with_networks,
+)
+from nextscale.jobs.runtime._runner import ON_CPU, Runner
 from nextscale.jobs.train.loop import Task
 
 ATTEMPTS = 4
@@ -101,10 +108,10 @@ class RolloutActor:
 class RewardActor:
     """Holds the judge of one reward."""
 
-    def load(self, settings: ReinforceSettings, name: str) -> None:
+    def load(self, settings: ReinforceSettings, name: str, runner: Runner = ON_CPU) -> None:
         """Load the judge."""
         torch.set_num_threads(settings.reinforcement.threads)
-        self._judge = open_judge(name, settings.reinforcement.rewards[name], settings.vlm)
+        self._judge = open_judge(name, settings.reinforcement.rewards[name], settings.vlm, runner)
 
     def ask(self, question: Callable[..., Any], *arguments: Any) -> tuple[Any, float]:
         """The result of a function of the judge, and its seconds."""
@@ -199,21 +206,28 @@ class Actors:
             what = f"the reward actors ask for {needed:g} GPUs, and there are {found:g}"
             raise UserError(what, "reinforcement.rewards", "Lower `gpus`, or `reward_actors`")
         self._rollouts = _Pool("rollout actor", RolloutActor, count, gpus, task, device, dtype)
+        shares = _gpus_of_rewards(section, task.inference, found if gpus else 0)
+        self._without_gpu = {
+            name for name in _with_networks(section, task.inference) if gpus and not shares[name]
+        }
         self._rewards = {
             name: _Pool(
                 f"reward actor of {name}",
                 RewardActor,
                 section.reward_actors,
-                reward.gpus if isinstance(reward, PluginReward) else 0,
+                shares[name],
                 task.settings,
                 name,
+                Runner("cuda" if shares[name] else "cpu", task.inference),
             )
-            for name, reward in section.rewards.items()
+            for name in section.rewards
         }
 
     def try_judge(self, name: str, prompts: Sequence[Prompt]) -> tuple[list[bool], list[str]]:
         """`try_judge` in an actor."""
         lines: list[str] = []
+        if name in self._without_gpu:
+            lines.append(f"reward {name} runs on CPUs: workers and rollout actors leave it no GPU")
         (known, said), _ = self._ask(name, PATIENCE_SECONDS, lines, try_judge, name, prompts)
         return known, [*lines, *said]
 

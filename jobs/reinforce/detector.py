@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator, Sequence
+from dataclasses import replace
+from itertools import groupby, starmap
 from typing import Any
 
 import torch
@@ -11,6 +14,7 @@ from nextscale.infra.errors import UserError
 from nextscale.jobs.curate.pictures.embedders import LOADING_ERRORS, OpenClip
 from nextscale.jobs.models._errors import blaming
 from nextscale.jobs.reinforce.settings import ObjectsReward
+from nextscale.jobs.runtime._runner import ON_CPU, Network, Runner
 from nextscale.jobs.scenes.find import Found, Region
 from nextscale.jobs.scenes.truth import Truth
 from nextscale.jobs.sources.files import one_line
@@ -44,9 +48,9 @@ def require_detector(reward: ObjectsReward, where: str) -> None:
 
 
 class Detector:
-    """An object detector of transformers, on the CPU. Only safetensors are read; none of its code runs."""
+    """An object detector of transformers. Only safetensors are read; none of its code runs."""
 
-    def __init__(self, reward: ObjectsReward, where: str) -> None:
+    def __init__(self, reward: ObjectsReward, where: str, runner: Runner = ON_CPU) -> None:
         """Load the models of a reward; `where` is its place in the recipe.
 
         Raises:
@@ -61,15 +65,25 @@ class Detector:
         try:
             with quiet():
                 self._processor: Any = AutoImageProcessor.from_pretrained(folder, trust_remote_code=False)
-            self._model = load_published(AutoModelForObjectDetection, folder).eval()
+            with runner.loading():
+                self._model = load_published(AutoModelForObjectDetection, folder).eval().to(runner.device)
         except LOADING_ERRORS as error:
             what = f"cannot load {reward.detector.partition(PIN)[0]}: {one_line(error)}"
             raise UserError(what, f"{where}.detector", _FIX) from error
         self._labels = {name: label for label, name in self._model.config.id2label.items()}
         self._labels |= {new: self._labels[old] for new, old in _COCO_NAMES.items() if old in self._labels}
         self._threshold = reward.min_confidence
-        self._clip = OpenClip(reward.colours, f"{where}.colours") if reward.colours else None
+        self._runner, self._network = (
+            runner,
+            Network(self._forward, self._prepare, self._detections, gpu_batch=16),
+        )
+        self._clip = OpenClip(reward.colours, f"{where}.colours", runner) if reward.colours else None
         self._colour_names: dict[str, torch.Tensor] = {}
+
+    @property
+    def batch_size(self) -> int:
+        """How many images it looks at together."""
+        return self._runner.batch_size(self._network)
 
     def knows(self, truth: Truth) -> bool:
         """Whether it can find everything that is claimed."""
@@ -79,28 +93,59 @@ class Detector:
             for clause in (*truth.include, *truth.exclude)
         )
 
-    @torch.no_grad()
     def find(self, picture: Image.Image, truth: Truth) -> Found:
         """The objects of the classes that a truth names; with their colours, if it names any."""
+        return self.find_each([picture], [truth])[0]
+
+    def find_each(self, images: Sequence[Image.Image], truths: Sequence[Truth]) -> list[Found]:
+        """The same for several images, in batches."""
+        (detections,) = self._runner.over_images(images, self._network)
+        return list(starmap(self._found, zip(images, truths, detections, strict=True)))
+
+    def _prepare(self, image: Image.Image) -> Any:
+        return self._processor(images=image, return_tensors="pt")
+
+    def _forward(self, batch: list[Any]) -> list[Any]:
+        """Only images of one size go together: padding would change what is found in them."""
+        outputs = []
+        for _, same in groupby(batch, lambda inputs: inputs["pixel_values"].shape):
+            group = list(same)
+            inputs = {key: torch.cat([one[key] for one in group]).to(self._runner.device) for key in group[0]}
+            outputs.append(self._model(**inputs))
+        return outputs
+
+    def _detections(self, outputs: list[Any]) -> Iterator[dict[str, torch.Tensor]]:
+        for one in outputs:
+            one.logits, one.pred_boxes = one.logits.float().cpu(), one.pred_boxes.float().cpu()
+            yield from self._processor.post_process_object_detection(
+                one, self._threshold, [(1, 1)] * len(one.logits)
+            )
+
+    def _found(self, image: Image.Image, truth: Truth, found: dict[str, torch.Tensor]) -> Found:
         from torchvision.ops import batched_nms
 
         clauses = (*truth.include, *truth.exclude)
         wanted = {self._labels[clause.kind]: str(clause.kind) for clause in clauses}
-        outputs = self._model(**self._processor(images=picture, return_tensors="pt"))
-        (found,) = self._processor.post_process_object_detection(outputs, self._threshold, [(1, 1)])
         regions = []
         for n in batched_nms(found["boxes"], found["scores"], found["labels"], _SAME_OBJECT):
             if kind := wanted.get(int(found["labels"][n])):
                 left, top, right, bottom = box = tuple(found["boxes"][n].clamp(0, 1).tolist())
-                width, height = picture.size
-                crop = picture.crop((left * width, top * height, right * width + 1, bottom * height + 1))
-                colour = self._colour(crop, kind) if any(clause.color for clause in clauses) else ""
                 x, y = (left + right) / 2, (top + bottom) / 2
-                regions.append(Region(kind, colour, "", x, y, float(found["scores"][n]), box))
+                regions.append(Region(kind, "", "", x, y, float(found["scores"][n]), box))
+        if regions and any(clause.color for clause in clauses):
+            regions = self._with_colours(image, regions)
         return Found("", tuple(regions))
 
-    def _colour(self, crop: Image.Image, kind: str) -> str:
+    def _with_colours(self, image: Image.Image, regions: list[Region]) -> list[Region]:
         assert self._clip is not None
-        if kind not in self._colour_names:
+        for kind in sorted({region.kind for region in regions} - self._colour_names.keys()):
             self._colour_names[kind] = self._clip.texts([f"a photo of a {one} {kind}" for one in COLOURS])
-        return COLOURS[int((self._colour_names[kind] @ self._clip.images([crop])[0]).argmax())]
+        width, height = image.size
+        boxes = (region.box for region in regions)
+        crops = (
+            image.crop((x0 * width, y0 * height, x1 * width + 1, y1 * height + 1)) for x0, y0, x1, y1 in boxes
+        )
+        return [
+            replace(region, color=COLOURS[int((self._colour_names[region.kind] @ embedding_D).argmax())])
+            for region, embedding_D in zip(regions, self._clip.images(crops), strict=True)
+        ]

@@ -1,6 +1,6 @@
 """What judges pictures. Where a judge has no score, the picture is left out; it never gets a zero.
 
-Ours run on CPUs. A plug-in may ask for a GPU.
+Memory that runs out is no missing score: it ends the training, which can then be resumed.
 """
 
 from __future__ import annotations
@@ -20,6 +20,7 @@ import numpy as np
 from PIL import Image, ImageDraw, ImageOps
 from pydantic import BaseModel, Field, ValidationError
 
+from nextscale.infra._out_of_memory import OutOfMemoryError
 from nextscale.infra.errors import UserError
 from nextscale.infra.plugins._host import Host, PluginError
 from nextscale.jobs.charts.style import font
@@ -40,6 +41,7 @@ from nextscale.jobs.reinforce.settings import (
     ServedReward,
     TextReward,
 )
+from nextscale.jobs.runtime._runner import ON_CPU, Runner
 from nextscale.jobs.scenes.find import find_shapes
 from nextscale.jobs.scenes.sample import make_sample
 from nextscale.jobs.scenes.truth import Truth
@@ -93,8 +95,8 @@ class Judge(Protocol):
         ...
 
 
-def open_judge(name: str, reward: AnyReward, vlm: VlmSettings) -> Judge:
-    """Load what a reward needs.
+def open_judge(name: str, reward: AnyReward, vlm: VlmSettings, runner: Runner = ON_CPU) -> Judge:
+    """Load what a reward needs; `runner` runs its networks.
 
     Raises:
         UserError: it cannot be loaded.
@@ -104,17 +106,17 @@ def open_judge(name: str, reward: AnyReward, vlm: VlmSettings) -> Judge:
         case SceneReward():
             return ClauseJudge(None, reward.strict)
         case ObjectsReward():
-            return ClauseJudge(Detector(reward, where), reward.strict)
+            return ClauseJudge(Detector(reward, where, runner), reward.strict)
         case ServedReward():
             return ServedJudge(reward)
         case PluginReward():
             return _PluginJudge(Host(reward))
         case ClipReward():
-            return ClipJudge(OpenClip(reward.model, f"{where}.model"))
+            return ClipJudge(OpenClip(reward.model, f"{where}.model", runner))
         case TextReward():
-            return TextJudge()
+            return TextJudge(runner.on_gpu)
         case LooksReward():
-            return LooksJudge(LaionScorer(reward.predictor))
+            return LooksJudge(LaionScorer(reward.predictor, runner))
     return VlmJudge(vlm)
 
 
@@ -132,7 +134,7 @@ def _score(judge: Judge, prompt: Prompt, pictures: Pictures) -> list[Score] | No
         return None
     try:
         found = judge(prompt, pictures)
-    except PluginError:
+    except (PluginError, OutOfMemoryError):
         raise
     except Exception as error:  # whatever one group does to a judge must not end a training
         return missing(f"{type(error).__name__}: {error}".partition("\n")[0].rstrip(": ."), len(pictures))
@@ -216,9 +218,10 @@ class ClauseJudge(Judge):
     def __call__(self, prompt: Prompt, pictures: Pictures, /) -> list[Score]:
         """The share of claims that are right, or whether all are."""
         assert prompt.truth is not None
-        scores = []
-        for picture in pictures:
-            found = self._detector.find(picture, prompt.truth) if self._detector else find_shapes(picture)
+        truths, scores = [prompt.truth] * len(pictures), []
+        for found in (
+            self._detector.find_each(pictures, truths) if self._detector else map(find_shapes, pictures)
+        ):
             verdict = Verdict(check_claims(found, prompt.truth))
             value = float(verdict.passed) if self._strict else verdict.score
             scores.append(Score(value, tuple(region.box for region in found.regions)))
@@ -239,8 +242,8 @@ class ClipJudge(Judge):
 class TextJudge(Judge):
     """Reads the text in pictures and compares it with what the prompt has in quotation marks."""
 
-    def __init__(self) -> None:
-        self._read = Recogniser()
+    def __init__(self, on_gpu: bool = False) -> None:
+        self._read = Recogniser(on_gpu)
 
     def knows(self, prompt: Prompt, /) -> bool:
         """Whether the prompt quotes something."""
@@ -272,7 +275,7 @@ class LooksJudge(Judge):
 
     def __call__(self, _prompt: Prompt, pictures: Pictures, /) -> list[Score]:
         """About 1 to 10."""
-        return [Score(self._scorer(picture, {})) for picture in pictures]
+        return list(map(Score, self._scorer.ratings(pictures)))
 
 
 class VlmJudge(Judge):

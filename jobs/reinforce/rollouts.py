@@ -26,6 +26,7 @@ from nextscale.jobs.reinforce.policy import Weights, snapshot, trained, with_wei
 from nextscale.jobs.reinforce.prompts import Prompt, open_picture, read_prompts
 from nextscale.jobs.reinforce.rewards import Judge, open_judge, score, try_judge
 from nextscale.jobs.reinforce.settings import PluginReward, ReinforceSettings
+from nextscale.jobs.runtime._runner import Runner
 from nextscale.jobs.train.loader import PackOrder
 from nextscale.jobs.train.loop import Task
 from nextscale.jobs.train.world import World
@@ -45,7 +46,10 @@ class Rollouts:
         self._judges: dict[str, Judge] = {}
         if not section.rollout_actors:
             self._require_gpu_to_share()
-            self._judges = {n: open_judge(n, one, task.settings.vlm) for n, one in section.rewards.items()}
+            runner = Runner("cpu" if task.inference.device == "cpu" else world.device.type, task.inference)
+            self._judges = {
+                n: open_judge(n, one, task.settings.vlm, runner) for n, one in section.rewards.items()
+            }
         elif world.rank == 0:
             self._actors = Actors(task, world.device.type, generator.transformer.lm_head.weight.dtype)
         self._threads = ThreadPoolExecutor(

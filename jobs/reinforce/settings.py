@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import math
 from typing import Annotated, Any, Literal, Self
 
 from pydantic import BeforeValidator, ConfigDict, Field, model_validator
 
+from nextscale.infra.inference import Inference
 from nextscale.infra.plugins.settings import Plugin
 from nextscale.infra.section import Section, Weights, is_none
 from nextscale.jobs.curate.pictures.settings import LaionAesthetic
@@ -212,6 +214,32 @@ def _reward_gpus(section: Reinforcement) -> float:
     """How many GPUs all reward actors take."""
     each = sum(reward.gpus for reward in section.rewards.values() if isinstance(reward, PluginReward))
     return each * section.reward_actors if section.rollout_actors else 0.0
+
+
+def _with_networks(section: Reinforcement, inference: Inference) -> list[str]:
+    """The rewards of our own whose networks may run on a GPU."""
+    kinds = ClipReward | ObjectsReward | LooksReward
+    return [
+        name for name, one in section.rewards.items() if isinstance(one, kinds) and inference.device != "cpu"
+    ]
+
+
+def _gpus_of_rewards(section: Reinforcement, inference: Inference, gpus: float) -> dict[str, float]:
+    """The GPUs of each actor, by reward. Our own networks share those of `gpus` that nobody else takes."""
+    shares = {
+        name: one.gpus if isinstance(one, PluginReward) else 0.0 for name, one in section.rewards.items()
+    }
+    own = _with_networks(section, inference)
+    # Shares of plug-ins are not split over GPUs, and Ray may spread them: each counts as a whole one.
+    taken = (
+        section.workers
+        + section.rollout_actors
+        + section.reward_actors * sum(map(math.ceil, shares.values()))
+    )
+    if own and (spare := int(gpus) - taken) > 0:
+        on_each = math.ceil(len(own) * section.reward_actors / spare)
+        shares |= dict.fromkeys(own, min(inference.gpus_per_worker, math.floor(1000 / on_each) / 1000))
+    return shares
 
 
 AT_LAUNCH = frozenset(

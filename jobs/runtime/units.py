@@ -17,7 +17,7 @@ import os
 import threading
 import traceback
 from collections import deque
-from collections.abc import Callable, Generator, Sequence
+from collections.abc import Callable, Generator, Mapping, Sequence
 from contextlib import ExitStack, closing, suppress
 from dataclasses import dataclass
 from functools import partial
@@ -97,6 +97,7 @@ def run_units(
     arguments: tuple[Any, ...] = (),
     noun: str = "units",
     tries: int = TRIES,
+    worker_bytes: int = 0,
 ) -> list[Receipt]:
     """Run every unit that has no receipt yet; return all receipts in the order of `units`.
 
@@ -110,6 +111,8 @@ def run_units(
         arguments: for the constructor of the class.
         noun: what `Unit.size` counts.
         tries: how often a unit is started if its workers die.
+        worker_bytes: the memory that a worker without a GPU needs. Unless their number is set, no machine
+            gets more workers than it can hold.
 
     Raises:
         UserError: a unit raised it, or workers keep dying on a unit.
@@ -121,7 +124,7 @@ def run_units(
     done = total - sum(unit.size for unit in pending)
     report.progress(done, total, noun)
     # Closed explicitly: a traceback would keep the workers of a failed run alive.
-    with closing(_outcomes(output, pending, work, resources, arguments, tries)) as outcomes:
+    with closing(_outcomes(output, pending, work, resources, arguments, tries, worker_bytes)) as outcomes:
         for unit, outcome in outcomes:
             if isinstance(outcome, UserError):
                 raise outcome
@@ -140,6 +143,7 @@ def _outcomes(
     resources: Resources,
     arguments: tuple[Any, ...],
     tries: int,
+    worker_bytes: int,
 ) -> _Outcomes:
     """Start workers, and yield the outcomes of pending units as they finish them."""
     if not pending:
@@ -149,7 +153,7 @@ def _outcomes(
         yield unit, _alone(cloudpickle.dumps(partial(_do_alone, unit, output, work, arguments)), unit, tries)
         return
     _IDLE.take(_LONE)  # which ends it: Ray's workers do the rest of this run
-    yield from _on_ray(output, pending, work, resources, arguments, tries)
+    yield from _on_ray(output, pending, work, resources, arguments, tries, worker_bytes)
 
 
 def _start_ahead(module: str) -> None:
@@ -199,12 +203,17 @@ def _on_ray(
     resources: Resources,
     arguments: tuple[Any, ...],
     tries: int,
+    worker_bytes: int,
 ) -> _Outcomes:
     ensure_ray()
     if resources.gpus is None:
         resources = resources.model_copy(update={"gpus": min(1.0, ray.cluster_resources().get("GPU", 0))})
     workers = min(resources.workers or _default_workers(resources), len(pending))
     options: dict[str, Any] = {"num_gpus": resources.gpus} if resources.gpus else {"num_cpus": 1}
+    if worker_bytes and not (resources.gpus or resources.workers):
+        nodes = [node["Resources"] for node in ray.nodes() if node["Alive"]]
+        share, options["memory"] = _within_memory(nodes, worker_bytes)
+        workers = min(workers, max(1, round(share * capacity("CPU"))))
     if not inspect.isclass(work):  # tasks can reuse Ray's existing processes
         task, shared = ray.remote(_do).options(max_retries=tries - 1, **options), ray.put(work)
         worker = _Worker(lambda unit: task.remote(unit, output, shared), lambda: None)
@@ -388,6 +397,19 @@ def _default_workers(resources: Resources) -> int:
         return workers
     what = f"a worker needs {resources.gpus:g} GPUs, more than Ray has"
     raise UserError(what, "recipe", "Set its device to cpu, or its workers if GPUs are added on demand")
+
+
+def _within_memory(nodes: Sequence[Mapping[str, float]], worker_bytes: int) -> tuple[float, int]:
+    """The share of the cores that have memory for a worker, and the bytes that Ray reserves for each.
+
+    Those are never more than the largest node has: Ray would wait for ever, and the need is an estimate.
+    """
+    sizes = [(node["CPU"], node.get("memory", 0.0)) for node in nodes if node.get("CPU")]
+    reserved = int(min(worker_bytes, max((memory for _, memory in sizes), default=0)))
+    if not reserved:  # nodes come on demand, in sizes that Ray does not tell
+        return 1.0, 0
+    fitting = sum(min(cores, memory // reserved) for cores, memory in sizes)
+    return fitting / sum(cores for cores, _ in sizes), reserved
 
 
 def _require_gpus(resources: Resources, target: str) -> None:

@@ -15,7 +15,6 @@ from functools import cached_property
 from typing import Any
 
 import pyarrow as pa
-import torch
 from PIL import Image
 from torch import nn
 
@@ -30,6 +29,7 @@ from nextscale.jobs.charts.sheets import reconstruction_grid
 from nextscale.jobs.charts.style import encode_png
 from nextscale.jobs.media.tensors import to_images
 from nextscale.jobs.models.load import load_tokenizer
+from nextscale.jobs.runtime._runner import Runner
 from nextscale.jobs.tokenizer.dataset import Pictures, find_pictures, hold_out
 from nextscale.jobs.tokenizer.metrics import ALL, ReconstructionMetrics, load_judges, reconstruct
 from nextscale.jobs.tokenizer.perceptual import Lpips
@@ -69,7 +69,8 @@ def run(spec: JobSpec[TokenizerEvaluationSettings], report: Reporter) -> Manifes
     """
     output = Output(spec.output)
     assessment = _Assessment(spec, output, report)
-    receipts = assessment.measure()
+    with Runner.of(spec).one_at_a_time():
+        receipts = assessment.measure()
     rows: list[Row] = [row for receipt in receipts.values() for row in receipt.metadata["rows"]]
     quality = output.publish_table("data/quality.parquet", pa.Table.from_pylist(rows, schema=QUALITY_SCHEMA))
     assessment.show(receipts)
@@ -90,7 +91,7 @@ class _Assessment:
 
     def __init__(self, spec: JobSpec[TokenizerEvaluationSettings], output: Output, report: Reporter) -> None:
         self._spec, self._settings, self._output, self._report = spec, spec.settings, output, report
-        self._device = "cuda" if torch.cuda.is_available() else "cpu"
+        self._device = Runner.of(spec).device
         levels = {name: level.schedules() for name, level in self._settings.levels.items()}
         # By resolution, regardless of their order in the recipe.
         self._levels = dict(sorted(levels.items(), key=lambda named: named[1][0].tokens))

@@ -23,10 +23,11 @@ from cv2.data import haarcascades
 from PIL import Image, ImageDraw
 
 from nextscale.infra import storage
+from nextscale.infra._out_of_memory import enough_memory
 from nextscale.infra.catalogue import Counts, count
 from nextscale.infra.document import ImageSegment
 from nextscale.infra.errors import UserError
-from nextscale.infra.job import JobSpec, commit
+from nextscale.infra.job import JobSpec, Resources, commit
 from nextscale.infra.manifest import FileEntry, Manifest, Output, Receipt, read_manifest, read_table
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.charts.sheets import contact_sheet
@@ -112,8 +113,17 @@ def run(spec: JobSpec[FaceSettings], report: Reporter) -> Manifest:
     (captioned,) = spec.inputs["t2i/captioned"]
     tars = [entry for entry in read_manifest(captioned).files if entry.path.endswith(".tar")]
     units = [Unit(PurePosixPath(entry.path).stem, entry, max(1, entry.rows)) for entry in tars]
+    if spec.inference.wants_gpu:
+        report.log("faces are found on CPUs, and no GPU is reserved: OpenCV's cascades cannot use one")
+    workers = spec.resources.workers or spec.inference.workers
     receipts = run_units(
-        output, units, FaceCounter, report, spec.resources, arguments=(output, captioned), noun="pictures"
+        output,
+        units,
+        FaceCounter,
+        report,
+        Resources(workers=workers),
+        arguments=(output, captioned),
+        noun="pictures",
     )
     if sheet := _sheet(captioned, spec.output, tars, receipts):
         report.picture("faces", output.picture("faces", sheet))
@@ -133,7 +143,9 @@ class FaceCounter:
 
     def __call__(self, unit: Unit[FileEntry]) -> Receipt:
         """Publish `data/<unit>.faces.parquet`, with a row per picture in the order of the tar."""
-        rows = [_look(*picture) for picture in _pictures(self._captioned, unit.payload)]
+        fix = "Lower it, then run again: finished work is kept"
+        with enough_memory("there is too little memory to find faces", "inference.workers", fix):
+            rows = [_look(*picture) for picture in _pictures(self._captioned, unit.payload)]
         table = pa.Table.from_pylist(rows, schema=_SCHEMA)
         outcomes = [("rejected", row["reason"]) if row["reason"] else ("kept", None) for row in rows]
         return Receipt(

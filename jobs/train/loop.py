@@ -17,6 +17,7 @@ from pydantic import BaseModel
 from torch import Tensor
 
 from nextscale.infra.errors import UserError
+from nextscale.infra.inference import Inference
 from nextscale.infra.job import JobSpec
 from nextscale.infra.manifest import digest, input_hashes
 from nextscale.jobs.train._allocator import keep_freed_memory
@@ -51,6 +52,8 @@ class Task(Generic[S]):
     """Identifies everything that shapes the weights, whatever the number of steps."""
     earlier_origins: tuple[str, ...] = ()
     """The same for each earlier version of the code whose checkpoints it may continue."""
+    inference: Inference = Inference()  # noqa: RUF009  (frozen)
+    """For networks that it only runs, such as judges."""
 
 
 def task_of(spec: JobSpec[S], origin: str | None = None) -> Task[S]:
@@ -59,7 +62,7 @@ def task_of(spec: JobSpec[S], origin: str | None = None) -> Task[S]:
     Without an `origin`, no other run shares its checkpoints: outputs are named by all that determines them.
     """
     name = spec.output.rstrip("/").rpartition("/")[2]
-    return Task(spec.output, spec.seed, spec.inputs, spec.settings, origin or name)
+    return Task(spec.output, spec.seed, spec.inputs, spec.settings, origin or name, inference=spec.inference)
 
 
 def sharing_task(spec: JobSpec[S], settings: dict[str, Any]) -> Task[S]:

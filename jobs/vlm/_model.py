@@ -14,6 +14,7 @@ from PIL import Image
 from safetensors import safe_open
 from transformers import AutoConfig, AutoModelForImageTextToText, AutoProcessor, GenerationConfig
 
+from nextscale.infra._out_of_memory import enough_memory
 from nextscale.infra.errors import UserError
 from nextscale.jobs.media.tensors import computing_on
 from nextscale.jobs.models._errors import blaming
@@ -79,7 +80,10 @@ class Model:
         with blaming("vlm.model", _FIX):
             self._processor = _processor(local_folder(settings.model, weights=False), settings.split_images)
             self._model = load_published(AutoModelForImageTextToText, settings.model, dtype=self._dtype)
-        self._model.to(self._device)
+        with enough_memory(
+            "the model does not fit into the GPU", "vlm.device", "Set it to cpu, or free the GPU"
+        ):
+            self._model.to(self._device)
         tokenizer, theirs = self._processor.tokenizer, self._model.generation_config
         named = theirs.eos_token_id if isinstance(theirs.eos_token_id, list) else [theirs.eos_token_id]
         ends = [one for one in (*named, tokenizer.eos_token_id, tokenizer.sep_token_id) if one is not None]
@@ -111,15 +115,13 @@ class Model:
             for request, style in zip(requests, styles, strict=True)
         ]
         prompts = [writer.prompt for writer in writers]
-        try:
-            with quiet(), computing_on(self._settings.threads):
-                inputs = self._inputs(prompts, images).to(self._device, dtype=self._dtype)
-                self._model.generate(
-                    **inputs, max_new_tokens=self._settings.max_tokens + _LABELS, **steering(writers)
-                )
-        except torch.OutOfMemoryError as error:
-            fix = "Lower vlm.batch_size or vlm.max_side, then run again: finished answers are kept"
-            raise UserError("a batch does not fit into the GPU", "vlm", fix) from error
+        what = f"a batch does not fit into {'the GPU' if self._device == 'cuda' else 'memory'}"
+        fix = "Lower vlm.batch_size or vlm.max_side, then run again: finished answers are kept"
+        with enough_memory(what, "vlm", fix), quiet(), computing_on(self._settings.threads):
+            inputs = self._inputs(prompts, images).to(self._device, dtype=self._dtype)
+            self._model.generate(
+                **inputs, max_new_tokens=self._settings.max_tokens + _LABELS, **steering(writers)
+            )
         lengths = inputs["attention_mask"].sum(1).tolist() if "input_ids" in inputs else [0] * len(writers)
         return list(zip(writers, lengths, strict=True))
 

@@ -19,6 +19,7 @@ from nextscale.infra import storage
 from nextscale.infra.manifest import digest
 from nextscale.jobs.curate.originals import Row
 from nextscale.jobs.curate.pictures.embeddings import Halves
+from nextscale.jobs.runtime._runner import Runner
 
 _FORMAT = 1
 """Raise it when the same encoder gives other embeddings."""
@@ -27,10 +28,11 @@ _CHECKSUM = 64
 
 
 class EmbeddingCache:
-    """The entries of one encoder on one type of device."""
+    """The entries of one encoder on one type of device, in one precision and batch size."""
 
-    def __init__(self, folder: str, encoder: str, device: str) -> None:
-        self._folder, self._key = folder, [_FORMAT, encoder, device]
+    def __init__(self, folder: str, encoder: str, runner: Runner) -> None:
+        rounding = runner.settings.model_dump(include={"precision", "batch_size"}, exclude_defaults=True)
+        self._folder, self._key = folder, [_FORMAT, encoder, runner.device, *sorted(rounding.items())]
 
     def read(self, rows: Sequence[Row]) -> Halves | None:
         """The embeddings [N, D] that were stored for these rows; None if there are none, or damaged ones."""

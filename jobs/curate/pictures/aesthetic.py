@@ -8,7 +8,8 @@ Shapes: B pictures, D width of an embedding.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
+from dataclasses import replace
 from pathlib import Path
 
 import torch
@@ -19,6 +20,9 @@ from torch import Tensor, nn
 from nextscale.infra.errors import UserError
 from nextscale.jobs.curate.pictures.embedders import LOADING_ERRORS, OpenClip
 from nextscale.jobs.curate.pictures.settings import LaionAesthetic
+from nextscale.jobs.encoders._published_encoder import unit_length
+from nextscale.jobs.runtime._decoding import AnyImage
+from nextscale.jobs.runtime._runner import ON_CPU, Runner
 from nextscale.jobs.sources.files import one_line
 from nextscale.model._hub import UnavailableError, local_file, split_name
 from nextscale.model._lfs import naming_pointers
@@ -52,24 +56,34 @@ class AestheticPredictor(nn.Module):
 class LaionScorer:
     """CLIP and the predictor on its embeddings."""
 
-    def __init__(self, settings: LaionAesthetic, device: str = "cpu") -> None:
-        """Load both models; CLIP runs on `device`.
+    def __init__(self, settings: LaionAesthetic, runner: Runner = ON_CPU) -> None:
+        """Load the predictor and CLIP's vision tower.
 
         Raises:
             UserError: one of them cannot be loaded.
         """
-        self._predict = load_predictor(settings.weights)
-        self._clip = OpenClip(settings.clip, f"{_SETTING}.clip", device)
+        self._runner = runner
+        with runner.loading():
+            self._predict = load_predictor(settings.weights).to(runner.device)
+        clip = OpenClip(settings.clip, f"{_SETTING}.clip", runner).network
+        self.network = replace(clip, finish=lambda outputs: self._rate(unit_length(outputs)))
+        """From RGB images to ratings, each a tensor of one number."""
 
-    @torch.no_grad()
     def __call__(self, picture: Image.Image, _measures: Mapping[str, float], /) -> float:
         """The predicted rating."""
-        embeddings_BD = self._clip.images([picture])
+        return self.ratings([picture])[0]
+
+    def ratings(self, images: Iterable[AnyImage], /) -> list[float]:
+        """The predicted rating of each image."""
+        return torch.stack(*self._runner.over_images(images, self.network)).tolist()
+
+    def _rate(self, embeddings_BD: Tensor) -> Tensor:
         wanted = self._predict.layers[0].in_features
         if embeddings_BD.shape[1] != wanted:
             what = f"this CLIP's embeddings have width {embeddings_BD.shape[1]}, the predictor needs {wanted}"
             raise UserError(what, f"{_SETTING}.clip", "Name the CLIP it was trained on: OpenAI's ViT-L/14")
-        return float(self._predict(embeddings_BD)[0])
+        scores_B: Tensor = self._predict(embeddings_BD)
+        return scores_B
 
 
 def load_predictor(weights: str) -> AestheticPredictor:

@@ -2,15 +2,16 @@
 
 The inputs are the measures, the encoder and the original bytes from the source. No threshold decides what is
 embedded, so changing one embeds nothing again. The exception is a trained encoder, which learns from the
-filtered pictures: changed filters retrain it and embed everything again. A worker has one CPU thread,
+filtered pictures: changed filters retrain it and embed everything again. A network has one CPU thread,
 and a batch never spans two units, so the embeddings of a unit are a pure function of its pictures and the
 encoder.
 """
 
 from __future__ import annotations
 
+import itertools
 import math
-from functools import cached_property
+from functools import cached_property, partial
 
 import numpy as np
 import pyarrow as pa
@@ -28,13 +29,16 @@ from nextscale.jobs.curate.originals import Row, ShardRows, plan_units, read_ori
 from nextscale.jobs.curate.pictures._embedding_cache import EmbeddingCache
 from nextscale.jobs.curate.pictures._thresholds import ENCODER, OWN
 from nextscale.jobs.curate.pictures.aesthetic import LaionScorer
-from nextscale.jobs.curate.pictures.embedders import Embedder, _identify, open_embedder
+from nextscale.jobs.curate.pictures.embedders import Embedder, _identify, _weights_of, open_embedder
 from nextscale.jobs.curate.pictures.embeddings import SCHEMA, SUFFIX, Halves
 from nextscale.jobs.curate.pictures.measures import RATED, measured_score
 from nextscale.jobs.curate.pictures.settings import EmbedSettings, LaionAesthetic, SemanticEmbedder
 from nextscale.jobs.curate.pictures.thumbnails import thumbnails_of
 from nextscale.jobs.curate.show import show
+from nextscale.jobs.encoders._memory import worker_bytes
 from nextscale.jobs.media.images import decode
+from nextscale.jobs.runtime._decoding import LazyImage
+from nextscale.jobs.runtime._runner import ON_CPU, Runner
 from nextscale.jobs.runtime.units import Unit, run_units
 from nextscale.jobs.sources.shards import read_shards
 
@@ -43,7 +47,7 @@ SEMANTIC = "tokenizer/semantic"
 """The encoder, if the project trains one."""
 
 _COLUMNS = ("sample_id", "source", "status", "reason", "detail", "shard", "width", "height")
-_ROW = ("sample_id", "source", "shard", "bytes", "sha256", *RATED)
+_ROW = ("sample_id", "source", "shard", "bytes", "sha256", "width", "height", *RATED)
 _SCORES = pa.schema([SCHEMA.field("source"), SCHEMA.field("aesthetic")])
 
 
@@ -61,9 +65,17 @@ def run(spec: JobSpec[EmbedSettings], report: Reporter) -> Manifest:
     # The small encoder is faster than a cache on S3.
     cache = (spec.cache, identity) if spec.cache and encoder != OWN else None
     units = plan_units(kept.select(_ROW).to_pylist(), read_shards(folder))
-    arguments = (output, spec.settings, trained, cache, spec.resources.gpus != 0)
+    arguments = (output, spec.settings, trained, cache, spec)
+    needed = _worker_bytes(spec.settings, trained) if len(units) > 1 else 0
     receipts = run_units(
-        output, units, EmbedWorker, report, spec.resources, arguments=arguments, noun="pictures"
+        output,
+        units,
+        EmbedWorker,
+        report,
+        spec.resources,
+        arguments=arguments,
+        noun="pictures",
+        worker_bytes=needed,
     )
     files = [file for receipt in receipts for file in receipt.files]
     scores = {row["source"]: row["aesthetic"] for row in read_parts(spec.output, files, _SCORES).to_pylist()}
@@ -84,40 +96,46 @@ class EmbedWorker:
         settings: EmbedSettings,
         trained: list[str],
         cache: tuple[str, str] | None = None,
-        may_use_gpu: bool = False,
+        spec: JobSpec[EmbedSettings] | None = None,
     ) -> None:
-        """`cache` is the folder of the home's cache, and the encoder's hash."""
+        """`cache` is the folder of the home's cache, and the encoder's hash.
+
+        Without a `spec`, it runs on a CPU.
+        """
         torch.set_num_threads(1)
         self._output, self._settings, self._trained = output, settings, trained
-        self._device = "cuda" if may_use_gpu and torch.cuda.is_available() else "cpu"
-        self._cache = EmbeddingCache(*cache, self._device) if cache else None
+        self._runner = Runner.of(spec) if spec else ON_CPU
+        self._cache = EmbeddingCache(*cache, self._runner) if cache else None
 
     def __call__(self, unit: Unit[ShardRows]) -> Receipt:
         """Publish the embeddings of one unit."""
         originals = list(read_originals(unit.payload, self._settings.source))
-        rows = [
-            self._row(row, image, vector_D)
-            for (row, image), vector_D in zip(originals, self._embed(originals), strict=True)
-        ]
-        table = pa.Table.from_pylist(rows, schema=SCHEMA)
+        found = zip((row for row, _ in originals), *self._embed(originals), strict=True)
+        table = pa.Table.from_pylist([self._row(*one) for one in found], schema=SCHEMA)
         entry = self._output.publish_table(f"data/{unit.name}{SUFFIX}", table)
         return Receipt(unit=unit.name, files=(entry,), counts=Counts(total=unit.size, kept=unit.size))
 
-    def _embed(self, originals: list[tuple[Row, bytes]]) -> Halves:
+    def _embed(self, originals: list[tuple[Row, bytes]]) -> tuple[Halves, list[float]]:
+        """The embeddings [N, D] and aesthetic scores. An image is decoded once for both, or not at all."""
         rows = [row for row, _ in originals]
-        if self._cache and (stored_ND := self._cache.read(rows)) is not None:
-            return stored_ND
-        pictures = (decode(image, self._settings.max_pixels) for _, image in originals)
-        vectors_ND: Halves = self._embedder.images(pictures).numpy().astype("<f2")
-        if self._cache and np.isfinite(vectors_ND).all():
-            self._cache.store(rows, vectors_ND)
-        return vectors_ND
-
-    def _row(self, row: Row, image: bytes, vector_D: Halves) -> Row:
+        vectors_ND = self._cache.read(rows) if self._cache else None
+        models = (self._embedder if vectors_ND is None else None, self._predictor)
+        networks, found = [model.network for model in models if model], []
+        if networks:
+            found = self._runner.over_images(itertools.starmap(self._lazy, originals), *networks)
+        if vectors_ND is None:
+            vectors_ND = torch.stack(found[0]).cpu().numpy().astype("<f2")
+            if self._cache and np.isfinite(vectors_ND).all():
+                self._cache.store(rows, vectors_ND)
         if self._predictor:
-            aesthetic = self._predictor(decode(image, self._settings.max_pixels), row)
-        else:
-            aesthetic = measured_score(None, row)
+            return vectors_ND, torch.stack(found[-1]).tolist()
+        return vectors_ND, [measured_score(None, row) for row in rows]
+
+    def _lazy(self, row: Row, data: bytes) -> LazyImage:
+        pixels = row.get("width", 0) * row.get("height", 0)
+        return LazyImage(partial(decode, data, self._settings.max_pixels), pixels)
+
+    def _row(self, row: Row, vector_D: Halves, aesthetic: float) -> Row:
         if not (np.isfinite(vector_D).all() and math.isfinite(aesthetic)):
             what = f"the embedding of {row['source']} is not finite"
             semantic = isinstance(self._settings.embedding.encoder, SemanticEmbedder)
@@ -132,12 +150,21 @@ class EmbedWorker:
 
     @cached_property
     def _embedder(self) -> Embedder:
-        return open_embedder(self._settings.embedding, self._settings.pretrained, self._trained, self._device)
+        return open_embedder(self._settings.embedding, self._settings.pretrained, self._trained, self._runner)
 
     @cached_property
     def _predictor(self) -> LaionScorer | None:
         aesthetic = self._settings.embedding.aesthetic
-        return LaionScorer(aesthetic, self._device) if isinstance(aesthetic, LaionAesthetic) else None
+        return LaionScorer(aesthetic, self._runner) if isinstance(aesthetic, LaionAesthetic) else None
+
+
+def _worker_bytes(settings: EmbedSettings, trained: list[str]) -> int:
+    """The memory of a worker on a CPU. This also downloads the models once, before all workers would."""
+    embedding = settings.embedding
+    names = [_weights_of(embedding, settings.pretrained, trained)[0]]
+    if isinstance(embedding.aesthetic, LaionAesthetic):
+        names.append(embedding.aesthetic.clip)
+    return worker_bytes(names)
 
 
 def _show(output: Output, report: Reporter, catalogue: pa.Table, scored: str) -> None:

@@ -5,16 +5,14 @@ Shapes: B pictures or texts, D width of an embedding.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
-from itertools import islice
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import contextmanager
 from pickle import UnpicklingError
 from typing import Any
 
 import torch
-from PIL import Image
 from safetensors import SafetensorError
 from torch import Tensor
-from torch.nn import functional
 
 from nextscale.infra.errors import UserError
 from nextscale.infra.manifest import digest
@@ -26,15 +24,15 @@ from nextscale.jobs.curate.pictures.settings import (
     TransformersEmbedder,
 )
 from nextscale.jobs.encoders._published import FIX, SEMANTIC_SETTING, published_config
-from nextscale.jobs.encoders._published_encoder import BATCH_SIZES, PublishedEncoder
+from nextscale.jobs.encoders._published_encoder import PublishedEncoder, Tower, unit_length
 from nextscale.jobs.encoders.encoder import DualEncoder, load_encoder
 from nextscale.jobs.fingerprints._shipped import find_shipped
-from nextscale.jobs.media.tensors import mixed_precision
 from nextscale.jobs.models._errors import blaming
 from nextscale.jobs.models.load import model_hash
+from nextscale.jobs.runtime._decoding import AnyImage
+from nextscale.jobs.runtime._runner import ON_CPU, Network, Runner
 from nextscale.jobs.sources.files import one_line
 from nextscale.model._hub import PIN, UnavailableError, commit_of, is_hub_name, open_clip_name, split_name
-from nextscale.model._lfs import naming_pointers
 
 LOADING_ERRORS = (
     OSError,
@@ -49,11 +47,13 @@ LOADING_ERRORS = (
 )
 """What libraries raise for missing, damaged or unexpected weights."""
 
-_LOCAL = "local-dir:"
-
 
 def open_embedder(
-    embedding: Embedding, pretrained: str | None, trained: Sequence[str], device: str = "cpu"
+    embedding: Embedding,
+    pretrained: str | None,
+    trained: Sequence[str],
+    runner: Runner = ON_CPU,
+    tower: Tower = "vision",
 ) -> Embedder:
     """Load the embedder that the recipe names.
 
@@ -61,16 +61,17 @@ def open_embedder(
         embedding: the recipe's section.
         pretrained: `tokenizer.semantic.pretrained`.
         trained: the output of a finished `tokenizer/semantic`, if there is one.
-        device: where a published model embeds pictures.
+        runner: where and how it runs.
+        tower: the one to load now; the other is loaded if it is used.
 
     Raises:
         UserError: there is none, or it cannot be loaded.
     """
     encoder, name, setting = embedding.encoder, *_weights_of(embedding, pretrained, trained)
     if isinstance(encoder, OpenClipEmbedder):
-        return OpenClip(name, setting, device)
+        return OpenClip(name, setting, runner, tower)
     int8 = isinstance(encoder, TransformersEmbedder) and encoder.precision == "int8"
-    return load_encoder(name, device=device, int8=int8, setting=setting)
+    return load_encoder(name, runner=runner, int8=int8, setting=setting, tower=tower)
 
 
 def _identify(embedding: Embedding, pretrained: str | None, trained: Sequence[str]) -> tuple[str, str]:
@@ -105,65 +106,68 @@ def _weights_of(embedding: Embedding, pretrained: str | None, trained: Sequence[
 class OpenClip:
     """A published model. Its weights are read as data, and none of its code runs.
 
-    On a CPU, it embeds one picture or text at a time, so that no result depends on a batch.
+    On a CPU, it embeds by default one picture or text at a time, so that no result depends on a batch.
     """
 
-    def __init__(self, name: str, setting: str, device: str = "cpu") -> None:
+    def __init__(self, name: str, setting: str, runner: Runner = ON_CPU, tower: Tower = "vision") -> None:
         """Load `name`.
 
         Args:
             name: as open_clip knows it: `hf-hub:owner/name` or `local-dir:folder`.
             setting: the setting of the recipe that errors name.
-            device: where it embeds pictures.
+            runner: where and how it runs.
+            tower: the one to load now; the other is loaded when it is first used.
 
         Raises:
             UserError: it cannot be loaded.
         """
-        import open_clip  # takes seconds; not needed for the project's own encoder
+        from nextscale.jobs.encoders._open_clip import Towers  # takes seconds; other encoders do without
 
-        shown = name.partition(PIN)[0]
-        try:
-            name = open_clip_name(name)
-            with naming_pointers(name.removeprefix(_LOCAL)):
-                model, prepare = open_clip.create_model_from_pretrained(name)
-            text = (open_clip.get_model_config(name) or {}).get("text_cfg", {})
-            # A model's own configuration may ask for a tokenizer with code to run. Models that name none use
-            # open_clip's built-in one, which runs no such code and lacks the option.
-            options = {"trust_remote_code": False} if text.get("hf_tokenizer_name") else {}
-            self._tokenize = open_clip.get_tokenizer(name, **options)
-        except UnavailableError as error:
-            raise UserError(f"open_clip cannot load {shown}: {error.what}", setting, error.fix) from error
-        except LOADING_ERRORS as error:
-            what = f"open_clip cannot load {shown}: {one_line(error)}"
-            raise UserError(what, setting, "Check the name, or download it and use local-dir:") from error
-        self._model: Any = model.eval()
-        self._device = device
-        self._model.visual.to(device)
-        self._prepare: Callable[[Image.Image], Tensor] = prepare
+        self._shown, self._setting, self._runner = name.partition(PIN)[0], setting, runner
+        with self._loading():
+            self._towers = Towers(open_clip_name(name), runner.device)
+            self._towers.with_tower(tower)
+        self._of_texts = Network(self._embed_texts, finish=unit_length, gpu_batch=256)
+        self.network = Network(self._embed_images, self._towers.prepare, unit_length)
+        """From RGB images to unit-length embeddings [D]."""
 
-    @torch.no_grad()
-    def images(self, pictures: Iterable[Image.Image], /) -> Tensor:
+    def images(self, pictures: Iterable[AnyImage], /) -> Tensor:
         """Unit-length embeddings [B, D] of RGB pictures, preprocessed as the model expects."""
-        prepared, found = map(self._prepare, pictures), []
-        while batch := list(islice(prepared, BATCH_SIZES["cuda"] if self._device == "cuda" else 1)):
-            with mixed_precision(torch.device(self._device)):
-                found.append(self._model.encode_image(torch.stack(batch).to(self._device)))
-        return _unit(found).cpu()
+        return torch.stack(*self._runner.over_images(pictures, self.network)).cpu()
 
-    @torch.no_grad()
     def texts(self, texts: Sequence[str], /) -> Tensor:
         """Unit-length embeddings [B, D]."""
-        return _unit([self._model.encode_text(self._tokenize([text])) for text in texts])
+        return torch.stack(list(self._runner.over(texts, self._of_texts))).cpu()
 
     @property
     def scale(self) -> float:
         """The factor that turns a cosine into a logit."""
-        return float(self._model.logit_scale.detach().exp())
+        return float(self._with("text").logit_scale.detach().exp())
+
+    def _embed_images(self, batch: list[Tensor]) -> Any:
+        return self._with("vision").encode_image(
+            torch.stack(batch).to(self._runner.device, non_blocking=True)
+        )
+
+    def _embed_texts(self, batch: list[str]) -> Any:
+        return self._with("text").encode_text(self._towers.tokenize(batch).to(self._runner.device))
+
+    def _with(self, tower: Tower) -> Any:
+        with self._loading():
+            return self._towers.with_tower(tower)
+
+    @contextmanager
+    def _loading(self) -> Iterator[None]:
+        what = f"open_clip cannot load {self._shown}"
+        try:
+            with self._runner.loading():
+                yield
+        except UnavailableError as error:
+            raise UserError(f"{what}: {error.what}", self._setting, error.fix) from error
+        except LOADING_ERRORS as error:
+            fix = "Check the name, or download it and use local-dir:"
+            raise UserError(f"{what}: {one_line(error)}", self._setting, fix) from error
 
 
 Embedder = OpenClip | DualEncoder | PublishedEncoder
 """Embeds pictures and texts in one space."""
-
-
-def _unit(vectors_BD: list[Tensor]) -> Tensor:
-    return functional.normalize(torch.cat(vectors_BD).float(), dim=1)

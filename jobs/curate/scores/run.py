@@ -29,6 +29,8 @@ from nextscale.jobs.curate.scores.settings import PerRecordSettings, score_name
 from nextscale.jobs.curate.show import show
 from nextscale.jobs.fingerprints.places import as_compared
 from nextscale.jobs.media.images import DecodeError
+from nextscale.jobs.runtime._decoding import decoding_threads
+from nextscale.jobs.runtime.ahead import Load, ahead
 from nextscale.jobs.runtime.units import Unit, _require_gpus, run_units
 from nextscale.jobs.sources.shards import read_shards
 
@@ -54,6 +56,9 @@ def run(spec: JobSpec[PerRecordSettings], report: Reporter) -> Manifest:
     units = plan_units([{"bytes": 0} | row for row in rows], read_shards(folder), None)
     if units:
         _require_gpus(spec.resources, spec.settings.plugin.target)
+    plugin = spec.settings.plugin
+    if not plugin.gpus and spec.inference.device == "cuda":
+        report.log(f"{plugin.target} runs on CPUs; for GPUs, set its `gpus`")
     receipts = run_units(output, units, Caller, report, spec.resources, arguments=(spec,), noun="records")
     files, schema = [file for receipt in receipts for file in receipt.files], _schema(spec.asset)
     values = read_parts(spec.output, files, schema)
@@ -125,23 +130,35 @@ class Caller:
     def _values(self, part: ShardRows) -> Iterator[tuple[Row, Any]]:
         """Each row with its value or error; None for a dialogue without an image to score."""
         items = read_items(self._family, part, self._spec.settings, self._first == "image")
-        for some in cut(items, lambda _: 1, self._plugin.batch_size):
-            for batch in cut(some, self._pixels, BATCH_PIXELS):
-                inputs = [(item.row, self._inputs(item)) for item in batch]
-                ready = [one for _, one in inputs if isinstance(one, dict)]
-                values = iter(self._call(ready) if ready else ())
-                yield from ((row, next(values) if isinstance(one, dict) else one) for row, one in inputs)
+        batches = (
+            batch
+            for some in cut(items, lambda _: 1, self._plugin.batch_size)
+            for batch in cut(some, self._pixels, BATCH_PIXELS)
+        )
+        asked = self._asked if self._first == "image" else []  # here, because one thread may ask the host
 
-    def _inputs(self, item: Item) -> dict[str, Any] | DecodeError | None:
+        def decode(batch: list[Item]) -> list[tuple[Row, Any]]:
+            return [(item.row, self._inputs(item, asked)) for item in batch]
+
+        def load(batch: list[Item]) -> Load:
+            return Load(1, 3 * sum(map(self._pixels, batch)))
+
+        threads = decoding_threads(self._plugin.gpus > 0)
+        for inputs in ahead(batches, decode, load, threads + 1, threads):
+            ready = [one for _, one in inputs if isinstance(one, dict)]
+            values = iter(self._call(ready) if ready else ())
+            yield from ((row, next(values) if isinstance(one, dict) else one) for row, one in inputs)
+
+    def _inputs(self, item: Item, asked: list[str]) -> dict[str, Any] | DecodeError | None:
         if self._first == "text":
             return {"text": item.text}
         if not item.images:
             return None
         try:
-            images = {name: load() for name, load in item.images.items() if name in ("image", *self._asked)}
+            images = {name: load() for name, load in item.images.items() if name in ("image", *asked)}
         except DecodeError as error:
             return error
-        return images | {name: item.text for name in _TEXTS if name in self._asked}
+        return images | {name: item.text for name in _TEXTS if name in asked}
 
     def _call(self, inputs: list[dict[str, Any]]) -> list[Any]:
         columns = {name: [one[name] for one in inputs] for name in inputs[0]}

@@ -1,7 +1,8 @@
 """The topic of a picture, from its content: the topic whose words are nearest to its stored embedding.
 
-Only the words are embedded here. Each picture is classified on its own, so its topic is a pure function of
-its embedding, the encoder and the topics.
+Only the words are embedded here, by the text tower alone and on a CPU.
+Each picture is classified on its own, so its topic is a pure function of its embedding,
+the encoder and the topics.
 
 Shapes: N pictures, K topics, W words of a topic, D width of an embedding.
 """
@@ -66,7 +67,7 @@ def classify_pictures(spec: JobSpec[TopicSettings], sources: Sequence[str]) -> l
     assert settings.embedding is not None
     vectors_ND = read_embeddings(only_input(spec, "t2i/embedded"), sources)
     with computing_on(threads=1):
-        embedder = open_embedder(settings.embedding, settings.pretrained, trained)
+        embedder = open_embedder(settings.embedding, settings.pretrained, trained, tower="text")
         with blaming("curation.t2i.topics.by", "Use SigLIP or CLIP with its tokenizer, or set it to caption"):
             classify = PictureClassifier(embedder, settings.topics)
         return [classify(torch.from_numpy(vector_D)) for vector_D in vectors_ND]

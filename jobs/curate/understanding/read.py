@@ -5,7 +5,11 @@ Text is found by optical character recognition (RapidOCR: PP-OCR's small models 
 
 from __future__ import annotations
 
+from collections.abc import Iterable, Iterator
+from contextlib import AbstractContextManager
 from dataclasses import dataclass
+from functools import partial
+from itertools import tee
 from typing import Any
 
 import numpy as np
@@ -13,15 +17,21 @@ import numpy.typing as npt
 import pyarrow as pa
 from PIL import Image
 
+from nextscale.infra._out_of_memory import enough_memory
 from nextscale.infra.catalogue import BASE_FIELDS, Counts, count_rows
-from nextscale.infra.job import JobSpec, commit, only_input
+from nextscale.infra.document import Document, ImageSegment
+from nextscale.infra.errors import UserError
+from nextscale.infra.job import JobSpec, Resources, commit, only_input
 from nextscale.infra.manifest import Manifest, Output, Receipt
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.curate.catalogue import CATALOGUE, read_parts
 from nextscale.jobs.curate.originals import tar_units
 from nextscale.jobs.curate.understanding.settings import ReadTextSettings
-from nextscale.jobs.formats.curated_tars import first_picture, iter_unit
+from nextscale.jobs.formats.curated_tars import Media, first_picture, iter_unit
+from nextscale.jobs.runtime._decoding import AnyImage, LazyImage, prepared_ahead
 from nextscale.jobs.runtime.units import Unit, run_units
+
+_CUDA = "CUDAExecutionProvider"
 
 _SCHEMA = pa.schema(
     [
@@ -40,9 +50,9 @@ def run(spec: JobSpec[ReadTextSettings], report: Reporter) -> Manifest:
     output = Output(spec.output)
     folder = only_input(spec, "t2i/captioned")
     units = tar_units(folder)
-    receipts = run_units(
-        output, units, Reader, report, spec.resources, arguments=(output, folder), noun="pictures"
-    )
+    resources = _resources(spec, report)
+    arguments = (output, folder, resources.gpus != 0)
+    receipts = run_units(output, units, Reader, report, resources, arguments=arguments, noun="pictures")
     files = [file for receipt in receipts for file in receipt.files]
     catalogue = read_parts(spec.output, files, _SCHEMA)
     with_text = sum(number > 0 for number in catalogue["characters"].to_pylist())
@@ -50,18 +60,35 @@ def run(spec: JobSpec[ReadTextSettings], report: Reporter) -> Manifest:
     return commit(spec, [entry, *files], count_rows(catalogue), {"pictures_with_text": with_text})
 
 
+def _resources(spec: JobSpec[ReadTextSettings], report: Reporter) -> Resources:
+    """GPUs are reserved only if the onnxruntime that is installed here can use them."""
+    inference = spec.inference
+    if inference.wants_gpu and _can_use_gpu():
+        return Resources(workers=inference.workers, gpus=inference.gpus)
+    if inference.wants_gpu:
+        report.log("OCR runs on CPUs, and reserves no GPU: for that, replace onnxruntime by onnxruntime-gpu")
+    return spec.resources.model_copy(update={"workers": spec.resources.workers or inference.workers})
+
+
+def _can_use_gpu() -> bool:
+    import onnxruntime
+
+    return _CUDA in onnxruntime.get_available_providers()
+
+
 class Reader:
     """A worker that loads the recogniser once and then reads tar after tar."""
 
-    def __init__(self, output: Output, folder: str) -> None:
+    def __init__(self, output: Output, folder: str, on_gpu: bool = False) -> None:
         self._output, self._folder = output, folder
-        self._recognise = Recogniser()
+        self._recognise = Recogniser(on_gpu)
 
     def __call__(self, unit: Unit[str]) -> Receipt:
         """Publish `data/<unit>.text.parquet`."""
         rows = []
-        for document, media in iter_unit(self._folder, unit.payload):
-            found = self._recognise(first_picture(document, media))
+        documents, pairs = tee(iter_unit(self._folder, unit.payload))
+        texts = self._recognise.read(_first_image(*pair) for pair in pairs)
+        for (document, _), found in zip(documents, texts, strict=True):
             row = {
                 "sample_id": document.sample_id,
                 "source": document.metadata["source"],
@@ -78,8 +105,15 @@ class Reader:
         return Receipt(unit=unit.name, files=(entry,), counts=Counts(total=len(rows), kept=len(rows)))
 
 
+def _first_image(document: Document, media: Media) -> LazyImage:
+    image = next(segment for segment in document.segments if isinstance(segment, ImageSegment))
+    return LazyImage(partial(first_picture, document, media), image.width * image.height)
+
+
 MAX_SIDE = 1600
 """Pixels; larger pictures are scaled down before they are read."""
+
+_AHEAD = 4
 
 
 @dataclass(frozen=True)
@@ -101,21 +135,50 @@ class FoundText:
 class Recogniser:
     """Loads its models once; uses one thread, so that the same picture always gives the same text."""
 
-    def __init__(self) -> None:
+    def __init__(self, on_gpu: bool = False) -> None:
+        """Load the models; onto a GPU only if the installed onnxruntime is built for one.
+
+        Raises:
+            UserError: it is, but cannot start CUDA; or memory ran out.
+        """
         from rapidocr import RapidOCR
 
-        self._read = RapidOCR(
-            params={
-                "Global.log_level": "error",
-                "EngineConfig.onnxruntime.intra_op_num_threads": 1,
-                "EngineConfig.onnxruntime.inter_op_num_threads": 1,
-            }
-        )
+        self._on_gpu = on_gpu and _can_use_gpu()
+        engine: dict[str, Any] = {"intra_op_num_threads": 1, "inter_op_num_threads": 1}
+        if self._on_gpu:
+            import torch  # noqa: F401  (loads CUDA's and cuDNN's libraries, which onnxruntime would not find)
+
+            # By default cuDNN searches anew for each width of a line, which makes it slower than a CPU.
+            engine |= {"use_cuda": True, "cuda_ep_cfg.cudnn_conv_algo_search": "DEFAULT"}
+        params = {f"EngineConfig.onnxruntime.{name}": value for name, value in engine.items()}
+        with self._memory():
+            self._read: Any = RapidOCR(params={"Global.log_level": "error", **params})
+        if self._on_gpu:
+            self._require_cuda()
+
+    def _require_cuda(self) -> None:
+        """onnxruntime would go on without it, on one core, beside an idle GPU."""
+        self(Image.new("RGB", (32, 32)))  # which loads the detector
+        if _CUDA not in self._read.text_det.session.session.get_providers():
+            fix = "Install the onnxruntime-gpu for this version of CUDA, or onnxruntime to read on CPUs"
+            raise UserError("onnxruntime-gpu cannot start CUDA", "OCR", fix)
 
     def __call__(self, picture: Image.Image) -> FoundText:
         """The text in an RGB picture; empty if there is none."""
-        small = picture.copy()
-        small.thumbnail((MAX_SIDE, MAX_SIDE))
+        with self._memory():
+            return self._text_in(_scaled_down(picture))
+
+    def read(self, images: Iterable[AnyImage]) -> Iterator[FoundText]:
+        """The same for each image; the next ones are decoded meanwhile."""
+        with self._memory():
+            yield from map(self._text_in, prepared_ahead(images, _scaled_down, _AHEAD, self._on_gpu))
+
+    def _memory(self) -> AbstractContextManager[None]:
+        where, fix = ("gpus_per_worker", "Raise it") if self._on_gpu else ("workers", "Lower it")
+        fix += ", then run again: finished work is kept"
+        return enough_memory("there is too little memory for OCR", f"inference.{where}", fix)
+
+    def _text_in(self, small: Image.Image) -> FoundText:
         result: Any = self._read(np.ascontiguousarray(np.asarray(small)[:, :, ::-1]))
         if not result.txts:
             return FoundText("", 0.0, 0.0)
@@ -124,6 +187,12 @@ class Recogniser:
         corners = (corners_42 / small.size for corners_42 in result.boxes)
         boxes = tuple((*one.min(0).tolist(), *one.max(0).tolist()) for one in corners)
         return FoundText(lines, float(np.mean(result.scores)), min(1.0, float(area)), boxes)
+
+
+def _scaled_down(image: Image.Image) -> Image.Image:
+    small = image.copy()
+    small.thumbnail((MAX_SIDE, MAX_SIDE))
+    return small
 
 
 def _area(corners_42: npt.NDArray[np.float32]) -> float:

@@ -14,10 +14,13 @@ import numpy as np
 import numpy.typing as npt
 
 from nextscale.infra.errors import UserError
+from nextscale.infra.inference import Inference
 from nextscale.jobs.curate.video.settings import DisFlow, RaftFlow
 
 if TYPE_CHECKING:
     from torch import Tensor
+
+    from nextscale.jobs.runtime._runner import Network
 
 Frames = npt.NDArray[np.uint8]
 Flows = npt.NDArray[np.float32]
@@ -33,13 +36,13 @@ _MOST_CORRELATIONS = 1 << 28
 video takes a tenth of this; of one that is very wide, fewer pairs fit at once."""
 
 
-def open_flow(method: DisFlow | RaftFlow) -> Flow:
+def open_flow(method: DisFlow | RaftFlow, inference: Inference | None = None) -> Flow:
     """The method that the recipe names, ready to use.
 
     Raises:
         UserError: its weights cannot be loaded.
     """
-    return Raft(method) if isinstance(method, RaftFlow) else dis_flow
+    return Raft(method, inference) if isinstance(method, RaftFlow) else dis_flow
 
 
 def dis_flow(before_NHW3: Frames, after_NHW3: Frames) -> Flows:
@@ -55,7 +58,7 @@ def dis_flow(before_NHW3: Frames, after_NHW3: Frames) -> Flows:
 class Raft:
     """RAFT (Teed and Deng, "RAFT: Recurrent all-pairs field transforms for optical flow", 2020)."""
 
-    def __init__(self, method: RaftFlow) -> None:
+    def __init__(self, method: RaftFlow, inference: Inference | None = None) -> None:
         """Load its weights; nothing in their file is executed.
 
         Raises:
@@ -63,6 +66,12 @@ class Raft:
         """
         from torchvision.models import optical_flow
 
+        from nextscale.jobs.runtime._runner import Runner
+
+        # The 8 bits of bf16 would round a displacement of 100 pixels to half a pixel.
+        inference = (inference or Inference()).model_copy(update={"precision": "fp32"})
+        self._runner = Runner.capped("curation.video.flow", method.device, method.gpus_per_worker, inference)
+        self._networks: dict[tuple[int, ...], Network] = {}
         model = optical_flow.raft_small() if method.model == "small" else optical_flow.raft_large()
         try:
             model.load_state_dict(_weights(method))
@@ -71,42 +80,45 @@ class Raft:
             fix = f"Use weights of torchvision's raft_{method.model}, or set `model` to what they are for"
             raise UserError("not the weights of this model", where, fix) from error
         self._device = method.device
-        self._model = model.eval().to(self._device)
+        with self._runner.loading():
+            self._model = model.eval().to(self._device)
 
     def __call__(self, before_NHW3: Frames, after_NHW3: Frames, /) -> Flows:
         """Displacements in pixels, [N, H, W, 2].
 
         Raises:
-            UserError: the GPU has too little memory.
+            UserError: memory ran out.
         """
         import torch
 
-        height, width = before_NHW3.shape[1:3]
-        try:
-            before_N3HW, after_N3HW = self._input(before_NHW3), self._input(after_NHW3)
-            cells = before_N3HW[0, 0].numel() // _RAFT_STEP**2
+        from nextscale.jobs.runtime._runner import Network
+
+        height, width = size = before_NHW3.shape[1:3]
+        if size not in self._networks:
+            cells = _padded(height) * _padded(width) // _RAFT_STEP**2
             at_once = max(1, _MOST_CORRELATIONS // cells**2)
-            parts = [slice(start, start + at_once) for start in range(0, len(before_N3HW), at_once)]
-            with torch.inference_mode():
-                flows = [self._model(before_N3HW[part], after_N3HW[part])[-1] for part in parts]
-        except torch.OutOfMemoryError as error:
-            what, fix = "the GPU has too little memory", "Raise it, so that fewer workers share a GPU"
-            raise UserError(what, "curation.video.flow.gpus_per_worker", fix) from error
-        flows_N2HW = torch.cat(flows)[..., :height, :width]
+            self._networks[size] = Network(self._forward, cpu_batch=at_once, gpu_batch=at_once)
+        pairs = list(zip(before_NHW3, after_NHW3, strict=True))
+        flows_N2HW = torch.stack(list(self._runner.over(pairs, self._networks[size])))[..., :height, :width]
         flows_NHW2: Flows = flows_N2HW.permute(0, 2, 3, 1).cpu().numpy()
         return flows_NHW2
+
+    def _forward(self, pairs: list[tuple[Frames, Frames]]) -> Any:
+        return self._model(*(self._input(np.stack(frames)) for frames in zip(*pairs, strict=True)))[-1]
 
     def _input(self, frames_NHW3: Frames) -> Tensor:
         """Frames from -1 to 1 [N, 3, H, W], with their last row and column repeated up to a size for RAFT."""
         import torch
         from torch.nn.functional import pad
 
-        height, width = (
-            max(_RAFT_SIDE, -(-side // _RAFT_STEP) * _RAFT_STEP) for side in frames_NHW3.shape[1:3]
-        )
+        height, width = map(_padded, frames_NHW3.shape[1:3])
         frames_N3HW = torch.from_numpy(frames_NHW3).to(self._device).permute(0, 3, 1, 2).float() / 127.5 - 1
         missing = (0, width - frames_N3HW.shape[3], 0, height - frames_N3HW.shape[2])
         return pad(frames_N3HW, missing, "replicate")
+
+
+def _padded(side: int) -> int:
+    return max(_RAFT_SIDE, -(-side // _RAFT_STEP) * _RAFT_STEP)
 
 
 def _weights(method: RaftFlow) -> dict[str, Tensor]:

@@ -17,6 +17,7 @@ import pyarrow as pa
 from PIL import Image
 
 from nextscale.infra.catalogue import Counts
+from nextscale.infra.inference import Inference
 from nextscale.infra.job import JobSpec, only_input
 from nextscale.infra.manifest import Manifest, Output, Receipt
 from nextscale.infra.reporter import Reporter
@@ -28,7 +29,7 @@ from nextscale.jobs.curate.video.clips import open_video
 from nextscale.jobs.curate.video.flow import Flow, open_flow
 from nextscale.jobs.curate.video.motion import SIDE, STEP, Interval, Pixels, measure
 from nextscale.jobs.curate.video.originals import UNAVAILABLE, read_again, rows_of
-from nextscale.jobs.curate.video.settings import TrackSettings
+from nextscale.jobs.curate.video.settings import RaftFlow, TrackSettings
 from nextscale.jobs.curate.video.show import flow_colours, show_flows
 from nextscale.jobs.media.videos import Frame
 from nextscale.jobs.runtime.units import Unit, run_units
@@ -57,8 +58,13 @@ def run(spec: JobSpec[TrackSettings], report: Reporter) -> Manifest:
     output, folder = Output(spec.output), only_input(spec, "video/filtered")
     kept = kept_rows(read_catalogue(folder))
     units = plan_units(rows_of(kept, ["source", "shard", "bytes", "sha256"]), read_shards(folder), None)
-    arguments = (output, spec.settings)
-    receipts = run_units(output, units, Tracker, report, spec.resources, arguments=arguments, noun="clips")
+    flow, resources = spec.settings.flow, spec.resources
+    if isinstance(flow, RaftFlow):
+        resources = resources.model_copy(update={"workers": resources.workers or spec.inference.workers})
+        if flow.device == "cpu" and spec.inference.wants_gpu:
+            report.log("RAFT runs on CPUs; for GPUs, set curation.video.flow.device=cuda")
+    arguments = (output, spec.settings, spec.inference)
+    receipts = run_units(output, units, Tracker, report, resources, arguments=arguments, noun="clips")
     files = [file for receipt in receipts for file in receipt.files]
     found = read_parts(spec.output, files, pa.schema([TRACKS.field("source"), TRACKS.field("intervals")]))
     assert found["source"].equals(kept["source"]), "some clips were not measured"
@@ -71,10 +77,10 @@ def run(spec: JobSpec[TrackSettings], report: Reporter) -> Manifest:
 class Tracker:
     """A worker that loads the method of optical flow once, and then measures unit after unit."""
 
-    def __init__(self, output: Output, settings: TrackSettings) -> None:
+    def __init__(self, output: Output, settings: TrackSettings, inference: Inference | None = None) -> None:
         cv2.setNumThreads(1)  # the other cores belong to other workers
         self._output, self._settings = output, settings
-        self._flow = open_flow(settings.flow)
+        self._flow = open_flow(settings.flow, inference)
 
     def __call__(self, unit: Unit[ShardRows]) -> Receipt:
         """Publish `data/<unit>.motion.parquet`."""

@@ -196,3 +196,27 @@ def test_its_processes_end_when_the_worker_is_killed(tmp_path):
         while child.status() != psutil.STATUS_ZOMBIE:
             time.sleep(0.05)
         raise psutil.NoSuchProcess(child.pid)
+
+
+CROWDED = """\
+import os
+class OutOfMemoryError(RuntimeError): ...
+def f(items):
+    if items == ["killed"]:
+        open("vmstat", "w").write("oom_kill 1")
+        os.kill(os.getpid(), 9)
+    if len(items) > 2 or "huge" in items:
+        raise OutOfMemoryError("Tried to allocate 2 GiB")
+    return [len(items)] * len(items)
+"""
+
+
+def test_memory_that_runs_out_halves_the_lists_and_blames_no_record(tmp_path, monkeypatch):
+    monkeypatch.setattr("nextscale.infra._out_of_memory._VMSTAT", tmp_path / "vmstat")
+    with Host(plugin(tmp_path, CROWDED, gpus=0.5)) as host:
+        assert host.each(list("abcdefghi"), check=number) == [2] * 8 + [1]
+        for record, line in (("huge", 8), ("killed", 3)):
+            with pytest.raises(UserError, match=rf"mine\.py:{line}: .* for one record\. Raise its `gpus`"):
+                host.each([record], check=number)
+        # A kill that the kernel does not count is a crash like any other.
+        assert "ended its process" in host.each(["killed"], check=number)[0].detail

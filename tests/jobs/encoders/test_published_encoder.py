@@ -15,6 +15,7 @@ from torch.nn.functional import normalize
 from nextscale.jobs.curate.pictures._thresholds import thresholds_of
 from nextscale.jobs.encoders._published_encoder import PublishedEncoder
 from nextscale.jobs.media.images import fit
+from nextscale.jobs.runtime._runner import Runner
 from nextscale.model._encoder_config import read_encoder_config
 from nextscale.model.tokenizer import ImageTokenizer, TokenizerConfig
 from nextscale.model.tokenizer._teacher_size import sized_for
@@ -90,7 +91,7 @@ def test_int8_is_close_but_not_equal(tiny, family):
 def test_a_gpu_gives_the_same(tiny, family):
     expected = PublishedEncoder(tiny[family][0]).images(IMAGES)
     with pretend_cuda():
-        found = PublishedEncoder(tiny[family][0], "cuda").images(IMAGES)
+        found = PublishedEncoder(tiny[family][0], Runner("cuda")).images(IMAGES)
     assert found.device.type == "cpu"
     assert (found * expected).sum(dim=1).min() > 0.995
 

@@ -17,8 +17,6 @@ from PIL import Image
 from tests.jobs.extract.curated import Pair, damaged, document, of_family, picture
 
 from nextscale.infra.errors import UserError
-from nextscale.jobs.extract import ahead as ahead_module
-from nextscale.jobs.extract.ahead import Load, ahead
 from nextscale.jobs.extract.codes import (
     COMPUTE_TOKENS,
     Codes,
@@ -31,6 +29,8 @@ from nextscale.jobs.extract.encode import Encoder
 from nextscale.jobs.extract.figures import changed_by_scale
 from nextscale.jobs.extract.prepare import Picture, Prepared, prepare
 from nextscale.jobs.formats.schemas import from_row
+from nextscale.jobs.runtime import ahead as ahead_module
+from nextscale.jobs.runtime.ahead import Load, ahead
 from nextscale.model.scales import ScaleSchedule, nearest, table14
 from nextscale.model.text import load_text_tokenizer
 from nextscale.model.tokenizer import Correction, ImageTokenizer, TokenizerConfig
@@ -215,13 +215,13 @@ class Crowded(ImageTokenizer):
     """Where there is too little memory."""
 
     def encode_corrected(self, *_: Any) -> Any:
-        raise torch.OutOfMemoryError("CUDA out of memory")
+        return torch.empty(1 << 60, dtype=torch.uint8)
 
 
-@pytest.mark.parametrize("at_once", [1, 3])
-def test_a_gpu_without_memory_ends_the_run_and_blames_no_document(at_once: int) -> None:
+@pytest.mark.parametrize(("at_once", "setting"), [(1, "workers"), (3, "batch_size")])
+def test_a_machine_without_memory_ends_the_run_and_blames_no_document(at_once: int, setting: str) -> None:
     crowded = encoder(Crowded(TokenizerConfig.preset("tiny")), at_once)
-    with pytest.raises(UserError, match=rf"tokens\.gpus_per_worker: .* {at_once} pictures at once"):
+    with pytest.raises(UserError, match=rf"inference\.{setting}: .* batches of {at_once}"):
         crowded.encode(documents())
 
 

@@ -21,7 +21,7 @@ from nextscale.jobs.curate.subject import score
 from nextscale.jobs.curate.subject.own import SubjectWords, Told, own_verdict
 from nextscale.jobs.curate.subject.settings import WORDS
 from nextscale.jobs.curate.t2i import score as t2i_score
-from nextscale.jobs.encoders._published_encoder import PublishedEncoder
+from nextscale.jobs.runtime._runner import Runner
 from nextscale.jobs.sources.discover import list_shards
 from nextscale.jobs.sources.settings import FolderSource
 from nextscale.jobs.sources.shards import publish_shards
@@ -73,13 +73,13 @@ def embedded(given, family, home, cache):
 
 
 def test_both_families_embed_each_image_once_and_the_cache_changes_no_byte(given, tmp_path, monkeypatch):
-    seen, images = [], PublishedEncoder.images
+    seen, over_images = [], Runner.over_images
 
-    def counted(self, pictures):
-        seen.append(len(found := images(self, pictures)))
+    def counted(self, *arguments):
+        seen.append(len((found := over_images(self, *arguments))[0]))
         return found
 
-    monkeypatch.setattr(PublishedEncoder, "images", counted)
+    monkeypatch.setattr(Runner, "over_images", counted)
     cache = tmp_path / "cache"
     t2i, subject = (embedded(given, family, tmp_path, str(cache)) for family in ("t2i", "subject"))
     assert seen == [len(NAMES)]

@@ -81,13 +81,10 @@ def test_of_wide_frames_fewer_pairs_are_compared_at_once(
     np.testing.assert_allclose(raft(before, after), together, atol=1e-3)
 
 
-def test_a_gpu_without_memory_says_what_to_change(weights: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    def crowded(*_: object) -> None:
-        raise torch.OutOfMemoryError("CUDA out of memory")
-
-    monkeypatch.setattr(RAFT, "forward", crowded)
+def test_memory_that_runs_out_says_what_to_change(weights: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(RAFT, "forward", lambda *_: torch.empty(1 << 60, dtype=torch.uint8))
     frames = np.stack([detailed(128, 128)] * 2)
-    with pytest.raises(UserError, match=r"curation\.video\.flow\.gpus_per_worker"):
+    with pytest.raises(UserError, match=r"inference\.batch_size: .* Set it to 1"):
         open_flow(RaftFlow(weights=str(weights / "small.pth")))(frames, frames)
 
 

@@ -24,12 +24,16 @@ class Load:
 
 
 def ahead(
-    items: Iterable[T], work: Callable[[T], R], load: Callable[[T], Load], most_pictures: int
+    items: Iterable[T],
+    work: Callable[[T], R],
+    load: Callable[[T], Load],
+    most_pictures: int,
+    threads: int = THREADS,
 ) -> Iterator[R]:
     """Results of `work` in the order of `items`, however long each takes.
 
     Args:
-        work: runs in threads and must not raise.
+        work: runs in the threads; an error is raised in place of its result.
         load: the size of an item; one that exceeds the limits on its own is processed alone.
         most_pictures: the limit in number; 0 processes each item only when it is requested.
     """
@@ -37,7 +41,7 @@ def ahead(
         yield from map(work, items)
         return
     waiting: deque[tuple[Future[R], Load]] = deque()
-    with ThreadPoolExecutor(THREADS) as pool:
+    with ThreadPoolExecutor(threads) as pool:
         for item in items:
             own = load(item)
             while waiting and (
