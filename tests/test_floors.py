@@ -28,6 +28,7 @@ MAY_IMPORT: dict[str, set[str]] = {
         "jobs.fingerprints",
         "jobs.media.images",
         "jobs.media.words",
+        "jobs.preflight._memory",
         "jobs.preflight._model_checks",
         "jobs.recipe",
         "jobs.reinforce._identity",

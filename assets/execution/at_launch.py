@@ -56,9 +56,11 @@ def with_given(asset: JobAsset, spec: JobSpec[Any], given: Mapping[str, Any] | N
     name, _ = asset.at_launch
     section = getattr(spec.settings, name)
     try:
-        changed = type(section).model_validate(section.model_dump() | dict(given))
+        valid = type(section).model_validate(section.model_dump() | dict(given))
     except ValidationError as error:
         first = error.errors()[0]
         what = ": ".join([*map(str, first["loc"]), first["msg"]])
         raise UserError(what, f"launching {asset.key}", "Correct it in the launchpad") from error
+    # Only what differs, so that settings which the recipe leaves to the GPUs stay unset.
+    changed = section.model_copy(update={key: new for key, new in valid if new != getattr(section, key)})
     return spec.model_copy(update={"settings": spec.settings.model_copy(update={name: changed})})

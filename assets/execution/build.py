@@ -13,6 +13,7 @@ import dagster as dg
 
 from nextscale.assets._namespace import UNPREFIXED
 from nextscale.assets.checks import Check, Verdict
+from nextscale.assets.execution._memory import check_gpus_of, fitted_to_gpus
 from nextscale.assets.execution._models import check_models_of
 from nextscale.assets.execution._old_checks import old_check_results, old_check_specs
 from nextscale.assets.execution._plugins import check_plugins_of, require_named
@@ -189,9 +190,13 @@ def _run(place: Place, project: Project, context: dg.AssetExecutionContext) -> t
         later = [one for one in assets if project.namespace.key(one.key) in keys]
         check_models_of(project, later, runs=True)
         check_plugins_of(project, later)
+        # Its own memory is checked below, with the settings that were given at launch.
+        for line in check_gpus_of(project, later, but=asset):
+            report.log(line)
     settings = asset.settings(project.recipe, place.partition)
     pin(project.home, settings)
     spec = with_given(asset, spec_of(place, project), context.op_execution_context.op_config)
+    spec = fitted_to_gpus(project, asset, spec, report)
     require_named(project, settings)
     spec = shipped(project.home, spec)
     record(project, place, revisions(project.home, settings))

@@ -8,7 +8,6 @@ Shapes: B batch, C channels, H W pixels, T text positions.
 
 from __future__ import annotations
 
-import re
 import time
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
@@ -20,10 +19,10 @@ from torch import Tensor, nn
 from torch.utils.flop_counter import FlopCounterMode
 
 from nextscale.jobs.diffusion.settings import BackboneSettings
+from nextscale.jobs.estimate._shapes import shapes_of as shapes_of
 from nextscale.jobs.media.tensors import computing_on
-from nextscale.jobs.models.load import load_text, preset_config, transformer_config
+from nextscale.jobs.models.load import load_text, preset_config
 from nextscale.jobs.recipe import Recipe
-from nextscale.jobs.tokenizer._pretrained import config_of
 from nextscale.model._encoder_config import read_encoder_config
 from nextscale.model.scales import ScaleSchedule
 from nextscale.model.semantic import CONTEXT, embed_texts, new_semantic_encoder
@@ -40,7 +39,6 @@ MOST_TIMED_FLOPS, MOST_TIMED_WEIGHTS = 3e11, 1e8
 TIMED_SECONDS = 0.3
 
 _VGG_FLOPS_PER_PIXEL = 2 * 15.35e9 / 224**2
-_QWEN_7B, _QWEN_ROWS = re.compile(r"Qwen/Qwen2\.5(-VL)?-7B(-Instruct)?"), 152_064
 
 Build = Callable[[], tuple[nn.Module, Callable[[], Tensor]]]
 """Makes a network on torch's default device, and its forward pass. A result with a gradient is a loss."""
@@ -79,15 +77,6 @@ def core_flops() -> float:
     """FLOP/s of one core in a large matrix product."""
     matrix = torch.ones(1024, 1024)
     return 2 * 1024**3 / _seconds(lambda: matrix @ matrix)
-
-
-def shapes_of(recipe: Recipe) -> TransformerConfig:
-    """The recipe's transformer. That of the paper is known without asking the hub."""
-    model, tokenizer = recipe.model, config_of(recipe.tokenizer)
-    if not _QWEN_7B.fullmatch(model.pretrained or ""):
-        return transformer_config(model, load_text(model.text_tokenizer), tokenizer)
-    preset = model.model_copy(update={"pretrained": None, "preset": "7b"})
-    return replace(transformer_config(preset, load_text("builtin"), tokenizer), text_vocabulary=_QWEN_ROWS)
 
 
 def transformer_step(config: TransformerConfig, document: Sequence[Part], copies: int) -> Pass:

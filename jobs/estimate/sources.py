@@ -46,7 +46,7 @@ def survey(recipe: Recipe, family: Family) -> Records:
     Raises:
         UserError: the source has nothing to read, or cannot be reached.
     """
-    from nextscale.jobs.models.load import load_text  # torch, which `shorter_sides` does not need
+    from nextscale.jobs.estimate._shapes import counting_text  # torch, which `shorter_sides` does not need
 
     if family in recipe.expected:
         return recipe.expected[family]
@@ -56,7 +56,7 @@ def survey(recipe: Recipe, family: Family) -> Records:
         raise UserError(
             f"only a run calls {plugins[0].target}, so its size is unknown", f"sources.{family}", fix
         )
-    shards, text = list_shards(family, source), load_text(recipe.model.text_tokenizer)
+    shards, text = list_shards(family, source), counting_text(recipe)
     found = merged([_part(family, source, list(own), text) for _, own in groupby(shards, attrgetter("part"))])
     drops = math.ceil(len(shards) / source.drop_shards)
     return found.model_copy(update={"per_shard": found.count / len(shards), "per_drop": found.count / drops})

@@ -14,12 +14,12 @@ from nextscale.infra.document import Family
 from nextscale.jobs.benchmarks.settings import LmmsEval, PluginBenchmark
 from nextscale.jobs.benchmarks.suite import load_suite
 from nextscale.jobs.diffusion.settings import UPSCALE, StageName
+from nextscale.jobs.estimate._shapes import shapes_of, tokenizer_shapes
 from nextscale.jobs.estimate.networks import (
     Pass,
     diffusion_pass,
     encoder_pass,
     semantic_step,
-    shapes_of,
     tokenizer_pass,
     transformer_step,
 )
@@ -31,7 +31,6 @@ from nextscale.jobs.pack.mixture import wanted_tokens
 from nextscale.jobs.recipe import Recipe
 from nextscale.jobs.scenes.prompts import fixed_prompts
 from nextscale.jobs.sources.discover import raw_asset
-from nextscale.jobs.tokenizer._pretrained import config_of
 from nextscale.jobs.train.settings import Stage
 from nextscale.jobs.vlm.settings import Asked
 from nextscale.model.scales import ScaleSchedule, nearest
@@ -134,7 +133,7 @@ class _Flow:
         self._kept = {raw_asset(family): records for family, records in sources.items()}
         self._documents: dict[str, list[Records]] = {}
         self._pack = cache(self._pack_of)
-        self._tokenizer = cache(partial(config_of, recipe.tokenizer))
+        self._tokenizer = cache(partial(tokenizer_shapes, recipe))
 
     def curate(self, step: Step) -> Work:
         found, rate = merged([self._kept[key] for key in step.inputs]), self._rates.of(step.job)

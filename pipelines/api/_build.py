@@ -7,6 +7,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from itertools import chain
 
+from nextscale.assets.execution._memory import check_gpus_of
 from nextscale.assets.execution._models import check_models_of
 from nextscale.assets.execution._plugins import check_plugins_of
 from nextscale.assets.execution.sources import report_drops
@@ -70,6 +71,8 @@ def build(workspace: Workspace, select: str | None = None, rebuild: str | None =
         _start_lone_worker(project, to_make, drops)
         for line in check_models_of(project, to_make, runs=True):
             print(f"warning: {line}", file=sys.stderr, flush=True)
+        for line in check_gpus_of(project, to_make):
+            print(line, file=sys.stderr, flush=True)
         # Only now: a recipe that cannot even start must not replace the home's own.
         workspace.keep_recipe()
         check_plugins_of(project, to_make)  # after it, as it records which ones the user has named

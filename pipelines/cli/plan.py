@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from nextscale.pipelines.cli._plan_memory import hardware_for, plan_memory
 from nextscale.pipelines.cli.options import FitOption, HomeOption, JsonOption, RecipeOption, SetOption
 from nextscale.pipelines.workspace._work import recipe_work as recipe_work
 
@@ -60,8 +61,15 @@ def plan(
     storage_price: Annotated[float, typer.Option(min=0, help="Of a terabyte for a month.")] = 0,
     as_json: JsonOption = False,
     fit: FitOption = None,
+    card: Annotated[
+        str | None,
+        typer.Option(
+            help="Their kind, such as RTX-4090, L40S or A100-40, or their GiB. Default: this machine's, "
+            "else H100."
+        ),
+    ] = None,
 ) -> None:
-    """Estimate what a recipe will take: records, tokens, hours of CPUs and GPUs, storage, time and money.
+    """Estimate what a recipe will take: records, tokens, hours, memory, storage, time and money.
 
     Checks the models, lists the sources, reads a few records and times the networks on this machine; nothing
     is built. What has run in the home is shown beside the estimate. For data that you do not have yet, use
@@ -71,12 +79,15 @@ def plan(
 
     - `nextscale plan --recipe folder --set sources.t2i.uri=./holiday`
     - `nextscale plan --recipe folder --set expected.t2i.count=1e6 --set sources.subject=null --cpus 64`
+    - `nextscale plan --recipe one-gpu --set sources.t2i.uri=./holiday --card RTX-4090`
     - `nextscale plan --recipe paper-7b --gpus 1024 --runs 200 --gpu-price 2 --storage-price 21`
     """
     from rich.console import Console
 
+    from nextscale.jobs.estimate._cards import H100, card_named
     from nextscale.pipelines.workspace._fit import fitted
 
+    named = None if card is None else card_named(card, "--card")
     workspace = fitted(home, recipe, settings, fit)
     with Console(stderr=True).status("listing the sources and timing the networks"):
         from nextscale.jobs.estimate.hours import ASSUMED_TFLOPS, Cluster, estimate
@@ -85,17 +96,25 @@ def plan(
 
         unchecked = _check_models(workspace)
         rates = Rates.model_validate_json(RATES.read_text())
-        works = recipe_work(pinned(workspace.home, workspace.recipe), rates)
-        cluster = Cluster(*_size(works, cpus, gpus), tflops or ASSUMED_TFLOPS, cpu_price, gpu_price, runs)
+        planned = pinned(workspace.home, workspace.recipe)
+        works, memory = recipe_work(planned, rates), None
+        cpus, gpus = _size(works, cpus, gpus, least_gpus=int(named is not None))
+        assumed = ASSUMED_TFLOPS
+        if gpus and any(work.step.gpus != 0 for work in works):
+            memory, works = plan_memory(planned, works, hardware_for(planned, named, gpus))
+            if peak := memory.hardware.card.peak_tflops:
+                assumed = round(ASSUMED_TFLOPS * peak / (H100.peak_tflops or peak))
+        cluster = Cluster(cpus, gpus, tflops or assumed, cpu_price, gpu_price, runs)
         rows, took = [estimate(work, cluster, rates) for work in works], _took(workspace)
-        warnings = [*unchecked, *_warnings(workspace)]
+        warnings = [*unchecked, *_warnings(workspace), *(memory.warnings if memory else ())]
     total = {name: sum(getattr(row, name) for row in rows) for name in SUMMED}
     monthly = total["bytes"] / 1e12 * storage_price
     if as_json:
         assets = [asdict(row) | {"took_seconds": took.get(row.asset)} for row in rows]
         where = asdict(cluster) | {"tflops_assumed": tflops is None}
         whole = total | {"storage_monthly": monthly}
-        print(json.dumps({"cluster": where, "assets": assets, "total": whole, "warnings": warnings}))
+        found = {"cluster": where, "assets": assets, "total": whole, "warnings": warnings}
+        print(json.dumps(found | {"memory": memory and memory.as_json()}))
         return
     print(f"{workspace.recipe.name} on {cluster.cpus:,} cores and {cluster.gpus:,} GPUs, asset by asset")
     _print_table(rows, total, took, "GPU hours" if tflops else "GPU hours\nassumed")
@@ -107,6 +126,8 @@ def plan(
     if workspace.fit_note:
         print(workspace.fit_note)
     _print_comparison(rows, works, took, cluster)
+    if memory:
+        memory.print()
     if workspace.recipe.name == "paper-7b":
         _print_paper(rows)
     for line in warnings:
@@ -125,14 +146,18 @@ def _check_models(workspace: Workspace) -> list[str]:
     return check_models_of(workspace.project(), left, runs=False)
 
 
-def _size(works: Sequence[Work], cpus: int | None, gpus: int | None) -> tuple[int, int]:
+def _size(works: Sequence[Work], cpus: int | None, gpus: int | None, least_gpus: int) -> tuple[int, int]:
     """Cores and GPUs, with the defaults of the options."""
     import torch
 
     here = torch.cuda.device_count()
     if gpus is None:
         gpus = max(
-            [here, *(int(work.workers) if work.is_training else 1 for work in works if work.step.gpus)]
+            [
+                here,
+                least_gpus,
+                *(int(work.workers) if work.is_training else 1 for work in works if work.step.gpus),
+            ]
         )
     return cpus or (CORES_PER_GPU * gpus if gpus > here else os.cpu_count() or 1), gpus
 

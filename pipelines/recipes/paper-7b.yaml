@@ -69,7 +69,7 @@ tokenizer:
   drops: [t2i-0000, t2i-0001, t2i-0002, t2i-0003]   # each worker lists their pictures: name some of every part
   level: ["256", "512", "1024"]
   batch_size: 256
-  workers: 8
+  workers: 8                          # micro-batches are as large as the cards allow
   ema: 0.9999
   face_oversampling: 3                # ours
   semantic: {pretrained: google/siglip2-so400m-patch16-naflex}
@@ -95,8 +95,7 @@ stages:
     tokens: 0.01e12
     learning_rate: 1e-3
     packs_per_step: 1024
-    workers: 1024
-    gradient_checkpointing: true       # frozen layers also keep activations for the connector's gradient
+    workers: 1024                      # frozen layers keep activations too: 80 GB cards turn checkpointing on
     packing: &packing {max_tokens: 32_768, held_out: 0.001}
   pretrain_256:
     level: "256"

@@ -17,11 +17,14 @@ from nextscale.infra import storage
 from nextscale.infra._yaml import dump, load_stored
 from nextscale.infra.formats import NewerFormatError, require_format
 from nextscale.infra.manifest import digest
+from nextscale.infra.section import Section
 from nextscale.jobs.recipe import Recipe
 from nextscale.jobs.recipe._formats import FORMAT
 
 CURRENT = "recipes/current.yaml"
 _HISTORY = "recipes/history"
+_FITTED = frozenset({"gradient_checkpointing", "zero_stage", "pictures_per_batch"})
+"""Keys that default to what fits the GPUs, though they have a value of their own on CPUs."""
 
 _LINE_BREAKS = re.compile("[\x85\u2028\u2029]")
 _FORMAT = re.compile(rb"^format: (\d{1,9})$", re.MULTILINE)
@@ -29,8 +32,16 @@ _WRITER = re.compile(rb"# Stored by nextscale (\d+(?:\.\d+)*)")
 
 
 def recipe_bytes(recipe: Recipe) -> bytes:
-    """A recipe as YAML, with every key."""
-    return f"# Stored by nextscale {__version__}\n{_as_yaml(recipe.model_dump(mode='json'))}".encode()
+    """A recipe as YAML, with every key but those that it leaves to the GPUs."""
+    values = recipe.model_dump(mode="json", exclude=_left_open(recipe))
+    return f"# Stored by nextscale {__version__}\n{_as_yaml(values)}".encode()
+
+
+def _left_open(node: Any) -> dict[str, Any]:
+    """The keys of `_FITTED` that a section does not set, at any depth, as pydantic's `exclude`."""
+    parts = dict(node) if isinstance(node, Section | dict) else {}
+    unset = _FITTED & parts.keys() - node.model_fields_set if isinstance(node, Section) else ()
+    return {key: found for key, part in parts.items() if (found := key in unset or _left_open(part))}
 
 
 def _as_yaml(values: Any) -> str:

@@ -117,8 +117,9 @@ def test_the_papers_recipe_needs_no_data_and_writes_nothing(
     rows = {row["asset"]: row for row in found["assets"]}
     assert {name: rows[name]["tokens"] for name in PAPER_TOKENS} == pytest.approx(PAPER_TOKENS)
     # The rule of thumb: 6 FLOPs per weight and token, 8 with checkpointing; 7.2B weights are no embeddings.
-    for name, flops in {"training/alignment": 6, "training/pretrain_256": 8}.items():
-        hours = flops * 7.2e9 * PAPER_TOKENS[name] / 400e12 / 3600
+    # That of alignment is chosen for the card.
+    for name in ("training/alignment", "training/pretrain_256"):
+        hours = 8 * 7.2e9 * PAPER_TOKENS[name] / 400e12 / 3600
         assert rows[name]["gpu_hours"] == pytest.approx(hours, rel=0.03)
     plan("paper-7b", small_tokenizer, str(tmp_path), gpu_price=2)
     shown = capsys.readouterr().out

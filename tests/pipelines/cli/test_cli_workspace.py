@@ -14,6 +14,7 @@ from nextscale.assets.home.locate import current_drops
 from nextscale.infra.errors import UserError
 from nextscale.infra.storage import list_files, publish_bytes, read_bytes
 from nextscale.infra.yaml_model import load_yaml_model
+from nextscale.jobs.estimate._shapes import tokenizer_shapes
 from nextscale.jobs.fingerprints.places import content_of
 from nextscale.jobs.models.exported import find_exported, read_exported, write_exported
 from nextscale.jobs.recipe import Recipe
@@ -28,7 +29,6 @@ from nextscale.jobs.sources.settings import (
     OneUnderstanding,
     Sources,
 )
-from nextscale.jobs.tokenizer._pretrained import config_of
 from nextscale.model.scales import level_schedules
 from nextscale.model.text import load_text_tokenizer
 from nextscale.model.transformer.config import TransformerConfig
@@ -61,7 +61,7 @@ def test_what_ships() -> None:
 def test_a_shipped_recipe_loads_and_fits_together(name: str) -> None:
     recipe = load_yaml_model(Recipe, str(SHIPPED / f"{name}.yaml"))
     assert recipe.name == name
-    tokenizer = config_of(recipe.tokenizer)
+    tokenizer = tokenizer_shapes(recipe)
     if recipe.model.preset:  # published models have sizes and a text tokenizer of their own
         # That of `emoji` is written with its data.
         text = load_text_tokenizer("builtin" if name == "emoji" else recipe.model.text_tokenizer)

@@ -1,0 +1,67 @@
+"""The check of the GPUs before some assets are made, and the settings that make a training fit them."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Sequence
+from typing import Any
+
+from nextscale.assets.execution._models import settings_of
+from nextscale.assets.home.project import Project
+from nextscale.assets.job_asset import JobAsset
+from nextscale.infra._gpu_checks import mixed_gpus, require_bf16, transport_report
+from nextscale.infra._gpus import may_have_gpu
+from nextscale.infra._machines import Machine
+from nextscale.infra.job import JobSpec
+from nextscale.infra.reporter import Reporter
+from nextscale.jobs.fingerprints._pins import pinned
+from nextscale.jobs.preflight._memory import check_memory, fit_job, hardware_of
+
+
+def check_gpus_of(project: Project, assets: Sequence[JobAsset], but: JobAsset | None = None) -> list[str]:
+    """Refuse GPUs that the assets' jobs cannot run on; return lines for the user.
+
+    The memory of `but` is left to `fitted_to_gpus`.
+
+    Raises:
+        UserError: a job cannot fit, or a card cannot train.
+    """
+    assets = [asset for asset in assets if asset.resources.gpus != 0]
+    machines = _machines(project) if assets else []
+    hardware = hardware_of(project.recipe, machines, _is_cluster(project)) if assets else None
+    if hardware is None:
+        return []
+    lines, warnings = [], []
+    if any(asset.is_training for asset in assets):
+        require_bf16(machines)
+        lines, warnings = transport_report(machines), [mixed_gpus(machines)]
+    jobs = {key: pinned(project.home, one) for key, one in settings_of(project, assets).items()}
+    jobs.pop(but.key if but else "", None)
+    warnings += check_memory(pinned(project.home, project.recipe), jobs, hardware)
+    return [*lines, *(f"warning: {line}" for line in warnings if line)]
+
+
+def fitted_to_gpus(project: Project, asset: JobAsset, spec: JobSpec[Any], report: Reporter) -> JobSpec[Any]:
+    """What a training is told, with the settings that the recipe leaves to its GPUs; on CPUs, the same.
+
+    Raises:
+        UserError: it cannot fit.
+    """
+    if not asset.is_training or asset.resources.gpus == 0:
+        return spec
+    hardware = hardware_of(project.recipe, _machines(project), _is_cluster(project))
+    if hardware is None:
+        return spec
+    settings, lines, _ = fit_job(pinned(project.home, project.recipe), asset.key, spec.settings, hardware)
+    for line in lines:
+        report.log(line)
+    return spec.model_copy(update={"settings": settings})
+
+
+def _machines(project: Project) -> list[Machine]:
+    """Asking takes seconds, which a run on this machine's CPUs should not spend."""
+    return project.launcher.machines(project.home) if _is_cluster(project) or may_have_gpu() else []
+
+
+def _is_cluster(project: Project) -> bool:
+    return project.recipe.launcher != "in_process" or bool(os.environ.get("RAY_ADDRESS"))

@@ -1,0 +1,74 @@
+# Millions of your own images on one machine with 8 GPUs of 80 GB: Qwen2.5-1.5B learns to generate them at
+# 256x256 and then 512x512 pixels, in the codes of Switti's tokenizer.
+#
+#     nextscale plan --recipe one-node --set expected.t2i.count=1e7 --card H100
+#     nextscale run --recipe one-node --set sources.t2i.uri=/data/tars
+#
+# Both models are downloaded from Hugging Face. On smaller cards, `run` turns on what saves memory, or says
+# what to change: docs/planning.md. The rates and lengths are starting points: this recipe has not run on
+# GPUs yet.
+
+format: 2
+name: one-node
+seed: 0
+device: cuda
+
+sources:
+  t2i:
+    kind: webdataset    # key.jpg and key.txt in each tar, as img2dataset writes them; others: docs/sources.md
+    uri: ./tars
+
+curation:
+  t2i:
+    filters: {min_side: 256}
+
+levels:                 # those of the tokenizer; images are cropped to squares
+  "256": {schedule: [1, 2, 3, 4, 5, 6, 8, 10, 13, 16], cell: 16}
+  "512": {schedule: [1, 2, 3, 4, 6, 9, 13, 18, 24, 32], cell: 16}
+
+tokenizer:
+  pretrained: yresearch/VQVAE-Switti/model.safetensors
+
+tokens:
+  device: cuda
+
+model:
+  pretrained: Qwen/Qwen2.5-1.5B
+  input_features: accumulated   # as VAR and Switti read these codes
+  separate_heads: true          # codes need no logits of 152,000 words
+
+stages:
+  alignment:            # only the weights added for images
+    level: "256"
+    trainable: new
+    epochs: 0.2
+    packs_per_step: 16
+    workers: 8
+    learning_rate: 1e-3
+    packing: &packing {max_tokens: 16_384, held_out: 0.001}
+  pretrain_256:
+    level: "256"
+    epochs: 5
+    packs_per_step: 32
+    workers: 8
+    learning_rate: 1e-4
+    new_learning_rate: 5e-4
+    warmup_steps: 500
+    checkpoint_every: 1000
+    packing: *packing
+  pretrain_512:
+    level: "512"
+    epochs: 1
+    packs_per_step: 32
+    workers: 8
+    learning_rate: 1e-4
+    scale_reweight: 0.9   # or the many fine codes spoil the coarse scales (eq. 2)
+    warmup_steps: 200
+    checkpoint_every: 1000
+    packing: *packing
+
+evaluation:
+  stages: [pretrain_256, pretrain_512]
+  prompts: captions     # some of yours
+  samples_per_prompt: 4
+  sampling: {guidance: 3.0}

@@ -1,0 +1,137 @@
+"""The formulas for memory against the real modules: the peak of torch's allocator on a CPU."""
+
+from __future__ import annotations
+
+import copy
+from dataclasses import replace
+from itertools import accumulate
+
+import numpy as np
+import pytest
+import torch
+
+from nextscale.jobs.estimate import _tokenizer_memory as tokenizer_memory
+from nextscale.jobs.estimate import _transformer_memory as transformer_memory
+from nextscale.jobs.tokenizer._gradient import Gradient
+from nextscale.jobs.tokenizer.settings import Level
+from nextscale.jobs.train.engine import start_engine
+from nextscale.jobs.train.world import ALONE
+from nextscale.model.tokenizer import ImageTokenizer, TokenizerConfig
+from nextscale.model.tokenizer._checkpointing import checkpoint_blocks
+from nextscale.model.tokenizer.losses import DiscriminatorLoss, LossWeights, PatchDiscriminator, TokenizerLoss
+from nextscale.model.transformer.config import TransformerConfig
+from nextscale.model.transformer.layout import ImagePart, TextPart, pack
+from nextscale.model.transformer.model import NextScaleTransformer
+
+(SCHEDULE,) = Level(schedule=[1, 2, 4], cell=16).schedules()
+SIZES = {"text_vocabulary": 128, "codebook_size": 64, "codebook_width": 8, "end_id": 0}
+TRANSFORMER = TransformerConfig(hidden=64, layers=4, heads=2, kv_heads=1, intermediate=256, **SIZES)
+TOKENIZER = replace(
+    TokenizerConfig.preset("tiny"), encoder_channels=16, decoder_channels=16, multipliers=(1, 1, 2, 2, 2)
+)
+
+
+def real_peak(work):
+    """Bytes, with the work space inside of operations."""
+    with torch.profiler.profile(
+        activities=[torch.profiler.ProfilerActivity.CPU], profile_memory=True
+    ) as seen:
+        work()
+    changes = [event for event in seen.profiler.kineto_results.events() if event.name() == "[memory]"]
+    return max(accumulate(event.nbytes() for event in sorted(changes, key=lambda event: event.start_ns())))
+
+
+def train_transformer(how):
+    model = NextScaleTransformer(how.config).requires_grad_(not how.frozen)
+    for weight in model.new_parameters().values():
+        weight.requires_grad_(how.images_learn)
+    if how.rank:
+        model.add_lora(how.rank, how.rank, how.targets, seed=0)
+    model.model.set_checkpointing(how.checkpointing)
+    codes = np.zeros(SCHEDULE.tokens, np.int64)
+    batch = pack([[TextPart([1] * 9), ImagePart(SCHEDULE, codes, codes)]] * (how.positions // 32), how.config)
+    engine = start_engine(model, ALONE, None, 0.0, 2, muon=how.muon)
+    engine.update([batch], 1.0, 1e-3)  # the first step makes the moments
+    engine.update([batch, batch], 1.0, 1e-3)
+
+
+@pytest.mark.parametrize(
+    "how",
+    [
+        {},
+        {"checkpointing": True},
+        {"frozen": True},
+        {"frozen": True, "images_learn": False, "rank": 8},
+        {"frozen": True, "rank": 8, "targets": ("attention",), "checkpointing": True},
+        {"muon": True, "positions": 64},
+        {"config": replace(TRANSFORMER, experts=8, active_experts=2)},
+        {"config": replace(TRANSFORMER, text_vocabulary=4096, tie_embeddings=True, layers=1, qk_norm=True)},
+    ],
+    ids=lambda how: "-".join(how) or "plain",
+)
+def test_the_transformers_training(how):
+    training = transformer_memory.Training(
+        **{"config": TRANSFORMER, "positions": 256, "zero_stage": None, "on_gpu": False} | how
+    )
+    assert training.peak / real_peak(lambda: train_transformer(training)) == pytest.approx(1, abs=0.1)
+
+
+def train_tokenizer(how, share, at_once):
+    tokenizer = ImageTokenizer(how.config)
+    teacher = None if how.decoder_alone else copy.deepcopy(tokenizer.semantic_encoder)
+    losses = TokenizerLoss(tokenizer, LossWeights(), teacher, decoder_alone=how.decoder_alone)
+    if how.checkpointing:
+        checkpoint_blocks(tokenizer)
+    judge = PatchDiscriminator() if how.judged else None
+    learning = [w for part in (tokenizer, judge) if part for w in part.parameters() if w.requires_grad]
+    for weight in learning:
+        weight.grad = torch.zeros_like(weight)
+    optimizer = torch.optim.Adam(learning, fused=True)
+    optimizer.step()  # which makes the moments
+    images = torch.rand(share, 3, SCHEDULE.height, SCHEDULE.width)
+    _, decoded = Gradient(losses, 0.5).compute(images, SCHEDULE, torch.Generator, judge, at_once)
+    if judge:
+        DiscriminatorLoss(judge)(images, decoded).backward()
+
+
+@pytest.mark.parametrize(
+    ("how", "share", "at_once"),
+    [
+        ({}, 4, 2),
+        ({"checkpointing": True}, 4, 4),
+        ({"decoder_alone": True}, 4, 4),
+        pytest.param({"judged": True}, 8, 8, marks=pytest.mark.chaos),
+        pytest.param({"judged": True}, 12, 1, marks=pytest.mark.chaos),
+        (
+            {
+                "config": replace(
+                    TOKENIZER, stem=16, multipliers=(1,), vision_intermediate=1024, vision_layers=4
+                )
+            },
+            32,
+            32,
+        ),
+    ],
+)
+def test_the_tokenizers_training(how, share, at_once):
+    training = tokenizer_memory.Training(**{"config": TOKENIZER, "size": 4} | how)
+    found = real_peak(lambda: train_tokenizer(training, share, at_once))
+    assert training.peak(SCHEDULE, share, at_once) / found == pytest.approx(1, abs=0.1)
+
+
+def test_encoding_and_decoding():
+    images, codes = (
+        (8, 3, SCHEDULE.height, SCHEDULE.width),
+        torch.zeros(8, SCHEDULE.tokens, dtype=torch.int64),
+    )
+    encoding = real_peak(lambda: ImageTokenizer(TOKENIZER).encode(torch.rand(images), SCHEDULE))
+    decoding = real_peak(lambda: ImageTokenizer(TOKENIZER).decode(codes, SCHEDULE))
+    assert tokenizer_memory.encoding(TOKENIZER, SCHEDULE, 8) / encoding == pytest.approx(1, abs=0.1)
+    assert tokenizer_memory.decoding(TOKENIZER, SCHEDULE, 8) / decoding == pytest.approx(1, abs=0.1)
+
+
+def test_one_layer_stands_for_all():
+    config = replace(TRANSFORMER, prefix_scales=2, prefix_rank=4)
+    with torch.device("meta"):
+        whole = sum(weight.numel() for weight in NextScaleTransformer(config).parameters())
+    assert transformer_memory.weights_of(config).whole == whole
