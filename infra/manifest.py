@@ -16,7 +16,7 @@ from __future__ import annotations
 import hashlib
 import io
 import json
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import lru_cache
 from typing import IO, Any
@@ -41,6 +41,7 @@ _RECEIPT_FORMAT = 1
 _KEY = b"nextscale"
 
 _SMALL_BYTES = 8_000
+_AT_ONCE = 100
 
 
 class FileEntry(BaseModel):
@@ -146,9 +147,9 @@ class Output:
             UserError: a newer release wrote one.
         """
         found = {}
-        for file in storage.list_files(storage.join(self.uri, "units")):
-            data = storage.find_bytes(file.uri) or b""
-            data = require_json_format(data, _RECEIPT_FORMAT, "the receipt", file.uri)
+        uris = [file.uri for file in storage.list_files(storage.join(self.uri, "units"))]
+        for uri, stored in zip(uris, storage._concurrently(storage.find_bytes, uris, self.uri), strict=True):
+            data = require_json_format(stored or b"", _RECEIPT_FORMAT, "the receipt", uri)
             with suppress(ValidationError):
                 receipt = Receipt.model_validate_json(data)
                 found[receipt.unit] = receipt
@@ -241,7 +242,13 @@ def _damaged(uri: str, error: Exception) -> UserError:
 
 def input_hashes(inputs: Mapping[str, Sequence[str]]) -> dict[str, list[str]]:
     """Manifest hashes of finished outputs, given by folder."""
-    return {asset: [read_manifest(uri).hash for uri in folders] for asset, folders in inputs.items()}
+    return {asset: [one.hash for one in _read_manifests(folders)] for asset, folders in inputs.items()}
+
+
+def _read_manifests(folders: Sequence[str]) -> Iterator[Manifest]:
+    """`read_manifest` of many folders, of which only some are in memory at a time."""
+    for start in range(0, len(folders), _AT_ONCE):
+        yield from storage._concurrently(read_manifest, folders[start : start + _AT_ONCE], folders[start])
 
 
 def table_bytes(table: pa.Table, group_rows: int | None = None) -> bytes:

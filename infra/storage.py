@@ -15,7 +15,8 @@ import logging
 import os
 import posixpath
 import secrets
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from dataclasses import dataclass
 from datetime import datetime
@@ -32,6 +33,7 @@ from nextscale.infra._walk import BROKEN_LINK, walk
 from nextscale.infra.errors import UserError
 
 T = TypeVar("T")
+R = TypeVar("R")
 
 _LOG = logging.getLogger(__name__)
 
@@ -53,6 +55,9 @@ _UP = "../"
 
 _BLOCK_BYTES = 8 << 20
 """Fetched from S3 at every jump. The default of s3fs, 50 MB, is much for a column or a clip of a video."""
+
+_REQUESTS = 10
+"""In flight at a time: botocore keeps this many connections."""
 
 _HIDDEN = "hidden, or left by an operating system or an archiver"
 
@@ -170,14 +175,24 @@ def read_range(uri: str, start: int, length: int) -> bytes:
     """Read `length` bytes from offset `start`, without the rest of the file; fewer only at its end."""
 
     def read(fs: Any, path: str) -> bytes:
+        if not is_remote(uri):
+            with open(path, "rb") as file:
+                file.seek(start)
+                return file.read(length)
         data = bytes(fs.cat_file(path, start=start, end=start + length))
-        if len(data) > length or (
-            is_remote(uri) and len(data) < length and start + len(data) < fs.size(path)
-        ):
+        if len(data) > length or (len(data) < length and start + len(data) < fs.size(path)):
             raise OSError(f"{len(data)} bytes came instead of {length}")
         return data
 
     return _guard(uri, read) if length else b""  # stores take an empty range for the whole file
+
+
+def _concurrently(read: Callable[[T], R], items: Iterable[T], uri: str) -> list[R]:
+    """`read` of each item, in order; several at a time if the URI is in a store, where each has to wait."""
+    if not is_remote(uri):
+        return list(map(read, items))
+    with ThreadPoolExecutor(_REQUESTS) as threads:
+        return list(threads.map(read, items))
 
 
 def open_input(uri: str) -> IO[bytes]:

@@ -23,7 +23,7 @@ import pyarrow.compute as pc
 
 from nextscale.infra import storage
 from nextscale.infra.catalogue import CATALOGUE
-from nextscale.infra.manifest import Manifest, read_manifest, read_table
+from nextscale.infra.manifest import Manifest, _read_manifests, read_manifest, read_table
 from nextscale.jobs.curate.pictures._thresholds import with_thresholds
 from nextscale.jobs.curate.rules import Rule, _score_rules, _with_bounds
 from nextscale.jobs.sources._uncounted import files_without_records, lost_records
@@ -89,7 +89,7 @@ class Published:
 
     def handed_on(self) -> int:
         """How many records its inputs passed on."""
-        return sum(read_manifest(folder).counts.kept for folder in _accounted_for(self))
+        return sum(manifest.counts.kept for manifest in _read_manifests(_accounted_for(self)))
 
     @contextmanager
     def tar(self, path: str) -> Iterator[tarfile.TarFile]:

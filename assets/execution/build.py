@@ -32,7 +32,7 @@ from nextscale.assets.home._history.repeats import refuse_repeat
 from nextscale.assets.home._published import published
 from nextscale.assets.home._records import CHECKS_TAG as CHECKS_TAG
 from nextscale.assets.home._records import InstanceRecords
-from nextscale.assets.home.locate import Place, describe, input_partitioning, locate
+from nextscale.assets.home.locate import Locator, Place, describe, input_partitioning
 from nextscale.assets.home.project import Project
 from nextscale.assets.job_asset import JobAsset
 from nextscale.assets.partitions import dagster_mapping, partitions_of
@@ -120,10 +120,14 @@ def _materialize(
     partition = str(context.partition_key) if context.has_partition_key else None
     records = InstanceRecords(project, context.instance)
     drops = records.drops()
-    place = locate(project, drops, asset.key, partition)
+    locator = Locator(project, drops, recall=True)
+    place = locator.place(asset.key, partition)
+    locator.remember()
     remember(project, drops)
     if has_gaps(place.manifest):
         place = reopen(place, project)
+    if not place.manifest:
+        locator.forget(place)
     manifest, reused = (place.manifest, True) if place.manifest else _run(place, project, context)
     if not is_stand_in(place):
         record(project, place)

@@ -28,7 +28,7 @@ def _all_drops(place: Place, project: Project) -> Iterator[Published | None]:
         family: sorted(listed.get(family, ()), key=lambda drop: (len(drop), drop)) for family in FAMILIES
     }
     levels = [level_of(place.partition)] if place.partition and asset.levels else []
-    locator = Locator(project, drops)
+    locator = Locator(project, drops, recall=True)
     for partition in reversed(partition_keys(asset.partitioning, levels, drops[asset.family])):
         other = locator.find(asset.key, partition)
         yield published(other, other.manifest, project) if other and other.manifest else None

@@ -8,14 +8,17 @@ is used.
 from __future__ import annotations
 
 import difflib
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from functools import cached_property
+from itertools import takewhile
 from typing import TYPE_CHECKING
 
 from nextscale.assets._namespace import UNPREFIXED, Namespace
 from nextscale.assets.graph import job_assets
 from nextscale.assets.home import _first_release
+from nextscale.assets.home._chains import Link, cut_chain, read_chain, write_chain
 from nextscale.assets.home._first_release.adoption import adopt
 from nextscale.assets.home._inputs import NotReadyError as NotReadyError
 from nextscale.assets.home._inputs import input_partitioning as input_partitioning
@@ -24,6 +27,7 @@ from nextscale.assets.home._inputs import raw_family as raw_family
 from nextscale.assets.home.project import Project
 from nextscale.assets.job_asset import JobAsset
 from nextscale.assets.partitions import FAMILIES, Drops, partition_keys
+from nextscale.assets.selection import select
 from nextscale.infra import storage
 from nextscale.infra.document import Family
 from nextscale.infra.errors import UserError
@@ -83,8 +87,9 @@ class Place:
 class Locator:
     """Finds places for one state of the home; create a new one after something has been published."""
 
-    def __init__(self, project: Project, drops: Drops) -> None:
-        self.project = project
+    def __init__(self, project: Project, drops: Drops, *, recall: bool = False) -> None:
+        """With `recall`, the outputs of earlier drops are taken from the home's list instead of located."""
+        self.project, self._recall = project, recall
         self._drops = drops
         self._assets = {asset.key: asset for asset in job_assets(project.recipe)}
         self._places: dict[tuple[str, str | None], Place] = {}
@@ -92,6 +97,8 @@ class Locator:
         self._raw: dict[str, tuple[str, str]] = {}
         self._numbers = {drop: number for some in drops.values() for number, drop in enumerate(some)}
         self._chains: dict[str, list[tuple[Place | None, list[str]]]] = {}
+        self._recalled: dict[str, int] = {}
+        self._asked: set[tuple[str, str | None]] = set()
         old = project.old_home
         self._adopted = adopt(old, project.recipe, self._assets, drops, project.rebuild) if old else {}
 
@@ -112,6 +119,40 @@ class Locator:
         except NotReadyError:
             return None
 
+    def read_ahead(self, assets: Iterable[JobAsset]) -> None:
+        """In a store, read the manifests of some assets and of their inputs, several at a time."""
+        for asset in assets:
+            self._read_ahead(
+                asset.key, partition_keys(asset.partitioning, asset.levels, self._drops[asset.family])
+            )
+
+    def _read_ahead(self, key: str, partitions: Sequence[str | None]) -> None:
+        if not storage.is_remote(self.project.home):
+            return
+        asset, new = self._assets.get(key), [one for one in partitions if (key, one) not in self._asked]
+        self._asked.update((key, one) for one in new)
+        if not new:
+            return
+
+        def read(partition: str | None) -> None:
+            with suppress(NotReadyError):
+                if asset is None:
+                    self._finished(key, partition)
+                else:
+                    self.project.find_manifest(self.place(key, partition).folder)
+
+        if asset:
+            with suppress(NotReadyError):
+                for one in asset.inputs:
+                    read_by_any = (its for own in new for its in self._partitions(asset, own, one))
+                    self._read_ahead(one, list(dict.fromkeys(read_by_any)))
+        read(new[0])  # alone: it also reads what all have in common
+        if asset and asset.earlier_drops:  # each one's folder depends on the one before it
+            for partition in new[1:]:
+                read(partition)
+        else:
+            storage._concurrently(read, new[1:], self.project.home)
+
     def _locate(self, asset: JobAsset, partition: str | None) -> Place:
         find = self.project.find_manifest
         if old := self._adopted.get((asset.key, partition)):
@@ -124,6 +165,8 @@ class Locator:
                 _, family = input_partitioning(key, self._assets)
                 fix = f"Discover {raw_asset(family)}"
                 raise NotReadyError("no data has been discovered yet", describe(asset.key, partition), fix)
+            if len(keys) > 1:
+                self._read_ahead(key, keys)
             found[key] = [self._finished(key, one) for one in keys]
         recipe = self.project.recipe
         hashes = {key: [content for _, content in pairs] for key, pairs in found.items()}
@@ -134,7 +177,10 @@ class Locator:
         folder = asset.folder(self.project.home, partition, name)
         inputs = {key: [place for place, _ in pairs] for key, pairs in found.items()}
         place = Place(asset, partition, folder, name, inputs, find, previous)
-        if not asset.earlier_versions or asset.key in self.project.rebuild or place.manifest:
+        if not asset.earlier_versions or asset.key in self.project.rebuild:
+            return place
+        # Before Python 3.12, all threads share a lock for `manifest`. Those in a store are read only once.
+        if find(folder) if storage.is_remote(folder) else place.manifest:
             return place
         # A copy, which has not looked for its manifest yet: the caller may be about to make it.
         return replace(self._of_older_code(place, hashes))
@@ -159,13 +205,76 @@ class Locator:
 
     def _earlier(self, asset: JobAsset, count: int) -> tuple[Place | None, list[str]]:
         """Of an asset's first `count` outputs: the last, and hashes that cover the content of all."""
-        chain = self._chains.setdefault(asset.key, [(None, [])])
+        drops = self._drops[asset.family]
+        if asset.key not in self._chains:
+            self._chains[asset.key] = [(None, [])]
+            for number, link in enumerate(self._recalled_links(asset)):
+                folder = asset.folder(self.project.home, drops[number], link.fingerprint)
+                previous, _ = self._chains[asset.key][-1]
+                self._extend(
+                    Place(asset, drops[number], folder, link.fingerprint, {}, previous=previous), link.content
+                )
+            self._read_ahead(asset.key, drops[len(self._chains[asset.key]) - 1 : count])
+        chain = self._chains[asset.key]
         while len(chain) <= count:
-            drop, (_, hashes) = self._drops[asset.family][len(chain) - 1], chain[-1]
-            _, content = self._finished(asset.key, drop)
-            older = hashes if len(hashes) < MOST_HASHES else [digest(hashes)]
-            chain.append((self.place(asset.key, drop), [*older, content]))
+            _, content = self._finished(asset.key, drop := drops[len(chain) - 1])
+            self._extend(self.place(asset.key, drop), content)
         return chain[count]
+
+    def _extend(self, place: Place, content: str) -> None:
+        chain = self._chains[place.asset.key]
+        _, hashes = chain[-1]
+        older = hashes if len(hashes) < MOST_HASHES else [digest(hashes)]
+        chain.append((place, [*older, content]))
+
+    def _recalled_links(self, asset: JobAsset) -> list[Link]:
+        """The listed outputs, up to the first drop whose data has changed."""
+        if not self._recall or not self._keeps_list(asset):
+            return []
+        listed = zip(
+            read_chain(self.project.home, asset.key, self._makers(asset)), self._listed(asset), strict=False
+        )
+        links = [link for link, _ in takewhile(lambda pair: pair[0].listing == pair[1], listed)]
+        self._recalled[asset.key] = len(links)
+        return links
+
+    def remember(self) -> None:
+        """List the outputs of earlier drops that had to be located, for `recall`."""
+        for key, chain in self._chains.items():
+            if self._keeps_list(asset := self._assets[key]) and len(chain) - 1 > self._recalled.get(key, 0):
+                links = [
+                    Link(listing, place.fingerprint, hashes[-1])
+                    for (place, hashes), listing in zip(chain[1:], self._listed(asset), strict=False)
+                    if place
+                ]
+                write_chain(self.project.home, key, self._makers(asset), links)
+
+    def forget(self, made: Place | None = None) -> None:
+        """Cut the list off at an output that is about to be made, if it depends on that; or empty it."""
+        assets = list(self._assets.values())
+        for asset in (one for one in assets if one.earlier_drops and self._keeps_list(one)):
+            if made is None:
+                cut_chain(self.project.home, asset.key, 0)
+            elif made.partition in self._numbers and any(
+                one.key == made.asset.key for one in select(assets, f"+{asset.key}")
+            ):
+                cut_chain(self.project.home, asset.key, self._numbers[str(made.partition)])
+
+    def _keeps_list(self, asset: JobAsset) -> bool:
+        """A few drops are quickly located."""
+        return len(self._drops[asset.family]) > MOST_HASHES and not self._adopted
+
+    def _listed(self, asset: JobAsset) -> list[str]:
+        """The fingerprint of each drop's listing."""
+        listings = self._listing(asset.family)
+        return [listings.get(drop, "").rpartition("/")[2] for drop in self._drops[asset.family]]
+
+    def _makers(self, asset: JobAsset) -> str:
+        """A hash of all that determines the outputs of a drop, apart from its listing and earlier drops."""
+        if asset.partitioning == "none":
+            return self._finished(asset.key, None)[1]
+        inputs = [self._makers(self._assets[key]) for key in asset.inputs if key in self._assets]
+        return digest([asset.code_version(self.project.recipe), asset.key in self.project.rebuild, inputs])
 
     def read_by(self, asset: JobAsset, partition: str | None) -> list[tuple[JobAsset, str | None]]:
         """The assets and partitions that an output is made from, except raw data, which no job makes."""
@@ -191,16 +300,19 @@ class Locator:
         return place.folder, place.content
 
     def _finished_raw(self, family: Family, drop: str) -> tuple[str, str]:
-        if family not in self._listings:
-            self._listings[family] = raw_outputs(self.project.recipe, self.project.home, family)
         if drop not in self._raw:
-            folder = self._listings[family].get(drop, "")
+            folder = self._listing(family).get(drop, "")
             manifest = self.project.find_manifest(folder) if folder else None
             if manifest is None:
                 where = describe(raw_asset(family), drop)
                 raise NotReadyError("has not been discovered", where, "Run the discovery again")
             self._raw[drop] = (folder, manifest.hash)
         return self._raw[drop]
+
+    def _listing(self, family: Family) -> dict[str, str]:
+        if family not in self._listings:
+            self._listings[family] = raw_outputs(self.project.recipe, self.project.home, family)
+        return self._listings[family]
 
 
 def locate(project: Project, drops: Drops, key: str, partition: str | None = None) -> Place:
@@ -221,6 +333,7 @@ def locate(project: Project, drops: Drops, key: str, partition: str | None = Non
 def all_places(project: Project, drops: Drops) -> list[Place]:
     """The places of every output whose inputs are finished, inputs first."""
     locator = Locator(project, drops)
+    locator.read_ahead(job_assets(project.recipe))
     places = (
         locator.find(asset.key, partition)
         for asset in job_assets(project.recipe)

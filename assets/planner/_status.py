@@ -51,6 +51,7 @@ def all_statuses(project: Project, records: Records, drops: Drops | None = None)
     drops = drops or records.drops()
     locator = Locator(project, drops)
     assets = {asset.key: asset for asset in job_assets(project.recipe)}
+    locator.read_ahead(assets.values())
     found = []
     for asset in assets.values():
         if asset.partitioning == "none":

@@ -73,6 +73,9 @@ def materialize_stale(
     end_killed_runs(instance)
     drops = drops or report_drops(project, instance, families_read(everything, assets))
     locator = Locator(project, records.drops())
+    locator.read_ahead(assets)
+    # Once, if anything is stale: somebody may have removed outputs that steps would recall.
+    forget = cache(locator.forget)
     if any(asset.key == "t2i/captioned" for asset in assets):
         require_captions(project.recipe, project.home)
     # Neighbouring assets with the same partitioning are made in one run for each partition and Dagster job.
@@ -93,11 +96,12 @@ def materialize_stale(
             if stale:  # before curation spends hours on what cannot be trained
                 later = assets[assets.index(stale[0]) :]
                 project.launcher.require_ready(project.home, any(asset.resources.gpus for asset in later))
+                forget()
             for job, together in groupby(stale, key=lambda asset: jobs[asset.key]):
                 yield from _materialize(
                     job, list(together), partition, project, instance, definitions(), parent
                 )
-                locator = Locator(project, records.drops())
+                locator = Locator(project, records.drops(), recall=True)
         for asset in members:
             # Their stored verdicts may be from a run that could do without them.
             is_mixed = (
@@ -183,7 +187,7 @@ def _made(
     # Not the asset's latest materialization: another run may have found the output fresh in the meantime.
     logs = instance.all_logs(run_id, of_type=dg.DagsterEventType.ASSET_MATERIALIZATION)
     events = {event.asset_key: event for entry in logs if (event := entry.asset_materialization)}
-    locator = Locator(project, current_drops(instance, project.namespace))
+    locator = Locator(project, current_drops(instance, project.namespace), recall=True)
     for asset in assets:
         key = project.namespace.key(asset.key)
         event, stats = events.get(key), steps.get(key.to_python_identifier())

@@ -16,7 +16,7 @@ import pyarrow.parquet as pq
 from nextscale.infra import storage
 from nextscale.infra.catalogue import CATALOGUE
 from nextscale.infra.errors import UserError
-from nextscale.infra.manifest import read_manifest
+from nextscale.infra.manifest import _read_manifests
 from nextscale.jobs.formats.schemas import TOKENS_SCHEMA, lacking_columns, read_provenance, read_token_columns
 from nextscale.jobs.formats.token_readers import damage_named
 from nextscale.jobs.pack._scores import StoredScores, with_scores
@@ -67,8 +67,7 @@ def find_files(folders: Sequence[str], scores: Sequence[str] = ()) -> list[Token
     `scores` are the finished folders of the scores that the stage selects by.
     """
     found, stored = [], StoredScores(scores)
-    for folder in folders:
-        manifest = read_manifest(folder)
+    for folder, manifest in zip(folders, _read_manifests(folders), strict=True):
         prefix = "/".join([manifest.asset, *filter(None, [manifest.partition])])
         own = stored.about(manifest)
         for entry in manifest.files:
@@ -82,8 +81,8 @@ def find_files(folders: Sequence[str], scores: Sequence[str] = ()) -> list[Token
 def count_documents(folders: Sequence[str]) -> dict[str, int]:
     """Number of documents per family, from the manifests alone."""
     counts: Counter[str] = Counter()
-    for folder in folders:
-        for family, sums in read_manifest(folder).metadata["families"].items():
+    for manifest in _read_manifests(folders):
+        for family, sums in manifest.metadata["families"].items():
             counts[family] += sums["documents"]
     return counts
 

@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import cProfile
 import json
+import re
 import shutil
 import sqlite3
+import threading
 from collections.abc import Callable, Iterator
 from functools import partial
 from pathlib import Path
@@ -18,13 +20,13 @@ from small_project import small_recipe
 
 from nextscale.assets.execution.build import CHECKS_TAG, asset_key
 from nextscale.assets.execution.sources import report_drops, restore_drops
-from nextscale.assets.home.locate import Locator, NotReadyError, Place, current_drops, locate
+from nextscale.assets.home.locate import Locator, NotReadyError, Place, all_places, current_drops, locate
 from nextscale.assets.home.project import Project
-from nextscale.assets.partitions import Drops
+from nextscale.assets.partitions import FAMILIES, Drops
 from nextscale.assets.planner.plan import StageResult, materialize_stale
 from nextscale.infra import storage
 from nextscale.infra.catalogue import Counts
-from nextscale.infra.manifest import Manifest, Output, digest, find_manifest, input_hashes
+from nextscale.infra.manifest import Manifest, Output, Receipt, digest, find_manifest, input_hashes
 from nextscale.jobs.sources import jsonl
 from nextscale.jobs.sources.discover import discover
 from nextscale.jobs.sources.settings import JsonlSource
@@ -134,6 +136,80 @@ def test_a_late_drop_costs_no_more_to_place_and_depends_on_all_earlier_ones(tmp_
     finish(places[3], kept=2)
     same = [old.folder == new.folder for old, new in zip(places, curate(project, drops)[-140:], strict=True)]
     assert same == [True] * 4 + [False] * 136
+
+
+def test_steps_recall_earlier_drops_until_one_changes(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("nextscale.assets.home.locate.MOST_HASHES", 3)
+    project = with_drops(tmp_path, 8)
+    drops = discover(project.recipe, project.home, ["t2i"])
+    places = curate(project, drops)[-8:]
+
+    def step(drop: int, project: Project = project) -> Place:
+        place = (locator := Locator(project, drops, recall=True)).place(LAST, drops["t2i"][drop])
+        locator.remember()
+        return place
+
+    first, again, early = (calls(partial(step, drop), "find_manifest") for drop in (7, 7, 1))
+    assert again == early < first / 5
+    assert (step(7).folder, step(7).inputs) == (places[7].folder, places[7].inputs)
+
+    locator = Locator(project, drops)
+    locator.forget(locator.place("t2i/captioned", "t2i-0000"))  # which no later drop reads
+    assert calls(partial(step, 7), "find_manifest") == again
+    changed = locator.place("t2i/balanced", "t2i-0002")
+    finish(changed, kept=2)
+    assert step(7).folder == places[7].folder
+    locator.forget(changed)
+    with pytest.raises(NotReadyError, match="t2i-0002"):
+        step(7)
+    finish(locate(project, drops, LAST, "t2i-0002"), kept=2)
+    assert curate(project, drops)[-1].folder == step(7).folder != places[7].folder
+
+    other = Project(small_recipe("sources.t2i.count=480", "curation.t2i.balance.max_share=0.9"), project.home)
+    for key in STAGES[:-1]:
+        if not (place := locate(other, drops, key, "t2i-0007")).manifest:
+            finish(place)
+    with pytest.raises(NotReadyError, match="t2i-0000"):
+        step(7, other)
+
+
+@pytest.mark.chaos
+def test_a_run_does_not_trust_what_steps_recall(
+    tmp_path: Path, instance: dg.DagsterInstance, monkeypatch: pytest.MonkeyPatch, ray_session: None
+) -> None:
+    monkeypatch.setattr("nextscale.assets.home.locate.MOST_HASHES", 1)
+    project = with_drops(tmp_path, 3)
+    folders = [one.folder for one in materialize_stale(project, instance, f"+{LAST}") if one.asset == LAST]
+    (listed,) = tmp_path.glob("cache/chains-1/t2i/*")
+    makers, links = json.loads(listed.read_text())
+    assert [link[1] for link in links] == [Path(folder).name for folder in folders[:2]]
+    listed.write_text(json.dumps([makers, [[*link[:2], "other content"] for link in links]]))
+    shutil.rmtree(folders[2])
+    assert [one.folder for one in materialize_stale(project, instance, LAST)] == folders
+
+
+@pytest.mark.chaos
+def test_a_store_is_asked_for_several_manifests_and_receipts_at_a_time(
+    s3_root: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    project, output = with_drops(s3_root, 3), Output(f"{s3_root}/output")
+    drops = discover(project.recipe, project.home, ["t2i"])
+    places = curate(project, drops)
+    receipts = {name: output.finish_unit(Receipt(unit=name, files=(), counts=Counts())) for name in "ab"}
+    find_bytes, both, paired = storage.find_bytes, threading.Barrier(2, timeout=60), []
+
+    def in_pairs(uri: str) -> bytes | None:
+        if "/units/" in uri or re.search("scored/t2i-000[12]", uri):
+            paired.append(both.wait())  # one after the other, this would time out
+        return find_bytes(uri)
+
+    monkeypatch.setattr(storage, "find_bytes", in_pairs)
+    assert output.receipts() == receipts
+    found = all_places(with_drops(s3_root, 3), {family: [] for family in FAMILIES} | drops)
+    assert [one.folder for one in found if one.asset.key in STAGES] == [one.folder for one in places]
+    assert len(paired) == 4
 
 
 def test_drops_that_are_not_compared_do_not_wait_for_each_other(
