@@ -34,6 +34,7 @@ _RECORDS = {
     "stage": "The stage that decided about the record.",
     "shard": "The shard of the source that holds the record.",
     "unit": "The unit of work that handled the record; its files have this name.",
+    "offset": "The first byte of the image in the tar of its unit.",
     "subset": "The subset of the data that the record belongs to.",
     "part": "For a mix of sources: the part that it comes from.",
     "group": "The group, such as an album or a page, in which the picture appeared.",

@@ -145,6 +145,7 @@ def write(
     folder: str,
     documents: Callable[[ShardRows], Iterator[tuple[Document, Media]]],
     noun: str,
+    complete: Callable[[pa.Table], pa.Table] = lambda own: own,
 ) -> tuple[pa.Table, FileEntry, list[FileEntry]]:
     """Publish the kept rows as documents, in one tar per shard or part of a shard.
 
@@ -152,6 +153,7 @@ def write(
         own: the rows of this stage.
         folder: the finished stage that they come from.
         documents: builds the documents of some rows from their re-read originals.
+        complete: adds columns to the rows once they have their `unit`.
 
     Returns:
         The catalogue: these rows, with the `unit` whose tar has the document, and those that earlier stages
@@ -163,7 +165,7 @@ def write(
     receipts = run_units(output, units, work, report, spec.resources, noun=noun)
     names = {row["source"]: unit.name for unit in units for row in unit.payload.rows}
     own = set_column(own, "unit", [names.get(source) for source in own["source"].to_pylist()], pa.string())
-    catalogue = merge([with_stage(own, spec.asset), rejected_before(folder)])
+    catalogue = merge([with_stage(complete(own), spec.asset), rejected_before(folder)])
     tars = [file for receipt in receipts for file in receipt.files]
     return catalogue, output.publish_table(CATALOGUE, catalogue), tars
 

@@ -5,7 +5,6 @@ The catalogues of its packs say which are which. Memory is bounded by the sample
 
 from __future__ import annotations
 
-import tarfile
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
@@ -18,12 +17,13 @@ import pyarrow.parquet as pq
 from PIL import Image
 
 from nextscale.infra import storage
-from nextscale.infra.document import Document, ImageSegment, format_id
+from nextscale.infra.document import format_id, parse_id
 from nextscale.infra.errors import UserError
 from nextscale.infra.job import JobSpec
-from nextscale.infra.manifest import read_manifest
+from nextscale.infra.manifest import _read_manifests, read_manifest
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.curate.documents import caption_of
+from nextscale.jobs.curate.t2i._offsets import documents_in
 from nextscale.jobs.evaluate.settings import MetricsSettings
 from nextscale.jobs.formats.token_readers import damage_named
 from nextscale.jobs.media.images import DecodeError, decode, fit_to
@@ -119,26 +119,17 @@ def _draw(tables: Iterable[pa.Table], most: int, salt: int) -> tuple[dict[str, s
 
 
 def _find(sources: dict[str, str], captioned: Sequence[str], report: Reporter) -> dict[str, Real]:
-    """Look images up in their tars, of which only headers and documents are read."""
-    folders = {read_manifest(folder).partition: folder for folder in captioned}
-    by_tar = defaultdict(list)
+    """Look images up in the catalogues of their drops."""
+    folders = dict(zip((one.partition for one in _read_manifests(captioned)), captioned, strict=True))
+    by_folder: defaultdict[str, dict[int, str]] = defaultdict(dict)
     for id_, source in sources.items():
         partition, _, path = source.removeprefix(_TOKENS).partition("/")
-        folder = folders[partition.partition("|")[0]]
-        by_tar[storage.join(folder, str(PurePosixPath(path).with_suffix(".tar")))].append(id_)
+        tar = str(PurePosixPath(path).with_suffix(".tar"))
+        by_folder[folders[partition.partition("|")[0]]][parse_id(id_)] = tar
     found = {}
-    for number, (uri, ids) in enumerate(by_tar.items(), 1):
-        with storage.open_input(uri) as stream, damage_named("the tar", uri):
-            try:
-                with tarfile.open(fileobj=stream, mode="r:") as tar:
-                    members = {member.name: member for member in tar}
-            except tarfile.TarError as error:
-                raise ValueError(error) from error
-            for id_ in ids:
-                stream.seek(members[f"{id_}.json"].offset_data)
-                document = Document.model_validate_json(stream.read(members[f"{id_}.json"].size))
-                image = next(one for one in document.segments if isinstance(one, ImageSegment))
-                member, pixels = members[image.member], image.width * image.height
-                found[id_] = Real(id_, caption_of(document), uri, member.offset_data, member.size, pixels)
-        report.progress(number, len(by_tar), "tars searched")
+    for number, (folder, tars) in enumerate(by_folder.items(), 1):
+        for ref, document in documents_in(folder, set(tars), sorted(set(tars.values()))):
+            id_, pixels = format_id(ref.sample_id), ref.width * ref.height
+            found[id_] = Real(id_, caption_of(document), ref.tar, ref.offset, ref.bytes, pixels)
+        report.progress(number, len(by_folder), "drops searched")
     return found

@@ -7,9 +7,8 @@ Shapes: B batch, 3 channels, H W pixels of the schedule.
 
 from __future__ import annotations
 
-import tarfile
 from collections import defaultdict
-from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
+from collections.abc import Callable, Generator, Iterable, Sequence
 from dataclasses import dataclass
 from functools import cache, lru_cache, partial
 from typing import NamedTuple, TypeVar
@@ -20,9 +19,10 @@ import torch
 from torch import Tensor
 
 from nextscale.infra import storage
-from nextscale.infra.document import Document, ImageSegment
+from nextscale.infra.document import Document
 from nextscale.infra.errors import UserError
-from nextscale.jobs.formats.curated_tars import captioned_units
+from nextscale.jobs.curate.t2i._offsets import PictureRef as PictureRef
+from nextscale.jobs.curate.t2i._offsets import documents_in, images_in
 from nextscale.jobs.media.images import DecodeError, decode, fit_to
 from nextscale.jobs.media.tensors import to_floats
 from nextscale.jobs.runtime.prefetch import load_ahead, spare_cores
@@ -38,20 +38,6 @@ HELD_OUT_LEAST = 16
 HELD_OUT_MOST = 256
 
 
-@dataclass(frozen=True, slots=True)
-class PictureRef:
-    """Where a picture's bytes are in a tar."""
-
-    sample_id: int
-    member: str
-    tar: str
-    offset: int
-    bytes: int
-    width: int
-    height: int
-    """Curation accepted this size; it replaces the default limit when decoding."""
-
-
 class Batch(NamedTuple):
     """Pictures by number, and the schedule that they are cropped to."""
 
@@ -61,30 +47,17 @@ class Batch(NamedTuple):
 
 def find_pictures(folders: Sequence[str]) -> list[PictureRef]:
     """The pictures of finished captioned folders, sorted by sample id regardless of the order of folders."""
-    return [ref for ref, _ in find_documents(folders, lambda _: None)]
+    return sorted((ref for folder in folders for ref in images_in(folder)), key=_order)
 
 
 def find_documents(folders: Sequence[str], keep: Callable[[Document], T]) -> list[tuple[PictureRef, T]]:
     """The pictures of `find_pictures`, each with what `keep` takes from its document."""
-    tars = [storage.join(folder, path) for folder in folders for path in captioned_units(folder)]
-    found = [(ref, keep(document)) for uri in tars for ref, document in _in_tar(uri)]
-    return sorted(found, key=lambda pair: (pair[0].sample_id, pair[0].member))
+    found = [(ref, keep(document)) for folder in folders for ref, document in documents_in(folder)]
+    return sorted(found, key=lambda pair: _order(pair[0]))
 
 
-def _in_tar(uri: str) -> Iterator[tuple[PictureRef, Document]]:
-    """The pictures of one tar with their documents; their bytes are skipped."""
-    places: dict[str, tuple[int, int]] = {}
-    with storage.open_input(uri) as stream, tarfile.open(fileobj=stream, mode="r:") as tar:
-        for member in tar:
-            content = tar.extractfile(member) if member.name.endswith(".json") else None
-            if content is None:
-                places[member.name] = (member.offset_data, member.size)
-                continue
-            document = Document.model_validate_json(content.read())
-            for segment in document.segments:
-                if isinstance(segment, ImageSegment):
-                    place, size = places[segment.member], (segment.width, segment.height)
-                    yield PictureRef(document.sample_id, segment.member, uri, *place, *size), document
+def _order(ref: PictureRef) -> tuple[int, str]:
+    return ref.sample_id, ref.member
 
 
 class Pictures:

@@ -10,7 +10,6 @@ catalogue has one row per input record of the drop, including those that earlier
 
 from __future__ import annotations
 
-import json
 import math
 from collections.abc import Iterator
 from functools import partial
@@ -20,7 +19,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from nextscale.infra.catalogue import Counts, count_rows
-from nextscale.infra.document import Document, TextSegment, format_id
+from nextscale.infra.document import Document, ImageSegment, format_id
 from nextscale.infra.job import JobSpec, commit, only_input
 from nextscale.infra.manifest import FileEntry, Manifest, Output, Receipt
 from nextscale.infra.reporter import Reporter
@@ -34,13 +33,12 @@ from nextscale.jobs.curate.catalogue import (
     set_column,
     unanswered,
 )
-from nextscale.jobs.curate.documents import picture_segment
 from nextscale.jobs.curate.originals import Row, ShardRows, cut, plan_units, read_originals
-from nextscale.jobs.curate.pictures.measures import FAMILY
 from nextscale.jobs.curate.pictures.settings import Captions
 from nextscale.jobs.curate.scores._join import rows_for
 from nextscale.jobs.curate.scores.settings import CAPTIONER
 from nextscale.jobs.curate.stages import write
+from nextscale.jobs.curate.t2i._offsets import document_of, with_offsets
 from nextscale.jobs.curate.t2i.settings import CaptionSettings
 from nextscale.jobs.curate.t2i.show import show_captioned
 from nextscale.jobs.formats.curated_tars import LARGEST_SQUARE, Media
@@ -109,7 +107,7 @@ def run(spec: JobSpec[CaptionSettings], report: Reporter) -> Manifest:
     texts, reasons, details = ([verdict[part] for verdict in verdicts] for part in range(3))
     own = reject(set_column(catalogue, "text", texts, pa.string()), reasons, details)
     documents = partial(_documents, source=settings.source)
-    catalogue, entry, tars = write(spec, report, own, folder, documents, "pictures")
+    catalogue, entry, tars = write(spec, report, own, folder, documents, "pictures", with_offsets)
     show_captioned(output, report, catalogue, [tar.path for tar in tars])
     kept = kept_rows(own)
     lengths = pa.array([len(text) for text in kept["text"].to_pylist()], pa.int64())
@@ -134,20 +132,8 @@ def _smaller(units: list[Unit[ShardRows]]) -> list[Unit[ShardRows]]:
 
 def _documents(part: ShardRows, source: Source) -> Iterator[tuple[Document, Media]]:
     for row, image in read_originals(part, source):
-        picture = picture_segment(row["sample_id"], 0, row, loss=True)
-        truth = json.loads(row["truth"]) if row["truth"] else None
-        document = Document(
-            sample_id=row["sample_id"],
-            family=FAMILY,
-            segments=(TextSegment(text=row["text"]), picture),
-            metadata={
-                "source": row["source"],
-                "topic": row["topic"],
-                "aesthetic": row.get("aesthetic"),
-                "truth": truth,
-            },
-        )
-        yield document, {picture.member: image}
+        document = document_of(row)
+        yield document, {one.member: image for one in document.segments if isinstance(one, ImageSegment)}
 
 
 class Describer:

@@ -1,0 +1,49 @@
+"""Readers find curated images through the catalogue, at the places where a walk of the tars finds them."""
+
+import shutil
+import tarfile
+from pathlib import Path
+
+import pyarrow.compute as pc
+import pytest
+
+from nextscale.infra.catalogue import CATALOGUE
+from nextscale.infra.manifest import Output
+from nextscale.jobs.curate.catalogue import read_catalogue
+from nextscale.jobs.tokenizer.dataset import find_documents, find_pictures
+
+
+def with_other_sizes(catalogue):
+    longer = pc.binary_join_element_wise(catalogue["text"], "x" * 600, "")
+    return catalogue.drop_columns(["offset", "text"]).append_column("text", longer)
+
+
+@pytest.mark.parametrize(
+    ("change", "walks"),
+    [
+        (lambda catalogue: catalogue, False),
+        (lambda catalogue: catalogue.drop_columns("offset"), False),
+        (with_other_sizes, True),
+    ],
+)
+def test_images_and_documents_are_those_in_the_tars(finished, tmp_path, monkeypatch, change, walks):
+    folder = shutil.copytree(finished["captioned"], str(tmp_path / "captioned"))
+    catalogue = read_catalogue(folder)
+    Output(folder).publish_table(CATALOGUE, catalogue.select(["source"]))
+    walked = find_documents([folder], lambda document: document)
+    assert len({ref.tar for ref, _ in walked}) > 1
+
+    Output(folder).publish_table(CATALOGUE, change(catalogue))
+    opened, open_tar = [], tarfile.open
+    monkeypatch.setattr(tarfile, "open", lambda **how: opened.append(how) or open_tar(**how))
+    assert find_documents([folder], lambda document: document) == walked
+    assert find_pictures([folder]) == [ref for ref, _ in walked]
+    assert bool(opened) == walks
+
+
+def test_the_offset_of_a_row_leads_to_its_file(finished, source):
+    for row in read_catalogue(finished["captioned"]).to_pylist():
+        assert (row["offset"] is not None) == (row["status"] == "kept")
+        if row["unit"]:
+            tar = Path(finished["captioned"], f"data/{row['unit']}.tar").read_bytes()
+            assert tar[row["offset"] :][: row["bytes"]] == Path(source.uri, row["source"]).read_bytes()
