@@ -30,7 +30,7 @@ from nextscale.assets.checks import (
 from nextscale.assets.job_asset import JobAsset, stage
 from nextscale.assets.tokenizer import semantic_assets
 from nextscale.infra import storage
-from nextscale.infra.manifest import read_table
+from nextscale.infra.manifest import read_manifest, read_table
 from nextscale.jobs.curate.pictures._thresholds import with_thresholds
 from nextscale.jobs.curate.pictures.rules import RULES
 from nextscale.jobs.curate.pictures.settings import EmbedSettings, ScoreSettings
@@ -52,6 +52,9 @@ from nextscale.jobs.vlm.settings import SPEED_ONLY, fills_captions
 
 COMPARED = 128
 """How many selected pictures are compared with all others by embedding, spread evenly over the drop."""
+
+_COMPARED_DROPS = 16
+"""How many earlier drops the check of a drop reads, spread evenly from the latest back."""
 
 TOLERANCE = 0.02
 """How far a topic with enough pictures may miss its quota, as a share of it."""
@@ -171,8 +174,12 @@ def assets(recipe: Recipe, listed: str) -> list[JobAsset]:
         stage(
             "t2i/deduplicated",
             "curate.t2i.deduplicate",
-            ("t2i/balanced", "t2i/scored"),
-            DeduplicateSettings(duplicates=curation.duplicates, captions=None if captioner else captions),
+            ("t2i/balanced", "t2i/scored", *(("t2i/embedded",) if curation.similar_across_drops else ())),
+            DeduplicateSettings(
+                duplicates=curation.duplicates,
+                captions=None if captioner else captions,
+                min_similarity=curation.selection.min_similarity if curation.similar_across_drops else None,
+            ),
             "Pictures that are in no earlier drop.",
             (UNIQUE_IDS, EARLIER_COPIES),
             earlier_drops=curation.across_drops,
@@ -220,16 +227,22 @@ def _scores(output: Published) -> Verdict:
 
 
 def _earlier_copies(output: Published) -> Verdict:
-    copies = {row["duplicate_of"]: row["source"] for row in output.catalogue().to_pylist()}
+    copies = {row["duplicate_of"]: row for row in output.catalogue().to_pylist()}
     copies.pop(None, None)
+    earlier = output.inputs.get(output.manifest.asset, [])
+    read = spread(earlier[::-1], _COMPARED_DROPS)
     kept_ids, wanted = set(output.kept()["sample_id"].to_pylist()), set(copies)
+    if len(read) < len(earlier):
+        endings = tuple(f" of {read_manifest(folder).partition}" for folder in read)
+        wanted = {id_ for id_, row in copies.items() if row["detail"].endswith(endings)}
     problems = []
-    for folder in output.inputs.get(output.manifest.asset, []):
+    for folder in read:
         looks = read_table(storage.join(folder, "data/looks.parquet"), ["sample_id"])
         ids = set(looks["sample_id"].to_pylist())
         problems += [f"{id_:016x} was already kept in an earlier drop" for id_ in sorted(kept_ids & ids)]
         wanted -= ids
-    problems += [f"{copies[id_]} was rejected, but no earlier drop has a copy" for id_ in sorted(wanted)]
+    lost = (copies[id_]["source"] for id_ in sorted(wanted))
+    problems += [f"{source} was rejected, but no earlier drop has a copy" for source in lost]
     return no_problems(problems, f"{len(copies)} pictures have copies in earlier drops", copies=len(copies))
 
 

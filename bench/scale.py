@@ -1,10 +1,9 @@
 """How the bookkeeping grows with the data: each step on a large home, and on a tenth of it.
 
-    python bench/scale.py [s3] [million] [copies]
+    python bench/scale.py [s3] [million]
 
 s3       a million tiny records in 10,000 files, source and home on rclone's S3 server
 million  two billion records in a million empty files, in a local folder, without Dagster's records
-copies   a drop of 128,000 random hashes is compared with earlier drops
 
 Sources are listed for real. No job runs: each output up to the tokens is only a manifest, which names a file
 per shard where the real one does. Each step has its own process; the S3 server's CPU time is not counted.
@@ -30,7 +29,6 @@ from tempfile import TemporaryDirectory
 from typing import Any
 
 import dagster as dg
-import numpy as np
 import pyarrow as pa
 import sqlalchemy
 from botocore.handlers import BUILTIN_HANDLERS  # type: ignore[import-untyped]
@@ -50,11 +48,6 @@ from nextscale.assets.planner.plan import materialize_stale
 from nextscale.assets.selection import select
 from nextscale.infra.catalogue import CATALOGUE, Counts
 from nextscale.infra.manifest import FileEntry, Manifest, Output, digest, table_bytes
-from nextscale.infra.reporter import SilentReporter
-from nextscale.jobs.curate.pictures.looks import Looks
-from nextscale.jobs.curate.pictures.measures import COLOUR_SIDE, LUMINANCE_SIDE
-from nextscale.jobs.curate.pictures.settings import Duplicates
-from nextscale.jobs.curate.t2i.deduplicate import GROUP_ROWS, LOOKS, find_copies
 from nextscale.jobs.pack.inputs import find_files
 from nextscale.jobs.sources.discover import discover, raw_outputs
 from nextscale.pipelines.cli.plan import plan
@@ -63,7 +56,6 @@ from nextscale.pipelines.cli.up import LOOPBACK, next_free
 from nextscale.pipelines.pages.app import create_app, open_site
 from nextscale.pipelines.workspace.home import begin, resume
 
-DROP_RECORDS = 128_000
 TOKENS = "tokens/t2i"
 PER_SHARD = {"t2i/scored": "scores.parquet", "t2i/captioned": "tar", TOKENS: "parquet"}
 
@@ -74,7 +66,7 @@ Step = Callable[[str], Figures | None]
 
 def main() -> None:
     """Write a result for each part that is named, or for all."""
-    parts = {"s3": (on_s3, 10_000), "million": (in_folder, 1_000_000), "copies": (with_copies, 10)}
+    parts = {"s3": (on_s3, 10_000), "million": (in_folder, 1_000_000)}
     if not set(sys.argv[1:]) <= parts.keys():
         raise SystemExit(__doc__)
     for name in sys.argv[1:] or parts:
@@ -117,15 +109,6 @@ def in_folder(folder: Path, shards: int) -> Figures:
     figures = measure(project.home, listing=listing)
     outputs = sum(1 for _ in publish(project, shards, 2000))
     return figures | {"outputs": outputs} | measure(project.home, packing_inputs=packing_inputs)
-
-
-def with_copies(folder: Path, earlier: int) -> Figures:
-    """The search for copies, in a number of earlier drops."""
-    for number in range(earlier):
-        output = Output(str(folder / str(number)))
-        files = (output.publish_table(LOOKS, looks(number + 1), GROUP_ROWS),)
-        output.commit(Manifest(asset="", partition=str(number), fingerprint="", files=files, counts=Counts()))
-    return measure(str(folder), search=search)
 
 
 def listing(home: str) -> None:
@@ -183,11 +166,6 @@ def packing_inputs(home: str) -> Figures:
     spec = spec_of(locate(project, drops_of(project), "packs/alignment"), project)
     records = sum(file.rows for file in find_files(spec.inputs[TOKENS]))
     return {"records": records, "spec_bytes": len(spec.model_dump_json())}
-
-
-def search(home: str) -> None:
-    """What `t2i/deduplicated` does with the earlier drops."""
-    find_copies(Looks.of(looks(0)), sorted(map(str, Path(home).iterdir())), Duplicates(), SilentReporter())
 
 
 def measure(home: str, **steps: Step) -> Figures:
@@ -258,14 +236,6 @@ def publish(project: Project, shards: int, records: int) -> Iterator[Place]:
             )
             Output(place.folder).commit(manifest)
             yield place
-
-
-def looks(seed: int) -> pa.Table:
-    """A drop of black pictures with random hashes."""
-    hashes = np.random.default_rng(seed).integers(2**64, size=DROP_RECORDS, dtype=np.uint64)
-    sizes = {"colours": 3 * COLOUR_SIDE**2, "luminance": LUMINANCE_SIDE**2}
-    black = {name: [bytes(size)] * DROP_RECORDS for name, size in sizes.items()}
-    return pa.table({"sample_id": hashes, "perceptual_hash": hashes, **black})
 
 
 @contextmanager

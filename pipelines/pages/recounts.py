@@ -21,6 +21,7 @@ from nextscale.assets.graph import job_assets
 from nextscale.assets.home.locate import Locator
 from nextscale.assets.job_asset import JobAsset
 from nextscale.assets.selection import select
+from nextscale.infra import storage
 from nextscale.infra.catalogue import Counts
 from nextscale.infra.errors import UserError
 from nextscale.infra.job import JobSpec
@@ -157,6 +158,7 @@ def _jobs(
             seed=recipe.seed,
             inputs=inputs,
             output=output,
+            cache=storage.join(folder, "cache") if asset.earlier_drops else None,
             settings=asset.settings(recipe, drop),
         )
         jobs.append((asset.job, spec))

@@ -42,6 +42,8 @@ NOISE = 4.0
 _EDGE = 2
 _SIDE = LUMINANCE_SIDE - 2 * _EDGE
 _BLOCK = 1024
+_FEW = 8
+_Y, _X = (axis.ravel() for axis in np.mgrid[-1 : 1 : _SIDE * 1j, -1 : 1 : _SIDE * 1j])
 
 
 @dataclass(frozen=True)
@@ -58,13 +60,15 @@ class Looks:
     @classmethod
     def of(cls, scores: pa.Table) -> Looks:
         """Read the looks from a table with COLUMNS."""
-        hashes_N = scores["perceptual_hash"].to_numpy()
-        colours, luminance = (b"".join(scores[name].to_pylist()) for name in COLUMNS[1:])
-        return cls(
-            hashes_N,
-            np.frombuffer(colours, np.uint8).reshape(len(scores), COLOUR_SIDE**2 * 3),
-            np.frombuffer(luminance, np.uint8).reshape(len(scores), LUMINANCE_SIDE**2),
-        )
+        colours_NC = _as_matrix(scores["colours"], COLOUR_SIDE**2 * 3)
+        luminance_NL = _as_matrix(scores["luminance"], LUMINANCE_SIDE**2)
+        return cls(scores["perceptual_hash"].to_numpy(), colours_NC, luminance_NL)
+
+    @cached_property
+    def _tones(self) -> npt.NDArray[np.int32]:
+        """The sum of each channel over all cells, as [3, N]."""
+        cells = self.colours_NC.reshape(len(self), COLOUR_SIDE**2, 3)
+        return np.asarray(np.einsum("nck->kn", cells, dtype=np.int32, order="C"))
 
     @cached_property
     def details(self) -> Floats:
@@ -80,10 +84,17 @@ class Looks:
         Only the pictures `near`, those with near hashes, are compared.
         """
         one_C, one_L = others.colours_NC[one], others.luminance_NL[one]
-        for start in range(0, len(near), _BLOCK):
-            rows = np.array(near[start : start + _BLOCK])
-            rows = rows[colour_difference(one_C, self.colours_NC[rows]) <= max_colour_difference]
+        start, size = 0, _FEW  # a copy is usually among the first
+        while start < len(near):
+            rows = np.asarray(near[start : start + size])
+            start, size = start + size, _BLOCK
+            if len(rows) > _FEW:  # flat images share a hash; if all cells are alike, so are their sums
+                tones_31 = one_C.reshape(-1, 3).sum(0, dtype=np.int32)[:, None]
+                apart = np.abs(self._tones.take(rows, axis=1) - tones_31).sum(0)
+                rows = rows[apart <= len(one_C) * max_colour_difference + 1]
             if len(rows):
+                rows = rows[colour_difference(one_C, self.colours_NC[rows]) <= max_colour_difference]
+            if len(rows) and not np.array_equal(self.luminance_NL[rows[0]], one_L):
                 rows = rows[self._other_detail(one_L, rows) <= MAX_OTHER_DETAIL]
             if len(rows):
                 return int(rows[0])
@@ -97,11 +108,22 @@ class Looks:
         return np.asarray(left / cells_MP.shape[1] / (self.details[rows] + NOISE))
 
 
+def _as_matrix(column: pa.Array | pa.ChunkedArray, width: int) -> Bytes:
+    """A binary column whose values all have `width` bytes, as [N, width]."""
+    if not len(column):
+        return np.empty((0, width), np.uint8)
+    fixed = column.cast(pa.binary(width))
+    if isinstance(fixed, pa.ChunkedArray):
+        fixed = fixed.chunk(0) if fixed.num_chunks == 1 else pa.concat_arrays(fixed.chunks)
+    data = np.frombuffer(fixed.buffers()[1], np.uint8, len(fixed) * width, fixed.offset * width)
+    return data.reshape(-1, width)
+
+
 def colour_difference(one_C: Bytes, others_MC: Bytes) -> Floats:
     """The largest difference of a cell's colour between one picture and each of M others."""
     steps_MC = np.abs(others_MC.astype(np.int16) - one_C.astype(np.int16))
-    cells = steps_MC.reshape(len(others_MC), -1, 3).mean(axis=2)
-    return np.asarray(cells.max(axis=1), np.float64)
+    cells = steps_MC[:, 0::3] + steps_MC[:, 1::3] + steps_MC[:, 2::3]
+    return np.asarray(cells.max(axis=1) / 3, np.float64)
 
 
 def _changes(one_L: Bytes) -> Floats:
@@ -112,9 +134,8 @@ def _changes(one_L: Bytes) -> Floats:
     moved_x, moved_y = right - left, below - above
     softened_x, softened_y = left + right - 2 * middle, above + below - 2 * middle
     # A shift that grows from the middle to the sides is a change of scale, to second order.
-    y, x = (axis.ravel() for axis in np.mgrid[-1 : 1 : _SIDE * 1j, -1 : 1 : _SIDE * 1j])
-    scaled_x = [x * moved_x, x * softened_x, x**2 * softened_x]
-    scaled_y = [y * moved_y, y * softened_y, y**2 * softened_y]
+    scaled_x = [_X * moved_x, _X * softened_x, _X**2 * softened_x]
+    scaled_y = [_Y * moved_y, _Y * softened_y, _Y**2 * softened_y]
     changed = [np.ones_like(middle), middle, moved_x, moved_y, softened_x, softened_y, *scaled_x, *scaled_y]
     basis_PK, sizes, _ = np.linalg.svd(np.stack(changed, -1), full_matrices=False)
     return np.asarray(basis_PK[:, sizes > 1e-9 * sizes[0]])

@@ -2,40 +2,53 @@
 
 The older copy is always kept: it may be in packs already, and a finished drop is never revised because of a
 later one. Later drops compare their pictures with `data/looks.parquet`, the looks of the kept and usable
-pictures. It is read one row group at a time, so memory depends on the size of a drop, not on the number of
-drops.
+pictures. An index in the cache tells which of them to read, so time and memory depend on the size of a drop,
+and hardly on the number of drops.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
+from itertools import pairwise
 
 import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
-import pyarrow.parquet as pq
 
-from nextscale.infra import storage
 from nextscale.infra.document import format_id
 from nextscale.infra.job import JobSpec, only_input
-from nextscale.infra.manifest import Manifest, Output, read_manifest
+from nextscale.infra.manifest import FileEntry, Manifest, Output
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.curate.catalogue import kept_rows, read_catalogue, reject, set_column
+from nextscale.jobs.curate.pictures._thresholds import encoder_figures, with_thresholds
 from nextscale.jobs.curate.pictures.decisions import with_usable_caption
 from nextscale.jobs.curate.pictures.duplicates import HashIndex
+from nextscale.jobs.curate.pictures.embeddings import read_embeddings
 from nextscale.jobs.curate.pictures.looks import COLUMNS, Looks
-from nextscale.jobs.curate.pictures.measures import SCORES_SCHEMA
+from nextscale.jobs.curate.pictures.measures import COLOUR_SIDE, LUMINANCE_SIDE, SCORES_SCHEMA
 from nextscale.jobs.curate.pictures.settings import Duplicates
 from nextscale.jobs.curate.stages import publish_decided, read_scores
+from nextscale.jobs.curate.t2i._index.earlier import LOOKS as LOOKS
+from nextscale.jobs.curate.t2i._index.earlier import names_in, open_earlier
+from nextscale.jobs.curate.t2i._index.hashes import HashSearch
+from nextscale.jobs.curate.t2i._similar import Embedded, find_similar
 from nextscale.jobs.curate.t2i.settings import DeduplicateSettings
 from nextscale.jobs.curate.t2i.show import show_decided
 
-LOOKS = "data/looks.parquet"
 GROUP_ROWS = 1 << 14
-"""Pictures of an earlier drop held in memory at a time: 20 MB."""
+"""Pictures of earlier drops held in memory at a time: 20 MB."""
 
 Found = dict[int, tuple[int, str]]
 """By the row of a picture: the sample id of its copy in an earlier drop, and the name of that drop."""
+
+_ROW = np.dtype(
+    [
+        ("sample_id", np.uint64),
+        ("perceptual_hash", np.uint64),
+        ("colours", np.uint8, (3 * COLOUR_SIDE**2,)),
+        ("luminance", np.uint8, (LUMINANCE_SIDE**2,)),
+    ]
+)
 
 
 def run(spec: JobSpec[DeduplicateSettings], report: Reporter) -> Manifest:
@@ -45,24 +58,42 @@ def run(spec: JobSpec[DeduplicateSettings], report: Reporter) -> Manifest:
     catalogue = kept_rows(read_catalogue(folder))
     scores = read_scores(scored, SCORES_SCHEMA, ("thumbnail",))
     scores = scores.filter(pc.is_in(scores["source"], catalogue["source"].combine_chunks()))
-    earlier = spec.inputs.get(spec.asset, [])
-    found = find_copies(Looks.of(scores), earlier, wanted.duplicates, report)
-    copies = [found.get(row) for row in range(len(catalogue))]
-    reasons = ["in_earlier_drop" if copy else None for copy in copies]
-    details = [f"like {format_id(copy[0])} of {copy[1]}" if copy else None for copy in copies]
-    ids = [copy[0] if copy else None for copy in copies]
-    catalogue = set_column(reject(catalogue, reasons, details), "duplicate_of", ids, pa.uint64())
+    looks, earlier = scores.select(["sample_id", *COLUMNS]), spec.inputs.get(spec.asset, [])
+    found = find_copies(Looks.of(looks), earlier, wanted.duplicates, report, spec.cache)
+    figures, cosines = {"earlier_drops": len(earlier)}, dict[int, float]()
+    more: tuple[FileEntry, ...] = ()
+    if wanted.min_similarity is not None:
+        stored = only_input(spec, "t2i/embedded")
+        figures |= encoder_figures(stored, wanted)
+        limit = float(with_thresholds(wanted, figures).min_similarity or 1)
+        embedded = Embedded.after(earlier, read_embeddings(stored, catalogue["source"].to_pylist()))
+        for row, (copy, cosine) in find_similar(embedded, earlier, limit, report, spec.cache, found).items():
+            found[row], cosines[row] = copy, cosine
+        looks, more = embedded.added_to(looks), (embedded.publish_centre(output),)
+        catalogue = set_column(catalogue, "similarity", [*map(cosines.get, range(len(looks)))], pa.float64())
+    catalogue = _without_copies(catalogue, found, cosines)
     if found:
         show_decided(output, report, catalogue, scored)
     # A picture that is about to be rejected for its caption displaces no copy in a later drop.
     captioned = with_usable_caption(catalogue, wanted.captions)
-    useful = [usable and copy is None for usable, copy in zip(captioned, copies, strict=True)]
-    looks = scores.select(["sample_id", *COLUMNS]).filter(pa.array(useful, pa.bool_()))
-    figures, more = {"earlier_drops": len(earlier)}, (output.publish_table(LOOKS, looks, GROUP_ROWS),)
-    return publish_decided(spec, report, catalogue, folder, figures, "pictures", more)
+    useful = pa.array([usable and row not in found for row, usable in enumerate(captioned)], pa.bool_())
+    files = (output.publish_table(LOOKS, looks.filter(useful), GROUP_ROWS), *more)
+    return publish_decided(spec, report, catalogue, folder, figures, "pictures", files)
 
 
-def find_copies(looks: Looks, earlier: Sequence[str], limits: Duplicates, report: Reporter) -> Found:
+def _without_copies(catalogue: pa.Table, found: Found, cosines: dict[int, float]) -> pa.Table:
+    ids: list[int | None] = [None] * len(catalogue)
+    details: list[str | None] = [None] * len(catalogue)
+    for row, (id_, drop) in found.items():
+        similarity = f"{cosines[row]:.4f} " if row in cosines else ""
+        ids[row], details[row] = id_, f"{similarity}like {format_id(id_)} of {drop}"
+    reasons = ["in_earlier_drop" if detail else None for detail in details]
+    return set_column(reject(catalogue, reasons, details), "duplicate_of", ids, pa.uint64())
+
+
+def find_copies(
+    looks: Looks, earlier: Sequence[str], limits: Duplicates, report: Reporter, cache: str | None = None
+) -> Found:
     """Find the first copy of each picture in the earlier drops.
 
     Args:
@@ -70,33 +101,35 @@ def find_copies(looks: Looks, earlier: Sequence[str], limits: Duplicates, report
         earlier: the finished `t2i/deduplicated` folders of the earlier drops, in order.
         limits: when two pictures count as duplicates.
         report: receives the progress by drop.
+        cache: the folder that keeps the index for the next drop; without one, all drops are indexed again.
     """
-    index, found = HashIndex(looks.hashes_N), Found()
-    for number, folder in enumerate(earlier):
-        report.progress(number, len(earlier), "earlier drops")
-        drop = str(read_manifest(folder).partition)
-        with storage.open_input(storage.join(folder, LOOKS)) as stream:
-            file = pq.ParquetFile(stream)
-            for group in range(file.num_row_groups):
-                for row, sample_id in _copies_in(file, group, index, looks, limits):
-                    found.setdefault(row, (sample_id, drop))
-    report.progress(len(earlier), len(earlier), "earlier drops")
+    search = HashSearch(limits.max_distance)
+    found: dict[int, tuple[int, int]] = {}
+    with open_earlier(earlier, cache, report) as drops:
+        runs = drops.runs(search.name, "perceptual_hash", lambda own, at: search.arrays(own.to_numpy(), at))
+        hashes, places = search.near(runs, looks.hashes_N)
+        left = np.flatnonzero(np.isin(looks.hashes_N, hashes))
+        for start in range(0, len(places), GROUP_ROWS):
+            if not len(left):
+                break
+            kept = drops.rows(places[start : start + GROUP_ROWS], _ROW)
+            theirs = Looks(*(np.ascontiguousarray(kept[name]) for name in COLUMNS))
+            matches = _first_copies(looks, left, theirs, limits)
+            found |= {row: (int(kept["sample_id"][n]), int(places[start + n])) for row, n in matches.items()}
+            left = left[~np.isin(left, list(matches))]
+        names = names_in(runs)
+    return {row: (sample_id, names[place >> 32]) for row, (sample_id, place) in found.items()}
+
+
+def _first_copies(looks: Looks, rows: np.ndarray, theirs: Looks, limits: Duplicates) -> dict[int, int]:
+    """For those of some rows that have a copy among other pictures, the position of the first."""
+    rows = rows[np.argsort(looks.hashes_N[rows], kind="stable")]
+    hashes, firsts = np.unique(looks.hashes_N[rows], return_index=True)
+    with_hash, found = np.split(rows, firsts[1:]), dict[int, int]()
+    for own, others in HashIndex(hashes).near(theirs.hashes_N, limits.max_distance):
+        for start, end in pairwise([*np.flatnonzero(np.diff(own, prepend=-1)).tolist(), len(own)]):
+            for row in (row for row in with_hash[own[start]].tolist() if row not in found):
+                match = theirs.first_like(looks, row, others[start:end], limits.max_colour_difference)
+                if match is not None:
+                    found[row] = match
     return found
-
-
-def _copies_in(
-    file: pq.ParquetFile, group: int, index: HashIndex, looks: Looks, limits: Duplicates
-) -> Iterator[tuple[int, int]]:
-    """The rows of pictures with a copy in a row group of an earlier drop, each with the copy's sample id."""
-    hashes_M = file.read_row_group(group, ["perceptual_hash"], use_threads=False)["perceptual_hash"]
-    kept: pa.Table | None = None
-    for rows, others in index.near(hashes_M.to_numpy(), limits.max_distance):
-        # Most groups have no candidate, so only their hashes are read.
-        if kept is None:
-            kept = file.read_row_group(group, use_threads=False)
-            theirs = Looks.of(kept)
-        starts = np.flatnonzero(np.diff(rows, prepend=-1))
-        for row, near in zip(rows[starts].tolist(), np.split(others, starts[1:]), strict=True):
-            match = theirs.first_like(looks, row, near, limits.max_colour_difference)
-            if match is not None:
-                yield row, kept["sample_id"][match].as_py()

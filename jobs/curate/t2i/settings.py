@@ -55,7 +55,9 @@ class T2ICuration(Section):
     """Your own, by name: docs/extending.md."""
     duplicates: Duplicates = Duplicates()
     across_drops: bool = True
-    """Whether copies are also searched for in earlier drops. That grows with the square of the data."""
+    """Whether copies are also searched for in earlier drops, which must then be finished first."""
+    similar_across_drops: bool = False
+    """Whether that search also uses embeddings, with `selection.min_similarity`."""
     embedding: Embedding | None = None
     """Null embeds nothing, unless topics are assigned by picture."""
     selection: Selection = Selection()
@@ -69,6 +71,12 @@ class T2ICuration(Section):
     def _check(self) -> Self:
         if self.selection != Selection() and self.embedded is None:
             raise ValueError("selection needs embeddings; add `embedding: {}`")
+        if self.similar_across_drops and not self.across_drops:
+            raise ValueError("similar_across_drops needs `across_drops: true`")
+        if self.similar_across_drops and self.selection.min_similarity is None:
+            raise ValueError(
+                "similar_across_drops needs a threshold; add `selection: {min_similarity: auto}`"
+            )
         if self.captioner and self.captions.by == "vlm":
             raise ValueError("captioner and `captions.by: vlm` exclude each other; remove one of them")
         target = self.balance.target
@@ -130,6 +138,8 @@ class DeduplicateSettings(Section):
     duplicates: Duplicates
     captions: Captions | None = None
     """As in t2i/filtered."""
+    min_similarity: float | Literal["auto"] | None = None
+    """As in t2i/selected, with the further input t2i/embedded; None compares no embeddings."""
 
 
 class CaptionSettings(Section):

@@ -107,13 +107,17 @@ def steps(source: Source, curation: T2ICuration, encoder: str | None, vlm: VlmSe
         pretrained=encoder,
     )
     captions = CaptionSettings(source=source, captions=curation.captions, vlm=vlm)
-    unlike_earlier = DeduplicateSettings(duplicates=curation.duplicates, captions=usable)
+    similarity = curation.selection.min_similarity if curation.similar_across_drops else None
+    unlike_earlier = DeduplicateSettings(
+        duplicates=curation.duplicates, captions=usable, min_similarity=similarity
+    )
+    compared = ("t2i/balanced", "t2i/scored", *(["t2i/embedded"] if similarity else []))
     return [
         ("scored", score.run, ("raw/t2i",), ScoreSettings(source=source, **sizes)),
         ("filtered", filter_job.run, ("t2i/scored",), judged),
         *embedded,
         ("topics", topics.run, read, topic_settings),
         ("balanced", balance.run, ("t2i/topics",), BalanceSettings(balance=curation.balance)),
-        ("deduplicated", deduplicate.run, ("t2i/balanced", "t2i/scored"), unlike_earlier),
+        ("deduplicated", deduplicate.run, compared, unlike_earlier),
         ("captioned", caption.run, ("t2i/deduplicated",), captions),
     ]

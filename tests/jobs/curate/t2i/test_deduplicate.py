@@ -6,17 +6,19 @@ from collections.abc import Callable
 from pathlib import Path
 
 import numpy as np
+import pyarrow as pa
 import pytest
 from curate.t2i.hostile import encode, photo
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from nextscale.infra.manifest import read_manifest
+from nextscale.infra.manifest import Output, read_manifest, read_table
 from nextscale.jobs.curate.catalogue import read_catalogue
 from nextscale.jobs.curate.pictures import duplicates
 from nextscale.jobs.curate.pictures.duplicates import HashIndex
-from nextscale.jobs.curate.pictures.settings import Duplicates
-from nextscale.jobs.curate.t2i.settings import T2ICuration
+from nextscale.jobs.curate.pictures.settings import Duplicates, Embedding
+from nextscale.jobs.curate.t2i.deduplicate import LOOKS
+from nextscale.jobs.curate.t2i.settings import Selection, T2ICuration
 from nextscale.jobs.sources.settings import FolderSource
 
 Curate = Callable[..., dict[str, str]]
@@ -69,6 +71,41 @@ def test_the_older_copy_stays_and_chains_do_not_grow(drop: Callable[..., str]) -
     assert fates(third) == {"n.jpg": None, "z.png": None}, "without earlier drops nothing goes"
     again = drop("four", {"n.jpg": (encode(other, "JPEG"), "a dog")}, first, second)
     assert fates(again) == {"n.jpg": "in_earlier_drop"}
+
+
+@pytest.mark.chaos
+def test_embeddings_find_what_hashes_miss(curate: Curate, encoder: str, tmp_path: Path) -> None:
+    selection = Selection(min_similarity=0.9995)
+    curation = T2ICuration(embedding=Embedding(), selection=selection, similar_across_drops=True)
+    drops = [{"a": photo(1), "b": photo(2)}, {"a": photo(1), "b": photo(2), "c": photo(3)}]
+    earlier: list[str] = []
+    for number, images in enumerate(drops):
+        (place := tmp_path / f"in{number}").mkdir()
+        for name, image in images.items():
+            image.save(place / f"{name}.png")
+            (place / f"{name}.txt").write_text("a cat")
+        more = {"encoder": encoder, "earlier": earlier, "drop": f"d{number}"}
+        made = curate(FolderSource(uri=str(place)), tmp_path / str(number), curation, **more)
+        earlier = [*earlier, made["deduplicated"]]
+        if not number:  # so that only the embedding of `a` is left to match
+            looks = read_table(f"{earlier[0]}/{LOOKS}")
+            hashes = looks["perceptual_hash"].to_numpy() ^ np.array([255, 0], np.uint64)
+            Output(earlier[0]).publish_table(LOOKS, looks.set_column(1, "perceptual_hash", pa.array(hashes)))
+    ids = read_catalogue(earlier[0])["sample_id"].to_pylist()
+    assert read_catalogue(earlier[1]).select(["detail", "duplicate_of", "similarity"]).to_pydict() == {
+        "detail": [f"1.0000 like {ids[0]:016x} of d0", f"like {ids[1]:016x} of d0", None],
+        "duplicate_of": [*ids, None],
+        "similarity": [pytest.approx(1), None, None],
+    }
+
+
+@pytest.mark.parametrize(
+    ("section", "fix"),
+    [({}, "min_similarity: auto"), ({"across_drops": False}, "across_drops: true")],
+)
+def test_a_search_by_embedding_says_what_it_lacks(section: dict[str, bool], fix: str) -> None:
+    with pytest.raises(ValueError, match=fix):
+        T2ICuration.model_validate({"similar_across_drops": True, **section})
 
 
 @settings(max_examples=40, deadline=None)

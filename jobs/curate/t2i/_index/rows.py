@@ -1,0 +1,85 @@
+"""Rows of equal size in a file, from which a few can be read without the rest, also in an object store.
+
+The file is a table of where each block starts, as 64-bit integers, and the blocks, compressed with zstd.
+Parquet cannot do this: with row groups so small, its footer alone is larger than what a search reads.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Mapping
+from typing import Any
+
+import numpy as np
+import numpy.typing as npt
+import pyarrow as pa
+
+from nextscale.infra import storage
+from nextscale.infra.errors import UserError
+
+Rows = npt.NDArray[Any]
+"""A structured array."""
+
+Ints = npt.NDArray[np.int64]
+
+_BLOCK_ROWS = 32
+_CODEC = pa.Codec("zstd", 1)
+
+
+def publish_rows(uri: str, groups: Iterable[Rows]) -> None:
+    """Write rows, which come in groups of any size."""
+    blocks: list[bytes] = []
+    left = None
+    for group in groups:
+        rows = group if left is None or not len(left) else np.concatenate([left, group])
+        whole = len(rows) - len(rows) % _BLOCK_ROWS
+        blocks += map(_compressed, rows[:whole].reshape(-1, _BLOCK_ROWS))
+        left = rows[whole:]
+    if left is not None and len(left):
+        blocks.append(_compressed(np.resize(left, _BLOCK_ROWS)))
+    starts = np.cumsum([8 * (len(blocks) + 1), *map(len, blocks)], dtype=np.int64)
+    storage.publish_parts(uri, [starts.tobytes(), *blocks])
+
+
+def read_rows(wanted: Mapping[str, Ints], kind: np.dtype[Any], make: Callable[[str], None]) -> Rows:
+    """Some rows of each of some files, concatenated.
+
+    Args:
+        wanted: by the URI of a file, the numbers of its rows, ascending.
+        kind: of a row.
+        make: publishes a file that is missing.
+
+    Raises:
+        UserError: a file is damaged.
+    """
+    store = next(iter(wanted))
+    for uri, exists in zip(wanted, storage._concurrently(storage.exists, wanted, store), strict=True):
+        if not exists:
+            make(uri)
+
+    def blocks_of(uri: str) -> list[tuple[str, bytes, Ints]]:
+        """Each block with a wanted row: its two entries of the table, and the rows in it."""
+        blocks, rows = np.divmod(wanted[uri], _BLOCK_ROWS)
+        table = storage.read_range(uri, 8 * int(blocks[0]), 8 * int(blocks[-1] - blocks[0] + 2))
+        used, firsts = np.unique(blocks - blocks[0], return_index=True)
+        parts = zip(used.tolist(), np.split(rows, firsts[1:]), strict=True)
+        return [(uri, table[8 * block : 8 * block + 16], some) for block, some in parts]
+
+    def read(block: tuple[str, bytes, Ints]) -> bytes:
+        uri, entries, rows = block
+        try:
+            start, end = np.frombuffer(entries, np.int64).tolist()
+            if not 0 < start < end < start + 2 * _BLOCK_ROWS * kind.itemsize + 1024:
+                raise ValueError("a block has no valid place")
+            data = _CODEC.decompress(storage.read_range(uri, start, end - start), _BLOCK_ROWS * kind.itemsize)
+        except (ValueError, OSError) as error:
+            raise UserError(
+                f"the index is damaged ({error})", uri, "Remove this file and run again"
+            ) from error
+        return np.frombuffer(data, np.uint8).reshape(_BLOCK_ROWS, -1)[rows].tobytes()
+
+    blocks = [block for some in storage._concurrently(blocks_of, wanted, store) for block in some]
+    return np.frombuffer(b"".join(storage._concurrently(read, blocks, store)), kind)
+
+
+def _compressed(block: Rows) -> bytes:
+    return bytes(_CODEC.compress(block.view(np.uint8), asbytes=True))

@@ -1,0 +1,189 @@
+"""Sorted tables over a growing list of drops, on a local disk: a log-structured merge tree.
+
+Drops are added like the digits of a binary counter: 13 drops are in three *runs*, of 8, 4 and 1. So a search
+opens at most log2(drops) + 1 runs, and an entry is written at most as often. Which runs there are, and every
+byte in them, depends only on the drops.
+
+A run is a folder of arrays of little-endian 64-bit integers. The name of an array says how it is merged:
+
+    <table>.keys      sorted; without repeats, unless the table has values
+    <table>.values    one for each key; those of equal keys in the order of the drops
+    <table>.marks     for a table without values: a bit for each prefix, set if a key starts with it
+    anything else     concatenated
+
+Shapes: N keys, Q queries.
+"""
+
+from __future__ import annotations
+
+import json
+import mmap
+import os
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import ExitStack, suppress
+from itertools import pairwise
+from pathlib import Path
+
+import numpy as np
+import numpy.typing as npt
+
+from nextscale.infra import storage
+
+Words = npt.NDArray[np.uint64]
+Arrays = Mapping[str, Words]
+
+_SIZES = "sizes.json"
+"""A run is finished if its arrays have the sizes in this file."""
+
+_STEP = 1 << 19
+"""Keys of each run that a merge holds in memory at a time."""
+
+_MARKS_PER_KEY = 16
+MARKED_BITS = 32
+"""The longest prefix that marks stand for."""
+
+
+class Run(Mapping[str, Words]):
+    """The arrays of some consecutive drops. Each is mapped into memory while the caller holds it."""
+
+    def __init__(self, folder: Path, drops: range, sizes: dict[str, int]) -> None:
+        self.folder, self.drops, self._sizes = folder, drops, sizes
+
+    def __getitem__(self, name: str) -> Words:
+        if not self._sizes[name]:
+            return np.empty(0, np.uint64)
+        with (self.folder / name).open("rb") as file:
+            return np.frombuffer(mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ), np.uint64)
+
+    def __contains__(self, name: object) -> bool:
+        return name in self._sizes
+
+    def __iter__(self) -> Iterator[str]:
+        return iter(self._sizes)
+
+    def __len__(self) -> int:
+        return len(self._sizes)
+
+    def may_have(self, table: str, keys_Q: Words) -> npt.NDArray[np.bool_]:
+        """False for most keys whose first `MARKED_BITS` bits start no key of a table; one read for each."""
+        marks = self[f"{table}.marks"]
+        prefixes_Q = _prefixes(keys_Q, len(marks))
+        return np.asarray((marks.take((prefixes_Q >> 6).view(np.int64)) >> (prefixes_Q & 63)) & 1, np.bool_)
+
+
+class Runs:
+    """Makes and finds runs. Only one process may use a folder at a time."""
+
+    def __init__(self, folder: Path, name: Callable[[range], str], arrays: Callable[[int], Arrays]) -> None:
+        """`name` identifies the content of some drops; `arrays` gives those of one drop, with sorted keys."""
+        self._folder, self._name, self._arrays = folder, name, arrays
+
+    def of_first(self, count: int) -> list[Run]:
+        """The runs of the first drops, the oldest first. Those that they are merged from are removed."""
+        sizes = [1 << bit for bit in reversed(range(count.bit_length())) if count >> bit & 1]
+        return [self._run(range(*ends)) for ends in pairwise(np.cumsum([0, *sizes]).tolist())]
+
+    def _run(self, drops: range) -> Run:
+        folder = self._folder / self._name(drops)
+        if (sizes := _finished(folder)) is None:
+            parts = self._parts(drops)
+            storage.remove(str(folder))
+            # As an error of the storage, a full disk is explained in one line.
+            sizes = storage._guard(str(folder), lambda _fs, _path: _merge(parts, folder))
+            for part in (part for part in parts if isinstance(part, Run)):
+                storage.tidy(str(part.folder))
+            # Last, so that a kill leaves no parts behind: the next search makes them again, and removes them.
+            storage.publish_bytes(str(folder / _SIZES), json.dumps(sizes).encode())
+        return Run(folder, drops, sizes)
+
+    def _parts(self, drops: range) -> list[Arrays]:
+        """What a run is merged from: the runs that there were before its last drop, and that drop."""
+        if len(drops) == 1:
+            return [self._arrays(drops[0])]
+        older, newer = drops[: len(drops) // 2], drops[len(drops) // 2 :]
+        return [self._run(older), *self._parts(newer)]
+
+
+def _finished(folder: Path) -> dict[str, int] | None:
+    """The size of each array of a run, or None if it is missing or incomplete."""
+    with suppress(FileNotFoundError, ValueError):
+        sizes: dict[str, int] = json.loads((folder / _SIZES).read_bytes())
+        if all((folder / name).stat().st_size == size for name, size in sizes.items()):
+            return sizes
+    return None
+
+
+def without_repeats(sorted_N: Words) -> Words:
+    """Each of some sorted keys once."""
+    return sorted_N[np.append(True, sorted_N[1:] != sorted_N[:-1])] if len(sorted_N) else sorted_N
+
+
+def with_values(table: str, keys_N: Words, values_N: Words) -> dict[str, Words]:
+    """The arrays of a table of one drop."""
+    order_N = np.argsort(keys_N, kind="stable")
+    return {f"{table}.keys": keys_N[order_N], f"{table}.values": values_N[order_N]}
+
+
+def _merge(parts: Sequence[Arrays], folder: Path) -> dict[str, int]:
+    """Write the arrays of a run; return their sizes in bytes."""
+    folder.mkdir(parents=True)
+    with ExitStack() as stack:
+        files = {}
+        for name, words in _merged(parts):
+            if name not in files:
+                files[name] = stack.enter_context((folder / name).open("wb"))
+            files[name].write(words.data)
+        for file in files.values():
+            file.flush()
+            os.fsync(file.fileno())
+        return {name: file.tell() for name, file in sorted(files.items())}
+
+
+def _merged(parts: Sequence[Arrays]) -> Iterator[tuple[str, Words]]:
+    """Pieces of each array, in order."""
+    for name in parts[-1]:
+        table, _, kind = name.rpartition(".")
+        if kind == "keys" and f"{table}.values" in parts[-1]:
+            yield from _merged_pairs(parts, table)
+        elif kind == "keys":
+            yield from _merged_keys(parts, table)
+        elif kind != "values":
+            yield from ((name, part[name]) for part in parts)
+
+
+def _merged_pairs(parts: Sequence[Arrays], table: str) -> Iterator[tuple[str, Words]]:
+    keys, values = ([part[f"{table}.{kind}"] for part in parts] for kind in ("keys", "values"))
+    for spans in _spans(keys):
+        yield from with_values(table, _joined(keys, spans), _joined(values, spans)).items()
+
+
+def _merged_keys(parts: Sequence[Arrays], table: str) -> Iterator[tuple[str, Words]]:
+    keys = [part[f"{table}.keys"] for part in parts]
+    bits = min(max(sum(map(len, keys)) * _MARKS_PER_KEY, 64).bit_length(), MARKED_BITS)
+    marks = np.zeros(1 << (bits - 6), np.uint64)
+    for spans in _spans(keys):
+        keys_N = without_repeats(np.sort(_joined(keys, spans)))
+        yield f"{table}.keys", keys_N
+        prefixes_N = without_repeats(_prefixes(keys_N, len(marks)))
+        marked, ones = (prefixes_N >> 6).view(np.int64), np.uint64(1) << (prefixes_N & 63)
+        # Adding is faster than `or`, and the same unless the last piece ended with this one's first prefix.
+        marks[marked[:1]] &= ~ones[:1]
+        np.add.at(marks, marked, ones)
+    yield f"{table}.marks", marks
+
+
+def _prefixes(keys_N: Words, words: int) -> Words:
+    """As many first bits of each key as number the bits of some words."""
+    return keys_N >> np.uint64(64 - 5 - words.bit_length())
+
+
+def _spans(keys: Sequence[Words]) -> Iterator[list[slice]]:
+    """Cut sorted arrays at the same keys; equal keys stay together."""
+    cuts = np.unique(np.concatenate([one[_STEP::_STEP] for one in keys]))
+    ends = [[0, *np.searchsorted(one, cuts).tolist(), len(one)] for one in keys]
+    for number in range(len(cuts) + 1):
+        yield [slice(one[number], one[number + 1]) for one in ends]
+
+
+def _joined(arrays: Sequence[Words], spans: Sequence[slice]) -> Words:
+    return np.concatenate([one[span] for one, span in zip(arrays, spans, strict=True)])
