@@ -65,6 +65,7 @@ def job_assets(recipe: Recipe) -> list[JobAsset]:
         *curated,
         *tokenizer.assets(recipe),
         *diffusion.assets(recipe),
+        *tokens.used_assets(recipe, curated),
         *extracted,
         *stages,
         *reinforcement.assets(recipe),

@@ -90,8 +90,8 @@ def upstream_partitions(
     if upstream == "none":
         return [None]
     if upstream == "level":
-        return list(levels)
-    if own == "none":
+        return list(levels) if partition is None else [level_of(partition)]
+    if own in ("none", "level"):
         return partition_keys(upstream, levels, drops)
     assert partition is not None
     return [partition.split(SEPARATOR)[0]] if upstream == "drop" else [partition]
@@ -103,11 +103,11 @@ def dagster_mapping(own: Partitioning, upstream: Partitioning) -> dg.PartitionMa
 
     if upstream == "none":
         return None
-    if own == "none":
+    if own == "none" or (own, upstream) == ("level", "drop"):
         return dg.AllPartitionMapping()
-    if (own, upstream) == ("drop_level", "drop"):
+    if own == "drop_level" and upstream in ("drop", "level"):
         with warnings.catch_warnings():
             # Dagster warns on every load that this mapping is in beta; we pin Dagster's version.
             warnings.simplefilter("ignore", dg.BetaWarning)
-            return dg.MultiToSingleDimensionPartitionMapping(partition_dimension_name="drop")
+            return dg.MultiToSingleDimensionPartitionMapping(partition_dimension_name=upstream)
     return None

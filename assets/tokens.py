@@ -9,6 +9,7 @@ import json
 import math
 from collections import Counter
 from collections.abc import Iterator, Sequence
+from functools import partial
 from typing import Any, cast
 
 import numpy as np
@@ -24,7 +25,7 @@ from nextscale.infra.document import Family
 from nextscale.infra.errors import UserError
 from nextscale.infra.job import Resources
 from nextscale.infra.manifest import read_manifest
-from nextscale.jobs.extract.settings import TokensSettings
+from nextscale.jobs.extract.settings import StageUse, TokensSettings, UsedSettings
 from nextscale.jobs.recipe import Recipe
 
 SCHEDULES = b"nextscale.schedules"
@@ -45,6 +46,42 @@ def assets(recipe: Recipe, curated: Sequence[JobAsset]) -> list[JobAsset]:
         (documents, recipe.levels_of(_family(documents.key))) for documents in curated if documents.tokens
     )
     return [_asset(recipe, documents, levels) for documents, levels in published if levels]
+
+
+def used_assets(recipe: Recipe, curated: Sequence[JobAsset]) -> list[JobAsset]:
+    """With `only_used`, one asset for each family with images that is in some stage's mixture."""
+    families: dict[Family, list[JobAsset]] = {}
+    for documents in curated if recipe.tokens.only_used else ():
+        if documents.tokens and documents.has_images and recipe.levels_of(_family(documents.key)):
+            families.setdefault(_family(documents.key), []).append(documents)
+    return [
+        JobAsset(
+            key=f"used/{family}",
+            group="used",
+            job="nextscale.jobs.extract._find_used:run",
+            area=f"tokens/used-{family}",
+            inputs=tuple(documents.key for documents in datasets),
+            settings=partial(_used_settings, family),
+            description=f"The share of the documents of {family} that the stages will use at one level.",
+            partitioning="level",
+            family=datasets[0].family,
+            levels=recipe.levels_of(family),
+        )
+        for family, datasets in families.items()
+    ]
+
+
+def _used_settings(family: Family, recipe: Recipe, partition: str | None) -> UsedSettings:
+    level = level_of(str(partition))
+    stages = recipe.packed_stages.items()
+    return UsedSettings(
+        family=family,
+        level_name=level,
+        level=recipe.levels[level],
+        max_frames=recipe.levels[level].max_frames,
+        context_mode=recipe.model.context_mode,
+        stages={name: StageUse.of(stage) for name, stage in stages if level in stage.levels_of(family)},
+    )
 
 
 def tokens_read(recipe: Recipe, stage: str, tokens: Sequence[JobAsset]) -> dict[str, tuple[str, ...]]:
@@ -92,7 +129,7 @@ def _asset(recipe: Recipe, documents: JobAsset, levels: tuple[str, ...]) -> JobA
             **common,
         )
     return JobAsset(
-        inputs=(documents.key, TOKENIZER),
+        inputs=(documents.key, TOKENIZER, *([f"used/{_family(documents.key)}"] if tokens.only_used else [])),
         description=f"Token indices of {documents.key}, with self-correction inputs.",
         partitioning="level" if documents.partitioning == "none" else "drop_level",
         levels=levels,

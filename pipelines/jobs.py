@@ -88,7 +88,7 @@ def _describe(name: str, assets: Sequence[JobAsset]) -> str:
             if first.group == "benchmarks"
             else _STAGE.format(stage)
         )
-    if first.group == "tokens":
+    if first.group in ("tokens", "used"):
         return first.description
     drop = "Curate one drop" if first.partitioning == "drop" else "Combine all drops"
     before = sorted({key for asset in assets for key in asset.inputs} - {asset.key for asset in assets})

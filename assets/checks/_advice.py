@@ -104,6 +104,7 @@ _HINTS = {
     "text/mixed over_quota": "Add texts to the scarcest subset, or set {curation.text.weights={}}",
     "unavailable": "The videos can no longer be fetched: download them, and name their folder in {source}",
     "private_address": "If these servers are your own, set {source}.fetch.private_addresses=true",
+    "unused": "No stage selects them; to encode all documents, set {tokens.only_used=false}",
     "too_small": "Use larger images, or a smaller level in the section levels",
 }
 """By asset and reason, else by reason, else by asset. `{path=value}` and `{path}` get the present value."""

@@ -58,6 +58,8 @@ def _kind(asset: JobAsset) -> str:
         return f"curate_{asset.family}" if asset.partitioning == "drop" else "mix_curated"
     if asset.group == "tokens":
         return asset.key.replace("tokens/", "extract_")
+    if asset.group == "used":
+        return asset.key.replace("used/", "find_used_")
     if asset.group == "benchmarks":
         return "read_benchmarks"
     if asset.group == "replay":

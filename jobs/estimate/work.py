@@ -27,6 +27,8 @@ from nextscale.jobs.estimate.rates import Rates
 from nextscale.jobs.estimate.settings import Records
 from nextscale.jobs.estimate.sources import merged
 from nextscale.jobs.evaluate.settings import CAPTIONS, ENCODER, FID, LEAST_IMAGES, TEXT_ENCODER
+from nextscale.jobs.extract._used import share_for
+from nextscale.jobs.extract.settings import StageUse
 from nextscale.jobs.pack.mixture import wanted_tokens
 from nextscale.jobs.recipe import Recipe
 from nextscale.jobs.scenes.prompts import fixed_prompts
@@ -111,6 +113,7 @@ def work_of(
         "diffusion.train": flow.diffusion,
         "diffusion.assess": flow.assess_diffusion,
         "replay.run": flow.replay,
+        "extract._find_used": Work,
         "extract.run": flow.extract,
         "pack.run": flow.pack,
         "train.run": flow.train,
@@ -232,18 +235,32 @@ class _Flow:
         self._documents.setdefault(family, []).append(found)
         levels = step.levels or tuple(self._recipe.levels)[:1]  # texts are the same at every level
         drops = found.drops if step.by_drop else 1
-        tokens = found.count * sum(self._length(family, level) for level in levels)
+        counts = {one: found.count * (self._used(family, one, found) if step.levels else 1) for one in levels}
+        tokens = sum(count * self._length(family, level) for level, count in counts.items())
         return Work(
             step,
             records=found.count * len(levels),
             tokens=tokens,
             bytes=self._stored(tokens),
             passes=tuple(
-                (found.count * self._pictures(family, one), self._encode(one)) for one in step.levels
+                (counts[one] * self._pictures(family, one), self._encode(one)) for one in step.levels
             ),
             jobs=len(levels) * drops,
             workers=min(max(1, found.shards / drops), self._recipe.tokens.workers or math.inf),
         )
+
+    def _used(self, family: str, level: str, found: Records) -> float:
+        """The share of the documents that is encoded, if all met every condition and were large enough."""
+        if not self._recipe.tokens.only_used:
+            return 1.0
+        wanted = sum(
+            StageUse.of(stage).tokens_of(name)
+            for stage in self._recipe.packed_stages.values()
+            for name, one in stage.portions.items()
+            if (one.family, one.level) == (family, level)
+        )
+        length = self._length(family, level)
+        return share_for(wanted, found.count * length, length)
 
     def pack(self, step: Step) -> Work:
         stage = self._recipe.stages[step.settings.stage_name]

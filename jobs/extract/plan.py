@@ -14,6 +14,7 @@ from nextscale.infra.document import Document, ImageSegment
 from nextscale.infra.errors import UserError
 from nextscale.infra.inference import Inference
 from nextscale.infra.manifest import FileEntry, Output, read_manifest
+from nextscale.jobs.extract._used import Share, is_used
 from nextscale.jobs.extract.settings import TokensSettings
 from nextscale.jobs.fingerprints.places import as_compared
 from nextscale.jobs.formats.curated_tars import Media, iter_unit
@@ -35,6 +36,8 @@ class Plan:
     session: str
     """The session, see `jobs.runtime.attempts`."""
     inference: Inference = Inference()  # noqa: RUF009  (frozen)
+    shares: tuple[Share, ...] | None = None
+    """Those of the documents that are encoded; None: all."""
 
     def schedules(self) -> tuple[ScaleSchedule, ...]:
         """The schedules of the level."""
@@ -44,6 +47,10 @@ class Plan:
         """The documents of a span of a tar, see `iter_span`; of videos only the level's number of frames."""
         for document, media in iter_span(tar, span):
             yield shortened(document, self.settings.max_frames), media
+
+    def is_used(self, document: Document) -> bool:
+        """Whether some stage may train on a document."""
+        return self.shares is None or is_used(document, self.shares, self.seed)
 
     def provenance(self) -> dict[str, Any]:
         """The provenance of the rows, for the files' metadata."""

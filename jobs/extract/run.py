@@ -19,6 +19,7 @@ from nextscale.infra.job import JobSpec
 from nextscale.infra.manifest import Manifest, Output, Receipt, read_manifest
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.encoders._memory import worker_bytes
+from nextscale.jobs.extract._used import Share, is_read, read_used
 from nextscale.jobs.extract.figures import total_figures
 from nextscale.jobs.extract.plan import Plan, Tar, tar_units
 from nextscale.jobs.extract.settings import TokensSettings
@@ -30,6 +31,7 @@ from nextscale.jobs.runtime.units import TRIES_IF_COUNTED, Unit, run_units
 from nextscale.jobs.tokenizer._check import require_codebook, require_level
 
 TOKENIZER = "tokenizer/joint"
+_USED = "used/"
 
 
 def run(spec: JobSpec[TokensSettings], report: Reporter) -> Manifest:
@@ -41,10 +43,12 @@ def run(spec: JobSpec[TokensSettings], report: Reporter) -> Manifest:
     output = Output(spec.output)
     (tokenizer,) = spec.inputs.get(TOKENIZER, [None])
     hash_ = None if tokenizer is None else read_manifest(tokenizer).hash
-    plan = Plan(output, tokenizer, hash_, spec.settings, spec.seed, new_session(), spec.inference)
+    plan = Plan(
+        output, tokenizer, hash_, spec.settings, spec.seed, new_session(), spec.inference, _shares(spec)
+    )
     sizes = _check(plan)
-    curated = [f for key, folders in sorted(spec.inputs.items()) if key != TOKENIZER for f in folders]
-    units = tar_units(curated)
+    keys = [key for key in sorted(spec.inputs) if key != TOKENIZER and not key.startswith(_USED)]
+    units = tar_units([folder for key in keys for folder in spec.inputs[key]])
     if tokenizer and spec.settings.tokens.device == "cpu" and spec.inference.wants_gpu:
         report.log("images are encoded on CPUs; for GPUs, set tokens.device=cuda")
     receipts = run_units(
@@ -77,6 +81,15 @@ def run(spec: JobSpec[TokensSettings], report: Reporter) -> Manifest:
         report.log(f"{counts.errored} documents errored; the catalogue says why")
     # Only for display, not published: it depends on what happened, not on content.
     return manifest.model_copy(update={"metadata": manifest.metadata | {"units_tried_again": again}})
+
+
+def _shares(spec: JobSpec[TokensSettings]) -> tuple[Share, ...] | None:
+    """With `only_used`, the shares of the stages that read this drop."""
+    drop = (spec.partition or "").rpartition("|")[0]
+    for key, (folder, *_) in spec.inputs.items():
+        if key.startswith(_USED):
+            return tuple(one for one in read_used(folder).shares if is_read(drop, one.drops))
+    return None
 
 
 def _check(plan: Plan) -> dict[str, Any]:

@@ -2,13 +2,18 @@
 
 from __future__ import annotations
 
+import math
+from operator import not_
 from typing import Annotated, Literal
 
 from pydantic import Field
 
+from nextscale.infra.document import Family
 from nextscale.infra.section import Section, Weights, is_none
 from nextscale.jobs.models.settings import ContextMode
+from nextscale.jobs.pack.settings import Portion
 from nextscale.jobs.tokenizer.settings import Level
+from nextscale.jobs.train.settings import Stage
 
 
 class SelfCorrection(Section):
@@ -39,7 +44,10 @@ class Tokens(Section):
     """The device that encodes pictures. GPUs round floats differently, so some codes differ."""
     batch_size: int | None = Field(default=None, ge=1, le=4096, exclude_if=is_none)
     """Images that are encoded together, such as 32 for tiny ones on a CPU; a few codes depend on it.
-    null: one on a CPU, and 32,768 tokens on a GPU."""
+    null: one on a CPU, and 32,768 tokens on a GPU. `inference.batch_size` limits it."""
+    only_used: bool = Field(default=False, exclude_if=not_)
+    """Encode only documents that some stage selects, and of those a random share that is enough for its
+    `tokens` or `steps`. The others are rejected as `unused`."""
     min_psnr: float = Field(default=10.0, ge=0)
     """PSNR of pictures decoded from their tokens, in decibels, below which the blocking check fails."""
     max_errored: float = Field(default=0.02, ge=0, le=1)
@@ -66,3 +74,42 @@ class TokensSettings(Section):
     level: Level | None = None
     max_frames: int | None = None
     """For videos: the first frames of a document, and the texts before them, are all that is used."""
+
+
+class StageUse(Section):
+    """What decides how much a stage takes of which documents."""
+
+    weights: dict[str, float]
+    portions: dict[str, Portion]
+    tokens: float | None
+    """How many its packs must hold, with those that are held out; null: all there are."""
+    max_tokens: int
+    drops: list[str] | None
+
+    @classmethod
+    def of(cls, stage: Stage) -> StageUse:
+        """That of a stage."""
+        tokens = stage.tokens or stage.steps * stage.packs_per_step * stage.packing.max_tokens
+        return cls(
+            weights={name: stage.mixture[name] for name in stage.portions},
+            portions=stage.portions,
+            tokens=tokens / (1 - stage.packing.held_out) or None,
+            max_tokens=stage.packing.max_tokens,
+            drops=stage.drops,
+        )
+
+    def tokens_of(self, portion: str) -> float:
+        """How many tokens it takes of a portion; infinity for all."""
+        return (self.tokens or math.inf) * self.weights[portion] / sum(self.weights.values())
+
+
+class UsedSettings(Section):
+    """used/<family> at one level, inputs the family's curated documents (all drops)."""
+
+    family: Family
+    level_name: str
+    level: Level
+    max_frames: int
+    context_mode: ContextMode
+    stages: dict[str, StageUse]
+    """Those that train on the family at this level."""

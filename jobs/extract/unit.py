@@ -2,16 +2,21 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+
 import pyarrow as pa
 import torch
 
 from nextscale.infra.catalogue import count
+from nextscale.infra.document import Document
 from nextscale.infra.manifest import Receipt
+from nextscale.jobs.extract._used import UNUSED
 from nextscale.jobs.extract.codes import PictureEncoder
 from nextscale.jobs.extract.encode import Encoder, Piece, join
 from nextscale.jobs.extract.figures import unit_figures
 from nextscale.jobs.extract.plan import Plan, Tar, iter_span
 from nextscale.jobs.extract.prepare import Refusal
+from nextscale.jobs.formats.curated_tars import Media
 from nextscale.jobs.formats.schemas import TOKENS_SCHEMA, with_metadata
 from nextscale.jobs.models.load import load_text, load_tokenizer
 from nextscale.jobs.runtime._runner import Runner
@@ -61,16 +66,29 @@ class Extractor:
 
     def __call__(self, unit: Unit[Tar]) -> Receipt:
         """Publish `data/<unit>.parquet`; documents without tokens are listed in the receipt."""
-        output, tar, prefetch = self._plan.output, unit.payload, self._plan.settings.tokens.prefetch
+        output, tar = self._plan.output, unit.payload
         attempts = Attempts(output, unit.name, self._plan.session)
         encoder = self._load(attempts)
         pieces = attempts.work(
             Span(0, tar.entry.rows),
             Parts(output, unit.name, Piece.to_table, Piece.from_table),
-            lambda span: encoder.encode(self._plan.documents(tar, span), prefetch),
+            lambda span: self._encode(encoder, tar, span),
             lambda span: _given_up(tar, span),
         )
         return _publish(self._plan, unit, join(pieces))
+
+    def _encode(self, encoder: Encoder, tar: Tar, span: Span) -> Piece:
+        unused = Piece()
+
+        def used() -> Iterator[tuple[Document, Media]]:
+            for document, media in self._plan.documents(tar, span):
+                if self._plan.is_used(document):
+                    yield document, media
+                else:
+                    why = f"no stage will train on it at level {self._plan.settings.level_name}"
+                    unused.refused.append(Refusal(document.sample_id, "rejected", UNUSED, why))
+
+        return join([encoder.encode(used(), self._plan.settings.tokens.prefetch), unused])
 
     def _load(self, attempts: Attempts) -> Encoder:
         """The encoder, loaded here and not when the worker is built, so that deaths while loading count."""

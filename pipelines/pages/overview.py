@@ -46,8 +46,8 @@ def overview(site: Here, seen: str = "") -> Response:
             lanes["Benchmarks"][stage.key.rpartition("/")[2]].append(stage)
         elif stage.asset.group == "diffusion":
             lanes["Tokens"]["diffusion"].append(stage)
-        elif first == "tokens" or "tokenizer" in (first, second):
-            lanes["Tokens"]["tokens" if first == "tokens" else "tokenizer"].append(stage)
+        elif first in ("tokens", "used") or "tokenizer" in (first, second):
+            lanes["Tokens"]["tokenizer" if "tokenizer" in (first, second) else "tokens"].append(stage)
         else:
             lanes["Training"][second].append(stage)
     return site.page("overview", home=home, lanes=lanes, version=version, **activity)
