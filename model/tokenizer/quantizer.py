@@ -22,6 +22,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
 
+import numpy as np
 import torch
 from torch import Tensor, nn
 from torch.nn import functional
@@ -101,7 +102,8 @@ class SharedQuantizer(nn.Module):
             codebook_VC = self.codebook()
             weights_C = torch.ones_like(codebook_VC[0])
             weights_C[self.widths[0] :] = self.pixel_distance_weight
-            rows_VK = ranking_rows(codebook_VC.detach(), weights_C)
+            # In the layout that every scale's search needs.
+            rows_VK = ranking_rows(codebook_VC.detach(), weights_C).T.contiguous().T
             result = Quantized(torch.zeros_like(residual_BChw), [], [], [], [])
             start = 0
             for scale, grid in enumerate(grids):
@@ -167,7 +169,10 @@ def nearest_codes(
         block = slice(start, start + size)
         extended_mK = torch.cat([vectors_MC[block], ones_M1[block]], dim=1)
         block_mV = torch.mm(extended_mK, columns_KV, out=scores_mV[: len(extended_mK)])
-        torch.argmax(block_mV, dim=1, out=nearest_M[block])
+        if _is_in_memory(block_mV):
+            nearest_M[block] = torch.from_numpy(block_mV.numpy().argmax(axis=1))
+        else:
+            torch.argmax(block_mV, dim=1, out=nearest_M[block])
         if ranks_M is not None:
             chosen_M[block] = _of_rank(block_mV, nearest_M[block], ranks_M[block])
     return nearest_M, chosen_M
@@ -181,8 +186,28 @@ def _of_rank(scores_mV: Tensor, nearest_m: Tensor, ranks_m: Tensor) -> Tensor:
     wanted_j = ranks_m[places_j]
     most = int(wanted_j.max()) + 1
     places_j, wanted_j = (x_j.to(scores_mV.device, non_blocking=True) for x_j in (places_j, wanted_j))
-    ranked_jk = scores_mV[places_j].topk(most, dim=1).indices
-    return nearest_m.scatter(0, places_j, ranked_jk.gather(1, wanted_j[:, None])[:, 0])
+    select = _by_partition if _is_in_memory(scores_mV) and most < scores_mV.shape[1] else _by_topk
+    return nearest_m.scatter(0, places_j, select(scores_mV[places_j], wanted_j, most))
+
+
+def _by_topk(scores_jV: Tensor, ranks_j: Tensor, most: int) -> Tensor:
+    return scores_jV.topk(most, dim=1).indices.gather(1, ranks_j[:, None])[:, 0]
+
+
+def _by_partition(scores_jV: Tensor, ranks_j: Tensor, most: int) -> Tensor:
+    """The same codes, by numpy's vectorised selection. Only `topk` knows its order of equal scores."""
+    values_jV, rows_j, places_j = scores_jV.numpy(), np.arange(len(ranks_j)), most - ranks_j.numpy()
+    rising_jk = np.sort(np.partition(values_jV, -most - 1, axis=1)[:, -most - 1 :], axis=1)
+    below_j, own_j, above_j = (rising_jk[rows_j, places_j + step] for step in (-1, 0, 1))
+    codes_j = torch.from_numpy((values_jV == own_j[:, None]).argmax(axis=1))
+    if (tied_j := torch.from_numpy(~((below_j < own_j) & (own_j < above_j)))).any():
+        codes_j[tied_j] = _by_topk(scores_jV[tied_j], ranks_j[tied_j], most)
+    return codes_j
+
+
+def _is_in_memory(scores_mV: Tensor) -> bool:
+    """Whether numpy can read them, which searches several times faster than torch does on a CPU."""
+    return type(scores_mV) is Tensor and scores_mV.is_cpu and scores_mV.dtype == torch.float32
 
 
 def unit(vectors: Tensor) -> Tensor:

@@ -248,6 +248,7 @@ def patches(images_BCHW: Tensor, patch: int) -> Tensor:
     Patches are ordered row by row, and their values by row, column, channel.
     """
     batch, channels, height, width = images_BCHW.shape
-    cut_BKN = functional.unfold(images_BCHW, patch, stride=patch)
-    cells = (height // patch) * (width // patch)
-    return cut_BKN.transpose(1, 2).reshape(batch, cells, channels, patch * patch).transpose(2, 3).flatten(2)
+    rows, columns = height // patch, width // patch
+    whole_BCHW = images_BCHW[..., : rows * patch, : columns * patch]
+    cut = whole_BCHW.reshape(batch, channels, rows, patch, columns, patch).permute(0, 2, 4, 3, 5, 1)
+    return cut.reshape(batch, rows * columns, -1)

@@ -77,3 +77,16 @@ def test_eight_megapixel_images_need_little_memory_for_a_full_codebook() -> None
     """8 x 4,096 tokens of the finest scale against 32,768 codes: a plain table of distances has 4 GiB."""
     done = subprocess.run([sys.executable, "-c", SCRIPT], capture_output=True, text=True, check=True)
     assert int(done.stdout) < 256
+
+
+@pytest.mark.parametrize("values", [7, 10**6], ids=["many ties", "hardly any"])
+def test_the_fast_search_of_a_cpu_orders_equal_scores_as_torch_does(values):
+    """Stored tokens depend on which of two equal codes is taken."""
+    generator = torch.Generator().manual_seed(0)
+    vectors = torch.randint(-3, 4, (200, 3), generator=generator).float()
+    rows = torch.randint(values, (300, 4), generator=generator).float()
+    ranks = torch.randint(1, 20, (200,), generator=generator)
+    scores = torch.cat([vectors, torch.ones(200, 1)], dim=1) @ rows.T
+    nearest, chosen = nearest_codes(vectors, rows, ranks)
+    assert torch.equal(nearest, scores.argmax(dim=1))
+    assert torch.equal(chosen, scores.topk(int(ranks.max()) + 1, dim=1).indices[range(200), ranks])
