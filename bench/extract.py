@@ -2,9 +2,12 @@
 
 Speed: the same pictures are encoded once as prepared tensors through `encode_corrected` at its best batch
 size, and once as curated JPEGs through the whole path (read, decode, fit, bucket, encode, rows, Parquet),
-alternating. On a CPU both get one core and one thread, like one worker. Size: token files of documents with
-uniformly random codes, which are incompressible, are compared with plain uint16 arrays of the same data: the
-columns of codes with targets and inputs, whole documents with these and the ids of the caption.
+alternating. On a CPU both get one core and one thread, like one worker. Extraction is also timed with
+`tokens.batch_size`, and without the thread that decodes; and so is decoding alone.
+
+Size: token files of documents with uniformly random codes, which are incompressible, are compared with plain
+uint16 arrays of the same data: the columns of codes with targets and inputs, whole documents with these and
+the ids of the caption.
 
     PYTHONPATH=src python bench/extract.py [--device cuda --batches 8 16 32 64 --pictures 2000 2000]
 """
@@ -18,6 +21,7 @@ import os
 import statistics
 import tempfile
 import time
+from collections import defaultdict
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from functools import lru_cache, partial
@@ -42,6 +46,7 @@ from nextscale.jobs.extract.settings import Tokens, TokensSettings
 from nextscale.jobs.extract.unit import GROUP_DOCUMENTS, Extractor
 from nextscale.jobs.formats.curated_tars import Media, tar_bytes
 from nextscale.jobs.formats.schemas import TOKENS_SCHEMA, DocumentTokens, SegmentTokens, to_row
+from nextscale.jobs.media.tensors import mixed_precision
 from nextscale.jobs.runtime.attempts import new_session
 from nextscale.jobs.runtime.units import Unit
 from nextscale.jobs.scenes.sample import make_sample
@@ -72,12 +77,12 @@ def main() -> None:
         os.sched_setaffinity(0, {min(os.sched_getaffinity(0))})
         torch.set_num_threads(1)
     figures: dict[str, Any] = {"speed": {}, "size": {side: sizes(scales) for side, scales in SCALES.items()}}
-    for preset, number in zip(options.presets, options.pictures, strict=True):
-        figures["speed"][preset] = speed(preset, number, options)
+    for preset, number, runs in zip(options.presets, options.pictures, options.runs, strict=True):
+        figures["speed"][preset] = speed(preset, number, runs, options)
         print(preset, figures["speed"][preset], flush=True)
     for side, found in figures["size"].items():
         print(side, found, flush=True)
-    figures["settings"] = {"runs": options.runs, "threads": torch.get_num_threads(), "level": 256}
+    figures["settings"] = {"threads": torch.get_num_threads(), "level": 256}
     if options.device == "cuda":
         figures["settings"]["gpu"] = torch.cuda.get_device_name()
     write_result("extract", figures, PACKAGES, options.device)
@@ -89,12 +94,18 @@ def parse() -> argparse.Namespace:
     parser.add_argument("--device", default="cpu", choices=["cpu", "cuda"])
     parser.add_argument("--presets", nargs="+", default=["photo", "nextflow"])
     parser.add_argument(
-        "--pictures", type=int, nargs="+", default=[48, 6], help="number of pictures for each preset"
+        "--pictures", type=int, nargs="+", default=[24, 1], help="number of pictures for each preset"
     )
     parser.add_argument(
-        "--batches", type=int, nargs="+", default=[1, 2], help="batch sizes of the tokenizer alone"
+        "--batches", type=int, nargs="+", default=[1, 2, 4], help="batch sizes of the tokenizer alone"
     )
-    parser.add_argument("--runs", type=int, default=3, help="runs of each, alternating; medians are reported")
+    parser.add_argument(
+        "--runs",
+        type=int,
+        nargs="+",
+        default=[7, 3],
+        help="alternating runs for each preset; medians are reported",
+    )
     return parser.parse_args()
 
 
@@ -116,7 +127,7 @@ class WithEncoder(Extractor):
         self._encoder = encoder
 
 
-def speed(preset: str, number: int, options: argparse.Namespace) -> dict[str, Any]:
+def speed(preset: str, number: int, runs: int, options: argparse.Namespace) -> dict[str, Any]:
     """Pictures per second of the tokenizer alone at each batch size and of extraction, and their ratio."""
     tokenizer = ImageTokenizer(TokenizerConfig.preset(preset)).eval().to(options.device)
     with tempfile.TemporaryDirectory() as folder:
@@ -125,33 +136,41 @@ def speed(preset: str, number: int, options: argparse.Namespace) -> dict[str, An
         found = [prepare(*pair, LEVEL.schedules()) for pair in pairs]
         pictures = [one for each in found if isinstance(each, Prepared) for one in each.pictures]
         bench = Bench(tokenizer, options.device, unit, pictures)
+        batches = [size for size in options.batches if size <= max(1, number // len(SHAPES))]
         calls: dict[str, Callable[[], object]] = {
-            f"tokenizer_{size}": partial(bare, bench, size) for size in options.batches
+            f"tokenizer_{size}": partial(bare, bench, size) for size in batches
         }
         calls["extraction"] = partial(extraction, bench, Path(folder))
-        seconds = measure(calls, options)
-    rates = {name: number / value for name, value in seconds.items()}
-    best = max(rate for name, rate in rates.items() if name != "extraction")
+        if batches[-1] > 1:
+            calls[f"extraction_{batches[-1]}"] = partial(extraction, bench, Path(folder), batches[-1])
+        calls["decoding"] = lambda: [prepare(*pair, LEVEL.schedules()) for pair in pairs]
+        seconds = measure(calls, runs, options.device)
+    best = min(value for name, value in seconds.items() if name.startswith("tokenizer"))
     return {
         "pictures": number,
+        "runs": runs,
         "parameters": sum(weights.numel() for weights in tokenizer.parameters()),
-        "pictures_per_second": {name: round(rate, 3) for name, rate in rates.items()},
-        "extraction_over_tokenizer": round(rates["extraction"] / best, 3),
+        "milliseconds_per_picture": {name: round(1000 * one / number, 2) for name, one in seconds.items()},
+        "over_tokenizer": {
+            name: round(best / one, 3) for name, one in seconds.items() if "extraction" in name
+        },
     }
 
 
-def measure(calls: Mapping[str, Callable[[], object]], options: argparse.Namespace) -> dict[str, float]:
+def measure(calls: Mapping[str, Callable[[], object]], runs: int, device: str) -> dict[str, float]:
     """Median seconds of each call, alternating; on a CPU, processor time, unaffected by other processes."""
-    if options.device == "cuda":
+    if device == "cuda":
         for call in calls.values():
             call()
-        return seconds_in_turn(calls, options.runs, options.device)
-    found: dict[str, list[float]] = {name: [] for name in calls}
-    for _ in range(options.runs):
+        return seconds_in_turn(calls, runs, device)
+    found: dict[str, list[float]] = defaultdict(list)
+    for _ in range(runs):
         for name, call in calls.items():
-            start = time.process_time()
+            start, own_start = time.process_time(), time.thread_time()
             call()
             found[name].append(time.process_time() - start)
+            if name.startswith("extraction"):
+                found[f"{name}_without_decoding_thread"].append(time.thread_time() - own_start)
             print(name, round(found[name][-1], 2), flush=True)
     return {name: statistics.median(values) for name, values in found.items()}
 
@@ -162,18 +181,19 @@ def bare(bench: Bench, size: int) -> None:
     for batch in bucketed(bench.pictures, lambda _: size):
         pixels_B3HW = to_pixels([picture.pixels_HW3 for picture in batch], bench.device)
         generators = [torch.Generator().manual_seed(place) for place in range(len(batch))]
-        bench.tokenizer.encode_corrected(pixels_B3HW, batch[0].schedule, Correction(), generators)
+        with mixed_precision(pixels_B3HW.device):
+            bench.tokenizer.encode_corrected(pixels_B3HW, batch[0].schedule, Correction(), generators)
 
 
-def extraction(bench: Bench, folder: Path) -> None:
+def extraction(bench: Bench, folder: Path, size: int | None = None) -> None:
     """Run the whole path from a curated tar to a published token file."""
     output = Output(str(folder / new_session()))
-    tokens = Tokens(device=bench.device)
+    tokens = Tokens(device=bench.device, batch_size=size)
     settings = TokensSettings(
         tokens=tokens, text_tokenizer="builtin", context_mode="shifted", level_name="256", level=LEVEL
     )
     plan = Plan(output, "tokenizer", "hash", settings, 0, new_session())
-    pictures = PictureEncoder(bench.tokenizer, Correction(), bench.device)
+    pictures = PictureEncoder(bench.tokenizer, Correction(), bench.device, (lambda _: size) if size else None)
     encoder = Encoder(load_text_tokenizer(), "shifted", pictures, LEVEL.schedules(), "256")
     receipt = WithEncoder(plan, encoder)(bench.unit)
     assert receipt.counts.kept == len(bench.pictures)
