@@ -11,7 +11,6 @@ from functools import cache
 import torch
 from torch import Tensor, nn
 from torch._subclasses import FakeTensorMode
-from torch.utils._pytree import tree_map_only
 
 from nextscale.jobs.diffusion.decoder import DecoderConfig, outline
 from nextscale.jobs.diffusion.settings import BackboneSettings
@@ -47,8 +46,6 @@ def diffusion_step(
     for part in decoder.modules():
         if isinstance(part, nn.GroupNorm | nn.LayerNorm):
             part.register_forward_pre_hook(_in_fp32)
-    with torch.device("meta"), torch.no_grad():
-        text = decoder.backbone.read([""])
     with (
         FakeTensorMode(allow_non_fake_inputs=True),
         MemoryCounter("cpu") as memory,
@@ -59,12 +56,12 @@ def diffusion_step(
         for weight in decoder.learning().values():
             weight.grad = torch.empty_like(weight)
         before = memory.now
-        text = tree_map_only(Tensor, lambda one: torch.empty(one.shape, dtype=one.dtype), text)
         image_13HW = torch.empty(1, 3, config.upscale * schedule.height, config.upscale * schedule.width)
         latents_1Lyx = decoder.backbone.autoencoder.encode(image_13HW)
         with torch.autocast("cpu", torch.bfloat16):
             features_1Fhw = torch.empty(1, config.features, *schedule.grids[-1])
             condition = decoder.condition(features_1Fhw, latents_1Lyx.shape[2:])
+            text = decoder.backbone.read([""])
             output_1Lyx = decoder.backbone.predict(latents_1Lyx, torch.ones(1), condition, text)
         if learns:
             torch.autograd.backward(output_1Lyx.float().square().mean())

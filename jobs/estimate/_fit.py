@@ -12,14 +12,13 @@ from pydantic_core import to_jsonable_python
 
 from nextscale.infra.errors import UserError
 from nextscale.jobs.estimate._cards import Hardware
-from nextscale.jobs.estimate._loads import Changes, Load, Loads, Need
+from nextscale.jobs.estimate._inference_loads import inference_loads
+from nextscale.jobs.estimate._loads import USABLE, Changes, Load, Need, Setup
+from nextscale.jobs.estimate._training_loads import training_loads
 from nextscale.jobs.recipe import Recipe
 from nextscale.jobs.train.settings import HOW_IT_RUNS
 
 S = TypeVar("S", bound=BaseModel)
-
-USABLE = 0.9
-"""The share of a card that settings are chosen for; the rest is for the allocator's losses."""
 
 
 @dataclass(frozen=True)
@@ -41,7 +40,7 @@ class Fitter:
     """Fits a recipe's jobs to some hardware."""
 
     def __init__(self, recipe: Recipe, hardware: Hardware) -> None:
-        self._loads, self._hardware = Loads(recipe, hardware), hardware
+        self._setup, self._hardware = Setup(recipe, hardware), hardware
 
     def fit(self, key: str, settings: S) -> tuple[S, list[Fit]]:
         """An asset's settings with those that were open, and what it then needs; nothing if that is unknown.
@@ -51,28 +50,26 @@ class Fitter:
         Raises:
             UserError: the sizes of a model cannot be had.
         """
-        loads, written = self._loads.of(settings), settings
-        for load in loads:
-            section = getattr(settings, load.section)
-            changed = _changed(section, self._choose(load, section, getattr(written, load.section)))
-            settings = settings.model_copy(update={load.section: changed})
-        return settings, [self._describe(key, load, written, settings) for load in loads]
+        fits = []
+        for load in [*training_loads(self._setup, settings), *inference_loads(self._setup, key, settings)]:
+            chosen = _different(load.section, self._choose(load))
+            fits.append(self._describe(f"{key}, {load.role}" if load.role else key, load, chosen))
+            if chosen:
+                settings = settings.model_copy(update={load.attribute: _changed(load.section, chosen)})
+        return settings, fits
 
-    def _choose(self, load: Load, section: BaseModel, written: BaseModel) -> Changes:
+    def _choose(self, load: Load) -> Changes:
         """The fastest way that fits, or else the smallest."""
-        ways = [{k: v for k, v in way.items() if _is_open(written, k)} for way in load.defaults]
-        ways = [{}, *ways]
-        fitting = (way for way in ways if self._fits(load.need(_changed(section, way)), USABLE))
-        found = next(fitting, None)
-        return min(ways, key=lambda way: load.need(_changed(section, way)).gpu) if found is None else found
+        ways = [{k: v for k, v in way.items() if _is_open(load.section, k)} for way in load.defaults]
+        room = USABLE * self._hardware.card.gib
+        found = next((way for way in ways if _need(load, way).gpu <= room), None)
+        return min(ways, key=lambda way: _need(load, way).gpu) if found is None else found
 
-    def _describe(self, key: str, load: Load, written: BaseModel, settings: BaseModel) -> Fit:
-        before, after = getattr(written, load.section), getattr(settings, load.section)
-        need, name = load.need(after), f"{key}, {load.role}" if load.role else key
-        chosen = _as_options(load, _different(before, {k: getattr(after, k) for k in load.defaults[0]}))
+    def _describe(self, name: str, load: Load, changes: Changes) -> Fit:
+        need, chosen = _need(load, changes), _as_options(load, changes)
         if self._fits(need, USABLE):
             return Fit(name, need, chosen, None, None)
-        card, host, fix = self._hardware.card, self._hardware.host_gib, self._remedy(load, before, need)
+        card, host, fix = self._hardware.card, self._hardware.host_gib, self._remedy(load, need)
         what = f"needs about {need.gpu:,.1f} GiB on each GPU"
         if self._fits(need, 1):
             return Fit(name, need, chosen, None, f"{name}: {what}, nearly all of the {card}. {fix}")
@@ -82,25 +79,34 @@ class Fitter:
         problem = UserError(what, name, fix)
         return Fit(name, need, chosen, problem, str(problem))
 
-    def _remedy(self, load: Load, section: BaseModel, need: Need) -> str:
-        for remedy in sorted([{}, *load.remedies], key=lambda one: bool(one.keys() - HOW_IT_RUNS)):
+    def _remedy(self, load: Load, need: Need) -> str:
+        section = load.section
+        for remedy in sorted([{}, *load.remedies], key=_changes_the_result):
             options = []
             for way in load.defaults:
-                if self._fits(found := load.need(_changed(section, {**way, **remedy})), USABLE):
+                if self._fits(found := _need(load, {**way, **remedy}), USABLE):
                     written = {k: v for k, v in way.items() if not _is_open(section, k)}
                     options.append((_as_options(load, _different(section, {**written, **remedy})), found))
             if options:
                 changes, found = min(options, key=lambda option: len(option[0]))
-                note = ", which changes the result" * bool(_different(section, remedy).keys() - HOW_IT_RUNS)
+                note = ", which changes the result" if _changes_the_result(remedy) else ""
                 return f"It fits in {found.gpu:.1f} GiB with --set {' --set '.join(changes)}{note}"
-        larger = (
-            "larger cards" if need.gpu > USABLE * self._hardware.card.gib else "fewer workers on a machine"
+        is_host = need.gpu <= USABLE * self._hardware.card.gib
+        return (
+            f"No setting leaves enough room: use larger {'hosts' if is_host else 'cards'}, or a smaller model"
         )
-        return f"No setting leaves enough room: use {larger}, or a smaller model"
 
     def _fits(self, need: Need, share: float) -> bool:
         host = self._hardware.host_gib
         return need.gpu <= share * self._hardware.card.gib and (host is None or need.host <= host)
+
+
+def _need(load: Load, changes: Changes) -> Need:
+    return load.need(_changed(load.section, changes))
+
+
+def _changes_the_result(changes: Changes) -> bool:
+    return bool(changes.keys() - HOW_IT_RUNS - {"gpus_per_worker"})
 
 
 def _is_open(section: BaseModel, key: str) -> bool:

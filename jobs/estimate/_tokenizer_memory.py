@@ -99,6 +99,32 @@ class Training:
         yield from _decoder(config, cells, size)
 
 
+@dataclass(frozen=True)
+class Tower:
+    """A vision transformer that embeds images under autocast."""
+
+    width: int
+    wide: int
+    """Of its feed-forward layers."""
+    layers: int
+    tokens: int
+
+    @property
+    def weights(self) -> int:
+        """Their number."""
+        return self.layers * self.width * (4 * self.width + 2 * self.wide)
+
+    @property
+    def image(self) -> int:
+        """Bytes for one."""
+        return self.tokens * (4 * 4 * self.width + 2 * 2 * self.wide)
+
+
+def together(schedule: ScaleSchedule) -> int:
+    """The most images that codes are fitted to, or that are decoded, together."""
+    return max(1, min(256, 2**20 // (schedule.width * schedule.height)))
+
+
 def weights(config: TokenizerConfig) -> int:
     """The number of a tokenizer's weights."""
     return sum(_weights(config).values())

@@ -1,0 +1,158 @@
+"""The memory of the jobs that run trained networks."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import suppress
+from functools import partial
+
+from pydantic import BaseModel
+
+from nextscale.infra.inference import Inference
+from nextscale.jobs.benchmarks.settings import DrawSettings
+from nextscale.jobs.benchmarks.suite import load_suite
+from nextscale.jobs.curate.pictures.settings import EmbedSettings
+from nextscale.jobs.curate.t2i.settings import TopicSettings
+from nextscale.jobs.diffusion.settings import DiffusionEvaluationSettings, Refinement
+from nextscale.jobs.estimate import _tokenizer_memory as tokenizer
+from nextscale.jobs.estimate import _transformer_memory as transformer
+from nextscale.jobs.estimate._loads import Load, Need, Setup, largest
+from nextscale.jobs.evaluate.settings import EvaluateSettings, MetricsSettings, Sampling
+from nextscale.jobs.extract.codes import batch_size
+from nextscale.jobs.extract.settings import Tokens, TokensSettings
+from nextscale.jobs.models.load import preset_config
+from nextscale.jobs.replay.settings import ReplaySettings
+from nextscale.jobs.tokenizer.settings import Level, TokenizerEvaluationSettings
+from nextscale.model._encoder_config import read_encoder_config
+from nextscale.model._memory import GIB
+from nextscale.model.scales import ScaleSchedule
+
+_SO400M, _VIT_L = tokenizer.Tower(1152, 4304, 27, 729), tokenizer.Tower(1024, 4096, 24, 257)
+"""open_clip's default, which stands for any encoder of unknown size, and that of LAION's aesthetic score."""
+_EMBEDDED_AT_ONCE = 64
+_MEASURED_IMAGES, _MEASURED_TOKENS, _REPLAYED_TOKENS = 16, 2**14, 2**13
+"""Limits of the batches of `metrics` and of `replay`."""
+_JUDGES_BYTES = 2 * GIB
+"""Assumed for the default judges of `metrics`."""
+
+
+def inference_loads(setup: Setup, key: str, settings: BaseModel) -> Iterator[Load]:
+    """Those of an asset's job; none if it is not known what it loads, as with plug-ins."""
+    recipe = setup.recipe
+    match settings:
+        case TokensSettings():
+            yield _extraction(setup)
+        case EmbedSettings() | TopicSettings():
+            yield _embedding(setup, settings)
+        case EvaluateSettings(evaluation=own):
+            yield _generation(
+                setup, settings.level, own.samples_per_prompt, own.sampling, settings.refinement
+            )
+        case MetricsSettings():
+            images = min(_MEASURED_IMAGES, _MEASURED_TOKENS // largest(settings.level).tokens)
+            refinement = getattr(settings, "refinement", None)
+            yield _generation(
+                setup, settings.level, images, settings.sampling, refinement, more=_JUDGES_BYTES
+            )
+        case DrawSettings():
+            images = settings.samples or load_suite(recipe.benchmarks[key.rpartition("/")[2]].kind).samples
+            yield _generation(setup, settings.level, images, settings.sampling, settings.refinement, None)
+        case ReplaySettings():
+            level = recipe.levels[next(iter(recipe.stages.values())).level]
+            images = _REPLAYED_TOKENS // largest(level).tokens
+            yield _generation(setup, level, images, recipe.evaluation.sampling, None, None)
+        case TokenizerEvaluationSettings():
+            yield _reconstruction(setup, largest(*settings.levels.values()), None)
+        case DiffusionEvaluationSettings():
+            yield _reconstruction(setup, largest(settings.level), settings.refinement)
+
+
+def generating(setup: Setup, schedule: ScaleSchedule, sampling: Sampling, images: int) -> float:
+    """Bytes in bf16, without the transformer's weights. Images are decoded once the cache is freed."""
+    codes = transformer.generating(setup.transformer, schedule, images * rows_of(sampling))
+    decoded = tokenizer.decoding(setup.decoder, schedule, min(images, tokenizer.together(schedule))) / 2
+    return max(codes + 2 * tokenizer.weights(setup.decoder), decoded)
+
+
+def rows_of(sampling: Sampling) -> int:
+    """How many documents the transformer computes for one image."""
+    is_guided = {sampling.guidance, sampling.final_guidance} - {None} != {1}
+    return 1 + is_guided + (sampling.image_guidance is not None)
+
+
+def _generation(
+    setup: Setup,
+    level: Level,
+    images: int,
+    sampling: Sampling,
+    refinement: Refinement | None,
+    workers: int | None = 1,
+    more: float = 0,
+) -> Load:
+    schedule = largest(level)
+    held = 2 * transformer.weights_of(setup.transformer).whole + _refining(setup, refinement, schedule) + more
+    need = setup.of_batches(lambda n: held + generating(setup, schedule, sampling, n), images, workers)
+    return Load(lambda _: need)
+
+
+def _reconstruction(setup: Setup, schedule: ScaleSchedule, refinement: Refinement | None) -> Load:
+    peak = max(way(setup.decoder, schedule, 1) for way in (tokenizer.encoding, tokenizer.decoding))
+    need = setup.of_batches(lambda _: peak + _refining(setup, refinement, schedule), 1)
+    return Load(lambda _: need)
+
+
+def _refining(setup: Setup, refinement: Refinement | None, schedule: ScaleSchedule) -> int:
+    if refinement is None or setup.recipe.diffusion is None:
+        return 0
+    step = setup.denoising(refinement.backbone, schedule, list(setup.recipe.diffusion.stages)[-1])
+    return step.weights + step.image
+
+
+def _extraction(setup: Setup) -> Load:
+    recipe = setup.recipe
+    schedules = [largest(recipe.levels[name]) for name in recipe.image_levels or recipe.levels]
+
+    def at_level(tokens: Tokens, schedule: ScaleSchedule) -> Need:
+        size = tokens.batch_size or batch_size("cuda")(schedule)
+        return setup.of_batches(
+            partial(tokenizer.encoding, setup.encoder, schedule),
+            min(size, recipe.inference.batch_size or size),
+            tokens.workers or recipe.inference.workers,
+            tokens.gpus_per_worker,
+        )
+
+    def need(tokens: Tokens) -> Need:
+        return max((at_level(tokens, schedule) for schedule in schedules), key=lambda one: one.gpu)
+
+    return Load(need, recipe.tokens, "tokens", remedies=[{"gpus_per_worker": 1}])
+
+
+def _embedding(setup: Setup, settings: EmbedSettings | TopicSettings) -> Load:
+    towers = [_tower(setup, settings)]
+    if isinstance(settings, EmbedSettings) and settings.embedding.aesthetic.kind == "laion":
+        towers.append(_VIT_L)
+
+    def peak(images: int) -> float:
+        return sum(4 * one.weights for one in towers) + images * max(one.image for one in towers)
+
+    def need(own: Inference) -> Need:
+        return setup.of_batches(peak, own.batch_size or _EMBEDDED_AT_ONCE, own.workers, own.gpus_per_worker)
+
+    return Load(need, setup.recipe.inference, "inference", remedies=[{"gpus_per_worker": 1}])
+
+
+def _tower(setup: Setup, settings: EmbedSettings | TopicSettings) -> tokenizer.Tower:
+    encoder = settings.embedding.encoder if settings.embedding else None
+    name = encoder.model if encoder and encoder.kind != "semantic" else settings.pretrained
+    if name is None:
+        own = preset_config(setup.recipe.tokenizer.semantic_preset)
+        return tokenizer.Tower(
+            own.vision_width, own.vision_intermediate, own.vision_layers, own.vision_patches
+        )
+    if encoder is None or encoder.kind != "open_clip":
+        with suppress(ValueError):
+            vision = read_encoder_config(name).vision
+            width, tokens = vision.hidden_size, (getattr(vision, "image_size", 256) // vision.patch_size) ** 2
+            wide = getattr(vision, "intermediate_size", 4 * width)
+            return tokenizer.Tower(width, wide, vision.num_hidden_layers, tokens)
+    return _SO400M
