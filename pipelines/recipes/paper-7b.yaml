@@ -49,9 +49,9 @@ expected:
 curation:
   t2i:
     filters: {min_side: 256}
-    across_drops: false               # searching all earlier drops for copies would take months: docs/scale.md
+    similar_across_drops: true        # copies are searched in all drops, by hash and by embedding
     embedding: {encoder: {kind: open_clip}, aesthetic: {kind: laion, weights: ./sac+logos+ava1-l14-linearMSE.pth}}
-    selection: {min_aesthetic: 5}     # ours
+    selection: {min_aesthetic: 5, min_similarity: auto}   # ours
     captions: {by: vlm}               # all pictures are captioned by a model
   understanding: {}
   edit: {}

@@ -302,11 +302,21 @@ def _shipped(name: str, stored: Workspace | None) -> Path:
     return SHIPPED / f"{name}.yaml"
 
 
+_PAPER_BEFORE_0_2 = (
+    "curation.t2i.across_drops=false",
+    "curation.t2i.similar_across_drops=false",
+    "curation.t2i.selection.min_similarity=null",
+)
+
+
 def _as_begun(name: str, stored: Workspace | None) -> list[str]:
     """Overrides that undo what a shipped recipe has gained within its format since a home began with it."""
-    if stored is None or not stored.recipe.name == name == "folder":
+    if stored is None or stored.recipe.name != name or name not in ("folder", "paper-7b"):
         return []
     curation, overrides = stored.recipe.curation, []
+    if name == "paper-7b":
+        is_old = not curation.t2i.across_drops and curation.t2i.selection.min_similarity is None
+        return list(_PAPER_BEFORE_0_2) if is_old else []
     # Before 0.2.0, `folder` had no section for videos; today's crops bars and has no classes.
     if stored.recipe.sources.video is not None and curation.video.classes and not curation.video.crop_bars:
         overrides.append("curation.video={}")

@@ -19,7 +19,7 @@ from nextscale.jobs.fingerprints._new_settings import FINGERPRINTED
 from nextscale.jobs.fingerprints.places import as_compared
 from nextscale.jobs.recipe import read_recipe
 from nextscale.jobs.train.settings import Stage
-from nextscale.pipelines.workspace.home import SHIPPED
+from nextscale.pipelines.workspace.home import SHIPPED, _as_begun, draft, resume
 
 HERE = Path(__file__).parent
 FIRST, LAST = (json.loads((HERE / f"fingerprints-{one}.json").read_text()) for one in ("0.1.0", "0.1.1"))
@@ -43,9 +43,18 @@ def changed(recipe, recorded):
     return [key for key, value in recorded.items() if value not in found.get(key, ())]
 
 
-@pytest.mark.parametrize("name", LAST)
+@pytest.mark.parametrize("name", sorted(LAST.keys() - {"paper-7b"}))
 def test_shipped_recipes_keep_the_fingerprints_of_the_last_release(name):
     assert changed(read_recipe(str(SHIPPED / f"{name}.yaml")), LAST[name]) == []
+
+
+def test_a_home_that_began_with_the_papers_recipe_keeps_its_fingerprints(tmp_path):
+    """Only a new home searches for copies across drops."""
+    assert "t2i/deduplicated" in changed(draft(str(tmp_path), "paper-7b").recipe, LAST["paper-7b"])
+    then = "curation.t2i.across_drops=false", "curation.t2i.similar_across_drops=false"
+    draft(str(tmp_path), "paper-7b", [*then, "curation.t2i.selection={min_aesthetic: 5}"]).keep_recipe()
+    overrides = _as_begun("paper-7b", resume(str(tmp_path)))
+    assert changed(read_recipe(str(SHIPPED / "paper-7b.yaml"), overrides), LAST["paper-7b"]) == []
 
 
 def test_a_new_setting_changes_no_fingerprint_until_it_is_set(monkeypatch):
