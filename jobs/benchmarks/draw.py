@@ -22,6 +22,7 @@ from nextscale.jobs.benchmarks.settings import DrawSettings
 from nextscale.jobs.benchmarks.suite import Case, load_suite
 from nextscale.jobs.curate.captions import normalise
 from nextscale.jobs.diffusion.settings import Refiner
+from nextscale.jobs.generation._device import device_of
 from nextscale.jobs.generation.generator import Ask, Generator, refined_by, sample_seeds
 from nextscale.jobs.generation.output_files import images, png_bytes, texts
 from nextscale.jobs.media.images import decode
@@ -62,7 +63,9 @@ class Drawer:
         torch.set_num_threads(1)  # sums depend on their number
         _, stage, name = spec.asset.split("/")
         models = only_input(spec, f"training/{stage}"), only_input(spec, "tokenizer/decoder")
-        generator = Generator.load(*models, spec.settings.level, spec.settings.text_tokenizer)
+        generator = Generator.load(
+            *models, spec.settings.level, spec.settings.text_tokenizer, device=device_of(spec)
+        )
         self._generator = generator.refining(Refiner.among(spec.inputs, spec.settings.refinement))
         self._spec, self._prompts, self._keeps_shape = spec, only_input(spec, f"prompts/{name}"), keeps_shape
 

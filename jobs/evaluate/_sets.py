@@ -20,12 +20,13 @@ from nextscale.infra.reporter import Reporter
 from nextscale.jobs.evaluate._real_images import Real, Split
 from nextscale.jobs.evaluate._report import HELD_OUT, OWN, REAL, RECONSTRUCTED, SHUFFLED, TRAINING
 from nextscale.jobs.evaluate.settings import LEAST_IMAGES, MetricsSettings, Sampling
+from nextscale.jobs.generation._device import device_of
+from nextscale.jobs.generation._within_memory import generate_within_memory
 from nextscale.jobs.generation.generator import Ask, Generator, of_images, sample_seeds
 from nextscale.jobs.generation.output_files import images, png_bytes
 from nextscale.jobs.media.images import fit
 from nextscale.jobs.media.tensors import to_images, to_tensor
 from nextscale.model.scales import ScaleSchedule, nearest
-from nextscale.model.transformer.generate import generate
 
 SEARCHED = "searched"
 """The set of training images."""
@@ -67,7 +68,14 @@ def make_sets(spec: JobSpec[MetricsSettings], split: Split, report: Reporter) ->
         spec.inputs[key] for key in (_key(spec, "training/{}"), "tokenizer/decoder")
     )
     load = cache(
-        partial(Generator.load, checkpoint, tokenizer, settings.level, settings.model.text_tokenizer)
+        partial(
+            Generator.load,
+            checkpoint,
+            tokenizer,
+            settings.level,
+            settings.model.text_tokenizer,
+            device=device_of(spec),
+        )
     )
     sample = partial(_generate, sampling=settings.sampling, seed=spec.seed)
     # From the end: the first are what distances are measured to, and should not share the prompts.
@@ -109,13 +117,15 @@ def _generate(
         generator.request(generator.context(ask), own, ask.mode, ask.max_text, 1) for ask, own in asks
     ]
     try:
-        documents = generate(
+        documents = generate_within_memory(
             generator.transformer, requests, of_images(sampling), generator.of_texts(sampling)
         )
     except FloatingPointError as error:
         raise UserError(str(error), generator.where, "Train it again with a lower learning_rate") from error
     except ValueError as error:
-        raise UserError(str(error), "metrics", "Shorten the captions, or set metrics to null") from error
+        raise UserError(
+            str(error), "metrics", "Change the captions or the sampling, or set metrics to null"
+        ) from error
     return [image for parts in generator.decode(documents) for image in images(parts)]
 
 

@@ -31,6 +31,7 @@ from nextscale.jobs.curate.documents import caption_of
 from nextscale.jobs.diffusion.settings import Refiner
 from nextscale.jobs.evaluate.settings import CAPTIONS, EvaluateSettings
 from nextscale.jobs.formats.curated_tars import captioned_units, iter_unit
+from nextscale.jobs.generation._device import device_of
 from nextscale.jobs.generation.generator import Generator, sample_seeds
 from nextscale.jobs.generation.output_files import png_bytes
 from nextscale.jobs.scenes.prompts import chance, evaluated_prompts
@@ -156,7 +157,9 @@ def _sample_earlier(
 def _load(spec: JobSpec[EvaluateSettings]) -> Generator:
     (checkpoint,) = spec.inputs[f"training/{spec.asset.split('/')[1]}"]
     (tokenizer,) = spec.inputs["tokenizer/decoder"]
-    generator = Generator.load(checkpoint, tokenizer, spec.settings.level, spec.settings.model.text_tokenizer)
+    generator = Generator.load(
+        checkpoint, tokenizer, spec.settings.level, spec.settings.model.text_tokenizer, device=device_of(spec)
+    )
     return generator.refining(Refiner.among(spec.inputs, spec.settings.refinement))
 
 

@@ -32,6 +32,8 @@ class Sampling(Section):
     top_p: float = Field(default=1.0, gt=0, le=1)
     text_temperature: float | None = Field(default=None, gt=0, exclude_if=is_none)
     """Of texts; null: 1."""
+    skipped_scales: int = Field(default=0, ge=0, exclude_if=not_)
+    """How many of the finest scales are left out: faster, with less detail. Not in interleaved documents."""
 
 
 INCEPTION = "inception"

@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+from typing import Any
+
 import torch
 
 from nextscale.infra._notices import Notice, warn
 from nextscale.infra.errors import UserError
+from nextscale.infra.job import JobSpec
 
 _DTYPES = {"bfloat16": torch.bfloat16, "float16": torch.float16, "float32": torch.float32}
 
@@ -23,6 +26,11 @@ def choose_device(name: str | torch.device | None) -> torch.device:
     except (RuntimeError, AssertionError, ImportError) as error:  # by what this torch was built without
         what = f"{str(name)!r} cannot be used ({str(error).splitlines()[0][:200]})"
         raise UserError(what, "device", "Use `cpu`, or a GPU of this machine") from error
+
+
+def device_of(spec: JobSpec[Any]) -> str | None:
+    """For a job that generates: `cpu` if its recipe says so, else None, for a GPU if there is one."""
+    return "cpu" if spec.inference.device == "cpu" else None
 
 
 def choose_dtype(name: str | torch.dtype | None, device: torch.device) -> torch.dtype:

@@ -7,6 +7,7 @@ import math
 from collections import Counter
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field, replace
+from functools import partial
 from typing import TYPE_CHECKING, Any, Self
 
 import numpy as np
@@ -19,7 +20,7 @@ from nextscale.jobs.diffusion.settings import Denoising, Refiner
 from nextscale.jobs.evaluate.settings import Sampling
 from nextscale.jobs.formats.sequences import LINE_BREAK
 from nextscale.jobs.generation._device import choose_device, choose_dtype, to_fit, tokenizer_dtype
-from nextscale.jobs.generation._out_of_memory import within_memory
+from nextscale.jobs.generation._within_memory import generate_within_memory, within_memory
 from nextscale.jobs.generation.output_files import Generation, Mode, Written, images, with_pictures
 from nextscale.jobs.media.images import fit_to
 from nextscale.jobs.media.tensors import to_images, to_tensor
@@ -35,7 +36,6 @@ from nextscale.model.scales import ScaleSchedule, nearest
 from nextscale.model.text import Markers, TextTokenizer
 from nextscale.model.tokenizer import ImageTokenizer
 from nextscale.model.transformer.generate import Progress
-from nextscale.model.transformer.generate import generate as write_documents
 from nextscale.model.transformer.layout import ImagePart, Part, TextPart
 from nextscale.model.transformer.model import NextScaleTransformer
 from nextscale.model.transformer.sampling import SamplingOptions, TextSampling
@@ -45,7 +45,9 @@ if TYPE_CHECKING:
     from nextscale.jobs.diffusion.decoder import DiffusionDecoder
 
 PIXELS_AT_ONCE = 2**20
-"""How many pixels are decoded together; a picture of 1024x1024 takes about 5 GiB."""
+"""How many pixels are decoded together; a picture of 1024x1024 takes about 5 GiB in fp32."""
+
+_UNREFINED = "Leave out `refine`, or free memory and run again"
 
 
 @dataclass(frozen=True)
@@ -120,6 +122,10 @@ class Generator:
         schedule = nearest(schedules, *aspect)
         return cls(transformer, image_tokenizer, text, schedules, schedule, checkpoint, show_scales)
 
+    @property
+    def _device(self) -> torch.device:
+        return self.tokenizer.code_use.device
+
     def refining(self, refiner: Refiner | None) -> Self:
         """The same with a diffusion decoder, if one is given.
 
@@ -130,8 +136,9 @@ class Generator:
             return self
         from nextscale.jobs.diffusion.decoder import DiffusionDecoder  # its libraries are optional
 
-        how, device = refiner.refinement, str(self.tokenizer.code_use.device)
-        decoder = DiffusionDecoder.load(refiner.weights, how.backbone, device)
+        how = refiner.refinement
+        load = partial(DiffusionDecoder.load, refiner.weights, how.backbone, str(self._device))
+        decoder = within_memory(load, "load the diffusion decoder", self._device, _UNREFINED)
         return replace(self, diffusion=decoder, denoising=how.sampling)
 
     def sample(
@@ -169,8 +176,12 @@ class Generator:
         """
         text = self.of_texts(sampling)
         try:
-            documents = write_documents(self.transformer, requests, of_images(sampling), text, progress)
+            documents = generate_within_memory(
+                self.transformer, requests, of_images(sampling), text, progress
+            )
         except FloatingPointError as error:
+            if self.transformer.lm_head.weight.dtype == torch.float16:
+                raise UserError("the model overflows in float16", "dtype", "Use float32") from error
             raise UserError(str(error), self.where, "Train it again with a lower learning_rate") from error
         except ValueError as error:
             raise UserError(str(error), "generate", "Change the prompt or the options") from error
@@ -188,15 +199,17 @@ class Generator:
         if self.diffusion is None:
             return None
         wanted = [
-            (torch.tensor(part.targets[None], device=self.tokenizer.code_use.device).long(), seed)
+            (part, seed)
             for parts, seed in zip(documents, seeds, strict=True)
             for part in parts
             if isinstance(part, ImagePart)
         ]
         pictures: list[Image.Image] = []
-        for codes_1N, seed in wanted:
-            features = self.tokenizer.code_features(codes_1N, self.schedule)
-            pictures += to_images(self.diffusion.draw(features, self.schedule, caption, seed, self.denoising))
+        for part, seed in wanted:
+            codes_1N = torch.tensor(part.targets[None], device=self._device).long()
+            features = self.tokenizer.code_features(codes_1N, self.schedule, part.scales)
+            refine = partial(self.diffusion.draw, features, self.schedule, caption, seed, self.denoising)
+            pictures += to_images(within_memory(refine, "refine an image", self._device, _UNREFINED))
             if progress:
                 progress(len(pictures), len(wanted), "refined")
         return pictures
@@ -259,17 +272,19 @@ class Generator:
     def _read(self, image: Image.Image) -> ImagePart:
         """Encode a picture with the level's nearest schedule."""
         schedule = nearest(self.schedules, *image.size)
-        pixels_BCHW = to_tensor([fit_to(image, schedule)])
-        device = self.transformer.lm_head.weight.device
-        codes = self.tokenizer.encode(pixels_BCHW.to(device), schedule)[0].cpu().numpy()
+        encode = partial(
+            self.tokenizer.encode, to_tensor([fit_to(image, schedule)]).to(self._device), schedule
+        )
+        codes = within_memory(encode, "encode an image", self._device)[0].cpu().numpy()
         return ImagePart(schedule, codes, codes, loss=False)
 
     def decode(
         self, documents: Sequence[Sequence[Part]], refined: list[Image.Image] | None = None
     ) -> list[Written]:
         """Decode ids to text, and codes to pictures, unless these are given as `refined`."""
-        codes = [part.targets for parts in documents for part in parts if isinstance(part, ImagePart)]
-        last = len(self.schedule.grids)
+        made = [part for parts in documents for part in parts if isinstance(part, ImagePart)]
+        codes = [part.targets for part in made]
+        last = min((part.scales for part in made if part.scales), default=len(self.schedule.grids))
         shown = range(1, last + 1) if self.show_scales else [] if refined else [last]
         columns = [self.pictures(codes, scales) for scales in shown]
         left = zip(*columns, *([refined] if refined else []), strict=True)
@@ -295,10 +310,9 @@ class Generator:
         whole = [np.pad(codes_N, (0, self.schedule.tokens - len(codes_N))) for codes_N in codes]
         pictures: list[Image.Image] = []
         for start in range(0, len(whole), at_once):
-            codes_BN = torch.from_numpy(np.stack(whole[start : start + at_once]))
-            with torch.no_grad():
-                codes_BN = codes_BN.to(self.transformer.lm_head.weight.device)
-                pictures += to_images(self.tokenizer.decode(codes_BN, self.schedule, scales))
+            codes_BN = torch.from_numpy(np.stack(whole[start : start + at_once])).to(self._device)
+            decode = partial(self.tokenizer.decode, codes_BN, self.schedule, scales)
+            pictures += to_images(within_memory(decode, "decode an image", self._device))
         return pictures
 
 

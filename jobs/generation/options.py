@@ -38,6 +38,8 @@ class Options(TypedDict, total=False):
     """Weight of input images."""
     unguided_scales: int | None
     """How many of the finest scales are sampled without guidance."""
+    skipped_scales: int | None
+    """How many of the finest scales are left out: faster, with less detail."""
     temperature: float | None
     """Of images; where only text is generated, of that."""
     final_temperature: float | None
@@ -63,13 +65,15 @@ class Options(TypedDict, total=False):
     """Called with the number done, the maximum, and the unit: `scales`, `tokens` or `refined`."""
 
 
-_LEAST_WHOLE = {"n": 1, "seed": 0, "max_text": 1, "max_images": 1, "top_k": 0, "unguided_scales": 0}
+_LEAST_WHOLE = {"n": 1, "max_text": 1, "max_images": 1}
+_LEAST_WHOLE |= dict.fromkeys(("seed", "top_k", "unguided_scales", "skipped_scales"), 0)
 _WEIGHTS = ("guidance", "final_guidance", "image_guidance")
 _POSITIVE = ("temperature", "final_temperature", "text_temperature", "top_p")
 _OF_IMAGES = (
     *_WEIGHTS,
     "negative_prompt",
     "unguided_scales",
+    "skipped_scales",
     "final_temperature",
     "top_k",
     "top_p",

@@ -5,6 +5,7 @@ from __future__ import annotations
 import hashlib
 from collections.abc import Sequence
 from dataclasses import replace
+from functools import partial
 from typing import Any
 
 import numpy as np
@@ -16,6 +17,7 @@ from nextscale.jobs.evaluate.settings import Sampling
 from nextscale.jobs.generation._frame import Frame, on_white
 from nextscale.jobs.generation._inputs import normalised
 from nextscale.jobs.generation._mask_prompts import guess_kind
+from nextscale.jobs.generation._within_memory import within_memory
 from nextscale.jobs.generation.generator import Ask, Generator, of_images
 from nextscale.jobs.generation.options import Options
 from nextscale.jobs.generation.output_files import Mode, Written, images, texts
@@ -56,6 +58,7 @@ class Task:
         changes = {name: value for name, value in options.items() if name in Sampling.model_fields}
         self._settings = sampling.model_copy(update=changes)
         self.sampling, self.text_sampling = of_images(self._settings), generator.of_texts(self._settings)
+        _require_skippable(self.sampling.skipped_scales, len(schedule.grids), mode, options)
         self.made_by: dict[str, Any] = {
             "mode": mode,
             "images": [_hash(on_white(image)) for image in images(turns[-1])],
@@ -118,7 +121,9 @@ class Task:
         assert self._frame is not None
         image_1CHW = to_tensor([self._frame.padded()])
         mask_HW = torch.tensor(np.asarray(self._frame.padded_mask())) / 255
-        revise = Inpainting(self.generator.tokenizer, image_1CHW, mask_HW, self.generator.schedule)
+        tokenizer = self.generator.tokenizer
+        encode = partial(Inpainting, tokenizer, image_1CHW, mask_HW, self.generator.schedule)
+        revise = within_memory(encode, "encode an image", tokenizer.code_use.device)
         self._request = replace(self._request, revise=revise)
 
 
@@ -131,6 +136,13 @@ def _require_maskable(mask: Image.Image | None, mode: Mode, options: Options) ->
         raise UserError("applies only where a single image is generated", "mask", "Leave it out")
     if "aspect" in options:
         raise UserError("with a mask, the result has the size of the image", "aspect", "Leave it out")
+
+
+def _require_skippable(skipped: int, scales: int, mode: Mode, options: Options) -> None:
+    if mode == "interleaved" and options.get("skipped_scales"):
+        raise UserError("an interleaved document goes on from whole images", "skipped_scales", "Leave it out")
+    if mode in ("picture", "think") and skipped >= scales:
+        raise UserError(f"an image has only {scales} scales", "skipped_scales", f"Give at most {scales - 1}")
 
 
 def _hash(image: Image.Image) -> str:

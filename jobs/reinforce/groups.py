@@ -25,6 +25,7 @@ from nextscale.infra.errors import UserError
 from nextscale.infra.formats import require_format
 from nextscale.infra.manifest import Output
 from nextscale.jobs.formats.schemas import read_format
+from nextscale.jobs.generation._within_memory import generate_within_memory
 from nextscale.jobs.generation.generator import Ask, Generator, of_images, sample_seeds
 from nextscale.jobs.generation.output_files import images
 from nextscale.jobs.reinforce.prompts import Prompt, open_picture
@@ -33,7 +34,6 @@ from nextscale.jobs.reinforce.settings import Reinforcement
 from nextscale.jobs.train.publish import REWARD
 from nextscale.model.grpo import region_mask
 from nextscale.model.scales import ScaleSchedule, nearest
-from nextscale.model.transformer.generate import generate
 from nextscale.model.transformer.layout import ImagePart, Part
 from nextscale.model.transformer.writer import Request
 
@@ -96,7 +96,10 @@ def draw(generator: Generator, section: Reinforcement, order: Order) -> tuple[Dr
 
     def sample(requests: Sequence[Request]) -> list[ImagePart]:
         batches = (requests[start : start + size] for start in range(0, len(requests), size))
-        written = (generate(generator.transformer, batch, of_images(section.sampling)) for batch in batches)
+        written = (
+            generate_within_memory(generator.transformer, batch, of_images(section.sampling))
+            for batch in batches
+        )
         try:
             return [part for documents in written for (part,) in documents if isinstance(part, ImagePart)]
         except FloatingPointError as error:

@@ -77,6 +77,7 @@ class Rollouts:
         self.prompts = self._world.on_first(self._usable_prompts)
 
     def _usable_prompts(self) -> list[Prompt]:
+        self._require_scales()
         prompts = read_prompts(self._task.settings, self._task.seed)
         for prompt in prompts:
             self._require_room(prompt)
@@ -92,6 +93,12 @@ class Rollouts:
         if len(usable) < len(prompts):
             self._world.log(f"{len(prompts) - len(usable)} prompts are left out: no reward can judge them")
         return [prompts[number] for number in sorted(usable)]
+
+    def _require_scales(self) -> None:
+        most = max(0, min(len(one.grids) for one in self._generator.schedules) - self._section.scales)
+        if self._section.sampling.skipped_scales > most:
+            what = f"would leave out some of the {self._section.scales} scales that are learnt"
+            raise UserError(what, "reinforcement.sampling.skipped_scales", f"Give at most {most}")
 
     def _require_room(self, prompt: Prompt) -> None:
         """Refuse a prompt that could not be drawn, now rather than at its step. No picture is encoded."""

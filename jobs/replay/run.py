@@ -25,7 +25,9 @@ from nextscale.jobs.curate.captions import normalise
 from nextscale.jobs.curate.documents import caption_of, drawing_document
 from nextscale.jobs.fingerprints._shipped import export_part
 from nextscale.jobs.formats.curated_tars import Media, first_picture, iter_unit, tar_bytes
+from nextscale.jobs.generation._device import device_of
 from nextscale.jobs.generation._prompt_files import read_prompt_file
+from nextscale.jobs.generation._within_memory import generate_within_memory
 from nextscale.jobs.generation.generator import Ask, Generator, of_images, sample_seeds
 from nextscale.jobs.generation.output_files import images
 from nextscale.jobs.models.exported import find_exported, read_exported
@@ -34,7 +36,6 @@ from nextscale.jobs.replay.settings import SOURCE, ReplaySettings
 from nextscale.jobs.runtime.units import Unit, run_units
 from nextscale.jobs.scenes.draw import png_bytes
 from nextscale.jobs.scenes.prompts import HELD_OUT, TAGS, random_prompts
-from nextscale.model.transformer.generate import generate
 
 _IMAGES_PER_UNIT = 128
 _TOKENS_AT_ONCE = 8192
@@ -103,7 +104,9 @@ class _Sampler:
         folder = find_exported(spec.settings.model)
         found = read_exported(folder)
         models = f"{folder}/transformer", str(export_part(folder, "decoder"))
-        self._generator = Generator.load(*models, found.levels[found.level], found.text_tokenizer)
+        self._generator = Generator.load(
+            *models, found.levels[found.level], found.text_tokenizer, device=device_of(spec)
+        )
         self._spec, self._sampling = spec, of_images(found.sampling)
 
     def __call__(self, unit: Unit[Numbered]) -> Receipt:
@@ -125,7 +128,7 @@ class _Sampler:
             (seed,) = sample_seeds(f"{self._spec.seed}/replay/{number}", prompt, 1)
             requests.append(generator.request(generator.context(Ask(prompt)), seed, "picture", 0, 1))
         try:
-            documents = generate(generator.transformer, requests, self._sampling)
+            documents = generate_within_memory(generator.transformer, requests, self._sampling)
         except (ValueError, FloatingPointError) as error:
             raise UserError(
                 str(error), "replay.prompts", "Use other prompts, or set replay.share=0"

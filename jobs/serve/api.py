@@ -26,7 +26,7 @@ from nextscale.jobs.serve._foreign import OPENAI_MODEL
 from nextscale.jobs.serve._size import resized
 from nextscale.jobs.serve._store import ROUTE, SECONDS, MemoryStore, Store
 from nextscale.jobs.serve.bodies import Body, Chat, Drawing, Editing
-from nextscale.jobs.serve.order import Accepted, Ended, Event, Models, Order, Picture, Text
+from nextscale.jobs.serve.order import Accepted, Ended, Event, Models, Order, Picture, Text, _NoMemoryError
 
 Json = dict[str, Any]
 
@@ -302,10 +302,12 @@ def _explain(request: Request, error: Exception) -> tuple[Json, int]:
         message = f"{'.'.join(path) or 'body'}: {deepest['msg']}"
     elif isinstance(error, HTTPException):
         message, status = error.detail, error.status_code
+    elif isinstance(error, _NoMemoryError):
+        status = 503
     elif not isinstance(error, UserError):
         _LOG.error("a request failed", exc_info=error)
         status = 500
-    kind = "server_error" if status == 500 else "invalid_request_error"
+    kind = "server_error" if status >= 500 else "invalid_request_error"
     message = message.encode(errors="replace").decode()  # it may quote half a surrogate pair
     request.app.state.log(f"answered {status} to {request.url.path}: {message}")
     return {"error": {"message": message, "type": kind, "param": None, "code": None}}, status

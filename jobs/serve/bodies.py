@@ -28,7 +28,7 @@ MAX_CHARACTERS = 200_000
 MAX_SIDE = 4096
 """Pictures wait for the model at no more than this, the longest side of the paper's schedules."""
 
-_OF_IMAGES = ("guidance", "image_guidance", "final_temperature")
+_OF_IMAGES = ("guidance", "image_guidance", "final_temperature", "skipped_scales")
 _OF_ANY = ("temperature", "top_k", "top_p")
 """Sampling options of images alone, and those that texts have, too."""
 
@@ -61,6 +61,7 @@ class Body(BaseModel):
     """diffusers' name for `guidance`."""
     image_guidance: Guidance | None = None
     final_temperature: Temperature | None = None
+    skipped_scales: int | None = Field(default=None, ge=0)
     top_k: int | None = Field(default=None, ge=-1)
     """0 and -1 keep all."""
 

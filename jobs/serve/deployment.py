@@ -39,7 +39,9 @@ class Replica:
 
     def __init__(self, trained: Trained, serving: Serving) -> None:
         _listen_at_node_address()
-        self._engines = {one.name: Engine(one, serving.batch) for one in (trained, *serving.others)}
+        self._engines = {
+            one.name: Engine(one, serving.batch, serving.dtype) for one in (trained, *serving.others)
+        }
         self._default, self._token = trained.name, serving.token
         self._orders = 0
         # Always the same thread: each one that runs the model keeps memory of its own.

@@ -11,7 +11,9 @@ from typing import Any
 import numpy.typing as npt
 from PIL import Image
 
+from nextscale.infra._out_of_memory import OutOfMemoryError
 from nextscale.infra.errors import UserError
+from nextscale.jobs.generation._within_memory import within_memory
 from nextscale.jobs.generation.generator import sample_seeds
 from nextscale.jobs.generation.model import Model
 from nextscale.jobs.generation.output_files import Written, images, texts
@@ -21,7 +23,7 @@ from nextscale.jobs.models.exported import unknown_words
 from nextscale.jobs.models.load import load_text
 from nextscale.jobs.serve._conversation import as_trained
 from nextscale.jobs.serve._size import level_for, needs_padding, resizing
-from nextscale.jobs.serve.order import Accepted, Ended, Order, Picture, Text
+from nextscale.jobs.serve.order import Accepted, Ended, Order, Picture, Text, _NoMemoryError
 from nextscale.jobs.serve.settings import Trained
 from nextscale.model.scales import ScaleSchedule, nearest
 from nextscale.model.text import BUILTIN
@@ -32,6 +34,10 @@ from nextscale.model.transformer.writer import Request, Writer, has_images
 
 USUAL_CONTEXT = 1024
 """Positions besides one picture that each document of a full batch may have."""
+
+_ASK_FOR_LESS = (
+    "Ask for a smaller `size`, set `skipped_scales`, or send less input; or serve with a lower --batch"
+)
 
 _Kind = tuple[SamplingOptions, TextSampling]
 """What the documents of a batch have in common."""
@@ -49,15 +55,17 @@ class _Sample:
     """The most that it can grow to."""
     characters: int = 0
     pictures: int = 0
+    has_begun: bool = False
+    """Whether anything of it has been told."""
     ended: bool = False
 
 
 class Engine:
     """A loaded model. Use it from one thread at a time."""
 
-    def __init__(self, trained: Trained, batch: int) -> None:
+    def __init__(self, trained: Trained, batch: int, dtype: str | None = None) -> None:
         self.trained, self._batch = trained, batch
-        self._model = Model(trained)
+        self._model = Model(trained, dtype=dtype)
         self._usual_tokens = nearest(trained.levels[trained.level].schedules(), 1, 1).tokens
         # Only a chat model's tokenizer comes with markers of its own.
         name = text_tokenizer_of(trained.text_tokenizer)
@@ -72,25 +80,41 @@ class Engine:
             try:
                 kind, samples = self._accept(order)
                 kinds[kind] += samples
+            except OutOfMemoryError as error:
+                order.tell(_NoMemoryError(error.what, error.where, _ASK_FOR_LESS))
             except Exception as error:
                 order.tell(error)
         for kind, waiting in kinds.items():
             waiting.sort(key=lambda sample: sample.positions)
+            most = self._batch
             while waiting := [sample for sample in waiting if not sample.order.abandoned]:
-                batch = self._fitting(waiting)
-                waiting = waiting[len(batch) :]
-                model, requests = batch[0].task.generator.transformer, [sample.request for sample in batch]
-                try:
-                    generate(model, requests, *kind, watch=partial(self._tell, batch))
-                except Exception as error:
-                    for sample in batch:
-                        # Without its traceback, which would keep the cache of keys and values alive.
-                        sample.order.tell(RuntimeError(f"{type(error).__name__}: {error}"))
+                batch = self._fitting(waiting[:most])
+                again = self._write_batch(batch, kind)
+                waiting, most = again + waiting[len(batch) :], (len(batch) + 1) // 2 if again else most
+
+    def _write_batch(self, batch: Sequence[_Sample], kind: _Kind) -> list[_Sample]:
+        """Write some samples. If memory runs out, return those that can start again in smaller batches."""
+        model, requests = batch[0].task.generator.transformer, [sample.request for sample in batch]
+        work = partial(generate, model, requests, *kind, watch=partial(self._tell, batch))
+        again = []
+        try:
+            within_memory(work, "generate this sample", self._model.device)
+        except OutOfMemoryError as error:
+            for sample in (sample for sample in batch if not sample.ended):
+                if len(batch) > 1 and not sample.has_begun:
+                    again.append(sample)
+                else:
+                    sample.order.tell(_NoMemoryError(error.what, error.where, _ASK_FOR_LESS))
+        except Exception as error:
+            for sample in batch:
+                # Without its traceback, which would keep the cache of keys and values alive.
+                sample.order.tell(RuntimeError(f"{type(error).__name__}: {error}"))
+        return again
 
     def _fitting(self, shortest_first: Sequence[_Sample]) -> list[_Sample]:
         """The next batch. Every row of its cache is as long as the longest, so fewer long documents fit."""
         room = self._batch * (self._usual_tokens + USUAL_CONTEXT)
-        first = enumerate(shortest_first[: self._batch], 1)
+        first = enumerate(shortest_first, 1)
         return [sample for rows, sample in first if rows == 1 or rows * sample.positions <= room]
 
     def _accept(self, order: Order) -> tuple[_Kind, list[_Sample]]:
@@ -143,7 +167,8 @@ class Engine:
         for sample, writer in stepped.items():
             if writer.finished:
                 sample.ended = True
-                codes = sum(len(part.targets) for part in writer.parts if isinstance(part, ImagePart))
+                made = (part for part in writer.parts if isinstance(part, ImagePart))
+                codes = sum(sum(part.schedule.lengths[: part.scales]) for part in made)
                 sample.order.tell(Ended(sample.number, writer.tokens_done + codes, not writer.text_left))
 
     def _tell_text(self, sample: _Sample, writer: Writer) -> None:
@@ -159,26 +184,25 @@ class Engine:
             text = text[: max(0, len(text) - max(map(len, stops), default=0))]
         if new := text[sample.characters :]:
             sample.order.tell(Text(sample.number, new))
-            sample.characters = len(text)
+            sample.characters, sample.has_begun = len(text), True
 
     def _tell_pictures(self, writers: dict[_Sample, Writer]) -> None:
         """Decode together those that are equally far."""
-        due: dict[tuple[ScaleSchedule, int], dict[_Sample, npt.NDArray[Any]]] = defaultdict(dict)
+        due: dict[tuple[ScaleSchedule, int, bool], dict[_Sample, npt.NDArray[Any]]] = defaultdict(dict)
         for sample, writer in writers.items():
             finished = [part for part in writer.parts if isinstance(part, ImagePart)]
             for part in finished[sample.pictures :]:
-                due[part.schedule, len(part.schedule.grids)][sample] = part.targets
-            sample.pictures = len(finished)
-            if (image := writer.image) and image.scale - 1 in _shown(image.schedule, sample.order.previews):
-                due[image.schedule, image.scale - 1][sample] = image.codes_N.numpy()
-        for (schedule, scales), codes in due.items():
+                due[part.schedule, writer.scales, True][sample] = part.targets
+            if (image := writer.image) and image.scale - 1 in _shown(writer.scales, sample.order.previews):
+                due[image.schedule, image.scale - 1, False][sample] = image.codes_N.numpy()
+        for (_, scales, is_finished), codes in due.items():
             pictures = next(iter(codes)).task.generator.pictures(list(codes.values()), scales)
-            is_finished = scales == len(schedule.grids)
             for sample, picture in zip(codes, pictures, strict=True):
                 framed = sample.task.finish(picture)
                 if not is_finished:  # with a mask it has the input's size, and many may wait for a client
                     framed.thumbnail(picture.size)
                 sample.order.tell(Picture(sample.number, framed, is_finished))
+                sample.pictures, sample.has_begun = sample.pictures + is_finished, True
 
 
 def _adjustments(order: Order, task: Task, max_text: int) -> Iterator[str]:
@@ -195,6 +219,6 @@ def _adjustments(order: Order, task: Task, max_text: int) -> Iterator[str]:
         yield "image_guidance: the model reads no image for it to weigh"
 
 
-def _shown(schedule: ScaleSchedule, previews: int) -> set[int]:
+def _shown(scales: int, previews: int) -> set[int]:
     """The scales after which an unfinished picture is shown: evenly spread, from the first on."""
-    return {1 + number * (len(schedule.grids) - 1) // previews for number in range(previews)}
+    return {1 + number * (scales - 1) // previews for number in range(previews)}

@@ -9,8 +9,13 @@ from typing import Any, Protocol
 
 from PIL import Image
 
+from nextscale.infra.errors import UserError
 from nextscale.jobs.generation.output_files import Mode, Written
 from nextscale.jobs.serve._conversation import Said
+
+
+class _NoMemoryError(UserError):
+    """An order is valid, but the device has no room for it."""
 
 
 @dataclass(frozen=True)

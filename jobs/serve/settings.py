@@ -41,3 +41,5 @@ class Serving:
     """With one, the server listens on every interface."""
     others: tuple[Trained, ...] = ()
     """Further models, for requests that name them."""
+    dtype: str | None = None
+    """Of the models; None: by the device."""

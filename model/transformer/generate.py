@@ -8,7 +8,8 @@ any batch, up to rounding in batched products.
 Guidance uses up to three rows per document: one that sees everything, one that sees only its images, and one
 that sees nothing. The last two also see a negative prompt, if there is one.
 
-Shapes: B documents, L codes of a scale, N codes so far, V codes, W ids allowed in text, E hidden width.
+Shapes: B documents, R rows, L codes of a scale, N codes so far, V codes, W ids allowed in text, E hidden
+width, C x H x W features of an image.
 """
 
 from __future__ import annotations
@@ -22,15 +23,24 @@ import torch
 from torch import Tensor
 
 from nextscale.model.scales import ScaleSchedule
+from nextscale.model.transformer._guided import GuidedStates, draw_scale
 from nextscale.model.transformer.adapter import adapted
 from nextscale.model.transformer.attention import without_cudnn_attention
+from nextscale.model.transformer.config import TransformerConfig
 from nextscale.model.transformer.layout import ImagePart, Part, TextPart, position_count
 from nextscale.model.transformer.model import NextScaleTransformer
-from nextscale.model.transformer.sampling import Branch, SamplingOptions, TextSampling, draw, scale_progress
+from nextscale.model.transformer.sampling import (
+    Branch,
+    SamplingOptions,
+    TextSampling,
+    _uniforms,
+    draw,
+    scale_progress,
+)
 from nextscale.model.transformer.session import Session
-from nextscale.model.transformer.writer import Request, Writer, has_images
+from nextscale.model.transformer.writer import Request, UnfinishedImage, Writer, has_images
 
-Decode = Callable[[Tensor, ScaleSchedule], Tensor]
+Decode = Callable[..., Tensor]
 Progress = Callable[[int, int, str], None]
 """Called with the number done, the maximum, and the unit: `scales` of images, or `tokens` of text."""
 
@@ -57,7 +67,8 @@ def generate_images(
     """Sample one image per prompt.
 
     Args:
-        decode: codes [B, N] of a schedule to images, such as `ImageTokenizer.decode`.
+        decode: codes [B, N] of a schedule to images, such as `ImageTokenizer.decode`. If scales are skipped,
+            it also gets the number of the others.
         prompts: text ids, without `<boi>`; may be empty.
         seeds: one per prompt.
         progress: called after every scale.
@@ -67,8 +78,9 @@ def generate_images(
         FloatingPointError: the model's logits are not finite.
     """
     indices_BN = generate_indices(model, prompts, schedule, sampling, seeds, progress)
+    scales = [len(schedule.grids) - sampling.skipped_scales] if sampling.skipped_scales else []
     with torch.no_grad():
-        return GeneratedImages(indices_BN, decode(indices_BN, schedule))
+        return GeneratedImages(indices_BN, decode(indices_BN, schedule, *scales))
 
 
 def generate_indices(
@@ -79,7 +91,7 @@ def generate_indices(
     seeds: Sequence[int],
     progress: Progress | None = None,
 ) -> Tensor:
-    """Sample the codes of one image per prompt: [B, N]. See `generate_images`."""
+    """Sample the codes of one image per prompt: [B, N], with 0 in skipped scales. See `generate_images`."""
     if not prompts or len(prompts) != len(seeds):
         raise ValueError(f"{len(prompts)} prompts with {len(seeds)} seeds")
     requests = [
@@ -112,26 +124,45 @@ def generate(
         The continuation of each request's document: text and images in order.
 
     Raises:
-        ValueError: a document would be longer than the model's context.
+        ValueError: a document would be longer than the model's context, or too many scales are skipped.
         FloatingPointError: the model's logits are not finite.
     """
     sampling, text = sampling or SamplingOptions(), text or TextSampling()
-    capacity = max(request.capacity(model.config) for request in requests)
     branches = _branches(requests, sampling)
-    rows = len(branches) * len(requests)
-    session = Session(model, rows, capacity)
-    coarse = None
-    if scales := model.config.prefix_scales:
-        # The adapter that draws the first scales also reads what comes before.
-        finer = min(sum(r.schedule.lengths[scales:]) if r.schedule else 0 for r in requests)
-        coarse = Session(model, rows, capacity - finer)
     writers = [
         # Rows of a branch are adjacent, so that they go through attention together.
-        Writer(request, {branch: i * len(requests) + number for i, branch in enumerate(branches)})
+        Writer(
+            request,
+            {branch: i * len(requests) + number for i, branch in enumerate(branches)},
+            skipped_scales=_skipped_scales(request, sampling),
+        )
         for number, request in enumerate(requests)
     ]
-    most_tokens = sum(request.most_tokens for request in requests)
-    most_scales = sum(request.most_scales for request in requests)
+    _write_all(model, writers, sampling, text, progress, watch)
+    if watch:  # now that the cache is freed, for a watcher that decodes the images
+        watch(writers)
+    return [tuple(writer.parts) for writer in writers]
+
+
+def _write_all(
+    model: NextScaleTransformer,
+    writers: Sequence[Writer],
+    sampling: SamplingOptions,
+    text: TextSampling,
+    progress: Progress | None,
+    watch: Callable[[Sequence[Writer]], None] | None,
+) -> None:
+    """Take steps until all documents are finished. `watch` is called after each but the last."""
+    rows, config = sum(len(writer.rows) for writer in writers), model.config
+    session = Session(model, rows, max(_capacity(writer, config, writer.scales) for writer in writers))
+    coarse = None
+    if config.prefix_scales:
+        # The adapter that draws the first scales also reads what comes before.
+        coarse = Session(
+            model, rows, max(_capacity(writer, config, config.prefix_scales) for writer in writers)
+        )
+    most_tokens = sum(writer.request.most_tokens for writer in writers)
+    most_scales = sum(writer.request.most_scales - writer.skipped_scales for writer in writers)
     _read_contexts(session, writers)
     while pending := [writer for writer in writers if not writer.finished]:
         steps: dict[tuple[object, ...], list[Writer]] = {}
@@ -146,9 +177,27 @@ def generate(
                 done = (sum(writer.scales_done for writer in writers), most_scales, "scales")
             if progress:
                 progress(*done)
-        if watch:
+        if watch and not all(writer.finished for writer in writers):
             watch(writers)
-    return [tuple(writer.parts) for writer in writers]
+
+
+def _skipped_scales(request: Request, sampling: SamplingOptions) -> int:
+    """How many scales of a request's image are left out. No model has learnt to go on after such an image."""
+    if request.until_end or not (request.images and request.schedule and sampling.skipped_scales):
+        return 0
+    most = len(request.schedule.grids) - max(1, request.scored_scales)
+    if sampling.skipped_scales > most:
+        raise ValueError(
+            f"skipped_scales is {sampling.skipped_scales}, but at most {max(0, most)} can be left out"
+        )
+    return sampling.skipped_scales
+
+
+def _capacity(writer: Writer, config: TransformerConfig, scales: int) -> int:
+    """The most positions that a document has after so many scales of its last image."""
+    request = writer.request
+    finer = request.schedule.lengths[scales:] if request.schedule and request.images else ()
+    return request.capacity(config) - sum(finer)
 
 
 def _branches(requests: Sequence[Request], sampling: SamplingOptions) -> list[Branch]:
@@ -224,19 +273,23 @@ def _write_scale(
     schedule, scale, scales = image.schedule, image.scale, len(image.schedule.grids)
     if scale == 1:
         _restart_unconditional(session, writers)
-    logits_BLV = _guided_logits(session, writers, schedule, scale, sampling)
+    elif session.model.visual.accumulated:
+        _add_last_scale(session, [writer.image for writer in writers if writer.image])
+    states = _guided_states(session, writers, schedule, scale, sampling)
     if coarse is not None and scale <= session.model.config.prefix_scales:
         with adapted(session.model):
             if scale == 1:
                 _read_adapted(coarse, writers)
-            logits_BLV = _guided_logits(coarse, writers, schedule, scale, sampling)
-    finite = _finite(logits_BLV)
+            states = _guided_states(coarse, writers, schedule, scale, sampling)
     temperature = sampling.temperature_at(scale_progress(scale, scales))
-    generators = [writer.generator for writer in writers]
-    drawn_BL = draw(logits_BLV, temperature, sampling.top_k, sampling.top_p, generators)
-    codes_BL = _receive(drawn_BL, finite, f"at scale {scale}")
-    for writer, codes_L, logits_LV in zip(writers, codes_BL, logits_BLV, strict=True):
-        writer.take_codes(codes_L, logits_LV, temperature)
+    uniforms_BL = _uniforms([w.generator for w in writers], schedule.lengths[scale - 1], session.device)
+    is_scored = any(scale <= writer.request.scored_scales for writer in writers)
+    drawn = draw_scale(session.model, states, uniforms_BL, temperature, sampling, is_scored)
+    codes_BL = _receive(drawn.codes_BL, drawn.finite, f"at scale {scale}")
+    for number, (writer, codes_L) in enumerate(zip(writers, codes_BL, strict=True)):
+        writer.take_codes(
+            codes_L, None if drawn.logits_BLV is None else drawn.logits_BLV[number], temperature
+        )
     continuing = [writer for writer in writers if scale == scales and not writer.finished]
     if continuing:
         rows = [writer.rows["everything"] for writer in continuing]
@@ -244,10 +297,10 @@ def _write_scale(
         hidden_RE = session.end_image([*rows, *others], schedule)
         for writer, hidden_E in zip(continuing, hidden_RE[: len(rows)], strict=True):
             writer.hidden_E = hidden_E
-            drawn = writer.parts[-1]
-            assert isinstance(drawn, ImagePart)
+            written = writer.parts[-1]
+            assert isinstance(written, ImagePart)
             for row in writer.rows.values():  # the one that sees nothing is cleared before the next image
-                session.set_source(row, drawn)
+                session.set_source(row, written)
         if session.model.config.read_again:
             _read_again(session, continuing, schedule, text)
 
@@ -302,31 +355,43 @@ def _read_again(
             rows[row].hidden_E = hidden_E
 
 
-def _guided_logits(
+def _guided_states(
     session: Session,
     writers: Sequence[Writer],
     schedule: ScaleSchedule,
     scale: int,
     sampling: SamplingOptions,
-) -> Tensor:
-    """Logits of a scale, mixed from the weighted branches: [B, L, V]."""
+) -> GuidedStates:
+    """Feed a scale to the rows of all branches that have a weight, now or later."""
     scales = len(schedule.grids)
-    weights = [sampling.branch_weights(scale, scales, writer.reads_images) for writer in writers]
-    # Rows that see only images are fed even with zero weight if later images of the document may use them.
-    kept = [w.request.until_end and "images" in w.rows for w in writers]
+    ahead = {
+        reads_images: [sampling.branch_weights(one, scales, reads_images) for one in range(scale, scales + 1)]
+        for reads_images in {writer.reads_images for writer in writers}
+    }
     fed = [
-        (branch, number)
+        (branch, number, writer)
         for branch in _BRANCHES
-        for number in range(len(writers))
-        if branch in weights[number] or (branch == "images" and kept[number])
+        for number, writer in enumerate(writers)
+        # Later images of a document may use the row that sees only images.
+        if any(branch in weights for weights in ahead[writer.reads_images])
+        or (branch == "images" and writer.request.until_end and branch in writer.rows)
     ]
-    rows = [writers[number].rows[branch] for branch, number in fed]
-    codes_RN = torch.stack([writers[number].codes for _, number in fed])
-    logits_RLV = session.scale_logits(rows, codes_RN, schedule, scale).float()
-    mixed_BLV = torch.zeros_like(logits_RLV[: len(writers)])
-    for (branch, number), logits_LV in zip(fed, logits_RLV, strict=True):
-        mixed_BLV[number].add_(logits_LV * weights[number].get(branch, 0.0))
-    return mixed_BLV
+    rows = [writer.rows[branch] for branch, _, writer in fed]
+    codes_RN = torch.stack([writer.codes for *_, writer in fed])
+    sums = [w.image.sum_CHW for *_, w in fed if w.image and w.image.sum_CHW is not None]
+    return GuidedStates(
+        session.scale_states(rows, codes_RN, schedule, scale, torch.stack(sums) if sums else None),
+        [number for _, number, _ in fed],
+        [ahead[writer.reads_images][0].get(branch, 0.0) for branch, _, writer in fed],
+    )
+
+
+def _add_last_scale(session: Session, images: Sequence[UnfinishedImage]) -> None:
+    """Bring the sums of images at the same scale up to date, once for all their rows."""
+    codes_BN = torch.stack([image.codes_N for image in images]).to(session.device, non_blocking=True)
+    added_BCHW = session.model.visual.contribution(codes_BN, images[0].schedule, images[0].scale - 1)
+    for image, added_CHW in zip(images, added_BCHW, strict=True):
+        image.sum_CHW = added_CHW if image.sum_CHW is None else image.sum_CHW + added_CHW
 
 
 def _finite(logits: Tensor) -> Tensor:

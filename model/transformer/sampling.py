@@ -61,13 +61,16 @@ class SamplingOptions:
     """Temperature at the last scale; None: as at the first."""
     top_k: int = 0
     top_p: float = 1.0
+    skipped_scales: int = 0
+    """How many of the last scales are left out; the others get the codes that they have in the whole image.
+    Images stay whole if their document may go on."""
 
     def __post_init__(self) -> None:
         guidances = (self.guidance, self.final_guidance, self.image_guidance)
         if (
             min(g for g in guidances if g is not None) < 0
             or min(self.temperature, self.temperature_at(1.0)) <= 0
-            or min(self.unguided_scales, self.top_k) < 0
+            or min(self.unguided_scales, self.skipped_scales, self.top_k) < 0
             or not 0 < self.top_p <= 1
         ):
             raise ValueError(f"sampling options out of range: {self}")
@@ -105,18 +108,26 @@ def draw(
     generators: Sequence[torch.Generator],
 ) -> Tensor:
     """Draw ids [B, L] in fp32, each sample with its own generator."""
+    uniforms_BL = _uniforms(generators, logits_BLV.shape[1], logits_BLV.device)
+    return _pick(logits_BLV, uniforms_BL, temperature, top_k, top_p)
+
+
+def _uniforms(generators: Sequence[torch.Generator], length: int, device: torch.device) -> Tensor:
+    """Random numbers [B, L] in [0, 1). They are drawn on the CPU, so that they are the same on any device."""
+    return torch.stack([torch.rand(length, generator=g) for g in generators]).to(device, non_blocking=True)
+
+
+def _pick(logits_BLV: Tensor, uniforms_BL: Tensor, temperature: float, top_k: int, top_p: float) -> Tensor:
+    """The ids [B, L] that random numbers select. Each position depends only on its own logits and number."""
     kept_BLV = None
     if 0 < top_k < logits_BLV.shape[-1]:  # what follows is faster for fewer ids
         kept_BLV = logits_BLV.topk(top_k, sorted=False).indices.sort().values
         logits_BLV = logits_BLV.gather(-1, kept_BLV)
-    logits_BLV = logits_BLV.float() / temperature
-    probabilities_BLV = logits_BLV.softmax(-1)
+    logits_BLV = logits_BLV.float()
+    probabilities_BLV = (logits_BLV if temperature == 1 else logits_BLV / temperature).softmax(-1)
     if top_p < 1:
         probabilities_BLV = keep_likeliest(probabilities_BLV, top_p)
-    length = logits_BLV.shape[1]
-    uniforms_BL = torch.stack([torch.rand(length, generator=g) for g in generators])
-    uniforms_BL = uniforms_BL.to(logits_BLV.device, non_blocking=True)
-    cumulative_BLV = probabilities_BLV.cumsum(-1)
+    cumulative_BLV = probabilities_BLV.cumsum_(-1)
     thresholds_BL1 = uniforms_BL[..., None] * cumulative_BLV[..., -1:]
     # The first id whose cumulative probability exceeds the threshold; one of probability 0 never does.
     drawn_BL1 = torch.searchsorted(cumulative_BLV, thresholds_BL1, right=True)
@@ -132,12 +143,17 @@ def keep_likeliest(probabilities: Tensor, top_p: float) -> Tensor:
     """
     low = torch.zeros(*probabilities.shape[:-1], 1, dtype=torch.int32, device=probabilities.device)
     high = probabilities.amax(-1, keepdim=True).view(torch.int32) + 1
+    kept = torch.empty_like(probabilities)
+
+    def at_least(bits: Tensor) -> Tensor:
+        # A comparison into floats is vectorised on a CPU; one into booleans, and `where`, are not.
+        return torch.ge(probabilities, bits.view(torch.float32), out=kept).mul_(probabilities)
+
     for _ in range(31):
         middle = low + (high - low) // 2
-        held = probabilities.where(probabilities >= middle.view(torch.float32), 0).sum(-1, keepdim=True)
-        enough = held >= top_p
+        enough = at_least(middle).sum(-1, keepdim=True) >= top_p
         low, high = middle.where(enough, low), high.where(enough, middle)
-    return probabilities.where(probabilities >= low.view(torch.float32), 0)
+    return at_least(low)
 
 
 def _between(first: float, last: float | None, progress: float) -> float:

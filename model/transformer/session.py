@@ -1,27 +1,30 @@
 """Documents in progress: contexts are read once, then text and images are appended to one cache.
 
-Every call is one forward pass. A document may have several rows that see different parts of it, for guidance.
-Every row of the cache of keys and values is as long as its own document, so new positions attend to whole
-slices of it: there is no padding and no mask, and a row's results do not depend on the other rows.
+A document may have several rows that see different parts of it, for guidance. A row's results do not depend
+on the other rows, so a call with many positions goes through the layers a few rows at a time.
 
-Shapes: R rows of the cache, B rows of a call, Q new positions of a row, T positions of all rows, S positions
-so far, L layers, H heads, G key and value heads, D width of a head, N codes so far, V codes, E hidden width.
+Shapes: B rows of a call, Q new positions of a row, T positions of a pass, N codes so far, V codes, E hidden
+width, C x H x W features of an image.
 """
 
 from __future__ import annotations
 
 from collections.abc import Sequence
-from itertools import groupby
 
 import numpy as np
 import torch
 from torch import Tensor
 
 from nextscale.model.scales import ScaleSchedule
-from nextscale.model.transformer.attention import PackedAttention, dot_product_attention
-from nextscale.model.transformer.layout import ImagePart, Part, duration, pack, with_begin
+from nextscale.model.transformer._cache import KeyValueCache
+from nextscale.model.transformer._chunks import row_chunks
+from nextscale.model.transformer.attention import PackedAttention
+from nextscale.model.transformer.layout import ImagePart, Part, duration, pack, position_count, with_begin
 from nextscale.model.transformer.model import NextScaleTransformer
 from nextscale.model.transformer.positions import Positions, grid_positions, rotations, text_positions
+
+_SHARED_FROM = 64
+"""Positions from which it pays to read a context once for all its samples."""
 
 
 class Session:
@@ -29,32 +32,46 @@ class Session:
 
     def __init__(self, model: NextScaleTransformer, rows: int, capacity: int) -> None:
         self.model = model
-        weight, config = model.visual_head.weight, model.config
+        weight = model.visual_head.weight
         self.device, self.dtype = weight.device, weight.dtype
-        shape = (config.layers, rows, capacity, config.kv_heads, config.head_width)
-        self._keys_LRSGD = torch.empty(shape, dtype=self.dtype, device=self.device)
-        self._values_LRSGD = torch.empty_like(self._keys_LRSGD)
-        self._lengths = [0] * rows
+        self._cache = KeyValueCache(model.config, rows, capacity, weight)
         self._times = [0] * rows
         self._sources: dict[int, Tensor] = {}
 
     def read(self, rows: Sequence[int], contexts: Sequence[Sequence[Part]]) -> Tensor:
-        """Start rows with non-empty contexts; return their last hidden states [B, E]."""
+        """Start rows with non-empty contexts; return their last hidden states [B, E].
+
+        A long context that consists of the same objects in several rows is computed once.
+        """
+        config, longest = self.model.config, 1
+        sharing: dict[object, list[int]] = {}
+        self.clear(rows)
+        for row, parts in zip(rows, contexts, strict=True):
+            if images := [part for part in parts if isinstance(part, ImagePart)]:
+                self.set_source(row, images[-1])
+            self._times[row] = sum(duration(part) for part in with_begin(parts, config))
+            longest = max(longest, length := position_count(parts, config.context_mode))
+            sharing.setdefault(tuple(map(id, parts)) if length >= _SHARED_FROM else row, []).append(row)
+        groups, context_of = list(sharing.values()), dict(zip(rows, contexts, strict=True))
+        last: dict[int, Tensor] = {}
+        for chunk in row_chunks(len(groups), longest):
+            hidden_BE = self._read(groups[chunk], [context_of[group[0]] for group in groups[chunk]])
+            last |= {
+                row: one_E for group, one_E in zip(groups[chunk], hidden_BE, strict=True) for row in group
+            }
+        return torch.stack([last[row] for row in rows])
+
+    def _read(self, groups: Sequence[Sequence[int]], contexts: Sequence[Sequence[Part]]) -> Tensor:
+        """One pass over contexts, each for a group of rows: their last hidden states [B, E]."""
         batch = pack(contexts, self.model.config).to(self.device)
         packed = PackedAttention(batch)
 
         def attend(layer: int, queries: Tensor, keys: Tensor, values: Tensor, /) -> Tensor:
-            for row, (start, stop) in zip(rows, batch.spans, strict=True):
-                self._keys_LRSGD[layer, row, : stop - start] = keys[start:stop]
-                self._values_LRSGD[layer, row, : stop - start] = values[start:stop]
+            for group, (start, stop) in zip(groups, batch.spans, strict=True):
+                for row in group:
+                    self._cache.fill(layer, row, keys[start:stop], values[start:stop])
             return packed(layer, queries, keys, values)
 
-        self.clear(rows)
-        for row, parts, (start, stop) in zip(rows, contexts, batch.spans, strict=True):
-            if images := [part for part in parts if isinstance(part, ImagePart)]:
-                self.set_source(row, images[-1])
-            self._lengths[row] = stop - start
-            self._times[row] = sum(duration(part) for part in with_begin(parts, self.model.config))
         inputs_TE = self.model.embed(batch).to(self.dtype)
         rotation = rotations(batch.positions_T3, self.model.config)
         hidden_TE: Tensor = self.model.model(inputs_TE, rotation, attend)
@@ -63,7 +80,7 @@ class Session:
     def clear(self, rows: Sequence[int]) -> None:
         """Reset rows to empty documents."""
         for row in rows:
-            self._lengths[row] = self._times[row] = 0
+            self._cache.lengths[row] = self._times[row] = 0
             self._sources.pop(row, None)
 
     def set_source(self, row: int, image: ImagePart) -> None:
@@ -83,26 +100,35 @@ class Session:
         self, rows: Sequence[int], codes_BN: Tensor, schedule: ScaleSchedule, scale: int
     ) -> Tensor:
         """Logits [B, Q, V] of a scale's codes, given those of coarser scales. Call in order of scales."""
-        codes_BN = codes_BN.to(self.device, non_blocking=True)
-        inputs_BQE = self.model.visual.block(codes_BN, schedule, scale, [self._sources.get(r) for r in rows])
+        return self.model.code_logits(self.scale_states(rows, codes_BN, schedule, scale))
+
+    def scale_states(
+        self,
+        rows: Sequence[int],
+        codes_BN: Tensor,
+        schedule: ScaleSchedule,
+        scale: int,
+        sum_BCHW: Tensor | None = None,
+    ) -> Tensor:
+        """As `scale_logits`, but the last hidden states [B, Q, E]. `sum_BCHW`: as in `visual.block`."""
+        codes_BN, sources = codes_BN.to(self.device, non_blocking=True), [self._sources.get(r) for r in rows]
+        inputs_BQE = self.model.visual.block(codes_BN, schedule, scale, sources, sum_BCHW)
         if scale == 1:
             self._begin(rows)
             positions = [text_positions(self._times[row], 1) for row in rows]
         else:
-            grid = schedule.grids[scale - 1]
-            positions = [grid_positions(*grid, scale, self._times[row], self.model.config) for row in rows]
-        return self.model.code_logits(self._extend(rows, inputs_BQE, positions))
+            positions = self._cells(rows, schedule, scale)
+        return self._extend(rows, inputs_BQE, positions)
 
     def read_images(self, rows: Sequence[int], codes_BN: Tensor, schedule: ScaleSchedule) -> Tensor:
         """Append images that are only read, as in a context; return the last hidden states [B, E]."""
         codes_BN = codes_BN.to(self.device, non_blocking=True)
         begin_BQE = self.model.visual.block(codes_BN, schedule, 1)
         self._extend(rows, begin_BQE, [text_positions(self._times[row], 1) for row in rows])
-        config = self.model.config
-        for scale, inputs_BQE in self.model.visual.context(codes_BN, schedule, config.context_mode):
-            grid = schedule.grids[scale - 1]
-            positions = [grid_positions(*grid, scale, self._times[row], config) for row in rows]
-            self._extend(rows, inputs_BQE, positions)
+        for scale, inputs_BQE in self.model.visual.context(
+            codes_BN, schedule, self.model.config.context_mode
+        ):
+            self._extend(rows, inputs_BQE, self._cells(rows, schedule, scale))
         return self.end_image(rows, schedule)
 
     def end_image(self, rows: Sequence[int], schedule: ScaleSchedule) -> Tensor:
@@ -112,9 +138,15 @@ class Session:
         nothing = torch.empty(len(rows), 0, dtype=torch.int64, device=self.device)
         return self._append_token(rows, self.model.visual.eoi(nothing))
 
+    def _cells(self, rows: Sequence[int], schedule: ScaleSchedule, scale: int) -> list[Positions]:
+        """The positions of a scale's cells in each row."""
+        grid, times = schedule.grids[scale - 1], [self._times[row] for row in rows]
+        at_time = {time: grid_positions(*grid, scale, time, self.model.config) for time in set(times)}
+        return [at_time[time] for time in times]
+
     def _begin(self, rows: Sequence[int]) -> None:
         """Give empty rows the model's beginning-of-text token: its training had it without a prompt, too."""
-        begin_id, empty = self.model.config.begin_id, [row for row in rows if not self._lengths[row]]
+        begin_id, empty = self.model.config.begin_id, [row for row in rows if not self._cache.lengths[row]]
         if begin_id is not None and empty:
             self.append_text(empty, [begin_id] * len(empty))
 
@@ -126,29 +158,17 @@ class Session:
 
     def _extend(self, rows: Sequence[int], inputs_BQE: Tensor, positions: Sequence[Positions]) -> Tensor:
         """Hidden states [B, Q, E] of new positions, which attend to their whole row and each other."""
-        count = inputs_BQE.shape[1]
-        # Neighbouring rows of equal length go through attention together.
-        runs: list[tuple[slice, int]] = []
-        for (_, length), group in groupby(enumerate(rows), lambda at: (at[1] - at[0], self._lengths[at[1]])):
-            members = [row for _, row in group]
-            runs.append((slice(members[0], members[-1] + 1), length))
 
-        def attend(layer: int, queries: Tensor, keys: Tensor, values: Tensor, /) -> Tensor:
-            by_row = (x.view(-1, count, *x.shape[1:]) for x in (queries, keys, values))
-            pieces = (torch.split(x, [run.stop - run.start for run, _ in runs]) for x in by_row)
-            mixed = []
-            for (run, length), q_BQHD, k_BQGD, v_BQGD in zip(runs, *pieces, strict=True):
-                keys_RSGD = self._keys_LRSGD[layer, run, : length + count]
-                values_RSGD = self._values_LRSGD[layer, run, : length + count]
-                keys_RSGD[:, length:] = k_BQGD
-                values_RSGD[:, length:] = v_BQGD
-                mixed.append(dot_product_attention(q_BQHD, keys_RSGD, values_RSGD, None))
-            return torch.cat(mixed).flatten(0, 1)
+        def one_pass(chunk: slice) -> Tensor:
+            positions_T3 = torch.from_numpy(np.concatenate(positions[chunk])).to(
+                self.device, non_blocking=True
+            )
+            rotation = rotations(positions_T3, self.model.config)
+            attend = self._cache.extend(rows[chunk], inputs_BQE.shape[1])
+            hidden_TE: Tensor = self.model.model(
+                inputs_BQE[chunk].flatten(0, 1).to(self.dtype), rotation, attend
+            )
+            return hidden_TE
 
-        for row in rows:
-            self._lengths[row] += count
-        positions_T3 = torch.from_numpy(np.concatenate(positions)).to(self.device, non_blocking=True)
-        rotation = rotations(positions_T3, self.model.config)
-        inputs_TE = inputs_BQE.flatten(0, 1).to(self.dtype)
-        hidden_TE: Tensor = self.model.model(inputs_TE, rotation, attend)
-        return hidden_TE.view_as(inputs_BQE)
+        passes = [one_pass(chunk) for chunk in row_chunks(*inputs_BQE.shape[:2])]
+        return (passes[0] if len(passes) == 1 else torch.cat(passes)).view_as(inputs_BQE)

@@ -119,21 +119,35 @@ class VisualEmbedding(nn.Module):
         return blocks
 
     def block(
-        self, codes_IN: Tensor, schedule: ScaleSchedule, scale: int, sources: Sequence[Tensor | None] = ()
+        self,
+        codes_IN: Tensor,
+        schedule: ScaleSchedule,
+        scale: int,
+        sources: Sequence[Tensor | None] = (),
+        sum_ICHW: Tensor | None = None,
     ) -> Tensor:
         """Inputs that query the codes of a scale, where scale 1 is `<boi>`: [I, H * W, E].
 
         Only codes of coarser scales are needed. `sources` has the `summed` image before each, if it has one.
+        `sum_ICHW` is the sum of the coarser scales' `contribution`s, if the caller has kept it.
         """
         label_1E = self._labels([(scale, len(schedule.grids))])
         if scale == 1:
             return self._marker(0, codes_IN) + label_1E
-        rows_INC, filters_KF = self.codebook(codes_IN), self._filters()
-        features_ICHW = self._features(rows_INC, filters_KF, schedule, scale - 1, scale)
-        source_IMF = None
-        if any(source is not None for source in sources):
-            source_IMF = source_features_of_some(sources, _so_far(rows_INC, filters_KF, schedule, scale))
+        grid, has_source = schedule.grids[scale - 1], any(source is not None for source in sources)
+        if self.accumulated or has_source:
+            if sum_ICHW is None:
+                sum_ICHW = _sum(self.codebook(codes_IN), self._filters(), schedule, scale - 1)
+            features_ICHW = interpolate(sum_ICHW, grid, mode="area")
+        source_IMF = source_features_of_some(sources, features_ICHW) if has_source else None
+        if not self.accumulated:
+            features_ICHW = _resample(_on_grid(self.codebook(codes_IN), schedule, scale - 1), grid)
         return self._connect(self._cells(features_ICHW, source_IMF)) + label_1E
+
+    def contribution(self, codes_IN: Tensor, schedule: ScaleSchedule, scale: int) -> Tensor:
+        """What the codes of a scale add to the sum of all scales: [I, C, H, W] on the last grid."""
+        enlarged_ICHW = _resample(_on_grid(self.codebook(codes_IN), schedule, scale), schedule.grids[-1])
+        return convolve(enlarged_ICHW, self._filters(), scale - 1, len(schedule.grids))
 
     def summed(self, codes_IN: Tensor, schedule: ScaleSchedule) -> Tensor:
         """What all codes of images add up to on the last grid: [I, C, H, W]."""

@@ -1,6 +1,6 @@
 """Generation requests, and documents in progress.
 
-Shapes: L codes of a scale, N codes so far, V codes, E hidden width.
+Shapes: L codes of a scale, N codes so far, V codes, E hidden width, C x H x W features of an image.
 """
 
 from __future__ import annotations
@@ -108,6 +108,8 @@ class UnfinishedImage:
     scale: int = 1
     log_probabilities: list[Tensor] = field(default_factory=list)
     """[L] for each scored scale."""
+    sum_CHW: Tensor | None = None
+    """Of the scales so far, if the model reads it."""
 
 
 @dataclass
@@ -124,6 +126,8 @@ class Writer:
     hidden_E: Tensor | None = None
     """Last hidden state of the row that sees everything."""
     finished: bool = False
+    skipped_scales: int = 0
+    """Of its image, from the last."""
 
     def __post_init__(self) -> None:
         self.generator = torch.Generator().manual_seed(self.request.seed)
@@ -134,6 +138,11 @@ class Writer:
     def kind(self) -> tuple[object, ...]:
         """Writers of the same kind take their next step together."""
         return ("text",) if self.image is None else (self.image.schedule, self.image.scale)
+
+    @property
+    def scales(self) -> int:
+        """Number of scales that each of its images gets."""
+        return len(self.request.schedule.grids) - self.skipped_scales if self.request.schedule else 0
 
     @property
     def tokens_done(self) -> int:
@@ -153,7 +162,7 @@ class Writer:
     @property
     def scales_done(self) -> int:
         """Number of scales so far, over all images."""
-        whole = sum(len(part.schedule.grids) for part in self.parts if isinstance(part, ImagePart))
+        whole = self.scales * sum(isinstance(part, ImagePart) for part in self.parts)
         return whole + (self.image.scale - 1 if self.image else 0)
 
     @property
@@ -195,8 +204,11 @@ class Writer:
         assert self.hidden_E is not None
         return self.hidden_E
 
-    def take_codes(self, codes_L: Tensor, logits_LV: Tensor, temperature: float) -> None:
-        """Add the codes of a scale; the last completes the image, and may end the document."""
+    def take_codes(self, codes_L: Tensor, logits_LV: Tensor | None, temperature: float) -> None:
+        """Add the codes of a scale; the last completes the image, and may end the document.
+
+        Only scored scales need their logits. The codes of skipped scales are 0.
+        """
         assert self.image is not None
         if self.request.revise:
             codes_L = self.request.revise(self.codes, codes_L)
@@ -204,14 +216,16 @@ class Writer:
         codes_L[: len(given)] = torch.tensor(given, dtype=torch.int64)
         scored = self.image.log_probabilities
         if self.image.scale <= self.request.scored_scales:
+            assert logits_LV is not None
             codes_L1 = codes_L[:, None].to(logits_LV.device, non_blocking=True)
             scored.append((logits_LV / temperature).log_softmax(-1).gather(-1, codes_L1)[:, 0])
         self.image.codes_N = torch.cat([self.image.codes_N, codes_L])
         self.image.scale += 1
-        if self.image.scale > len(self.image.schedule.grids):
-            codes = self.image.codes_N.numpy()
+        if self.image.scale > self.scales:
+            schedule, scales = self.image.schedule, self.scales if self.skipped_scales else None
+            codes = np.pad(self.codes.numpy(), (0, schedule.tokens - len(self.codes)))
             scores = torch.cat(scored).cpu().numpy() if scored else None
-            self.parts.append(ImagePart(self.image.schedule, codes, codes, log_probabilities=scores))
+            self.parts.append(ImagePart(schedule, codes, codes, scales=scales, log_probabilities=scores))
             self.image = None
             self.finished = not self.request.until_end
 

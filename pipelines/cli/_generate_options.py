@@ -87,6 +87,15 @@ Temperature = Annotated[
 FinalTemperature = Annotated[
     float | None, Option(min=0.01, help=f"For the finest scale; if unset, the same for all. {RECIPES}")
 ]
+SkippedScales = Annotated[
+    int | None,
+    Option(min=0, help=f"Stop so many scales before the finest: faster, with less detail. {RECIPES}"),
+]
+Device = Annotated[str | None, Option(help="Such as cpu or cuda:1. Default: a GPU if there is one.")]
+Dtype = Annotated[
+    str | None,
+    Option(help="bfloat16, float16 or float32. Default: bfloat16 on a GPU that has it, else float32."),
+]
 TopK = Annotated[
     int | None, Option(min=0, help=f"Sample from the k most likely codes; 0 means all. {RECIPES}")
 ]

@@ -70,6 +70,9 @@ def generate(
     negative_prompt: flags.NegativePrompt = None,
     mask: flags.Mask = None,
     prompt_kind: flags.KindOfPrompt = None,
+    skipped_scales: flags.SkippedScales = None,
+    device: flags.Device = None,
+    dtype: flags.Dtype = None,
 ) -> None:
     """Generate pictures and text with the trained model of the home; without one, with that of nextscale.
 
@@ -80,6 +83,7 @@ def generate(
     - `nextscale generate --prompts prompts.txt -o samples`: a file for each image; run it again to continue
     - `nextscale generate "a circle" --negative-prompt "a red circle" --guidance 3`
     - `nextscale generate "a red circle" --show-scales`: how the picture comes into being, scale by scale
+    - `nextscale generate "a red circle" --skipped-scales 1`: a faster draft of the same picture
     - `nextscale generate "a red circle" --refine`: the same codes, drawn by the diffusion decoder
     - `nextscale generate "Change the background to black." --image circle.png -o dark.png`: an edit
     - `nextscale generate "a red circle left of a blue star" --image in.png --mask right.png`: inpainting
@@ -97,13 +101,14 @@ def generate(
     options |= Options(show_scales=show_scales, refine=refine, max_text=max_text, max_images=max_images)
     options |= Options(guidance=guidance, image_guidance=image_guidance, top_k=top_k, top_p=top_p)
     options |= Options(temperature=temperature, final_temperature=final_temperature, prompt_kind=prompt_kind)
+    options |= Options(skipped_scales=skipped_scales)
     texts, out = read_prompts(prompts or [], prompt_file, needed=not images), _output(out, mode)
     is_folder = mode in _ONE_IMAGE and _is_folder(out)
     try:
         with _options_as_flags():
             # Before the model, which may take minutes to load.
             call = _Call(texts, read_images(images or []), mask, mode, checked(options, mode is Mode.text))
-            loaded = nextscale.load(model, home=home, stage=stage, step=step)
+            loaded = nextscale.load(model, home=home, stage=stage, step=step, device=device, dtype=dtype)
             (call.into_folder if is_folder else call.into_file)(loaded, out)
     except KeyboardInterrupt as interrupt:
         if is_folder:
@@ -175,13 +180,16 @@ def _is_folder(out: Path) -> bool:
 
 @contextmanager
 def _options_as_flags() -> Iterator[None]:
-    """Let an error about `top_k` name `--top-k`."""
+    """Let an error about `top_k`, or a fix that quotes it, name `--top-k`."""
+    names = (*Options.__annotations__, "mask", "device", "dtype")
+    flag = {name: f"--{name.replace('_', '-')}" for name in names}
     try:
         yield
     except UserError as error:
-        if error.where not in (*Options.__annotations__, "mask"):
+        fix = re.sub(r"`(\w+)`", lambda quoted: flag.get(quoted[1], quoted[0]), error.fix)
+        if error.where not in flag and fix == error.fix:
             raise
-        raise UserError(error.what, f"--{error.where.replace('_', '-')}", error.fix) from error
+        raise UserError(error.what, flag.get(error.where, error.where), fix) from error
 
 
 def read_prompts(prompts: list[str], file: Path | None, *, needed: bool) -> list[str]:

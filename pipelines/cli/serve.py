@@ -12,6 +12,7 @@ from typing import Annotated, NoReturn
 
 import typer
 
+from nextscale.pipelines.cli._generate_options import Dtype
 from nextscale.pipelines.cli.options import HomeOption, ModelOption, StageOption
 from nextscale.pipelines.cli.up import LOOPBACK, require_free, share_token
 
@@ -35,6 +36,7 @@ def serve(
             help="Listen beyond localhost, and require an API key: `$NEXTSCALE_TOKEN`, or a new one.",
         ),
     ] = False,
+    dtype: Dtype = None,
 ) -> None:
     """Draw, edit and chat for any client of OpenAI's protocol, with the model that `generate` would use.
 
@@ -60,7 +62,7 @@ def serve(
 
     logging.getLogger("ray.serve").disabled = True
     on_term = signal.getsignal(signal.SIGTERM)
-    metrics = deploy(trained, Serving(port, replicas, batch, queue, token, others))
+    metrics = deploy(trained, Serving(port, replicas, batch, queue, token, others, dtype))
     signal.signal(signal.SIGTERM, on_term)  # Ray has installed its own
     try:
         print(f"metrics: {metrics}" + (f"\nAPI key: {token}" if token else ""))

@@ -102,13 +102,13 @@ def test_the_cpu_waits_once_for_a_scale_or_a_text_id(
 ) -> None:
     """There are nine more waits at the start, for the tensors of the context."""
     assert waits_beyond_steps(request_) <= 9
-    draw = generation.draw
+    receive = generation._receive
 
-    def curious(logits: Tensor, *others: Any) -> Tensor:
-        logits.max().item()
-        return draw(logits, *others)
+    def curious(drawn: Tensor, *others: Any) -> Tensor:
+        drawn.max().item()
+        return receive(drawn, *others)
 
-    monkeypatch.setattr(generation, "draw", curious)
+    monkeypatch.setattr(generation, "_receive", curious)
     assert waits_beyond_steps(request_) >= 9 + 2
 
 

@@ -14,6 +14,7 @@ from PIL import Image
 from tests.jobs.support import LEVEL, publish_tokenizer, publish_transformer
 
 from nextscale.infra.catalogue import Counts
+from nextscale.infra.errors import UserError
 from nextscale.infra.job import JobSpec
 from nextscale.infra.manifest import Manifest, read_table
 from nextscale.infra.reporter import SilentReporter
@@ -45,8 +46,9 @@ def evaluate(
     samples: int = 2,
     seed: int = 0,
     keep_every: int | None = None,
+    **more: Any,
 ) -> Manifest:
-    evaluation = Evaluation(stages=["pretrain"], prompts=prompts, samples_per_prompt=samples)
+    evaluation = Evaluation(stages=["pretrain"], prompts=prompts, samples_per_prompt=samples, **more)
     spec: JobSpec[Any] = JobSpec[EvaluateSettings](
         asset="evaluation/pretrain/fixed_prompts",
         fingerprint="f",
@@ -99,6 +101,17 @@ def test_own_prompts_are_sampled_but_not_scored(models: Models, tmp_path: Path) 
     assert {path.stem for path in (tmp_path / "pictures").iterdir()} == {"samples", "scales"}
     picture = Image.open(io.BytesIO((tmp_path / rows[0]["path"]).read_bytes()))
     assert picture.size == (64, 64)
+
+
+def test_a_recipe_can_stop_before_the_last_scales(models: Models, tmp_path: Path) -> None:
+    def first_image(skipped: int) -> bytes:
+        output = tmp_path / str(skipped)
+        evaluate(models, output, ["a star"], samples=1, sampling={"skipped_scales": skipped})
+        return Image.open(next(output.glob("data/**/0.png"))).tobytes()
+
+    assert first_image(1) != first_image(0)
+    with pytest.raises(UserError, match=r"skipped_scales is 9, but at most \d can be left out"):
+        first_image(9)
 
 
 def test_kept_checkpoints_are_sampled_with_the_same_prompts_and_seeds(models: Models, tmp_path: Path) -> None:

@@ -25,10 +25,12 @@ from nextscale.jobs.reinforce.actors import Actors, publish
 from nextscale.jobs.reinforce.groups import Group, draw, order_of
 from nextscale.jobs.reinforce.policy import checksums, snapshot, start_generator, trained, with_weights
 from nextscale.jobs.reinforce.prompts import Prompt
+from nextscale.jobs.reinforce.rollouts import Rollouts
 from nextscale.jobs.reinforce.settings import Reinforcement, ReinforceSettings
 from nextscale.jobs.scenes.prompts import fixed_prompts
 from nextscale.jobs.tokenizer.settings import Level
 from nextscale.jobs.train.loop import Task
+from nextscale.jobs.train.world import ALONE
 from nextscale.model.transformer import layout
 from nextscale.model.transformer.adapter import adapted
 from nextscale.model.transformer.scoring import code_log_probabilities
@@ -122,6 +124,23 @@ def test_in_bf16_the_ratio_stays_within_a_band() -> None:
     found, wrong = log_ratios(generator, group, **usual), log_ratios(generator, group, guidance=1.0, **usual)
     assert found.mean() < 0.04 < wrong.mean()
     assert found.max() < 0.5
+
+
+def test_rollouts_may_skip_scales_but_none_that_are_learnt() -> None:
+    generator = start_generator(TASK)
+    order, sampling = order_of(generator, PROMPT, 0), SECTION.sampling.model_dump()
+    whole, _ = draw(generator, SECTION, order)
+    draft, _ = draw(
+        generator, task_with(sampling=sampling | {"skipped_scales": 2}).settings.reinforcement, order
+    )
+    assert np.array_equal(draft.old_GP, whole.old_GP)
+    assert not draft.codes_GCN[..., draft.old_GP.shape[1] :].any()
+    task = task_with(sampling=sampling | {"skipped_scales": 3}, rollout_actors=0)
+    with (
+        closing(Rollouts(ALONE, task, generator)) as rollouts,
+        pytest.raises(UserError, match="Give at most 2"),
+    ):
+        rollouts.prepare()
 
 
 def test_a_pretended_gpu_draws_the_same_group() -> None:
