@@ -148,14 +148,13 @@ class _Trainer:
     def __init__(self, world: World, task: Task[ReinforceSettings]) -> None:
         self._world, self._task = world, task
         self._section = section = task.settings.reinforcement
-        self._generator = start_generator(task)
-        self._generator.tokenizer.to(world.device)
+        dtype, self._multiple = how_to_compute(world.device)
+        self._generator = start_generator(task, world.device, dtype)
         model = self._generator.transformer
         model.model.set_checkpointing(section.gradient_checkpointing)
-        dtype, self._multiple = how_to_compute(world.device)
         self._reference = model if section.adapter_rank else None  # with its adapter switched off
         if section.kl_weight and not section.adapter_rank:
-            self._reference = copy.deepcopy(model).requires_grad_(False).to(world.device, dtype)
+            self._reference = copy.deepcopy(model).requires_grad_(False)
         self._sizes = {
             "parameters": sum(weight.numel() for weight in model.parameters()),
             "trained_parameters": sum(weight.numel() for weight in trained(model).values()),
@@ -167,7 +166,12 @@ class _Trainer:
             1 if is_alone else groups * math.ceil(section.pictures_per_prompt / section.pictures_per_batch)
         )
         zero_stage, decay = None if is_alone else 1, section.weight_decay
-        self._engine = start_engine(model, world, zero_stage, decay, self._batches, dtype, loss=self._loss)
+        exact = None
+        if world.rank == 0 and dtype != torch.float32:
+            exact = {name: weight.detach() for name, weight in start_policy(task).named_parameters()}
+        self._engine = start_engine(
+            model, world, zero_stage, decay, self._batches, dtype, loss=self._loss, weights=exact
+        )
         self.checkpoints = shared_checkpoints(task, world, self._rate, self._keeps)
         self.rollouts = Rollouts(world, task, self._generator)
         self._silent: Counter[str] = Counter()
@@ -325,7 +329,7 @@ class _Trainer:
         if section.adapter_rank:  # no second model is loaded
             first = {name: weight * 0 for name, weight in trained(generator.transformer).items()}
         else:
-            first = trained(start_policy(self._task))
+            first = trained(start_policy(self._task, dtype=generator.transformer.lm_head.weight.dtype))
         with with_weights(generator.transformer, first):
             before = [draw(generator, section, order)[1] for order in orders]
         rows = []

@@ -7,10 +7,7 @@ in bf16.
 
 from __future__ import annotations
 
-import logging
 import math
-import os
-import warnings
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from pathlib import Path
@@ -20,9 +17,11 @@ import torch
 from torch import Tensor, nn
 from torch.nn import functional
 
+from nextscale.jobs.train._deepspeed import MOST_IN_BUCKET, import_deepspeed, initialize, overlapped_bucket
 from nextscale.jobs.train._optimizer import BETAS, MOMENTS, AdamWAndMuon, parameter_groups, set_rates
 from nextscale.jobs.train.loop import is_sound
 from nextscale.jobs.train.world import World
+from nextscale.model._unallocated import allocate
 from nextscale.model.transformer._lora import merged
 from nextscale.model.transformer.checkpoint import save_model
 from nextscale.model.transformer.decoder import DecoderLayer
@@ -85,11 +84,13 @@ def start_engine(
     decay_embeddings: bool = False,
     embedding_rate: float = 1.0,
     muon: bool = False,
+    weights: Mapping[str, Tensor] | None = None,
 ) -> Engine:
     """Prepare a transformer for training.
 
     Args:
-        model: on the CPU, in fp32.
+        model: is moved to the device and `dtype`. All processes start from rank 0's weights, so theirs may be
+            on the meta device.
         world: this process and its peers.
         zero_stage: what DeepSpeed shards: moments (1), gradients (2), weights (3). None does without it: a
             single process on a CPU is faster by itself.
@@ -102,14 +103,18 @@ def start_engine(
         decay_embeddings: whether `weight_decay` also applies to embeddings.
         embedding_rate: learning rate of the text embeddings, relative to that of the other weights.
         muon: whether Muon updates the decoder's matrices. It needs them whole, so `zero_stage` must be None.
+        weights: in rank 0, the model's weights in fp32, if it has rounded them already.
     """
     assert zero_stage is None or not muon
-    if zero_stage is None:
-        model.to(world.device)
+    if weights is None:
+        weights = {name: p.data for name, p in model.named_parameters() if world.rank == 0}
+    dtype = torch.float32 if zero_stage is None else dtype
+    allocate(model, world.device, dtype)
+    model.to(world.device, dtype)
     groups = parameter_groups(model, weight_decay, new_rate, embedding_rate, decay_embeddings, muon)
     if zero_stage is None:
         return _LocalEngine(model, groups, world, loss)
-    return _ZeroEngine(model, groups, world, zero_stage, batches, dtype, offload, loss)
+    return _ZeroEngine(model, groups, world, zero_stage, batches, dtype, offload, loss, weights)
 
 
 class _LocalEngine:
@@ -119,6 +124,7 @@ class _LocalEngine:
         self, model: NextScaleTransformer, groups: list[dict[str, Any]], world: World, loss: Loss | None
     ) -> None:
         self._model, self._world, self._loss = model, world, loss
+        world.copy_from_first(model.parameters())
         self._optimizer = AdamWAndMuon(groups)
 
     def update(
@@ -132,7 +138,8 @@ class _LocalEngine:
         trained = _trainable(self._model).values()
         if self._world.size > 1:
             for p in trained:
-                p.grad = self._world.sum(torch.zeros_like(p) if p.grad is None else p.grad).to(p.device)
+                p.grad = torch.zeros_like(p) if p.grad is None else p.grad
+                torch.distributed.all_reduce(p.grad)
         # Sums of so many squares are too inexact in fp32; those of one row are not.
         rows = [torch.linalg.vector_norm(p.grad, dim=-1).flatten() for p in trained if p.grad is not None]
         norm = torch.linalg.vector_norm(torch.cat(rows), dtype=torch.float64)
@@ -166,27 +173,37 @@ class _LocalEngine:
 
 
 def zero_config(
-    zero_stage: int, batches: int, dtype: torch.dtype, learning: int, offload: bool = False
+    zero_stage: int,
+    batches: int,
+    dtype: torch.dtype,
+    learning: int,
+    offload: bool = False,
+    overlapped: int | None = None,
 ) -> dict[str, Any]:
-    """DeepSpeed's configuration to train `learning` weights; `start_engine` has the other arguments, too."""
+    """DeepSpeed's configuration to train `learning` weights; `start_engine` has the other arguments, too.
+
+    With `overlapped`, buckets of so many gradients are reduced during the backward pass.
+    """
     # A buffer of this size is allocated: 2 GB by default, also for a small model on a small GPU.
-    bucket = min(learning, 500_000_000)
+    zero: dict[str, Any] = {"stage": zero_stage, "reduce_bucket_size": min(learning, MOST_IN_BUCKET)}
+    if overlapped:
+        zero |= {"overlap_comm": True, "reduce_bucket_size": overlapped}
     offloaded = {"offload_optimizer": {"device": "cpu", "pin_memory": True}} if offload else {}
     return {
         "train_micro_batch_size_per_gpu": 1,
         "gradient_accumulation_steps": batches,
         "gradient_clipping": GRADIENT_CLIP,
-        # Without `overlap_comm`, which only ZeRO 3 has by default: with ZeRO 1 and 2, its reductions raced
-        # with the backward pass in several versions of DeepSpeed.
-        "zero_optimization": {"stage": zero_stage, "reduce_bucket_size": bucket} | offloaded,
+        "zero_optimization": zero | offloaded,
         # torch's AdamW on purpose: DeepSpeed's own is compiled at first use, which takes a minute.
         "zero_allow_untested_optimizer": True,
         "zero_force_ds_cpu_optimizer": False,
-        # With ZeRO 1, each bf16 gradient is freed once it is added to the fp32 ones: 2 bytes per parameter.
+        # In `BF16_Optimizer`, each bf16 gradient is freed once it is added to the fp32 ones.
         "bf16": {"enabled": dtype == torch.bfloat16, "immediate_grad_update": True},
         # Sums over many ranks and batches lose too much in bf16.
         "data_types": {"grad_accum_dtype": "fp32"},
         "communication_data_type": "fp32",
+        # For a mean, ZeRO 2 would divide in bf16. ZeRO 3 has no sum, and divides in fp32.
+        "gradient_allreduce_op": "sum" if overlapped and zero_stage < 3 else "mean",
         "steps_per_print": 2**31,
     }
 
@@ -214,8 +231,9 @@ class _ZeroEngine:
         dtype: torch.dtype,
         offload: bool,
         loss: Loss | None,
+        weights: Mapping[str, Tensor],
     ) -> None:
-        deepspeed = _import_deepspeed(world.device)
+        deepspeed = import_deepspeed(world.device)
         self._loss = loss
         self._model, self._world, self._zero_stage, self._offload = model, world, zero_stage, offload
         if model.model.pieces and zero_stage == 3:
@@ -224,18 +242,16 @@ class _ZeroEngine:
         elif model.config.experts and zero_stage == 3:
             # The router and all experts are gathered together, whichever of them a process uses.
             deepspeed.utils.set_z3_leaf_modules(model, [Experts])
-        weights = {name: parameter.data for name, parameter in model.named_parameters()}
-        self._frozen = {n: w for n, w in weights.items() if n not in _trainable(model) and world.rank == 0}
-        learning = sum(parameter.numel() for parameter in _trainable(model).values())
+        shapes = {name: parameter.shape for name, parameter in _trainable(model).items()}
+        self._frozen = {name: weight for name, weight in weights.items() if name not in shapes}
+        sizes = [shape.numel() for shape in shapes.values()]
+        # A process alone has nothing to wait for, and CPUs, which compute in fp32, have no second stream.
+        overlapped = overlapped_bucket(sizes) if world.size > 1 and dtype != torch.float32 else None
         self._most_norm = math.inf
         guarded = _GuardedAdamW(groups, betas=BETAS, fused=offload or world.device.type == "cuda")
         guarded.is_sound = lambda: bool(self._engine.optimizer._global_grad_norm <= self._most_norm)
-        self._engine, *_ = deepspeed.initialize(
-            model=model,
-            optimizer=guarded,
-            config=zero_config(zero_stage, batches, dtype, learning, offload),
-            dist_init_required=False,
-        )
+        config = zero_config(zero_stage, batches, dtype, sum(sizes), offload, overlapped)
+        self._engine = initialize(model, guarded, config)  # which copies rank 0's model to the others
         optimizer = self._engine.optimizer
         for shard in _shards(optimizer):
             moments = {moment: torch.zeros_like(shard) for moment in MOMENTS}
@@ -245,7 +261,7 @@ class _ZeroEngine:
             # the second.
             optimizer._lazy_init_hp_params_optimizer_state()
         if dtype != torch.float32:  # DeepSpeed's fp32 weights are copies of the rounded ones
-            self._assign((name, weights[name].to(world.device)) for name in _trainable(model))
+            self._assign(world.read_on_first(weights, shapes))
 
     def update(
         self, batches: Sequence[Any], total_weight: float, rate: float, most_norm: float = math.inf
@@ -253,10 +269,12 @@ class _ZeroEngine:
         self._most_norm = most_norm
         set_rates(self._engine.optimizer, rate)
         reports = []
-        for batch in batches:
+        divided_by = self._world.size if self._engine.gradient_average else 1  # the loss is a sum
+        for number, batch in enumerate(batches, 1):
+            # DeepSpeed tells its optimizer before the backward pass only if the model returns bare tensors.
+            self._engine.set_gradient_accumulation_boundary(number == len(batches))
             report = self._engine(batch.to(self._world.device), self._loss)
-            # DeepSpeed averages over processes; the loss is a sum over them.
-            loss = report.loss_sum * (self._world.size / total_weight)
+            loss = report.loss_sum * (divided_by / total_weight)
             self._engine.backward(loss, scale_wrt_gas=False)
             self._engine.step()  # updates after the last batch
             reports.append(report)
@@ -361,18 +379,3 @@ def _shards(optimizer: Any) -> list[Tensor]:
     if hasattr(optimizer, "fp32_partitioned_groups_flat"):  # ZeRO 3
         return list(optimizer.fp32_partitioned_groups_flat)
     return [shard for group in optimizer.optimizer.param_groups for shard in group["params"]]
-
-
-def _import_deepspeed(device: torch.device) -> Any:
-    """Import DeepSpeed for a device, without the compilation it starts on CPUs."""
-    if device.type == "cpu":
-        os.environ["DS_ACCELERATOR"] = "cpu"  # or it would move the weights to any GPU it finds
-    os.environ.setdefault("LOCAL_RANK", "0")  # Ray Train sets it; a run without workers is its own rank 0
-    logging.getLogger("DeepSpeed").setLevel(logging.ERROR)
-    warnings.filterwarnings("ignore", category=FutureWarning, module="torch.distributed.c10d_logger")
-    import deepspeed
-
-    # On CPUs DeepSpeed would compile a shared-memory all-reduce (`deepspeed_shm_comm`, 40 s) that gloo
-    # does not need. It checks this table first; an empty one also avoids probing every other operator.
-    deepspeed.ops.__compatible_ops__ = {}
-    return deepspeed

@@ -125,7 +125,7 @@ class _Trainer:
         stage = task.settings.stage
         self._world, self._task, self._stage = world, task, stage
         first = first_checkpoint(task, world)
-        self.model = start_model(task, first, world)
+        self.model = start_model(task, first, world, everywhere=False)
         parameters = sum(p.numel() for p in self.model.parameters())
         if lora := stage.lora:
             # With the same factors at their start, successive stages would learn in the same subspace.

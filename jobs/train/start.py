@@ -41,6 +41,7 @@ from nextscale.jobs.train.loop import Task, task_of
 from nextscale.jobs.train.publish import publish_folder
 from nextscale.jobs.train.settings import Stage, TrainSettings
 from nextscale.jobs.train.world import ALONE, World
+from nextscale.model._unallocated import allocate, unallocated
 from nextscale.model.text import without_added_markers
 from nextscale.model.transformer.config import TransformerConfig
 from nextscale.model.transformer.model import NextScaleTransformer
@@ -61,7 +62,9 @@ def first_checkpoint(task: Task[TrainSettings], world: World = ALONE) -> Saved |
     return None
 
 
-def start_model(task: Task[TrainSettings], first: Saved | None, world: World = ALONE) -> NextScaleTransformer:
+def start_model(
+    task: Task[TrainSettings], first: Saved | None, world: World = ALONE, everywhere: bool = True
+) -> NextScaleTransformer:
     """The model that the recipe says to start from: of the stage before, or another, or a new one.
 
     Weights that the stage does not train are frozen. It has no LoRA yet.
@@ -70,6 +73,8 @@ def start_model(task: Task[TrainSettings], first: Saved | None, world: World = A
         task: the stage.
         first: its `first_checkpoint`, which all processes of `world` read together.
         world: this process and its peers.
+        everywhere: whether each process gets the weights, in fp32 on its CPU. Otherwise only rank 0 does, and
+            the others' are on the meta device, which is all that `start_engine` needs.
 
     Raises:
         UserError: there is no such model, or it does not match the tokenizers or the experts.
@@ -77,19 +82,23 @@ def start_model(task: Task[TrainSettings], first: Saved | None, world: World = A
     name, stage, own = task.settings.stage_name, task.settings.stage, task.settings.model
     previous = next((folders[0] for key, folders in task.inputs.items() if key.startswith("training/")), None)
     base = None if previous else _fitting_base(task, world)
+    built = partial(_built_by_first, ALONE if everywhere else world)
     if source := base.transformer if base else previous:
-        model = load_transformer(source) if find_manifest(source) is None else _read_together(source, world)
+        if find_manifest(source) is None:
+            model = built(partial(load_transformer, source))
+        else:
+            model = _read_together(source, world, keeps=everywhere or world.rank == 0)
         if first is not None:
             overwrite(model, first, world)
     else:
-        model = _new_model(task)
+        model = built(partial(_new_model, task))
     world.on_first(lambda: _require_trainable(name, stage, own, model.config))
     if stage.dialogue and model.config.text_vocabulary < load_text(own.text_tokenizer).size:
         what = "the model to start from has the vocabulary of release 0.1.0, without markers for dialogues"
         fix = "Set it to false, or train the model again from new tokens"
         raise UserError(what, f"stages.{name}.dialogue", fix)
     had = model.config
-    model = _as_the_recipe_says(model, base, task)
+    model = built(partial(_as_the_recipe_says, model, base, task))
     has_new_inputs = (had.extra_inputs, had.codebook_width) != (
         model.config.extra_inputs,
         model.config.codebook_width,
@@ -110,6 +119,25 @@ def start_model(task: Task[TrainSettings], first: Saved | None, world: World = A
         model.visual.codebook.requires_grad_(False)
     model.model.set_checkpointing(stage.gradient_checkpointing)
     return model.train()
+
+
+def _built_by_first(world: World, build: Callable[[], NextScaleTransformer]) -> NextScaleTransformer:
+    """The model that rank 0 builds; in the other processes, its like on the meta device."""
+    if world.size == 1:
+        return build()
+    models: list[NextScaleTransformer] = []
+
+    def configuration() -> TransformerConfig:
+        models.append(build())
+        return models[0].config
+
+    config = world.on_first(configuration)
+    return models[0] if models else _without_weights(config)
+
+
+def _without_weights(config: TransformerConfig) -> NextScaleTransformer:
+    with unallocated():
+        return NextScaleTransformer(config)
 
 
 def _as_the_recipe_says(
@@ -186,8 +214,10 @@ def continues_first_release(task: Task[TrainSettings]) -> bool:
 
 
 @torch.no_grad()
-def _read_together(output: str, world: World) -> NextScaleTransformer:
+def _read_together(output: str, world: World, keeps: bool) -> NextScaleTransformer:
     """The model of a finished training. Each process reads a share of it, and gets the rest from the others.
+
+    Unless this process `keeps` the weights, its model is on the meta device.
 
     Raises:
         UserError: its files are damaged, or of another version.
@@ -197,12 +227,12 @@ def _read_together(output: str, world: World) -> NextScaleTransformer:
     files, config, tensors = found
     if not world.all(not Output(output).changed(files[world.rank :: world.size])):
         raise UserError("the model cannot be read (files are missing or damaged)", output, REBUILD)
-    with torch.device("meta"):
-        model = NextScaleTransformer(config)
+    model = _without_weights(config)
     parameters = dict(model.named_parameters())
     if tensors.shapes() != {name: tuple(parameter.shape) for name, parameter in parameters.items()}:
         raise UserError("the model cannot be read (its weights are of another version)", output, REBUILD)
-    model.to_empty(device="cpu")
+    if keeps:
+        allocate(model)
     parameters = dict(model.named_parameters())
     for name, weight in world.read_once(tensors, {name: p.shape for name, p in parameters.items()}):
         parameters[name].copy_(weight)

@@ -120,6 +120,17 @@ class World:
                     dist.broadcast(tensor, source)
                 yield name, tensor
 
+    def read_on_first(
+        self, tensors: Mapping[str, Tensor], shapes: Mapping[str, torch.Size]
+    ) -> Iterator[tuple[str, Tensor]]:
+        """As `read_once`, for tensors that only rank 0 has."""
+        for name, shape in shapes.items():
+            tensor = torch.empty(shape, device=self.device)
+            if self.rank == 0:
+                tensor.copy_(tensors[name])
+            self.copy_from_first([tensor])
+            yield name, tensor
+
     def barrier(self) -> None:
         """Wait for all processes."""
         if self.size > 1:

@@ -1,8 +1,8 @@
 """One of several processes that train together over gloo, without Ray: `process.py RANK SIZE FOLDER`.
 
 FOLDER contains `plan.json`: the stages to train in order, as [spec, step at which to abort or null].
-Afterwards `notes-RANK.json` lists for each stage the reported steps, and the share that the process held of
-each sharded parameter.
+Afterwards `notes-RANK.json` lists for each stage the reported steps, how many weights the process loaded, and
+the share that it held of each sharded parameter.
 """
 
 from __future__ import annotations
@@ -12,14 +12,16 @@ import sys
 from datetime import timedelta
 from pathlib import Path
 from typing import Any
+from unittest.mock import patch
 
 import torch
 import torch.distributed as dist
 from torch import nn
 
 from nextscale.infra.job import JobSpec
+from nextscale.jobs.train import run
+from nextscale.jobs.train.engine import start_engine
 from nextscale.jobs.train.loop import task_of
-from nextscale.jobs.train.run import train
 from nextscale.jobs.train.settings import TrainSettings
 from nextscale.jobs.train.world import World
 from nextscale.model.transformer.model import NextScaleTransformer
@@ -39,6 +41,12 @@ class _Notes:
         self._kill_at = kill_at
         self.steps: list[int] = []
         self.shares: dict[str, float] = {}
+        self.loaded = 0
+
+    def start_engine(self, model: nn.Module, *arguments: Any, **options: Any) -> Any:
+        """Record how many weights this process has loaded by itself."""
+        self.loaded = sum(p.numel() for p in model.parameters() if not p.is_meta)
+        return start_engine(model, *arguments, **options)
 
     def tell(self, done: int, steps: int, figures: dict[str, float]) -> None:
         self.steps.append(done)
@@ -67,7 +75,7 @@ def main(rank: int, size: int, folder: Path) -> None:
             JobSpec[TrainSettings].model_validate(spec),
             seen,
         )
-        notes.append({"steps": seen.steps, "shares": seen.shares})
+        notes.append({"steps": seen.steps, "shares": seen.shares, "loaded": seen.loaded})
     (folder / f"notes-{rank}.json").write_text(json.dumps(notes))
     dist.destroy_process_group()
 
@@ -75,7 +83,8 @@ def main(rank: int, size: int, folder: Path) -> None:
 def _train(world: World, spec: JobSpec[TrainSettings], seen: _Notes) -> None:
     hook = nn.modules.module.register_module_forward_pre_hook(seen.look)
     try:
-        problem = train(world, task_of(spec))
+        with patch.object(run, "start_engine", seen.start_engine):
+            problem = run.train(world, task_of(spec))
         assert problem is None, problem
     except _KilledError:
         if world.rank == 1:  # loses its newest state, which only this process can know
