@@ -12,6 +12,7 @@ import hashlib
 import socket
 from collections.abc import Generator, Iterator
 from contextlib import nullcontext
+from functools import partial
 
 import torch
 from safetensors.torch import load_file
@@ -33,6 +34,7 @@ from nextscale.jobs.tokenizer.dataset import (
     Batch,
     decoding_workers,
 )
+from nextscale.jobs.train._shortage import for_batches
 from nextscale.jobs.train.checkpoints import Checkpoints
 from nextscale.jobs.train.harness import run_loop
 from nextscale.jobs.train.loop import Task, is_sound, learning_rate, task_of, train_to_end
@@ -55,7 +57,10 @@ def run(spec: JobSpec[DiffusionSettings], report: Reporter) -> Manifest:
             pictures to train on, or the loss is no longer finite.
     """
     if not is_trained(Output(spec.output)):
-        run_loop(train, task_of(spec), spec.settings.stage.workers, spec.resources, spec.output, report)
+        stage, section = spec.settings.stage, f"diffusion.{spec.settings.stage_name}"
+        at_once = min(stage.batch_size // stage.workers, stage.pictures_at_once or stage.batch_size)
+        advice = partial(for_batches, section, "pictures_at_once", at_once, stage.gradient_checkpointing)
+        run_loop(train, task_of(spec), stage.workers, spec.resources, spec.output, report, less_memory=advice)
     return commit_training(spec, report, "Loss of the diffusion decoder", "mean squared error")
 
 

@@ -13,6 +13,7 @@ from collections import Counter
 from collections.abc import Generator, Iterator, Sequence
 from contextlib import closing
 from dataclasses import dataclass
+from functools import partial
 from itertools import chain, islice
 
 import numpy as np
@@ -43,6 +44,7 @@ from nextscale.jobs.reinforce.settings import (
     ReinforceSettings,
     _reward_gpus,
 )
+from nextscale.jobs.train._shortage import for_batches
 from nextscale.jobs.train.engine import start_engine
 from nextscale.jobs.train.harness import run_loop
 from nextscale.jobs.train.loop import Task, learning_rate, shared_checkpoints, sharing_task, train_to_end
@@ -78,7 +80,11 @@ def run(spec: JobSpec[ReinforceSettings], report: Reporter) -> Manifest:
         settings = as_compared(spec.settings, {"reinforcement": HOW_IT_RUNS | SCHEDULE, "vlm": SPEED_ONLY})
         task = sharing_task(spec, settings)
         actors = section.rollout_actors + math.ceil(_reward_gpus(section))
-        run_loop(reinforce, task, section.workers, spec.resources, spec.output, report, spare_gpus=actors)
+        at_once = min(section.pictures_per_batch, section.pictures_per_prompt)
+        advice = partial(
+            for_batches, "reinforcement", "pictures_per_batch", at_once, section.gradient_checkpointing
+        )
+        run_loop(reinforce, task, section.workers, spec.resources, spec.output, report, None, actors, advice)
     figures = {"text_tokenizer": spec.settings.model.text_tokenizer.partition(PIN)[0], INPUTS: inputs}
     return commit_training(spec, report, "Rewards", "mean over the pictures of a step", **figures)
 

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Generator, Iterator
 from contextlib import contextmanager
+from functools import partial
 from itertools import islice
 from pathlib import Path
 
@@ -28,6 +29,7 @@ from nextscale.jobs.models.load import load_text, preset_config, published_folde
 from nextscale.jobs.semantic.dataset import Captioned, Drop, Pairs, batches, find_captioned, read_pairs
 from nextscale.jobs.semantic.settings import SemanticSettings
 from nextscale.jobs.tokenizer.dataset import hold_out
+from nextscale.jobs.train._shortage import for_whole_batch
 from nextscale.jobs.train.checkpoints import Checkpoints
 from nextscale.jobs.train.harness import run_loop
 from nextscale.jobs.train.loop import Task, is_sound, learning_rate, task_of, train_to_end
@@ -82,7 +84,8 @@ def run(spec: JobSpec[SemanticSettings], report: Reporter) -> Manifest:
                 "semantic encoder training",
                 "Add captioned pictures, or set tokenizer.semantic.pretrained to a published encoder",
             )
-        run_loop(train, task, 1, spec.resources, spec.output, report)
+        advice = partial(for_whole_batch, "tokenizer.semantic.batch_size")
+        run_loop(train, task, 1, spec.resources, spec.output, report, less_memory=advice)
     return commit_training(spec, report, "Sigmoid loss of the semantic encoder", "loss")
 
 

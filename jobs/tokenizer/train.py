@@ -38,6 +38,7 @@ from nextscale.jobs.tokenizer.dataset import (
 from nextscale.jobs.tokenizer.faces import faces_by_member
 from nextscale.jobs.tokenizer.settings import TokenizerSettings
 from nextscale.jobs.tokenizer.start import build, configure, require_start, start
+from nextscale.jobs.train._shortage import for_batches
 from nextscale.jobs.train.checkpoints import Checkpoints
 from nextscale.jobs.train.harness import run_loop
 from nextscale.jobs.train.loop import Task, is_sound, learning_rate, task_of, train_to_end
@@ -85,7 +86,14 @@ def run(spec: JobSpec[TokenizerSettings], report: Reporter) -> Manifest:
                 "Add pictures, or check the catalogues to see why curation rejected them",
             )
         _require_sizes(spec)
-        run_loop(train, task_of(spec), settings.tokenizer.workers, spec.resources, spec.output, report)
+        shared = settings.tokenizer
+        at_once = min(shared.batch_size // shared.workers, shared.micro_batch or shared.batch_size)
+        advice = partial(
+            for_batches, "tokenizer", "micro_batch", at_once, bool(shared.gradient_checkpointing)
+        )
+        run_loop(
+            train, task_of(spec), shared.workers, spec.resources, spec.output, report, less_memory=advice
+        )
     return commit_training(spec, report, "Loss of the tokenizer", "loss")
 
 

@@ -13,18 +13,20 @@ import time
 from collections.abc import Callable, Mapping
 from concurrent.futures import Future
 from dataclasses import dataclass, replace
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 import fsspec
 import torch
 from pyarrow.fs import FSSpecHandler, PyFileSystem
 
 from nextscale.infra import storage
+from nextscale.infra._out_of_memory import OutOfMemoryError, is_out_of_memory, oom_kills
 from nextscale.infra.errors import UserError
 from nextscale.infra.job import Resources
 from nextscale.infra.local_ray import ensure_ray
 from nextscale.infra.preflight import require_version
 from nextscale.infra.reporter import Reporter
+from nextscale.jobs.train._shortage import Advice, explained, more_memory
 from nextscale.jobs.train.curves import curves
 from nextscale.jobs.train.progress import shown_progress
 from nextscale.jobs.train.world import Ending, Log, Pause, Tell, World, alone
@@ -36,16 +38,19 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 Loop = Callable[[World, T], Ending]
-"""A training loop; after any exception it is restarted on new workers."""
+"""A training loop; after any exception but memory that ran out, it is restarted on new workers."""
 
 RESTARTS = 3
-"""Worker failures (a lost node, out of memory) that a run survives without getting any further in between."""
+"""Worker failures, such as a lost node, that a run survives without getting any further in between."""
 
 SILENCE_SECONDS = 1800
 """Workers that report nothing for this long stand still: steps, loading and compiling kernels take less."""
 
 ROOM_SECONDS = 30
 """How long fewer workers than possible wait for the others' room: lost ones free it, and nodes come back."""
+
+_ENDED_BY_RAY = "running low on memory"
+"""In the cause of death of an actor that Ray's memory monitor ended."""
 
 _POLL_SECONDS = 0.2
 _ASK_AGAIN = 25
@@ -79,6 +84,7 @@ def run_loop(
     report: Reporter,
     min_workers: int | None = None,
     spare_gpus: int = 0,
+    less_memory: Advice = more_memory,
 ) -> None:
     """Run a loop to its end; a single worker on a CPU runs in this process, without Ray.
 
@@ -89,10 +95,11 @@ def run_loop(
         output: folder in which Ray Train may store its own files.
         min_workers: how many are enough as long as there is no room for all.
         spare_gpus: how many to leave to the loop's own actors, if there are any.
+        less_memory: says what to change if memory runs out.
 
     Raises:
-        UserError: there are too few GPUs, or the loop returned one, or raised one more often than it is
-            restarted.
+        UserError: there are too few GPUs, or memory ran out, or the loop returned one, or raised one more
+            often than it is restarted.
     """
     found = 0 if resources.gpus == 0 else _count_gpus()
     if 0 < found <= spare_gpus and resources.gpus is None:
@@ -105,19 +112,29 @@ def run_loop(
         raise UserError(what, "device: cuda", "Set `device: auto`, or fewer workers")
     if team.most < workers:
         report.log(f"there are {found} GPUs for {workers} workers; {team.most} workers share each step")
+    reached = 0
     with curves(output, report.log) as draw, shown_progress(output) as show:
 
         def tell(done: int, steps: int, figures: dict[str, float]) -> None:
+            nonlocal reached
+            reached = done
             report.progress(done, steps, "steps")
             show(done, steps)
             report.figures(done, figures)
             draw(done, figures)
 
-        if team.most == 1 and not team.gpus:
-            with alone(tell, report.log) as world:
-                ending = loop(world, task)
-        else:
-            ending = _run_on_ray(loop, task, team, output, tell, report.log)
+        try:
+            if team.most == 1 and not team.gpus:
+                with alone(tell, report.log) as world:
+                    ending = loop(world, task)
+            else:
+                ending = _run_on_ray(loop, task, team, output, tell, report.log)
+        except Exception as error:
+            if isinstance(error, OutOfMemoryError) or not is_out_of_memory(
+                error
+            ):  # a judge has its own advice
+                raise
+            raise explained(error, bool(team.gpus), team.most, reached, less_memory) from error
     if isinstance(ending, UserError):
         raise ending
 
@@ -195,10 +212,12 @@ def _run_on_ray(loop: Loop[T], task: T, team: Team, output: str, tell: Tell, log
                 scaling_config=scaling,
                 run_config=run_config,
             )
-            before = relay.reached
+            before, kills = relay.reached, oom_kills()
             try:
                 ending: Ending = relay.follow(trainer.fit).return_value
             except (TrainingFailedError, RayActorError) as error:
+                if shortage := _shortage(error, was_killed=oom_kills() > kills and not relay.standstill):
+                    raise shortage from shortage.__cause__  # a restart would only get as far
                 failures = failures + 1 if relay.reached == before else 1
                 reason = relay.standstill or _reason(error)
                 if failures > RESTARTS:
@@ -341,6 +360,17 @@ def _enter(config: dict[str, Any]) -> Ending:
         return UserError("not all machines of the cluster see this folder", config["output"], fix)
     ending: Ending = config["loop"](world, config["task"])
     return ending
+
+
+def _shortage(error: Exception, was_killed: bool) -> BaseException | None:
+    """The error of a worker that ran out of memory, or that Ray or this machine's kernel ended for it."""
+    for failure in getattr(error, "worker_failures", {}).values():
+        died = getattr(failure, "health_check_failure", None)
+        if died and (was_killed or is_out_of_memory(died) or _ENDED_BY_RAY in str(died)):
+            return MemoryError("a worker was ended for lack of memory")
+        if is_out_of_memory(raised := getattr(failure, "_base_exc", failure)):
+            return cast(BaseException, raised)
+    return None
 
 
 def _reason(error: Exception) -> str:

@@ -23,6 +23,7 @@ from nextscale.jobs.media.tensors import computing_on
 from nextscale.jobs.pack.records import FAMILIES
 from nextscale.jobs.runtime.prefetch import load_ahead, spare_cores
 from nextscale.jobs.train._merged import FACTORS
+from nextscale.jobs.train._shortage import for_stage
 from nextscale.jobs.train.checkpoints import KEPT
 from nextscale.jobs.train.engine import original_linear, start_engine
 from nextscale.jobs.train.harness import run_loop
@@ -70,7 +71,7 @@ def run(spec: JobSpec[TrainSettings], report: Reporter) -> Manifest:
     """Train a stage. A killed run resumes from its last checkpoint and ends with the same weights.
 
     Raises:
-        UserError: there are no packs, or the loss is no longer finite.
+        UserError: there are no packs, memory runs out, or the loss is no longer finite.
     """
     name, model = spec.settings.stage_name, spec.settings.model
     if not is_trained(Output(spec.output)):
@@ -83,7 +84,17 @@ def run(spec: JobSpec[TrainSettings], report: Reporter) -> Manifest:
         settings = spec.settings.model_copy(update={"stage": stage})
         shaping = as_compared(spec.settings, {"stage": HOW_IT_RUNS | IN_PACKS | SCHEDULE, "needed": True})
         task = sharing_task(spec.model_copy(update={"settings": settings}), shaping)
-        run_loop(train, task, stage.workers, spec.resources, spec.output, report, stage.min_workers)
+        advice = partial(for_stage, name, stage)
+        run_loop(
+            train,
+            task,
+            stage.workers,
+            spec.resources,
+            spec.output,
+            report,
+            stage.min_workers,
+            less_memory=advice,
+        )
     tokens = read_table(storage.join(spec.output, METRICS), ["tokens"])["tokens"]
     return commit_training(
         spec,

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import math
 import os
 import signal
@@ -103,11 +104,21 @@ def keeps_failing(world: World, folder: str) -> UserError | None:
     raise UserError("the disk is full", folder)
 
 
-def runs_out_of_memory(world: World, folder: str) -> UserError | None:
-    """On the first worker only; the other has nothing to say."""
+def fails_on_the_first(world: World, folder: str) -> UserError | None:
+    """The other worker has nothing to say."""
     if world.rank == 0:
-        raise RuntimeError("CUDA out of memory. Tried to allocate 2 GiB.\nSee the documentation")
+        raise RuntimeError("CUDA error: unspecified launch failure.\nSee the documentation")
     time.sleep(3600)
+    return None
+
+
+def runs_out_of_memory(world: World, folder: str) -> UserError | None:
+    """On one worker, while the other waits for it."""
+    (Path(folder) / f"tried-{os.getpid()}").touch()
+    world.barrier()
+    if world.rank == 1:
+        torch.empty(2**60, dtype=torch.uint8)
+    world.barrier()
     return None
 
 
@@ -282,7 +293,20 @@ def test_an_exception_that_stays_comes_out_as_one_line(
     monkeypatch.setattr(harness, "RESTARTS", 1)
     report = Listener()
     with pytest.raises(UserError) as caught:
-        run_loop(runs_out_of_memory, str(tmp_path), 2, Resources(), str(tmp_path), report)
-    reason = "worker 0 failed, RuntimeError: CUDA out of memory. Tried to allocate 2 GiB"
+        run_loop(fails_on_the_first, str(tmp_path), 2, Resources(), str(tmp_path), report)
+    reason = "worker 0 failed, RuntimeError: CUDA error: unspecified launch failure"
     assert str(caught.value).startswith(f"training: 1 restarts did not help: {reason}. The same command")
     assert report.lines == [f"{reason}; training continues from its last checkpoint"]
+
+
+@pytest.mark.chaos
+@pytest.mark.usefixtures("ray_session")
+@pytest.mark.parametrize("loop", [runs_out_of_memory, dies_once])
+def test_memory_that_runs_out_restarts_nothing(loop, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Whether an allocation fails, or the kernel ends a worker and counts that."""
+    if loop is dies_once:
+        monkeypatch.setattr(harness, "oom_kills", itertools.count().__next__)
+    report = Listener()
+    with pytest.raises(UserError, match=r"^training: the machine ran out of memory\. Use machines with more"):
+        run_loop(loop, str(tmp_path), 2, Resources(), str(tmp_path), report)
+    assert report.lines == []
