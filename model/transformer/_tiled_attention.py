@@ -1,7 +1,7 @@
 """Attention over short documents for training on a CPU: plain products, a tile of queries at a time.
 
 Shapes: T positions of a pack, q queries and s keys of a tile, H heads, G key and value heads, R = H / G,
-D width of a head.
+Q = q * R, D width of a head.
 """
 
 from __future__ import annotations
@@ -19,8 +19,9 @@ from nextscale.model.transformer.layout import PackedBatch
 
 LONGEST_TILED = 1024
 """Positions of a document. Tiles keep their probabilities, which beyond this outweigh other activations."""
-_TILE = 64
-"""Steps share a tile of up to so many queries. Smaller tiles skip more of the mask, in slower products."""
+_MOST_MASKED = 4096
+"""Forbidden pairs of a query and a key in a tile. Computing so many takes about as long as another tile."""
+_SOFTMAX_BACKWARD = torch.ops.aten._softmax_backward_data.out
 
 
 @dataclass(frozen=True)
@@ -38,10 +39,12 @@ def tiles(batch: PackedBatch) -> Iterator[Tile]:
     steps = batch.step_T.tolist()
     for start, stop in batch.spans:
         bounds = [start, *(at for at in range(start + 1, stop) if steps[at] != steps[at - 1]), stop]
-        cuts = [start]
+        cuts, masked = [start], 0
         for first, end in pairwise(bounds):
-            if first > cuts[-1] and end - cuts[-1] > _TILE:
+            masked += (first - cuts[-1]) * (end - first)
+            if masked > _MOST_MASKED:
                 cuts.append(first)
+                masked = 0
         for first, end in pairwise([*cuts, stop]):
             mask_q1q = None
             if steps[first] != steps[end - 1]:
@@ -59,41 +62,52 @@ class TiledAttention(torch.autograd.Function):
     @staticmethod
     def forward(ctx: Any, q_THD: Tensor, k_TGD: Tensor, v_TGD: Tensor, tiled: list[Tile]) -> Tensor:
         groups, width = k_TGD.shape[1:]
-        q_GTRD = _by_group(q_THD, groups).mul_(width**-0.5)
-        k_GTD, v_GTD = (x.transpose(0, 1).contiguous() for x in (k_TGD, v_TGD))
-        mixed_THD = q_THD.new_zeros(q_THD.shape)
-        mixed_GTRD, probabilities = mixed_THD.unflatten(1, (groups, -1)).transpose(0, 1), []
-        for tile in tiled:
-            q_GqRD = q_GTRD[:, tile.queries]
-            scores = torch.bmm(q_GqRD.flatten(1, 2), k_GTD[:, tile.keys].mT)  # [G, q * R, s]
+        k_GDT, v_GTD, nothing = k_TGD.permute(1, 2, 0), v_TGD.transpose(0, 1), q_THD.new_zeros(())
+        probabilities, mixed = [], []
+        for tile, q_GQD in zip(tiled, _split(q_THD, groups, tiled), strict=True):
+            scores_GQs = torch.baddbmm(nothing, q_GQD, k_GDT[..., tile.keys], beta=0, alpha=width**-0.5)
             if tile.mask_q1q is not None:
-                scores.unflatten(1, q_GqRD.shape[1:3])[..., -len(tile.mask_q1q) :].add_(tile.mask_q1q)
-            probabilities.append(torch.softmax(scores, 2, out=scores))
-            mixed_GTRD[:, tile.queries] = torch.bmm(scores, v_GTD[:, tile.keys]).view_as(q_GqRD)
-        ctx.save_for_backward(q_GTRD, k_GTD, v_GTD, *probabilities)
+                own = len(tile.mask_q1q)
+                scores_GQs.unflatten(1, (own, -1))[..., -own:].add_(tile.mask_q1q)
+            probabilities.append(torch.softmax(scores_GQs, 2, out=scores_GQs))
+            mixed.append(torch.bmm(scores_GQs, v_GTD[:, tile.keys]))
+        ctx.save_for_backward(q_THD, k_TGD, v_TGD, *probabilities)
         ctx.tiles = tiled
-        return mixed_THD
+        return _joined(mixed, q_THD)
 
     @staticmethod
     @once_differentiable
     def backward(ctx: Any, upstream_THD: Tensor) -> tuple[Tensor, Tensor, Tensor, None]:
-        q_GTRD, k_GTD, v_GTD, *probabilities = ctx.saved_tensors
-        groups, _, width = k_GTD.shape
-        upstream_GTRD = _by_group(upstream_THD, groups)
-        dq_THD = upstream_THD.new_zeros(upstream_THD.shape)
-        dq_GTRD = dq_THD.unflatten(1, (groups, -1)).transpose(0, 1)
-        dk_GTD, dv_GTD = torch.zeros_like(k_GTD), torch.zeros_like(v_GTD)
-        for tile, weights in zip(ctx.tiles, probabilities, strict=True):
-            q_GqRD, upstream = q_GTRD[:, tile.queries], upstream_GTRD[:, tile.queries].flatten(1, 2)
-            dv_GTD[:, tile.keys].add_(torch.bmm(weights.mT, upstream))
-            scores = torch.bmm(upstream, v_GTD[:, tile.keys].mT)
-            torch.ops.aten._softmax_backward_data.out(scores, weights, 2, weights.dtype, grad_input=scores)
-            dk_GTD[:, tile.keys].add_(torch.bmm(scores.mT, q_GqRD.flatten(1, 2)))
-            dq_GqRD = torch.bmm(scores, k_GTD[:, tile.keys]).view_as(q_GqRD)
-            torch.mul(dq_GqRD, width**-0.5, out=dq_GTRD[:, tile.queries])
-        return dq_THD, dk_GTD.transpose(0, 1).contiguous(), dv_GTD.transpose(0, 1).contiguous(), None
+        q_THD, k_TGD, v_TGD, *probabilities = ctx.saved_tensors
+        groups, width = k_TGD.shape[1:]
+        k_GTD, v_GDT, nothing = k_TGD.transpose(0, 1), v_TGD.permute(1, 2, 0), q_THD.new_zeros(())
+        dk_TGD, dv_TGD, dq = k_TGD.new_zeros(k_TGD.shape), v_TGD.new_zeros(v_TGD.shape), []
+        dk_GTD, dv_GTD = dk_TGD.transpose(0, 1), dv_TGD.transpose(0, 1)
+        pieces = (_split(x_THD, groups, ctx.tiles) for x_THD in (q_THD, upstream_THD))
+        for tile, weights_GQs, q_GQD, upstream_GQD in zip(ctx.tiles, probabilities, *pieces, strict=True):
+            dv_GTD[:, tile.keys].baddbmm_(weights_GQs.mT, upstream_GQD)
+            scores_GQs = torch.bmm(upstream_GQD, v_GDT[..., tile.keys])
+            _SOFTMAX_BACKWARD(scores_GQs, weights_GQs, 2, weights_GQs.dtype, grad_input=scores_GQs)
+            dk_GTD[:, tile.keys].baddbmm_(scores_GQs.mT, q_GQD, alpha=width**-0.5)
+            dq.append(torch.baddbmm(nothing, scores_GQs, k_GTD[:, tile.keys], beta=0, alpha=width**-0.5))
+        return _joined(dq, q_THD), dk_TGD, dv_TGD, None
 
 
-def _by_group(x_THD: Tensor, groups: int) -> Tensor:
-    """A copy as [G, T, R, D], in which the heads that share their keys are rows of one matrix."""
-    return x_THD.unflatten(1, (groups, -1)).transpose(0, 1).clone(memory_format=torch.contiguous_format)
+def _split(x_THD: Tensor, groups: int, tiled: list[Tile]) -> tuple[Tensor, ...]:
+    """The rows of each tile as [G, Q, D]: the heads that share their keys are rows of one matrix."""
+    shared = x_THD.shape[1] // groups
+    rows = x_THD[: tiled[-1].queries.stop].unflatten(1, (groups, shared)).transpose(0, 1).flatten(1, 2)
+    return torch.split(rows, [shared * (tile.queries.stop - tile.queries.start) for tile in tiled], dim=1)
+
+
+def _joined(pieces: list[Tensor], like_THD: Tensor) -> Tensor:
+    """The reverse of `_split`, with zeros for padding."""
+    groups, _, width = pieces[0].shape
+    shared, x_THD = like_THD.shape[1] // groups, like_THD.new_empty(like_THD.shape)
+    x_GTRD, at = x_THD.unflatten(1, (groups, shared)).transpose(0, 1), 0
+    for piece_GQD in pieces:
+        piece_GqRD = piece_GQD.view(groups, -1, shared, width)
+        x_GTRD[:, at : at + piece_GqRD.shape[1]] = piece_GqRD
+        at += piece_GqRD.shape[1]
+    x_THD[at:] = 0
+    return x_THD

@@ -60,7 +60,7 @@ def test_tiles_allow_what_the_rule_allows_and_skip_much_of_the_rest():
         if tile.mask_q1q is not None:
             found_TT[tile.queries, tile.queries] = tile.mask_q1q[:, 0] == 0
     assert torch.equal(found_TT, rule_TT)
-    assert computed < 0.75 * sum((stop - start) ** 2 for start, stop in batch.spans)
+    assert computed < 0.8 * sum((stop - start) ** 2 for start, stop in batch.spans)
 
 
 def test_long_documents_keep_no_probabilities():
