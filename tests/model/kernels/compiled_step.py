@@ -1,0 +1,73 @@
+"""Print the kernels that Triton builds for steps of the 7B model: `compiled_step.py LIBRARY CAPABILITY`."""
+
+from __future__ import annotations
+
+import json
+import sys
+from dataclasses import replace
+from unittest.mock import patch
+
+import numpy as np
+import torch
+from fake_gpu import CARDS, fake_gpu
+from torch._dynamo.utils import counters
+
+from nextscale.model._memory import without_values
+from nextscale.model._unallocated import unallocated
+from nextscale.model.scales import nearest, table14
+from nextscale.model.transformer.config import TransformerConfig
+from nextscale.model.transformer.layout import IGNORED, ImagePart, TextPart, pack
+from nextscale.model.transformer.model import NextScaleTransformer
+
+LENGTHS = (31_744, 32_768, 30_720)
+"""Attention is compiled for the first length alone, and at the second for all."""
+CONFIG = replace(
+    TransformerConfig.preset(
+        "7b", text_vocabulary=152_064, codebook_size=32_768, codebook_width=40, end_id=0
+    ),
+    layers=2,  # all layers share their kernels
+)
+
+
+def make_pack(length):
+    """Captions with images at 256 pixels, and some padding."""
+    schedule = nearest(table14(12), 1, 1)
+    codes = np.zeros(schedule.tokens, np.int64)
+    document = [TextPart([1] * 100), ImagePart(schedule, codes, codes)]
+    return pack([document] * (length // (schedule.tokens + 102)), CONFIG, length)
+
+
+def step(model, batch, supervised):
+    """Fake tensors cannot tell which positions are supervised, so it is given how many are."""
+    with patch.object(torch.Tensor, "nonzero", lambda x: x.new_empty(supervised, 1, dtype=torch.int64)):
+        model(batch.to("cuda")).loss_sum.backward()
+
+
+def main(library, capability):
+    packs = [make_pack(length) for length in LENGTHS]
+    supervised = [int((batch.targets_T != IGNORED).sum()) for batch in packs]
+    with unallocated():
+        model = NextScaleTransformer(CONFIG)
+    model.model.set_compilation(True)
+    model.model.set_checkpointing(True)
+    graphs = []
+    with fake_gpu(library, CARDS[int(capability)]) as kernels:
+        without_values(model, "cuda", torch.bfloat16)
+        for batch, count in zip(packs, supervised, strict=True):
+            step(model, batch, count)
+            graphs.append(counters["stats"]["unique_graphs"])
+    found = [
+        {
+            "name": kernel.name,
+            "capability": kernel.metadata.target.arch,
+            "shared": kernel.metadata.shared,
+            "is_binary": kernel.asm["cubin"].startswith(b"\x7fELF"),
+        }
+        for kernel in kernels
+    ]
+    learnt = all(parameter.grad is not None for parameter in model.parameters())
+    print(json.dumps({"kernels": found, "graphs": graphs, "learnt": learnt}))
+
+
+if __name__ == "__main__":
+    main(*sys.argv[1:])

@@ -1,0 +1,171 @@
+"""A GPU that is not there, for torch's compiler: Inductor writes its kernels and Triton builds them.
+
+Tensors are fake: they have shapes and no values. The code that Inductor generates runs with all its
+allocations, but launches nothing unless `Values` computes beside it. Much of torch is changed for this, so it
+needs a process of its own.
+"""
+
+from __future__ import annotations
+
+import ctypes
+from contextlib import ExitStack, contextmanager, nullcontext
+from dataclasses import dataclass
+from types import SimpleNamespace
+from unittest.mock import patch
+
+import torch
+import triton
+from torch._dynamo.device_interface import CudaInterface, caching_worker_device_properties
+from torch._inductor.runtime.triton_heuristics import CachingAutotuner
+from torch._subclasses import FakeTensor, FakeTensorMode
+from torch.utils._python_dispatch import TorchDispatchMode, _disable_current_modes
+from torch.utils._pytree import tree_leaves, tree_map_only
+from triton.backends.compiler import GPUTarget
+
+
+@dataclass(frozen=True)
+class Card:
+    """What kernels depend on, from the table of compute capabilities in NVIDIA's CUDA programming guide."""
+
+    capability: int
+    multiprocessors: int
+    threads: int
+    """Of a multiprocessor."""
+    shared_kib: int
+    """The most shared memory that a block can have."""
+
+    def properties(self):
+        return SimpleNamespace(
+            name="fake",
+            major=self.capability // 10,
+            minor=self.capability % 10,
+            multi_processor_count=self.multiprocessors,
+            max_threads_per_multi_processor=self.threads,
+            max_threads_per_block=1024,
+            regs_per_multiprocessor=2**16,
+            warp_size=32,
+            shared_memory_per_block_optin=1024 * self.shared_kib,
+            shared_memory_per_multiprocessor=1024 * (self.shared_kib + 1),
+            total_memory=24 * 2**30,
+            L2_cache_size=6 * 2**20,
+            gcnArchName="",
+        )
+
+
+CARDS = {80: Card(80, 108, 2048, 163), 86: Card(86, 82, 1536, 99), 90: Card(90, 132, 2048, 227)}
+"""An A100, an RTX 3090 and an H100."""
+
+
+@contextmanager
+def fake_gpu(library, card, build=True):
+    """Tensors on `cuda` are fake, and compiled for a card. Yields a list that collects the built kernels.
+
+    `library` is `one_device.cpp`, compiled.
+    """
+    ctypes.CDLL(library)
+    kernels, properties = [], card.properties()
+
+    def precompile(tuner, *_, **__):
+        if build:
+            kernels.extend(tuner._precompile_config(config).kernel for config in tuner.configs)
+
+    guards = "torch._C._dynamo.guards"
+    replaced = {
+        "torch.cuda._lazy_init": lambda: None,
+        "torch.cuda.current_device": lambda: 0,
+        "torch.cuda.set_device": lambda _: None,
+        "torch.cuda._DeviceGuard": lambda _: nullcontext(),
+        "torch.cuda.get_device_properties": lambda *_: properties,
+        "torch.cuda.get_device_capability": lambda *_: (properties.major, properties.minor),
+        "torch.utils._triton.has_triton": lambda: True,
+        "torch._inductor.scheduler.has_triton": lambda: True,
+        "torch._inductor.runtime.triton_helpers.set_driver_to_gpu": lambda: None,
+        # What generated code calls in place of operators.
+        "torch._C._cuda_getCurrentRawStream": lambda _: 0,
+        f"{guards}._empty_strided_cuda": lambda *layout: torch.empty_strided(
+            *layout[:2], dtype=layout[2], device="cuda"
+        ),
+        f"{guards}._reinterpret_tensor": lambda x, size, stride, offset=0: x.as_strided(
+            size, stride, x.storage_offset() + offset
+        ),
+        f"{guards}.copy_if_misaligned": lambda x: x,
+        f"{guards}.assert_alignment": lambda *_: None,
+    }
+    settings = {
+        "compile_threads": 1,
+        "fx_graph_cache": False,
+        "use_static_cuda_launcher": False,
+        # These compute on the device, or choose by timing there.
+        "joint_graph_constant_folding": False,
+        "shape_padding": False,
+        "triton.autotune_pointwise": False,
+    }
+    target = GPUTarget("cuda", card.capability, 32)
+    triton.runtime.driver.set_active(
+        SimpleNamespace(get_current_target=lambda: target, get_current_device=int)
+    )
+    caching_worker_device_properties["cuda"] = [properties]
+    with ExitStack() as stack:
+        for context in [
+            *(patch(name, value) for name, value in replaced.items()),
+            patch.multiple(CudaInterface, get_device_properties=lambda *_: properties, current_device=int),
+            patch.object(CudaInterface, "is_bf16_supported", lambda **_: True),
+            patch.multiple(CachingAutotuner, precompile=precompile, run=lambda *_, **__: None),
+            torch._inductor.config.patch(settings),
+            torch._functorch.config.patch(enable_autograd_cache=False),
+            torch.autograd.set_multithreading_enabled(False),
+            FakeTensorMode(allow_non_fake_inputs=True),
+        ]:
+            stack.enter_context(context)
+        yield kernels
+
+
+_LAUNCH = CachingAutotuner.run
+
+
+class Values(TorchDispatchMode):
+    """Inside `fake_gpu`, gives fake tensors values on the CPU: operators compute there, kernels in Triton's
+    interpreter. `TRITON_INTERPRET=1` must be set before Triton is imported."""
+
+    supports_higher_order_operators = True
+
+    def __init__(self):
+        super().__init__()
+        self.launched = []
+        self._storages = {}
+
+    @classmethod
+    def ignore_compile_internals(cls):
+        return True
+
+    def __enter__(self):
+        def launch(tuner, *arguments, **options):
+            self.launched.append(tuner.inductor_meta["kernel_name"])
+            with _disable_current_modes():
+                _LAUNCH(tuner, *tree_map_only(FakeTensor, self.of, arguments), **options)
+
+        CachingAutotuner.run = launch
+        return super().__enter__()
+
+    def of(self, fake):
+        """The values of a fake tensor. Memory that nothing has written holds NaN."""
+        storage = fake.untyped_storage()
+        with _disable_current_modes():
+            if storage._cdata not in self._storages:  # which is kept, so that its address stays its own
+                self._storages[storage._cdata] = (
+                    storage,
+                    torch.full([storage.nbytes()], 255, dtype=torch.uint8),
+                )
+            real = self._storages[storage._cdata][1].view(fake.dtype)
+            return real.as_strided(fake.shape, fake.stride(), fake.storage_offset())
+
+    def __torch_dispatch__(self, operator, types, args=(), kwargs=None):
+        result = operator(*args, **(kwargs or {}))
+        outputs = [x for x in tree_leaves(result) if isinstance(x, FakeTensor)]
+        if outputs and not operator.is_view and "empty" not in operator.__name__:
+            args, kwargs = tree_map_only(FakeTensor, self.of, (args, kwargs or {}))
+            args, kwargs = tree_map_only(torch.device, lambda _: torch.device("cpu"), (args, kwargs))
+            with _disable_current_modes():
+                for fake, real in zip(outputs, tree_leaves(operator(*args, **kwargs)), strict=True):
+                    self.of(fake).copy_(real)
+        return result
