@@ -109,12 +109,17 @@ class VisualEmbedding(nn.Module):
         if mode == "final":
             return {last: self._cells(_sum(rows_INC, filters_KF, schedule, last)).flatten(0, 1)}
         behind = 1 if mode == "shifted" else 0
+        needs_sums = self.accumulated or source_ICHW is not None
+        added = _contributions(rows_INC, filters_KF, schedule, last - behind) if needs_sums else []
         blocks = {}
         for scale in range(1 + behind, last + 1):
-            features_ICHW = self._features(rows_INC, filters_KF, schedule, scale - behind, scale)
-            source_IMF = None
-            if source_ICHW is not None:
-                source_IMF = source_features(source_ICHW, _so_far(rows_INC, filters_KF, schedule, scale))
+            grid, source_IMF = schedule.grids[scale - 1], None
+            if needs_sums:
+                features_ICHW = interpolate(torch.stack(added[: scale - behind]).sum(0), grid, mode="area")
+            if source_ICHW is not None:  # only predicted images have one, so the sum is of coarser scales
+                source_IMF = source_features(source_ICHW, features_ICHW)
+            if not self.accumulated:
+                features_ICHW = _resample(_on_grid(rows_INC, schedule, scale - behind), grid)
             blocks[scale] = self._cells(features_ICHW, source_IMF).flatten(0, 1)
         return blocks
 
@@ -194,15 +199,6 @@ class VisualEmbedding(nn.Module):
         embedded: Tensor = self.scale(scales_L) + self.scale_count(counts_LE)
         return embedded
 
-    def _features(
-        self, rows_INC: Tensor, filters_KF: Tensor | None, schedule: ScaleSchedule, last: int, scale: int
-    ) -> Tensor:
-        """Code rows of scale `last`, or the sum up to it, on the grid of `scale`: [I, C, H, W]."""
-        grid = schedule.grids[scale - 1]
-        if self.accumulated:
-            return interpolate(_sum(rows_INC, filters_KF, schedule, last), grid, mode="area")
-        return _resample(_on_grid(rows_INC, schedule, last), grid)
-
     def _filters(self) -> Tensor | None:
         """All residual convolutions [K, F], through a call of their layer, which gathers sharded weights."""
         if self.filters is None:
@@ -216,16 +212,16 @@ def _sum(
     rows_INC: Tensor, filters_KF: Tensor | None, schedule: ScaleSchedule, last: int | None = None
 ) -> Tensor:
     """What the code rows of all scales, or of 1 to `last`, add up to on the last grid: [I, C, H, W]."""
+    return torch.stack(_contributions(rows_INC, filters_KF, schedule, last or len(schedule.grids))).sum(0)
+
+
+def _contributions(
+    rows_INC: Tensor, filters_KF: Tensor | None, schedule: ScaleSchedule, last: int
+) -> list[Tensor]:
+    """What each of the scales 1 to `last` adds on the last grid: [I, C, H, W]."""
     grids = schedule.grids
-    rows = [_resample(_on_grid(rows_INC, schedule, s), grids[-1]) for s in range(1, (last or len(grids)) + 1)]
-    return torch.stack([convolve(one, filters_KF, s, len(grids)) for s, one in enumerate(rows)]).sum(0)
-
-
-def _so_far(rows_INC: Tensor, filters_KF: Tensor | None, schedule: ScaleSchedule, scale: int) -> Tensor:
-    """The sum of the scales before `scale`, on its grid: [I, C, H, W]."""
-    return interpolate(
-        _sum(rows_INC, filters_KF, schedule, scale - 1), schedule.grids[scale - 1], mode="area"
-    )
+    rows = [_resample(_on_grid(rows_INC, schedule, s), grids[-1]) for s in range(1, last + 1)]
+    return [convolve(one, filters_KF, s, len(grids)) for s, one in enumerate(rows)]
 
 
 def _in_one_call(layer: Callable[[Tensor], Tensor], pieces: Sequence[Tensor]) -> tuple[Tensor, ...]:
