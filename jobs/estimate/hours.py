@@ -62,8 +62,8 @@ def estimate(work: Work, cluster: Cluster, rates: Rates) -> Estimate:
         fix = "Name the cluster with --gpus and --cpus, or lower `workers`"
         raise UserError(f"needs GPUs: {needed:,.0f}, but the cluster has {cluster.gpus:,}", step.key, fix)
     flops = sum(times * one.flops for times, one in work.passes)
-    core_seconds = work.records * rate.per_record + work.megapixels * rate.per_megapixel
-    at_once = min(cluster.runs, cluster.cpus, work.jobs)
+    core_seconds = work.core_seconds + work.records * rate.per_record + work.megapixels * rate.per_megapixel
+    at_once = 1 if work.in_order else min(cluster.runs, cluster.cpus, work.jobs)
     cores = min(cluster.cpus, at_once * work.workers * work.threads**_THREADS_GAIN)
     gpus = min(cluster.gpus, at_once * work.workers) if step.gpus != 0 else 0
     gpu_seconds = 0.0

@@ -92,6 +92,10 @@ class Work:
     """How many can share one job."""
     threads: int = 1
     is_training: bool = False
+    core_seconds: float = 0
+    """In addition to its job's rate and its networks."""
+    in_order: bool = False
+    """Whether each job waits for the one before it."""
     note: str = ""
 
 
@@ -149,6 +153,9 @@ class _Flow:
             size += kept.count * kept.kilobytes * 1e3 * (2 if made_from_one else 1)
         jobs = found.drops if step.by_drop else 1
         searches = step.job == "curate.t2i.deduplicate" and self._recipe.curation.t2i.across_drops
+        seconds, stored = _copy_search(
+            step, found.per_drop if jobs > 1 else found.count, searches and jobs > 1
+        )
         embedding = getattr(step.settings, "embedding", None) if step.job == "curate.pictures.embed" else None
         published = embedding and (
             embedding.encoder.kind != "semantic" or self._recipe.tokenizer.semantic.pretrained
@@ -160,12 +167,14 @@ class _Flow:
             step,
             records=handled.count,
             megapixels=handled.count * handled.megapixels,
-            bytes=size,
+            bytes=size + stored * found.count,
+            core_seconds=seconds * found.count,
+            in_order=searches,
             passes=((found.count, encoder),) if published else (),
             answers=handled.count * sum(isinstance(value, Asked) for _, value in step.settings),
             jobs=jobs,
             workers=1 if step.only_decides else max(1, found.shards / jobs),
-            note="not included: the search in earlier drops" if searches and jobs > 1 else own_code,
+            note=own_code,
         )
 
     def semantic(self, step: Step) -> Work:
@@ -408,6 +417,18 @@ class _Flow:
         """Bytes of targets and of the inputs that differ from them."""
         correction = self._recipe.tokens.self_correction
         return 2 * tokens * (1 + correction.probability * correction.share)
+
+
+def _copy_search(step: Step, drop: float, has_earlier_drops: bool) -> tuple[float, float]:
+    """Core-seconds and bytes for each image that a stage's rate leaves out; `drop` is the size of one.
+
+    The rates are rounded up from `bench/duplicates.py`. Looks and embeddings count as uncompressed.
+    """
+    if step.job == "curate.t2i.select" and step.settings.selection.min_similarity is not None:
+        return drop / 2 / 40e6, 0  # all pairs within the drop
+    if not has_earlier_drops:
+        return 0, 0
+    return (1e-5, 1300) if step.settings.min_similarity is None else (2e-4, 1300 + 4000)
 
 
 def _chosen_share(step: Step) -> float | None:

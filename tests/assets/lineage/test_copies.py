@@ -19,6 +19,7 @@ from nextscale.assets.lineage.trace import trace_records
 from nextscale.assets.t2i import EARLIER_COPIES
 from nextscale.infra.catalogue import Counts
 from nextscale.infra.manifest import Manifest, Output
+from nextscale.jobs.curate.catalogue import set_column
 
 SCHEMA = pa.schema(
     [
@@ -88,4 +89,20 @@ def test_what_an_earlier_drop_has_is_there_and_kept_once(
     own.publish_table("data/catalogue.parquet", pa.Table.from_pylist(rows, schema=SCHEMA))
     manifest = Manifest(asset="t2i/deduplicated", partition="d", fingerprint="f", files=(), counts=Counts())
     output = Published(own.uri, manifest, {"t2i/deduplicated": [earlier.uri]}, None)
+    assert EARLIER_COPIES.run(output).passed == holds
+
+
+@pytest.mark.parametrize(("named", "holds"), [("latest", False), ("unread", True)])
+def test_of_many_earlier_drops_the_check_reads_some(named: str, holds: bool, tmp_path: Path) -> None:
+    earlier, own = Output(str(tmp_path / "earlier")), Output(str(tmp_path / "own"))
+    earlier.publish_table("data/looks.parquet", pa.table({"sample_id": pa.array([1], pa.uint64())}))
+    manifest = Manifest(
+        asset="t2i/deduplicated", partition="latest", fingerprint="f", files=(), counts=Counts()
+    )
+    earlier.commit(manifest)
+    table = pa.Table.from_pylist([row(4, "bb", "in_earlier_drop", 9)], schema=SCHEMA)
+    own.publish_table(
+        "data/catalogue.parquet", set_column(table, "detail", [f"like 9 of {named}"], pa.string())
+    )
+    output = Published(own.uri, manifest, {"t2i/deduplicated": ["unread", earlier.uri] * 16}, None)
     assert EARLIER_COPIES.run(output).passed == holds

@@ -99,6 +99,20 @@ def test_drops_wait_for_each_other_unless_several_run_at_once(runs: int, seconds
     assert estimate(work, Cluster(10_000, runs=runs), RATES).seconds == pytest.approx(seconds)
 
 
+@pytest.mark.chaos
+def test_the_search_for_copies_grows_with_the_data_and_takes_drops_in_order() -> None:
+    def seconds(count: float, by_embedding: bool = True, runs: int = 1) -> float:
+        curation = (
+            f"{{embedding: {{}}, selection: {{min_similarity: auto}}, similar_across_drops: {by_embedding}}}"
+        )
+        recipe = draft(None, "paper-7b", [f"curation.t2i={curation}", f"expected.t2i.count={count}"]).recipe
+        work = next(one for one in recipe_work(recipe, Rates()) if one.step.key == "t2i/deduplicated")
+        return estimate(work, Cluster(cpus=64, runs=runs), Rates(jobs={work.step.job: Rate()})).seconds
+
+    assert seconds(2e9, runs=8) == pytest.approx(10 * seconds(2e8))
+    assert 0 < seconds(2e9, by_embedding=False) < seconds(2e9)
+
+
 def test_a_training_takes_the_gpus_that_it_names() -> None:
     work = Work(replace(STEP, gpus=1), passes=((3600, Pass(8e14)),), workers=4, is_training=True)
     found = estimate(work, Cluster(64, gpus=16, tflops=100, gpu_price=2), RATES)
