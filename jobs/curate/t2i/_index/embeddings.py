@@ -4,7 +4,7 @@ An embedding gets *digits*: of 16 random directions, the one that it points alon
 (cross-polytope hashing, Andoni et al., arXiv 1509.02897). A table is sorted by twelve digits, and similar
 embeddings stand side by side in some of the tables (Bawa et al., "LSH Forest", 2005). Only a few neighbours
 in each table are looked at, so a large cluster costs no more time than a small one. A *sketch*, the signs of
-512 directions, tells which of them are worth reading.
+2,048 directions, tells which of them are worth reading.
 
 All products are of small integers, and exact in single precision: every machine finds the same.
 
@@ -31,12 +31,14 @@ _TABLES, _OWN_DIGITS, _KEY_DIGITS = 32, 6, 12
 
 _DIRECTIONS, _DIGIT_BITS = 16, 5
 _DIGITS = _TABLES * _OWN_DIGITS
-_SKETCH_WORDS = 8
+_SKETCH_WORDS, _SHORT_WORDS = 32, 8
+"""The first words rank the neighbours; only the nearest are compared in all."""
 CODE_BYTES = _DIGITS + 8 * _SKETCH_WORDS
 
-_NEIGHBOURS = np.arange(-4, 4)
+_NEIGHBOURS = 4
+"""On each side, in the largest run; in the others, fewer in proportion."""
 _CANDIDATES = 4
-"""Of each query: those with the nearest sketches."""
+"""Of each query."""
 
 _SCALE = 2048
 _BLOCK = 512
@@ -75,47 +77,60 @@ def codes_of(vectors_ND: Halves, centre_D: Halves) -> Bytes:
 
 def arrays(codes_NC: Bytes, places_N: Words) -> dict[str, Words]:
     """What a run stores of one drop."""
-    found = {"sketches": _sketches(codes_NC).ravel(), "counts": np.array([len(codes_NC)], np.uint64)}
+    sketches_NS = _sketches(codes_NC)
+    found = {"sketches": sketches_NS.ravel(), "short": sketches_NS[:, :_SHORT_WORDS].ravel()}
     for table, keys_N in enumerate(_keys(codes_NC)):
         found |= with_values(str(table), keys_N, places_N)
-    return found
+    return found | {"counts": np.array([len(codes_NC)], np.uint64)}
 
 
 def candidates(runs: Sequence[Run], codes_QC: Bytes, min_similarity: float) -> tuple[Ints, Words]:
     """Pairs that may be similar: the number of a query, and the place of an image in the runs."""
     sketches_QS = _sketches(codes_QC)
+    short_QS = sketches_QS[:, :_SHORT_WORDS].copy()
     queries = [(order_Q := np.argsort(keys_Q), keys_Q[order_Q]) for keys_Q in _keys(codes_QC)]
+    sizes = [int(run["counts"].sum()) for run in runs]
     pairs = [np.empty((3, 0), np.int64)]
-    for run in runs:
-        for some in _in_run(run, queries, sketches_QS, min_similarity):
+    for run, size in (pair for pair in zip(runs, sizes, strict=True) if pair[1]):
+        reach = math.ceil(_NEIGHBOURS * size / max(sizes))
+        for some in _in_run(run, queries, short_QS, reach, min_similarity):
             pairs.append(some)
             if sum(one.shape[1] for one in pairs[1:]) > _MOST_PAIRS:
                 pairs = [_nearest(pairs)]
     numbers_P, _, places_P = _nearest(pairs)
-    return numbers_P, places_P.astype(np.uint64)
+    kept_P = np.zeros(len(places_P), np.bool_)
+    for run in runs:
+        own = np.flatnonzero((run.drops.start <= places_P >> 32) & (places_P >> 32 < run.drops.stop))
+        theirs = run["sketches"].reshape(-1, _SKETCH_WORDS)[_rows(run, places_P[own])]
+        distances = _distances(theirs, sketches_QS[numbers_P[own]])
+        kept_P[own] = distances <= _most_different(_SKETCH_WORDS, min_similarity)
+    return numbers_P[kept_P], places_P[kept_P].astype(np.uint64)
 
 
 def _in_run(
-    run: Run, queries: Sequence[tuple[Ints, Words]], sketches_QS: Words, min_similarity: float
+    run: Run, queries: Sequence[tuple[Ints, Words]], short_QS: Words, reach: int, min_similarity: float
 ) -> Iterator[Ints]:
-    """For each table, [3, P]: a query, the distance of the sketches, and the place of a neighbour."""
-    sketches_NS = run["sketches"].reshape(-1, _SKETCH_WORDS)
-    if not len(sketches_NS):
-        return
-    counts = run["counts"].astype(np.int64)
-    starts = np.cumsum(counts) - counts
+    """For each table, [3, P]: a query, the distance of the short sketches, and the place of a neighbour."""
+    short_NS = run["short"].reshape(-1, _SHORT_WORDS)
     for table, (order_Q, keys_Q) in enumerate(queries):
-        near = np.searchsorted(run[f"{table}.keys"], keys_Q)[:, None] + _NEIGHBOURS
+        near = np.searchsorted(run[f"{table}.keys"], keys_Q) + np.arange(-reach, reach)[:, None]
         places = run[f"{table}.values"].view(np.int64).take(near, mode="clip")
-        rows = starts[(places >> 32) - run.drops.start] + (places & 0xFFFFFFFF)
-        # The first word alone rules out most.
-        first = np.bitwise_count(sketches_NS[:, 0][rows] ^ sketches_QS[order_Q, :1])
-        left = np.flatnonzero(first <= _most_different(64, min_similarity))
-        numbers_P, places_P = order_Q[left // len(_NEIGHBOURS)], places.take(left)
-        different = sketches_NS.take(rows.take(left), axis=0) ^ sketches_QS.take(numbers_P, axis=0)
-        distances_P = np.einsum("ps->p", np.bitwise_count(different), dtype=np.int16)
-        kept = distances_P <= _most_different(64 * _SKETCH_WORDS, min_similarity)
-        yield np.stack([numbers_P[kept], distances_P[kept], places_P[kept]])
+        distances = _distances(short_NS.take(_rows(run, places), axis=0), short_QS.take(order_Q, axis=0))
+        kept = np.nonzero(distances <= _most_different(_SHORT_WORDS, min_similarity))
+        yield np.stack([order_Q[kept[1]], distances[kept], places[kept]])
+
+
+def _rows(run: Run, places: Ints) -> Ints:
+    """The rows of some images among all of a run."""
+    counts = run["counts"].astype(np.int64)
+    return np.asarray(
+        (np.cumsum(counts) - counts).take((places >> 32) - run.drops.start) + (places & 0xFFFFFFFF)
+    )
+
+
+def _distances(theirs: Words, own: Words) -> npt.NDArray[np.int16]:
+    """In how many bits sketches differ, which are along the last axis."""
+    return np.asarray(np.einsum("...s->...", np.bitwise_count(theirs ^ own), dtype=np.int16))
 
 
 def _nearest(pairs: Sequence[Ints]) -> Ints:
@@ -127,9 +142,9 @@ def _nearest(pairs: Sequence[Ints]) -> Ints:
     return np.asarray(all_3P[:, ranks_P < _CANDIDATES])
 
 
-def _most_different(bits: int, min_similarity: float) -> int:
+def _most_different(words: int, min_similarity: float) -> int:
     """How many signs of two similar embeddings differ at most: three deviations above the mean."""
-    share = math.acos(min_similarity) / math.pi
+    bits, share = 64 * words, math.acos(min_similarity) / math.pi
     return math.ceil(bits * share + 3 * math.sqrt(bits * share * (1 - share)))
 
 
