@@ -65,7 +65,7 @@ class Training:
             + 8 * _VGG_POOLED
             + (12 - 2 * size) * _VGG_COMPARED
         )
-        lpips = self.perceptual * (kept + (12 + size % 4) * _VGG_COMPARED) * pixels
+        lpips = self.perceptual * (kept + (12 + _cast(size)) * _VGG_COMPARED) * pixels
         most = max(most, held + lpips + judge * (at_once == share))
         if self.decoder_alone:
             most = max(most, _encoding(self.config, schedule))
@@ -82,7 +82,7 @@ class Training:
         """Of weights, gradients, moments and all their copies."""
         teacher = 0 if self.decoder_alone else _weights(self.config).get("semantic_encoder", 0)
         frozen = (1 + self.averaged) * weights(self.config) + teacher + self.perceptual * _VGG_WEIGHTS
-        buckets, cast = 4 * (self.workers > 1), self.size % 4
+        buckets, cast = 4 * (self.workers > 1), _cast(self.size)
         return 4 * frozen + (12 + buckets + cast) * self.learning + self.judged * 16 * _judge_weights()
 
     def _blocks(self, schedule: ScaleSchedule) -> Iterator[_Block]:
@@ -188,7 +188,7 @@ def _level(before: int, width: int, blocks: int, places: int, attention: bool, s
 
 def _residual(before: int, width: int, places: int, size: int) -> _Block:
     """Each half keeps the inputs of its norm and of its activation in fp32, and that of its convolution."""
-    kept = (8 + size) * (before + width) + size % 4 * before * (before != width)
+    kept = (8 + size) * (before + width) + _cast(size) * before * (before != width)
     return _Block(size * before * places, kept * places, 3.5 * 4 * max(before, width) * places)
 
 
@@ -198,8 +198,13 @@ def _leave(width: int, places: int, size: int) -> _Block:
 
 def _layer(width: int, wide: int, tokens: int, size: int) -> _Block:
     """Of a vision transformer. Autocast copies the input of each of the three projections."""
-    kept = 2 * 4 * width + (6 + size % 4) * size * width + 2 * size * wide
+    kept = 2 * 4 * width + (6 + _cast(size)) * size * width + 2 * size * wide
     return _Block(4 * width * tokens, kept * tokens, 2 * size * wide * tokens)
+
+
+def _cast(size: int) -> int:
+    """Bytes of a number in the copies that only autocast makes."""
+    return size if size < 4 else 0
 
 
 @cache

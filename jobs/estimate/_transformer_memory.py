@@ -11,8 +11,10 @@ from functools import cache, cached_property
 
 from torch import nn
 
+from nextscale.jobs.train._deepspeed import MOST_IN_BUCKET
 from nextscale.model._unallocated import unallocated
 from nextscale.model.scales import ScaleSchedule
+from nextscale.model.transformer._chunks import POSITIONS_AT_ONCE
 from nextscale.model.transformer.adapter import adapter_parameters
 from nextscale.model.transformer.config import TransformerConfig
 from nextscale.model.transformer.loss import MAX_LOGITS, MAX_LOGITS_GPU
@@ -21,11 +23,8 @@ from nextscale.model.transformer.model import NextScaleTransformer
 PROMPT_TOKENS = 256
 """Assumed for a text that an image is generated from."""
 
-_BUCKET = 500_000_000
-"""The most numbers that DeepSpeed reduces at once."""
 _MOST_GATHERED = 1e9
 """Weights that ZeRO 3 keeps whole."""
-_GENERATED_AT_ONCE = 8192
 _SCORING_COPIES = 8
 """Of a batch's logits in fp32, from GRPO's loss to its gradient."""
 
@@ -131,12 +130,14 @@ class Training:
             by_muon = self._factors if self.frozen else weights_of(self.config).matrices
             return 4 * self.whole + 12 * learning - 4 * by_muon * self.muon
         weights, sharded = size * self.whole, (4 if self.offload else 16) * share
+        bucket = min(learning, MOST_IN_BUCKET)
+        if self.workers > 1:
+            bucket = max(self._largest, min(learning // 8, bucket))
         if self.zero_stage == 3:
             gathered = min(self.whole, _MOST_GATHERED + self._head_rows * self.config.hidden)
-            return weights / self.workers + size * gathered + sharded + 14 * min(learning, _BUCKET)
+            return weights / self.workers + size * gathered + sharded + 14 * bucket
         if self.workers == 1 and self.zero_stage == 1 and not self.offload:
             return weights + sharded  # nothing is reduced
-        bucket = max(self._largest, min(learning / 8, _BUCKET))
         if self.zero_stage == 2:
             return weights + sharded + 10 * bucket
         return weights + sharded + 12 * bucket + 4 * learning * (self.batches > 1 and self.workers > 1)
@@ -185,14 +186,17 @@ class Training:
         logits = min(self.positions * self._head_rows, MAX_LOGITS_GPU if self.on_gpu else MAX_LOGITS)
         rows = self.images_learn * (config.codebook_size + 2) if self.frozen else self._head_rows
         pieces = 2 if logits == self.positions * self._head_rows else 3
-        return (4 * pieces + self._size % 4) * logits + (4 + self._size % 4) * rows * config.hidden
+        rounded, gradients = 2 * (self._size == 2), rows * config.hidden  # bf16 copies come last
+        return 4 * gradients + max(
+            (4 * pieces + rounded) * logits, (4 + rounded) * logits + rounded * gradients
+        )
 
 
 def generating(config: TransformerConfig, schedule: ScaleSchedule, rows: int, size: int = 2) -> float:
     """Besides the weights: the cache and the finest scale's activations. A guided image takes two `rows`."""
     keys, finest = config.kv_heads * config.head_width, rows * schedule.lengths[-1]
     cached = 2 * config.layers * keys * rows * (PROMPT_TOKENS + schedule.tokens)
-    layer = min(finest, _GENERATED_AT_ONCE) * (3 * config.intermediate + 6 * config.hidden)
+    layer = min(finest, POSITIONS_AT_ONCE) * (3 * config.intermediate + 6 * config.hidden)
     return size * (cached + layer + finest * config.hidden)
 
 

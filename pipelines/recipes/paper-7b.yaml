@@ -79,6 +79,7 @@ tokenizer:
 
 tokens:
   device: cuda
+  only_used: true                     # the stages at 1024 need 20 million of the images, not all
   self_correction: {probability: 1.0, share: 0.6, top_k: 50}
 
 model:

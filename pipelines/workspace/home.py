@@ -306,6 +306,7 @@ _PAPER_BEFORE_0_2 = (
     "curation.t2i.across_drops=false",
     "curation.t2i.similar_across_drops=false",
     "curation.t2i.selection.min_similarity=null",
+    "tokens.only_used=false",
 )
 
 

@@ -115,7 +115,12 @@ def test_muon_lora_and_experts_count(project_of):
         ("one-gpu", [24], [SEVEN, "stages.alignment.optimizer=muon", "stages.pretrain_256.lora={}"]),
         ("one-node", [40] * 8, ["stages.pretrain_512.gradient_checkpointing=false"]),
         ("one-node", [80] * 8, [SEVEN, "stages.pretrain_256.workers=1"]),
-        ("paper-7b", [80] * 8, [LOCAL, "tokenizer.micro_batch=32", "tokenizer.gradient_checkpointing=false"]),
+        pytest.param(
+            "paper-7b",
+            [80] * 8,
+            [LOCAL, "tokenizer.micro_batch=32", "tokenizer.gradient_checkpointing=false"],
+            marks=pytest.mark.chaos,
+        ),
     ],
 )
 def test_a_refusal_names_settings_that_fit(project_of, machine, name, cards, overrides):
@@ -153,6 +158,7 @@ def test_the_smallest_of_mixed_cards_counts_and_one_without_bf16_is_refused(proj
         check(project_of("one-gpu"))
 
 
+@pytest.mark.chaos
 @pytest.mark.parametrize("key", ["tokenizer/decoder", "training/sft", "training/rl"])
 def test_another_card_runs_the_same_training_in_another_way(project_of, machine, key):
     project, found = project_of("paper-7b", LOCAL), []
@@ -191,6 +197,7 @@ def test_on_cpus_nothing_is_chosen(project_of, monkeypatch):
     assert settings == asset.settings(project.recipe, None)
 
 
+@pytest.mark.chaos
 def test_a_cluster_without_running_gpus_gets_settings_for_an_h100(project_of, machine, monkeypatch):
     machine()
     monkeypatch.setenv("RAY_ADDRESS", "auto")  # nothing connects: the machines are given

@@ -49,9 +49,13 @@ def test_shipped_recipes_keep_the_fingerprints_of_the_last_release(name):
 
 
 def test_a_home_that_began_with_the_papers_recipe_keeps_its_fingerprints(tmp_path):
-    """Only a new home searches for copies across drops."""
+    """Only a new home searches for copies across drops, and encodes only what it uses."""
     assert "t2i/deduplicated" in changed(draft(str(tmp_path), "paper-7b").recipe, LAST["paper-7b"])
-    then = "curation.t2i.across_drops=false", "curation.t2i.similar_across_drops=false"
+    then = (
+        "curation.t2i.across_drops=false",
+        "curation.t2i.similar_across_drops=false",
+        "tokens.only_used=false",
+    )
     draft(str(tmp_path), "paper-7b", [*then, "curation.t2i.selection={min_aesthetic: 5}"]).keep_recipe()
     overrides = _as_begun("paper-7b", resume(str(tmp_path)))
     assert changed(read_recipe(str(SHIPPED / "paper-7b.yaml"), overrides), LAST["paper-7b"]) == []

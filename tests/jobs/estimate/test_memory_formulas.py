@@ -3,25 +3,38 @@
 from __future__ import annotations
 
 import copy
+import runpy
 from dataclasses import replace
 from itertools import accumulate
+from pathlib import Path
 
 import numpy as np
 import pytest
 import torch
+from tests.model.tokenizer import var_reference
 
 from nextscale.jobs.estimate import _tokenizer_memory as tokenizer_memory
 from nextscale.jobs.estimate import _transformer_memory as transformer_memory
+from nextscale.jobs.estimate._cards import H100, Hardware
+from nextscale.jobs.estimate._inference_loads import generating
+from nextscale.jobs.estimate._loads import Setup
+from nextscale.jobs.estimate._shapes import shapes_of, tokenizer_shapes
+from nextscale.jobs.evaluate.settings import Sampling
+from nextscale.jobs.recipe import read_recipe
 from nextscale.jobs.tokenizer._gradient import Gradient
 from nextscale.jobs.tokenizer.settings import Level
 from nextscale.jobs.train.engine import start_engine
 from nextscale.jobs.train.world import ALONE
+from nextscale.model._memory import GIB
+from nextscale.model.scales import nearest, table14
 from nextscale.model.tokenizer import ImageTokenizer, TokenizerConfig
 from nextscale.model.tokenizer._checkpointing import checkpoint_blocks
+from nextscale.model.tokenizer._published import convert
 from nextscale.model.tokenizer.losses import DiscriminatorLoss, LossWeights, PatchDiscriminator, TokenizerLoss
 from nextscale.model.transformer.config import TransformerConfig
 from nextscale.model.transformer.layout import ImagePart, TextPart, pack
 from nextscale.model.transformer.model import NextScaleTransformer
+from nextscale.pipelines.workspace.home import SHIPPED
 
 (SCHEDULE,) = Level(schedule=[1, 2, 4], cell=16).schedules()
 SIZES = {"text_vocabulary": 128, "codebook_size": 64, "codebook_width": 8, "end_id": 0}
@@ -135,3 +148,26 @@ def test_one_layer_stands_for_all():
     with torch.device("meta"):
         whole = sum(weight.numel() for weight in NextScaleTransformer(config).parameters())
     assert transformer_memory.weights_of(config).whole == whole
+
+
+@pytest.mark.chaos
+@pytest.mark.parametrize("images", [1, 4])
+def test_generation_against_the_generator_on_fake_cuda(images):
+    counted = runpy.run_path(str(Path(__file__).parents[3] / "bench/generate_memory.py"))["gibibytes"](images)
+    recipe = read_recipe(str(SHIPPED / "paper-7b.yaml"), ["tokenizer.semantic.pretrained=null"])
+    setup, schedule = Setup(recipe, Hardware(H100, 1)), nearest(table14(18), 1, 1)
+    weights = 2 * transformer_memory.weights_of(setup.transformer).whole
+    planned = (weights + generating(setup, schedule, Sampling(), images)) / GIB
+    assert planned == pytest.approx(counted["peak"], rel=0.05)
+
+
+@pytest.mark.parametrize(("name", "billions"), [("one-gpu", 0.494), ("one-node", 1.544), ("paper-7b", 7.616)])
+def test_known_backbones_have_their_published_sizes(name, billions):
+    weights = transformer_memory.weights_of(shapes_of(read_recipe(str(SHIPPED / f"{name}.yaml"))))
+    assert (weights.whole - weights.new) / 1e9 == pytest.approx(billions, abs=0.001)
+
+
+def test_the_known_tokenizer_is_what_an_import_of_its_file_finds():
+    shapes = var_reference.shapes((160, 160, 320, 320, 640), 2, 4096, 32)
+    found = convert({name: torch.empty(shape, device="meta") for name, shape in shapes.items()})
+    assert tokenizer_shapes(read_recipe(str(SHIPPED / "one-gpu.yaml"))) == found.config

@@ -77,3 +77,8 @@ def test_attention_kernels_give_the_results_and_gradients_of_the_cpu(run):
     assert all(error < 2e-3 for error in found["same"])
     # Negative controls: causal attention within scales, and attention across documents.
     assert all(error > 5e-2 for error in found["causal"] + found["merged"])
+
+
+def test_the_planned_memory_is_that_of_compiled_steps(run):
+    for name, (planned, counted) in run("step_memory.py").items():
+        assert planned == pytest.approx(counted, rel=0.1), name

@@ -1,0 +1,58 @@
+"""Print the planned and the counted GiB of compiled steps at the 7B's widths: `step_memory.py LIBRARY`."""
+
+from __future__ import annotations
+
+import json
+import sys
+from dataclasses import replace
+
+import torch
+from compiled_step import CONFIG, make_pack, step
+from fake_gpu import CARDS, fake_gpu
+
+from nextscale.jobs.estimate._transformer_memory import Training
+from nextscale.model._memory import GIB, MemoryCounter, without_values
+from nextscale.model._unallocated import unallocated
+from nextscale.model.transformer.layout import IGNORED
+from nextscale.model.transformer.model import NextScaleTransformer
+
+POSITIONS = 32_768
+CASES = {
+    "all weights": {},
+    "all weights, checkpointing": {"checkpointing": True},
+    "alignment": {"frozen": True},
+    "alignment, checkpointing": {"frozen": True, "checkpointing": True},
+}
+
+
+def free_gradient(weight):
+    """As DeepSpeed does, once it has added it to its own."""
+    weight.grad = None
+
+
+def main(library):
+    config, batch, found = replace(CONFIG, layers=6), make_pack(POSITIONS), {}
+    supervised = int((batch.targets_T != IGNORED).sum())
+    with unallocated():
+        model = NextScaleTransformer(config)
+    model.model.set_compilation(True)
+    with fake_gpu(library, CARDS[90], build=False):
+        without_values(model, "cuda", torch.bfloat16)
+        for weight in model.parameters():
+            weight.register_post_accumulate_grad_hook(free_gradient)
+        for name, how in CASES.items():
+            training = Training(config, POSITIONS, **how)
+            model.requires_grad_(not training.frozen)
+            for weight in model.new_parameters().values():
+                weight.requires_grad_(True)
+            model.model.set_checkpointing(training.checkpointing)
+            with MemoryCounter("cuda") as memory:
+                memory.add(model.parameters())
+                weights = memory.now
+                step(model, batch, supervised)
+            found[name] = (training.peak - training.state) / GIB, (memory.peak - weights) / GIB
+    print(json.dumps(found))
+
+
+if __name__ == "__main__":
+    main(*sys.argv[1:])
