@@ -24,9 +24,19 @@ from nextscale.infra._out_of_memory import OutOfMemoryError, is_out_of_memory
 from nextscale.infra.errors import UserError
 from nextscale.infra.inference import Inference
 from nextscale.infra.job import JobSpec, Resources
+from nextscale.infra.manifest import Output
+from nextscale.infra.reporter import SilentReporter
+from nextscale.jobs.curate.pictures import embed
 from nextscale.jobs.curate.pictures.aesthetic import AestheticPredictor, LaionScorer
 from nextscale.jobs.curate.pictures.embedders import OpenClip
-from nextscale.jobs.curate.pictures.settings import LaionAesthetic
+from nextscale.jobs.curate.pictures.settings import (
+    Embedding,
+    EmbedSettings,
+    LaionAesthetic,
+    ScoreSettings,
+    TransformersEmbedder,
+)
+from nextscale.jobs.curate.t2i import score as scoring
 from nextscale.jobs.curate.understanding import read
 from nextscale.jobs.encoders._memory import _vision_bytes
 from nextscale.jobs.encoders._published_encoder import PublishedEncoder
@@ -37,10 +47,14 @@ from nextscale.jobs.recipe import read_recipe
 from nextscale.jobs.reinforce.prompts import Prompt
 from nextscale.jobs.reinforce.rewards import open_judge, score
 from nextscale.jobs.reinforce.settings import ClipReward, ObjectsReward, Reinforcement, _gpus_of_rewards
+from nextscale.jobs.runtime import units
 from nextscale.jobs.runtime._decoding import LazyImage
 from nextscale.jobs.runtime._runner import ON_CPU, Network, Runner
 from nextscale.jobs.runtime.units import _within_memory
 from nextscale.jobs.scenes.truth import Clause, Truth
+from nextscale.jobs.sources.discover import list_shards
+from nextscale.jobs.sources.settings import FolderSource
+from nextscale.jobs.sources.shards import publish_shards
 from nextscale.jobs.vlm.settings import SourceText
 from nextscale.model.scales import table14
 from nextscale.model.text import load_text_tokenizer
@@ -287,3 +301,44 @@ def test_ocr_does_not_fall_back_to_the_cpu_silently(monkeypatch):
     monkeypatch.setattr(read, "_can_use_gpu", lambda: True)
     with pytest.raises(UserError, match="cannot start CUDA"):
         read.Recogniser(on_gpu=True)
+
+
+def test_a_stage_that_ran_out_of_memory_resumes_with_smaller_batches(models, tmp_path, monkeypatch):
+    def in_this_process(output, pending, work, _resources, arguments, *_):
+        yield from ((unit, units._do_alone(unit, output, work, arguments)) for unit in pending)
+
+    monkeypatch.setattr(units, "_outcomes", in_this_process)
+    (tmp_path / "images").mkdir()
+    for number in range(6):
+        photo(number, 48, 40).save(tmp_path / f"images/{number}.png")
+    source, folder = FolderSource(uri=str(tmp_path / "images"), shard_records=3), models["folder"]
+    common, clip = {"source": source, "max_pixels": 10**7}, f"local-dir:{folder}/clip"
+    laion = LaionAesthetic(weights=str(folder / "laion.pth"), clip=clip)
+    embedding = Embedding(encoder=TransformersEmbedder(model=str(folder / "siglip")), aesthetic=laion)
+    publish_shards(Output(str(tmp_path / "raw")), list_shards("t2i", source))
+
+    def run(job, name, before, settings, **more):
+        places = {
+            "inputs": {before: [str(tmp_path / before.partition("/")[0])]},
+            "output": str(tmp_path / name),
+        }
+        spec = JobSpec(asset=f"t2i/{name}", fingerprint="f", settings=settings, **places, **more)
+        return job.run(spec, SilentReporter())
+
+    run(scoring, "scored", "raw/t2i", ScoreSettings(**common, max_bytes=10**7))
+    embedded = partial(run, embed, "embedded", "scored", EmbedSettings(**common, embedding=embedding))
+
+    def full_after_one_unit(*_):
+        if any((tmp_path / "embedded").glob("units/*")):
+            torch.empty(1 << 60, dtype=torch.uint8)
+
+    with (
+        register_module_forward_hook(full_after_one_unit),
+        pytest.raises(OutOfMemoryError, match="Set it to 1"),
+    ):
+        embedded(inference=Inference(batch_size=3))
+    assert len(Output(str(tmp_path / "embedded")).receipts()) == 1
+    with pretend_cuda(), watched() as calls:
+        manifest = embedded(inference=Inference(batch_size=1), resources=Resources(gpus=1))
+    assert calls == [("cuda", torch.bfloat16, 1)] * 3
+    assert (manifest.counts.kept, manifest.counts.errored) == (6, 0)
