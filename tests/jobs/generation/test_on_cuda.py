@@ -13,11 +13,13 @@ from tests.jobs.support import LEVEL, publish_tokenizer, publish_transformer
 from tests.model.pretend_cuda import pretend_cuda
 
 import nextscale
+from nextscale.infra.inference import Inference
 from nextscale.jobs.evaluate.settings import Sampling
 from nextscale.jobs.extract.codes import Codes, PictureEncoder
 from nextscale.jobs.extract.prepare import Picture
 from nextscale.jobs.generation.generator import Ask, Generator
 from nextscale.jobs.generation.output_files import images
+from nextscale.jobs.runtime._runner import Runner
 from nextscale.model.tokenizer import Correction, ImageTokenizer, TokenizerConfig
 
 (SCHEDULE,) = LEVEL.schedules()
@@ -76,4 +78,5 @@ def test_pictures_have_the_codes_that_they_have_on_the_cpu(predicted: bool) -> N
     correction = Correction(top_k=8)
     expected = codes(PictureEncoder(copy.deepcopy(tokenizer), correction, "cpu", lambda _: 3))
     with pretend_cuda():
-        assert codes(PictureEncoder(tokenizer, correction, "cuda", lambda _: 3)) == expected
+        exact = Runner("cuda", Inference(precision="fp32"))
+        assert codes(PictureEncoder(tokenizer, correction, "cuda", lambda _: 3, exact)) == expected
