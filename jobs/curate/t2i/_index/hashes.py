@@ -40,7 +40,7 @@ class HashSearch:
         pairs = (permutations if self._in_second else combinations)(range(BANDS), 2)
         orders = ([*pair, *(band for band in range(BANDS) if band not in pair)] for pair in pairs)
         self._orders = {"".join(map(str, order)): order for order in orders}
-        self.name = f"hashes-{len(self._orders)}"
+        self.name = f"hash-{len(self._orders)}"
 
     def arrays(self, hashes_N: Words, places_N: Words) -> dict[str, Words]:
         """What a run stores of one drop."""

@@ -8,7 +8,8 @@ A run is a folder of arrays of little-endian 64-bit integers. The name of an arr
 
     <table>.keys      sorted; without repeats, unless the table has values
     <table>.values    one for each key; those of equal keys in the order of the drops
-    <table>.marks     for a table without values: a bit for each prefix, set if a key starts with it
+    <table>.marks     for a table without values: a Bloom filter of its keys' first 32 bits, in which each
+                      sets three bits of one word
     anything else     concatenated
 
 Shapes: N keys, Q queries.
@@ -16,6 +17,7 @@ Shapes: N keys, Q queries.
 
 from __future__ import annotations
 
+import hashlib
 import json
 import mmap
 import os
@@ -39,8 +41,11 @@ _STEP = 1 << 19
 """Keys of each run that a merge holds in memory at a time."""
 
 _MARKS_PER_KEY = 16
-MARKED_BITS = 32
-"""The longest prefix that marks stand for."""
+_MOST_MARKS = 32
+"""As a power of two."""
+
+_RANDOM = np.frombuffer(hashlib.shake_128(b"marks").digest(3 << 12), np.uint8).reshape(3, -1)
+_MASKS = np.bitwise_or.reduce(np.uint64(1) << (_RANDOM % 64).astype(np.uint64))
 
 
 class Run(Mapping[str, Words]):
@@ -65,10 +70,10 @@ class Run(Mapping[str, Words]):
         return len(self._sizes)
 
     def may_have(self, table: str, keys_Q: Words) -> npt.NDArray[np.bool_]:
-        """False for most keys whose first `MARKED_BITS` bits start no key of a table; one read for each."""
+        """False for most keys whose first 32 bits start no key of a table; one read for each."""
         marks = self[f"{table}.marks"]
-        prefixes_Q = _prefixes(keys_Q, len(marks))
-        return np.asarray((marks.take((prefixes_Q >> 6).view(np.int64)) >> (prefixes_Q & 63)) & 1, np.bool_)
+        words_Q, masks_Q = _marked(keys_Q, len(marks))
+        return np.asarray(marks.take(words_Q) & masks_Q == masks_Q)
 
 
 class Runs:
@@ -159,22 +164,22 @@ def _merged_pairs(parts: Sequence[Arrays], table: str) -> Iterator[tuple[str, Wo
 
 def _merged_keys(parts: Sequence[Arrays], table: str) -> Iterator[tuple[str, Words]]:
     keys = [part[f"{table}.keys"] for part in parts]
-    bits = min(max(sum(map(len, keys)) * _MARKS_PER_KEY, 64).bit_length(), MARKED_BITS)
+    bits = min(max(sum(map(len, keys)) * _MARKS_PER_KEY, 64).bit_length(), _MOST_MARKS)
     marks = np.zeros(1 << (bits - 6), np.uint64)
     for spans in _spans(keys):
         keys_N = without_repeats(np.sort(_joined(keys, spans)))
         yield f"{table}.keys", keys_N
-        prefixes_N = without_repeats(_prefixes(keys_N, len(marks)))
-        marked, ones = (prefixes_N >> 6).view(np.int64), np.uint64(1) << (prefixes_N & 63)
-        # Adding is faster than `or`, and the same unless the last piece ended with this one's first prefix.
-        marks[marked[:1]] &= ~ones[:1]
-        np.add.at(marks, marked, ones)
+        if len(keys_N):
+            words_N, masks_N = _marked(keys_N, len(marks))
+            firsts = np.append(0, np.flatnonzero(words_N[1:] != words_N[:-1]) + 1)
+            marks[words_N[firsts]] |= np.bitwise_or.reduceat(masks_N, firsts)
     yield f"{table}.marks", marks
 
 
-def _prefixes(keys_N: Words, words: int) -> Words:
-    """As many first bits of each key as number the bits of some words."""
-    return keys_N >> np.uint64(64 - 5 - words.bit_length())
+def _marked(keys_N: Words, words: int) -> tuple[npt.NDArray[np.int64], Words]:
+    """Of each key, its word among some and its bits in that. Sorted keys have ascending words."""
+    last_N = (keys_N >> np.uint64(32)).view(np.int64) & (len(_MASKS) - 1)
+    return (keys_N >> np.uint64(65 - words.bit_length())).view(np.int64), _MASKS.take(last_N)
 
 
 def _spans(keys: Sequence[Words]) -> Iterator[list[slice]]:

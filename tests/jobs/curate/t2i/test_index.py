@@ -122,7 +122,7 @@ def test_a_kill_or_damage_leads_to_the_same_index(tmp_path, monkeypatch):
             with pytest.raises(KeyboardInterrupt):
                 search(own, earlier, tmp_path)
         assert (search(own, earlier, tmp_path), files(tmp_path / "cache")) == (expected, whole)
-    next(tmp_path.glob("cache/*/hashes-*/*/images.keys")).write_bytes(b"")
+    next(tmp_path.glob("cache/*/hash-*/*/images.keys")).write_bytes(b"")
     assert (search(own, earlier, tmp_path), files(tmp_path / "cache")) == (expected, whole)
     rows = next(tmp_path.glob("cache/*/rows/*"))
     rows.write_bytes(rows.read_bytes()[:-9])
