@@ -14,6 +14,7 @@ _SAYINGS = re.compile(
     r"(CUDA|HIP|MPS backend)( error:| failure 2:| driver error:)? out of memory"
     r"|_STATUS_ALLOC_FAILED|ALLOCATION_FAILED"  # cuBLAS, cuDNN
     r"|DefaultCPUAllocator|Cannot allocate memory|std::bad_alloc"  # torch on a CPU
+    r"|could not create a primitive$"  # oneDNN, when it finds no room for a kernel's code
     r"|Failed to allocate (memory|\d+ bytes)"  # onnxruntime, OpenCV
 )
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from typing import TypeVar
 
@@ -17,6 +17,7 @@ from nextscale.model.transformer.sampling import SamplingOptions, TextSampling
 from nextscale.model.transformer.writer import Request
 
 T = TypeVar("T")
+R = TypeVar("R")
 
 _SMALLER_IMAGE = "Set a smaller `level`, or free memory and run again"
 _SMALLER_SAMPLE = "Set `skipped_scales` or a smaller `level`, give less input, or free memory and run again"
@@ -37,6 +38,31 @@ def within_memory(work: Callable[[], T], what: str, device: torch.device, fix: s
     raise OutOfMemoryError(f"not enough memory to {what}", str(device), fix)
 
 
+def in_batches(
+    work: Callable[[Sequence[T]], Iterable[R]],
+    items: Sequence[T],
+    size: int,
+    what: str,
+    device: torch.device,
+    fix: str = _SMALLER_IMAGE,
+) -> list[R]:
+    """A result for each item. Batches are halved until they fit, which changes only the rounding.
+
+    Raises:
+        OutOfMemoryError: a single item does not fit.
+    """
+    results: list[R] = []
+    while batch := items[len(results) : len(results) + size]:
+        try:
+            results += within_memory(partial(work, batch), what, device, fix)
+        except OutOfMemoryError:
+            if len(batch) == 1:
+                raise
+            size = (len(batch) + 1) // 2
+            warn(Notice(f"{len(batch)} samples do not fit the memory together; trying {size} at a time"))
+    return results
+
+
 def generate_within_memory(
     model: NextScaleTransformer,
     requests: Sequence[Request],
@@ -44,21 +70,7 @@ def generate_within_memory(
     text: TextSampling | None = None,
     progress: Progress | None = None,
 ) -> list[tuple[Part, ...]]:
-    """As `generate`, but in smaller batches if necessary, which changes only the rounding.
-
-    Raises:
-        OutOfMemoryError: a single request does not fit.
-    """
-    documents, size = list[tuple[Part, ...]](), len(requests)
-    while batch := requests[len(documents) :][:size]:
-        work = partial(generate, model, batch, sampling, text, progress)
-        try:
-            documents += within_memory(
-                work, "generate one sample", model.lm_head.weight.device, _SMALLER_SAMPLE
-            )
-        except OutOfMemoryError:
-            if len(batch) == 1:
-                raise
-            size = (len(batch) + 1) // 2
-            warn(Notice(f"{len(batch)} samples do not fit the memory together; trying {size} at a time"))
-    return documents
+    """As `generate`, but `in_batches`."""
+    work = partial(generate, model, sampling=sampling, text=text, progress=progress)
+    device = model.lm_head.weight.device
+    return in_batches(work, requests, len(requests), "generate one sample", device, _SMALLER_SAMPLE)

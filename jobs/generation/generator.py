@@ -20,7 +20,7 @@ from nextscale.jobs.diffusion.settings import Denoising, Refiner
 from nextscale.jobs.evaluate.settings import Sampling
 from nextscale.jobs.formats.sequences import LINE_BREAK
 from nextscale.jobs.generation._device import choose_device, choose_dtype, to_fit, tokenizer_dtype
-from nextscale.jobs.generation._within_memory import generate_within_memory, within_memory
+from nextscale.jobs.generation._within_memory import generate_within_memory, in_batches, within_memory
 from nextscale.jobs.generation.output_files import Generation, Mode, Written, images, with_pictures
 from nextscale.jobs.media.images import fit_to
 from nextscale.jobs.media.tensors import to_images, to_tensor
@@ -272,9 +272,11 @@ class Generator:
     def _read(self, image: Image.Image) -> ImagePart:
         """Encode a picture with the level's nearest schedule."""
         schedule = nearest(self.schedules, *image.size)
-        encode = partial(
-            self.tokenizer.encode, to_tensor([fit_to(image, schedule)]).to(self._device), schedule
-        )
+        pixels_BCHW = to_tensor([fit_to(image, schedule)])
+
+        def encode() -> torch.Tensor:
+            return self.tokenizer.encode(pixels_BCHW.to(self._device), schedule)
+
         codes = within_memory(encode, "encode an image", self._device)[0].cpu().numpy()
         return ImagePart(schedule, codes, codes, loss=False)
 
@@ -308,12 +310,12 @@ class Generator:
         """Pictures after some scales, from their codes [N]; those of finer scales may be missing."""
         at_once = max(1, PIXELS_AT_ONCE // (self.schedule.width * self.schedule.height))
         whole = [np.pad(codes_N, (0, self.schedule.tokens - len(codes_N))) for codes_N in codes]
-        pictures: list[Image.Image] = []
-        for start in range(0, len(whole), at_once):
-            codes_BN = torch.from_numpy(np.stack(whole[start : start + at_once])).to(self._device)
-            decode = partial(self.tokenizer.decode, codes_BN, self.schedule, scales)
-            pictures += to_images(within_memory(decode, "decode an image", self._device))
-        return pictures
+
+        def decode(batch: Sequence[npt.NDArray[Any]]) -> list[Image.Image]:
+            codes_BN = torch.from_numpy(np.stack(batch)).to(self._device)
+            return to_images(self.tokenizer.decode(codes_BN, self.schedule, scales))
+
+        return in_batches(decode, whole, at_once, "decode an image", self._device)
 
 
 def of_images(sampling: Sampling) -> SamplingOptions:

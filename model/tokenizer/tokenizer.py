@@ -252,9 +252,8 @@ class ImageTokenizer(nn.Module):
 def _through(network: nn.Module, inputs: Tensor) -> Tensor:
     """A network's result. One with weights in half precision takes and gives fp32 all the same."""
     dtype = next(network.parameters()).dtype
-    result: Tensor = (
-        network(inputs) if dtype == inputs.dtype or dtype.itemsize > 2 else network(inputs.to(dtype)).float()
-    )
+    converts = dtype.itemsize == 2 and dtype != inputs.dtype
+    result: Tensor = network(inputs.to(dtype)).float() if converts else network(inputs)
     return result
 
 

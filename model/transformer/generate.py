@@ -287,9 +287,8 @@ def _write_scale(
     drawn = draw_scale(session.model, states, uniforms_BL, temperature, sampling, is_scored)
     codes_BL = _receive(drawn.codes_BL, drawn.finite, f"at scale {scale}")
     for number, (writer, codes_L) in enumerate(zip(writers, codes_BL, strict=True)):
-        writer.take_codes(
-            codes_L, None if drawn.logits_BLV is None else drawn.logits_BLV[number], temperature
-        )
+        logits_LV = None if drawn.logits_BLV is None else drawn.logits_BLV[number]
+        writer.take_codes(codes_L, logits_LV, temperature)
     continuing = [writer for writer in writers if scale == scales and not writer.finished]
     if continuing:
         rows = [writer.rows["everything"] for writer in continuing]

@@ -56,9 +56,8 @@ class Session:
         last: dict[int, Tensor] = {}
         for chunk in row_chunks(len(groups), longest):
             hidden_BE = self._read(groups[chunk], [context_of[group[0]] for group in groups[chunk]])
-            last |= {
-                row: one_E for group, one_E in zip(groups[chunk], hidden_BE, strict=True) for row in group
-            }
+            for group, hidden_E in zip(groups[chunk], hidden_BE, strict=True):
+                last |= dict.fromkeys(group, hidden_E)
         return torch.stack([last[row] for row in rows])
 
     def _read(self, groups: Sequence[Sequence[int]], contexts: Sequence[Sequence[Part]]) -> Tensor:
@@ -125,9 +124,8 @@ class Session:
         codes_BN = codes_BN.to(self.device, non_blocking=True)
         begin_BQE = self.model.visual.block(codes_BN, schedule, 1)
         self._extend(rows, begin_BQE, [text_positions(self._times[row], 1) for row in rows])
-        for scale, inputs_BQE in self.model.visual.context(
-            codes_BN, schedule, self.model.config.context_mode
-        ):
+        mode = self.model.config.context_mode
+        for scale, inputs_BQE in self.model.visual.context(codes_BN, schedule, mode):
             self._extend(rows, inputs_BQE, self._cells(rows, schedule, scale))
         return self.end_image(rows, schedule)
 
@@ -160,14 +158,11 @@ class Session:
         """Hidden states [B, Q, E] of new positions, which attend to their whole row and each other."""
 
         def one_pass(chunk: slice) -> Tensor:
-            positions_T3 = torch.from_numpy(np.concatenate(positions[chunk])).to(
-                self.device, non_blocking=True
-            )
-            rotation = rotations(positions_T3, self.model.config)
+            positions_T3 = torch.from_numpy(np.concatenate(positions[chunk]))
+            rotation = rotations(positions_T3.to(self.device, non_blocking=True), self.model.config)
             attend = self._cache.extend(rows[chunk], inputs_BQE.shape[1])
-            hidden_TE: Tensor = self.model.model(
-                inputs_BQE[chunk].flatten(0, 1).to(self.dtype), rotation, attend
-            )
+            inputs_TE = inputs_BQE[chunk].flatten(0, 1).to(self.dtype)
+            hidden_TE: Tensor = self.model.model(inputs_TE, rotation, attend)
             return hidden_TE
 
         passes = [one_pass(chunk) for chunk in row_chunks(*inputs_BQE.shape[:2])]

@@ -72,9 +72,12 @@ def test_skipped_scales_give_the_image_as_it_was_after_the_others(model, tmp_pat
         model.write("a star", mode="interleaved", skipped_scales=1)
 
 
-def test_a_batch_that_does_not_fit_is_halved(model):
+@pytest.mark.parametrize(
+    ("part", "rows"), [("transformer.model", 2 * 2 * 16), ("tokenizer.pixel_decoder", 2)]
+)
+def test_a_batch_that_does_not_fit_is_halved(model, part, rows):
     expected = model.generate("a star", **QUICK)
-    with room_for(2 * 2 * 16, model.transformer.model), pytest.warns(Notice, match="trying 2 at a time"):
+    with room_for(rows, attrgetter(part)(model)), pytest.warns(Notice, match="trying 2 at a time"):
         found = model.generate("a star", **QUICK)
     assert np.abs(np.array(found, int) - np.array(expected)).max() <= 1
 
