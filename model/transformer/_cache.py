@@ -59,7 +59,7 @@ class KeyValueCache:
         runs = list(_runs(rows, before))
 
         def attend(layer: int, queries: Tensor, keys: Tensor, values: Tensor, /) -> Tensor:
-            q_BQHD, k_BQGD, v_BQGD = (x.unflatten(0, (-1, count)) for x in (queries, keys, values))
+            q_BQHD, k_BQGD, v_BQGD = (x.view(-1, count, *x.shape[1:]) for x in (queries, keys, values))
             mixed = []
             for own, run in runs:
                 length = before[own.start]
@@ -81,7 +81,7 @@ class KeyValueCache:
         mask_B11S = self._keys_LRSGD.new_zeros(is_padding_B11S.shape).masked_fill(is_padding_B11S, -torch.inf)
 
         def attend(layer: int, queries: Tensor, keys: Tensor, values: Tensor, /) -> Tensor:
-            q_BQHD, k_BQGD, v_BQGD = (x.unflatten(0, (-1, count)) for x in (queries, keys, values))
+            q_BQHD, k_BQGD, v_BQGD = (x.view(-1, count, *x.shape[1:]) for x in (queries, keys, values))
             keys_RSGD, values_RSGD = self._keys_LRSGD[layer], self._values_LRSGD[layer]
             keys_RSGD[rows_B1, places_BQ], values_RSGD[rows_B1, places_BQ] = k_BQGD, v_BQGD
             mixed = []

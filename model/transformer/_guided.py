@@ -57,7 +57,7 @@ def draw_scale(
     (documents, length), hidden_RLE, runs = uniforms_BL.shape, states.hidden_RLE, list(_runs(states))
     size = model.config.codebook_size
     guides_first = size > _SMALL_CODEBOOK
-    codes, extremes, kept = [], [], []
+    codes, extremes, kept = list[Tensor](), list[Tensor](), list[Tensor]()
     for chunk in position_chunks(
         length, size * (documents if guides_first else len(hidden_RLE)), hidden_RLE.device
     ):
