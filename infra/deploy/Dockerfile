@@ -3,9 +3,10 @@
 FROM debian:bookworm-slim
 
 # torch.compile needs a compiler and Python's headers. tini collects the processes that runs leave behind.
+# Without libibverbs and its providers, NCCL silently uses TCP between machines.
 RUN apt-get update \
  && DEBIAN_FRONTEND=noninteractive apt-get install --yes --no-install-recommends \
-    ca-certificates g++ nginx openssl python3-dev python3-venv tini \
+    ca-certificates g++ ibverbs-providers libibverbs1 nginx openssl python3-dev python3-venv tini \
  && rm -r /var/lib/apt/lists/* \
  && useradd --uid 1000 --create-home nextscale \
  && python3 -m venv /opt/venv \

@@ -69,6 +69,9 @@ class Hosts:
             self._run(f"{ip} link add name {device} type veth peer name {name} netns {switch}")
             self._run(f"{ip} address add {address}/24 dev {device}; {ip} link set {device} up")
             self._run(f"ip -n {switch} link set dev {name} master switch up")
+
+    def prepare(self) -> None:
+        """Make Ray's certificate, the bucket and the database."""
         names = ",".join(["DNS:localhost", "IP:127.0.0.1", *(f"IP:{one}" for one in ADDRESS.values())])
         certificate = f"-subj /CN=ray -addext subjectAltName={names} -keyout tls.key -out tls.crt"
         self._run(f"openssl req -x509 -newkey rsa:2048 -nodes {certificate}")
@@ -85,7 +88,7 @@ class Hosts:
         script = f"mount -t tmpfs -o size={disk} tmpfs ray && exec {self._command(name)}"
         log = self.logs / f"{name}.log"
         with log.open("wb") as stream:
-            command = ["ip", "netns", "exec", f"{self._prefix}-{name}", "sh", "-c", script]
+            command = [*self.enter(name), "sh", "-c", script]
             environment = os.environ | self.environment | own | variables
             server = subprocess.Popen(command, cwd=self.folder, env=environment, stdout=stream, stderr=stream)
         self._servers[name] = server
@@ -102,6 +105,10 @@ class Hosts:
             self.start(name, disk, **variables)
         else:
             assert server.poll() is None, log.read_text()[-3000:]
+
+    def enter(self, name: str) -> list[str]:
+        """What to put before a command so that it runs on a host."""
+        return ["ip", "netns", "exec", f"{self._prefix}-{name}"]
 
     def _command(self, name: str) -> str:
         address = ADDRESS[name]
@@ -157,6 +164,7 @@ def started(logs: Path) -> Iterator[Hosts]:
         hosts = Hosts(Path(folder), logs)
         try:
             hosts.wire()
+            hosts.prepare()
             for name in NAMES[1:]:
                 hosts.start(name)
             yield hosts

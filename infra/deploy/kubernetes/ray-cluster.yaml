@@ -80,4 +80,10 @@ spec:
               env: *env
               envFrom: [secretRef: {name: bucket}]
               volumeMounts: [*tls]
-              resources: {limits: {cpu: 64, memory: 512Gi, nvidia.com/gpu: 8}}
+              resources:
+                limits:
+                  cpu: 64
+                  memory: 512Gi
+                  nvidia.com/gpu: 8
+                  # InfiniBand or RoCE, as NVIDIA's network operator names it. Remove it if the nodes have none.
+                  rdma/rdma_shared_device_a: 1
