@@ -1,4 +1,4 @@
-.PHONY: setup demo ui test chaos cluster-test deploy-test image lint bench lock record-interface
+.PHONY: setup demo ui test chaos gpu-test cluster-test deploy-test image lint bench lock record-interface
 VENV := .venv
 BIN := $(VENV)/bin
 HOME_DIR ?= $(CURDIR)/.nextscale
@@ -28,7 +28,10 @@ test: setup
 chaos: setup  ## test kills, faults and training on several workers; slower than `make test`
 	PYTHONDONTWRITEBYTECODE= $(BIN)/python -m pytest -q -m chaos
 
-cluster-test: setup  ## run a recipe on several hosts that fail; needs Linux, root, iproute2, PostgreSQL and rclone
+gpu-test: setup  ## compare your GPU with the CPU, and its speed and memory with the plan; see docs/gpus.md
+	$(BIN)/python bench/gpu_test.py
+
+cluster-test: setup  ## run a recipe on several hosts that fail; needs Linux, root, iproute2, PostgreSQL, rclone and Slurm
 	$(BIN)/python -m pytest -q --capture=no -m cluster tests/cluster
 
 deploy-test: setup  ## run what infra/deploy describes, without a container engine; see docs/kubernetes.md

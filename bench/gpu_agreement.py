@@ -1,0 +1,172 @@
+"""For `gpu_test.py`: each network of `builtin` on a device and in a precision, beside the CPU in fp32.
+
+Shapes: B images, N codes of an image.
+"""
+
+from __future__ import annotations
+
+import zlib
+from collections.abc import Callable
+from dataclasses import dataclass
+from functools import cache
+from typing import Any
+
+import numpy as np
+import torch
+from PIL import Image
+from torch import Tensor
+
+import nextscale
+from nextscale.infra.inference import Inference
+from nextscale.jobs.encoders.encoder import load_encoder
+from nextscale.jobs.extract.codes import AS_IT_IS, PictureEncoder
+from nextscale.jobs.extract.prepare import Picture
+from nextscale.jobs.generation.model import Model
+from nextscale.jobs.media.tensors import to_tensor
+from nextscale.jobs.models.load import load_text
+from nextscale.jobs.runtime._runner import Runner
+from nextscale.jobs.train.run import how_to_compute
+from nextscale.model.scales import ScaleSchedule, square
+from nextscale.model.transformer.layout import ImagePart, TextPart, pack
+from nextscale.model.transformer.sampling import SamplingOptions
+from nextscale.model.transformer.scoring import code_log_probabilities
+
+PROMPTS = ("a red circle", "two blue stars", "a green square above a yellow cross", "three purple triangles")
+
+
+def cosine(found: Tensor, wanted: Tensor) -> float:
+    """Of two tensors, as vectors."""
+    return float(torch.cosine_similarity(found.flatten().double(), wanted.flatten().double(), dim=0))
+
+
+def closeness(found: Tensor, wanted: Tensor) -> float:
+    """One minus the relative error."""
+    return 1 - float((found.double() - wanted.double()).norm() / wanted.double().norm())
+
+
+def same_pixels(found: Tensor, wanted: Tensor) -> float:
+    """The share of values in [-1, 1] that differ by less than 16 of 255."""
+    return float(((found - wanted).abs() < 0.125).double().mean())
+
+
+def same(found: Tensor, wanted: Tensor) -> float:
+    """The share of equal entries."""
+    return float((found == wanted).double().mean())
+
+
+@dataclass(frozen=True)
+class Check:
+    """A computation, how its results are compared, and the least agreement that rounding explains."""
+
+    compute: Callable[[str, torch.dtype], Tensor]
+    compare: Callable[[Tensor, Tensor], float]
+    least: dict[str, float]
+    """By the name of the dtype."""
+
+    def __call__(self, device: str) -> dict[str, Any]:
+        """The agreement with the CPU in each precision, and whether it is enough."""
+        wanted, figures = self.compute("cpu", torch.float32), {}
+        for dtype, least in self.least.items():
+            agreement = self.compare(self.compute(device, getattr(torch, dtype)).cpu(), wanted)
+            figures[dtype] = {"agreement": round(agreement, 5), "least": least}
+        passed = all(one["agreement"] >= one["least"] for one in figures.values())
+        return {"passed": passed, "measure": self.compare.__name__, **figures}
+
+
+@cache
+def _examples() -> tuple[list[Image.Image], ScaleSchedule, Tensor]:
+    """An image for each prompt, their schedule, and their codes [B, N]."""
+    model, schedule = _model("cpu", torch.float32), square((1, 2, 3, 4, 6, 8), 8)
+    images = [model.generate(prompt, seed=0)[0] for prompt in PROMPTS]
+    return images, schedule, model.tokenizer.encode(to_tensor(images), schedule)
+
+
+def _model(device: str, dtype: torch.dtype) -> Model:
+    return nextscale.load("builtin", device=device, dtype=dtype)
+
+
+def _runner(device: str, dtype: torch.dtype) -> Runner:
+    return Runner(device, Inference(precision="fp32" if dtype == torch.float32 else "bf16"))
+
+
+def _prompts(model: Model) -> list[list[TextPart]]:
+    text = load_text(model.trained.text_tokenizer)
+    return [[TextPart(text.encode(prompt), False)] for prompt in PROMPTS]
+
+
+def _embedding(device: str, dtype: torch.dtype) -> Tensor:
+    encoder = load_encoder("builtin/semantic", runner=_runner(device, dtype))
+    return torch.cat([encoder.images(_examples()[0]), encoder.texts(PROMPTS)])
+
+
+def _extraction(device: str, dtype: torch.dtype) -> Tensor:
+    """Reconstructions: another code at one scale changes the later codes, but hardly the image."""
+    (images, schedule, _), reference = _examples(), _model("cpu", torch.float32).tokenizer
+    tokenizer, runner = _model("cpu", torch.float32).tokenizer, _runner(device, dtype)
+    encoder = PictureEncoder(tokenizer, AS_IT_IS, device, lambda _: len(images), runner)
+    found = encoder.encode([Picture(schedule, np.array(one), False) for one in images], range(len(images)))
+    for codes, _ in found:
+        if isinstance(codes, Exception):
+            raise codes
+    codes_BN = torch.from_numpy(np.stack([codes.targets for codes, _ in found]).astype(np.int64))
+    return reference.decode(codes_BN, schedule)
+
+
+def _decoding(device: str, dtype: torch.dtype) -> Tensor:
+    _, schedule, codes_BN = _examples()
+    return _model(device, dtype).tokenizer.decode(codes_BN.to(device), schedule)
+
+
+def _gradients(device: str, dtype: torch.dtype) -> Tensor:
+    """As in a stage: on a GPU, a padded pack goes through compiled, checkpointed layers and FlexAttention."""
+    (_, schedule, codes_BN), model = _examples(), _model(device, dtype)
+    transformer = model.transformer.train().requires_grad_()
+    transformer.model.set_checkpointing(True)
+    transformer.model.set_compilation(device == "cuda")
+    images = (ImagePart(schedule, codes_N, codes_N) for codes_N in codes_BN.numpy())
+    documents = [[*prompt, image] for prompt, image in zip(_prompts(model), images, strict=True)]
+    report = transformer(
+        pack(documents, transformer.config, how_to_compute(torch.device(device))[1]).to(device)
+    )
+    (report.loss_sum / report.weight_sum).backward()
+    return torch.cat([weight.grad.flatten() for weight in transformer.model.layers.parameters()])
+
+
+@torch.no_grad()
+def _probabilities(device: str, dtype: torch.dtype) -> Tensor:
+    """As GRPO scores its samples."""
+    (_, schedule, codes_BN), model = _examples(), _model(device, dtype)
+    multiple, sampling = how_to_compute(torch.device(device))[1] or 1, SamplingOptions(top_k=0, top_p=1)
+    arguments = model.transformer, _prompts(model), codes_BN.numpy(), schedule, sampling
+    return code_log_probabilities(*arguments, multiple=multiple).exp()
+
+
+def _generation(device: str, dtype: torch.dtype) -> Tensor:
+    model = _model(device, dtype)
+    return to_tensor([model.generate(prompt, top_k=1)[0] for prompt in PROMPTS])
+
+
+def _editing(device: str, dtype: torch.dtype) -> Tensor:
+    model = _model(device, dtype)
+    return to_tensor(
+        [model.edit(image, "Make the background black.", top_k=1)[0] for image in _examples()[0]]
+    )
+
+
+def _description(device: str, dtype: torch.dtype) -> Tensor:
+    model = _model(device, dtype)
+    texts = (model.describe(image, text_temperature=0.01).encode() for image in _examples()[0])
+    return torch.tensor([zlib.crc32(text) for text in texts])
+
+
+CHECKS = {
+    "embedding": Check(_embedding, cosine, {"float32": 0.9999, "bfloat16": 0.99}),
+    "extraction": Check(_extraction, same_pixels, {"float32": 0.98, "bfloat16": 0.97}),
+    "decoding": Check(_decoding, same_pixels, {"float32": 0.999, "bfloat16": 0.99}),
+    "gradients": Check(_gradients, closeness, {"float32": 0.99, "bfloat16": 0.85}),
+    "GRPO's probabilities": Check(_probabilities, closeness, {"float32": 0.99, "bfloat16": 0.9}),
+    # In bf16, one other code at a coarse scale gives another image, which is as good.
+    "generation": Check(_generation, same_pixels, {"float32": 0.95}),
+    "editing": Check(_editing, same_pixels, {"float32": 0.95}),
+    "description": Check(_description, same, {"float32": 0.75}),
+}
