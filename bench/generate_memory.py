@@ -75,7 +75,7 @@ def gibibytes(images: int, edits: bool = False, skipped_scales: int = 0) -> dict
 @contextmanager
 def fake_gpu() -> Iterator[None]:
     """Tensors on `cuda` have no values; those on the CPU are real."""
-    torch._C._ensureCUDADeviceGuardSet()  # type: ignore[attr-defined]
+    torch._C._ensureCUDADeviceGuardSet()
     with (
         patch("torch.cuda._lazy_init"),
         torch.backends.cudnn.flags(enabled=False),
