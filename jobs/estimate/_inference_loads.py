@@ -9,7 +9,7 @@ from functools import partial
 from pydantic import BaseModel
 
 from nextscale.infra.inference import Inference
-from nextscale.jobs.benchmarks.settings import DrawSettings
+from nextscale.jobs.benchmarks.settings import DrawSettings, LmmsEval
 from nextscale.jobs.benchmarks.suite import load_suite
 from nextscale.jobs.curate.pictures.settings import EmbedSettings
 from nextscale.jobs.curate.t2i.settings import TopicSettings
@@ -55,7 +55,9 @@ def inference_loads(setup: Setup, key: str, settings: BaseModel) -> Iterator[Loa
                 setup, settings.level, images, settings.sampling, refinement, more=_JUDGES_BYTES
             )
         case DrawSettings():
-            images = settings.samples or load_suite(recipe.benchmarks[key.rpartition("/")[2]].kind).samples
+            benchmark = recipe.benchmarks[key.rpartition("/")[2]]
+            assert not isinstance(benchmark, LmmsEval)
+            images = settings.samples or load_suite(benchmark.kind).samples
             yield _generation(setup, settings.level, images, settings.sampling, settings.refinement, None)
         case ReplaySettings():
             level = recipe.levels[next(iter(recipe.stages.values())).level]

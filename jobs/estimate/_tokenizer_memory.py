@@ -60,17 +60,13 @@ class Training:
             most = max(most, held + block.kept + block.work)
             held += block.given if self.checkpointing else block.kept
         judge = self.judged * _DISCRIMINATOR_MAPS * size * pixels
-        kept = (
-            (_VGG_MAPS + _VGG_POOLED + _VGG_COMPARED) * size
-            + 8 * _VGG_POOLED
-            + (12 - 2 * size) * _VGG_COMPARED
-        )
-        lpips = self.perceptual * (kept + (12 + _cast(size)) * _VGG_COMPARED) * pixels
+        lpips = self.perceptual * _lpips(size) * pixels
         most = max(most, held + lpips + judge * (at_once == share))
         if self.decoder_alone:
             most = max(most, _encoding(self.config, schedule))
         images = (3 * share + 4 * at_once) * 3 * 4 * pixels  # with reconstructions, differences and gradients
-        return self.state + images + max(at_once * most, share * 2.3 * judge)
+        judging = share * 2.3 * judge  # its own step sees images and reconstructions, and has work space
+        return self.state + images + max(at_once * most, judging)
 
     @property
     def learning(self) -> int:
@@ -93,9 +89,8 @@ class Training:
             width = config.semantic_decoder_width
             vision = _layer(config.vision_width, config.vision_intermediate, cells, size)
             yield from [vision] * config.vision_layers
-            yield from [_layer(width, 4 * width, cells, size)] * (
-                config.semantic_decoder_layers + 1
-            )  # and heads
+            layers = config.semantic_decoder_layers + 1  # one stands for the heads
+            yield from [_layer(width, 4 * width, cells, size)] * layers
         yield from _decoder(config, cells, size)
 
 
@@ -200,6 +195,12 @@ def _layer(width: int, wide: int, tokens: int, size: int) -> _Block:
     """Of a vision transformer. Autocast copies the input of each of the three projections."""
     kept = 2 * 4 * width + (6 + _cast(size)) * size * width + 2 * size * wide
     return _Block(4 * width * tokens, kept * tokens, 2 * size * wide * tokens)
+
+
+def _lpips(size: int) -> int:
+    """Bytes per pixel. Poolings keep int64 indices; both images' features are compared in fp32."""
+    kept = size * (_VGG_MAPS + _VGG_POOLED) + 8 * _VGG_POOLED + (8 + _cast(size)) * _VGG_COMPARED
+    return kept + (12 + _cast(size)) * _VGG_COMPARED
 
 
 def _cast(size: int) -> int:

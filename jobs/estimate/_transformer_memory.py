@@ -15,7 +15,6 @@ from nextscale.jobs.train._deepspeed import MOST_IN_BUCKET
 from nextscale.model._unallocated import unallocated
 from nextscale.model.scales import ScaleSchedule
 from nextscale.model.transformer._chunks import POSITIONS_AT_ONCE
-from nextscale.model.transformer.adapter import adapter_parameters
 from nextscale.model.transformer.config import TransformerConfig
 from nextscale.model.transformer.loss import MAX_LOGITS, MAX_LOGITS_GPU
 from nextscale.model.transformer.model import NextScaleTransformer
@@ -38,8 +37,6 @@ class Weights:
     """Those added for images."""
     matrices: int
     """Of the decoder's layers."""
-    adapter: int
-    """Of the adapter for the first scales."""
 
 
 @cache
@@ -51,7 +48,6 @@ def weights_of(config: TransformerConfig) -> Weights:
         whole=_count(*model.parameters()) + (config.layers - 1) * _count(*layer),
         new=_count(*model.new_parameters().values()),
         matrices=config.layers * _count(*(weight for weight in layer if weight.ndim == 2)),
-        adapter=config.layers * _count(*adapter_parameters(model).values()),
     )
 
 
@@ -138,6 +134,7 @@ class Training:
             return weights / self.workers + size * gathered + sharded + 14 * bucket
         if self.workers == 1 and self.zero_stage == 1 and not self.offload:
             return weights + sharded  # nothing is reduced
+        # Two buckets and a flat copy: in bf16 with one more in fp32, or all in fp32.
         if self.zero_stage == 2:
             return weights + sharded + 10 * bucket
         return weights + sharded + 12 * bucket + 4 * learning * (self.batches > 1 and self.workers > 1)
@@ -146,10 +143,8 @@ class Training:
     def _largest(self) -> int:
         """Numbers of the largest tensor that learns."""
         config = self.config
-        rows = max(
-            config.text_vocabulary,
-            config.intermediate * max(1, 2 * config.experts // max(1, config.active_experts)),
-        )
+        stacked = 2 * config.experts // config.active_experts if config.experts else 1  # with their gates
+        rows = max(config.text_vocabulary, stacked * config.intermediate)
         return config.hidden * max(self.images_learn * config.codebook_size, (not self.frozen) * rows)
 
     @property
@@ -186,18 +181,18 @@ class Training:
         logits = min(self.positions * self._head_rows, MAX_LOGITS_GPU if self.on_gpu else MAX_LOGITS)
         rows = self.images_learn * (config.codebook_size + 2) if self.frozen else self._head_rows
         pieces = 2 if logits == self.positions * self._head_rows else 3
-        rounded, gradients = 2 * (self._size == 2), rows * config.hidden  # bf16 copies come last
-        return 4 * gradients + max(
-            (4 * pieces + rounded) * logits, (4 + rounded) * logits + rounded * gradients
-        )
+        rounded, gradients = 2 * (self._size == 2), rows * config.hidden
+        # The gradients get their copies in bf16 after the last piece.
+        during, after = (4 * pieces + rounded) * logits, 4 * logits + rounded * (logits + gradients)
+        return 4 * gradients + max(during, after)
 
 
-def generating(config: TransformerConfig, schedule: ScaleSchedule, rows: int, size: int = 2) -> float:
-    """Besides the weights: the cache and the finest scale's activations. A guided image takes two `rows`."""
+def generating(config: TransformerConfig, schedule: ScaleSchedule, rows: int) -> float:
+    """In bf16, without weights: the cache and the finest scale's activations. Guidance doubles the `rows`."""
     keys, finest = config.kv_heads * config.head_width, rows * schedule.lengths[-1]
     cached = 2 * config.layers * keys * rows * (PROMPT_TOKENS + schedule.tokens)
     layer = min(finest, POSITIONS_AT_ONCE) * (3 * config.intermediate + 6 * config.hidden)
-    return size * (cached + layer + finest * config.hidden)
+    return 2 * (cached + layer + finest * config.hidden)
 
 
 def _with_one_layer(config: TransformerConfig) -> NextScaleTransformer:
