@@ -92,11 +92,11 @@ class Work:
     """How many can share one job."""
     threads: int = 1
     is_training: bool = False
+    note: str = ""
     core_seconds: float = 0
     """In addition to its job's rate and its networks."""
     in_order: bool = False
     """Whether each job waits for the one before it."""
-    note: str = ""
 
 
 def work_of(
