@@ -131,5 +131,8 @@ def _find(sources: dict[str, str], captioned: Sequence[str], report: Reporter) -
         for ref, document in documents_in(folder, set(tars), sorted(set(tars.values()))):
             id_, pixels = format_id(ref.sample_id), ref.width * ref.height
             found[id_] = Real(id_, caption_of(document), ref.tar, ref.offset, ref.bytes, pixels)
+        for lost in (one for one in tars if format_id(one) not in found):
+            what = f"the tar is damaged (it lacks {format_id(lost)})"
+            raise UserError(what, storage.join(folder, tars[lost]), "Remove its folder and run again")
         report.progress(number, len(by_folder), "drops searched")
     return found
