@@ -1,9 +1,11 @@
 """Networks over records follow the recipe's device, batch size and precision, and survive full memory."""
 
+import json
 import threading
 from collections import defaultdict
 from contextlib import contextmanager
 from functools import partial
+from types import SimpleNamespace
 
 import numpy as np
 import pytest
@@ -26,6 +28,7 @@ from nextscale.infra.inference import Inference
 from nextscale.infra.job import JobSpec, Resources
 from nextscale.infra.manifest import Output
 from nextscale.infra.reporter import SilentReporter
+from nextscale.jobs.benchmarks.scorers import _ask_detector
 from nextscale.jobs.curate.pictures import embed
 from nextscale.jobs.curate.pictures.aesthetic import AestheticPredictor, LaionScorer
 from nextscale.jobs.curate.pictures.embedders import OpenClip
@@ -129,6 +132,26 @@ def test_a_gpu_gets_batches_in_bf16_and_gives_what_a_cpu_does(models, name):
         found = models[name](gpu(batch_size=3))
     assert calls == [("cuda", torch.bfloat16, 3), ("cuda", torch.bfloat16, 1)]
     np.testing.assert_allclose(found, expected, atol=0.03)
+
+
+def test_a_benchmark_asks_its_detector_in_the_same_batches_after_a_kill(models):
+    def query(number, kind):
+        text = json.dumps({"tag": "", "include": [{"class": kind}]})
+        return SimpleNamespace(
+            key=str(number), question=SimpleNamespace(text=text), images=lambda: IMAGES[:1]
+        )
+
+    queries, answers = [query(*one) for one in enumerate(["zebra", *["mouse"] * 4])], {}
+    reward = ObjectsReward(detector=str(models["folder"] / "detector"), colours=None)
+    spec = SimpleNamespace(resources=Resources(), inference=Inference(batch_size=2))
+    with watched() as calls:
+        _ask_detector(
+            reward, spec, queries, queries[::4], lambda one, said, _: answers.update({one.key: said})
+        )
+    assert [size for *_, size in calls] == [2]
+    assert list(answers) == ["0", "3", "4"]
+    assert answers["0"].problem == "unknown_to_detector"
+    assert json.loads(answers["4"].text)["correct"]
 
 
 def test_weights_that_stay_on_the_cpu_would_be_noticed():
@@ -328,8 +351,8 @@ def test_a_stage_that_ran_out_of_memory_resumes_with_smaller_batches(models, tmp
     run(scoring, "scored", "raw/t2i", ScoreSettings(**common, max_bytes=10**7))
     embedded = partial(run, embed, "embedded", "scored", EmbedSettings(**common, embedding=embedding))
 
-    def full_after_one_unit(*_):
-        if any((tmp_path / "embedded").glob("units/*")):
+    def full_after_one_unit(module, *_):
+        if isinstance(module, nn.Conv2d) and any((tmp_path / "embedded").glob("units/*")):
             torch.empty(1 << 60, dtype=torch.uint8)
 
     with (
