@@ -84,7 +84,7 @@ def shares(step: Callable[[], object]) -> dict[str, float]:
     """Of linear layers and heads, of attention, and of all other operators but views."""
     seconds: dict[str, float] = defaultdict(float)
 
-    class Timed(TorchDispatchMode):
+    class Timed(TorchDispatchMode):  # type: ignore[no-untyped-call]
         def __torch_dispatch__(self, operator: Any, _types: Any, args: Any = (), kwargs: Any = None) -> Any:
             start = time.process_time()
             result = operator(*args, **(kwargs or {}))

@@ -68,7 +68,7 @@ class TiledAttention(torch.autograd.Function):
             scores_GQs = torch.baddbmm(nothing, q_GQD, k_GDT[..., tile.keys], beta=0, alpha=width**-0.5)
             if tile.mask_q1q is not None:
                 own = len(tile.mask_q1q)
-                scores_GQs.unflatten(1, (own, -1))[..., -own:].add_(tile.mask_q1q)
+                torch.unflatten(scores_GQs, 1, (own, -1))[..., -own:].add_(tile.mask_q1q)
             probabilities.append(torch.softmax(scores_GQs, 2, out=scores_GQs))
             mixed.append(torch.bmm(scores_GQs, v_GTD[:, tile.keys]))
         ctx.save_for_backward(q_THD, k_TGD, v_TGD, *probabilities)
@@ -96,7 +96,7 @@ class TiledAttention(torch.autograd.Function):
 def _split(x_THD: Tensor, groups: int, tiled: list[Tile]) -> tuple[Tensor, ...]:
     """The rows of each tile as [G, Q, D]: the heads that share their keys are rows of one matrix."""
     shared = x_THD.shape[1] // groups
-    rows = x_THD[: tiled[-1].queries.stop].unflatten(1, (groups, shared)).transpose(0, 1).flatten(1, 2)
+    rows = torch.unflatten(x_THD[: tiled[-1].queries.stop], 1, (groups, shared)).transpose(0, 1).flatten(1, 2)
     return torch.split(rows, [shared * (tile.queries.stop - tile.queries.start) for tile in tiled], dim=1)
 
 
@@ -104,7 +104,7 @@ def _joined(pieces: list[Tensor], like_THD: Tensor) -> Tensor:
     """The reverse of `_split`, with zeros for padding."""
     groups, _, width = pieces[0].shape
     shared, x_THD = like_THD.shape[1] // groups, like_THD.new_empty(like_THD.shape)
-    x_GTRD, at = x_THD.unflatten(1, (groups, shared)).transpose(0, 1), 0
+    x_GTRD, at = torch.unflatten(x_THD, 1, (groups, shared)).transpose(0, 1), 0
     for piece_GQD in pieces:
         piece_GqRD = piece_GQD.view(groups, -1, shared, width)
         x_GTRD[:, at : at + piece_GqRD.shape[1]] = piece_GqRD
