@@ -40,6 +40,7 @@ reinforcement:
   level: demo
   steps: 2
   prompts_per_step: 2
+  learning_rate: 3e-4
   scales: 4
   rewards:
     claims: {kind: scenes}
