@@ -151,7 +151,7 @@ def planted_drops(size: int) -> Iterator[tuple[Hashes, Hashes, dict[int, int]]]:
     rng = np.random.default_rng(0)
     for drop in range(size // DROP):
         ids = np.arange(drop * DROP, (drop + 1) * DROP, dtype=np.uint64)
-        hashes, copies = hashes_of(ids), {}
+        hashes, copies = hashes_of(ids), dict[int, int]()
         for row in range(PLANTED if drop else 0):
             original = int(rng.integers(drop) * DROP + rng.integers(PLANTED, DROP))
             flips = sum(1 << int(bit) for bit in rng.choice(64, row % 4, replace=False))
