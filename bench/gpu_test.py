@@ -24,7 +24,7 @@ from harness import RESULTS, write_result
 from nextscale.infra._machines import local_gpus
 
 RECIPE = Path(__file__).with_suffix(".yaml")
-PARTS = ("networks", "training", "generation", "pipeline")
+PARTS = ("networks", "training", "reduction", "generation", "pipeline")
 PACKAGES = ["torch", "deepspeed", "ray", "transformers"]
 LOSS_TOLERANCE = 0.1
 """Relative. The runs differ in rounding, and so in some codes and in the noise that they draw."""
@@ -86,6 +86,10 @@ def run_part(part: str, device: str) -> dict[str, Any]:
     """The checks of a part, by name."""
     if part == "pipeline":
         return pipeline(device)
+    if part == "reduction":
+        from gpu_reduction import reduction
+
+        return reduction(device)
     if part != "networks":
         import gpu_speed
 

@@ -63,7 +63,7 @@ def test_runs_that_differ_fail(bench):
     assert passed(made(4, float("nan"))) == [False, False]
 
 
-@pytest.mark.parametrize("part", ["training", "generation", "pipeline"])
+@pytest.mark.parametrize("part", ["training", "reduction", "generation", "pipeline"])
 def test_a_rehearsal_passes(part):
     done = run("--device", "cpu", "--only", part)
     assert done.returncode == 0, done.stdout + done.stderr
