@@ -62,7 +62,7 @@ def compare(
     tokenizer: ImageTokenizer, schedule: ScaleSchedule, images: list[Image.Image], device: Any
 ) -> dict[str, Any]:
     """For each way: the share of codes that differ from those in fp32, and the PSNR they decode to."""
-    exact_NHW3 = np.stack([fit_to(image, schedule) for image in images])
+    exact_NHW3 = np.stack([np.asarray(fit_to(image, schedule)) for image in images])
     noise_NHW3 = np.random.default_rng(0).integers(-1, 2, exact_NHW3.shape)
     noisy_NHW3 = (exact_NHW3 + noise_NHW3).clip(0, 255).astype(np.uint8)
     ways = {"fp32": ("fp32", exact_NHW3), "bf16": ("bf16", exact_NHW3), "noise": ("fp32", noisy_NHW3)}
@@ -70,12 +70,14 @@ def compare(
     for name, (precision, pixels_NHW3) in ways.items():
         runner = Runner(device, Inference.model_validate({"precision": precision}))
         encoder = PictureEncoder(tokenizer, AS_IT_IS, device, lambda _: BATCH, runner)
-        found = encoder.encode([Picture(schedule, one, False) for one in pixels_NHW3], [0] * len(images))
+        found: list[Any] = encoder.encode(
+            [Picture(schedule, one, False) for one in pixels_NHW3], [0] * len(images)
+        )
         codes[name] = torch.tensor(np.stack([one.targets for one, _ in found]).astype(np.int64))
         decoded_N3HW = torch.cat(
-            [tokenizer.decode(some.to(device), schedule) for some in codes[name].split(BATCH)]
+            [tokenizer.decode(some.to(device), schedule) for some in torch.split(codes[name], BATCH)]
         )
-        errors_N = (decoded_N3HW - to_pixels(exact_NHW3, device)).square().mean((1, 2, 3))
+        errors_N = (decoded_N3HW - to_pixels(list(exact_NHW3), device)).square().mean((1, 2, 3))
         psnr[name] = 10 * torch.log10(4 / errors_N)
     return {"count": len(images)} | {
         name: {

@@ -68,7 +68,7 @@ class Towers:
 def _without_weights() -> Iterator[None]:
     """Build parameters without memory. Buffers keep their values: masks and tables are in no checkpoint."""
 
-    def emptied(_module: nn.Module, _name: str, parameter: nn.Parameter) -> nn.Parameter:
+    def emptied(_module: nn.Module, _name: str, parameter: nn.Parameter) -> Any:
         return parameter if parameter.is_meta else nn.Parameter(parameter.to("meta"))
 
     disabled = logging.root.manager.disable

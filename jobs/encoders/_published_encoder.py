@@ -91,13 +91,14 @@ class PublishedEncoder:
 
         They are embedded in batches, in order, and rounding depends on an image's batch.
         """
-        return torch.stack(*self._runner.over_images(images, self.network)).cpu()
+        return torch.stack(self._runner.over_images(images, self.network)[0]).cpu()
 
     def features(self, images: Iterable[AnyImage], side: int) -> Tensor:
         """The same before they are normalised, of whole images that are resized to `side` pixels a side."""
         if side not in self._of_size:
             is_fixed = self.config.family in ("siglip", "clip")  # the others interpolate unasked
-            options = {"interpolate_pos_encoding": True} if is_fixed and side != self.side else {}
+            resized = is_fixed and side != self.side
+            options: dict[str, Any] = {"interpolate_pos_encoding": True} if resized else {}
             times = max(1, (self.side // side) ** 2)
             self._of_size[side] = Network(
                 partial(self._pool, **options),
@@ -106,7 +107,7 @@ class PublishedEncoder:
                 times * self.network.cpu_batch,
                 times * self.network.gpu_batch,
             )
-        return torch.stack(*self._runner.over_images(images, self._of_size[side])).cpu()
+        return torch.stack(self._runner.over_images(images, self._of_size[side])[0]).cpu()
 
     @property
     def side(self) -> int:

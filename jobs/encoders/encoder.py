@@ -66,7 +66,7 @@ class DualEncoder:
 
     def images(self, pictures: Iterable[AnyImage]) -> Tensor:
         """Unit-length embeddings [B, D] of RGB pictures, scaled and cropped to the encoder's square."""
-        return torch.stack(*self._runner.over_images(pictures, self.network)).cpu()
+        return torch.stack(self._runner.over_images(pictures, self.network)[0]).cpu()
 
     def texts(self, texts: Sequence[str]) -> Tensor:
         """Unit-length embeddings [B, D]."""

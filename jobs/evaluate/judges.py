@@ -110,7 +110,7 @@ class InceptionJudge:
 
     def images(self, images: Iterable[Image.Image]) -> Tensor:
         """Embeddings [N, 2048] on the CPU, of images that all have one size."""
-        return torch.stack(*self._runner.over_images(images, self._network)).cpu()
+        return torch.stack(self._runner.over_images(images, self._network)[0]).cpu()
 
     def _embed(self, batch: list[Any]) -> Any:
         return self._model(torch.from_numpy(np.stack(batch)).permute(0, 3, 1, 2).to(self._runner.device))

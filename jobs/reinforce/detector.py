@@ -138,7 +138,7 @@ class Detector:
 
     def _with_colours(self, image: Image.Image, regions: list[Region]) -> list[Region]:
         assert self._clip is not None
-        for kind in sorted({region.kind for region in regions} - self._colour_names.keys()):
+        for kind in sorted({str(region.kind) for region in regions} - self._colour_names.keys()):
             self._colour_names[kind] = self._clip.texts([f"a photo of a {one} {kind}" for one in COLOURS])
         width, height = image.size
         boxes = (region.box for region in regions)
@@ -146,6 +146,6 @@ class Detector:
             image.crop((x0 * width, y0 * height, x1 * width + 1, y1 * height + 1)) for x0, y0, x1, y1 in boxes
         )
         return [
-            replace(region, color=COLOURS[int((self._colour_names[region.kind] @ embedding_D).argmax())])
-            for region, embedding_D in zip(regions, self._clip.images(crops), strict=True)
+            replace(one, color=COLOURS[int((self._colour_names[str(one.kind)] @ embedding_D).argmax())])
+            for one, embedding_D in zip(regions, self._clip.images(crops), strict=True)
         ]

@@ -82,7 +82,7 @@ class Runner:
         precision = self.settings.precision
         if precision == "fp32" or not self.on_gpu:
             return precision == "bf16"
-        has_bf16 = torch.cuda.is_bf16_supported(including_emulation=False)
+        has_bf16: bool = torch.cuda.is_bf16_supported(including_emulation=False)
         if precision == "bf16" and not has_bf16:
             raise UserError("this GPU has no bf16", "inference.precision", "Set it to auto or fp32")
         return has_bf16

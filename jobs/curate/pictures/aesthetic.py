@@ -75,7 +75,7 @@ class LaionScorer:
 
     def ratings(self, images: Iterable[AnyImage], /) -> list[float]:
         """The predicted rating of each image."""
-        return torch.stack(*self._runner.over_images(images, self.network)).tolist()
+        return torch.stack(self._runner.over_images(images, self.network)[0]).tolist()
 
     def _rate(self, embeddings_BD: Tensor) -> Tensor:
         wanted = self._predict.layers[0].in_features

@@ -133,7 +133,7 @@ class OpenClip:
 
     def images(self, pictures: Iterable[AnyImage], /) -> Tensor:
         """Unit-length embeddings [B, D] of RGB pictures, preprocessed as the model expects."""
-        return torch.stack(*self._runner.over_images(pictures, self.network)).cpu()
+        return torch.stack(self._runner.over_images(pictures, self.network)[0]).cpu()
 
     def texts(self, texts: Sequence[str], /) -> Tensor:
         """Unit-length embeddings [B, D]."""

@@ -71,7 +71,7 @@ def _resources(spec: JobSpec[ReadTextSettings], report: Reporter) -> Resources:
 
 
 def _can_use_gpu() -> bool:
-    import onnxruntime
+    import onnxruntime  # type: ignore[import-untyped]
 
     return _CUDA in onnxruntime.get_available_providers()
 
