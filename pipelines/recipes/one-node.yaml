@@ -31,6 +31,7 @@ tokenizer:
 
 tokens:
   device: cuda
+  only_used: true       # extract no more images at a level than its stages use
 
 model:
   pretrained: Qwen/Qwen2.5-1.5B
