@@ -27,7 +27,7 @@ from nextscale.jobs.models.load import load_text
 from nextscale.jobs.runtime._runner import Runner
 from nextscale.jobs.train.run import how_to_compute
 from nextscale.model.scales import ScaleSchedule, square
-from nextscale.model.transformer.layout import ImagePart, TextPart, pack
+from nextscale.model.transformer.layout import ImagePart, Part, TextPart, pack
 from nextscale.model.transformer.sampling import SamplingOptions
 from nextscale.model.transformer.scoring import code_log_probabilities
 
@@ -103,12 +103,16 @@ def _extraction(device: str, dtype: torch.dtype) -> Tensor:
     """Reconstructions: another code at one scale changes the later codes, but hardly the image."""
     (images, schedule, _), reference = _examples(), _model("cpu", torch.float32).tokenizer
     tokenizer, runner = _model("cpu", torch.float32).tokenizer, _runner(device, dtype)
-    encoder = PictureEncoder(tokenizer, AS_IT_IS, device, lambda _: len(images), runner)
+    encoder = PictureEncoder(
+        tokenizer, AS_IT_IS, "cuda" if runner.on_gpu else "cpu", lambda _: len(images), runner
+    )
     found = encoder.encode([Picture(schedule, np.array(one), False) for one in images], range(len(images)))
+    targets = []
     for codes, _ in found:
         if isinstance(codes, Exception):
             raise codes
-    codes_BN = torch.from_numpy(np.stack([codes.targets for codes, _ in found]).astype(np.int64))
+        targets.append(codes.targets)
+    codes_BN = torch.from_numpy(np.stack(targets).astype(np.int64))
     return reference.decode(codes_BN, schedule)
 
 
@@ -124,12 +128,15 @@ def _gradients(device: str, dtype: torch.dtype) -> Tensor:
     transformer.model.set_checkpointing(True)
     transformer.model.set_compilation(device == "cuda")
     images = (ImagePart(schedule, codes_N, codes_N) for codes_N in codes_BN.numpy())
-    documents = [[*prompt, image] for prompt, image in zip(_prompts(model), images, strict=True)]
+    documents: list[list[Part]] = [
+        [*prompt, image] for prompt, image in zip(_prompts(model), images, strict=True)
+    ]
     report = transformer(
         pack(documents, transformer.config, how_to_compute(torch.device(device))[1]).to(device)
     )
     (report.loss_sum / report.weight_sum).backward()
-    return torch.cat([weight.grad.flatten() for weight in transformer.model.layers.parameters()])
+    gradients = (weight.grad for weight in transformer.model.layers.parameters())
+    return torch.cat([one.flatten() for one in gradients if one is not None])
 
 
 @torch.no_grad()

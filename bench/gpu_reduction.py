@@ -13,6 +13,7 @@ from typing import Any
 import torch
 import torch.distributed as dist
 import train_step
+from torch.multiprocessing.spawn import spawn
 
 from nextscale.jobs.train.engine import original_linear, start_engine
 from nextscale.jobs.train.world import World
@@ -30,14 +31,14 @@ def reduction(device: str) -> dict[str, Any]:
     if device == "cuda" and torch.cuda.device_count() < WORKERS:
         return {}
     with TemporaryDirectory() as folder:
-        torch.multiprocessing.spawn(_worker, (device, folder), WORKERS)
+        spawn(_worker, (device, folder), WORKERS)  # type: ignore[no-untyped-call]
         checks: dict[str, Any] = json.loads(Path(folder, "checks.json").read_text())
     return checks
 
 
 def _worker(rank: int, device: str, folder: str) -> None:
     on_gpu = device == "cuda"
-    place = torch.device(device, rank if on_gpu else None)
+    place = torch.device(f"cuda:{rank}" if on_gpu else device)
     os.environ |= {"LOCAL_RANK": str(rank), "GLOO_SOCKET_IFNAME": "lo", "NCCL_SOCKET_IFNAME": "lo"}
     if on_gpu:
         torch.cuda.set_device(place)
@@ -48,8 +49,8 @@ def _worker(rank: int, device: str, folder: str) -> None:
         "tiny", text_vocabulary=512, codebook_size=256, codebook_width=8, end_id=0
     )
     # On GPUs, wide enough for a reduction to last while the next layer is computed.
-    sizes = {"hidden": 2048, "heads": 16, "kv_heads": 4, "intermediate": 8192} if on_gpu else {"layers": 1}
-    config = replace(config, **sizes)
+    wide = replace(config, hidden=2048, heads=16, kv_heads=4, intermediate=8192)
+    config = wide if on_gpu else replace(config, layers=1)
     work = replace(train_step.CPU, codebook_size=256, length=1024 if on_gpu else 256, packs=PACKS)
     work = replace(work, schedules=work.schedules[:2], text=(20, 100))
     batches = [

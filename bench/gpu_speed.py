@@ -22,7 +22,7 @@ from harness import timed
 from nextscale.infra._transport import nccl_transport
 from nextscale.jobs.estimate import _tokenizer_memory as tokenizer_memory
 from nextscale.jobs.estimate._cards import CARDS
-from nextscale.jobs.estimate._fit import USABLE
+from nextscale.jobs.estimate._loads import USABLE
 from nextscale.jobs.estimate._transformer_memory import Training, generating, weights_of
 from nextscale.jobs.estimate.hours import ASSUMED_TFLOPS
 from nextscale.jobs.evaluate.settings import Sampling
@@ -42,7 +42,7 @@ from nextscale.model.transformer.layout import pack
 from nextscale.model.transformer.model import NextScaleTransformer
 
 ROUNDS = 3
-_SMALL = {"hidden": 896, "heads": 14, "kv_heads": 2, "intermediate": 4864, "layers": 24}
+_SMALL: dict[str, Any] = {"hidden": 896, "heads": 14, "kv_heads": 2, "intermediate": 4864, "layers": 24}
 """Qwen2.5-0.5B, as in the recipe `one-gpu`."""
 
 
@@ -53,7 +53,7 @@ def training(device: str) -> dict[str, Any]:
     def planned(config: TransformerConfig) -> float:
         return Training(config, work.length, checkpointing=True, batches=2).peak
 
-    config, place = _largest(device, planned), torch.device(device, 0 if device == "cuda" else None)
+    config, place = _largest(device, planned), torch.device("cuda:0" if device == "cuda" else device)
     packs = train_step.fill(train_step.documents(work), work.length)[:2]
     batches = [pack(documents, config, work.length) for documents in packs]
     with TemporaryDirectory() as folder:

@@ -111,7 +111,12 @@ def pipeline(device: str) -> dict[str, Any]:
     with TemporaryDirectory() as folder:
         runs = []
         for number, kind in enumerate(("cpu", device)):
-            command = [Path(sys.executable).with_name("nextscale"), "run", "--json", f"--recipe={RECIPE}"]
+            command = [
+                str(Path(sys.executable).with_name("nextscale")),
+                "run",
+                "--json",
+                f"--recipe={RECIPE}",
+            ]
             command += [f"--home={folder}/{number}", f"--set=device={kind}", f"--set=tokens.device={kind}"]
             with open(f"{folder}/{number}.json", "w") as out, open(f"{folder}/{number}.log", "w") as log:
                 runs.append(subprocess.Popen(command, stdout=out, stderr=log, env=environment))
