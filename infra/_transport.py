@@ -39,6 +39,8 @@ def nccl_transport(root: Path = Path("/")) -> Transport:
     usable = {name: layer for name, (state, layer) in ports.items() if state == "ACTIVE" and _is_chosen(name)}
     if not ports:
         return Transport(name="TCP", detail="it has no RDMA device")
+    if not {layer for _, layer in ports.values()} & {"InfiniBand", "Ethernet"}:
+        return Transport(name="TCP", detail="its RDMA devices need a plug-in, as EFA does")
     if not any(os.access(file, os.R_OK | os.W_OK) for file in root.glob("dev/infiniband/uverbs*")):
         return Transport(name="TCP", detail="it may not open /dev/infiniband/uverbs*")
     if not _loads("libibverbs.so.1"):

@@ -70,6 +70,14 @@ def test_each_thing_that_a_container_may_lack_is_named(root, monkeypatch):
     assert nccl_transport(root / "other").detail == "it has no RDMA device"
 
 
+def test_an_efa_device_is_of_no_use_without_its_plugin(root):
+    for file in root.glob("sys/class/infiniband/*/ports/1/link_layer"):
+        file.write_text("Unknown\n")
+    assert nccl_transport(root) == Transport(
+        name="TCP", detail="its RDMA devices need a plug-in, as EFA does"
+    )
+
+
 def test_the_transport_is_reported_once_for_equal_nodes():
     nodes = [machine("head"), *(machine(f"n{number}", H100) for number in range(3))]
     assert transport_report(nodes[:2]) == []
