@@ -6,11 +6,13 @@ no argument but the home.
 
 from __future__ import annotations
 
+import json
 import os
 import shlex
 import sqlite3
 from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass
+from operator import attrgetter
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import TYPE_CHECKING
@@ -19,6 +21,7 @@ from nextscale.assets.home._history.fit import Fit, find_fit, store_fit
 from nextscale.assets.home._history.moved import follow_move
 from nextscale.assets.home._history.recipes import CURRENT as CURRENT
 from nextscale.assets.home._history.recipes import (
+    _leaves_other_keys_open,
     is_archived,
     replace_current,
     require_not_newer,
@@ -208,6 +211,7 @@ class Workspace:
             before is None
             or before.recipe.model_dump_json() != self.recipe.model_dump_json()
             or self._has_edited_plugins()
+            or _leaves_other_keys_open(self.home, before.recipe, self.recipe)
         ):
             replace_current(self.home, self.recipe)
         elif then not in (None, self.home.encode()):
@@ -302,22 +306,22 @@ def _shipped(name: str, stored: Workspace | None) -> Path:
     return SHIPPED / f"{name}.yaml"
 
 
-_PAPER_BEFORE_0_2 = (
-    "curation.t2i.across_drops=false",
-    "curation.t2i.similar_across_drops=false",
-    "curation.t2i.selection.min_similarity=null",
-    "tokens.only_used=false",
+_CHANGED_IN_PAPER = (
+    "curation.t2i.across_drops",
+    "curation.t2i.similar_across_drops",
+    "curation.t2i.selection.min_similarity",
+    "tokens.only_used",
 )
+"""Keys to which `paper-7b` gives other values since 0.2.0. A home keeps its own, whatever they are."""
 
 
 def _as_begun(name: str, stored: Workspace | None) -> list[str]:
     """Overrides that undo what a shipped recipe has gained within its format since a home began with it."""
     if stored is None or stored.recipe.name != name or name not in ("folder", "paper-7b"):
         return []
-    curation, overrides = stored.recipe.curation, []
     if name == "paper-7b":
-        is_old = not curation.t2i.across_drops and curation.t2i.selection.min_similarity is None
-        return list(_PAPER_BEFORE_0_2) if is_old else []
+        return [f"{key}={json.dumps(attrgetter(key)(stored.recipe))}" for key in _CHANGED_IN_PAPER]
+    curation, overrides = stored.recipe.curation, []
     # Before 0.2.0, `folder` had no section for videos; today's crops bars and has no classes.
     if stored.recipe.sources.video is not None and curation.video.classes and not curation.video.crop_bars:
         overrides.append("curation.video={}")

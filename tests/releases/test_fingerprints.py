@@ -61,6 +61,14 @@ def test_a_home_that_began_with_the_papers_recipe_keeps_its_fingerprints(tmp_pat
     assert changed(read_recipe(str(SHIPPED / "paper-7b.yaml"), overrides), LAST["paper-7b"]) == []
 
 
+@pytest.mark.parametrize("own", ["across_drops=true", "selection.min_similarity=0.9"])
+def test_so_does_one_that_changed_a_key_which_the_recipe_has_changed_too(tmp_path, own):
+    off = ("across_drops=false", "similar_across_drops=false", "selection.min_similarity=null", own)
+    before = draft(str(tmp_path), "paper-7b", ["tokens.only_used=false", *(f"curation.t2i.{x}" for x in off)])
+    before.keep_recipe()
+    assert draft(str(tmp_path), "paper-7b", [f"curation.t2i.{own}"]).recipe == before.recipe
+
+
 def test_a_new_setting_changes_no_fingerprint_until_it_is_set(monkeypatch):
     later = create_model("Stage", __base__=Stage, z_loss=(float, 0.0))
     settings = import_module("nextscale.assets.training").TrainSettings

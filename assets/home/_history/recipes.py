@@ -44,6 +44,13 @@ def _left_open(node: Any) -> dict[str, Any]:
     return {key: found for key, part in parts.items() if (found := key in unset or _left_open(part))}
 
 
+def _leaves_other_keys_open(home: str, stored: Recipe, recipe: Recipe) -> bool:
+    """Whether equal recipes differ in what they leave to the GPUs. A file of 0.1.1 does not say."""
+    if _left_open(stored) == _left_open(recipe):
+        return False
+    return _WRITER.match(storage.read_bytes(storage.join(home, CURRENT))) is not None
+
+
 def _as_yaml(values: Any) -> str:
     # YAML reads Unicode's own line breaks as spaces, unless they are escaped.
     readable = not _LINE_BREAKS.search(json.dumps(values, ensure_ascii=False))
