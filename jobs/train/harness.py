@@ -10,6 +10,7 @@ from __future__ import annotations
 import os
 import threading
 import time
+from collections import deque
 from collections.abc import Callable, Mapping
 from concurrent.futures import Future
 from dataclasses import dataclass, replace
@@ -53,6 +54,8 @@ _ENDED_BY_RAY = "running low on memory"
 """In the cause of death of an actor that Ray's memory monitor ended."""
 
 _POLL_SECONDS = 0.2
+_RECENT_POLLS = 600
+"""For so long, a kill for memory explains a worker's death; an earlier one was of another process."""
 _ASK_AGAIN = 25
 """Polls between requests for nodes: other parts of Ray replace a request by their own every 20 seconds."""
 
@@ -130,9 +133,8 @@ def run_loop(
             else:
                 ending = _run_on_ray(loop, task, team, output, tell, report.log)
         except Exception as error:
-            if isinstance(error, OutOfMemoryError) or not is_out_of_memory(
-                error
-            ):  # a judge has its own advice
+            # A judge has its own advice.
+            if isinstance(error, OutOfMemoryError) or not is_out_of_memory(error):
                 raise
             raise explained(error, bool(team.gpus), team.most, reached, less_memory) from error
     if isinstance(ending, UserError):
@@ -212,11 +214,11 @@ def _run_on_ray(loop: Loop[T], task: T, team: Team, output: str, tell: Tell, log
                 scaling_config=scaling,
                 run_config=run_config,
             )
-            before, kills = relay.reached, oom_kills()
+            before = relay.reached
             try:
                 ending: Ending = relay.follow(trainer.fit).return_value
             except (TrainingFailedError, RayActorError) as error:
-                if shortage := _shortage(error, was_killed=oom_kills() > kills and not relay.standstill):
+                if shortage := _shortage(error, was_killed=relay.saw_oom_kill and not relay.standstill):
                     raise shortage from shortage.__cause__  # a restart would only get as far
                 failures = failures + 1 if relay.reached == before else 1
                 reason = relay.standstill or _reason(error)
@@ -277,6 +279,12 @@ class _Relay:
         """Steps done."""
         self.standstill = ""
         """Why the last workers were ended, if they were."""
+        self._oom_kills: deque[int] = deque(maxlen=_RECENT_POLLS)
+
+    @property
+    def saw_oom_kill(self) -> bool:
+        """Whether this machine's kernel has just killed a process, of whichever program, for memory."""
+        return bool(self._oom_kills) and oom_kills() > self._oom_kills[0]
 
     def follow(self, fit: Callable[[], Any]) -> Any:
         """Call `fit` in a thread, while this thread, which owns the reporter, listens to the workers."""
@@ -291,7 +299,9 @@ class _Relay:
         # A daemon, so that an interrupted process can exit.
         threading.Thread(target=work, name="ray-train", daemon=True).start()
         self._workers, self.standstill, polls = [], "", 0
+        self._oom_kills.clear()
         while not future.done() or not self._queue.empty():
+            self._oom_kills.append(oom_kills())
             messages = self._listen()
             for message in messages:
                 self._take(*message)

@@ -301,6 +301,16 @@ def test_an_exception_that_stays_comes_out_as_one_line(
 
 @pytest.mark.chaos
 @pytest.mark.usefixtures("ray_session")
+def test_a_kill_for_memory_long_before_a_death_prevents_no_restart(tmp_path, monkeypatch):
+    monkeypatch.setattr(harness, "_RECENT_POLLS", 3)
+    monkeypatch.setattr(harness, "oom_kills", itertools.chain([0], itertools.repeat(1)).__next__)
+    report = Listener()
+    run_loop(dies_once, str(tmp_path), 2, Resources(), str(tmp_path), report)
+    assert report.figures_seen == [{"processes": 2}]
+
+
+@pytest.mark.chaos
+@pytest.mark.usefixtures("ray_session")
 @pytest.mark.parametrize("loop", [runs_out_of_memory, dies_once])
 def test_memory_that_runs_out_restarts_nothing(loop, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Whether an allocation fails, or the kernel ends a worker and counts that."""
