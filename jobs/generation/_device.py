@@ -29,8 +29,11 @@ def choose_device(name: str | torch.device | None) -> torch.device:
 
 
 def device_of(spec: JobSpec[Any]) -> str | None:
-    """For a job that generates: `cpu` if its recipe says so, else None, for a GPU if there is one."""
-    return "cpu" if spec.inference.device == "cpu" else None
+    """For a job that generates: `cpu` if the recipe's `device` says so, else None, for a GPU if there is one.
+
+    `inference.device` moves only the judges. It is None in a spec that no recipe made.
+    """
+    return "cpu" if spec.resources.gpus == 0 and spec.inference.device else None
 
 
 def choose_dtype(name: str | torch.dtype | None, device: torch.device) -> torch.dtype:
