@@ -12,10 +12,11 @@ from nextscale.assets.job_asset import JobAsset
 from nextscale.infra._gpu_checks import mixed_gpus, require_bf16, transport_report
 from nextscale.infra._gpus import may_have_gpu
 from nextscale.infra._machines import Machine
+from nextscale.infra.errors import UserError
 from nextscale.infra.job import JobSpec
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.fingerprints._pins import pinned
-from nextscale.jobs.preflight._memory import check_memory, fit_job, hardware_of
+from nextscale.jobs.preflight._memory import check_memory, fit_job, hardware_of, refuse
 
 
 def check_gpus_of(project: Project, assets: Sequence[JobAsset], but: JobAsset | None = None) -> list[str]:
@@ -33,8 +34,12 @@ def check_gpus_of(project: Project, assets: Sequence[JobAsset], but: JobAsset | 
         return []
     lines, warnings = [], []
     if any(asset.is_training for asset in assets):
-        require_bf16(machines)
         lines, warnings = transport_report(machines), [mixed_gpus(machines)]
+        try:
+            require_bf16(machines)
+        except UserError as problem:  # torch emulates bf16, Muon needs none, and the card may not be used
+            refuse(problem)
+            warnings.append(str(problem))
     jobs = {key: pinned(project.home, one) for key, one in settings_of(project, assets).items()}
     jobs.pop(but.key if but else "", None)
     warnings += check_memory(pinned(project.home, project.recipe), jobs, hardware)

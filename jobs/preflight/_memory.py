@@ -41,6 +41,13 @@ def hardware_of(recipe: Recipe, machines: Sequence[Machine], is_cluster: bool) -
     return None
 
 
+def refuse(problem: UserError) -> None:
+    """Raise a problem with the GPUs, unless the user has turned the check off."""
+    if os.environ.get(CHECK_VARIABLE, "").lower() not in ("off", "0", "false"):
+        fix = f"{problem.fix}. To try all the same, set {CHECK_VARIABLE}=off"
+        raise UserError(problem.what, problem.where, fix)
+
+
 def check_memory(recipe: Recipe, jobs: Mapping[str, BaseModel], hardware: Hardware) -> list[str]:
     """Refuse the first job that cannot fit; return warnings. `jobs` has their settings, by asset."""
     warnings = [warning for key, one in jobs.items() for warning in fit_job(recipe, key, one, hardware)[2]]
@@ -55,18 +62,16 @@ def fit_job(recipe: Recipe, key: str, settings: S, hardware: Hardware) -> tuple[
     Raises:
         UserError: it cannot fit; says with which settings it would.
     """
-    from nextscale.jobs.estimate._fit import Fitter
-
     try:
+        from nextscale.jobs.estimate._fit import Fitter
+
         settings, fits = Fitter(recipe, hardware).fit(key, settings)
-    except UserError as error:  # a cluster may have files that this machine has not
-        return settings, [], [f"{key}: its memory is not checked: {error.what}"]
-    refuses = (
-        os.environ.get(CHECK_VARIABLE, "").lower() not in ("off", "0", "false") and not hardware.is_assumed
-    )
+    except Exception as error:  # a cluster may have files and libraries that this machine has not
+        why = error.what if isinstance(error, UserError) else f"{type(error).__name__}: {error}"
+        first, *_ = why.split("\n")
+        return settings, [], [f"{key}: its memory is not checked, and no setting is chosen: {first}"]
     for fit in fits:
-        if fit.problem and refuses:
-            fix = f"{fit.problem.fix}. To try all the same, set {CHECK_VARIABLE}=off"
-            raise UserError(fit.problem.what, fit.problem.where, fix)
+        if fit.problem and not hardware.is_assumed:
+            refuse(fit.problem)
     lines = [f"to fit the {hardware.card}: {', '.join(fit.chosen)}" for fit in fits if fit.chosen]
     return settings, list(dict.fromkeys(lines)), [fit.warning for fit in fits if fit.warning]

@@ -45,7 +45,15 @@ from nextscale.jobs.train.publish import (
     is_trained,
     to_rows,
 )
-from nextscale.jobs.train.settings import HOW_IT_RUNS, IN_PACKS, SCHEDULE, Stage, TrainSettings
+from nextscale.jobs.train.settings import (
+    _ALL_PACKS,
+    _LOSSY_FROM,
+    HOW_IT_RUNS,
+    IN_PACKS,
+    SCHEDULE,
+    Stage,
+    TrainSettings,
+)
 from nextscale.jobs.train.start import continues_first_release, first_checkpoint, start_model
 from nextscale.jobs.train.world import Ending, SharedError, World
 from nextscale.model._hub import PIN
@@ -287,7 +295,8 @@ class _Trainer:
             if self._world.rank == 0:
                 output, counts = Output(self._task.output), Counts(total=packs, kept=seen, rejected=rejected)
                 others = [output.publish(FACTORS, save(factors))] if factors else []
-                finish_training(output, folder, rows, counts, self._sizes, others)
+                marks = {_ALL_PACKS: True} if self._sizes["trained_parameters"] > _LOSSY_FROM else {}
+                finish_training(output, folder, rows, counts, {**self._sizes, **marks}, others)
         self._world.barrier()
 
 

@@ -194,6 +194,9 @@ def steps_in(text: str) -> tuple[int, ...]:
     return tuple(map(int, steps)) if all(step.isdecimal() for step in steps) else ()
 
 
+_LOSSY_FROM, _ALL_PACKS = 500_000_000, "learnt_from_all_packs"
+"""With more weights that learn, release 0.1.1 could lose packs; later ones put this key into the manifest."""
+
 HOW_IT_RUNS = frozenset(
     {
         "workers",

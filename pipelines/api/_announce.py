@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 
 from nextscale.assets.graph import job_assets
 from nextscale.assets.home._gaps import has_gaps
+from nextscale.assets.home._history._lost_packs import lost_packs
 from nextscale.assets.home._history.judges import describe_judges
 from nextscale.assets.home._records import InstanceRecords
 from nextscale.assets.home.project import Project
@@ -29,7 +30,7 @@ def announce(project: Project, instance: dg.DagsterInstance, keys: Container[str
     from nextscale.jobs.train.progress import read_standing
 
     outputs = [one for one in all_statuses(project, InstanceRecords(project, instance)) if one.asset in keys]
-    for line in judges(project, outputs):
+    for line in cautions(project, outputs):
         print(line, file=sys.stderr)
     reused = [one for one in outputs if _is_finished(project, one)]
     left = [one for one in outputs if not _is_finished(project, one)]
@@ -54,10 +55,13 @@ def announce(project: Project, instance: dg.DagsterInstance, keys: Container[str
     return {one.asset for one in left}
 
 
-def judges(project: Project, outputs: Sequence[StageStatus]) -> list[str]:
-    """What identifies the judges, if the reinforcement is among some outputs."""
-    folders = [one.folder for one in outputs if one.asset == "training/rl"]
-    return [line for folder in folders for line in describe_judges(project, folder)]
+def cautions(project: Project, outputs: Sequence[StageStatus]) -> Iterator[str]:
+    """What fingerprints do not show of some outputs: a reinforcement's judges, and stages that lost packs."""
+    for one in outputs:
+        if one.asset == "training/rl":
+            yield from describe_judges(project, one.folder)
+        elif one.asset.startswith("training/"):
+            yield from lost_packs(project, one.asset, one.folder)
 
 
 def _is_finished(project: Project, output: StageStatus) -> bool:

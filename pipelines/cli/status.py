@@ -35,7 +35,7 @@ def status(home: HomeOption = None, as_json: JsonOption = False) -> None:
     from rich.markup import escape
 
     from nextscale.jobs.sources.discover import inventories
-    from nextscale.pipelines.api._announce import explain, judges
+    from nextscale.pipelines.api._announce import cautions, explain
     from nextscale.pipelines.api.console import (
         COUNTS,
         count_cells,
@@ -91,7 +91,7 @@ def status(home: HomeOption = None, as_json: JsonOption = False) -> None:
     for family, _, summary in sources:
         print(*summary.lines(f"raw/{family} {summary.part}".strip()), sep="\n")
     outputs = [output for output, _ in rows]
-    for line in (*explain(outputs), *judges(project, outputs)):
+    for line in (*explain(outputs), *cautions(project, outputs)):
         print(line)
     for output, published in rows:
         if published["training"]:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import re
+from unittest.mock import Mock
 
 import pytest
 
@@ -14,13 +15,18 @@ from nextscale.assets.execution.build import spec_of
 from nextscale.assets.graph import job_assets
 from nextscale.assets.home.locate import Place
 from nextscale.assets.home.project import Project
+from nextscale.assets.planner._status import StageStatus
 from nextscale.infra._machines import Gpu, Machine
+from nextscale.infra.catalogue import Counts
 from nextscale.infra.errors import UserError
 from nextscale.infra.launch import InProcessLauncher
+from nextscale.infra.manifest import Manifest, Output
 from nextscale.infra.reporter import SilentReporter
 from nextscale.jobs.estimate._cards import Hardware, card_named
 from nextscale.jobs.estimate._fit import Fitter
 from nextscale.jobs.fingerprints.places import as_compared
+from nextscale.jobs.generation._device import device_of
+from nextscale.pipelines.api._announce import cautions
 from nextscale.pipelines.api._build import build
 from nextscale.pipelines.cli.plan import plan
 from nextscale.pipelines.workspace.home import draft, resume
@@ -143,19 +149,38 @@ def test_what_no_setting_helps_is_refused_unless_the_check_is_off(project_of, ma
     assert any(line.startswith("warning: training/alignment: needs") for line in check(project))
 
 
+@pytest.mark.parametrize("error", [UserError("no such model"), ImportError("no such library"), KeyError(1)])
+def test_a_job_whose_memory_cannot_be_counted_runs_with_a_warning(project_of, machine, monkeypatch, error):
+    machine(8)
+    monkeypatch.setattr("nextscale.jobs.estimate._loads.shapes_of", Mock(side_effect=error))
+    project = project_of("one-gpu", "tokens.device=cpu")
+    assert any("training/alignment: its memory is not checked" in line for line in check(project))
+    asset, settings = told(project, "training/alignment")
+    assert settings == asset.settings(project.recipe, None)
+
+
+@pytest.mark.parametrize(("device", "judges", "wanted"), [("cuda", "cpu", None), ("cpu", "cuda", "cpu")])
+def test_images_are_generated_where_they_were_trained_wherever_judges_run(project_of, device, judges, wanted):
+    project = project_of("one-gpu", f"device={device}", f"inference.device={judges}")
+    asset = next(one for one in job_assets(project.recipe) if one.key.endswith("/fixed_prompts"))
+    assert device_of(spec_of(Place(asset, None, project.home, "f", {}), project)) == wanted
+
+
 def test_main_memory_counts(project_of, machine):
     machine(24, gib=16)
     with pytest.raises(UserError, match="GiB of main memory, more than the machine's 16"):
         check(project_of("one-gpu", SEVEN))
 
 
-def test_the_smallest_of_mixed_cards_counts_and_one_without_bf16_is_refused(project_of, machine):
+def test_the_smallest_of_mixed_cards_counts_and_one_without_bf16_is_refused(project_of, machine, monkeypatch):
     machine(*[80] * 7, 40)
     assert any("the GPUs differ" in line for line in check(project_of("one-node")))
     assert told(project_of("one-node"), "training/pretrain_256")[1].stage.gradient_checkpointing
     machine(32, capability=(7, 0))
     with pytest.raises(UserError, match="no bfloat16"):
         check(project_of("one-gpu"))
+    monkeypatch.setenv("NEXTSCALE_MEMORY_CHECK", "off")
+    assert any("no bfloat16" in line for line in check(project_of("one-gpu")))
 
 
 @pytest.mark.chaos
@@ -187,6 +212,27 @@ def test_a_home_remembers_what_its_recipe_left_open(tmp_path, machine):
     project = resume(str(tmp_path)).project()
     assert told(project, "training/pretrain_256")[1].stage.gradient_checkpointing
     assert "gradient_checkpointing" in project.recipe.stages["alignment"].model_fields_set
+    draft(str(tmp_path), "one-node").keep_recipe()
+    assert "gradient_checkpointing" not in resume(str(tmp_path)).recipe.stages["alignment"].model_fields_set
+
+
+@pytest.mark.parametrize(
+    ("zero_stage", "figures", "warns"),
+    [
+        (2, {"trained_parameters": 6e8}, True),
+        (1, {"trained_parameters": 6e8}, False),
+        (2, {"trained_parameters": 4e8}, False),
+        (2, {"trained_parameters": 6e8, "learnt_from_all_packs": True}, False),
+    ],
+)
+def test_a_stage_that_0_1_1_trained_on_some_packs_is_named(project_of, zero_stage, figures, warns):
+    own = ("offload_optimizer=true", f"zero_stage={zero_stage}")
+    project = project_of("one-gpu", *(f"stages.pretrain_256.{one}" for one in own))
+    key, folder = "training/pretrain_256", f"{project.home}/checkpoints/pretrain_256/f"
+    made = Manifest(asset=key, partition=None, fingerprint="f", files=(), counts=Counts(), metadata=figures)
+    Output(folder).commit(made)
+    lines = list(cautions(project, [StageStatus(key, None, "fresh", None, folder)]))
+    assert [line.endswith("/checkpoints/pretrain_256 elsewhere") for line in lines] == [True] * warns
 
 
 def test_on_cpus_nothing_is_chosen(project_of, monkeypatch):
