@@ -428,7 +428,7 @@ def _copy_search(step: Step, drop: float, has_earlier_drops: bool) -> tuple[floa
         return drop / 2 / 40e6, 0  # all pairs within the drop
     if not has_earlier_drops:
         return 0, 0
-    return (1e-5, 1300) if step.settings.min_similarity is None else (2e-4, 1300 + 4400)
+    return (1e-5, 1300) if step.settings.min_similarity is None else (2.5e-4, 1300 + 4800)
 
 
 def _chosen_share(step: Step) -> float | None:

@@ -26,7 +26,7 @@ from nextscale.jobs.curate.t2i._index.runs import Run, Words, with_values
 
 Bytes = npt.NDArray[np.uint8]
 
-_TABLES, _OWN_DIGITS, _KEY_DIGITS = 32, 6, 12
+_TABLES, _OWN_DIGITS, _KEY_DIGITS = 48, 6, 12
 """A key starts with the table's own digits. The rest, which only crowds need, are those of the next table."""
 
 _DIRECTIONS, _DIGIT_BITS = 16, 5
@@ -35,7 +35,7 @@ _SKETCH_WORDS, _SHORT_WORDS = 32, 8
 """The first words rank the neighbours; only the nearest are compared in all."""
 CODE_BYTES = _DIGITS + 8 * _SKETCH_WORDS
 
-_NEIGHBOURS = 4
+_NEIGHBOURS = 5
 """On each side, in the largest run; in the others, fewer in proportion."""
 _CANDIDATES = 4
 """Of each query."""
