@@ -42,8 +42,8 @@ from nextscale.model.transformer.layout import pack
 from nextscale.model.transformer.model import NextScaleTransformer
 
 ROUNDS = 3
-_SMALL: dict[str, Any] = {"hidden": 896, "heads": 14, "kv_heads": 2, "intermediate": 4864, "layers": 24}
-"""Qwen2.5-0.5B, as in the recipe `one-gpu`."""
+_SMALL: dict[str, Any] = {"hidden": 896, "heads": 14, "kv_heads": 2, "intermediate": 4864}
+"""The widths of Qwen2.5-0.5B, as in the recipe `one-gpu`. It has 24 layers."""
 
 
 def training(device: str) -> dict[str, Any]:
@@ -63,8 +63,8 @@ def training(device: str) -> dict[str, Any]:
         dist.init_process_group(backend, f"file://{folder}/store", rank=0, world_size=1)
         dist.all_reduce(torch.zeros(1, device=place))
         chosen = re.search(r"Using network (.*)", Path(log).read_text()) if Path(log).exists() else None
-        with place:
-            model = NextScaleTransformer(config).train()
+        with place:  # random numbers are quicker there; the engine expects the fp32 weights on the host
+            model = NextScaleTransformer(config).train().cpu()
         model.model.set_checkpointing(True)
         model.model.set_compilation(device == "cuda")
         engine = start_engine(
@@ -123,7 +123,7 @@ def generation(device: str) -> dict[str, Any]:
 
 
 def _largest(device: str, planned: Callable[[TransformerConfig], float]) -> TransformerConfig:
-    """The 7B model with as many layers as fit, or else a 0.5B one."""
+    """The 7B model with as many layers as fit, or else the 0.5B one likewise."""
     work = train_step.GPU if device == "cuda" else train_step.CPU
     ids = max(work.text_vocabulary, load_text_tokenizer().size)
     whole = TransformerConfig.preset(
@@ -133,7 +133,8 @@ def _largest(device: str, planned: Callable[[TransformerConfig], float]) -> Tran
         return whole
     room = USABLE * torch.cuda.mem_get_info()[0]
     shorter = (replace(whole, layers=layers) for layers in range(whole.layers, 3, -1))
-    return next((one for one in shorter if planned(one) <= room), replace(whole, **_SMALL))
+    small = [replace(whole, **_SMALL, layers=layers) for layers in range(24, 0, -1)]
+    return next((one for one in (*shorter, *small) if planned(one) <= room), small[-1])
 
 
 def _measure(call: Callable[[], object], device: str) -> tuple[float, float | None]:

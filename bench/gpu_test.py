@@ -15,10 +15,12 @@ import os
 import subprocess
 import sys
 import time
+from contextlib import suppress
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any
 
+import psutil
 from harness import RESULTS, write_result
 
 from nextscale.infra._machines import local_gpus
@@ -70,11 +72,15 @@ def apart(part: str, device: str) -> dict[str, Any]:
     with TemporaryDirectory() as folder:
         file = Path(folder, "checks.json")
         command = [sys.executable, __file__, "--device", device, "--inside", part, str(file)]
-        try:
-            done = subprocess.run(command, capture_output=True, text=True, timeout=_TIMEOUT_SECONDS)
-        except subprocess.TimeoutExpired:
-            return {"all": failure(f"not finished after {_TIMEOUT_SECONDS} s")}
-        return json.loads(file.read_text()) if file.exists() else {"all": failure(done.stderr)}
+        with psutil.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.PIPE, text=True) as process:
+            try:
+                _, said = process.communicate(timeout=_TIMEOUT_SECONDS)
+            except subprocess.TimeoutExpired:
+                for one in (*process.children(recursive=True), process):
+                    with suppress(psutil.NoSuchProcess):
+                        one.kill()
+                said = f"not finished after {_TIMEOUT_SECONDS} s"
+        return json.loads(file.read_text()) if file.exists() else {"all": failure(said)}
 
 
 def failure(output: str) -> dict[str, Any]:

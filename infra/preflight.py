@@ -47,7 +47,7 @@ class Node(BaseModel):
     """By temporary folder."""
     storage_error: str
     machine: Machine | None = None
-    """None from an earlier version, which is then refused."""
+    """None if its GPUs cannot be listed."""
 
 
 class Cluster(BaseModel):
@@ -110,6 +110,10 @@ def describe_node(probe: str) -> str:
         storage.remove(own)
     except Exception as failure:
         error = str(failure)
+    try:
+        machine = this_node()
+    except UserError:  # a driver that hangs must not stop work that needs no GPU
+        machine = None
     folders = (tempfile.gettempdir(), ray._private.worker._global_node.get_temp_dir_path())
     return Node(
         address=ray.util.get_node_ip_address(),
@@ -117,7 +121,7 @@ def describe_node(probe: str) -> str:
         time=time.time(),
         free_bytes={folder: shutil.disk_usage(folder).free for folder in folders},
         storage_error=error,
-        machine=this_node(),
+        machine=machine,
     ).model_dump_json()
 
 
