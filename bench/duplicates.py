@@ -1,9 +1,8 @@
 """How the search for copies in earlier drops grows with the data.
 
-    python bench/duplicates.py [hashes] [fewer-hashes] [skewed] [embeddings] [brute-force]
+    python bench/duplicates.py [hashes] [skewed] [embeddings] [brute-force]
 
 hashes       1, 10 and 100 million random hashes of black images, in drops of 100,000 (12 GB of disk)
-fewer-hashes the same without the largest
 skewed       copies of one image; flat images of many colours, with one hash; hashes that share 32 bits
 embeddings   0.1 and 1 million embeddings of width 768, clustered like SigLIP's, in drops of 10,000
 brute-force  the million hashes, each against all of earlier drops; needs `pip install faiss-cpu`
@@ -58,7 +57,6 @@ def main() -> None:
     os.environ.update(OMP_NUM_THREADS="1", OPENBLAS_NUM_THREADS="1")
     parts: dict[str, Callable[[], Figures]] = {
         "hashes": lambda: growth(with_planted, 10**6, 10**7, 10**8),
-        "fewer-hashes": lambda: growth(with_planted, 10**6, 10**7),
         "skewed": lambda: {
             "one image": growth(partial(skewed, one_image, 10_000), 10**5, 10**6),
             "flat images": growth(partial(skewed, flat_images, 500), 5_000, 50_000),
