@@ -16,7 +16,7 @@ from safetensors.torch import save_model
 from torch import Tensor, nn
 from torch.nn import functional
 
-from nextscale.model._unallocated import allocate, unallocated
+from nextscale.model._unallocated import unallocated
 from nextscale.model.scales import ScaleSchedule
 from nextscale.model.tokenizer.branches import PixelDecoder, PixelEncoder, SemanticDecoder
 from nextscale.model.tokenizer.config import TokenizerConfig
@@ -240,8 +240,7 @@ class ImageTokenizer(nn.Module):
         path = Path(folder)
         with unallocated():
             tokenizer = cls(TokenizerConfig.load(path))
-        allocate(tokenizer.quantizer, device)
-        load_weights(tokenizer, path, device, dtype)
+        load_weights(tokenizer, path, device, dtype, exact=[tokenizer.quantizer])
         # Finding the extremes is much faster than checking each value.
         extremes = {name: torch.stack(value.aminmax()) for name, value in tokenizer.state_dict().items()}
         if broken := [name for name, values_2 in extremes.items() if not values_2.isfinite().all()]:

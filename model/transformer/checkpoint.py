@@ -78,18 +78,24 @@ def save_model(
 
 
 def load_weights(
-    module: nn.Module, folder: Path, device: str | torch.device = "cpu", dtype: torch.dtype | None = None
+    module: nn.Module,
+    folder: Path,
+    device: str | torch.device = "cpu",
+    dtype: torch.dtype | None = None,
+    exact: Iterable[nn.Module] = (),
 ) -> None:
     """Allocate a module that was built on the meta device, and read all its parameters and buffers.
 
     Built there, it takes no time to draw random weights that the files replace. The weights go straight to
-    `device` and `dtype`: the host holds only a few tensors at a time.
+    `device` and `dtype`: the host holds only a few tensors at a time. The `exact` parts keep their own dtype.
 
     Raises:
         ValueError: a file is missing or damaged, or names or shapes differ.
     """
     stored = list_tensors(weight_files(in_folder(folder), str(folder)))
     check_tensors(stored, _tensors(module), str(folder))
+    for part in exact:
+        allocate(part, device)
     allocate(module, device, dtype)
     copy_tensors(stored, _tensors(module))
 
