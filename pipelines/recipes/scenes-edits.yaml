@@ -101,10 +101,10 @@ stages:
       fill: 1.0
   edits:
     level: demo
-    steps: 9000
+    steps: 3000
     packs_per_step: 2
     workers: 1
-    mixture:
+    mixture: &mixture
       t2i: 0.28
       understanding: 0.15
       edit: 0.535
@@ -114,18 +114,33 @@ stages:
     optimizer: muon
     learning_rate: 2e-3
     warmup_steps: 100
-    final_learning_rate: 0.02
-    decay: 0.5
+    decay: 0
     scale_reweight: 0.5
     checkpoint_every: 250
-    keep_every: 1000    # the evaluation shows what was drawn after so many steps
-    packing:
+    packing: &packing
       max_tokens: 1280
       fill: 1.0
       repeats: {video: 5}
+  coarse:               # the first scales decide which shape changes, so now all scales weigh the same
+    level: demo
+    steps: 5500
+    packs_per_step: 2
+    workers: 1
+    mixture: *mixture
+    dialogue: true
+    optimizer: muon
+    learning_rate: 1.5e-3
+    warmup_steps: 20
+    final_learning_rate: 0.02
+    decay: 0.8
+    scale_reweight: 1.0
+    caption_dropout: 0.04
+    checkpoint_every: 250
+    keep_every: 1000    # the evaluation shows what was drawn after so many steps
+    packing: *packing
 
 evaluation:
-  stages: [edits]
+  stages: [coarse]
   prompts: 1000         # random ones, and some about the combinations that were held out
   samples_per_prompt: 1
   sampling:
