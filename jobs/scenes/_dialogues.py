@@ -5,39 +5,31 @@ An edited image teaches this only through a few noisy codes, but here every word
 
 from __future__ import annotations
 
-import itertools
 import random
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable
 from typing import Any
 
 from nextscale.jobs.scenes.captions import listed, phrase
 from nextscale.jobs.scenes.draw import draw, png_bytes
 from nextscale.jobs.scenes.editing.refer import single_targets
-from nextscale.jobs.scenes.edits import draw_edit
+from nextscale.jobs.scenes.edits import _crowded_scenes, draw_edit
 from nextscale.jobs.scenes.truth import groups_of
-from nextscale.jobs.scenes.world import Scene, Shape, is_held_out, place_name, random_for, sample_scene
+from nextscale.jobs.scenes.world import Scene, Shape, is_held_out, place_name, random_for
 from nextscale.jobs.sources.settings import EditTask
 
 _TASKS: tuple[EditTask, ...] = ("add", "recolour", "move", "remove")
 _DESCRIBED_SHARE = 0.3
-_KEPT_BY_LOOKS = {1: 0.1, 2: 0.5}
-"""Share of the scenes with so many different looks that are used; those with more teach more."""
 
 
-def dialogue(seed: int, index: int, size: int) -> dict[str, Any]:
+def dialogue(seed: int, index: int, size: int, listing: bool) -> dict[str, Any]:
     """Dialogue number `index` of a seed, as a source plug-in yields it. Nothing in it is held out."""
     rng = random_for("dialogue", seed, index)
     is_described = rng.random() < _DESCRIBED_SHARE
-    for scene in _scenes(rng):
-        if turns := ["<image>", _description(scene)] if is_described else _questions(scene, rng):
+    ask = _listing if listing else _questions
+    for scene in (one for one in _crowded_scenes(rng) if not _any_held_out(one)):
+        if turns := ["<image>", _description(scene)] if is_described else ask(scene, rng):
             break
     return {"name": f"{seed}/{index:09d}", "images": [png_bytes(draw(scene, size))], "turns": turns}
-
-
-def _scenes(rng: random.Random) -> Iterator[Scene]:
-    for scene in (sample_scene(rng.getrandbits(31), 0) for _ in itertools.count()):
-        if rng.random() < _KEPT_BY_LOOKS.get(len(groups_of(scene)), 1) and not _any_held_out(scene):
-            yield scene
 
 
 def _any_held_out(scene: Scene) -> bool:
@@ -62,6 +54,17 @@ def _questions(scene: Scene, rng: random.Random) -> list[str]:
         shape = scene.shapes[min(target.members)]
         turns += [f"Where is {target.words}?", place_name(shape.x, shape.y)]
     return turns
+
+
+def _listing(scene: Scene, rng: random.Random) -> list[str]:
+    """Where each shape is, in a random order; nothing if no shape has a look of its own.
+
+    A place follows its shape's name at once. So the name itself has to find the shape, as in an instruction.
+    """
+    targets = single_targets(scene, rng)
+    shapes = ((one.words, scene.shapes[min(one.members)]) for one in rng.sample(targets, len(targets)))
+    answer = ", ".join(f"{words} {place_name(shape.x, shape.y)}" for words, shape in shapes)
+    return ["Where is each shape?", answer] if answer else []
 
 
 def _placed(shapes: Iterable[Shape]) -> str:

@@ -10,14 +10,14 @@ from __future__ import annotations
 import itertools
 import json
 import random
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
 
 from nextscale.jobs.curate.edit.settings import TASKS
 from nextscale.jobs.scenes.draw import draw, png_bytes
 from nextscale.jobs.scenes.editing import pictures, shapes
 from nextscale.jobs.scenes.editing.edit import SceneEdit
-from nextscale.jobs.scenes.truth import truth_of
+from nextscale.jobs.scenes.truth import groups_of, truth_of
 from nextscale.jobs.scenes.world import Scene, Scenes, random_for, sample_scene
 from nextscale.jobs.sources.settings import EditTask
 
@@ -27,6 +27,8 @@ edit's own `mistakes`: the wrong `shape` changed, or it got the wrong `color`.""
 
 USUAL: dict[EditTask, float] = {"add": 4, "remove": 4, "replace": 4, "recolour": 2, "background": 2}
 """Weights of tasks in a source of edits, 1 by default: as in public data, a few tasks dominate."""
+
+_KEPT_BY_LOOKS = {1: 0.1, 2: 0.5}
 
 _MAKERS: dict[EditTask, Callable[[Scene, random.Random], SceneEdit | None]] = {
     "add": shapes.add,
@@ -62,16 +64,25 @@ def draw_edit(scene: Scene, task: EditTask, rng: random.Random) -> SceneEdit | N
     return _MAKERS[task](scene, rng)
 
 
-def sample_edit(seed: int, index: int, tasks: Mapping[EditTask, float] | None = None) -> SceneEdit:
+def sample_edit(
+    seed: int, index: int, tasks: Mapping[EditTask, float] | None = None, crowded: bool = False
+) -> SceneEdit:
     """Edit number `index` of the world `seed`: a task drawn with the weights in `tasks`, or else in USUAL,
-    and a scene with room for it."""
+    and a scene with room for it. With `crowded`, most scenes have several different shapes."""
     rng = random_for("edit", seed, index)
     (task,) = rng.choices(
         list(TASKS), [tasks.get(task, 0) if tasks else USUAL.get(task, 1) for task in TASKS]
     )
     scenes = (sample_scene(rng.getrandbits(31), 0) for _ in itertools.count())
-    edits = (draw_edit(scene, task, rng) for scene in scenes)
+    edits = (draw_edit(scene, task, rng) for scene in (_crowded_scenes(rng) if crowded else scenes))
     return next(edit for edit in edits if edit is not None)
+
+
+def _crowded_scenes(rng: random.Random) -> Iterator[Scene]:
+    """Random scenes, without most of those whose shapes have only one or two looks."""
+    for scene in (sample_scene(rng.getrandbits(31), 0) for _ in itertools.count()):
+        if rng.random() < _KEPT_BY_LOOKS.get(len(groups_of(scene)), 1):
+            yield scene
 
 
 def make_edit(

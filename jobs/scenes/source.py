@@ -113,12 +113,15 @@ def scenes(
 
 
 def dialogues(
-    count: int, size: int = 64, seed: int = 0, shard: int = 0, shards: int = 1
+    count: int, size: int = 64, seed: int = 0, shard: int = 0, shards: int = 1, listing: bool = False
 ) -> Iterator[dict[str, Any]]:
-    """A source plug-in for `understanding`: descriptions of scenes, and questions about places and edits."""
+    """A source plug-in for `understanding`: descriptions of scenes, and questions about places and edits.
+
+    With `listing`, the only question is where each shape is.
+    """
     from nextscale.jobs.scenes._dialogues import dialogue
 
-    return (dialogue(seed, index, size) for index in range(shard, count, shards))
+    return (dialogue(seed, index, size, listing) for index in range(shard, count, shards))
 
 
 def wrong_shares(wrong: float) -> tuple[float, float]:
@@ -138,7 +141,9 @@ def _draw_edit(place: str, index: int, source: SceneEditsSource, scenes: Scenes)
     wrong = rng.random() < wrong_shares(source.wrong)[0 if careless else 1]
     seed = _seed(source, index)
     edit = (
-        _first.sample_edit(seed, index) if source.generator == 1 else sample_edit(seed, index, source.tasks)
+        _first.sample_edit(seed, index)
+        if source.generator == 1
+        else sample_edit(seed, index, source.tasks, source.crowded)
     )
     sample = make_edit(edit, source.size, rng, wrong, scenes)
     return EditRecord(
@@ -173,7 +178,7 @@ def _seed(source: ScenesSource | SceneEditsSource | SceneVideosSource, index: in
         if isinstance(source, ScenesSource):
             return [sample_scene(seed, index, source.groups or 0).shapes]
         if isinstance(source, SceneEditsSource):
-            edit = sample_edit(seed, index, source.tasks)
+            edit = sample_edit(seed, index, source.tasks, source.crowded)
             return [scene.shapes for scene in (edit.before, edit.after, *edit.mistakes.values())]
         video = sample_video(seed, index, source.only)
         return (video.in_view(number / FPS) for number in range(round(video.seconds * FPS)))
@@ -192,7 +197,6 @@ def _world(source: AnyScenes) -> str:
     album = f"/{source.album_pictures}" if isinstance(source, SceneAlbumsSource) else ""
     held_out = "/held-out" if isinstance(source, DrawnForTests) and source.hold_out else ""
     tasks = f"/{digest(source.tasks)[:8]}" if isinstance(source, SceneEditsSource) and source.tasks else ""
-    more = "".join(
-        f"/{name}-{value}" for name, value in source.model_dump(include={"groups", "only"}).items()
-    )
+    options = source.model_dump(include={"crowded", "groups", "only"})
+    more = "".join(f"/{name}-{value}" for name, value in options.items())
     return f"{source.kind}:{source.seed}/{source.size}{album}{held_out}{tasks}{more}"

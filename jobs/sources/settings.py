@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from operator import not_
 from typing import Annotated, Any, Generic, Literal, Self, TypeVar
 
 from pydantic import Field, PositiveFloat, model_validator
@@ -188,6 +189,8 @@ class SceneEditsSource(DrawnForTests):
     """Share of pairs that do not match their instruction."""
     tasks: dict[EditTask, PositiveFloat] | None = Field(default=None, min_length=1, exclude_if=is_none)
     """The tasks to draw, with their weights; null: all, in proportions like those of public data."""
+    crowded: bool = Field(default=False, exclude_if=not_)
+    """Mostly scenes with several different shapes, in which a model has to find the one that is meant."""
 
 
 class SceneAlbumsSource(Drawn):
