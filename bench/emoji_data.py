@@ -1,4 +1,4 @@
-"""Write the source of the `emoji` recipe: captioned compositions of emoji, and an untrained model for them.
+"""Write the source of the `emoji` recipe: captioned compositions of emoji, and a text tokenizer for them.
 
     python bench/emoji_data.py ./emoji-data
 
@@ -18,13 +18,13 @@ from pathlib import Path
 
 import pyarrow as pa
 import pyarrow.parquet as pq
-from emoji_model import write_backbone, write_text_tokenizer
 from emoji_scenes import Scene, random_scene
+from emoji_text import write_text_tokenizer
 from emoji_things import CLDR, FONT, Thing, read_things
 
 from nextscale.infra.errors import UserError
 
-IMAGES = 45_000
+IMAGES = 30_000
 SHARD_IMAGES = 2_500
 TURNS = ("alone", "pair", "alone", "pair", "small")
 """The layouts that take turns, each for all things."""
@@ -56,7 +56,7 @@ def main() -> None:
 
 
 def write_source(folder: Path, things: Sequence[Thing], images: int, seed: int) -> None:
-    """Write Parquet files into `images/`, the text tokenizer into `text/` and a backbone into `backbone/`.
+    """Write Parquet files into `images/`, and the text tokenizer into `text/`.
 
     Either all is written or nothing.
 
@@ -75,7 +75,7 @@ def write_source(folder: Path, things: Sequence[Thing], images: int, seed: int) 
             for scene, shade, caption in islice(samples, SHARD_IMAGES)
         ]
         pq.write_table(pa.Table.from_pylist(rows), unfinished / f"images/{number:06d}.parquet")
-    write_backbone(unfinished / "backbone", write_text_tokenizer(unfinished / "text", things), seed)
+    write_text_tokenizer(unfinished / "text", things)
     unfinished.rename(folder)
 
 

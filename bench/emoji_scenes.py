@@ -1,7 +1,7 @@
 """Compositions of emoji on backgrounds, their images and captions, and which of them are held out.
 
-A thing has one of two sizes, and its corner lies on a lattice of 16 pixels. So it covers whole cells of the
-token grid, the same ones wherever it is, and a small transformer has to learn it only twice.
+A thing has one of two sizes, its corner lies on a lattice of 16 pixels, and it is on a white card. So it
+covers whole cells of the token grid, and these look the same wherever it is and whatever is around it.
 """
 
 from __future__ import annotations
@@ -14,9 +14,11 @@ from dataclasses import dataclass
 from functools import cache
 
 from emoji_things import Thing
-from PIL import Image
+from PIL import Image, ImageDraw
 
-SIDE = 64
+SIDE, _LARGE, _SMALL = 96, 64, 32
+_RIM, _SMOOTH = 8, 4
+"""Pixels of a card around its things, and how many times larger it is drawn for smooth corners."""
 LAYOUTS = ("alone", "small", "pair")
 
 BACKGROUNDS = {
@@ -28,15 +30,15 @@ BACKGROUNDS = {
 """A caption that names no background means white."""
 
 PLACES = {
-    "top left": (0, 0),
-    "top": (16, 0),
-    "top right": (32, 0),
-    "left": (0, 16),
-    "center": (16, 16),
-    "right": (32, 16),
-    "bottom left": (0, 32),
-    "bottom": (16, 32),
-    "bottom right": (32, 32),
+    "top left": (16, 16),
+    "top": (32, 16),
+    "top right": (48, 16),
+    "left": (16, 32),
+    "center": (32, 32),
+    "right": (48, 32),
+    "bottom left": (16, 48),
+    "bottom": (32, 48),
+    "bottom right": (48, 48),
 }
 """The upper left corner of a small thing, in pixels."""
 
@@ -68,11 +70,11 @@ _SYNONYM_SHARE = 0.1
 
 @dataclass(frozen=True)
 class Scene:
-    """One thing that fills the image, one small thing at a place, or two small ones."""
+    """One large thing, one small thing at a place, or two small ones."""
 
     things: tuple[Thing, ...]
     places: tuple[str, ...]
-    """One for each thing; none if it fills the image."""
+    """One for each thing; none for a large one."""
     background: str
 
     @property
@@ -83,8 +85,9 @@ class Scene:
     @property
     def boxes(self) -> list[tuple[int, int, int, int]]:
         """Left, top, right and bottom of each thing, in pixels."""
-        corners = (PLACES[place] for place in self.places)
-        return [(x, y, x + SIDE // 2, y + SIDE // 2) for x, y in corners] or [(0, 0, SIDE, SIDE)]
+        side = _SMALL if self.places else _LARGE
+        corners = (PLACES[place] for place in self.places or ["top left"])
+        return [(x, y, x + side, y + side) for x, y in corners]
 
     @property
     def is_held_out(self) -> bool:
@@ -106,6 +109,7 @@ class Scene:
         """Its image, with the background's channels darker by `shade`."""
         colour = tuple(value - less for value, less in zip(BACKGROUNDS[self.background], shade, strict=True))
         image = Image.new("RGB", (SIDE, SIDE), colour)
+        image.paste("white", mask=_card(*self.boxes[0][:2], *self.boxes[-1][2:]))
         for thing, box in zip(self.things, self.boxes, strict=True):
             glyph = _resized(thing, box[2] - box[0])
             image.paste(glyph, box, glyph)
@@ -160,6 +164,15 @@ def _phrases(place: str) -> tuple[str, ...]:
     if " " in place:
         return f"at the {place}", f"in the {place} corner"
     return ("in the center", "in the middle") if place == "center" else (f"at the {place}", f"on the {place}")
+
+
+@cache
+def _card(left: int, top: int, right: int, bottom: int) -> Image.Image:
+    """The mask of a card with round corners around a box."""
+    mask = Image.new("L", (_SMOOTH * SIDE, _SMOOTH * SIDE))
+    x0, y0, x1, y1 = (_SMOOTH * at for at in (left - _RIM, top - _RIM, right + _RIM, bottom + _RIM))
+    ImageDraw.Draw(mask).rounded_rectangle((x0, y0, x1 - 1, y1 - 1), 2 * _RIM * _SMOOTH, 255)
+    return mask.reduce(_SMOOTH)
 
 
 @cache

@@ -128,10 +128,11 @@ class TokenizerShared(Section):
     checkpoint_every: int = Field(default=200, ge=1)
     ema: float | None = Field(default=None, gt=0, lt=1)
     """Decay of the published moving average of weights, such as 0.9999; null publishes the last weights."""
-    codebook_fit: Literal["kmeans", "damped"] = Field(
+    codebook_fit: Literal["kmeans", "damped", "dictionary"] = Field(
         default="kmeans", exclude_if=lambda fit: fit == "kmeans"
     )
-    """How the first codes are fitted. `damped` suits the presets for CPUs and images with flat areas."""
+    """How the first codes are fitted. `damped` suits the presets for CPUs and images with flat areas.
+    `dictionary` picks them among the cells of all images, for a codebook with room for each distinct cell."""
     losses: TokenizerLosses = TokenizerLosses()
     vgg16: Annotated[str | None, Weights("path")] = None
     """A local file with torchvision's VGG-16 weights for LPIPS; null: torch's cache or a download."""

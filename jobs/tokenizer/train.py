@@ -207,7 +207,9 @@ class _Trainer:
         """Restore the newest checkpoint, or start from the previous stage; return the measurements so far."""
         saved = self.checkpoints.load_newest(self._stage.steps)
         if saved is None:
-            start(self._task, self._tokenizer, *self._codebook_data(), self._generator(-1))
+            start(
+                self._task, self._tokenizer, *self._codebook_data(), self._generator(-1), self._all_images()
+            )
             self._world.copy_from_first(self._tokenizer.quantizer.parameters())
         else:
             self._learning.load_state_dict(
@@ -257,8 +259,9 @@ class _Trainer:
     def _revive(self, step: int) -> None:
         """At fixed steps, move codes that no process used onto data."""
         steps = self._stage.steps
-        # A trained tokenizer's codes stay, also those that a few steps do not use.
-        codes_learn = self._tokenizer.quantizer.pixel_VP.requires_grad and self._stage.start_from is None
+        # The codes of a trained tokenizer or a dictionary stay, also those that a few steps do not use.
+        are_new = self._stage.start_from is None and self._settings.codebook_fit != "dictionary"
+        codes_learn = self._tokenizer.quantizer.pixel_VP.requires_grad and are_new
         if not codes_learn or (step + 1) % max(1, steps // REVIVALS) or step + 1 > REVIVE_UNTIL * steps:
             return
         use_V = self._tokenizer.code_use
@@ -274,6 +277,13 @@ class _Trainer:
         places = range(step, step + min(count, len(bucket.numbers)))
         chosen = bucket.numbers.take(places, mode="wrap").tolist()
         return self._pictures.batch(Batch(schedule, chosen)), schedule
+
+    def _all_images(self) -> Iterator[Tensor]:
+        """Batches of every bucket, the same in every process."""
+        for bucket in self._order.buckets:
+            for first in range(0, len(bucket.numbers), bucket.batch_size):
+                numbers = bucket.numbers[first : first + bucket.batch_size].tolist()
+                yield self._pictures.batch(Batch(bucket.schedule, numbers))
 
     def _generator(self, number: int) -> torch.Generator:
         """The random generator of a step, the same in every process."""

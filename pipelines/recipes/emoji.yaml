@@ -24,64 +24,59 @@ curation:
       max_colour_difference: 0
 
 levels:
-  emoji:                # 273 tokens; cells of 8 pixels are too coarse for the small things
-    schedule: [1, 4, 16]
-    cell: 4
+  emoji:
+    schedule: [1, 6]
+    cell: 16
 
-tokenizer:              # the pixel branch alone, so that a thing's features hardly depend on what is beside it
+tokenizer:              # its codebook holds the drawings, cell by cell: see docs/emoji.md
   preset: scenes
   sizes:
-    codebook_size: 2048
-    pixel_width: 16
-    multipliers: [1]
-    decoder_channels: 96
-  codebook_fit: damped
+    codebook_size: 22528
+    pixel_width: 256
+    stem: 8
+    encoder_channels: 16
+  codebook_fit: dictionary
   level: emoji
-  batch_size: 8
+  batch_size: 16
   workers: 1
-  checkpoint_every: 500
   losses:
     perceptual: 0
     clamp: true
-  min_psnr: 22
-  min_codebook_use: 0.3
+  min_psnr: 28
   pixel:
-    steps: 7000
-    learning_rate: 2e-3
-    warmup_steps: 50
+    steps: 100
+    learning_rate: 2e-5
 
 tokens:
-  batch_size: 32
+  batch_size: 64
   self_correction:
-    share: 0.1
-    top_k: 2
+    probability: 0
 
 model:
-  pretrained: ./emoji-data/backbone   # random weights, with 20 embeddings for each name
+  preset: small
+  sizes: {hidden: 128, layers: 4, heads: 4, kv_heads: 4, intermediate: 384}
   text_tokenizer: ./emoji-data/text
-  input_features: accumulated
-  extra_inputs: [position, neighbours]
+  extra_inputs: [position]
   separate_heads: true
 
 stages:
   pretrain:
     level: emoji
-    tokens: 6e7
-    packs_per_step: 2
+    steps: 4000
+    packs_per_step: 1
     workers: 1
     dialogue: true      # so that it does not learn to predict prompts
     optimizer: muon
     learning_rate: 3e-3
-    new_learning_rate: 2e-3
-    embedding_learning_rate: 4e-2
+    new_learning_rate: 5e-3
+    embedding_learning_rate: 1e-2
     warmup_steps: 50
     final_learning_rate: 0.02
-    decay: 0.5          # more tokens continue from before the decay
+    decay: 0.4
     weight_decay: 0.01  # it has to memorise
-    caption_dropout: 0.02
-    scale_reweight: 0.5
-    checkpoint_every: 500
-    keep_every: 2000
+    caption_dropout: 0
+    checkpoint_every: 250
+    keep_every: 1000
     packing:
       max_tokens: 1536
       fill: 1.0

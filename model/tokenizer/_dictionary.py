@@ -1,0 +1,77 @@
+"""A codebook that is a dictionary of the data's own cells, for images made of few distinct ones, as sprites.
+
+As in VQGAN-LC (arXiv 2406.11837), codes are chosen among the features of the whole data set, and there are so
+many that a cell needs only one. The paper's residual scales have nothing left to explain then.
+
+Shapes: B batch, H W pixels, M cells, V codebook rows, R rows of one round, P pixel width.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from itertools import chain
+
+import torch
+from torch import Tensor
+
+from nextscale.model.tokenizer.codebook import start_linear_path
+from nextscale.model.tokenizer.quantizer import full_float32, nearest_codes, ranking_rows
+from nextscale.model.tokenizer.tokenizer import ImageTokenizer
+
+SCALES = 2
+"""Of a schedule for such a tokenizer: the single cell that every schedule starts with, and the grid."""
+
+_MOST_VALUES = 2**28
+"""Of the features that are held in memory; later images are left out."""
+_ROUNDS = 128
+
+
+@torch.no_grad()
+def fit_dictionary(tokenizer: ImageTokenizer, batches: Iterable[Tensor], generator: torch.Generator) -> None:
+    """Initialise the linear path from the first batch of images [B, 3, H, W], and the codes from all.
+
+    The first scale gets a single code. Otherwise its choice would shift what is left of every cell, and a
+    cell's code would depend on the rest of the image.
+
+    Raises:
+        ValueError: the tokenizer has no linear path.
+    """
+    rest = iter(batches)
+    first_BCHW = next(rest)
+    encoder, decoder = tokenizer.pixel_encoder, tokenizer.pixel_decoder
+    start_linear_path(encoder, decoder, first_BCHW, SCALES)
+    assert encoder.linear is not None
+    assert encoder.linear.bias is not None
+    assert decoder.linear is not None
+    # The weakest channel is given up for a constant, which only the first scale's code has.
+    for weight in (encoder.linear.weight, encoder.linear.bias, decoder.linear.weight):
+        weight[-1] = 0
+    decoder.project.weight[:, -1] = 0
+    cells: list[Tensor] = []
+    for images_BCHW in chain([first_BCHW], rest):
+        cells.append(encoder.linear(images_BCHW).permute(0, 2, 3, 1).flatten(0, 2))
+        if sum(one.numel() for one in cells) >= _MOST_VALUES:
+            break
+    cells_MP, codes_VP = torch.cat(cells), tokenizer.quantizer.pixel_VP
+    codes_VP[0] = 0
+    codes_VP[0, -1] = encoder.linear.bias[-1] = 2 * cells_MP.norm(dim=1).max()
+    with full_float32(cells_MP.device):
+        codes_VP[1:] = _spread_sample(cells_MP, len(codes_VP) - 1, generator)
+    tokenizer.code_use.zero_()
+
+
+def _spread_sample(cells_MP: Tensor, count: int, generator: torch.Generator) -> Tensor:
+    """`count` of the cells, each drawn by its squared distance from those before: k-means++, in rounds."""
+    chosen: list[Tensor] = []
+    distances_M = torch.ones_like(cells_MP[:, 0])
+    for places_R in torch.arange(count).tensor_split(min(count, _ROUNDS)):
+        # A race of exponentials: `multinomial` takes at most 2^24 weights.
+        times_M = torch.empty(len(cells_MP)).exponential_(generator=generator).to(cells_MP.device)
+        drawn_R = (distances_M / times_M).topk(min(len(places_R), len(cells_MP))).indices
+        rows_RP = cells_MP[drawn_R[torch.arange(len(places_R)) % len(drawn_R)]]
+        nearest_M, _ = nearest_codes(cells_MP, ranking_rows(rows_RP, torch.ones_like(rows_RP[0])))
+        parts = zip(cells_MP.split(2**12), nearest_M.split(2**12), strict=True)
+        new_M = torch.cat([(some - rows_RP[rows]).square_().sum(dim=1) for some, rows in parts])
+        distances_M = torch.minimum(distances_M, new_M) if chosen else new_M
+        chosen.append(rows_RP)
+    return torch.cat(chosen)
