@@ -10,6 +10,7 @@ from nextscale.jobs.tokenizer._pretrained import config_of
 from nextscale.jobs.tokenizer.settings import Level, Tokenizer
 from nextscale.model.scales import var
 from nextscale.model.tokenizer import TokenizerConfig
+from nextscale.model.tokenizer._dictionary import SCALES
 
 _MOST_CODES = 2**16
 """Tokens are stored in 16 bits."""
@@ -30,6 +31,8 @@ def check_tokenizer(recipe: Recipe) -> None:
             _warn_of_other_schedules(level, recipe.levels[level])
     if recipe.image_levels:
         require_codebook(config, recipe.tokens.self_correction.top_k)
+    if recipe.tokenizer.codebook_fit == "dictionary" and not recipe.tokenizer.pretrained:
+        _require_dictionary(recipe, config)
 
 
 def require_level(config: TokenizerConfig, name: str, level: Level) -> None:
@@ -69,6 +72,20 @@ def _require_semantic_patches(tokenizer: Tokenizer, config: TokenizerConfig) -> 
         what = f"the stride is {config.stride} pixels, but the semantic encoder has patches of {patch}"
         fix = "Keep the preset's stride, leave out `joint`, or set tokenizer.semantic.pretrained"
         raise UserError(what, "tokenizer.sizes", fix)
+
+
+def _require_dictionary(recipe: Recipe, config: TokenizerConfig) -> None:
+    """Its first scale has a single code, and its second needs no other after it."""
+    if config.unit_codes or config.semantic_width:
+        what = "a dictionary needs the preset scenes or photo, and no semantic branch"
+        raise UserError(what, "tokenizer.codebook_fit", "Change the preset, and leave out `joint`")
+    for name in (*recipe.tokenizer_levels, *recipe.image_levels):
+        if any(len(one.grids) != SCALES for one in recipe.levels[name].schedules()):
+            what = f"a dictionary needs {SCALES} scales"
+            raise UserError(what, f"levels.{name}.schedule", "Use one such as [1, 6]")
+    if recipe.image_levels and recipe.tokens.self_correction.probability:
+        what = "a dictionary has no other code for the first scale"
+        raise UserError(what, "tokens.self_correction.probability", "Set it to 0")
 
 
 def _warn_of_other_schedules(name: str, level: Level) -> None:

@@ -19,7 +19,7 @@ from nextscale.jobs.train.loop import Task
 from nextscale.model._encoder_config import read_encoder_config
 from nextscale.model.scales import ScaleSchedule
 from nextscale.model.tokenizer import ImageTokenizer, TokenizerConfig
-from nextscale.model.tokenizer._dictionary import SCALES, fit_dictionary
+from nextscale.model.tokenizer._dictionary import fit_dictionary
 from nextscale.model.tokenizer._teacher_size import sized_for
 from nextscale.model.tokenizer.codebook import initialize_codebook
 from nextscale.model.tokenizer.losses import _LEAST_SIDE, LossWeights, Perceptual, TokenizerLoss
@@ -53,22 +53,11 @@ def configure(settings: TokenizerSettings, seed: int) -> TokenizerConfig:
                 f"tokenizer.{settings.stage_name}.adversarial_start",
                 "Remove it, or use a larger level",
             )
-    if tokenizer.codebook_fit == "dictionary":
-        _require_dictionary(settings, config)
     config = dataclasses.replace(config, seed=seed)
     if settings.pretrained:
         with blaming(SEMANTIC_SETTING, FIX), published_folder(settings.pretrained) as name:
             config = sized_for(config, read_encoder_config(name))
     return config.pixel_branch() if settings.stage_name == "pixel" else config
-
-
-def _require_dictionary(settings: TokenizerSettings, config: TokenizerConfig) -> None:
-    where = "tokenizer.codebook_fit"
-    if config.unit_codes or not config.linear_path:
-        what = f"the preset {settings.tokenizer.preset!r} cannot have a dictionary"
-        raise UserError(what, where, "Use the preset scenes or photo")
-    if any(len(one.grids) != SCALES for level in settings.levels for one in level.schedules()):
-        raise UserError(f"a dictionary needs {SCALES} scales", where, "Give the level a schedule like [1, 6]")
 
 
 def build(task: Task[TokenizerSettings], device: torch.device) -> TokenizerLoss:

@@ -25,7 +25,7 @@ def bench():
     with pytest.MonkeyPatch.context() as patch:
         patch.syspath_prepend(Path(__file__).parents[2] / "bench")
         modules = {
-            name: importlib.import_module(f"emoji_{name}") for name in ("things", "scenes", "model", "data")
+            name: importlib.import_module(f"emoji_{name}") for name in ("things", "scenes", "text", "data")
         }
         return SimpleNamespace(**modules, measures=importlib.import_module("emoji"))
 
@@ -79,7 +79,18 @@ def test_captions_of_pairs_say_which_thing_is_where(bench, things):
         )
 
 
-def test_a_seed_gives_the_same_source_and_each_thing_its_own_tokens(bench, things, tmp_path):
+def test_a_thing_has_the_same_cells_on_every_background_and_beside_every_other(bench, things):
+    one, other = things[:2]
+    scenes = [
+        bench.scenes.Scene((one,), ("bottom left",), "blue"),
+        bench.scenes.Scene((other, one), ("top", "bottom"), "pink"),
+    ]
+    first, second = (scene.image().crop(scene.boxes[-1]) for scene in scenes)
+    assert first == second != scenes[1].image().crop(scenes[1].boxes[0])
+    assert all(at % 16 == 0 for scene in scenes for box in scene.boxes for at in box)
+
+
+def test_a_seed_gives_the_same_source(bench, things, tmp_path):
     def written(name, seed):
         bench.data.write_source(tmp_path / name, things[::100], 100, seed)
         return [path.read_bytes() for path in sorted((tmp_path / name).glob("*/*"))]
@@ -94,15 +105,14 @@ def test_a_seed_gives_the_same_source_and_each_thing_its_own_tokens(bench, thing
     assert text.decode(text.encode("an unseen zyx")) == "an unseen zyx"
 
 
-def test_names_and_their_synonyms_have_tokens_that_no_other_thing_has(bench, things, tmp_path):
+def test_names_and_their_synonyms_have_a_token_that_no_other_thing_has(bench, things, tmp_path):
     few = [one for one in things if one.name in ("cat", "cat face", "Mrs. Claus", "hedgehog", "top hat")]
-    bench.model.write_text_tokenizer(tmp_path, few)
+    bench.text.write_text_tokenizer(tmp_path, few)
     text = load_text_tokenizer(str(tmp_path))
     ids = [text.encode(one.name) for one in few]
-    assert len({id_ for own in ids for id_ in own}) == len(few) * bench.model.NAME_TOKENS
+    assert len({id_ for own in ids for id_ in own}) == sum(map(len, ids)) == len(few)
     assert text.encode("spiny") == text.encode("Hedgehog")
     assert text.decode(text.encode("A top hat at the top, cat face")) == "a top hat at the top, cat face"
-    assert len(text.encode("a cat face")) == 1 + bench.model.NAME_TOKENS
 
 
 @pytest.mark.parametrize("layout", ["alone", "small", "pair"])
@@ -143,7 +153,6 @@ def test_the_card_has_the_recipes_credits_licence_and_limits(tmp_path):
         "license: apache-2.0",
         "Open Font License",
         "It memorises",
-        "accumulated inputs",
         "'a hedgehog'",
     ):
         assert part in card

@@ -4,6 +4,7 @@ import io
 import re
 from itertools import pairwise
 
+import pytest
 from PIL import Image
 
 from nextscale.jobs.scenes.find import find_shapes
@@ -19,6 +20,12 @@ def is_true(turns, png):
     seen = {(place_name(one.x, one.y), one.color, one.kind) for one in regions}
     if turns[0] == "<image>":
         return set(re.findall(LOOK, turns[1])) == {one[1:] for one in seen}
+    if turns[0] == "Where is each shape?":
+        parts = (
+            re.fullmatch(rf"the (.*(?:shape|{'|'.join(KINDS)})) (.+)", one) for one in turns[1].split(", ")
+        )
+        named = [({*one[1].split()} & {*COLORS, *KINDS}, one[2]) for one in parts]
+        return all(any(place == at and words <= {*look} for place, *look in seen) for words, at in named)
     gone = set(re.findall(rf"(\w[\w ]*): {LOOK}", turns[1].partition(" to ")[0]))
     found = (
         any(
@@ -30,8 +37,10 @@ def is_true(turns, png):
     return gone <= seen and all(found)
 
 
-def test_answers_are_true_of_their_image_and_not_of_the_next():
-    made = list(dialogues(24, seed=1))
+@pytest.mark.parametrize("listing", [False, True])
+def test_answers_are_true_of_their_image_and_not_of_the_next(listing):
+    made = list(dialogues(24, seed=1, listing=listing))
+    assert any(one["turns"][0] == "Where is each shape?" for one in made) == listing
     assert all(is_true(one["turns"], *one["images"]) for one in made)
     assert sum(is_true(one["turns"], *other["images"]) for one, other in pairwise(made)) < 3
 

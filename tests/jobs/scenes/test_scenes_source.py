@@ -37,6 +37,19 @@ def test_edits_have_the_tasks_that_are_asked_for() -> None:
     assert list_shards(SceneEditsSource(count=60, hold_out=True), []) != [shard]
 
 
+def test_crowded_edits_mostly_have_different_shapes_to_choose_from() -> None:
+    def with_a_choice(crowded: bool) -> float:
+        source = SceneEditsSource(count=40, tasks={"remove": 1}, crowded=crowded)
+        records = (record for shard in list_shards(source, []) for record in read(source, shard, 0, None))
+        found = (find_shapes(Image.open(io.BytesIO(record.inputs[0]))).regions for record in records)
+        return sum(len({(one.kind, one.color) for one in regions}) > 1 for regions in found) / 40
+
+    assert with_a_choice(True) > 0.65 > 0.55 > with_a_choice(False)
+    assert list_shards(SceneEditsSource(count=1, crowded=True), []) != list_shards(
+        SceneEditsSource(count=1), []
+    )
+
+
 def _showing_held_out(source: ScenesSource | SceneEditsSource | SceneVideosSource) -> int:
     """How many records show a combination that is held out."""
     records = (record for shard in list_shards(source, []) for record in read(source, shard, 0, None))

@@ -2,7 +2,9 @@
 
 from pathlib import Path
 
+import numpy as np
 import pytest
+from PIL import Image
 
 from nextscale.assets.checks import Published
 from nextscale.assets.graph import job_assets
@@ -11,6 +13,7 @@ from nextscale.infra.errors import UserError
 from nextscale.infra.job import JobSpec, load_job
 from nextscale.infra.manifest import read_manifest
 from nextscale.infra.reporter import SilentReporter
+from nextscale.jobs.media.tensors import to_tensor
 from nextscale.jobs.models.load import load_tokenizer
 from nextscale.jobs.recipe import Recipe
 from nextscale.jobs.tokenizer._check import check_tokenizer
@@ -52,6 +55,49 @@ def make_tokenizer(recipe, drop, folder):
         )
         load_job(asset.job)(specs[asset.key], SilentReporter())
     return specs
+
+
+def with_dictionary(schedule=(1, 2), probability=0, **tokenizer):
+    sizes = {"codebook_size": 64, "pixel_width": 64, "encoder_channels": 8, "decoder_channels": 8}
+    sizes |= {"stem": 4, "multipliers": [1, 2]}
+    options = {"preset": "scenes", "codebook_fit": "dictionary"} | tokenizer
+    recipe = recipe_with(sizes, **options).model_dump(exclude_unset=True)
+    recipe["levels"]["only"]["schedule"] = list(schedule)
+    return Recipe.model_validate(recipe | {"tokens": {"self_correction": {"probability": probability}}})
+
+
+@pytest.mark.parametrize(("fit", "is_exact"), [("dictionary", True), ("damped", False)])
+def test_a_dictionary_gives_a_tile_one_code_whatever_is_beside_it(write_drop, tmp_path, fit, is_exact):
+    rng = np.random.default_rng(0)
+    tiles, chosen = rng.integers(256, size=(12, 8, 8, 3), dtype=np.uint8), rng.integers(12, size=(60, 4))
+    images = [
+        Image.fromarray(np.vstack([np.hstack(tiles[one[:2]]), np.hstack(tiles[one[2:]])])) for one in chosen
+    ]
+    recipe = with_dictionary(codebook_fit=fit)
+    check_tokenizer(recipe)
+    specs = make_tokenizer(recipe, write_drop(range(40), (16, 16), dict(enumerate(images))), tmp_path)
+    tokenizer, (schedule,) = (
+        load_tokenizer(specs["tokenizer/joint"].output),
+        recipe.levels["only"].schedules(),
+    )
+    unseen = to_tensor(images[40:])
+    codes = tokenizer.encode(unseen, schedule)
+    assert (len(codes[:, 0].unique()) == 1) == is_exact
+    assert ((tokenizer.decode(codes, schedule) - unseen).abs().max() < 0.05) == is_exact
+
+
+@pytest.mark.parametrize(
+    ("options", "where"),
+    [
+        ({"preset": "tiny"}, "preset scenes or photo"),
+        ({"joint": STEPS}, "no semantic branch"),
+        ({"schedule": [1, 2, 2]}, "levels.only.schedule"),
+        ({"probability": 1}, "self_correction.probability"),
+    ],
+)
+def test_what_a_dictionary_cannot_do_is_refused(options, where):
+    with pytest.raises(UserError, match=where):
+        check_tokenizer(with_dictionary(**options))
 
 
 @pytest.mark.parametrize("decoder", [None, STEPS])
