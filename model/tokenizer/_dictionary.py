@@ -23,7 +23,7 @@ SCALES = 2
 
 _MOST_VALUES = 2**28
 """Of the features that are held in memory; later images are left out."""
-_ROUNDS = 128
+_ROUNDS, _BLOCK = 128, 256
 
 
 @torch.no_grad()
@@ -48,11 +48,13 @@ def fit_dictionary(tokenizer: ImageTokenizer, batches: Iterable[Tensor], generat
         weight[-1] = 0
     decoder.project.weight[:, -1] = 0
     cells: list[Tensor] = []
+    values = 0
     for images_BCHW in chain([first_BCHW], rest):
         cells.append(encoder.linear(images_BCHW).permute(0, 2, 3, 1).flatten(0, 2))
-        if sum(one.numel() for one in cells) >= _MOST_VALUES:
+        if (values := values + cells[-1].numel()) >= _MOST_VALUES:
             break
     cells_MP, codes_VP = torch.cat(cells), tokenizer.quantizer.pixel_VP
+    del cells
     codes_VP[0] = 0
     codes_VP[0, -1] = encoder.linear.bias[-1] = 2 * cells_MP.norm(dim=1).max()
     with full_float32(cells_MP.device):
@@ -63,15 +65,15 @@ def fit_dictionary(tokenizer: ImageTokenizer, batches: Iterable[Tensor], generat
 def _spread_sample(cells_MP: Tensor, count: int, generator: torch.Generator) -> Tensor:
     """`count` of the cells, each drawn by its squared distance from those before: k-means++, in rounds."""
     chosen: list[Tensor] = []
-    distances_M = torch.ones_like(cells_MP[:, 0])
+    distances_M, new_M = torch.ones_like(cells_MP[:, 0]), torch.empty_like(cells_MP[:, 0])
     for places_R in torch.arange(count).tensor_split(min(count, _ROUNDS)):
         # A race of exponentials: `multinomial` takes at most 2^24 weights.
         times_M = torch.empty(len(cells_MP)).exponential_(generator=generator).to(cells_MP.device)
         drawn_R = (distances_M / times_M).topk(min(len(places_R), len(cells_MP))).indices
         rows_RP = cells_MP[drawn_R[torch.arange(len(places_R)) % len(drawn_R)]]
         nearest_M, _ = nearest_codes(cells_MP, ranking_rows(rows_RP, torch.ones_like(rows_RP[0])))
-        parts = zip(cells_MP.split(2**12), nearest_M.split(2**12), strict=True)
-        new_M = torch.cat([(some - rows_RP[rows]).square_().sum(dim=1) for some, rows in parts])
-        distances_M = torch.minimum(distances_M, new_M) if chosen else new_M
+        for block in (slice(first, first + _BLOCK) for first in range(0, len(cells_MP), _BLOCK)):
+            new_M[block] = rows_RP[nearest_M[block]].sub_(cells_MP[block]).square_().sum(dim=1)
+        distances_M = torch.minimum(distances_M, new_M) if chosen else new_M.clone()
         chosen.append(rows_RP)
     return torch.cat(chosen)

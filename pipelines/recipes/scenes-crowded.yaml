@@ -79,24 +79,23 @@ model:
   separate_heads: true
 
 stages:
-  find:
+  find:                 # alone, because the loss of images would drown that of a few words
     start_from: ./scenes-edits/transformer
     level: demo
     steps: 400
     packs_per_step: 2
     workers: 1
-    mixture: {understanding: 0.8, edit: 0.2}
+    mixture: {understanding: 1}
     dialogue: true
     optimizer: muon
     learning_rate: 2e-3
     decay: 0
-    scale_reweight: 0.8
     packing:
       max_tokens: 1280
       fill: 1.0
   crowded:
     level: demo
-    steps: 6000
+    steps: 5600
     packs_per_step: 2
     workers: 1
     mixture:
