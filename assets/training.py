@@ -114,6 +114,8 @@ def _no_rise(output: Published, most: int | None, start: str) -> Verdict:
     measured = (re.fullmatch(r"loss/scale_(\d+)", name) for name in table.column_names)
     names = [f"loss/scale_{scale}" for scale in sorted(int(found[1]) for found in measured if found)]
     names = names[:COARSE_SCALES]
+    if not names and "loss/text" in table.column_names:
+        return Verdict(True, "the stage predicts only text")
     if not names:
         return Verdict(False, "no loss per scale is measured")
     rows = zip(*(table[name].to_pylist() for name in names), strict=True)

@@ -767,6 +767,12 @@ def test_a_rising_coarse_loss_fails(tmp_path: Path) -> None:
     assert not verdict(COARSE_LOSS, trained(tmp_path, unmeasured))
 
 
+def test_a_stage_that_predicts_no_image_has_no_coarse_loss_to_fail(tmp_path: Path) -> None:
+    only_text = trained(tmp_path, [{"step": n, "loss": 1.0, "loss/text": 1.0} for n in range(1, 9)])
+    assert verdict(COARSE_LOSS, only_text)
+    assert verdict(COARSE_LOSS_KEPT, only_text)
+
+
 @pytest.mark.parametrize("count", [1, 4, 8, 12])
 def test_the_noise_of_a_short_stage_is_no_rise(tmp_path: Path, count: int) -> None:
     for seed in range(10):
