@@ -1,4 +1,4 @@
-# Over a thousand named things at 64x64 pixels, alone, at places and in pairs: about four core-hours.
+# Over a thousand named things at 96x96 pixels, alone, at places and in pairs: about 50 core-minutes.
 #
 #     python bench/emoji_data.py ./emoji-data              # in a checkout; see docs/emoji.md
 #     nextscale run --recipe emoji --home ./emoji-home     # resumes exactly, so it can be trained in blocks
@@ -62,7 +62,7 @@ model:
 stages:
   pretrain:
     level: emoji
-    steps: 4000
+    steps: 2400
     packs_per_step: 1
     workers: 1
     dialogue: true      # so that it does not learn to predict prompts
@@ -105,8 +105,11 @@ card:
       Unicode License (Unicode-DFS-2016).
   limits:
     - >-
-      **It memorises.** It has seen one drawing of each thing, many times, and reproduces that drawing as well
-      as it can. Only backgrounds, places and pairs are composed anew.
+      **It memorises every thing.** There is one drawing of each, and its cells of 16x16 pixels are entries of the
+      tokenizer's codebook. The transformer learns which cells a name means, and where to put them. Only
+      backgrounds, places and pairs are composed anew.
+    - It cannot generate a new thing or another view of one, and its tokenizer is of no use for other images.
+    - It generates all cells in one step, so it shows nothing of generation from coarse to fine.
     - It knows things by their CLDR names and a few keywords. Other words mean nothing to it.
     - >-
       Held-out documents show the same things as the trained ones, often in the same composition, so their

@@ -153,6 +153,7 @@ def test_the_card_has_the_recipes_credits_licence_and_limits(tmp_path):
         "license: apache-2.0",
         "Open Font License",
         "It memorises",
+        "residual inputs",
         "'a hedgehog'",
     ):
         assert part in card
