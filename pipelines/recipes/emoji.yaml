@@ -77,12 +77,29 @@ stages:
     caption_dropout: 0
     checkpoint_every: 250
     keep_every: 1000
-    packing:
+    packing: &packing
       max_tokens: 1536
       fill: 1.0
+  rare:                 # large batches: between two looks at a rare code, Adam pushes its logit down again
+    level: emoji
+    steps: 100
+    packs_per_step: 8
+    workers: 1
+    dialogue: true
+    optimizer: muon
+    learning_rate: 2e-3
+    new_learning_rate: 3e-3
+    embedding_learning_rate: 1e-2
+    warmup_steps: 5
+    final_learning_rate: 0.02
+    decay: 0.4
+    weight_decay: 0.01
+    caption_dropout: 0
+    checkpoint_every: 20
+    packing: *packing
 
 evaluation:
-  stages: [pretrain]
+  stages: [rare]
   prompts:
     - a hedgehog
     - an avocado on a blue background
