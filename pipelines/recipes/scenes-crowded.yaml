@@ -1,9 +1,8 @@
 # Continues the model of scenes-edits.yaml on crowded scenes, so that it learns which shape an instruction
-# means. The result is shipped as `scenes`.
+# means. scenes-moves.yaml continues it.
 #
 #     nextscale export --home ./edits -o ./scenes-edits
 #     nextscale run --recipe scenes-crowded --home ./crowded
-#     nextscale export --home ./crowded -o my-model
 
 format: 2
 name: scenes-crowded

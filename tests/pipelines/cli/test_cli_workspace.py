@@ -61,7 +61,7 @@ def test_what_ships() -> None:
 def test_a_shipped_recipe_loads_and_fits_together(name: str, tmp_path: Path) -> None:
     recipe = load_yaml_model(Recipe, str(SHIPPED / f"{name}.yaml"))
     assert recipe.name == name
-    if name == "scenes-crowded":  # continues an export that has the tokenizer of `builtin`
+    if name in ("scenes-crowded", "scenes-moves"):  # they continue exports, with the shapes of `builtin`
         recipe = draft(str(tmp_path), name, ["tokenizer.pretrained=builtin"]).recipe
     tokenizer = tokenizer_shapes(recipe)
     if recipe.model.preset:  # published models have sizes and a text tokenizer of their own

@@ -1,0 +1,114 @@
+# Continues the model of scenes-crowded.yaml on new edits, half of them moves. The result is shipped as `scenes`.
+#
+#     nextscale export --home ./crowded -o ./scenes-crowded
+#     nextscale run --recipe scenes-moves --home ./crowded     # in the same home, which has most of its data
+#     nextscale export --home ./crowded -o my-model
+
+format: 2
+name: scenes-moves
+seed: 0
+
+sources:
+  t2i: {kind: scenes, count: 10000, hold_out: true, seed: 50, groups: 0.25}
+  edit:
+    kind: scene_edits
+    count: 15000
+    hold_out: true
+    seed: 61
+    wrong: 0
+    crowded: true
+    tasks: {add: 3.3, recolour: 4, move: 10.5, remove: 1.8, replace: 0.3, background: 0.1}
+  video: {kind: scene_videos, count: 120, hold_out: true, seed: 53, only: object}
+  understanding:
+    target: nextscale.jobs.scenes.source:dialogues
+    options: {count: 10000, seed: 54, listing: true}
+    version: "1"
+    shards: 4
+    shard_records: 1000
+
+expected:
+  understanding: {count: 10000}
+
+curation:
+  t2i:
+    filters:
+      min_side: 64
+      min_entropy: 0.27
+      min_sharpness: 10
+      max_border: 0.94
+      max_frame: 1
+    duplicates:
+      max_distance: 2
+      max_colour_difference: 4
+  understanding:        # a picture, then its caption or answers about it
+    rewritten: 0
+    knowledge: 0.1
+    inverted: 0.9
+    text_rich: null
+  edit:
+    met: 0              # keeps all: the source has the tasks in the right proportions
+  video:
+    filters:
+      max_looks_rank: 1
+      max_clarity_rank: 1
+  thinking:
+    share: 0.05
+
+levels:
+  demo:
+    schedule: [1, 2, 3, 4, 6, 8]
+    cell: 8
+    max_frames: 3
+
+tokenizer:
+  pretrained: ./scenes-crowded
+
+tokens:
+  self_correction:
+    probability: 1.0
+    share: 0.1
+    top_k: 2
+
+model:
+  preset: tiny
+  sizes: {kv_heads: 3}
+  input_features: accumulated
+  context_mode: final   # half as many positions for an image that is read
+  extra_inputs: [position, neighbours, source]
+  separate_heads: true
+
+stages:
+  moves:
+    start_from: ./scenes-crowded/transformer
+    level: demo
+    steps: 3400
+    packs_per_step: 2
+    workers: 1
+    mixture:
+      t2i: 0.2
+      understanding: 0.06
+      edit: 0.715
+      video: 0.017
+      thinking: 0.008
+    dialogue: true
+    optimizer: muon
+    learning_rate: 1.2e-3
+    final_learning_rate: 0.02
+    decay: 0.9
+    scale_reweight: 0.8
+    caption_dropout: 0.04
+    checkpoint_every: 250
+    packing:
+      max_tokens: 1280
+      fill: 1.0
+      repeats: {video: 5}
+
+evaluation:
+  stages: [moves]
+  prompts: 1000         # random ones, and some about the combinations that were held out
+  samples_per_prompt: 1
+  sampling:
+    guidance: 1.3
+    temperature: 0.8
+    final_temperature: 0.1
+    text_temperature: 0.3   # descriptions are either right or wrong
