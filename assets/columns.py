@@ -175,6 +175,7 @@ _CLIPS = {
 }
 
 _TEXTS = {
+    "turns": "Turns of a dialogue, with that of the system; null for any other text.",
     "sha256": "Checksum of the text.",
     "opening": "The start of the text.",
     "characters": "Length of the text.",

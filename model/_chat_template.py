@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import re
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
@@ -32,18 +33,34 @@ def around_turns(tokenizer: Any) -> tuple[str, str, str] | None:
     The second is that of the last answer, the one that the model is to write: only there does Qwen3's
     template close the thinking. None if there is no template, or it cannot write such a dialogue.
     """
+    pieces = _around(tokenizer, _TURNS)
+    return (pieces[0], pieces[3], pieces[2]) if pieces else None
+
+
+def around_system(tokenizer: Any) -> tuple[str, str] | None:
+    """The texts before a system prompt, and between it and the first question.
+
+    None if the template refuses a system prompt, leaves it out, or writes it elsewhere.
+    """
+    pieces = _around(tokenizer, (("system", "prompt0"), *_TURNS))
+    return (pieces[0], pieces[1]) if pieces else None
+
+
+def _around(tokenizer: Any, turns: Sequence[tuple[str, str]]) -> list[str] | None:
+    """What the template writes before, between and after these turns, if it writes each once, in order."""
     if not tokenizer.chat_template:
         return None
-    plain = [{"role": role, "content": text} for role, text in _TURNS]
+    texts = [text for _, text in turns]
+    plain = [{"role": role, "content": text} for role, text in turns]
     # Templates of processors may want a list of parts.
-    in_parts = [{"role": role, "content": [{"type": "text", "text": text}]} for role, text in _TURNS]
+    in_parts = [{"role": role, "content": [{"type": "text", "text": text}]} for role, text in turns]
     for messages in (plain, in_parts):
         try:
             template = _SAME_DAY + tokenizer.get_chat_template()
             written: str = tokenizer.apply_chat_template(messages, chat_template=template, tokenize=False)
         except Exception:  # a template is a program, and may want other messages than these
             continue
-        pieces = re.split("|".join(text for _, text in _TURNS), written)
-        if len(pieces) == len(_TURNS) + 1 and "'type': 'text'" not in written:
-            return pieces[0], pieces[3], pieces[2]
+        pieces = re.split(f"({'|'.join(texts)})", written)
+        if pieces[1::2] == texts and "'type': 'text'" not in written:
+            return pieces[::2]
     return None

@@ -9,7 +9,7 @@ from typing import Any, Protocol
 
 from tokenizers import Tokenizer
 
-from nextscale.model._chat_template import around_turns, processor_template
+from nextscale.model._chat_template import around_system, around_turns, processor_template
 from nextscale.model._hub import local_folder
 from nextscale.model._lfs import naming_pointers
 
@@ -20,6 +20,18 @@ END_TOKEN, USER_TOKEN, ASSISTANT_TOKEN = "<|end|>", "<|user|>", "<|assistant|>"
 _VOCABULARY_FILES = ("tokenizer.json", "vocab.json", "*.model")
 
 Ids = tuple[int, ...]
+
+
+@dataclass(frozen=True)
+class _SystemMarkers:
+    """Ids around a system prompt. They replace `Markers.begin`, and with it a template's default prompt."""
+
+    begin: Ids
+    question: Ids
+    """Between the prompt and the first question."""
+    space: str
+    """The space that ends `begin`, as in `Markers`."""
+    question_space: str
 
 
 @dataclass(frozen=True)
@@ -38,6 +50,8 @@ class Markers:
     """The space that ends a marker like `User: `. It belongs to the token of the question's first word."""
     answer_space: str = ""
     """The same before an answer."""
+    system: _SystemMarkers | None = None
+    """None if dialogues have no turn for a system prompt."""
 
 
 class TextTokenizer(Protocol):
@@ -179,19 +193,26 @@ class _PretrainedTokenizer:
         """What the chat template writes around the turns of a dialogue; None if it cannot."""
         if (pieces := around_turns(self._tokenizer)) is None:
             return None
-        self._declare_special("".join(pieces))
-        begin, answer, between = (
-            tuple(self._tokenizer.encode(piece.removesuffix(" "), add_special_tokens=False))
-            for piece in pieces
-        )
+        of_system = around_system(self._tokenizer)
+        self._declare_special("".join((*pieces, *(of_system or ()))))
+        (begin, question_space), (answer, answer_space), (between, _) = map(self._marker, pieces)
         # An answer ends with the first special token after it. Spaces before that are not worth learning.
         special = {id_ for id_, token in self._tokenizer.added_tokens_decoder.items() if token.special}
         end = next((at for at, id_ in enumerate(between) if id_ in special), None)
         if end is None:
             return None
+        system = None
+        if of_system:
+            (before, space), (after, last_space) = map(self._marker, of_system)
+            system = _SystemMarkers(before, after, space, last_space)
+        ending, go_on = between[end : end + 1], between[end + 1 :]
+        return Markers(begin, answer, ending, go_on, question_space, answer_space, system)
+
+    def _marker(self, piece: str) -> tuple[Ids, str]:
+        """The ids of a piece of the template, and the space at its end, which belongs to the next word."""
+        ids = tuple(self._tokenizer.encode(piece.removesuffix(" "), add_special_tokens=False))
         adds_space = self.encode("a a") == 2 * self.encode("a")  # before every text, as SentencePiece does
-        spaces = (" " if piece.endswith(" ") and not adds_space else "" for piece in pieces[:2])
-        return Markers(begin, answer, between[end : end + 1], between[end + 1 :], *spaces)
+        return ids, " " if piece.endswith(" ") and not adds_space else ""
 
     def _declare_special(self, markers: str) -> None:
         """Make all added tokens in the markers special, so that no text can contain them and forge a turn."""

@@ -250,7 +250,7 @@ def thresholds_hold(rules: Sequence[Rule], section: str = "") -> Check:
             low, high = (limit, math.inf) if rule.setting.startswith("min_") else (-math.inf, limit)
             values = rule.values(records)
             wrong = ~((low <= values) & (values <= high))  # NaN is never within
-            if rule not in rules:  # but a dialogue without an image has no score of one
+            if rule.may_be_missing:
                 wrong &= ~np.isnan(values)
             problems += [
                 f"{sources[row]} was kept with {values[row]:g} despite {rule.setting}: {limit:g}"

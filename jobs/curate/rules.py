@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import cache
-from typing import Any
+from typing import Any, ClassVar
 
 import numpy as np
 import numpy.typing as npt
@@ -37,14 +37,18 @@ class Rule:
     about: str
     """What is measured, in a few words: `pixels of the shorter side`."""
 
+    may_be_missing: ClassVar[bool] = False
+    """Whether a record without a value, which is NaN, passes."""
+
     def values(self, records: pa.Table) -> npt.NDArray[np.float64]:
         """What is measured, for each record."""
         found = records[self.measure] if isinstance(self.measure, str) else self.measure(records)
         return np.asarray(found, np.float64)
 
     def beyond(self, values: npt.NDArray[np.float64], limit: float) -> npt.NDArray[np.bool_]:
-        """Which values are rejected. NaN is never within a limit."""
-        return ~(values >= limit) if self.setting.startswith("min_") else ~(values <= limit)
+        """Which values are rejected. NaN is within no limit, unless the value may be missing."""
+        within = values >= limit if self.setting.startswith("min_") else values <= limit
+        return ~within & ~(np.isnan(values) & self.may_be_missing)
 
     def broken_by(self, records: pa.Table, limits: Section) -> dict[int, str]:
         """The positions of the records to reject, each with its detail: `3.1, the limit is 5`."""
@@ -67,9 +71,7 @@ class Rule:
 class _ScoreRule(Rule):
     """A limit of a plug-in's score, whose name is the reason and the column."""
 
-    def beyond(self, values: npt.NDArray[np.float64], limit: float) -> npt.NDArray[np.bool_]:
-        """A record without a value is not rejected: it errored, or has nothing to score."""
-        return super().beyond(values, limit) & ~np.isnan(values)
+    may_be_missing = True  # the record errored, or has nothing to score
 
 
 def _score_rules(scores: Mapping[str, Bounds]) -> tuple[Rule, ...]:

@@ -152,7 +152,10 @@ class Encoder:
         last = document.segments[-1]
         for before, segment in zip((None, *document.segments), document.segments, strict=False):
             if isinstance(segment, TextSegment):
-                if isinstance(before, TextSegment) and before.loss != segment.loss:
+                # In a text dialogue, every segment is a turn.
+                if isinstance(before, TextSegment) and (
+                    before.loss != segment.loss or document.family == "text"
+                ):
                     segments.append(self._text(LINE_BREAK, loss=False))
                 segments.append(self._text(segment.text, segment.loss))
             else:

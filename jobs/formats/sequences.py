@@ -5,6 +5,9 @@
 Of a dialogue, only answers are learnt, each with its end. Whatever a document only shows is a question. If it
 learns everything, its first text asks for the rest: a picture, or a whole story. Texts alone are no dialogue.
 In plain documents, questions and answers are on lines of their own.
+
+The turns of a text dialogue alternate. So if it starts with two that are not learnt, the first is its system
+prompt. Without markers for that, it is the first line of the first question.
 """
 
 from __future__ import annotations
@@ -56,12 +59,25 @@ def as_dialogue(document: DocumentTokens, text: TextTokenizer) -> DocumentTokens
         return document
     line_break = text.encode(LINE_BREAK)  # no ids at all for some tokenizers, as for an image
     turns = [one for one in document.segments if one.kind == "image" or one.ids.tolist() != line_break]
-    return replace(document, segments=tuple(_marked(turns, text.markers, text)))
+    has_prompt = document.family == "text" and [one.loss for one in turns[:2]] == [False, False]
+    prompt = turns.pop(0) if has_prompt else None
+    opening, space = _opening(prompt, text.markers, text)
+    return replace(document, segments=(*opening, *_marked(turns, text.markers, text, space)))
 
 
-def _marked(segments: Segments, markers: Markers, text: TextTokenizer) -> Iterator[SegmentTokens]:
-    yield _text(markers.begin)
-    was_answer, space = False, markers.question_space
+def _opening(prompt: SegmentTokens | None, markers: Markers, text: TextTokenizer) -> tuple[Segments, str]:
+    """What comes before the first question, with a system prompt if there is one; and the space after it."""
+    if prompt is None:
+        return [_text(markers.begin)], markers.question_space
+    if (system := markers.system) is None:
+        line = _after(markers.question_space, prompt, text), _text(text.encode(LINE_BREAK))
+        return [_text(markers.begin), *line], ""
+    turn = [_text(system.begin), _after(system.space, prompt, text), _text(system.question)]
+    return turn, system.question_space
+
+
+def _marked(segments: Segments, markers: Markers, text: TextTokenizer, space: str) -> Iterator[SegmentTokens]:
+    was_answer = False
     for segment, is_answer in zip(segments, _answers(segments), strict=True):
         if is_answer and not was_answer:
             yield _text(markers.answer)

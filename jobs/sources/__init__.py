@@ -53,11 +53,14 @@ class EditRecord:
     detail: str | None = None
 
 
+Role = Literal["system", "user", "assistant"]
+
+
 @dataclass(frozen=True)
 class Turn:
     """One turn of a dialogue; `<image>` marks the position of a picture."""
 
-    role: Literal["user", "assistant"]
+    role: Role
     text: str
 
 
@@ -103,6 +106,13 @@ class TextRecord:
     subset: str = ""
     reason: str | None = None
     detail: str | None = None
+
+
+@dataclass(frozen=True)
+class ChatRecord(TextRecord):
+    """A text that is a dialogue. `text` has all its turns, without their roles."""
+
+    turns: tuple[Turn, ...] = ()
 
 
 AnyRecord = Record | EditRecord | DialogueRecord | VideoRecord | TextRecord

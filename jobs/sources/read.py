@@ -39,6 +39,7 @@ _MODULES: dict[str, type[Any] | tuple[type[Any], ...]] = {
     "sources.realedit": kinds.RealEditSource,
     "sources.sharegpt4o": kinds.ShareGpt4oSource,
     "sources.texts": (kinds.TextJsonlSource, kinds.NemotronCcSource),
+    "sources._messages": kinds.MessagesSource,
 }
 """By the reader's module below `jobs`, which is imported only for a source of its kind."""
 

@@ -129,6 +129,15 @@ class TextJsonlSource(Listed):
     text_key: str = "text"
 
 
+class MessagesSource(Listed):
+    """Text dialogues in JSON or Parquet: lists of chat messages, with `role` and `content` or ShareGPT's
+    `from` and `value`. Only the assistant's turns are learnt."""
+
+    kind: Literal["messages"] = "messages"
+    messages_key: str | None = None
+    """The key or column of the list; null: `messages`, `conversations` or `conversation`."""
+
+
 class PluginSource(Plugin):
     """Your own generator of records, for any family: docs/extending.md. What it yields is stored."""
 
@@ -394,7 +403,7 @@ OneSubject = SceneAlbumsSource | FolderSource | OmniCorpusSource
 OneUnderstanding = LlavaOneVisionSource
 OneVideo = SceneVideosSource | VideoFolderSource | VideoWebDatasetSource | KoalaSource | OmniCorpusYtSource
 OneThinking = TripletWebDatasetSource | TripletParquetSource | TripletJsonlSource
-OneText = SceneTextsSource | TextJsonlSource | NemotronCcSource | MegaMathSource
+OneText = SceneTextsSource | TextJsonlSource | MessagesSource | NemotronCcSource | MegaMathSource
 _KIND = Field(discriminator="kind")
 T2ISource = Annotated[OneT2I | PluginSource | Mix[Annotated[OneT2I | PluginSource, _KIND]], _KIND]
 EditSource = Annotated[OneEdit | PluginSource | Mix[Annotated[OneEdit | PluginSource, _KIND]], _KIND]
@@ -416,6 +425,12 @@ def is_fetched(source: Source) -> bool:
     """Whether a source, or a part of it, lists its pictures as URLs."""
     parts = source.parts.values() if isinstance(source, Mix) else (source,)
     return any(isinstance(part, UrlSource) for part in parts)
+
+
+def _has_messages(source: Source | None) -> bool:
+    """Whether a source, or a part of it, has text dialogues."""
+    parts = source.parts.values() if isinstance(source, Mix) else (source,)
+    return any(isinstance(part, MessagesSource) for part in parts)
 
 
 def _plugins_of(source: Source) -> list[PluginSource]:

@@ -7,8 +7,8 @@ time, and no line beyond the limit is held in memory.
 from __future__ import annotations
 
 import json
-from collections.abc import Iterator, Sequence
-from functools import lru_cache
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from functools import lru_cache, partial
 from itertools import islice
 from typing import Any
 
@@ -29,6 +29,9 @@ _ESCAPES = 6
 _SAMPLE_LINES = 100
 _SAMPLE_BYTES = 8 << 20
 
+_OfFields = Callable[[str, Mapping[str, Any]], TextRecord]
+"""From the place and the fields of a JSON object to its record."""
+
 
 def list_shards(source: TextJsonlSource | NemotronCcSource, files: Sequence[FileInfo]) -> Listing:
     """One shard per file. A `.json` may be anything, so it only counts if it starts with texts."""
@@ -47,15 +50,20 @@ def read(
     source: TextJsonlSource | NemotronCcSource, shard: Shard, max_bytes: int, wanted: frozenset[str] | None
 ) -> Iterator[TextRecord]:
     """The records of a file, line by line. Damage gives one `damaged` record and ends the file."""
-    key = _key(source)
-    uri = shard.files[0].uri
+    record = partial(_record, key=_key(source), max_bytes=max_bytes)
+    return _json_records(shard.files[0].uri, record, max_bytes, wanted)
+
+
+def _json_records(
+    uri: str, record: _OfFields, max_bytes: int, wanted: frozenset[str] | None
+) -> Iterator[TextRecord]:
     number = 0
     try:
         for line in iter_json_lines(uri, _ESCAPES * max_bytes):
             place = f"{uri}#{number:09d}"
             number += 1
             if line != b"" and (wanted is None or place in wanted):
-                yield _record(place, line, key, max_bytes)
+                yield _of_line(place, line, record, max_bytes)
     except OSError as error:
         detail = why_damaged(error, f"from line {number} on")
         place = f"{uri}#{number:09d} damaged"
@@ -72,7 +80,8 @@ def _may_have_texts(file: FileInfo, key: str) -> bool:
     """Whether one of a file's first records has a text, or damage hides them. Cached for discovery."""
     try:
         lines = islice(iter_json_lines(file.uri, _SAMPLE_BYTES), _SAMPLE_LINES)
-        if any(_record(file.uri, line, key, _SAMPLE_BYTES).text is not None for line in lines):
+        record = partial(_record, key=key, max_bytes=_SAMPLE_BYTES)
+        if any(_of_line(file.uri, line, record, _SAMPLE_BYTES).text is not None for line in lines):
             return True
     except OSError as error:
         why_damaged(error, "")
@@ -81,14 +90,17 @@ def _may_have_texts(file: FileInfo, key: str) -> bool:
     return False
 
 
-def _record(place: str, line: bytes | None, key: str, max_bytes: int) -> TextRecord:
+def _of_line(place: str, line: bytes | None, record: _OfFields, max_bytes: int) -> TextRecord:
     if line is None:
         return TextRecord(place, reason="too_many_bytes", detail=f"the limit is {max_bytes}")
     try:
         value: Any = json.loads(line)
     except (ValueError, RecursionError) as error:
         return TextRecord(place, reason="not_json", detail=one_line(error))
-    fields = value if isinstance(value, dict) else {}
+    return record(place, value if isinstance(value, dict) else {})
+
+
+def _record(place: str, fields: Mapping[str, Any], key: str, max_bytes: int) -> TextRecord:
     spelled = (fields[name] for name in fields if column_key(name) == column_key(key))
     text = fields[key] if key in fields else next(spelled, None)
     if not isinstance(text, str):

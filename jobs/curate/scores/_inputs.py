@@ -5,7 +5,6 @@ A family's modules are imported when it is read, so that a worker for images loa
 
 from __future__ import annotations
 
-import hashlib
 import sys
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, field
@@ -16,7 +15,7 @@ from PIL import Image
 from nextscale.jobs.curate.originals import Row, ShardRows, match, read_originals
 from nextscale.jobs.curate.scores.settings import PerRecordSettings
 from nextscale.jobs.media.images import DecodeError, decode
-from nextscale.jobs.sources import TextRecord, VideoRecord
+from nextscale.jobs.sources import VideoRecord
 from nextscale.jobs.sources.read import read_dialogues, read_texts
 
 _ANY_SIZE = sys.maxsize
@@ -97,9 +96,8 @@ def _dialogues(part: ShardRows, settings: PerRecordSettings) -> Iterator[Item]:
 
 
 def _texts(part: ShardRows, settings: PerRecordSettings) -> Iterator[Item]:
-    def is_same(row: Row, record: TextRecord) -> bool:
-        return record.text is not None and hashlib.sha256(record.text.encode()).hexdigest() == row["sha256"]
+    from nextscale.jobs.curate.text.score import _is_same
 
     records = read_texts(settings.source, part.shard, settings.max_bytes, part.sources)
-    for row, record in match(part, records, is_same, "text"):
+    for row, record in match(part, records, _is_same, "text"):
         yield Item(row, record.text or "")

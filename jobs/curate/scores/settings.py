@@ -39,7 +39,7 @@ _TAKEN = {
     "understanding": "pictures turns characters opening task question answer small long",
     "text": "opening characters words word_length symbols alphabetic stop_words bullet_lines ellipsis_lines "
     "repeated_lines top_phrase signature drop short long few_words not_words no_stop_words "
-    "bullets ellipses repeated_phrase",
+    "bullets ellipses repeated_phrase turns",
 }
 """The columns and reasons that each family has already: a score's name becomes one of each."""
 

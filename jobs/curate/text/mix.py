@@ -6,7 +6,6 @@ has one row per input record of all drops, including those that earlier stages r
 
 from __future__ import annotations
 
-import hashlib
 from collections import Counter
 from collections.abc import Iterator, Mapping
 from fractions import Fraction
@@ -35,11 +34,11 @@ from nextscale.jobs.curate.catalogue import (
 from nextscale.jobs.curate.originals import UNIT_BYTES, Row, ShardRows, cut, match
 from nextscale.jobs.curate.quotas import choose
 from nextscale.jobs.curate.show import show, show_stages
-from nextscale.jobs.curate.text.score import FAMILY
+from nextscale.jobs.curate.text.score import FAMILY, _is_same
 from nextscale.jobs.curate.text.settings import TextMixSettings
 from nextscale.jobs.formats.curated_tars import tar_bytes
 from nextscale.jobs.runtime.units import Unit, run_units
-from nextscale.jobs.sources import TextRecord
+from nextscale.jobs.sources import ChatRecord, Turn
 from nextscale.jobs.sources.read import read_texts
 from nextscale.jobs.sources.shards import read_shards
 
@@ -184,17 +183,14 @@ def write_unit(unit: Unit[ShardRows], output: Output, settings: TextMixSettings)
 
 def _documents(part: ShardRows, settings: TextMixSettings) -> Iterator[tuple[Document, int]]:
     """The chosen texts of a shard, each with its length in bytes."""
-
-    def same(row: Row, record: TextRecord) -> bool:
-        return record.text is not None and hashlib.sha256(record.text.encode()).hexdigest() == row["sha256"]
-
     records = read_texts(settings.source, part.shard, settings.max_bytes, part.sources)
-    for row, record in match(part, records, same, "text"):
+    for row, record in match(part, records, _is_same, "text"):
         assert record.text is not None
+        turns = record.turns if isinstance(record, ChatRecord) else (Turn("assistant", record.text),)
         document = Document(
             sample_id=row["sample_id"],
             family=FAMILY,
-            segments=(TextSegment(text=record.text),),
+            segments=tuple(TextSegment(text=turn.text, loss=turn.role == "assistant") for turn in turns),
             metadata={"source": row["source"], "subset": row["subset"]},
         )
         yield document, len(record.text.encode())

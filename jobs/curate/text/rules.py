@@ -2,20 +2,42 @@
 
 from __future__ import annotations
 
+import numpy as np
+import numpy.typing as npt
+import pyarrow as pa
+
 from nextscale.jobs.curate.rules import Rule
 
+
+class _ProseRule(Rule):
+    """A rule for web pages. A good dialogue may be short, or consist of code or a list, so it is exempt."""
+
+    may_be_missing = True
+
+    def values(self, records: pa.Table) -> npt.NDArray[np.float64]:
+        """What is measured; NaN for dialogues."""
+        found = super().values(records)
+        if "turns" not in records.column_names:
+            return found
+        return np.where(np.asarray(records["turns"].is_null()), found, np.nan)
+
+
 RULES = (
-    Rule("short", "min_characters", "characters", "characters"),
+    _ProseRule("short", "min_characters", "characters", "characters"),
     Rule("long", "max_characters", "characters", "characters"),
-    Rule("few_words", "min_words", "words", "words"),
-    Rule("symbols", "max_symbols", "symbols", "hash signs and ellipses per word"),
-    Rule("not_words", "min_alphabetic", "alphabetic", "share of words with a letter"),
-    Rule("word_length", "min_word_length", "word_length", "average characters per word"),
-    Rule("word_length", "max_word_length", "word_length", "average characters per word"),
-    Rule("no_stop_words", "min_stop_words", "stop_words", "distinct stop words"),
-    Rule("bullets", "max_bullet_lines", "bullet_lines", "share of lines that begin with a bullet"),
-    Rule("ellipses", "max_ellipsis_lines", "ellipsis_lines", "share of lines that end in an ellipsis"),
-    Rule("repeated_lines", "max_repeated_lines", "repeated_lines", "share of lines that repeat another"),
-    Rule("repeated_phrase", "max_top_phrase", "top_phrase", "share of text in the most frequent word pair"),
+    _ProseRule("few_words", "min_words", "words", "words"),
+    _ProseRule("symbols", "max_symbols", "symbols", "hash signs and ellipses per word"),
+    _ProseRule("not_words", "min_alphabetic", "alphabetic", "share of words with a letter"),
+    _ProseRule("word_length", "min_word_length", "word_length", "average characters per word"),
+    _ProseRule("word_length", "max_word_length", "word_length", "average characters per word"),
+    _ProseRule("no_stop_words", "min_stop_words", "stop_words", "distinct stop words"),
+    _ProseRule("bullets", "max_bullet_lines", "bullet_lines", "share of lines that begin with a bullet"),
+    _ProseRule("ellipses", "max_ellipsis_lines", "ellipsis_lines", "share of lines that end in an ellipsis"),
+    _ProseRule(
+        "repeated_lines", "max_repeated_lines", "repeated_lines", "share of lines that repeat another"
+    ),
+    _ProseRule(
+        "repeated_phrase", "max_top_phrase", "top_phrase", "share of text in the most frequent word pair"
+    ),
 )
 """In the order in which they are tried; a rejected text has one reason."""

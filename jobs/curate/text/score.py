@@ -7,6 +7,7 @@ A1), and a MinHash signature of the text's word n-grams (Broder, 1997). Nothing 
 from __future__ import annotations
 
 import hashlib
+import json
 from collections import Counter
 from itertools import pairwise
 from typing import Any, Final
@@ -24,8 +25,9 @@ from nextscale.jobs.curate.catalogue import kept_rows
 from nextscale.jobs.curate.stages import SUFFIX, Measures, measure
 from nextscale.jobs.curate.text.settings import TextScoreSettings
 from nextscale.jobs.media.words import fold, stands_alone, words
-from nextscale.jobs.sources import TextRecord
+from nextscale.jobs.sources import ChatRecord, TextRecord
 from nextscale.jobs.sources.read import read_texts
+from nextscale.jobs.sources.settings import _has_messages
 
 FAMILY: Final = "text"
 
@@ -53,6 +55,9 @@ SCORES_SCHEMA = pa.schema(
     ]
 )
 """One row per input record. `reason` comes from the source, not from a threshold."""
+
+_WITH_TURNS = SCORES_SCHEMA.append(pa.field("turns", pa.int64()))
+"""For a source with dialogues; null for its other texts."""
 
 OPENING_CHARACTERS = 120
 
@@ -97,7 +102,7 @@ def measures(settings: TextScoreSettings) -> Measures[TextRecord]:
         TextRecord,
         lambda shard: read_texts(settings.source, shard, settings.max_bytes),
         lambda record, shard: score_row(record, shard.name, shard.part),
-        SCORES_SCHEMA,
+        _WITH_TURNS if _has_messages(settings.source) else SCORES_SCHEMA,
     )
 
 
@@ -109,13 +114,29 @@ def score_row(record: TextRecord, shard: str, part: str) -> dict[str, Any]:
         reason = record.reason or "no_text"
         id_ = sample_id(FAMILY, [b"", record.source.encode()])
         return row | {"sample_id": id_, "reason": reason, "detail": record.detail}
-    data = record.text.encode()
+    data, text = _content(record), record.text
+    if isinstance(record, ChatRecord):
+        # Many dialogues share a long system prompt, which would make them near duplicates.
+        text = "\n\n".join(turn.text for turn in record.turns if turn.role != "system")
+        row["turns"] = len(record.turns)
     known = {
         "sample_id": sample_id(FAMILY, [data]),
         "sha256": hashlib.sha256(data).hexdigest(),
-        "opening": " ".join(record.text[: 2 * OPENING_CHARACTERS].split())[:OPENING_CHARACTERS],
+        "opening": " ".join(text[: 2 * OPENING_CHARACTERS].split())[:OPENING_CHARACTERS],
     }
-    return row | known | measure_text(record.text)
+    return row | known | measure_text(text) | {"characters": len(record.text)}
+
+
+def _content(record: TextRecord) -> bytes:
+    """What identifies a text; for a dialogue, that includes who says what."""
+    if isinstance(record, ChatRecord):
+        return json.dumps([(turn.role, turn.text) for turn in record.turns]).encode()
+    return (record.text or "").encode()
+
+
+def _is_same(row: dict[str, Any], record: TextRecord) -> bool:
+    """Whether a record is still the one that was measured."""
+    return record.text is not None and hashlib.sha256(_content(record)).hexdigest() == row["sha256"]
 
 
 def measure_text(text: str) -> dict[str, Any]:

@@ -24,6 +24,7 @@ from nextscale.infra.storage import FileInfo
 from nextscale.jobs.sources import MAX_CAPTION_BYTES
 from nextscale.jobs.sources._columns import column_key, listed
 from nextscale.jobs.sources._list_columns import Rows, columns_of, likeliest_captions
+from nextscale.jobs.sources._messages import MESSAGE_KEYS
 from nextscale.jobs.sources._survey.file_types import MEDIA, FileType, file_type
 from nextscale.jobs.sources._text.delimited import open_table
 from nextscale.jobs.sources._text.json_lines import iter_json_lines
@@ -61,6 +62,7 @@ LONE_TEXTS = Contents(
 _POINTERS = Contents("only Git LFS pointers", fix="Download their content: git lfs pull")
 _UNIWORLD = Contents("edits of UniWorld-V1", "edit", "uniworld", names_files=True)
 _LLAVA = Contents("dialogues of LLaVA-OneVision", "understanding", "llava_onevision", names_files=True)
+_CHATS = Contents("text dialogues", "text", "messages")
 _REALEDIT = Contents("edits of RealEdit", "edit", "realedit", names_files=True)
 _OMNICORPUS = Contents("pages of OmniCorpus-CC", "subject", "omnicorpus")
 
@@ -212,6 +214,8 @@ def _of_rows(type_: FileType, rows: Rows) -> Contents:
         wanted = columns.split()
         if keys.issuperset(map(column_key, wanted)) if type_ is FileType.CSV else set(wanted) <= set(names):
             return contents
+    if _are_chats(rows):
+        return _CHATS
     if type_ is FileType.JSON and "conversations" in names:
         return _UNIWORLD if any(map(_answers_with_image, rows)) else _LLAVA
     binary = [name for name in names if isinstance(rows[0].get(name), bytes)]
@@ -227,6 +231,13 @@ def _of_rows(type_: FileType, rows: Rows) -> Contents:
             f"the columns {listed(names)}", fix="No column seems to hold images, paths, URLs or texts"
         )
     return found
+
+
+def _are_chats(rows: Rows) -> bool:
+    """Whether rows have lists of messages, and none has or mentions an image."""
+    chats = [row[key] for row in rows for key in MESSAGE_KEYS if isinstance(row.get(key), list)]
+    has_media = any(name in ("image", "images", "video") for name in columns_of(rows))
+    return bool(chats) and not has_media and "image>" not in str(chats)
 
 
 def _answers_with_image(row: Mapping[str, Any]) -> bool:

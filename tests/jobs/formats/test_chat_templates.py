@@ -171,3 +171,23 @@ def test_a_sentence_has_the_loss_that_transformers_gives_it(begins, tmp_path):
     assert loss(model.config) == pytest.approx(expected, abs=1e-5)
     other = replace(model.config, begin_id=None if begins else tokens.bos_token_id)
     assert loss(other) != pytest.approx(expected, abs=1e-2)
+
+
+@pytest.mark.parametrize(
+    ("template", "content", "has_role"),
+    [
+        (HEADERS, str, True),
+        (PARTS, in_parts, True),
+        ("{% if messages[0].role == 'system' %}{{ raise_exception('no') }}{% endif %}" + HEADERS, str, False),
+        (HEADERS.replace("in messages", "in messages if m.role != 'system'"), str, False),
+    ],
+    ids=["llama3", "processor", "refused", "dropped"],
+)
+def test_a_system_prompt_follows_the_template_or_begins_the_question(template, content, has_role, tmp_path):
+    theirs, text = save_tokenizer(tmp_path, template), load_text(str(tmp_path))
+    segments = [SegmentTokens("text", n == 2, np.array(text.encode(TURNS[n]), np.uint32)) for n in range(3)]
+    marked = as_dialogue(DocumentTokens(1, "text", tuple(segments)), text)
+    opening = [("system", TURNS[0]), ("user", TURNS[1])] if has_role else [("user", "\n".join(TURNS[:2]))]
+    messages = [{"role": role, "content": content(said)} for role, said in opening]
+    read = [id_ for one in marked.segments if not one.loss for id_ in one.ids.tolist()]
+    assert read == theirs.apply_chat_template(messages, add_generation_prompt=True, return_dict=False)

@@ -1,0 +1,152 @@
+"""Chat messages, from a source's files to the ids that a stage learns."""
+
+import json
+
+import pyarrow as pa
+import pyarrow.parquet as pq
+import pytest
+from support import iter_documents
+from tests.published import SMOLLM, published
+from text_curation import Curation
+from transformers import AutoTokenizer
+
+from nextscale.infra.document import Document, TextSegment
+from nextscale.infra.errors import UserError
+from nextscale.infra.storage import file_info
+from nextscale.jobs.curate.catalogue import read_catalogue
+from nextscale.jobs.extract.encode import Encoder
+from nextscale.jobs.formats.schemas import from_row
+from nextscale.jobs.formats.sequences import as_dialogue
+from nextscale.jobs.models.load import load_text
+from nextscale.jobs.sources._survey.contents import contents_of
+from nextscale.jobs.sources.discover import list_shards
+from nextscale.jobs.sources.read import read_texts
+from nextscale.jobs.sources.settings import MessagesSource, Mix, TextJsonlSource
+from nextscale.model._hub import local_folder
+
+SYSTEM, USER, ASSISTANT = ("system", "Be brief."), ("user", "2 + 2?"), ("assistant", "4")
+TURNS = [SYSTEM, USER, ASSISTANT, ("user", "Is it 4?"), ("assistant", "Yes, it is.")]
+
+
+def chat(*turns, **more):
+    return {"messages": [{"role": role, "content": text} for role, text in turns], **more}
+
+
+def write(folder, *rows):
+    folder.mkdir(exist_ok=True)
+    (folder / "a.jsonl").write_text("".join(json.dumps(row) + "\n" for row in rows))
+    return str(folder)
+
+
+def read(folder, max_bytes=1000, **settings):
+    source = MessagesSource(uri=str(folder), **settings)
+    return [one for shard in list_shards("text", source) for one in read_texts(source, shard, max_bytes)]
+
+
+def turns_of(record):
+    return [(turn.role, turn.text) for turn in record.turns]
+
+
+@pytest.mark.parametrize(
+    "row",
+    [
+        chat(SYSTEM, USER, ASSISTANT),
+        chat(("developer", "Be brief."), USER, ASSISTANT, ("user", "Thanks.")),
+        chat(("system", ""), USER, ASSISTANT, system_prompt="Be brief."),
+        chat(SYSTEM, USER, ASSISTANT, system="Be brief."),
+        chat(SYSTEM, ("user", [{"type": "text", "text": "2 +"}, {"type": "text", "text": " 2?"}]), ASSISTANT),
+        {"messages": json.dumps(chat(SYSTEM, USER, ASSISTANT)["messages"])},
+        {
+            "conversations": [{"from": "human", "value": "2 + 2?"}, {"from": "gpt", "value": "4"}],
+            "system": "Be brief.",
+        },
+    ],
+)
+def test_the_usual_forms_give_the_same_turns(row, tmp_path):
+    (record,) = read(write(tmp_path, row))
+    assert turns_of(record) == [SYSTEM, USER, ASSISTANT]
+
+
+@pytest.mark.parametrize(
+    ("row", "why"),
+    [
+        ({"text": "a"}, "no list of messages"),
+        ([1], "no list of messages"),
+        ({"messages": ["a"]}, "not an object"),
+        (chat(SYSTEM, USER), "no message of the assistant"),
+        (chat(USER, ("assistant", None)), "assistant is empty"),
+        (chat(SYSTEM, ASSISTANT, USER, ASSISTANT), "before the user"),
+        (chat(USER, SYSTEM, ASSISTANT), "system message after"),
+        (chat(USER, ("tool", "4"), ASSISTANT), "role 'tool'"),
+        (chat(("user", [{"type": "image_url"}]), ASSISTANT), "other content"),
+        ({"messages": [{"role": "assistant", "tool_calls": [{}]}]}, "calls a tool"),
+        ({"messages": [{"role": "assistant", "content": "5", "weight": 0}]}, "weight 0"),
+    ],
+)
+def test_what_cannot_be_learnt_as_meant_is_rejected(row, why, tmp_path):
+    bad, good = read(write(tmp_path, row, chat(USER, USER, ASSISTANT)))
+    assert (bad.reason, bad.text) == ("no_dialogue", None)
+    assert why in bad.detail
+    assert turns_of(good) == [("user", "2 + 2?\n\n2 + 2?"), ASSISTANT]
+
+
+def test_parquet_and_arrays_are_read_and_recognised(tmp_path):
+    rows = [chat(*TURNS), chat(USER, ("assistant", "4" * 1000))]
+    pq.write_table(pa.Table.from_pylist(rows), tmp_path / "a.parquet")
+    (tmp_path / "b.json").write_text(json.dumps(rows, indent=1))
+    (tmp_path / "dataset_info.json").write_text('{"description": "chats"}')
+    records = read(tmp_path)
+    assert [one.reason for one in records] == [None, "too_many_bytes"] * 2
+    assert turns_of(records[0]) == turns_of(records[2]) == TURNS
+    found = [contents_of(file_info(str(file))).kind for file in sorted(tmp_path.iterdir())]
+    assert found == ["messages", "messages", ""]
+    with pytest.raises(UserError, match="no column 'chat'"):
+        read(tmp_path, messages_key="chat")
+
+
+@pytest.mark.usefixtures("ray_session")
+def test_curation_keeps_short_dialogues_that_share_a_system_prompt(tmp_path):
+    prompt = ("system", " ".join(f"rule{number}" for number in range(300)))
+    other = chat(prompt, ("user", "A colour?"), ("assistant", "Red."))
+    chats = write(tmp_path / "chats", chat(prompt, USER, ASSISTANT), other, other)
+    web = write(tmp_path / "web", {"text": "2 + 2?\n\n4"})
+    source = Mix(parts={"chat": MessagesSource(uri=chats), "web": TextJsonlSource(uri=web)})
+    folder = str(Curation(tmp_path / "out", source).run(workers=1))
+    assert read_catalogue(folder)["reason"].to_pylist() == [None, None, "exact_duplicate", "short"]
+    found = {tuple((s.text, s.loss) for s in document.segments) for document, _ in iter_documents(folder)}
+    assert found == {
+        ((prompt[1], False), (question, False), (answer, True))
+        for question, answer in (("2 + 2?", "4"), ("A colour?", "Red."))
+    }
+
+
+def tokens_of(turns, text):
+    """As extraction stores a dialogue, and as a stage with `dialogue` packs it."""
+    segments = [TextSegment(text=said, loss=role == "assistant") for role, said in turns]
+    (row,) = (
+        Encoder(text, "native").encode([(Document(sample_id=1, family="text", segments=segments), {})]).rows
+    )
+    return from_row(row), as_dialogue(from_row(row), text)
+
+
+def ids_of(document, only_learnt=False):
+    return [id_ for one in document.segments if one.loss or not only_learnt for id_ in one.ids.tolist()]
+
+
+def test_without_a_system_role_the_prompt_begins_the_first_question():
+    text = load_text("builtin")
+    plain, marked = tokens_of(TURNS[:3], text)
+    assert text.decode(ids_of(plain)) == "Be brief.\n2 + 2?\n4"
+    assert ids_of(marked) == ids_of(tokens_of([("user", "Be brief.\n2 + 2?"), ASSISTANT], text)[1])
+    assert ids_of(plain, only_learnt=True) == ids_of(marked, only_learnt=True) == text.encode("4")
+
+
+def test_a_published_template_gives_the_ids_of_transformers_and_only_answers_are_learnt():
+    theirs = AutoTokenizer.from_pretrained(local_folder(published(SMOLLM), weights=False))
+    text = load_text(SMOLLM)
+    for turns in (TURNS, TURNS[1:]):
+        _, marked = tokens_of(turns, text)
+        expected = theirs.apply_chat_template(chat(*turns)["messages"], tokenize=False)
+        assert [*ids_of(marked), text.end_id] == theirs.encode(expected.removesuffix("\n"))
+        assert theirs.decode(ids_of(marked, only_learnt=True)) == "4<|im_end|>Yes, it is."
+        assert ("named SmolLM" in expected) == (SYSTEM not in turns), "the template's default prompt"
