@@ -37,7 +37,7 @@ from nextscale.jobs.media.tensors import to_tensor
 from nextscale.pipelines.workspace.trained import find_trained
 
 JUDGE = "google/siglip-base-patch16-224"
-NAMES, SHEET, _COLUMNS = 100, 64, 8
+NAMES, SHEET, _COLUMNS = 100, 64, 16
 SPLITS = ("seen", "held_out")
 KINDS = ("real", "reconstructions", "samples")
 

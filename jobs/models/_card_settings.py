@@ -16,3 +16,6 @@ class Card(Section):
     """Who made the data, and under which licence; in Markdown. Fine-tuned models keep them."""
     limits: list[str] = Field(default=[])
     """What else its users should know that it cannot do."""
+    list_words: bool = False
+    """Whether an export lists all words of the training texts, so that generating warns of unknown ones.
+    Texts may be private, so without this only the words of the built-in scenes are listed."""

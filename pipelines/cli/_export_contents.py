@@ -110,13 +110,13 @@ def _start(stored: StoredModel) -> str | None:
 
 
 def _words(recipe: Recipe, folders: Sequence[str], earlier: Exported | None) -> list[str] | None:
-    """All words that a model has read, if all its data is generated: other texts may be private."""
+    """All words that a model has read, if its data is generated or the recipe says that they are public."""
     from nextscale.jobs.formats.curated_tars import captioned_units, iter_unit
     from nextscale.jobs.models.exported import words_in
 
     generated = all(isinstance(one, Drawn | SceneTextsSource) for one in recipe.sources.given().values())
     before = earlier.words if earlier else None if recipe.model.pretrained else []
-    if not generated or before is None or not folders:
+    if not (generated or (recipe.card and recipe.card.list_words)) or before is None or not folders:
         return None
     units = (iter_unit(folder, tar) for folder in folders for tar in captioned_units(folder))
     segments = (segment for unit in units for document, _ in unit for segment in document.segments)

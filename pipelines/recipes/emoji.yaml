@@ -1,4 +1,4 @@
-# Over a thousand named things at 96x96 pixels, alone, at places and in pairs: about 50 core-minutes.
+# Over a thousand named things at 96x96 pixels, alone, at places and in pairs: about one core-hour.
 #
 #     python bench/emoji_data.py ./emoji-data              # in a checkout; see docs/emoji.md
 #     nextscale run --recipe emoji --home ./emoji-home     # resumes exactly, so it can be trained in blocks
@@ -113,6 +113,7 @@ evaluation:
 
 card:
   license: apache-2.0
+  list_words: true
   credits:
     - >-
       Images are rendered from [Noto Color Emoji](https://github.com/googlefonts/noto-emoji), © Google:
@@ -127,7 +128,10 @@ card:
       backgrounds, places and pairs are composed anew.
     - It cannot generate a new thing or another view of one, and its tokenizer is of no use for other images.
     - It generates all cells in one step, so it shows nothing of generation from coarse to fine.
-    - It knows things by their CLDR names and a few keywords. Other words mean nothing to it.
+    - >-
+      It knows things by their CLDR names and a few keywords, in prompts like those of its training: one or two
+      things, a place, and a white, blue, green or pink background. Other prompts give a jumble of cells.
+    - It was not trained to edit or describe images.
     - >-
       Held-out documents show the same things as the trained ones, often in the same composition, so their
       loss says little about generalisation.

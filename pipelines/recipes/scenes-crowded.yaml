@@ -126,3 +126,6 @@ evaluation:
     temperature: 0.8
     final_temperature: 0.1
     text_temperature: 0.3   # descriptions are either right or wrong
+
+card:
+  list_words: true

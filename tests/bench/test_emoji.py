@@ -15,7 +15,8 @@ from support import commit
 
 from nextscale.infra.errors import UserError
 from nextscale.jobs.evaluate.model_card import model_card
-from nextscale.jobs.models.exported import exported_with
+from nextscale.jobs.fingerprints.places import find_weights
+from nextscale.jobs.models.exported import exported_with, unknown_words
 from nextscale.model.text import load_text_tokenizer
 from nextscale.pipelines.workspace.home import draft
 
@@ -132,7 +133,7 @@ def test_a_sheet_keeps_its_images_large(bench, things):
     cases = bench.measures.sheet_cases(things, 0)[-16:]
     assert [case.scene.is_held_out for case in cases] == [False, True] * 8
     sheet = bench.measures.sheet([case.scene.image() for case in cases], [case.prompt for case in cases])
-    assert sheet.width > 8 * 128
+    assert sheet.width > 16 * 128
 
 
 def test_the_card_has_the_recipes_credits_licence_and_limits(tmp_path):
@@ -158,3 +159,19 @@ def test_the_card_has_the_recipes_credits_licence_and_limits(tmp_path):
     ):
         assert part in card
     assert "credits" not in exported_with("builtin").model_dump()  # release 0.1.1 would refuse the key
+
+
+def test_the_shipped_model_generates_held_out_compositions(bench, things):
+    model = bench.measures.Model("emoji", None)
+    cases = bench.measures.choose_cases(things[::300], things, [], "pair", "held_out", 0)
+    images = model.sample(cases, 0)
+    own = bench.measures.compare_pixels(cases, images, things[::300])
+    assert own["memorised"] == own["background"] == 1
+    assert own["psnr"] > 25 > bench.measures.compare_pixels(cases, images[::-1], things[::300])["psnr"]
+
+
+def test_the_shipped_model_is_small_and_warns_of_unknown_words():
+    folder = find_weights("emoji")
+    assert sum(file.stat().st_size for file in folder.rglob("*")) < 40e6
+    known = exported_with("emoji").words
+    assert unknown_words("a cute hedgehog on blue", known) == ["cute"]

@@ -170,3 +170,8 @@ def test_a_rate_of_zero_changes_no_pixel(tmp_path, home, capsys):
         generate(["two red stars"], out=tmp_path / f"{number}.png", **source)
         pixels.add(Image.open(tmp_path / f"{number}.png").tobytes())
     assert len(pixels) == 1
+
+    assert read_exported(str(tmp_path / "model")).words is None  # captions may be private
+    begin(home, None, ["card.list_words=true"])
+    export(tmp_path / "listed", home)
+    assert set(read_exported(str(tmp_path / "listed")).words) == {*OWN.words, "ring"}
