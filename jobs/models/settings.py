@@ -55,8 +55,8 @@ class Model(Section):
     eight neighbours, and the same place in the image that is edited. Short trainings learn more with them. A
     model to start from keeps its own, and gets the others so that it computes the same at first."""
     separate_heads: bool | None = Field(default=None, exclude_if=is_none)
-    """Whether training leaves text ids out of the softmax where codes are predicted, as generation always
-    does; that saves compute. null: as the model to start from, or else no (paper 2.2)."""
+    """Whether text and codes each have their own output head and softmax in training (Figure 9), as they
+    always do in generation; that saves compute. null: as the model to start from, or else no (paper 2.2)."""
     experts: int | None = Field(default=None, ge=4, exclude_if=is_none)
     """Of each feed-forward layer, such as 8; null: a dense one. A dense model to start from becomes one with
     experts that computes the same at first."""

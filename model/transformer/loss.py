@@ -68,17 +68,21 @@ def weighted_loss(
     targets_P: Tensor,
     weights_P: Tensor,
     heads: Sequence[OutputHead],
+    rows: slice = slice(None),
 ) -> LossReport:
     """The loss of supervised positions.
 
     Args:
         targets_P: rows of the heads, numbered consecutively across them.
         heads: output heads that share one softmax.
+        rows: those of the last head that take part, and are numbered.
     """
     learning = torch.is_grad_enabled()
 
     def loss(hidden_PE: Tensor, *heads_VE: Tensor) -> Any:
-        parts_VE = [part_VE for head_VE in heads_VE for part_VE in _aligned(head_VE)]
+        *others_VE, last_VE = heads_VE
+        used_VE = [*others_VE, last_VE if rows == slice(None) else last_VE[rows]]
+        parts_VE = [part_VE for head_VE in used_VE for part_VE in _aligned(head_VE)]
         return _WeightedCrossEntropy.apply(hidden_PE, targets_P, weights_P, learning, *parts_VE)
 
     loss_sum, losses_P = _with_weights(heads, hidden_PE, loss)

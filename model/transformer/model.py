@@ -93,20 +93,24 @@ class NextScaleTransformer(nn.Module):
         return replace(report, loss_sum=report.loss_sum + pull, loads_LX=loads_LX)
 
     def _cross_entropy(self, hidden_PE: Tensor, supervised_P: Tensor, batch: PackedBatch) -> LossReport:
-        """Over the unified vocabulary; with `separate_heads`, that of codes over the visual head alone."""
+        """Over the unified vocabulary; with `separate_heads`, over the codes, or over text and `<boi>`."""
         targets_P, weights_P = batch.targets_T[supervised_P], batch.weights_T[supervised_P]
         if not self.config.separate_heads:
             return weighted_loss(hidden_PE, targets_P, weights_P, (self.lm_head, self.visual_head))
 
-        def loss(is_chosen_P: Tensor, first_id: int, *heads: OutputHead) -> LossReport:
+        def loss(is_chosen_P: Tensor, labels_P: Tensor, rows: slice, *heads: OutputHead) -> LossReport:
             chosen = is_chosen_P.nonzero().squeeze(1)
             return weighted_loss(
-                hidden_PE.index_select(0, chosen), targets_P[chosen] - first_id, weights_P[chosen], heads
+                hidden_PE.index_select(0, chosen), labels_P[chosen], weights_P[chosen], heads, rows
             )
 
+        texts, size = self.config.text_vocabulary, self.config.codebook_size
         is_code_P = batch.scale_T[supervised_P] > 0
-        text = loss(~is_code_P, 0, self.lm_head, self.visual_head)
-        codes = loss(is_code_P, self.config.text_vocabulary, self.visual_head)
+        # In the text's softmax, `<boi>` directly follows the text ids.
+        text = loss(
+            ~is_code_P, targets_P.clamp_max(texts), slice(size, size + 1), self.lm_head, self.visual_head
+        )
+        codes = loss(is_code_P, targets_P - texts, slice(size), self.visual_head)
         losses_P = text.losses_P.new_empty(len(supervised_P))
         losses_P[~is_code_P], losses_P[is_code_P] = text.losses_P, codes.losses_P
         return LossReport(text.loss_sum + codes.loss_sum, text.weight_sum + codes.weight_sum, losses_P)

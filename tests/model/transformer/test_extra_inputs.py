@@ -87,17 +87,23 @@ def test_an_unknown_extra_input_is_refused():
         replace(CONFIG, extra_inputs=("colour",))
 
 
-def test_separate_heads_leave_text_out_of_the_softmax_of_codes_only():
+def test_separate_heads_have_the_two_softmaxes_of_generation():
     model, shared = make_model(separate_heads=True), make_model()
     batch = pack(DOCUMENTS, model.config, alpha=0.5)
     supervised = batch.targets_T != IGNORED
     logits, is_code = model.logits(model.hidden(batch))[supervised], batch.scale_T[supervised] > 0
-    logits = logits.masked_fill(is_code[:, None] & (torch.arange(logits.shape[1]) < TEXTS), -torch.inf)
+    ids, boi = torch.arange(logits.shape[1]), model.config.boi
+    allowed = torch.where(is_code[:, None], (ids >= TEXTS) & (ids < boi), (ids < TEXTS) | (ids == boi))
+    logits = logits.masked_fill(~allowed, -torch.inf)
+    assert (batch.targets_T == boi).any()
     expected = cross_entropy(logits, batch.targets_T[supervised], reduction="none")
     report = model(batch)
     torch.testing.assert_close(report.losses_P, expected)
     torch.testing.assert_close(report.loss_sum, (expected * batch.weights_T[supervised]).sum())
-    assert (shared(batch).losses_P[is_code] > report.losses_P[is_code]).all()
+    assert (shared(batch).losses_P > report.losses_P).all()
+    heads = model.lm_head.weight, model.visual_head.weight
+    wanted = torch.autograd.grad((expected * batch.weights_T[supervised]).sum(), heads)
+    torch.testing.assert_close(torch.autograd.grad(report.loss_sum, heads), wanted)
 
 
 def test_with_pixel_codes_a_model_computes_what_it_would_with_semantic_codes_of_zero():
