@@ -239,6 +239,8 @@ _TRAINING = _STEPS | {
     "loss/scale_*": "Loss of scale {} of the pictures, in nats per token.",
     "loss/family/*": "Loss of the {} documents, in nats per token.",
     "loss/held_out": "Loss of documents that no stage trains on, at each checkpoint.",
+    "held_out/image": "The same for their image tokens alone, without scale weights.",
+    "held_out/text": "The same for their text tokens alone.",
     "tokens": "Tokens of the step's documents, without padding.",
     "tokens/text": "Text tokens that count in the loss.",
     "tokens/scale_*": "Tokens of scale {} that count in the loss.",

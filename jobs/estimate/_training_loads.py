@@ -55,8 +55,8 @@ def _stage(setup: Setup, settings: TrainSettings) -> Load:
         training = transformer.Training(
             config,
             positions=_padded(stage.packing.max_tokens),
-            frozen=stage.trainable == "new" or lora is not None,
-            images_learn=stage.trainable == "new" or not knows_images,
+            frozen=stage.trainable != "all" or lora is not None,
+            images_learn=stage.trainable != "all" or not knows_images,
             rank=lora.rank if lora else 0,
             targets=tuple((lora or Lora()).targets),
             checkpointing=stage.gradient_checkpointing,

@@ -23,6 +23,7 @@ from nextscale.jobs.media.tensors import computing_on
 from nextscale.jobs.pack.records import FAMILIES
 from nextscale.jobs.runtime.prefetch import load_ahead, spare_cores
 from nextscale.jobs.train._merged import FACTORS
+from nextscale.jobs.train._modalities import by_modality
 from nextscale.jobs.train._shortage import for_stage
 from nextscale.jobs.train.checkpoints import KEPT
 from nextscale.jobs.train.engine import original_linear, start_engine
@@ -224,6 +225,7 @@ class _Trainer:
             batches = self._held_out_loader.batches(self._held_out)
             found = self._losses(batches, self._engine.measure([batch.packed for batch in batches]))
             row["loss/held_out"] = found["loss"]
+            row |= {f"held_out/{kind}": loss for kind, loss in by_modality(found).items()}
         return row
 
     def _losses(self, batches: Sequence[Batch], reports: Sequence[LossReport]) -> Row:

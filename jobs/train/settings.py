@@ -54,11 +54,12 @@ class Stage(Section):
     """What to start from, instead of the stage before: an earlier one, `pretrain_256`, or its checkpoint of
     some step, `pretrain_256@5000`, with its moments; or the mean weights of several, without moments,
     `pretrain_256@4000+4500+5000`; or a model of ours, as a folder or by its name on Hugging Face."""
-    trainable: Literal["new", "all"] = "all"
-    """`new`: only the weights added for images (connector, embeddings, output rows); the alignment stage."""
+    trainable: Literal["new", "all", "connector", "head"] = "all"
+    """`new`: only the weights added for images; the alignment stage. For alignment in two steps (3.2.2),
+    `connector`: those of them on the input side, with the image embeddings; `head`: their output rows."""
     lora: Lora | None = Field(default=None, exclude_if=is_none)
-    """Train a LoRA, such as `{rank: 16}`, instead of the weights. Those added for images learn beside it with
-    `trainable: new`, or if they were never trained. The stage publishes the merged model."""
+    """Train a LoRA, such as `{rank: 16}`, instead of the weights. Those added for images learn beside it if
+    `trainable` names them, or if they were never trained. The stage publishes the merged model."""
     steps: int = Field(default=0, ge=0)
     """How long to train; 0 if `tokens` or `epochs` say so."""
     tokens: float | None = Field(default=None, gt=0)

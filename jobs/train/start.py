@@ -111,10 +111,11 @@ def start_model(
     if world.rank == 0 and (warning := _dialogue_warning(name, stage, config.dialogue)):
         world.log(warning)
     model.config = replace(config, dialogue=stage.dialogue if stage.learning_rate else config.dialogue)
-    if stage.trainable == "new" or stage.lora:
+    if stage.trainable != "all" or stage.lora:
         model.requires_grad_(False)
-        for parameter in model.new_parameters().values():
-            parameter.requires_grad_(stage.trainable == "new" or source is None or has_new_inputs)
+        if stage.trainable != "all" or source is None or has_new_inputs:
+            model.visual.requires_grad_(stage.trainable != "head")
+            model.visual_head.requires_grad_(stage.trainable != "connector")
     if model.config.extra_inputs:  # they compare sums of codes, which lose their meaning as the rows drift
         model.visual.codebook.requires_grad_(False)
     model.model.set_checkpointing(stage.gradient_checkpointing)

@@ -144,22 +144,35 @@ def test_the_loss_of_held_out_documents_is_that_of_the_weights(make_spec: Any, t
     assert [loss is None for loss in losses] == [True, False, True, False, False]
     trained = NextScaleTransformer.from_pretrained(f"{spec.output}/model")
     reader, total = PackReader([folder], held_out=True), torch.zeros(2)
+    tokens: dict[str, list[float]] = {"image": [], "text": []}
     for number in range(len(reader)):
         schedules = reader.schedules(number)
+        batch = pack([to_parts(one, schedules) for one in reader[number]], trained.config)
         with torch.no_grad():
-            report = trained(pack([to_parts(one, schedules) for one in reader[number]], trained.config))
+            report = trained(batch)
         total += torch.stack([report.loss_sum, report.weight_sum])
+        is_code = batch.scale_T[batch.weights_T > 0] > 0
+        tokens["image"] += report.losses_P[is_code].tolist()
+        tokens["text"] += report.losses_P[~is_code].tolist()
     assert losses[-1] == pytest.approx(float(total[0] / total[1]), rel=1e-6)
+    for kind, own in tokens.items():
+        measured = read_table(f"{spec.output}/data/metrics.parquet")[f"held_out/{kind}"][-1].as_py()
+        assert measured == pytest.approx(sum(own) / len(own), rel=1e-6)
 
 
-def test_alignment_trains_only_what_images_brought(make_spec: Any) -> None:
-    spec = make_spec("run", steps=2, trainable="new")
+@pytest.mark.parametrize(
+    ("trainable", "parts"),
+    [("new", {"visual", "visual_head"}), ("connector", {"visual"}), ("head", {"visual_head"})],
+)
+def test_alignment_trains_only_what_images_brought(
+    make_spec: Any, small_model: str, trainable: str, parts: set[str]
+) -> None:
+    spec = make_spec("run", previous=small_model, steps=2, trainable=trainable)
     before = {name: p.clone() for name, p in start_model(task_of(spec), None).named_parameters()}
     run_to(spec)
     after = load_file(f"{spec.output}/model/model.safetensors")
     changed = {name for name in before if not torch.equal(before[name], after[name])}
-    assert changed
-    assert all(name.startswith("visual") for name in changed)
+    assert {name.partition(".")[0] for name in changed} == parts
 
 
 def test_a_stage_starts_from_the_one_before(make_spec: Any, commit_training: Any) -> None:
