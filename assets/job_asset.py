@@ -86,11 +86,14 @@ class JobAsset:
         """Whether making an output again costs a training, or questions to a model."""
         return self.is_training or _asks_a_model(self.settings(recipe, partition))
 
+    def seed(self, recipe: Recipe) -> int:
+        """The seed of its job."""
+        return recipe.training_seed if self.group == "training" else recipe.seed
+
     def compared_settings(self, recipe: Recipe, partition: str | None) -> dict[str, Any]:
         """The settings that determine an output, as JSON values."""
-        return as_compared(self.settings(recipe, partition), dict(self.thresholds) or None) | {
-            "seed": recipe.seed
-        }
+        settings = as_compared(self.settings(recipe, partition), dict(self.thresholds) or None)
+        return settings | {"seed": self.seed(recipe)}
 
     def fingerprint(self, recipe: Recipe, partition: str | None, input_hashes: dict[str, list[str]]) -> str:
         """The fingerprint of what the job makes from these inputs."""
@@ -100,7 +103,7 @@ class JobAsset:
         """Dagster's code version: the settings of every level, with thresholds, and the job's version."""
         keys: list[str | None] = [f"{SEPARATOR}{level}" for level in self.levels]
         settings = [as_compared(self.settings(recipe, key)) for key in keys or [None]]
-        return digest({"version": self.version, "seed": recipe.seed, "settings": settings})[:16]
+        return digest({"version": self.version, "seed": self.seed(recipe), "settings": settings})[:16]
 
     def folder(self, home: str, partition: str | None, name: str) -> str:
         """The output folder for a fingerprint."""

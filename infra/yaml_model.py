@@ -49,6 +49,18 @@ def load_yaml_model(
     context = {"path": path, "written": deepcopy(written), "overridden": set(typed), **(context or {})}
     for key, text in typed.items():
         _set(data, key, _value(text))
+    return _validated(model, path, node, data, typed, context)
+
+
+def _validated(
+    model: type[M],
+    path: str,
+    node: yaml.Node | None,
+    data: dict[str, Any],
+    typed: dict[str, str],
+    context: dict[str, Any],
+) -> M:
+    """The model of `data`, which holds the file's values and the overrides `typed`, and may be changed."""
     while True:
         try:
             return model.model_validate(data, context=context)

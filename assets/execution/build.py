@@ -170,7 +170,7 @@ def spec_of(place: Place, project: Project) -> JobSpec[Any]:
         fingerprint=place.fingerprint,
         version=place.version,
         earlier_versions=() if asset.key in project.rebuild else asset.earlier_versions,
-        seed=recipe.seed,
+        seed=asset.seed(recipe),
         inputs=place.inputs,
         output=place.folder,
         cache=storage.join(project.home, "cache"),

@@ -14,7 +14,7 @@ from pydantic import Field, ModelWrapValidatorHandler, ValidationInfo, model_val
 from nextscale.infra._notices import warn
 from nextscale.infra.document import Family
 from nextscale.infra.inference import Inference
-from nextscale.infra.section import Section, is_none
+from nextscale.infra.section import Section, _is_empty, is_none
 from nextscale.infra.yaml_model import load_yaml_model
 from nextscale.jobs.benchmarks.settings import Benchmarks
 from nextscale.jobs.curate.edit.settings import EditCuration
@@ -32,6 +32,7 @@ from nextscale.jobs.models._card_settings import Card
 from nextscale.jobs.models.settings import Model
 from nextscale.jobs.recipe._formats import FORMAT, upgrade
 from nextscale.jobs.recipe._inherited import inherit
+from nextscale.jobs.recipe._variants import Seeds, Variants
 from nextscale.jobs.reinforce.settings import NAME as RL
 from nextscale.jobs.reinforce.settings import Reinforcement
 from nextscale.jobs.replay.settings import Replay
@@ -72,6 +73,12 @@ class Recipe(Section):
     """Whose defaults and meanings apply. 1: those of release 0.1.0; 2: those of 0.1.1 and later."""
     name: str
     seed: int = 0
+    seeds: Seeds = Field(default=[], exclude_if=_is_empty)
+    """Train the transformer once with each, in place of `seed`: other initial weights and another order of
+    the packs. The runs share data, tokenizer, packs and prompts. The first gives the home's own model."""
+    variants: Variants = Field(default={}, exclude_if=_is_empty)
+    """Ablations by name, each with the settings in which it differs from this recipe, the baseline, as for
+    `--set`: `{two_heads: {model.separate_heads: true}}`. Each runs with all `seeds`: docs/ablations.md."""
     launcher: Literal["in_process", "ray_jobs"] = "in_process"
     """Where jobs run: in this process with a local Ray, or through the Ray Jobs API."""
     ray_address: str = "http://127.0.0.1:8265"
@@ -260,6 +267,16 @@ class Recipe(Section):
     def _inference(self) -> Inference:
         """The section with its device filled in."""
         return self.inference.model_copy(update={"device": self.inference.device or self.device})
+
+    @property
+    def has_several_runs(self) -> bool:
+        """Whether it has variants or several seeds to compare."""
+        return bool(self.variants) or len(self.seeds) > 1
+
+    @property
+    def training_seed(self) -> int:
+        """The seed of the transformer's trainings."""
+        return self.seeds[0] if self.seeds else self.seed
 
     @property
     def trainings(self) -> list[str]:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from itertools import chain
 
@@ -20,11 +21,13 @@ from nextscale.assets.planner.plan import StageResult, materialize_stale
 from nextscale.assets.selection import select as selected
 from nextscale.infra.errors import UserError
 from nextscale.jobs.recipe import Recipe
+from nextscale.jobs.recipe._variants import BASELINE
 from nextscale.pipelines.api._announce import announce
 from nextscale.pipelines.api._conservation import broken_links
 from nextscale.pipelines.api._first_samples import first_samples, in_turn, print_forecast, print_samples
 from nextscale.pipelines.api._warnings import Warnings
 from nextscale.pipelines.api.console import done_line, make_view
+from nextscale.pipelines.workspace._variants import Run, runs_of
 from nextscale.pipelines.workspace.home import Workspace
 
 
@@ -41,6 +44,8 @@ class RunResult:
     """Of the checks that do not block."""
     broken: list[str]
     """A line for each output that lost records."""
+    made_by_others: int = 0
+    """How many outputs were made for variants and further seeds; they are not among `outputs`."""
 
     def __repr__(self) -> str:
         return "\n".join([*map(done_line, self.outputs), *(f"warning: {line}" for line in self.warnings)])
@@ -52,7 +57,74 @@ class RunResult:
 
 
 def build(workspace: Workspace, select: str | None = None, rebuild: str | None = None) -> RunResult:
-    """Build a selection and what is upstream of it. If a problem stops it, finished assets stay so."""
+    """Build a selection and what is upstream of it. If a problem stops it, finished assets stay so.
+
+    With variants or several seeds, it builds that of every run, and returns the outputs of the first.
+
+    Raises:
+        UserError: also if another run than the first fails, but only after all were tried.
+    """
+    first, *others = runs_of(workspace.recipe, workspace.home)
+    if not others:
+        return _build(workspace, select, rebuild)
+    _check_variants(workspace, others, select)
+    print(f"run 1 of {len(others) + 1}: {first.title}", file=sys.stderr, flush=True)
+    made = _build(workspace, select, rebuild)
+    warnings, broken, failed = list(made.warnings), list(made.broken), []
+    for number, run in enumerate(others, 2):
+        print(f"run {number} of {len(others) + 1}: {run.title}", file=sys.stderr, flush=True)
+        chosen, again = (_terms_in(run.recipe, one) for one in (select, rebuild))
+        if chosen == "":
+            continue
+        try:
+            result = _build(Workspace(workspace.home, run.recipe), chosen, again or None, is_own=False)
+        except UserError as error:  # a variant that diverges must not hold up the others
+            print(f"warning: {run.title} failed: {error}", file=sys.stderr, flush=True)
+            failed.append((run, error))
+            continue
+        warnings += [f"{run.title}: {line}" for line in result.warnings if line not in made.warnings]
+        broken += result.broken
+        made = replace(made, made_by_others=made.made_by_others + sum(not o.reused for o in result.outputs))
+    # Dagster knows one output of each asset, the latest. That has to be the home's own.
+    _build(workspace, select, None)
+    if failed:
+        (run, why), count = failed[0], f"{len(failed)} of {len(others) + 1} runs failed"
+        raise UserError(f"{count}; {run.title}: {why.what}", why.where, why.fix)
+    return replace(made, warnings=warnings, broken=broken)
+
+
+def _check_variants(workspace: Workspace, runs: Sequence[Run], select: str | None) -> None:
+    """Check what variants need for the outputs that they lack, before the baseline trains for days."""
+    for recipe in {run.variant: run.recipe for run in runs if run.variant != BASELINE}.values():
+        if terms := _terms_in(recipe, select or "*"):
+            variant = Workspace(workspace.home, recipe)
+            done = {place.asset.key for place in variant.places() if place.manifest}
+            chosen = selected(job_assets(recipe), terms, upstream=True)
+            _check_needs(variant.project(), [one for one in chosen if one.key not in done])
+
+
+def _check_needs(project: Project, assets: Sequence[JobAsset]) -> None:
+    """Refuse assets whose models cannot be had, or that do not fit the GPUs."""
+    for line in check_models_of(project, assets, runs=True):
+        print(f"warning: {line}", file=sys.stderr, flush=True)
+    for line in check_gpus_of(project, assets):
+        print(line, file=sys.stderr, flush=True)
+
+
+def _terms_in(recipe: Recipe, selection: str | None) -> str | None:
+    """The terms of a selection that match in a recipe: a variant may lack assets of its baseline."""
+    if selection is None:
+        return None
+    assets, terms = job_assets(recipe), []
+    for term in selection.split(","):
+        with suppress(UserError):
+            selected(assets, term or ",")
+            terms.append(term)
+    return ",".join(terms)
+
+
+def _build(workspace: Workspace, select: str | None, rebuild: str | None, is_own: bool = True) -> RunResult:
+    """Build one recipe; with `is_own`, it becomes that of the home."""
     assets = job_assets(workspace.recipe)
     # An empty option, as from an unset shell variable, is an error and does not select everything.
     select, rebuild = (None if one is None else one or "," for one in (select, rebuild))
@@ -69,17 +141,15 @@ def build(workspace: Workspace, select: str | None = None, rebuild: str | None =
         left = announce(project, instance, {asset.key for asset in chosen})
         to_make = [one for one in chosen if one.key in left]
         _start_lone_worker(project, to_make, drops)
-        for line in check_models_of(project, to_make, runs=True):
-            print(f"warning: {line}", file=sys.stderr, flush=True)
-        for line in check_gpus_of(project, to_make):
-            print(line, file=sys.stderr, flush=True)
+        _check_needs(project, to_make)
         # Only now: a recipe that cannot even start must not replace the home's own.
-        workspace.keep_recipe()
+        if is_own:
+            workspace.keep_recipe()
         check_plugins_of(project, to_make)  # after it, as it records which ones the user has named
         if workspace.fit_note:
             print(workspace.fit_note, file=sys.stderr, flush=True)
         parts: Sequence[str | None] = [selection]
-        if first := first_samples(workspace, chosen, left):
+        if first := is_own and first_samples(workspace, chosen, left):
             print_forecast(workspace, chosen, left, first)
             parts = in_turn(chosen, first)
         warnings, locator = Warnings(project), Locator(project, drops)

@@ -92,6 +92,12 @@ class Project:
         """The state of every output, inputs first: `fresh`, `outdated`, `stale`, `missing` or `failed`."""
         return self._workspace().statuses()
 
+    def compare(self) -> dict[str, Any]:
+        """The finished results of the recipe's `variants` and `seeds`, as `nextscale compare --json`."""
+        from nextscale.pipelines.workspace._comparison import compare
+
+        return compare(self._workspace()).as_json()
+
     def folders(self, key: str) -> list[str]:
         """The finished output of an asset: a folder or URI for each partition."""
         return _finished(self._workspace(), key)
@@ -144,7 +150,7 @@ class Project:
             text = load_text(recipe.model.text_tokenizer)
             config = transformer_config(recipe.model, text, tokenizer_config(tokenizer))
         reweight = recipe.stages[name].scale_reweight
-        return PackDataset(folders, config, held_out, caption_dropout, reweight, recipe.seed)
+        return PackDataset(folders, config, held_out, caption_dropout, reweight, recipe.training_seed)
 
     def definitions(
         self, key_prefix: str | Sequence[str] = (), *, pools: Mapping[str, str] | None = None

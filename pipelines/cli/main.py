@@ -27,6 +27,7 @@ from nextscale.infra._notices import Notice
 from nextscale.infra._terminal import printable
 from nextscale.infra.errors import UserError, is_interrupt
 from nextscale.pipelines.cli import (
+    compare,
     doctor,
     evaluate_tokenizer,
     export,
@@ -75,6 +76,7 @@ Examples:
 - `nextscale plan --recipe paper-7b`: what a recipe will take, in hours, storage and money
 - `nextscale status`: what exists and what is out of date, and why
 - `nextscale models`: every model that the home holds, whatever recipe or release trained it
+- `nextscale compare`: the results of a recipe's `variants` and `seeds`, side by side
 - `nextscale trace ./holiday/beach.jpg`: what happened to a picture, up to the checkpoints that saw it
 - `nextscale forget ./holiday/beach.jpg`: remove it from all packs
 """
@@ -94,6 +96,7 @@ app.command()(run.run)
 app.command()(up.up)
 app.command()(status.status)
 app.command()(models.models)
+app.command()(compare.compare)
 app.command()(trace.trace)
 app.command()(forget.forget)
 app.command()(generate.generate)

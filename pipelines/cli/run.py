@@ -11,6 +11,7 @@ import typer
 
 import nextscale
 from nextscale.pipelines.api._conservation import broken_links as broken_links
+from nextscale.pipelines.cli.compare import _print_comparison
 from nextscale.pipelines.cli.options import FitOption, HomeOption, JsonOption, RecipeOption, SetOption
 
 if TYPE_CHECKING:
@@ -20,6 +21,7 @@ if TYPE_CHECKING:
     from nextscale.assets.planner.plan import StageResult
     from nextscale.jobs.recipe import Recipe
     from nextscale.pipelines.api._build import RunResult
+    from nextscale.pipelines.workspace._comparison import Comparison
 
 EVALUATION, TRAINING = "evaluation/", "training/"
 
@@ -70,7 +72,8 @@ def run(
 ) -> None:
     """Build everything a recipe describes. Existing results are reused, also those of earlier releases.
 
-    The home remembers the recipe: `up`, `status` and `generate` use it from then on.
+    The home remembers the recipe: `up`, `status` and `generate` use it from then on. If it has `variants` or
+    `seeds`, all are run and then compared.
 
     Examples:
 
@@ -92,7 +95,9 @@ def run(
         _print_losses(results)
         print_metrics(read_metrics(made.recipe, results))
         _print_benchmarks(made.recipe, results)
-        reused = all(result.reused for result in results)
+        if made.recipe.has_several_runs:
+            _print_comparison(_compared(made))
+        reused = all(result.reused for result in results) and not made.made_by_others
         print("nothing to do: everything already exists" if reused else "done")
         for line in made.warnings:
             print(f"warning: {line}")
@@ -129,10 +134,12 @@ def demo(
     _print_losses(results)
     print_metrics(read_metrics(made.recipe, results))
     _print_benchmarks(made.recipe, results)
+    if made.recipe.has_several_runs:
+        _print_comparison(_compared(made))
     print()
     if not made.broken:
         print("conserved: at every stage, each record was kept, rejected with a reason, or errored")
-    if all(result.reused for result in results):
+    if all(result.reused for result in results) and not made.made_by_others:
         print("recomputed: nothing; everything already existed")
     pictures = _pictures(results)
     for result in _evaluations(results):
@@ -154,6 +161,13 @@ def _build(project: nextscale.Project, select: str | None = None, rebuild: str |
 
     with stdout_to_stderr():
         return project.build(select, rebuild=rebuild)
+
+
+def _compared(made: RunResult) -> Comparison:
+    from nextscale.pipelines.workspace._comparison import compare
+    from nextscale.pipelines.workspace.home import Workspace
+
+    return compare(Workspace(made.home, made.recipe))
 
 
 LOSSES = {"loss": "loss", "text": "loss/text", "layout": "loss/scale_1", "held out": "loss/held_out"}
@@ -228,7 +242,7 @@ def _to_json(made: RunResult) -> dict[str, Any]:
         "losses": _losses(results),
         "pictures": _pictures(results),
         "warnings": made.warnings,
-    }
+    } | ({"comparison": _compared(made).as_json()} if made.recipe.has_several_runs else {})
 
 
 def with_upstream(selection: str, assets: Sequence[JobAsset]) -> str:

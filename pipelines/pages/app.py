@@ -17,7 +17,16 @@ from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 from nextscale.infra.errors import UserError
 from nextscale.jobs.serve.api import create_api
-from nextscale.pipelines.pages import benchmarks, data, draw, overview, pictures, thresholds, training
+from nextscale.pipelines.pages import (
+    benchmarks,
+    data,
+    draw,
+    overview,
+    pictures,
+    thresholds,
+    training,
+    variants,
+)
 from nextscale.pipelines.pages.catalogues import Catalogues
 from nextscale.pipelines.pages.commands import Commands
 from nextscale.pipelines.pages.home import Home
@@ -51,7 +60,7 @@ def create_app(site: Site) -> ASGIApp:
     """The application; put a `Guard` before it."""
     app = FastAPI(openapi_url=None, dependencies=[Depends(_refuse_changes)])
     app.state.site = site
-    for module in (overview, data, thresholds, training, benchmarks, pictures):
+    for module in (overview, data, thresholds, training, variants, benchmarks, pictures):
         app.include_router(module.routes)
     if not site.read_only:
         app.include_router(draw.routes)

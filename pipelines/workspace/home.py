@@ -276,9 +276,20 @@ def draft(home: str | None, recipe: str | None, overrides: list[str] | None = No
         trust(model)
     model = _with_text_as_trained(model, resolve_home(home))
     model = _with_metrics_as_begun(model, stored)
-    # Dagster runs in another folder, where relative paths would not match.
-    model = map_places(model, storage.absolute, _absolute_weights)
-    return Workspace(resolve_home(home), with_stored_starts(model, stored) if stored else model)
+
+    def anchored(one: Recipe) -> Recipe:
+        # Dagster runs in another folder, where relative paths would not match.
+        one = map_places(one, storage.absolute, _absolute_weights)
+        return with_stored_starts(one, stored) if stored else one
+
+    model = anchored(model)
+    if model.variants:
+        from nextscale.pipelines.workspace._variants import runs_of, with_checked_variants
+
+        model = with_checked_variants(model, path, resolve_home(home), anchored)
+        if recipe is not None:
+            trust([run.recipe for run in runs_of(model, resolve_home(home))])
+    return Workspace(resolve_home(home), model)
 
 
 def _with_text_as_trained(recipe: Recipe, home: str) -> Recipe:

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import os
+from collections.abc import Callable
 from functools import partial
+from typing import Any
 
 from nextscale.infra import storage
 from nextscale.infra.plugins.settings import map_plugins
@@ -16,7 +18,15 @@ def follow_move(recipe: Recipe, then: str, now: str) -> Recipe:
     follow = partial(_moved, then=then, now=now)
     if then == now:
         return recipe
-    return map_plugins(map_places(recipe, follow, follow), lambda plugin: plugin.moved(follow))
+    moved = map_plugins(map_places(recipe, follow, follow), lambda plugin: plugin.moved(follow))
+    return moved.model_copy(update={"variants": _map_texts(recipe.variants, follow)})
+
+
+def _map_texts(values: Any, change: Callable[[str], str]) -> Any:
+    """Variants are plain values, in which any text may be a path."""
+    if isinstance(values, dict):
+        return {key: _map_texts(value, change) for key, value in values.items()}
+    return change(values) if isinstance(values, str) else values
 
 
 def _moved(place: str, then: str, now: str) -> str:

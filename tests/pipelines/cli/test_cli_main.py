@@ -26,6 +26,7 @@ COMMANDS = (
     "trace",
     "forget",
     "generate",
+    "compare",
     "import-tokenizer",
     "evaluate-tokenizer",
     "flops",

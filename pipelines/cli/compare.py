@@ -1,0 +1,59 @@
+"""`nextscale compare`: the results of a recipe's variants and seeds, side by side."""
+
+from __future__ import annotations
+
+import json
+import shlex
+from itertools import groupby
+from typing import TYPE_CHECKING
+
+from nextscale.pipelines.cli.options import HomeOption, JsonOption
+
+if TYPE_CHECKING:
+    from nextscale.pipelines.workspace._comparison import Comparison
+
+
+def compare(home: HomeOption = None, as_json: JsonOption = False) -> None:
+    """Compare the variants of a home's recipe: what differs, and means and spreads over the seeds.
+
+    It shows what is finished, also during a run. `nextscale up` has the same with curves.
+
+    - `nextscale run --set 'variants.two_heads={model.separate_heads: true}' --set 'seeds=[0, 1, 2]'`
+    - `nextscale compare --json`: also the value of each seed, and the names of the models
+    """
+    from nextscale.pipelines.workspace import _comparison
+    from nextscale.pipelines.workspace.home import resume
+
+    workspace = resume(home)
+    found = _comparison.compare(workspace)
+    if as_json:
+        print(json.dumps(found.as_json()))
+        return
+    _print_comparison(found)
+    if any(len(one.finished) < len(found.seeds) for one in found.variants.values()):
+        print(f"to finish the other runs: nextscale run --home {shlex.quote(workspace.home)}")
+
+
+def _print_comparison(found: Comparison) -> None:
+    """Print the variants, then a table for each asset with a row for each metric and variant."""
+    from rich.markup import escape
+
+    from nextscale.infra._terminal import printable
+    from nextscale.pipelines.api.console import make_console, start_table
+    from nextscale.pipelines.workspace._comparison import HOW_TO_READ
+
+    seeds, console = len(found.seeds), make_console()
+    table = start_table(("variant",), ("finished",), ("differs in",))
+    for name, one in found.variants.items():
+        changes = "\n".join(escape(printable(line)) for line in one.described)
+        table.add_row(name, f"{len(one.finished)} of {seeds}", changes)
+    console.print(table)
+    for asset, metrics in groupby(found.metrics, key=lambda metric: metric.asset):
+        table = start_table((escape(asset), "variant"), ("mean",), ("difference",))
+        for metric in metrics:
+            for number, name in enumerate(one for one in found.variants if one in metric.samples):
+                title = "" if number else escape(metric.name)
+                table.add_row(title, name, metric.cell(name, seeds), metric.difference_cell(name))
+        console.print("", table)
+    if found.metrics:
+        print(f"\n{HOW_TO_READ}")

@@ -1,0 +1,62 @@
+# The paper's Figure 9 and Table 1 in small, with a published language model: two output heads instead of one,
+# and a quarter of text in the mixture. It downloads 270 MB, and stores 15 models of 540 MB.
+#
+#     nextscale run --recipe ablation-backbone --home ./backbone
+#
+# docs/ablations.md explains variants and seeds; docs/findings.md has the results.
+
+format: 2
+name: ablation-backbone
+seeds: [0, 1, 2]
+variants:
+  two_heads: {model.separate_heads: true}
+  with_text: {stages.finetune.mixture: {t2i: 0.75, text: 0.25}}   # shares the baseline's alignment
+
+sources:
+  t2i: {kind: scenes, count: 700, shard_records: 700}
+  text: {kind: scene_texts, count: 300}
+
+curation:
+  t2i:
+    filters: {min_side: 64, min_entropy: 0.27, min_sharpness: 10, max_border: 0.94, max_frame: 1}
+    duplicates: {max_distance: 2, max_colour_difference: 4}
+  text:
+    filters: {min_words: 30}
+
+levels:
+  small: {schedule: [1, 2, 3, 4], cell: 8}
+
+tokenizer: {pretrained: builtin}
+tokenizer_evaluation: {pictures: 16}
+
+tokens:
+  self_correction: {probability: 1.0, share: 0.1, top_k: 2}
+
+model:
+  pretrained: HuggingFaceTB/SmolLM2-135M-Instruct
+  input_features: accumulated
+
+stages:
+  alignment:
+    level: small
+    trainable: new
+    steps: 24
+    packs_per_step: 1
+    workers: 1
+    learning_rate: 3e-3
+    warmup_steps: 2
+    decay: 0
+    caption_dropout: 0
+    packing: &packing {max_tokens: 192, fill: 1.0, held_out: 0.04, min_balance: 0}
+  finetune:             # the paper trains all weights; a LoRA takes half as long on a CPU
+    level: small
+    trainable: new
+    lora: {rank: 8}
+    steps: 40
+    packs_per_step: 1
+    workers: 1
+    learning_rate: 1e-3
+    warmup_steps: 4
+    decay: 0.5
+    caption_dropout: 0
+    packing: *packing
