@@ -1,15 +1,11 @@
-"""What makes a small model draw better after equal seconds of training on one core, tried on the drawn world.
+"""Two comparisons on generated scenes that no recipe can express; bench/ablations has the others.
 
     python bench/findings.py order        scale by scale against code by code
-    python bench/findings.py inputs       residual against accumulated inputs, also with self-correction
-    python bench/findings.py experts      dense against experts of equal compute, by pictures seen
     python bench/findings.py riddles      the builtin model, with and without thinking first
-    python bench/findings.py recipe       choices that a recipe has to make
-    python bench/findings.py sampling     the builtin model, by guidance and temperature
 
-Each writes a results file, the first four a picture. Every training runs on one thread, timed in processor
-seconds. It is judged by how well it predicts the codes of unseen pictures, and by the share of its own
-pictures of single shapes that show exactly what a prompt asks for.
+Each writes a results file and a picture. Every training runs on one thread, timed in processor seconds. It is
+judged by how well it predicts the codes of unseen pictures, and by the share of its own pictures of single
+shapes that show exactly what a prompt asks for.
 """
 
 from __future__ import annotations
@@ -17,15 +13,15 @@ from __future__ import annotations
 import argparse
 import io
 import time
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import ProcessPoolExecutor
-from dataclasses import asdict, dataclass, replace
+from dataclasses import dataclass, replace
 from functools import partial
 from itertools import count, islice
 from multiprocessing import get_context
 from pathlib import Path
 from statistics import mean
-from typing import Any, Literal, get_args
+from typing import Any, Literal
 
 import numpy as np
 import numpy.typing as npt
@@ -47,15 +43,10 @@ from nextscale.jobs.scenes.sample import make_sample
 from nextscale.jobs.scenes.truth import Truth
 from nextscale.jobs.scenes.verify import verify
 from nextscale.jobs.train.loop import learning_rate
-from nextscale.model.scales import ScaleSchedule, square
+from nextscale.model.scales import square
 from nextscale.model.text import TextTokenizer
 from nextscale.model.tokenizer import ImageTokenizer
-from nextscale.model.tokenizer.codebook import fit_codebook
-from nextscale.model.tokenizer.quantizer import SharedQuantizer
-from nextscale.model.tokenizer.tokenizer import Correction, draw_ranks
-from nextscale.model.transformer.config import InputFeatures, TransformerConfig
-from nextscale.model.transformer.cost import flops_per_position
-from nextscale.model.transformer.experts import load_figures
+from nextscale.model.transformer.config import TransformerConfig
 from nextscale.model.transformer.generate import generate
 from nextscale.model.transformer.layout import ImagePart, Part, TextPart, pack
 from nextscale.model.transformer.model import NextScaleTransformer
@@ -66,7 +57,9 @@ PACKAGES = ["torch"]
 PICTURES = Path(__file__).parents[1] / "docs/pictures"
 
 SIZE, CELL = 64, 8
-SCENES, HELD_OUT, ENCODED_AT_ONCE, FITTED = 8000, 200, 100, 600
+SCHEDULE = square((1, 2, 3, 4, 6, 8), CELL)
+SCENES, HELD_OUT, ENCODED_AT_ONCE = 8000, 200, 100
+BATCH, RATE, FINAL_RATE = 4, 2e-3, 0.05
 WARMUP = 0.02
 """Share of the time that the learning rate rises."""
 RESOLUTION = 1_000_000
@@ -74,82 +67,16 @@ RESOLUTION = 1_000_000
 PROMPTS, DRAWN_AT_ONCE = 120, 40
 TEMPERATURES = (0.6, 0.2)
 """Each model is sampled with all, and judged by its best one."""
-SEEN = (700, 1400, 2100, 2800)
-"""The numbers of pictures after which a training of equal length in pictures is judged."""
 RIDDLES, MAX_THOUGHT = 120, 120
 """How many are asked, about scenes with one shape, and the length of what is written before the picture."""
 TITLES = {"accuracy": "Pictures that are right", "nats_per_picture": "Nats per picture (less is better)"}
 
 
-@dataclass(frozen=True)
-class Trial:
-    """How a training differs from the others."""
+Order = Literal["scales", "codes"]
+"""Whether a picture's codes are predicted a scale at a time, or one at a time like text."""
 
-    order: Literal["scales", "codes"] = "scales"
-    """Whether a picture's codes are predicted a scale at a time, or one at a time like text."""
-    inputs: InputFeatures = "accumulated"
-    hidden: int = 192
-    layers: int = 4
-    batch: int = 8
-    rate: float = 2e-3
-    final_rate: float = 0.05
-    """As a share of `rate`."""
-    scenes: int = SCENES
-    sides: tuple[int, ...] = (1, 2, 3, 4, 6, 8)
-    codes: int | None = None
-    """The size of a new codebook, fitted by k-means between the builtin encoder and decoder."""
-    corrected: float = 0.0
-    """Share of the input codes that are one of the four nearest (self-correction)."""
-    one_shape: float = 0.0
-    """Share of the time, from the start, in which it sees only scenes with one shape."""
-    described: float = 0.0
-    """Share of the documents in which the caption follows the picture."""
-    experts: int = 0
-    active_experts: int = 0
-
-    @property
-    def schedule(self) -> ScaleSchedule:
-        """Of its pictures."""
-        return square(self.sides, CELL)
-
-
-ONE_SHAPE = Trial(one_shape=1, batch=4)
-TRIALS = {
-    "order": {"scale by scale": ONE_SHAPE, "code by code": replace(ONE_SHAPE, order="codes")},
-    "inputs": {
-        f"{inputs}{words}": replace(ONE_SHAPE, inputs=inputs, codes=1024, corrected=share)
-        for inputs in get_args(InputFeatures)
-        for words, share in (("", 0.0), (", self-correction", 0.6))
-    },
-    "recipe": {
-        "baseline": Trial(),
-        "64 codes": Trial(codes=64),
-        "4 scales": Trial(sides=(1, 2, 4, 8)),
-        "hidden 128": Trial(hidden=128),
-        "8 layers": Trial(layers=8),
-        "batches of 4": Trial(batch=4),
-        "learning rate 7e-4": Trial(rate=7e-4),
-        "learning rate 5e-3": Trial(rate=5e-3),
-        "constant learning rate": Trial(final_rate=1),
-        "500 scenes": Trial(scenes=500),
-        "one shape first": Trial(one_shape=0.5),
-        "a third descriptions": Trial(described=1 / 3),
-    },
-}
-
-EXPERTS = {"dense": ONE_SHAPE, "2 of 8 experts": replace(ONE_SHAPE, experts=8, active_experts=2)}
-
+ORDERS: dict[str, Order] = {"scale by scale": "scales", "code by code": "codes"}
 MODES: dict[str, Mode] = {"drawn at once": "picture", "solved first": "think"}
-
-SAMPLINGS = {
-    f"guidance {guidance}, temperature {temperature} to {final}": Sampling(
-        guidance=guidance, temperature=temperature, final_temperature=final
-    )
-    for guidance, temperature, final in [
-        (1.0, 1.0, 1.0), (1.0, 0.8, 0.1), (1.3, 0.8, 0.1), (1.3, 0.8, 0.8), (1.3, 0.3, 0.1), (3.0, 0.8, 0.1),
-    ]
-}  # fmt: skip
-"""Ways to sample from the model that comes with this package."""
 
 
 @dataclass(frozen=True)
@@ -171,31 +98,21 @@ def main() -> None:
     calls: dict[str, Callable[[int], dict[str, Any]]]
     if study == "riddles":
         calls = {how: partial(solve, how) for how in MODES}
-    elif study == "sampling":
-        calls = {name: partial(sampled_well, sampling) for name, sampling in SAMPLINGS.items()}
-    elif study == "experts":
-        world = draw_world()
-        calls = {name: partial(follow, world, trial) for name, trial in EXPERTS.items()}
-        settings |= {"first_trial": asdict(ONE_SHAPE)}
     else:
-        world, trials = draw_world(), TRIALS[study]
-        calls = {name: partial(run, world, trial, options.seconds) for name, trial in trials.items()}
-        settings |= {"seconds": options.seconds, "first_trial": asdict(next(iter(trials.values())))}
+        world = draw_world()
+        calls = {name: partial(run, world, order, options.seconds) for name, order in ORDERS.items()}
+        settings |= {"seconds": options.seconds}
     with ProcessPoolExecutor(options.processes, get_context("spawn"), torch.set_num_threads, (1,)) as pool:
         running = {name: pool.map(call, range(options.seeds)) for name, call in calls.items()}
         figures = {name: list(found) for name, found in running.items()}
     write_result(f"findings-{study}", {"settings": settings, "trials": figures}, PACKAGES)
-    if study not in ("recipe", "sampling"):
-        chart = show_curves(figures) if study == "experts" else show(figures)
-        (PICTURES / f"findings-{study}.png").write_bytes(chart)
+    (PICTURES / f"findings-{study}.png").write_bytes(show(figures))
 
 
 def parse() -> argparse.Namespace:
     """The command line."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
-    parser.add_argument(
-        "study", nargs="?", default="order", choices=[*TRIALS, "experts", "riddles", "sampling"]
-    )
+    parser.add_argument("study", nargs="?", default="order", choices=["order", "riddles"])
     parser.add_argument("--seconds", type=float, default=120, help="of each training")
     parser.add_argument("--seeds", type=int, default=3)
     parser.add_argument("--processes", type=int, default=2, help="trainings side by side")
@@ -216,97 +133,61 @@ def draw_world() -> World:
 
 
 @torch.no_grad()
-def tokenise(world: World, trial: Trial, text: TextTokenizer) -> tuple[ImageTokenizer, Scenes]:
-    """A trial's image tokenizer, and all scenes in its codes."""
-    tokenizer, generator = load_tokenizer("builtin/decoder"), torch.Generator().manual_seed(0)
-    features_NChw, schedule = torch.from_numpy(world.features_NChw), trial.schedule
-    if trial.codes:
-        torch.manual_seed(0)
-        tokenizer.config = replace(tokenizer.config, codebook_size=trial.codes)
-        tokenizer.quantizer = SharedQuantizer(tokenizer.config)
-        fit_codebook(tokenizer.quantizer, features_NChw[:FITTED], schedule, generator)
-    pictures = []
-    for start in range(0, len(features_NChw), ENCODED_AT_ONCE):
-        correction = Correction(share=trial.corrected if start < SCENES else 0, top_k=4)
-        ranks = draw_ranks(schedule, correction, [generator] * ENCODED_AT_ONCE)
-        found = tokenizer.quantizer(features_NChw[start : start + ENCODED_AT_ONCE], schedule.grids, ranks)
-        pairs = zip(torch.cat(found.nearest, 1).numpy(), torch.cat(found.chosen, 1).numpy(), strict=True)
-        pictures += [ImagePart(schedule, targets=targets, inputs=inputs) for targets, inputs in pairs]
+def tokenise(world: World, text: TextTokenizer) -> tuple[ImageTokenizer, Scenes]:
+    """The image tokenizer, and all scenes in its codes."""
+    tokenizer, pictures = load_tokenizer("builtin/decoder"), []
+    for features_NChw in torch.split(torch.from_numpy(world.features_NChw), ENCODED_AT_ONCE):
+        found = tokenizer.quantizer(features_NChw, SCHEDULE.grids)
+        pictures += [ImagePart(SCHEDULE, codes, codes) for codes in torch.cat(found.nearest, 1).numpy()]
     return tokenizer, list(zip((TextPart(text.encode(one)) for one in world.captions), pictures, strict=True))
 
 
-def run(world: World, trial: Trial, seconds: float, seed: int) -> dict[str, Any]:
+def run(world: World, order: Order, seconds: float, seed: int) -> dict[str, Any]:
     """Train and judge one model."""
     text = load_text("builtin")
-    tokenizer, scenes = tokenise(world, trial, text)
-    model = new_model(trial, seed, text, tokenizer)
-    *_, steps = train(model, scenes, world, trial, seed, lambda _, spent: spent / seconds, text)
-    found = {"steps": steps, "pictures": steps * trial.batch}
-    measured = found | assess(model, scenes, world, trial, text, tokenizer)
-    print(trial, seed, measured, flush=True)
+    tokenizer, scenes = tokenise(world, text)
+    model = new_model(order, seed, text, tokenizer)
+    steps = train(model, scenes, world, order, seed, seconds, text)
+    found = {"steps": steps, "pictures": steps * BATCH}
+    measured = found | assess(model, scenes, world, order, text, tokenizer)
+    print(order, seed, measured, flush=True)
     return measured
-
-
-def follow(world: World, trial: Trial, seed: int) -> dict[str, Any]:
-    """Train one model on a number of pictures, and judge it on the way."""
-    text = load_text("builtin")
-    tokenizer, scenes = tokenise(world, trial, text)
-    model = new_model(trial, seed, text, tokenizer)
-    curve, seconds, start = [], 0.0, time.process_time()
-    for steps in train(model, scenes, world, trial, seed, lambda n, _: n * trial.batch / SEEN[-1], text):
-        if steps * trial.batch in SEEN:
-            seconds += time.process_time() - start
-            found = {"pictures": steps * trial.batch, "seconds": round(seconds, 1)}
-            curve.append(found | assess(model, scenes, world, trial, text, tokenizer))
-            print(trial, seed, curve[-1], flush=True)
-            start = time.process_time()
-    weights = sum(weight.numel() for weight in model.parameters())
-    return {"weights": weights, "flops_per_position": flops_per_position(model.config), "curve": curve}
 
 
 def assess(
     model: NextScaleTransformer,
     scenes: Scenes,
     world: World,
-    trial: Trial,
+    order: Order,
     text: TextTokenizer,
     tokenizer: ImageTokenizer,
 ) -> dict[str, float]:
-    """How well a model predicts and draws, and how evenly unseen scenes use its experts."""
+    """How well a model predicts and draws."""
     asked = random_prompts(1, PROMPTS, ("single_object", "colors"))
-    accuracy = {t: judge(model, trial, text, tokenizer, asked, t) for t in TEMPERATURES}
+    accuracy = {t: judge(model, order, text, tokenizer, asked, t) for t in TEMPERATURES}
     best = max(accuracy, key=lambda temperature: accuracy[temperature])
-    unseen = [scenes[n] for n in range(SCENES, len(scenes)) if trial.one_shape < 1 or world.is_single_N[n]]
-    found = {
-        "nats_per_picture": round(unseen_loss(model, unseen, trial, text), 1),
+    unseen = [scenes[n] for n in range(SCENES, len(scenes)) if world.is_single_N[n]]
+    return {
+        "nats_per_picture": round(unseen_loss(model, unseen, order, text), 1),
         "accuracy": round(accuracy[best], 3),
         "temperature": best,
     }
-    if trial.experts:
-        with torch.no_grad():
-            loads_LX = model(pack(unseen, model.config)).loads_LX
-        found |= {name: round(load, 2) for name, load in load_figures(loads_LX).items()}
-    return found
 
 
 def new_model(
-    trial: Trial, seed: int, text: TextTokenizer, tokenizer: ImageTokenizer
+    order: Order, seed: int, text: TextTokenizer, tokenizer: ImageTokenizer
 ) -> NextScaleTransformer:
     """A transformer with random weights. Codes that are predicted like text are further text ids."""
     torch.manual_seed(seed)
     codes = tokenizer.config.codebook_size
     config = TransformerConfig.preset(
         "tiny",
-        text_vocabulary=text.size + (codes if trial.order == "codes" else 0),
+        text_vocabulary=text.size + (codes if order == "codes" else 0),
         codebook_size=codes,
         codebook_width=tokenizer.config.codebook_width,
         end_id=text.end_id,
     )
-    sizes = {"hidden": trial.hidden, "heads": trial.hidden // 64, "intermediate": trial.hidden * 8 // 3}
-    sizes |= {"experts": trial.experts, "active_experts": trial.active_experts}
-    model = NextScaleTransformer(
-        replace(config, **sizes, layers=trial.layers, input_features=trial.inputs)  # type: ignore[arg-type]
-    )
+    model = NextScaleTransformer(replace(config, input_features="accumulated"))
     model.set_codebook(tokenizer.codebook())
     return model
 
@@ -315,54 +196,50 @@ def train(
     model: NextScaleTransformer,
     scenes: Scenes,
     world: World,
-    trial: Trial,
+    order: Order,
     seed: int,
-    done: Callable[[int, float], float],
+    seconds: float,
     text: TextTokenizer,
-) -> Iterator[int]:
-    """Train, and count the steps. `done` is the share of the training after steps and processor seconds."""
+) -> int:
+    """Train on scenes with one shape for so many processor seconds; return the number of steps."""
     rng = np.random.default_rng(seed)
-    optimizer = torch.optim.AdamW(model.parameters(), trial.rate, (0.9, 0.95), weight_decay=0.05, fused=True)
+    optimizer = torch.optim.AdamW(model.parameters(), RATE, (0.9, 0.95), weight_decay=0.05, fused=True)
     start, steps = time.process_time(), 0
-    while (share := done(steps, time.process_time() - start)) < 1:
-        seen = np.flatnonzero(world.is_single_N[: trial.scenes] | (share >= trial.one_shape))
+    seen = np.flatnonzero(world.is_single_N[:SCENES])
+    while (share := (time.process_time() - start) / seconds) < 1:
         documents: list[list[Part]] = [
-            [replace(picture, loss=False), caption]
-            if rng.random() < trial.described
-            else [caption, in_order(picture, trial, text)]
-            for caption, picture in (scenes[n] for n in rng.choice(seen, trial.batch))
+            [caption, in_order(picture, order, text)]
+            for caption, picture in (scenes[n] for n in rng.choice(seen, BATCH))
         ]
         report = model(pack(documents, model.config))
         optimizer.zero_grad()
         torch.autograd.backward(report.loss_sum / report.weight_sum)
         torch.nn.utils.clip_grad_norm_(model.parameters(), 1.0)
-        rate = learning_rate(
-            int(share * RESOLUTION), RESOLUTION, trial.rate, int(WARMUP * RESOLUTION), trial.final_rate
-        )
+        rate = learning_rate(int(share * RESOLUTION), RESOLUTION, RATE, int(WARMUP * RESOLUTION), FINAL_RATE)
         for group in optimizer.param_groups:
             group["lr"] = rate
         optimizer.step()
         steps += 1
-        yield steps
+    return steps
 
 
-def in_order(picture: ImagePart, trial: Trial, text: TextTokenizer) -> Part:
-    """A picture as a trial predicts it."""
-    return TextPart(picture.targets + text.size) if trial.order == "codes" else picture
+def in_order(picture: ImagePart, order: Order, text: TextTokenizer) -> Part:
+    """A picture as an order predicts it."""
+    return TextPart(picture.targets + text.size) if order == "codes" else picture
 
 
 @torch.no_grad()
-def unseen_loss(model: NextScaleTransformer, scenes: Scenes, trial: Trial, text: TextTokenizer) -> float:
+def unseen_loss(model: NextScaleTransformer, scenes: Scenes, order: Order, text: TextTokenizer) -> float:
     """Nats that the codes of an unseen picture take, given its caption."""
     documents = (
-        [replace(caption, loss=False), in_order(picture, trial, text)] for caption, picture in scenes
+        [replace(caption, loss=False), in_order(picture, order, text)] for caption, picture in scenes
     )
     return mean(float(model(pack([document], model.config)).losses_P.sum()) for document in documents)
 
 
 def judge(
     model: NextScaleTransformer,
-    trial: Trial,
+    order: Order,
     text: TextTokenizer,
     tokenizer: ImageTokenizer,
     asked: Sequence[Prompt],
@@ -372,54 +249,42 @@ def judge(
     right = []
     for start in range(0, len(asked), DRAWN_AT_ONCE):
         some = asked[start : start + DRAWN_AT_ONCE]
-        codes = write(model, trial, text, [one.text for one in some], temperature)
-        pictures = to_images(tokenizer.decode(codes, trial.schedule))
+        codes = write(model, order, text, [one.text for one in some], temperature)
+        pictures = to_images(tokenizer.decode(codes, SCHEDULE))
         right += [verify(image, one.truth).passed for image, one in zip(pictures, some, strict=True)]
     return mean(right)
 
 
 def write(
-    model: NextScaleTransformer, trial: Trial, text: TextTokenizer, asked: Sequence[str], temperature: float
+    model: NextScaleTransformer, order: Order, text: TextTokenizer, asked: Sequence[str], temperature: float
 ) -> Tensor:
     """The codes [B, tokens] of a picture for each text."""
-    like_text = trial.order == "codes"
+    like_text = order == "codes"
     requests = [
         Request(
             seed=seed,
             context=(TextPart(text.encode(one), loss=False),),
-            schedule=None if like_text else trial.schedule,
+            schedule=None if like_text else SCHEDULE,
             images=0 if like_text else 1,
             text_first=like_text,
-            max_text=trial.schedule.tokens,
+            max_text=SCHEDULE.tokens,
         )
         for seed, one in enumerate(asked)
     ]
     sampling = SamplingOptions(guidance=1.0, temperature=temperature, final_temperature=min(temperature, 0.1))
     written = generate(model, requests, sampling, TextSampling(temperature=temperature))
-    return torch.from_numpy(
-        np.stack([codes_of(parts, trial, text.size if like_text else 0) for parts in written])
-    )
+    return torch.from_numpy(np.stack([codes_of(parts, text.size if like_text else 0) for parts in written]))
 
 
-def codes_of(parts: Sequence[Part], trial: Trial, first: int) -> np.ndarray[Any, np.dtype[np.int64]]:
+def codes_of(parts: Sequence[Part], first: int) -> np.ndarray[Any, np.dtype[np.int64]]:
     """The codes of a written picture; those that the model left out are 0, and text in between is, too."""
     for part in parts:
         if isinstance(part, ImagePart):
             return np.asarray(part.targets, np.int64)
     ids = [id_ - first for part in parts if isinstance(part, TextPart) for id_ in part.ids]
-    codes = np.zeros(trial.schedule.tokens, np.int64)
+    codes = np.zeros(SCHEDULE.tokens, np.int64)
     codes[: len(ids)] = np.maximum(ids, 0)
     return codes
-
-
-def sampled_well(sampling: Sampling, seed: int) -> dict[str, float]:
-    """The share of right pictures of the model that comes with this package."""
-    generator, _ = shipped()
-    right = [
-        verify(generator.sample(prompt.text, [number], sampling)[0], prompt.truth).passed
-        for number, prompt in enumerate(random_prompts(seed + 1, PROMPTS))
-    ]
-    return {"accuracy": round(mean(right), 3)}
 
 
 def solve(how: str, seed: int) -> dict[str, float]:
@@ -464,20 +329,6 @@ def show(figures: Mapping[str, Sequence[Mapping[str, float]]]) -> bytes:
         dress(axes, TITLES[measure])
     charts[0].set_yticks(range(len(figures)), list(figures))
     charts[0].invert_yaxis()
-    return encode_figure(figure)
-
-
-def show_curves(figures: Mapping[str, Sequence[Mapping[str, Any]]]) -> bytes:
-    """A chart for each measure by pictures seen: a line for the mean of each trial, a dot for each seed."""
-    figure = new_figure(9, 3.2)
-    for axes, (measure, title) in zip(figure.subplots(1, len(TITLES)), TITLES.items(), strict=True):
-        for (name, runs), colour in zip(figures.items(), (BLUE, ORANGE), strict=True):
-            found = np.array([[point[measure] for point in run["curve"]] for run in runs])
-            axes.plot(SEEN, found.mean(0), color=colour, label=name)
-            axes.plot(SEEN, found.T, "o", color=colour, markersize=4, alpha=0.6)
-        axes.set(xlabel="pictures seen", xticks=SEEN)
-        dress(axes, title)
-    axes.legend(frameon=False)
     return encode_figure(figure)
 
 
