@@ -52,7 +52,7 @@ stages:
     level: small
     trainable: new
     lora: {rank: 8}
-    steps: 40
+    steps: 24
     packs_per_step: 1
     workers: 1
     learning_rate: 1e-3
