@@ -2,6 +2,10 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
+from pydantic import BaseModel
+
 from nextscale.assets import (
     _metrics,
     _replay,
@@ -26,6 +30,7 @@ from nextscale.assets.job_asset import JobAsset
 from nextscale.assets.partitions import FAMILIES
 from nextscale.assets.selection import select as select
 from nextscale.infra.document import Family
+from nextscale.jobs.curate._redaction.settings import Redacting, Redaction
 from nextscale.jobs.recipe import Recipe
 from nextscale.jobs.sources.discover import raw_asset
 
@@ -47,6 +52,8 @@ def job_assets(recipe: Recipe) -> list[JobAsset]:
     has_semantic = recipe.tokenizer.keep_semantic or "joint" in recipe.tokenizer.trainings
     if not has_semantic and not any(_SEMANTIC in one.inputs for one in curated):
         curated = [asset for asset in curated if asset.key != _SEMANTIC]
+    if redaction := recipe.curation.redact:
+        curated = [_redacting(asset, redaction) for asset in curated]
     curated += _replay.assets(recipe)
     extracted = tokens.assets(recipe, curated)
     stages = [
@@ -70,6 +77,16 @@ def job_assets(recipe: Recipe) -> list[JobAsset]:
         *stages,
         *reinforcement.assets(recipe),
     ]
+
+
+def _redacting(asset: JobAsset, redaction: Redaction) -> JobAsset:
+    """The asset with `curation.redact` in its settings, if its job applies that."""
+
+    def settings(recipe: Recipe, partition: str | None) -> BaseModel:
+        own = asset.settings(recipe, partition)
+        return own.model_copy(update={"redact": redaction}) if isinstance(own, Redacting) else own
+
+    return replace(asset, settings=settings)
 
 
 def families_read(assets: list[JobAsset], selected: list[JobAsset]) -> list[Family]:

@@ -16,6 +16,8 @@ from nextscale.infra.document import Document, Family, format_id, sample_id
 from nextscale.infra.job import JobSpec, only_input
 from nextscale.infra.manifest import FileEntry, Output, Receipt
 from nextscale.infra.reporter import Reporter
+from nextscale.jobs.curate._redaction.apply import redacted
+from nextscale.jobs.curate._redaction.settings import Redaction
 from nextscale.jobs.curate.catalogue import CATALOGUE, read_parts, unanswered
 from nextscale.jobs.curate.originals import tar_units
 from nextscale.jobs.formats.curated_tars import Media, iter_unit, tar_bytes
@@ -46,6 +48,7 @@ class Asker(ABC):
     family: ClassVar[Family]
     schema: ClassVar[pa.Schema]
     """Columns of a row: those of every catalogue, `unit`, `parent` (a curated picture), and the family's."""
+    _redact: Redaction | None = None
 
     def __init__(self, output: Output, captioned: str, vlm: VlmSettings, cache: str | None) -> None:
         self._output, self._captioned, self._model = output, captioned, vlm
@@ -92,8 +95,9 @@ class Asker(ABC):
                     row["sample_id"] = documents[-1][0].sample_id
             rows.append(row)
         table = pa.Table.from_pylist(rows, schema=self.schema)
+        data = tar_bytes(redacted(documents, self._redact))
         entries = (
-            self._output.publish(f"data/{unit.name}.tar", tar_bytes(documents), len(documents)),
+            self._output.publish(f"data/{unit.name}.tar", data, len(documents)),
             self._output.publish_table(f"data/{unit.name}.rows.parquet", table),
             *transcript.publish(),
         )

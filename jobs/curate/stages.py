@@ -25,6 +25,8 @@ from nextscale.infra.errors import UserError
 from nextscale.infra.job import JobSpec, commit
 from nextscale.infra.manifest import FileEntry, Manifest, Output, Receipt, read_manifest, read_table
 from nextscale.infra.reporter import Reporter
+from nextscale.jobs.curate._redaction.apply import redacted
+from nextscale.jobs.curate._redaction.settings import Redaction
 from nextscale.jobs.curate.catalogue import (
     CATALOGUE,
     EARLIER,
@@ -146,6 +148,7 @@ def write(
     documents: Callable[[ShardRows], Iterator[tuple[Document, Media]]],
     noun: str,
     complete: Callable[[pa.Table], pa.Table] = lambda own: own,
+    redact: Redaction | None = None,
 ) -> tuple[pa.Table, FileEntry, list[FileEntry]]:
     """Publish the kept rows as documents, in one tar per shard or part of a shard.
 
@@ -154,6 +157,7 @@ def write(
         folder: the finished stage that they come from.
         documents: builds the documents of some rows from their re-read originals.
         complete: adds columns to the rows once they have their `unit`.
+        redact: applied to the documents, not to the rows.
 
     Returns:
         The catalogue: these rows, with the `unit` whose tar has the document, and those that earlier stages
@@ -161,7 +165,7 @@ def write(
     """
     output = Output(spec.output)
     units = plan_units(kept_rows(own).to_pylist(), read_shards(folder))
-    work = partial(_write_unit, output=output, documents=documents)
+    work = partial(_write_unit, output=output, documents=documents, redact=redact)
     receipts = run_units(output, units, work, report, spec.resources, noun=noun)
     names = {row["source"]: unit.name for unit in units for row in unit.payload.rows}
     own = set_column(own, "unit", [names.get(source) for source in own["source"].to_pylist()], pa.string())
@@ -276,6 +280,8 @@ def _write_unit(
     unit: Unit[ShardRows],
     output: Output,
     documents: Callable[[ShardRows], Iterator[tuple[Document, Media]]],
+    redact: Redaction | None,
 ) -> Receipt:
-    entry = output.publish(f"data/{unit.name}.tar", tar_bytes(documents(unit.payload)), unit.size)
+    data = tar_bytes(redacted(documents(unit.payload), redact))
+    entry = output.publish(f"data/{unit.name}.tar", data, unit.size)
     return Receipt(unit=unit.name, files=(entry,), counts=Counts(total=unit.size, kept=unit.size))

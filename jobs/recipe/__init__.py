@@ -17,6 +17,7 @@ from nextscale.infra.inference import Inference
 from nextscale.infra.section import Section, _is_empty, is_none
 from nextscale.infra.yaml_model import load_yaml_model
 from nextscale.jobs.benchmarks.settings import Benchmarks
+from nextscale.jobs.curate._redaction.settings import Redaction
 from nextscale.jobs.curate.edit.settings import EditCuration
 from nextscale.jobs.curate.subject.settings import SubjectCuration
 from nextscale.jobs.curate.t2i.settings import T2ICuration
@@ -60,6 +61,8 @@ class Curation(Section):
     text: TextCuration = TextCuration()
     thinking: ThinkingCuration | None = None
     """Instructions and reasoning for curated pictures, and those of its own source; null makes none."""
+    redact: Redaction | None = Field(default=None, exclude_if=is_none)
+    """Replaces e-mail addresses and phone numbers in all families' documents; null leaves them."""
 
 
 SampleId = Annotated[str, Field(pattern="^[0-9a-f]{16}$")]
@@ -204,7 +207,7 @@ class Recipe(Section):
     @model_validator(mode="after")
     def _scores_have_records(self) -> Self:
         for family, section in self.curation:
-            if section and section.scores and family not in self.sources.given():
+            if getattr(section, "scores", None) and family not in self.sources.given():
                 raise ValueError(f"curation.{family}.scores are of the records of sources.{family}: add it")
         for stage, section in self.stages.items():
             for name, one in section.portions.items():

@@ -7,6 +7,7 @@ from typing import Annotated
 from pydantic import Field
 
 from nextscale.infra.section import Section, Weights, is_none
+from nextscale.jobs.curate._redaction.settings import Redacting
 
 
 class SemanticEncoder(Section):
@@ -35,7 +36,7 @@ class SemanticEncoder(Section):
     """Pixels per side in training, a multiple of the preset's patch size; pictures are cropped to squares."""
 
 
-class SemanticSettings(Section):
+class SemanticSettings(Redacting):
     """tokenizer/semantic, inputs t2i/filtered and t2i/scored (all drops): a small SigLIP2 in the preset's
     size."""
 

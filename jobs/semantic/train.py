@@ -7,10 +7,12 @@ from __future__ import annotations
 
 from collections.abc import Generator, Iterator
 from contextlib import contextmanager
+from dataclasses import replace
 from functools import partial
 from itertools import islice
 from pathlib import Path
 
+import pyarrow as pa
 import torch
 from open_clip.loss import SigLipLoss
 from torch import Tensor, nn
@@ -23,6 +25,8 @@ from nextscale.infra.job import JobSpec
 from nextscale.infra.manifest import Manifest, Output
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.charts.sheets import contact_sheet
+from nextscale.jobs.curate._redaction.apply import redact
+from nextscale.jobs.curate.catalogue import set_column
 from nextscale.jobs.encoders.encoder import TrainedOn
 from nextscale.jobs.media.tensors import computing_on, mixed_precision, to_images
 from nextscale.jobs.models.load import load_text, preset_config, published_folder
@@ -94,6 +98,9 @@ def _find(task: Task[SemanticSettings]) -> tuple[Captioned, list[int], list[int]
     key, column = ("t2i/captioned", "text") if "t2i/captioned" in task.inputs else ("t2i/filtered", "caption")
     folders = zip(task.inputs[key], task.inputs["t2i/scored"], strict=True)
     found = find_captioned([Drop(*pair, column) for pair in folders], task.settings.semantic.pictures)
+    if redaction := task.settings.redact:
+        captions = [redact(caption, redaction) for caption in found.rows["caption"].to_pylist()]
+        found = replace(found, rows=set_column(found.rows, "caption", captions, pa.string()))
     return found, *hold_out(found.rows["sample_id"].to_pylist())
 
 

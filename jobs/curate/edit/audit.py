@@ -40,7 +40,7 @@ def run(spec: JobSpec[EditAuditSettings], report: Reporter) -> Manifest:
             reasons.append(None)
     own = reject(judged, reasons, details)
     catalogue, entry, tars = write(
-        spec, report, own, folder, partial(documents, source=settings.source), "edits"
+        spec, report, own, folder, partial(documents, source=settings.source), "edits", redact=settings.redact
     )
     scored = only_input(spec, "edit/scored")
     show_audited(Output(spec.output), report, catalogue, own, scored)

@@ -23,6 +23,7 @@ from nextscale.infra.document import Document, ImageSegment, format_id
 from nextscale.infra.job import JobSpec, commit, only_input
 from nextscale.infra.manifest import FileEntry, Manifest, Output, Receipt
 from nextscale.infra.reporter import Reporter
+from nextscale.jobs.curate._redaction.apply import redact
 from nextscale.jobs.curate.captions import Verdict, judge_caption
 from nextscale.jobs.curate.catalogue import (
     kept_rows,
@@ -104,6 +105,11 @@ def run(spec: JobSpec[CaptionSettings], report: Reporter) -> Manifest:
             for row in read_parts(spec.output, asked, _ANSWERS).to_pylist()
         }
         verdicts = [answers.get(row["source"], own) for row, own in zip(rows, verdicts, strict=True)]
+    if settings.redact:  # here, because the catalogue has all that a document holds
+        verdicts = [
+            judge_caption(redact(one[0], settings.redact), None, settings.captions) if one[0] else one
+            for one in verdicts
+        ]
     texts, reasons, details = ([verdict[part] for verdict in verdicts] for part in range(3))
     own = reject(set_column(catalogue, "text", texts, pa.string()), reasons, details)
     documents = partial(_documents, source=settings.source)

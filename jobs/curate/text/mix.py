@@ -21,6 +21,7 @@ from nextscale.infra.job import JobSpec, commit
 from nextscale.infra.manifest import FileEntry, Manifest, Output, Receipt, read_manifest
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.charts.bars import bar_chart
+from nextscale.jobs.curate._redaction.apply import redacted
 from nextscale.jobs.curate.catalogue import (
     CATALOGUE,
     exact_duplicates,
@@ -176,7 +177,8 @@ def write_unit(unit: Unit[ShardRows], output: Output, settings: TextMixSettings)
     entries: list[FileEntry] = []
     for part in cut(_documents(unit.payload, settings), lambda one: one[1], UNIT_BYTES):
         name = f"data/{unit.name}-{len(entries):03d}.tar"
-        entries.append(output.publish(name, tar_bytes((document, {}) for document, _ in part), len(part)))
+        documents = redacted(((document, {}) for document, _ in part), settings.redact)
+        entries.append(output.publish(name, tar_bytes(documents), len(part)))
         part.clear()  # only one tar's texts are in memory
     return Receipt(unit=unit.name, files=tuple(entries), counts=Counts(total=unit.size, kept=unit.size))
 

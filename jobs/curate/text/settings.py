@@ -7,6 +7,7 @@ from typing import Annotated, Self
 from pydantic import Field, model_validator
 
 from nextscale.infra.section import Section, _is_empty
+from nextscale.jobs.curate._redaction.settings import Redacting
 from nextscale.jobs.curate.scores.settings import Bounds, Scores, scores_of
 from nextscale.jobs.sources.settings import Source
 
@@ -77,7 +78,7 @@ class TextFilterSettings(Section):
     scores: dict[str, Bounds] = Field(default={}, exclude_if=_is_empty)
 
 
-class TextMixSettings(Section):
+class TextMixSettings(Redacting):
     """text/mixed, input text/filtered (all drops): publishes the curated documents."""
 
     source: Source

@@ -7,6 +7,7 @@ from typing import Annotated
 from pydantic import Field
 
 from nextscale.infra.section import Section, _is_empty
+from nextscale.jobs.curate._redaction.settings import Redacting
 from nextscale.jobs.curate.pictures.settings import Filters
 from nextscale.jobs.curate.scores.settings import Bounds, Scores, scores_of
 from nextscale.jobs.sources.settings import Source
@@ -38,7 +39,7 @@ class ThinkingCuration(Section):
     """Your own, by name, of a source's triplets: docs/extending.md."""
 
 
-class WriteSettings(Section):
+class WriteSettings(Redacting):
     """thinking/written, input t2i/captioned (one drop)."""
 
     share: float
@@ -46,7 +47,7 @@ class WriteSettings(Section):
     vlm: VlmSettings
 
 
-class TripletSettings(Section):
+class TripletSettings(Redacting):
     """thinking/triplets, input thinking/scored (one drop): publishes the curated documents."""
 
     source: Source

@@ -29,7 +29,9 @@ def run(spec: JobSpec[TripletSettings], report: Reporter) -> Manifest:
     scored = with_scores(kept_rows(read_catalogue(folder)), spec)
     own = reject_with_copies(scored, *judge(scored, RULES, spec.settings.filters, spec.settings.scores))
     documents = partial(_documents, source=spec.settings.source)
-    catalogue, entry, tars = write(spec, report, own, folder, documents, "triplets")
+    catalogue, entry, tars = write(
+        spec, report, own, folder, documents, "triplets", redact=spec.settings.redact
+    )
     show_thinking(Output(spec.output), report, catalogue, ("scored", "triplets"), tars)
     return commit(spec, [entry, *tars], count_rows(own), {"units": len(tars)})
 

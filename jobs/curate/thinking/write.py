@@ -62,7 +62,7 @@ class Writer(Asker):
         seed: int,
     ) -> None:
         super().__init__(output, captioned, vlm, cache)
-        self._settings, self._seed = settings, seed
+        self._settings, self._seed, self._redact = settings, seed, settings.redact
 
     def plan(self, parent: Document, image: bytes) -> Plan | None:
         """The question about a picture, if it is chosen by a hash of its id."""

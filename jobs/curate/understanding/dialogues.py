@@ -38,7 +38,9 @@ def run(spec: JobSpec[DialoguesSettings], report: Reporter) -> Manifest:
     checked = with_scores(kept_rows(read_catalogue(folder)), spec)
     own = decide(checked, spec.settings.dialogues, spec.settings.scores)
     documents = partial(_documents, settings=spec.settings)
-    catalogue, entry, tars = write(spec, report, own, folder, documents, "dialogues")
+    catalogue, entry, tars = write(
+        spec, report, own, folder, documents, "dialogues", redact=spec.settings.redact
+    )
     show_dialogues(Output(spec.output), report, catalogue, [tar.path for tar in tars])
     return commit(spec, [entry, *tars], count_rows(own), {"units": len(tars)})
 

@@ -7,6 +7,7 @@ from typing import Annotated, Self
 from pydantic import Field, model_validator
 
 from nextscale.infra.section import Section, _is_empty
+from nextscale.jobs.curate._redaction.settings import Redacting
 from nextscale.jobs.curate.scores.settings import Bounds, Scores, scores_of
 from nextscale.jobs.sources.settings import Source
 from nextscale.jobs.vlm.settings import VlmSettings
@@ -57,7 +58,7 @@ class ReadTextSettings(Section):
     """understanding/read, input t2i/captioned (one drop): the text in every picture, without thresholds."""
 
 
-class WriteSettings(Section):
+class WriteSettings(Redacting):
     """understanding/written, inputs t2i/captioned and, with text_rich, understanding/read (one drop)."""
 
     rewritten: float
@@ -75,7 +76,7 @@ class CheckDialoguesSettings(Section):
     max_pixels: int
 
 
-class DialoguesSettings(Section):
+class DialoguesSettings(Redacting):
     """understanding/dialogues, input understanding/checked (one drop): publishes the curated documents."""
 
     source: Source

@@ -63,7 +63,7 @@ class Writer(Asker):
         read: str | None,
     ) -> None:
         super().__init__(output, captioned, vlm, cache)
-        self._settings, self._seed = settings, seed
+        self._settings, self._seed, self._redact = settings, seed, settings.redact
         columns = ["sample_id", "found_text", "characters", "confidence", "area"]
         rows = read_catalogue(read).select(columns).to_pylist() if read else []
         self._found = {

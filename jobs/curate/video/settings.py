@@ -7,6 +7,7 @@ from typing import Annotated, Any, Literal
 from pydantic import Field, field_validator
 
 from nextscale.infra.section import Section, Weights, _is_empty
+from nextscale.jobs.curate._redaction.settings import Redacting
 from nextscale.jobs.curate.pictures.settings import Duplicates
 from nextscale.jobs.curate.scores.settings import Bounds, Scores, scores_of
 from nextscale.jobs.sources.settings import VideoSource
@@ -153,7 +154,7 @@ class SelectSettings(Section):
     max_frames: int
 
 
-class InterleaveSettings(Section):
+class InterleaveSettings(Redacting):
     """video/interleaved, input video/selected: publishes the curated documents."""
 
     source: VideoSource

@@ -1,0 +1,158 @@
+"""Finds e-mail addresses and phone numbers, in time that is linear in the length of the text.
+
+A pattern either has a bounded length, or starts only where a run of its characters starts and gives none
+back. libphonenumber judges candidates of bounded length; it never scans the text.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+
+import phonenumbers
+import regex
+
+Span = tuple[int, int]
+
+# Not `\w`: in scripts without spaces, it would take the sentence around an address, too.
+_LETTER = r"\p{Latin}\p{Cyrillic}\p{Greek}\p{M}"
+_LOCAL = rf"[{_LETTER}\d_.%+'-]"
+_AT = r"(?:[@＠]|&\#0?64;| ?[\[({<](?:at|@)[\])}>] ?| @ (?=\S{1,63}\.(?:com|org|net|edu)(?![a-z])))"
+_DOT = r"(?:[.．]| ?[\[({<](?:dot|\.)[\])}>] ?)"
+_NO_DOMAINS = "png|jpe?g|gif|webp|svg|avif"
+"""Ends of file names such as `logo@2x.png`."""
+_EMAIL = regex.compile(
+    rf"(?:\G|(?<!{_LOCAL}))[.'-]*+(?P<address>{_LOCAL}++{_AT}(?:[{_LETTER}\d-]{{1,63}}+{_DOT}){{1,16}}"
+    rf"(?!(?:{_NO_DOMAINS})\b)(?:xn--[a-z\d-]{{1,59}}|[{_LETTER}]{{2,24}}+))",
+    regex.IGNORECASE,
+)
+_HAS_AT = regex.compile(_AT, regex.IGNORECASE)
+
+_DASH = r"\-‐-―−－"
+_GAP = rf"(?:\p{{Zs}}?[{_DASH}/]\p{{Zs}}?|[.\p{{Zs}}]|\p{{Zs}}?[(（]|[)）][{_DASH}\p{{Zs}}]?)"
+_RUN = regex.compile(rf"(?:\(?[+＋]\p{{Zs}}?\(?|[(（])?\d++(?:{_GAP}\d++)*+")
+"""Groups of digits with the punctuation of phone numbers between them."""
+_GROUP = regex.compile(r"\d+")
+_AMERICAN = regex.compile(
+    rf"(?<![\d.{_DASH}])(?:1[.{_DASH}\p{{Zs}}])?(?:\(\d{{3}}\)\p{{Zs}}?\d{{3}}[.{_DASH}\p{{Zs}}]"
+    rf"|\d{{3}}([.{_DASH}])\d{{3}}\1)\d{{4}}(?![.{_DASH}]?\d)"
+)
+"""Its punctuation gives it away, whether or not the number is assigned."""
+_CUE = regex.compile(
+    r"(?<=(?:\b(?:t[eé]l|t[eé]l[eé](?:phone|fono?)|phone|mobile?|fax|call|sms|whatsapp|hotline|тел(?:ефон)?)"
+    r"|电话|電話|手机|전화|[☎📞])(?:\W{1,3}(?:me|us|now|at|on|is|no|number)){0,3}\W{0,4})",
+    regex.IGNORECASE,
+)
+_JOINED = regex.compile(rf"(?<=[{_LETTER}\d_=#\p{{Sc}}][{_DASH}]?)|(?<=isbn(?:-1[03])?:? )", regex.IGNORECASE)
+"""Before a number that is a part of an identifier, a formula or a price."""
+_DECIMAL = regex.compile(r"\+?\d+\.\d{1,9}")
+_DATE = regex.compile(
+    r"(?:\d{4}([./-])\d\d?\1\d\d?|\d\d?([./-])\d\d?\2\d{4}|(?:19|20)\d\d ?\D ?(?:19|20)\d\d)\b"
+)
+
+_IS_POSSIBLE = phonenumbers.ValidationResult.IS_POSSIBLE
+
+_FEWEST, _MOST = 7, 17
+"""Digits of a phone number: E.164 allows 15, to which prefixes add."""
+_FEWEST_NATIONAL = 9
+_LONGEST_NATIONAL = 64
+"""Characters of a few national numbers in a row. A longer run is a table of numbers."""
+
+
+def emails(text: str) -> Iterator[Span]:
+    """The spans of e-mail addresses, in order; also of those written as `name [at] host [dot] org`."""
+    if _HAS_AT.search(text):
+        yield from (found.span("address") for found in _EMAIL.finditer(text))
+
+
+def phones(text: str, regions: Sequence[str]) -> Iterator[Span]:
+    """The spans of phone numbers, in order, without overlaps.
+
+    Bare digits count only after `+` or a word such as "phone": most are ids, times or amounts.
+
+    Args:
+        regions: countries whose numbers count in their usual grouping, without a calling code.
+    """
+    for run in _RUN.finditer(text):
+        start, digits = run.start(), run[0]
+        if len(digits) < _FEWEST:
+            continue
+        is_cued, is_joined = _CUE.match(text, start), _JOINED.match(text, start)
+        end = _international(digits) if is_cued or not is_joined else 0
+        if is_cued and not end:
+            end = _any_number(digits)
+        if end:
+            yield start, start + end
+        start, rest = start + end, digits[end:]
+        found = [one.span() for one in _AMERICAN.finditer(rest)]
+        for first, last in _merged([*found, *_national(rest, regions)] if end or not is_joined else found):
+            yield start + first, start + last
+
+
+def _ends(run: str) -> list[int]:
+    """Where a phone number at the start of a run may end, the last first."""
+    ends, digits = [], 0
+    for group in _GROUP.finditer(run):
+        digits += len(group[0])
+        if digits > _MOST:
+            break
+        if digits >= _FEWEST:
+            ends.append(group.end())
+    return ends[::-1]
+
+
+def _international(run: str) -> int:
+    """The length of the number with a calling code that a run starts with, or 0."""
+    if not run.lstrip("(").startswith(("+", "＋", "00")) or _DECIMAL.fullmatch(run):
+        return 0
+    possible = 0
+    for end in _ends(run):
+        try:
+            number = phonenumbers.parse(run[:end], "GB")  # where 00 is the international prefix
+        except phonenumbers.NumberParseException:
+            continue
+        if phonenumbers.is_valid_number(number) and not (run.startswith("00") and run[:end].isdecimal()):
+            return end
+        is_whole = phonenumbers.is_possible_number_with_reason(number) == _IS_POSSIBLE
+        possible = possible or (end if is_whole and not run.lstrip("(").startswith("00") else 0)
+    return possible
+
+
+def _any_number(run: str) -> int:
+    """The same for anything that has the length of a phone number and is no date."""
+    if _DATE.match(run) or _DECIMAL.fullmatch(run):
+        return 0
+    american = _AMERICAN.match(run)
+    return american.end() if american else next(iter(_ends(run)), 0)
+
+
+def _national(run: str, regions: Sequence[str]) -> Iterator[Span]:
+    """Assigned numbers of some regions, grouped as is usual there."""
+    groups = _GROUP.findall(run) if len(run) <= _LONGEST_NATIONAL else []
+    digits = "".join(groups)
+    if len(groups) < 2 or len(digits) < _FEWEST_NATIONAL:
+        return
+    # The matcher is slow, so it searches within a run only if there is a trunk prefix.
+    has_prefix = any(group[0] == "0" and group.strip("0") for group in groups)
+    for region in regions:
+        if not has_prefix and not _is_assigned(digits, region):
+            continue
+        for found in phonenumbers.PhoneNumberMatcher(run, region, phonenumbers.Leniency.STRICT_GROUPING):
+            own = _GROUP.findall(found.raw_string)
+            is_grouped = len(own) > 1 and not _DECIMAL.fullmatch(found.raw_string)
+            if is_grouped and sum(map(len, own)) >= _FEWEST_NATIONAL:
+                yield found.start, found.end
+
+
+def _is_assigned(digits: str, region: str) -> bool:
+    number = phonenumbers.PhoneNumber(phonenumbers.country_code_for_region(region), int(digits))
+    return len(digits) <= _MOST and phonenumbers.is_valid_number_for_region(number, region)
+
+
+def _merged(spans: list[Span]) -> list[Span]:
+    merged: list[Span] = []
+    for start, end in sorted(spans):
+        if merged and start < merged[-1][1]:
+            start, before = merged.pop()
+            end = max(end, before)
+        merged.append((start, end))
+    return merged

@@ -1,0 +1,40 @@
+"""The recipe's section `curation.redact`, and the base of the settings of the stages that apply it."""
+
+from __future__ import annotations
+
+from typing import Annotated
+
+from pydantic import AfterValidator, Field
+
+from nextscale.infra.section import Section, is_none
+
+REGIONS = ("US", "GB", "AU", "DE", "FR", "JP")
+
+
+def _known_region(code: str) -> str:
+    from phonenumbers import SUPPORTED_REGIONS
+
+    if code.upper() not in SUPPORTED_REGIONS:
+        raise ValueError(f"{code!r} is no country code. Use two letters of ISO 3166, such as GB")
+    return code.upper()
+
+
+Regions = tuple[Annotated[str, AfterValidator(_known_region)], ...]
+
+
+class Redaction(Section):
+    """Replaces e-mail addresses and phone numbers in the documents of every family."""
+
+    email: str | None = Field(default="[email]", min_length=1, max_length=40)
+    """The placeholder for an e-mail address; null leaves addresses as they are."""
+    phone: str | None = Field(default="[phone]", min_length=1, max_length=40)
+    """The placeholder for a phone number; null leaves numbers as they are."""
+    regions: Regions = REGIONS
+    """Countries (ISO 3166) whose phone numbers are also recognised without a calling code."""
+
+
+class Redacting(Section):
+    """The settings of a stage that writes documents or trains on captions."""
+
+    redact: Redaction | None = Field(default=None, exclude_if=is_none)
+    """The recipe's `curation.redact`; the asset graph fills it in."""

@@ -1,0 +1,123 @@
+"""Redaction: planted addresses and numbers go, other numbers stay, and every family's documents get it."""
+
+import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
+from pydantic import ValidationError
+
+from nextscale.assets.graph import job_assets
+from nextscale.infra.document import Document, TextSegment
+from nextscale.jobs.curate._redaction.apply import count_personal, redact, redacted
+from nextscale.jobs.curate._redaction.settings import REGIONS, Redaction
+from nextscale.jobs.recipe import read_recipe
+from nextscale.pipelines.workspace.home import SHIPPED
+
+EMAILS = [
+    "jane.doe+art@mail.example.co.uk",
+    "O'BRIEN@EXAMPLE.COM",
+    "jörg@müller.example",
+    "иван@пример.рф",
+    "jane [at] example [dot] org",
+    "jane(at)example.org",
+    "jane @ example.com",
+    "jane＠example.com",
+    "jane&#64;example.com",
+    f"{'j' * 100}@example.com",
+]
+PHONES = [
+    "+1 202 555 0143",
+    "+1-555-123-4567",
+    "+12025550143",
+    "+44 (0)20 7946 0958",
+    "(+49) 30 23125 123",
+    "0049 30 23125123",
+    "+81 3-1234-5678",
+    "＋８６ １３８ ００１３ ８０００",
+    "(555) 123-4567",
+    "555.123.4567",
+    "1-800-555-0199",
+    "202\N{NON-BREAKING HYPHEN}555\N{NON-BREAKING HYPHEN}0143",
+    "202 555 0143",
+    "020 7946 0958",
+    "030 23125123",
+    "01 99 00 12 34",
+]
+OTHERS = [
+    "logo@2x.png, react@18.2.0, @jane, 5 @ 3.50, meet me @ home.Later",
+    "2024-11-30 09:17, 05.11.2020, 1914-1918, 12/25/2019",
+    "LinkedAccountId: 215805592, order 10023456, build 2024 1130 0917, 2147483647",
+    "ISBN 978-3-16-148410-0, ISBN 0-306-40615-2, doi 10.1000/182",
+    "192.168.100.200, version 10.0.19041.1234, 1920x1080, IMG_20200511_123456.jpg",
+    "$1,234,567.89, 12 345 678 km, 3.14159265358, +49.1234567, x+12025550143",
+    "1 1 2 3 5 8 13 21 34 55 89 144 233 377 610 987 1597 2584 4181 6765 10946",
+    "a phone 2007-2012, call on 2024-11-30",
+]
+
+
+@pytest.mark.parametrize(
+    ("value", "mark"), [*((one, "[email]") for one in EMAILS), *((one, "[phone]") for one in PHONES)]
+)
+def test_planted_values_go_and_the_rest_stays(value, mark):
+    for frame in ("{}", "By {}, in 2019.", "'{}'", "<{}>", "请联系{}谢谢", "{}\n{}", "{} or {}."):
+        text = frame.replace("{}", value)
+        assert redact(text, Redaction()) == frame.replace("{}", mark)
+        assert count_personal([text], REGIONS) == [frame.count("{}")]
+
+
+@pytest.mark.parametrize(
+    ("text", "expected"),
+    [
+        ("Tel.: 2025550143", "Tel.: [phone]"),
+        ("Call me at 555-0100!", "Call me at [phone]!"),
+        ("电话：13800138000", "电话：[phone]"),
+        ("tel:+12025550143", "tel:[phone]"),
+        ("+44 20 7946 0958 24 hours", "[phone] 24 hours"),
+        ("202-555-0143 202-555-0144/202-555-0145", "[phone] [phone]/[phone]"),
+        ("+12025550143 +12025550144", "[phone] [phone]"),
+        ("a@example.com,b@example.com;2025550143@sms.example.com", "[email],[email];[email]"),
+    ],
+)
+def test_context(text, expected):
+    assert redact(text, Redaction()) == expected
+
+
+@pytest.mark.parametrize("text", OTHERS)
+def test_other_numbers_and_signs_stay(text):
+    assert redact(text, Redaction()) == text
+
+
+def test_settings():
+    text = "a@example.com, 98765 43210, 098765 43210"
+    assert redact(text, None) == text
+    assert redact(text, Redaction(email=None, regions=["in"], phone="#")) == "a@example.com, #, #"
+    assert redact(text, Redaction(phone=None, regions=["IN"])) == "[email], 98765 43210, 098765 43210"
+    with pytest.raises(ValidationError, match="'UK' is no country code"):
+        Redaction(regions=["UK"])
+
+
+@settings(max_examples=50, derandomize=True, deadline=None)
+@given(st.text("a1 .@+-()[]\n", max_size=60), st.text("a1 .@+-()[]\n", max_size=60))
+def test_no_surroundings_hide_a_line_of_contacts(before, after):
+    found = redact(f"{before}\njane@example.com, +44 20 7946 0958\n{after}", Redaction())
+    assert "\n[email], [phone]\n" in found
+
+
+def test_a_document_keeps_its_id_and_supervision():
+    turns = (TextSegment(text="Mail a@example.com", loss=False), TextSegment(text="Or (555) 123-4567"))
+    ((document, _),) = redacted([(Document(sample_id=7, family="text", segments=turns), {})], Redaction())
+    assert document.sample_id == 7
+    assert [(one.text, one.loss) for one in document.segments] == [
+        ("Mail [email]", False),
+        ("Or [phone]", True),
+    ]
+
+
+@pytest.mark.parametrize("is_on", [True, False])
+def test_every_stage_that_publishes_documents_redacts_or_reads_only_redacted_ones(is_on):
+    recipe = read_recipe(str(SHIPPED / "paper-7b.yaml"), [f"curation.redact={'{}' if is_on else 'null'}"])
+    assets, clean = job_assets(recipe), set()
+    for asset in (one for one in assets if one.group.startswith("curation")):
+        if getattr(asset.settings(recipe, None), "redact", None) or clean >= set(asset.inputs):
+            clean.add(asset.key)
+    published = {asset.key for asset in assets if asset.tokens}
+    assert published - clean == (set() if is_on else published)
