@@ -42,6 +42,8 @@ _RECORDS = {
     "caption_problem": "Why the source's caption could not be read.",
     "truth": "For generated data: what it really shows, as JSON.",
     "metadata": "Anything else from the source, such as the licence, as JSON.",
+    "licence": "The record's licence, as its source states it or the recipe declares it.",
+    "hosts": "The hosts that were asked for a fetched image: several after redirects.",
     "duplicate_of": "The id of the record that this one is a copy of.",
     "parent": "The id of the text-to-image document that it was made from.",
 }

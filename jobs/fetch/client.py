@@ -5,12 +5,14 @@ from __future__ import annotations
 import asyncio
 import hashlib
 import random
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from concurrent.futures import ThreadPoolExecutor
+from dataclasses import replace
+from functools import partial
 from io import FileIO
 from pathlib import Path
 from types import TracebackType
-from typing import Self
+from typing import Any, Self, TypeVar
 from urllib.parse import quote, urlsplit
 
 import aiohttp
@@ -18,6 +20,8 @@ from yarl import URL
 
 from nextscale import __version__
 from nextscale.infra.errors import UserError
+from nextscale.jobs.fetch import _robots
+from nextscale.jobs.fetch._domains import BlockedDomains
 from nextscale.jobs.fetch.addresses import Address, PrivateAddressError, guarded_sockets, is_public
 from nextscale.jobs.fetch.answers import (
     AGENT,
@@ -32,6 +36,9 @@ from nextscale.jobs.fetch.hosts import MAX_WAIT, Hosts
 from nextscale.jobs.fetch.outcome import Outcome, RefusedError, TroubleError
 from nextscale.jobs.sources.settings import Fetch
 
+_T = TypeVar("_T")
+
+_BLOCKED = "blocked_domain"
 _REDIRECTS = frozenset({301, 302, 303, 307, 308})
 _CHUNK = 1 << 16
 _ACCEPT = "image/jpeg,image/png,image/webp,image/gif,image/bmp,image/tiff,*/*;q=0.1"
@@ -41,12 +48,17 @@ class Client:
     """Fetch pictures within the limits of a recipe. Use as an async context manager, in one event loop.
 
     `permits` decides which addresses may be connected to; by default, the recipe does.
+
+    Raises:
+        UserError: the list of blocked domains is missing or malformed.
     """
 
     def __init__(self, limits: Fetch, permits: Callable[[Address], bool] | None = None) -> None:
         self.limits = limits
         self._permits = permits or (lambda address: limits.private_addresses or is_public(address))
         self._hosts = Hosts(limits.connections, limits.per_host)
+        self._blocked = BlockedDomains(limits.blocked_domains) if limits.blocked_domains else None
+        self._robots = _robots.Robots(self._robots_txt, limits.robots_agents)
 
     async def __aenter__(self) -> Self:
         # Names of dead hosts take long to resolve, and each occupies a thread.
@@ -89,22 +101,57 @@ class Client:
     async def _attempt(self, text: str, path: Path, attempt: int) -> Outcome:
         """Follow one URL to its picture; the time limit covers requests, not the wait for a connection."""
         left = self.limits.timeout
-        url = parse_url(text)
+        url, hosts = parse_url(text), []
         for _ in range(self.limits.redirects + 1):
+            self._check_domain(url)
+            if self.limits.respect_robots:
+                await self._robots.check(url, attempt)
+            hosts.append(str(url.raw_host))
             async with self._hosts.turn(str(url.host)):
                 started = asyncio.get_running_loop().time()
-                found = await self._ask(url, path, attempt, left)
+                found = await self._ask(url, left, partial(self._receive, path=path, attempt=attempt))
                 left -= asyncio.get_running_loop().time() - started
             if isinstance(found, Outcome):
-                return found
+                return replace(found, hosts=hosts)
             url = found
         raise RefusedError("too_many_redirects", f"more than {self.limits.redirects}")
 
-    async def _ask(self, url: URL, path: Path, attempt: int, seconds: float) -> Outcome | URL:
-        """Make one request; return its outcome, or the URL it redirects to."""
+    def _check_domain(self, url: URL) -> None:
+        if self._blocked and (entry := self._blocked.entry_for(str(url.raw_host))):
+            raise RefusedError(_BLOCKED, f"{entry} is on the block list")
+
+    def _is_final(self, outcome: Outcome) -> bool:
+        """Whether an outcome of an earlier round still holds, under today's block list."""
+        if outcome.status == "kept" and self._blocked:
+            return outcome.hosts is not None and not any(map(self._blocked.entry_for, outcome.hosts))
+        return outcome.status != "errored" and outcome.reason != _BLOCKED
+
+    async def _robots_txt(self, url: URL) -> str:
+        """Follow the URL of a robots.txt to its text, under the same guards as that of a picture."""
+        for _ in range(_robots.REDIRECTS + 1):
+            self._check_domain(url)
+            async with self._hosts.turn(str(url.host)):
+                options = {"headers": {"Accept": "text/plain,*/*;q=0.1"}, "auto_decompress": True}
+                found = await self._ask(url, self.limits.timeout, _rules_or_redirect, **options)
+            if isinstance(found, str):
+                return found
+            url = found
+        return ""
+
+    async def _ask(
+        self,
+        url: URL,
+        seconds: float,
+        receive: Callable[[aiohttp.ClientResponse], Awaitable[_T]],
+        **options: Any,
+    ) -> _T:
+        """Make one request; return what `receive` makes of the response."""
         try:
-            async with asyncio.timeout(seconds), self._session.get(url, allow_redirects=False) as response:
-                found = await self._receive(response, path, attempt)
+            async with (
+                asyncio.timeout(seconds),
+                self._session.get(url, allow_redirects=False, **options) as response,
+            ):
+                found = await receive(response)
         except RefusedError:
             self._hosts.answered(str(url.host))
             raise
@@ -171,6 +218,12 @@ class Client:
         if isinstance(error, TimeoutError):
             return TroubleError("timeout", f"no picture within {self.limits.timeout:g} s")
         return TroubleError("connection", "the connection failed or broke off")
+
+
+async def _rules_or_redirect(response: aiohttp.ClientResponse) -> str | URL:
+    if response.status in _REDIRECTS and "Location" in response.headers:
+        return parse_url(response.headers["Location"], response.url)
+    return await _robots.read_rules(response)
 
 
 def user_agent(contact: str = "") -> str:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any
 
 import pyarrow as pa
@@ -26,6 +26,7 @@ LEDGER_SCHEMA = pa.schema(
         ("shard", pa.string()),
         ("tar", pa.string()),  # path in this output
         ("member", pa.string()),
+        ("hosts", pa.list_(pa.string())),  # that were asked for a kept picture: more than one after redirects
     ]
 )
 """One row per record of the raw shard. In a mix, records that are not URLs have null from `url` on."""
@@ -46,13 +47,14 @@ class Outcome:
     sha256: str | None = None
     content_type: str | None = None
     suffix: str | None = None
+    hosts: list[str] | None = field(default=None, compare=False)
 
     @classmethod
     def of_row(cls, row: Row) -> Outcome:
         """The outcome stored in a row of the ledger."""
         names = ("status", "reason", "detail", "http_status", "attempts", "bytes", "sha256", "content_type")
         suffix = row["member"].rpartition(".")[2] if row["member"] else None
-        return cls(**{name: row[name] for name in names}, suffix=suffix)
+        return cls(**{name: row[name] for name in names}, suffix=suffix, hosts=row.get("hosts"))
 
 
 @dataclass(eq=False)

@@ -36,8 +36,9 @@ class Pointer(BaseModel):
 
 def pointer_uri(cache: str, asset: str, source: Source, shard: Shard) -> str:
     """The location of a span's pointer, named by its rows and the settings that decide about a picture."""
+    ignored = dict.fromkeys((*PACE, "blocked_domains"), True)  # another list is applied to the ledger
     settings = part_of(source, shard.part).model_dump(
-        mode="json", exclude={"uri": True, "drop_shards": True, "fetch": dict.fromkeys(PACE, True)}
+        mode="json", exclude={"uri": True, "drop_shards": True, "fetch": ignored}
     )
     files = contents(source, shard)
     name = digest({"asset": asset, "settings": settings, "files": files, "start": shard.start})

@@ -56,7 +56,8 @@ def run(spec: JobSpec[FetchSettings], report: Reporter) -> Manifest:
     receipts = run_units(output, units, work, report, spec.resources, noun=noun)
     published = [file for receipt in receipts for file in receipt.files]
     ledgers = [storage.join(output.uri, file.path) for file in published if file.path.endswith(".parquet")]
-    catalogue = pa.concat_tables([read_table(uri) for uri in ledgers]).sort_by("source")
+    # Units that an earlier release finished lack `hosts`.
+    catalogue = pa.concat_tables(map(read_table, ledgers), promote_options="default").sort_by("source")
     links = catalogue.filter(catalogue["url"].is_valid())
     _require_network(spec, shards, links)
     made = [_fetched(output, shard, receipt) for shard, receipt in zip(shards, receipts, strict=True)]

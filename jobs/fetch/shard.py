@@ -74,7 +74,8 @@ async def _fetch(
 ) -> list[Row]:
     """Fetch links into the tars; return their ledger rows, in order.
 
-    `pointer` leads to what was fetched before, of which only the links that errored are requested again.
+    `pointer` leads to what was fetched before, of which only the links that errored, or that another
+    block list affects, are tried again.
     """
     ledgers = pointer.uris(".parquet") if pointer else []
     before: dict[str, Row] = {row["source"]: row for uri in ledgers for row in read_table(uri).to_pylist()}
@@ -86,7 +87,8 @@ async def _fetch(
         if link.reason is not None:
             return Outcome("rejected", link.reason, link.detail)
         row = before.get(link.source)
-        return Outcome.of_row(row) if row and row["status"] != "errored" else None
+        outcome = Outcome.of_row(row) if row else None
+        return outcome if outcome and client._is_final(outcome) else None
 
     rows = []
     async with Client(limits) as client:
@@ -96,9 +98,8 @@ async def _fetch(
             if not one.known and link.source in before:
                 outcome = replace(outcome, attempts=outcome.attempts + before[link.source]["attempts"])
             if outcome.status == "kept" and one.known:
-                record = next(pictures)
-                assert record.source == link.source, "tars are in the order of links"
-                picture = record.image
+                # Tars are in the order of links; those of domains that are now blocked are skipped.
+                picture = next(record.image for record in pictures if record.source == link.source)
             elif outcome.status == "kept":
                 picture = one.path.read_bytes()
             one.path.unlink(missing_ok=True)

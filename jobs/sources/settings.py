@@ -5,11 +5,11 @@ from __future__ import annotations
 from operator import not_
 from typing import Annotated, Any, Generic, Literal, Self, TypeVar
 
-from pydantic import Field, PositiveFloat, model_validator
+from pydantic import AfterValidator, Field, PositiveFloat, model_validator
 
 from nextscale.infra.document import Family
 from nextscale.infra.plugins.settings import Plugin
-from nextscale.infra.section import Section, is_none
+from nextscale.infra.section import Section, Weights, is_none
 
 EditTask = Literal[
     "add",
@@ -231,6 +231,15 @@ class SceneTextsSource(_Generated):
 # Published datasets, in their own schemas ----------------------------------------------------
 
 
+def _is_local(path: str) -> str:
+    if not path or "://" in path:
+        raise ValueError("a block list is a local file or folder, so that changes are noticed. Download it")
+    return path
+
+
+_BlockList = AfterValidator(_is_local)
+
+
 class Fetch(Section):
     """Limits for fetching pictures by URL."""
 
@@ -249,12 +258,26 @@ class Fetch(Section):
     """Also fetch from loopback and private networks; only for your own datasets."""
     respect_noai: bool = True
     """Reject pictures whose X-Robots-Tag says `noai`, `noimageai`, `noindex` or `noimageindex`."""
+    respect_robots: bool = Field(default=False, exclude_if=not_)
+    """Request no URL that its site's robots.txt (RFC 9309) disallows for `nextscale`."""
+    robots_agents: tuple[str, ...] = Field(default=(), exclude_if=not_)
+    """With `respect_robots`: other crawlers whose rules are obeyed too, such as `CCBot` or `GPTBot`."""
+    blocked_domains: Annotated[Annotated[str, _BlockList] | None, Weights("path")] = Field(
+        default=None, exclude_if=is_none
+    )
+    """A file, or a folder of files, with domains to which no request is sent, nor to their subdomains."""
     contact: str = Field(default="", max_length=200, pattern=r"^[ -~]*$")
     """Your contact address or web page, sent to every server along with this software's name."""
     max_errored: float = Field(default=0.5, ge=0, le=1)
     """If a larger share of a drop's URLs could not be fetched, nothing is made from the drop."""
     round: int = Field(default=0, ge=0)
     """Raise it to retry what could not be fetched; nothing else is fetched again."""
+
+    @model_validator(mode="after")
+    def _agents_need_robots(self) -> Self:
+        if self.robots_agents and not self.respect_robots:
+            raise ValueError("robots_agents needs `respect_robots: true`")
+        return self
 
 
 PACE = frozenset({"connections", "per_host", "timeout", "attempts", "contact", "max_errored", "round"})
