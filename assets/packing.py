@@ -44,6 +44,11 @@ def assets(recipe: Recipe, stage: str, tokens: Sequence[JobAsset]) -> list[JobAs
         for portion in recipe.packed_stages[stage].portions.values()
         for name in portion.scores
         for family in recipe._scored_in(str(portion.family), name)
+    } | {
+        score_key(*score)
+        for portion in recipe.packed_stages[stage].portions.values()
+        if portion.licences
+        for score in recipe._licensed_by(str(portion.family))
     }
     return [
         JobAsset(

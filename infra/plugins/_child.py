@@ -23,6 +23,7 @@ from types import CodeType, ModuleType
 from typing import Any, NoReturn
 
 from nextscale.infra._out_of_memory import is_out_of_memory
+from nextscale.infra.errors import UserError
 from nextscale.infra.plugins._values import BadValueError, as_list, shown
 
 Frames = tuple[tuple[str, int], ...]
@@ -38,6 +39,8 @@ class Problem:
     is_misshapen: bool = False
     """Whether a call returned something else than one value for each input."""
     is_out_of_memory: bool = False
+    refusal: tuple[str, str, str] | None = None
+    """What, where and how to fix it, if the plug-in said so with a `UserError`."""
 
 
 class _Loaded:
@@ -177,7 +180,8 @@ def _problem(error: BaseException) -> Problem:
         frames.append((error.filename, error.lineno or 1))
     else:
         what = f"{type(error).__name__}: {error}".removesuffix(": ")
-    return Problem(what, tuple(reversed(frames)), is_out_of_memory=is_out_of_memory(error))
+    refusal = (error.what, error.where, error.fix) if isinstance(error, UserError) else None
+    return Problem(what, tuple(reversed(frames)), is_out_of_memory=is_out_of_memory(error), refusal=refusal)
 
 
 def _seed(seed: int) -> None:

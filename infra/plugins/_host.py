@@ -53,6 +53,8 @@ class PluginError(UserError):
     """For catalogues: the same without folders or addresses, as `mine.py:7: ValueError: too dark`."""
     cause: str = "raised"
     """Or `misshapen`, `hung`, `died` or `memory`."""
+    refusal: tuple[str, str, str] | None = None
+    """See `Problem`."""
 
 
 class Host:
@@ -202,6 +204,8 @@ class Host:
                 self._ask("build", seconds=seconds)
         except PluginError as error:
             self._stop()
+            if error.refusal:
+                raise PluginError(*error.refusal) from None
             raise PluginError(f"cannot load {plugin.target}: {error.what}", error.where, error.fix) from None
 
     def _ask(self, *request: Any, seconds: float | None = None) -> Any:
@@ -242,7 +246,7 @@ class Host:
             change = "Raise its `gpus`" if self._plugin.gpus else "Lower its `workers`"
             cause, fix = "memory", f"{change} or make it need less, then run again: finished work is kept"
         error = PluginError(what.removesuffix("."), os.path.join(folder or "", at), fix)
-        error.detail, error.cause = f"{at}: {what}", cause
+        error.detail, error.cause, error.refusal = f"{at}: {what}", cause, problem.refusal
         return error
 
     def _own_name(self, file: str) -> str | None:

@@ -32,7 +32,7 @@ def trust(settings: Any) -> None:
 
 def is_trusted(plugin: Plugin) -> bool:
     """Whether the user has named it, with these options: at this place, or with these files at another."""
-    return any(mark in _NAMED or os.path.exists(mark) for mark in _marks(plugin))
+    return plugin._is_builtin or any(mark in _NAMED or os.path.exists(mark) for mark in _marks(plugin))
 
 
 def require_trusted(settings: Any, recipe: str) -> None:
@@ -49,6 +49,8 @@ def require_trusted(settings: Any, recipe: str) -> None:
 
 
 def _marks(plugin: Plugin) -> list[Path]:
+    if plugin._is_builtin:
+        return []
     state = Path(os.environ.get("XDG_STATE_HOME") or Path.home() / ".local" / "state")
     known_by: list[Any] = [plugin.code.folder if plugin.code else None]
     if source := plugin.source():

@@ -60,3 +60,10 @@ def text(value: Any) -> str:
     if value.encode("utf-8", "replace").decode() != value:
         raise BadValueError("a text with lone surrogates")
     return str(value)
+
+
+def labelled(value: Any) -> tuple[float, str]:
+    """A number and a text."""
+    if not isinstance(value, tuple) or len(value) != 2:
+        raise BadValueError(f"{shown(value)}, not a number and a text")
+    return number(value[0]), text(value[1])

@@ -76,6 +76,11 @@ class Plugin(Section):
         return values | {"code": code}
 
     @property
+    def _is_builtin(self) -> bool:
+        """Whether it comes with nextscale, and so runs nobody else's code."""
+        return False
+
+    @property
     def identity(self) -> str:
         """What stands for it in fingerprints, in words: `mine.py:blue, source 0123456789abcdef`."""
         if self.version is not None:

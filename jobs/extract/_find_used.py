@@ -126,7 +126,7 @@ def _at_least(counts: Sequence[int], sampled: float) -> int:
 
 def _without_scores(portion: Portion) -> Portion:
     """The conditions that a document shows by itself. The scores of plug-ins are joined only in packing."""
-    return portion.model_copy(update={"scores": {}})
+    return portion.model_copy(update={"scores": {}, "licences": []})
 
 
 def _shares(settings: UsedSettings, offered: Counter[str], longest: int) -> list[Share]:
@@ -137,7 +137,7 @@ def _shares(settings: UsedSettings, offered: Counter[str], longest: int) -> list
         for own, portion in _own_portions(settings, stage):
             conditions = _without_scores(portion).model_copy(update={"level": None})
             key = Share(of=conditions, drops=stage.drops and sorted(stage.drops), share=1).model_dump_json()
-            parts[key] += math.inf if portion.scores else stage.tokens_of(own)
+            parts[key] += math.inf if portion.scores or portion.licences else stage.tokens_of(own)
             least[key] = min(offered[f"{name}/{own}"], least.get(key, offered[f"{name}/{own}"]))
     shares = [
         Share.model_validate_json(key).model_copy(update={"share": share_for(wanted, least[key], longest)})

@@ -14,6 +14,8 @@ import pyarrow.compute as pc
 from nextscale.infra import storage
 from nextscale.infra.catalogue import CATALOGUE
 from nextscale.infra.manifest import Manifest, read_manifest, read_table
+from nextscale.jobs.curate.scores._licence_settings import COLUMN, UNKNOWN
+from nextscale.jobs.curate.scores._licences import joined
 from nextscale.jobs.curate.scores.settings import score_name
 from nextscale.jobs.curate.subject import JOINT
 from nextscale.jobs.pack.portions import Mixture, _score_column
@@ -28,7 +30,8 @@ class StoredScores:
         for folder in folders:
             manifest = read_manifest(folder)
             for key in (str(manifest.partition), manifest.asset.partition("/")[0]):
-                self._about[key].append((str(score_name(manifest.asset)), storage.join(folder, CATALOGUE)))
+                for column in (str(score_name(manifest.asset)), *manifest.metadata.get("labels", ())):
+                    self._about[key].append((column, storage.join(folder, CATALOGUE)))
 
     def about(self, tokens: Manifest) -> tuple[tuple[str, str], ...]:
         """Name and catalogue of those of the tokens' drop; of all drops, if their family mixes these."""
@@ -37,7 +40,7 @@ class StoredScores:
 
 
 def with_scores(documents: pa.Table, mixture: Mixture, stored: Sequence[tuple[str, str]]) -> pa.Table:
-    """Add a column for each score that a portion selects by; null where a document has none."""
+    """Add a column for each score, and for the licence, that a portion selects by; null for none."""
     for name in sorted({name for portion in mixture.weights for name in mixture[portion].scores}):
         values = pa.nulls(len(documents), pa.float64())
         for uri in (uri for score, uri in stored if score == name):
@@ -45,7 +48,23 @@ def with_scores(documents: pa.Table, mixture: Mixture, stored: Sequence[tuple[st
             rows = pc.index_in(_records(documents, table["source"]), table["source"])
             values = pc.coalesce(values, table[name].take(rows))
         documents = documents.append_column(_score_column(name), values)
+    if any(mixture[portion].licences for portion in mixture.weights):
+        licences = pa.nulls(len(documents), pa.string())
+        for uri in (uri for column, uri in stored if column == COLUMN):
+            licences = pc.coalesce(licences, _licences(documents, read_table(uri, ["source", COLUMN])))
+        documents = documents.append_column(_score_column(COLUMN), licences)
     return documents
+
+
+def _licences(documents: pa.Table, stored: pa.Table) -> pa.Array:
+    """The licence of each document's record; of a subject pair, those of both images."""
+    known = dict(zip(stored["source"].to_pylist(), stored[COLUMN].to_pylist(), strict=True))
+    found = []
+    taught = _records(documents, stored["source"]).to_pylist()
+    for name, last in zip(documents["source"].to_pylist(), taught, strict=True):
+        records = (last, name.removesuffix(f"{JOINT}{last}"))
+        found.append(joined(known.get(one) or UNKNOWN for one in records) if last in known else None)
+    return pa.array(found, pa.string())
 
 
 def _records(documents: pa.Table, scored: pa.ChunkedArray) -> pa.ChunkedArray | pa.Array:

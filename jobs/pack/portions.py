@@ -15,6 +15,8 @@ import numpy.typing as npt
 import pyarrow as pa
 import pyarrow.compute as pc
 
+from nextscale.jobs.curate.scores._licence_settings import COLUMN
+from nextscale.jobs.curate.scores._licences import is_among
 from nextscale.jobs.pack.records import Ints, make_salt, shuffle_keys
 from nextscale.jobs.pack.settings import Portion
 
@@ -43,7 +45,7 @@ class Mixture:
         """The columns that the portions of a family, or of any family, select by."""
         found = [self[name] for name in self.weights if family in (None, self[name].family)]
         conditions = {
-            "source": any(one.sources or one.scores for one in found),
+            "source": any(one.sources or one.scores or one.licences for one in found),
             "topic": any(one.topics for one in found),
             "aesthetic": any(one.min_aesthetic is not None for one in found),
         }
@@ -92,6 +94,10 @@ def _belongs(documents: pa.Table, portion: Portion) -> npt.NDArray[np.bool_]:
         met = pc.and_(met, pc.is_in(documents["topic"], pa.array(portion.topics)))
     if portion.min_aesthetic is not None:
         met = pc.and_(met, pc.greater_equal(documents["aesthetic"], portion.min_aesthetic))
+    if portion.licences:
+        licences = documents[_score_column(COLUMN)]
+        wanted = [one for one in licences.drop_null().unique().to_pylist() if is_among(one, portion.licences)]
+        met = pc.and_(met, pc.is_in(licences, pa.array(wanted, pa.string())))
     for name, bounds in portion.scores.items():
         values = documents[_score_column(name)]
         met = pc.and_(met, pc.greater_equal(values, -math.inf if bounds.min is None else bounds.min))

@@ -8,6 +8,7 @@ from pydantic import Field
 
 from nextscale.infra.document import Family
 from nextscale.infra.section import Section, _is_empty
+from nextscale.jobs.curate.scores._licence_settings import Licence
 from nextscale.jobs.curate.scores.settings import Bounds
 from nextscale.jobs.models.settings import Model
 
@@ -26,11 +27,16 @@ class Portion(Section):
     """Minimum aesthetic score, on the scale of `curation.t2i.embedding.aesthetic`."""
     scores: dict[str, Bounds] = Field(default={}, exclude_if=_is_empty)
     """Limits for the `scores` of the family's curation, by name. Documents without the score are left out."""
+    licences: list[Licence] = Field(default=[], exclude_if=_is_empty)
+    """Licences such as `cc-by`, which stands for all its versions. Needs a score `builtin:licence`."""
 
     @property
     def has_conditions(self) -> bool:
         """Whether it is only a part of its family."""
-        return bool(self.sources or self.topics or self.scores) or self.min_aesthetic is not None
+        return (
+            bool(self.sources or self.topics or self.scores or self.licences)
+            or self.min_aesthetic is not None
+        )
 
 
 class Packing(Section):

@@ -11,6 +11,7 @@ from nextscale.infra._notices import Notice, warn
 from nextscale.jobs.curate.pictures.settings import EmbedSettings
 from nextscale.jobs.curate.t2i.settings import TopicSettings
 from nextscale.jobs.diffusion.settings import DiffusionSettings, Small
+from nextscale.jobs.preflight._filters import filter_checks
 from nextscale.jobs.recipe import Recipe
 from nextscale.jobs.reinforce.settings import ObjectsReward
 from nextscale.jobs.replay.settings import ReplaySettings
@@ -33,6 +34,7 @@ def fit_checks(
     yield from _of_recipe(recipe, jobs, was_trained)
     for settings in jobs.values():
         yield from _of_job(recipe, settings, runs_here)
+    yield from filter_checks(recipe, jobs, runs_here)
     yield from _detectors(recipe, jobs)
 
 

@@ -214,6 +214,9 @@ class Recipe(Section):
                 if unknown := [score for score in one.scores if not self._scored_in(str(one.family), score)]:
                     where = f"stages.{stage}.select.{name}.scores"
                     raise ValueError(f"{where} names {unknown[0]!r}; add it to curation.{one.family}.scores")
+                if one.licences and not self._licensed_by(str(one.family)):
+                    fix = f"add `unlicensed: {{target: builtin:licence}}` to curation.{one.family}.scores"
+                    raise ValueError(f"stages.{stage}.select.{name}.licences needs the licences; {fix}")
         return self
 
     @model_validator(mode="after")
@@ -339,6 +342,15 @@ class Recipe(Section):
         """The families whose score of this name a family's documents have: their own, or their images'."""
         families = dict.fromkeys([family, *(["t2i"] if family in WITH_TOPICS else [])])
         return [one for one in families if score in getattr(getattr(self.curation, one), "scores", {})]
+
+    def _licensed_by(self, family: str) -> list[tuple[str, str]]:
+        """Family and name of the scores that have the licences of a family's documents."""
+        return [
+            (one, name)
+            for one, section in self.curation
+            for name, score in getattr(section, "scores", {}).items()
+            if score._label == "licence" and one in self._scored_in(family, name)
+        ]
 
     def _curated_families(self) -> set[Family]:
         """The families that the sources and the curation provide."""

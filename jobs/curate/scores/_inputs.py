@@ -6,9 +6,10 @@ A family's modules are imported when it is read, so that a worker for images loa
 from __future__ import annotations
 
 import sys
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import partial
+from typing import Any
 
 from PIL import Image
 
@@ -21,6 +22,9 @@ from nextscale.jobs.sources.read import read_dialogues, read_texts
 _ANY_SIZE = sys.maxsize
 """The stage that measured the records has applied the limits."""
 
+OTHER_FRAMES = 8
+"""Frames of a clip, evenly spaced from its start, that a plug-in gets as `others`."""
+
 
 @dataclass(frozen=True)
 class Item:
@@ -28,7 +32,10 @@ class Item:
 
     row: Row
     text: str
-    images: Mapping[str, Callable[[], Image.Image]] = field(default_factory=dict)
+    images: Mapping[str, Callable[[], Any]] = field(default_factory=dict)
+    """`others` gives a list: all that is not `image`."""
+    files: Callable[[], Sequence[bytes | str]] = list
+    """What it consists of: bytes, or the location of a video."""
 
 
 def read_items(
@@ -56,9 +63,17 @@ def _later(data: bytes) -> Callable[[], Image.Image]:
     return partial(decode, data, _ANY_SIZE)
 
 
+def _item(row: Row, text: str, files: Sequence[bytes], **named: bytes) -> Item:
+    """A record that consists of image files, of which the first is `image`."""
+    images: dict[str, Callable[[], Any]] = {name: _later(data) for name, data in named.items()}
+    if files:
+        images |= {"image": _later(files[0]), "others": lambda: [_later(one)() for one in files[1:]]}
+    return Item(row, text, images, lambda: files)
+
+
 def _images(part: ShardRows, settings: PerRecordSettings) -> Iterator[Item]:
     for row, data in read_originals(part, settings.source):
-        yield Item(row, _text_of(row), {"image": _later(data)})
+        yield _item(row, _text_of(row), [data])
 
 
 def _edits(part: ShardRows, settings: PerRecordSettings) -> Iterator[Item]:
@@ -66,8 +81,7 @@ def _edits(part: ShardRows, settings: PerRecordSettings) -> Iterator[Item]:
 
     for row, edit in read_again(part, settings.source):
         assert edit.output is not None
-        images = {"image": _later(edit.output), "before": _later(edit.inputs[row["compared"]])}
-        yield Item(row, _text_of(row), images)
+        yield _item(row, _text_of(row), [edit.output, *edit.inputs], before=edit.inputs[row["compared"]])
 
 
 def _clips(part: ShardRows, settings: PerRecordSettings) -> Iterator[Item]:
@@ -75,15 +89,28 @@ def _clips(part: ShardRows, settings: PerRecordSettings) -> Iterator[Item]:
     from nextscale.jobs.curate.video.originals import read_again
     from nextscale.jobs.curate.video.score import _middle
 
+    def files(clip: VideoRecord) -> list[bytes | str]:
+        if clip.reason is not None or clip.video is None:
+            raise DecodeError(clip.reason or "no_frames", "the clip can no longer be read")
+        return [clip.video]
+
     def middle(clip: VideoRecord) -> Image.Image:
-        if clip.reason is None:
-            with open_video(clip) as video:
-                if frame := _middle(video, clip):
-                    return Image.fromarray(frame.pixels_hw3)
-        raise DecodeError(clip.reason or "no_frames", "the clip can no longer be read")
+        files(clip)
+        with open_video(clip) as video:
+            if frame := _middle(video, clip):
+                return Image.fromarray(frame.pixels_hw3)
+        raise DecodeError("no_frames", "the clip can no longer be read")
+
+    def others(clip: VideoRecord) -> list[Image.Image]:
+        assert clip.end is not None
+        step = (clip.end - clip.start) / OTHER_FRAMES
+        with open_video(clip) as video:
+            found = (next(video.frames(clip.start + n * step, clip.end), None) for n in range(OTHER_FRAMES))
+            return [Image.fromarray(frame.pixels_hw3) for frame in found if frame]
 
     for row, clip in read_again(part, settings.source, settings.max_bytes):
-        yield Item(row, _text_of(row), {"image": partial(middle, clip)})
+        images = {"image": partial(middle, clip), "others": partial(others, clip)}
+        yield Item(row, _text_of(row), images, partial(files, clip))
 
 
 def _dialogues(part: ShardRows, settings: PerRecordSettings) -> Iterator[Item]:
@@ -92,7 +119,7 @@ def _dialogues(part: ShardRows, settings: PerRecordSettings) -> Iterator[Item]:
     records = read_dialogues(settings.source, part.shard, settings.max_bytes, part.sources)
     for row, one in match(part, records, lambda row, one: record_id(one) == row["sample_id"], "dialogue"):
         text = "\n".join(turn.text.replace(IMAGE_MARK, "").strip() for turn in one.turns)
-        yield Item(row, text, {"image": _later(one.images[0])} if one.images else {})
+        yield _item(row, text, one.images)
 
 
 def _texts(part: ShardRows, settings: PerRecordSettings) -> Iterator[Item]:
@@ -100,4 +127,4 @@ def _texts(part: ShardRows, settings: PerRecordSettings) -> Iterator[Item]:
 
     records = read_texts(settings.source, part.shard, settings.max_bytes, part.sources)
     for row, record in match(part, records, _is_same, "text"):
-        yield Item(row, record.text or "")
+        yield Item(row, record.text or "", files=partial(list, [(record.text or "").encode()]))

@@ -13,7 +13,7 @@ from nextscale.jobs.curate.scores.settings import score_key
 
 
 def with_scores(records: pa.Table, spec: JobSpec[Any]) -> pa.Table:
-    """Add a column for each score that the settings limit. Where one failed, add its reason and detail."""
+    """Add the columns of each score that the settings limit. Where one failed, add its reason and detail."""
     family = spec.asset.partition("/")[0]
     for name in sorted(spec.settings.scores, reverse=True):  # of several failures, the first stays
         found = rows_for(records, only_input(spec, score_key(family, name)))
@@ -21,6 +21,8 @@ def with_scores(records: pa.Table, spec: JobSpec[Any]) -> pa.Table:
             merged = pc.coalesce(found[column], records[column])
             records = records.set_column(records.schema.get_field_index(column), column, merged)
         records = records.append_column(name, found[name])
+        for label in found.column_names[found.column_names.index(name) + 1 :]:
+            records = records.append_column(label, found[label])
     return records
 
 

@@ -6,6 +6,8 @@ its values are the same after a kill. A record for which it fails is `errored`.
 
 from __future__ import annotations
 
+import json
+from collections import Counter
 from collections.abc import Iterator
 from functools import cached_property
 from typing import Any
@@ -24,7 +26,7 @@ from nextscale.jobs.charts.bars import histogram
 from nextscale.jobs.curate.catalogue import in_order, kept_rows, quantiles, read_catalogue, read_parts, reject
 from nextscale.jobs.curate.once import _once_at
 from nextscale.jobs.curate.originals import Row, ShardRows, cut, plan_units
-from nextscale.jobs.curate.scores._inputs import Item, read_items
+from nextscale.jobs.curate.scores._inputs import OTHER_FRAMES, Item, read_items
 from nextscale.jobs.curate.scores.settings import PerRecordSettings, score_name
 from nextscale.jobs.curate.show import show
 from nextscale.jobs.fingerprints.places import as_compared
@@ -40,8 +42,11 @@ BATCH_PIXELS = 100_000_000
 _TEXTS = ("captions", "texts")
 """Parameters by which a plug-in asks for the text of each image."""
 
-_NOT_NEEDED = ("signature", "metadata", "truth")
-_IDENTIFY = ("source", "sample_id", "sha256")
+_LABELS = 100
+"""The manifest counts this many of the most frequent texts that come with a score."""
+
+_NOT_NEEDED = ("signature", "truth")
+_IDENTIFY = ("source", "sample_id", "sha256", "metadata")
 
 
 def run(spec: JobSpec[PerRecordSettings], report: Reporter) -> Manifest:
@@ -60,19 +65,23 @@ def run(spec: JobSpec[PerRecordSettings], report: Reporter) -> Manifest:
     if not plugin.gpus and spec.inference.device == "cuda":
         report.log(f"{plugin.target} runs on CPUs; for GPUs, set its `gpus`")
     receipts = run_units(output, units, Caller, report, spec.resources, arguments=(spec,), noun="records")
-    files, schema = [file for receipt in receipts for file in receipt.files], _schema(spec.asset)
+    files, schema = [file for receipt in receipts for file in receipt.files], _schema(spec)
     values = read_parts(spec.output, files, schema)
     catalogue = in_order(reject(values, values["reason"].to_pylist(), values["detail"].to_pylist()))
     _require_most(spec, catalogue, receipts)
-    figures = {}
+    figures: dict[str, Any] = {}
     if (name := score_name(spec.asset)) and len(found := catalogue[name].drop_null()):
         show(output, report, "scores", histogram(found.to_numpy(), f"The score {name}", name))
         figures = {"quantiles": {name: quantiles(found)}}
+    if label := plugin._label:
+        figures["labels"] = {
+            label: dict(Counter(catalogue[label].drop_null().to_pylist()).most_common(_LABELS))
+        }
     return commit(spec, [output.publish_table(CATALOGUE, catalogue), *files], count_rows(catalogue), figures)
 
 
-def _schema(asset: str) -> pa.Schema:
-    name = score_name(asset)
+def _schema(spec: JobSpec[PerRecordSettings]) -> pa.Schema:
+    name, label = score_name(spec.asset), spec.settings.plugin._label
     return pa.schema(
         [
             pa.field("sample_id", pa.uint64(), nullable=False),
@@ -81,6 +90,7 @@ def _schema(asset: str) -> pa.Schema:
             ("detail", pa.string()),
             ("shard", pa.string()),
             (name, pa.float64()) if name else ("text", pa.string()),
+            *([(label, pa.string())] if label else []),
         ]
     )
 
@@ -117,9 +127,10 @@ class Caller:
         return _once_at(place, output, lambda: self._publish(unit))
 
     def _publish(self, unit: Unit[ShardRows]) -> Receipt:
-        schema = _schema(self._spec.asset)
+        schema = _schema(self._spec)
+        columns = schema.names[schema.names.index("shard") + 1 :]
         rows = [
-            {name: row[name] for name in ("sample_id", "source", "shard")} | _outcome(schema.names[-1], value)
+            {name: row[name] for name in ("sample_id", "source", "shard")} | _outcome(columns, value)
             for row, value in self._values(unit.payload)
         ]
         table = pa.Table.from_pylist(rows, schema=schema)
@@ -129,13 +140,13 @@ class Caller:
 
     def _values(self, part: ShardRows) -> Iterator[tuple[Row, Any]]:
         """Each row with its value or error; None for a dialogue without an image to score."""
-        items = read_items(self._family, part, self._spec.settings, self._first == "image")
+        items = read_items(self._family, part, self._spec.settings, self._first in ("image", "file"))
         batches = (
             batch
             for some in cut(items, lambda _: 1, self._plugin.batch_size)
             for batch in cut(some, self._pixels, BATCH_PIXELS)
         )
-        asked = self._asked if self._first == "image" else []  # here, because one thread may ask the host
+        asked = self._asked  # here, because one thread may ask the host
 
         def decode(batch: list[Item]) -> list[tuple[Row, Any]]:
             return [(item.row, self._inputs(item, asked)) for item in batch]
@@ -150,38 +161,46 @@ class Caller:
             yield from ((row, next(values) if isinstance(one, dict) else one) for row, one in inputs)
 
     def _inputs(self, item: Item, asked: list[str]) -> dict[str, Any] | DecodeError | None:
+        names = {"names": item.row["source"]} if "names" in asked else {}
         if self._first == "text":
-            return {"text": item.text}
-        if not item.images:
-            return None
+            return {"text": item.text} | names
+        if self._first == "metadata":
+            return {"metadata": json.loads(item.row.get("metadata") or "{}")} | names
         try:
+            if self._first == "file":
+                return {"file": item.files()} | names
+            if not item.images:
+                return None
             images = {name: load() for name, load in item.images.items() if name in ("image", *asked)}
         except DecodeError as error:
             return error
-        return images | {name: item.text for name in _TEXTS if name in asked}
+        return images | {name: item.text for name in _TEXTS if name in asked} | names
 
     def _call(self, inputs: list[dict[str, Any]]) -> list[Any]:
         columns = {name: [one[name] for one in inputs] for name in inputs[0]}
         check: Any = _values.number if score_name(self._spec.asset) else _values.text
+        if self._plugin._label:
+            check = _values.labelled
         return self._host.each(columns.pop(self._first), check=check, keywords=columns)
 
     def _pixels(self, item: Item) -> int:
         sides = [item.row.get(name) or 0 for name in ("width", "height")] if item.images else [0, 0]
         width, height = (sum(side) if isinstance(side, list) else side for side in sides)
-        return int(width * height)
+        frames = 1 + OTHER_FRAMES if self._family == "video" and "others" in self._asked else 1
+        return int(width * height) * frames
 
     @cached_property
     def _host(self) -> Host:
-        return Host(self._plugin)
+        return Host(self._plugin._runnable())
 
     @cached_property
     def _asked(self) -> list[str]:
         return self._host.parameters()[1:]
 
 
-def _outcome(column: str, value: Any) -> Row:
+def _outcome(columns: list[str], value: Any) -> Row:
     if isinstance(value, PluginError):
         return {"reason": PLUGIN_FAILED, "detail": value.detail}
     if isinstance(value, DecodeError):
         return {"reason": PLUGIN_FAILED, "detail": f"the image cannot be decoded: {value.detail}"}
-    return {column: value}
+    return dict(zip(columns, value if isinstance(value, tuple) else (value,), strict=False))

@@ -4,12 +4,21 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from functools import partial
-from typing import Annotated, Any, Literal, Self
+from typing import Annotated, Any, Self
 
-from pydantic import AfterValidator, Field, model_validator
+from pydantic import (
+    AfterValidator,
+    Field,
+    JsonValue,
+    ValidationInfo,
+    field_serializer,
+    field_validator,
+    model_validator,
+)
 
 from nextscale.infra.plugins.settings import Plugin
 from nextscale.infra.section import Section
+from nextscale.jobs.curate.scores._builtin_settings import Builtin, Input, builtin_of
 from nextscale.jobs.sources.settings import Source
 
 CAPTIONER = "t2i/described"
@@ -19,7 +28,7 @@ _PREFIX = "score_"
 
 _COMMON = (
     "sample_id source status reason detail stage shard unit subset part bytes sha256 truth metadata row kept "
-    "caption caption_problem group parent parents duplicate_of offset"
+    "caption caption_problem group parent parents duplicate_of offset licence hosts"
 )
 _IMAGES = (
     "format width height entropy sharpness contrast colourfulness border frame "
@@ -63,16 +72,72 @@ class Bounds(Section):
 class PerRecord(Plugin):
     """A plug-in that is called with a list of images or texts, and returns one value for each."""
 
-    of: Literal["image", "text"] | None = None
+    options: dict[str, JsonValue] = Field(default={}, validate_default=True)
+    """Keyword arguments. For a `builtin:` target, they are checked and held as its section of options."""
+    of: Input | None = None
     """What the list holds. Null: images, but texts in the families `text` and `understanding`."""
     batch_size: int = Field(default=16, ge=1)
     """The longest list."""
     workers: int | None = Field(default=None, ge=1)
     """How many load it at once. Null: one for each core, or as many as the GPUs hold."""
 
+    @model_validator(mode="before")
+    @classmethod
+    def _with_code(cls, values: Any, info: ValidationInfo) -> Any:
+        """A built-in score has no files to look for, and says what it takes."""
+        if not isinstance(values, dict) or not (builtin := builtin_of(values.get("target"))):
+            return super()._with_code(values, info)  # type: ignore[operator]
+        if values.get("of") not in (None, builtin.of):
+            raise ValueError(f"{values['target']} is of: {builtin.of}. Remove `of`")
+        limits = builtin.limits if issubclass(cls, Bounds) else {}
+        return limits | values | {"of": builtin.of, "code": None}
+
+    @field_validator("options", mode="wrap")
+    @classmethod
+    def _typed(cls, options: Any, handler: Any, info: ValidationInfo) -> Any:
+        if not (builtin := builtin_of(info.data.get("target"))):
+            return handler(options)
+        if isinstance(options, dict) and (unknown := sorted(set(options) - set(builtin.model_fields))):
+            raise ValueError(f"unknown option {unknown[0]!r}. Known ones: {', '.join(builtin.model_fields)}")
+        if not options and (needed := [k for k, one in builtin.model_fields.items() if one.is_required()]):
+            raise ValueError(f"{needed[0]!r} is missing. Add it")
+        return builtin.model_validate(options)
+
+    @field_serializer("options")
+    def _as_json(self, options: Any) -> Any:
+        return options.model_dump(mode="json") if isinstance(options, Builtin) else options
+
+    @property
+    def _builtin(self) -> Builtin | None:
+        """The options, if the target is built in."""
+        options: object = self.options
+        return options if isinstance(options, Builtin) else None
+
+    @property
+    def _is_builtin(self) -> bool:
+        return self._builtin is not None
+
+    @property
+    def _label(self) -> str | None:
+        """The column of texts that comes with the score, if any."""
+        return self._builtin.label if self._builtin else None
+
+    def _runnable(self) -> Plugin:
+        """What a `Host` loads."""
+        if self._builtin is None:
+            return self
+        known = {"target": self._builtin.runs, "options": self._builtin.model_dump(mode="json")}
+        return self.as_compared().model_copy(update=known | {"gpus": self.gpus, "timeout": self.timeout})
+
+    @property
+    def identity(self) -> str:
+        """What stands for it in fingerprints, in words."""
+        return f"{self.target}, version {self.as_compared().version}" if self._builtin else super().identity
+
     def as_compared(self) -> Self:
         """With only what determines its results."""
-        return super().as_compared().model_copy(update={"workers": None})
+        version = ".".join(filter(None, (self._builtin and self._builtin.version, self.version)))
+        return super().as_compared().model_copy(update={"workers": None, "version": version or self.version})
 
 
 class Score(PerRecord, Bounds):
@@ -85,8 +150,11 @@ class Score(PerRecord, Bounds):
 
 
 def _check_scores(family: str, scores: dict[str, Score]) -> dict[str, Score]:
+    labels = [score._label for score in scores.values() if score._label]
     for name, score in scores.items():
-        if name in f"{_COMMON} {_TAKEN[family]}".split() or name.endswith(_NO_REASONS):
+        if labels.count(score._label or "") > 1:
+            raise ValueError(f"{name}: another score already gives the column {score._label!r}. Remove one")
+        if name in (*f"{_COMMON} {_TAKEN[family]}".split(), *labels) or name.endswith(_NO_REASONS):
             raise ValueError(f"{name!r} is taken by a column or a reason of {family}. Choose another name")
         if family == "text" and score.of == "image":
             raise ValueError(f"{name}: texts have no images. Remove `of`")

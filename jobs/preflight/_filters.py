@@ -1,0 +1,58 @@
+"""The checks of built-in scores and block lists, so that a wrong label or line ends a run at its start."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Mapping
+from functools import partial
+
+from pydantic import BaseModel
+
+from nextscale.infra._notices import Notice, warn
+from nextscale.jobs.curate.scores._builtin_settings import Hashes, _Classifier
+from nextscale.jobs.curate.scores.settings import PerRecordSettings, score_name
+from nextscale.jobs.fetch._block_list import BlockList
+from nextscale.jobs.recipe import Recipe
+from nextscale.jobs.sources.settings import FetchSettings, Mix, UrlSource
+
+
+def filter_checks(
+    recipe: Recipe, jobs: Mapping[str, BaseModel], runs_here: bool
+) -> Iterator[Callable[[], object]]:
+    """Checks that raise `UserError`; see `fit_checks`. A list is read only where its index will be used."""
+    for key, settings in jobs.items():
+        options = settings.plugin._builtin if isinstance(settings, PerRecordSettings) else None
+        if isinstance(options, _Classifier):
+            from nextscale.jobs.curate.scores._classifier import forbidden_positions
+
+            yield partial(forbidden_positions, options.model, options.forbidden, options.allowed)
+        if isinstance(options, Hashes) and runs_here:
+            from nextscale.jobs.curate.scores._hashes import hashes_in
+
+            yield partial(BlockList, options.path, hashes_in)
+        if isinstance(options, _Classifier | Hashes) and key.startswith("t2i/"):
+            yield partial(_warn_of_other_families, recipe, str(score_name(key)))
+        if isinstance(settings, FetchSettings) and runs_here:
+            yield from _domain_lists(settings)
+
+
+def _domain_lists(settings: FetchSettings) -> Iterator[Callable[[], object]]:
+    source = settings.source
+    for part in source.parts.values() if isinstance(source, Mix) else (source,):
+        if isinstance(part, UrlSource) and part.fetch.blocked_domains:
+            from nextscale.jobs.fetch._domains import BlockedDomains
+
+            yield partial(BlockedDomains, part.fetch.blocked_domains)
+
+
+def _warn_of_other_families(recipe: Recipe, name: str) -> None:
+    """A filter of t2i is easily taken for one of all images, above all with `sources.subject: t2i`."""
+    target = recipe.curation.t2i.scores[name].target
+    sections = {one: getattr(recipe.curation, one) for one in recipe.sources.given() if one != "text"}
+    lacking = [
+        family
+        for family, section in sections.items()
+        if section and all(score.target != target for score in section.scores.values())
+    ]
+    if lacking:
+        what = f"curation.t2i.scores.{name} does not see the images of {', '.join(lacking)}"
+        warn(Notice(f"{what}. Add it to curation.{lacking[0]}.scores, too"))

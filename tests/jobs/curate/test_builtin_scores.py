@@ -1,0 +1,231 @@
+"""Built-in scores with planted cases. An ordinary class stands for the forbidden one."""
+
+from __future__ import annotations
+
+import hashlib
+import io
+import math
+
+import numpy as np
+import pyarrow as pa
+import pyarrow.parquet as pq
+import pytest
+import torch
+import transformers
+from PIL import Image
+from small_project import small_recipe
+from tests.published import SIGLIP, published
+
+from nextscale.assets.graph import job_assets
+from nextscale.infra.errors import UserError
+from nextscale.infra.plugins._host import Host
+from nextscale.infra.plugins._trust import is_trusted
+from nextscale.jobs.curate.scores._classifier import Classifier
+from nextscale.jobs.curate.scores._hashes import BlockedHashes, perceptual_hash
+from nextscale.jobs.curate.scores._licence_settings import normalised
+from nextscale.jobs.curate.scores._licences import Unlicensed, is_among, stated
+from nextscale.jobs.curate.scores.settings import Score
+from nextscale.jobs.fingerprints._named_models import named_models
+from nextscale.jobs.pack._scores import with_scores
+from nextscale.jobs.pack.portions import NONE, Mixture
+from nextscale.jobs.pack.settings import Portion
+from nextscale.jobs.preflight._filters import filter_checks
+from nextscale.jobs.recipe import Recipe
+
+UNSAFE = "curation.t2i.scores.unsafe.target=builtin:unsafe"
+RED, BLUE = (Image.new("RGB", (32, 32), colour) for colour in ("red", "blue"))
+
+
+@pytest.fixture(autouse=True)
+def caches(tmp_path, monkeypatch):
+    monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path / "caches"))
+
+
+def file_of(seed, kind="PNG", side=96):
+    cells = Image.fromarray(np.random.default_rng(seed).integers(0, 256, (6, 6, 3), np.uint8))
+    cells.resize((side, side), Image.Resampling.BICUBIC).save(buffer := io.BytesIO(), kind)
+    return buffer.getvalue()
+
+
+def redness(folder, **config):
+    """Save a real classifier whose second label means that an image has some red."""
+    labels = {0: "plain", 1: "Red, crimson"}
+    sizes = {"embedding_size": 1, "hidden_sizes": [1], "depths": [1], "layer_type": "basic"}
+    model = transformers.ResNetForImageClassification(
+        transformers.ResNetConfig(**sizes, id2label=labels, **config)
+    )
+    with torch.no_grad():
+        for one in model.modules():
+            if isinstance(one, torch.nn.Conv2d):
+                one.weight.zero_()
+        model.resnet.embedder.embedder.convolution.weight[0, 0, 3, 3] = 1
+        model.classifier[1].weight.copy_(torch.tensor([[0.0], [100.0]]))
+        model.classifier[1].bias.copy_(torch.tensor([0.0, -5.0]))
+    model.save_pretrained(folder)
+    transformers.BitImageProcessor(size={"shortest_edge": 32}, crop_size=32).save_pretrained(folder)
+    return str(folder)
+
+
+@pytest.fixture(scope="module")
+def model(tmp_path_factory):
+    return redness(tmp_path_factory.mktemp("redness"))
+
+
+def test_a_record_scores_as_its_worst_image_including_the_edges(model):
+    edge = BLUE.resize((128, 32))
+    edge.paste(RED)
+    found = Classifier(model, ["CRIMSON"], [], "cpu")(
+        [RED, BLUE, BLUE, edge], [[], [], [BLUE] * 4 + [RED], []]
+    )
+    assert [round(one) for one in found] == [1, 0, 1, 1]
+    assert Classifier(model, ["plain"], [], "cpu")([RED, BLUE], [[], []]) == pytest.approx([0, 1], abs=0.01)
+
+
+def test_labels_of_a_multi_label_model_do_not_compete(tmp_path):
+    model = redness(tmp_path, problem_type="multi_label_classification")
+    assert Classifier(model, ["plain"], [], "cpu")([RED, BLUE], [[], []]) == [0.5, 0.5]
+
+
+def test_a_broken_model_gives_no_low_score(model):
+    classifier = Classifier(model, ["red"], [], "cpu")
+    classifier._model.classifier[1].bias.data.fill_(math.nan)
+    assert math.isnan(classifier([BLUE], [[RED]])[0])
+
+
+@pytest.mark.parametrize(
+    ("options", "message"),
+    [
+        ("forbidden: [nsfw]", "no label 'nsfw'.*'plain'"),
+        ("forbidden: [red], allowed: [b]", "Remove `allowed`"),
+    ],
+)
+def test_a_wrong_label_is_refused_before_the_run(model, options, message):
+    recipe = small_recipe(UNSAFE, f"curation.t2i.scores.unsafe.options={{model: {model}, {options}}}")
+    jobs = {one.key: one.settings(recipe, None) for one in job_assets(recipe) if "score_" in one.key}
+    with pytest.raises(UserError, match=message):
+        next(filter_checks(recipe, jobs, True))()
+
+
+@pytest.mark.chaos
+def test_a_published_model_classifies_zero_shot():
+    classifier = Classifier(published(SIGLIP), ["a plain red image"], ["a plain blue image"], "cpu")
+    assert [round(one) for one in classifier([RED, BLUE, BLUE], [[], [], [RED]])] == [1, 0, 1]
+    with pytest.raises(UserError, match="it has no labels"):
+        Classifier(SIGLIP, ["red"], [], "cpu")
+
+
+def test_a_builtin_has_a_limit_a_named_model_and_needs_no_trust():
+    recipe = small_recipe(UNSAFE)
+    score = recipe.curation.t2i.scores["unsafe"]
+    assert (score.max, is_trusted(score)) == (0.5, True)
+    assert "curation.t2i.scores.unsafe.options.model" in {one.setting for one in named_models(recipe)}
+    assert Recipe.model_validate_json(recipe.model_dump_json()).curation == recipe.curation
+    assert (
+        small_recipe(UNSAFE, "curation.t2i.scores.unsafe.max=null").curation.t2i.scores["unsafe"].max is None
+    )
+
+
+@pytest.mark.parametrize(
+    ("override", "message"),
+    [
+        ("curation.t2i.scores.unsafe.target=builtin:nsfw", "is not one of builtin:unsafe"),
+        ("curation.t2i.scores.unsafe.options.labels=[a]", "unknown option 'labels'. Known ones: model"),
+        ("curation.t2i.scores.unsafe.options.forbidden=[]", "options.forbidden: List should have at least"),
+        ("curation.t2i.scores.unsafe.of=text", "Remove `of`"),
+        ("curation.t2i.scores.unsafe.target=builtin:hashes", "options: 'path' is missing"),
+        ("curation.text.scores.unsafe.target=builtin:unsafe", "texts have no images"),
+        ("stages.sft.select.t2i.licences=[cc0]", "add `unlicensed: {target: builtin:licence}`"),
+    ],
+)
+def test_a_mistake_is_named(override, message):
+    with pytest.raises(UserError, match=message):
+        small_recipe(UNSAFE, override)
+
+
+def test_listed_files_are_found_by_each_kind_of_hash(tmp_path):
+    files, video = [file_of(seed) for seed in range(6)], tmp_path / "video"
+    video.write_bytes(b"frames")
+    lines = [
+        hashlib.md5(files[0]).hexdigest().upper(),
+        f"{hashlib.sha1(files[1]).hexdigest()}  a name.png",
+        f'"sha256:{hashlib.sha256(files[2]).hexdigest()}",takedown',
+        f"phash:{perceptual_hash(files[3]):016x}",
+        hashlib.md5(b"frames").hexdigest(),
+    ]
+    (tmp_path / "list").write_text("\n".join(lines))
+    blocked = BlockedHashes(str(tmp_path / "list"), 4)
+    assert blocked([[one] for one in files]) == [True] * 4 + [False] * 2
+    assert blocked([[file_of(3, "JPEG", 200)], [files[4], files[0]], [str(video)]]) == [True] * 3
+    assert blocked([[file_of(0, "JPEG")], [b"a text"], []]) == [False] * 3
+
+
+def test_an_edited_list_makes_the_score_stale_and_a_moved_one_does_not(tmp_path):
+    def version(name, text):
+        (tmp_path / name).write_text(text)
+        score = f"{{target: 'builtin:hashes', options: {{path: {tmp_path / name}}}}}"
+        recipe = small_recipe(f"curation.t2i.scores.blocked={score}")
+        return next(one.code_version(recipe) for one in job_assets(recipe) if "blocked" in one.key)
+
+    assert version("a", "0" * 32) == version("b", "0" * 32) != version("a", "0" * 40)
+
+
+@pytest.mark.parametrize("line", ["0" * 31, "0" * 16, "g" * 32, f"md5:{'0' * 64}", "md5,reason"])
+def test_a_malformed_hash_is_named(tmp_path, line):
+    (tmp_path / "list").write_text(f"# a comment\n{line}\n")
+    with pytest.raises(UserError, match=r"list:2: .* is no MD5"):
+        BlockedHashes(str(tmp_path / "list"), 0)
+
+
+@pytest.mark.chaos
+def test_a_worker_names_the_malformed_line_too(tmp_path):
+    (tmp_path / "list").write_text("nothing")
+    with pytest.raises(UserError) as caught:
+        Host(Score(target="builtin:hashes", options={"path": str(tmp_path / "list")})._runnable())
+    assert caught.value.where == f"{tmp_path}/list:1"
+
+
+@pytest.mark.parametrize(
+    ("name", "spellings"),
+    [
+        ("cc-by-2.0", ["CC BY 2.0", "http://creativecommons.org/licenses/by/2.0/", "cc_by_2.0"]),
+        ("cc-by-3.0", ["https://creativecommons.org/licenses/by/3.0/de/deed.en", "CC-BY-3.0-DE"]),
+        ("cc-by-nc-nd", ["Attribution-NonCommercial-NoDerivs License", "by-nd-nc"]),
+        ("cc-by-sa-4.0", ["Creative Commons Attribution-ShareAlike 4.0 International"]),
+        ("cc0-1.0", ["CC0", "creativecommons.org/publicdomain/zero/1.0/", "Public Domain Dedication (CC0)"]),
+        ("cc-pdm-1.0", ["Public Domain Mark", "https://creativecommons.org/publicdomain/mark/1.0/"]),
+        ("apache-2.0", ["Apache-2.0"]),
+        ("unknown", ["", " ", "None", "N/A"]),
+    ],
+)
+def test_a_licence_has_one_name(name, spellings):
+    assert {normalised(one) for one in (*spellings, name)} == {name}
+
+
+def test_a_stricter_licence_is_not_taken_for_a_freer_one():
+    assert is_among("cc-by-4.0", ["cc-by"])
+    assert is_among(stated({"licenses": ["CC0", "CC BY 4.0"]}), ["cc-by", "cc0-1.0"])
+    others = ["CC BY-NC 4.0", "CC BY 4.0 NC", "cc-by-nd", "not CC BY", "CC BY, no AI", ["cc-by", "GPL"], 4]
+    assert not [one for one in others if is_among(stated({"license": one}), ["cc-by"])]
+
+
+def test_a_record_states_its_licence_or_takes_that_of_its_folder():
+    score = Unlicensed(None, "unknown", {"a": "mit", "a/b/": "cc0-1.0"}, ["cc0-1.0", "cc-by"])
+    both = {"licensename": "Attribution License", "LicenseURL": "creativecommons.org/licenses/by/2.0"}
+    found = score([both, {"Licence": None}, {}, {}], ["a/x", "a/b/x", "a/bc/x", "ab/x"])
+    assert found == [(False, "cc-by-2.0"), (False, "cc0-1.0"), (True, "mit"), (True, "unknown")]
+    assert stated({"page": {"terms": "CC0"}, "license": "MIT"}, "page.terms") == "cc0-1.0"
+
+
+def test_a_subject_pair_is_selected_only_if_both_licences_fit(tmp_path):
+    stored = pa.table({"source": ["a", "b", "c"], "licence": ["cc-by-2.0", "cc-by-4.0", "cc-by-nc-4.0"]})
+    pq.write_table(stored, tmp_path / "catalogue")
+    pairs = pa.table(
+        {
+            "sample_id": pa.array(range(4), pa.uint64()),
+            "family": ["subject"] * 4,
+            "source": ["a + b", "c + b", "a + c", "a + d"],
+        }
+    )
+    mixture = Mixture({"subject": 1}, {"subject": Portion(licences=["CC BY"])})
+    pairs = with_scores(pairs, mixture, [("licence", str(tmp_path / "catalogue"))])
+    assert mixture.assign(pairs, None, 0).tolist() == [0, NONE, NONE, NONE]
