@@ -199,6 +199,16 @@ _THINKING = _PICTURES | {
     "reasoning": "The thoughts that lead from the instruction to the picture.",
 }
 
+_IN_CONTEXT = {
+    "task": "The task of the query and of its examples.",
+    "instruction": "The instruction of the query's edit, even if the document leaves it out.",
+    "parents": "Sample ids of its edits: the examples, then the query.",
+    "origin": "Hash of what the query's result was made from, which decides whether it is held out.",
+    "query": "The sample id of the document.",
+    "condition": "Which examples the model saw before the query.",
+    "error": "Mean absolute difference from the pixels of the true result, from 0 to 1.",
+}
+
 _FACES = {
     "member": _FETCHED["member"],
     "faces": "Number of faces found.",
@@ -336,6 +346,7 @@ _GLOSSARIES: tuple[tuple[str, Glossary], ...] = (
     ("video/*", _CLIPS),
     ("text/*", _TEXTS),
     ("thinking/*", _THINKING),
+    ("in_context/*", _IN_CONTEXT),
     ("tokenizer/faces", _FACES),
     ("tokenizer/semantic", {"loss": "Sigmoid loss of matching pictures with their captions."}),
     ("tokenizer/*", _TOKENIZER),
@@ -350,6 +361,7 @@ _GLOSSARIES: tuple[tuple[str, Glossary], ...] = (
     ("evaluation/tokenizer", _RECONSTRUCTIONS),
     ("evaluation/diffusion", _RECONSTRUCTIONS | _DECODERS),
     ("evaluation/*/fixed_prompts", _PROMPTS),
+    ("evaluation/*/in_context", _PROMPTS | _IN_CONTEXT),
     ("evaluation/*/metrics", _PROMPTS | _METRICS),
     ("evaluation/*", _PROMPTS | _BENCHMARKS),
     ("*", _RECORDS),

@@ -7,6 +7,7 @@ from dataclasses import replace
 from pydantic import BaseModel
 
 from nextscale.assets import (
+    _in_context,
     _metrics,
     _replay,
     benchmarks,
@@ -48,6 +49,7 @@ def job_assets(recipe: Recipe) -> list[JobAsset]:
         *video.assets(recipe),
         *text.assets(recipe),
         *thinking.assets(recipe),
+        *_in_context.assets(recipe),
     ]
     has_semantic = recipe.tokenizer.keep_semantic or "joint" in recipe.tokenizer.trainings
     if not has_semantic and not any(_SEMANTIC in one.inputs for one in curated):
@@ -64,6 +66,7 @@ def job_assets(recipe: Recipe) -> list[JobAsset]:
             *training.assets(recipe, name),
             *evaluation.assets(recipe, name),
             *_metrics.assets(recipe, name),
+            *_in_context.evaluations(recipe, name),
             *benchmarks.assets(recipe, name),
         )
     ]

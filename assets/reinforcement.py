@@ -6,7 +6,7 @@ from typing import Any
 
 import numpy as np
 
-from nextscale.assets import _metrics, benchmarks, evaluation
+from nextscale.assets import _in_context, _metrics, benchmarks, evaluation
 from nextscale.assets.checks import Check, Published, Verdict
 from nextscale.assets.job_asset import JobAsset
 from nextscale.assets.training import GPUS, METRICS, RESUMABLE, STANDARD_ERRORS
@@ -43,6 +43,7 @@ def assets(recipe: Recipe) -> list[JobAsset]:
         ),
         *evaluation.assets(recipe, NAME),
         *_metrics.assets(recipe, NAME),
+        *_in_context.evaluations(recipe, NAME),
         *benchmarks.assets(recipe, NAME),
     ]
 

@@ -89,6 +89,9 @@ _HINTS = {
     "vlm_": "Check the model that the recipe's section vlm names, and its limit on tokens",
     "understanding/written not_chosen": _SHARES,
     "thinking/written not_chosen": "Set {curation.thinking.share=1}",
+    "in_context/composed not_chosen": "Set {curation.edit.in_context.share=1}",
+    "few_examples": "If instructions do not repeat, set {curation.edit.in_context.match=task}",
+    "several_inputs": "Use edits of one image each",
     "alone": "Put images of one subject into one folder; each needs at least two that pass the filters",
     "no_group": "Use a source whose images come in groups, such as folders",
     "subject/confirmed": "Name the subject in both captions with a word of curation.subject.words. Or let a "

@@ -37,7 +37,7 @@ def _family(asset: JobAsset) -> str:
 
 
 def _has_source(family: str, recipe: Recipe) -> bool:
-    return getattr(recipe.sources, family) not in (None, "t2i")
+    return getattr(recipe.sources, family, None) not in (None, "t2i")
 
 
 def all_empty(output: Published) -> list[Published]:

@@ -124,6 +124,7 @@ def work_of(
         "reinforce.run": flow.reinforce,
         "evaluate.run": flow.evaluate,
         "evaluate._metrics": flow.metrics,
+        "evaluate._in_context": flow.in_context,
         "benchmarks.draw": flow.benchmark,
         "benchmarks.prompts": Work,
         "benchmarks.score": Work,
@@ -151,6 +152,8 @@ class _Flow:
         if step.writes_documents or step.job in _COPY_PICTURES:
             made_from_one = step.job in ("curate.edit.synthetic", "curate.subject.confirm")
             size += kept.count * kept.kilobytes * 1e3 * (2 if made_from_one else 1)
+        if step.job == "curate.edit._in_context":
+            size += kept.count * kept.kilobytes * 1e3 * step.settings.examples
         jobs = found.drops if step.by_drop else 1
         searches = step.job == "curate.t2i.deduplicate" and self._recipe.curation.t2i.across_drops
         seconds, stored = _copy_search(
@@ -314,6 +317,14 @@ class _Flow:
         level = self._recipe.training(step.key.split("/")[1]).level
         return self._draw(step, count * settings.samples_per_prompt, level)
 
+    def in_context(self, step: Step) -> Work:
+        level = self._recipe.training(step.key.split("/")[1]).level
+        queries = min(step.settings.queries, self._kept["in_context/composed"].count * step.settings.held_out)
+        work = self._draw(step, 3 * queries, level)  # after its own examples, after others, and without
+        return replace(
+            work, passes=(*work.passes, (2 * queries * DRAWING, self._pack("in_context", level, 1)))
+        )
+
     def metrics(self, step: Step) -> Work:
         settings, images = step.settings.metrics, self._kept["t2i/captioned"].count
         level = self._recipe.training(step.key.split("/")[1]).level
@@ -383,7 +394,7 @@ class _Flow:
         words = merged(self._documents.get(family, [self._kept[raw_asset("t2i")]])).text_tokens
         schedule = self._schedule(level)
         pictures = self._pictures(family, level)
-        drawn = pictures - READ.get(family, 0)
+        drawn = 1 if family == "in_context" else pictures - READ.get(family, 0)
         read = pictures - 1 if family == "video" and self._recipe.model.read_again else pictures - drawn
         codes = np.zeros(schedule.tokens, np.int64)
         return [
@@ -394,6 +405,8 @@ class _Flow:
 
     def _pictures(self, family: str, level: str) -> int:
         """In a document; a video is taken to have as many frames as it may."""
+        if family == "in_context" and (edit := self._recipe.curation.edit) and edit.in_context:
+            return 2 * (edit.in_context.examples + 1)
         frames = min(self._recipe.levels[level].max_frames, self._recipe.curation.video.max_frames)
         return frames if family == "video" else PICTURES.get(family, 1)
 
@@ -436,7 +449,7 @@ def _chosen_share(step: Step) -> float | None:
     settings = step.settings
     if step.job == "curate.understanding.write":
         return float(settings.rewritten + settings.knowledge + settings.inverted)
-    if step.job == "curate.thinking.write":
+    if step.job in ("curate.thinking.write", "curate.edit._in_context"):
         return float(settings.share)
     return float(settings.synthetic.per_picture) if step.job == "curate.edit.synthetic" else None
 

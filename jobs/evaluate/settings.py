@@ -74,6 +74,17 @@ class EvaluateSettings(Section):
     refinement: Refinement | None = Field(default=None, exclude_if=is_none)
 
 
+class InContextSettings(Section):
+    """evaluation/<stage>/in_context, inputs training/<stage>, tokenizer/decoder and in_context/composed."""
+
+    queries: int
+    held_out: float
+    """The share that all the model's stages hold out."""
+    sampling: Sampling
+    level: Level
+    model: Model
+
+
 LEAST_IMAGES = 32
 """In each set, for a Fréchet distance, precision and recall."""
 

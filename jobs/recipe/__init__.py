@@ -235,6 +235,18 @@ class Recipe(Section):
         return self
 
     @model_validator(mode="after")
+    def _in_context_has_edits(self) -> Self:
+        if not (self.curation.edit and self.curation.edit.in_context):
+            return self
+        if "edit" not in self._curated_families():
+            raise ValueError(
+                "curation.edit.in_context needs edits: add sources.edit or curation.edit.synthetic"
+            )
+        if "in_context" in self.benchmarks:
+            raise ValueError("benchmarks.in_context: this name belongs to curation.edit.in_context")
+        return self
+
+    @model_validator(mode="after")
     def _replay_has_a_model(self) -> Self:
         if self.replay and self.replay.is_on and self.model.pretrained is None:
             raise ValueError("replay needs `model.pretrained`, which generates its images")
@@ -341,7 +353,7 @@ class Recipe(Section):
     def _scored_in(self, family: str, score: str) -> list[str]:
         """The families whose score of this name a family's documents have: their own, or their images'."""
         families = dict.fromkeys([family, *(["t2i"] if family in WITH_TOPICS else [])])
-        return [one for one in families if score in getattr(getattr(self.curation, one), "scores", {})]
+        return [one for one in families if score in getattr(getattr(self.curation, one, None), "scores", {})]
 
     def _licensed_by(self, family: str) -> list[tuple[str, str]]:
         """Family and name of the scores that have the licences of a family's documents."""
@@ -359,7 +371,7 @@ class Recipe(Section):
         if self.curation.understanding is not None:
             found.add("understanding")
         if edit is not None and (self.sources.edit is not None or edit.synthetic is not None):
-            found.add("edit")
+            found |= {"edit", "in_context"} if edit.in_context else {"edit"}
         if thinking is not None and (self.sources.thinking is not None or thinking.share):
             found.add("thinking")
         return found

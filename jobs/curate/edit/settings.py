@@ -6,7 +6,7 @@ from typing import Annotated, Literal, Self
 
 from pydantic import Field, model_validator
 
-from nextscale.infra.section import Section, _is_empty
+from nextscale.infra.section import Section, _is_empty, is_none
 from nextscale.jobs.curate._redaction.settings import Redacting
 from nextscale.jobs.curate.scores.settings import Bounds, Scores, scores_of
 from nextscale.jobs.sources.settings import EditTask, Source
@@ -24,6 +24,27 @@ class SyntheticEdits(Section):
     """Pixels; a cut-out object whose longer side is shorter than this is not used."""
     min_changed: float = Field(default=0.005, ge=0, le=1)
     """Share of visibly changed pixels below which an edit counts as unchanged."""
+
+
+class InContext(Section):
+    """Documents for in-context learning (paper 6.5): example pairs of one task, then a query to edit alike.
+    They are the family `in_context`. Also the settings of in_context/composed, input edit/mixed."""
+
+    examples: int = Field(default=2, ge=1, le=8)
+    """Example pairs before the query."""
+    match: Literal["instruction", "task"] = "instruction"
+    """What the examples share with the query. `instruction`: its task and its instruction, which the document
+    leaves out, so that only the examples say what to do. `task`: only that; each keeps its instruction."""
+    prompt: str = Field(
+        default="Infer the transformation pattern from the preceding examples "
+        "and apply it to the target image.",
+        min_length=1,
+    )
+    """The text after the query, with `match: instruction`."""
+    share: float = Field(default=1.0, gt=0, le=1)
+    """Share of the edits that become a query. Each document stores all its images again."""
+    queries: int = Field(default=64, ge=0, le=10_000)
+    """How many held-out queries are evaluated after each of `evaluation.stages`; 0 evaluates nothing."""
 
 
 EditType = Literal["local", "global", "view", "text", "style"]
@@ -112,6 +133,8 @@ class EditCuration(Section):
     scarcest one limits the size of the mix; with 0, all edits are kept."""
     synthetic: SyntheticEdits | None = None
     """Edits made from curated pictures; null makes none."""
+    in_context: InContext | None = Field(default=None, exclude_if=is_none)
+    """Documents of example pairs and a query, made from the edits; null makes none."""
 
     @model_validator(mode="after")
     def _check(self) -> Self:

@@ -1,0 +1,226 @@
+"""in_context/composed: documents of example pairs followed by a query, from edits of one task (paper 6.5).
+
+    before, after, before, after, query, "Infer the transformation ...", result
+
+Only the result is learnt. Every edit is the query of at most one document, and has a row in the catalogue.
+Examples come from all of edit/mixed: its tars are indexed first, so that a unit reads only what it needs.
+"""
+
+from __future__ import annotations
+
+import io
+import tarfile
+from collections import defaultdict
+from collections.abc import Iterator, Sequence
+from functools import partial
+from itertools import islice
+from typing import IO, Any, Final, cast
+
+import pyarrow as pa
+from PIL import Image
+
+from nextscale.infra import storage
+from nextscale.infra.catalogue import BASE_FIELDS, CATALOGUE, Counts, count_rows
+from nextscale.infra.document import Document, ImageSegment, Segment, TextSegment, format_id, sample_id
+from nextscale.infra.job import JobSpec, commit, only_input
+from nextscale.infra.manifest import Manifest, Output, Receipt
+from nextscale.infra.reporter import Reporter
+from nextscale.jobs.charts.sheets import SampleRow, sample_grid
+from nextscale.jobs.curate.catalogue import read_parts
+from nextscale.jobs.curate.documents import caption_of
+from nextscale.jobs.curate.edit.settings import InContext
+from nextscale.jobs.curate.originals import UNIT_BYTES, cut, tar_units
+from nextscale.jobs.curate.quotas import fraction, lot
+from nextscale.jobs.curate.show import show
+from nextscale.jobs.formats.curated_tars import Media, iter_unit, tar_bytes
+from nextscale.jobs.media.images import decode
+from nextscale.jobs.media.words import fold
+from nextscale.jobs.runtime.units import Unit, run_units
+
+FAMILY: Final = "in_context"
+
+_INDEX = pa.schema(
+    [
+        ("sample_id", pa.uint64()),
+        *((name, pa.string()) for name in ("source", "task", "instruction", "tar")),
+        ("origins", pa.list_(pa.uint64())),
+        *((name, pa.int64()) for name in ("inputs", "offset", "bytes")),  # all its members in the tar
+    ]
+)
+_CATALOGUE = pa.schema(
+    [
+        *BASE_FIELDS,
+        *((name, pa.string()) for name in ("task", "instruction", "unit")),
+        ("parents", pa.list_(pa.string())),
+        ("origin", pa.uint64()),
+    ]
+)
+
+_SEARCHED = 64
+"""How many edits are tried for the examples of a query."""
+_SHOWN = 8
+
+Row = dict[str, Any]
+Pair = tuple[Document, Media]
+
+
+def run(spec: JobSpec[InContext], report: Reporter) -> Manifest:
+    """Find examples for the chosen edits, and publish the documents."""
+    output, folder = Output(spec.output), only_input(spec, "edit/mixed")
+    tars = [Unit(f"index-{one.name}", one.payload, one.size) for one in tar_units(folder)]
+    index = partial(_index_unit, folder=folder, output=output)
+    indexes = [one.files[0] for one in run_units(output, tars, index, report, spec.resources, noun="edits")]
+    planned = list(_plan(read_parts(spec.output, indexes, _INDEX).to_pylist(), spec.settings, spec.seed))
+    # In random order, so that a tar is a sample of all tasks.
+    kept = sorted((one for one in planned if one[1]), key=lambda one: one[0]["sample_id"])
+    units = []
+    for number, part in enumerate(cut(kept, lambda one: sum(edit["bytes"] for edit in one[1]), UNIT_BYTES)):
+        units.append(Unit(f"{number:06d}", part, len(part)))
+        for row, _ in part:
+            row["unit"] = units[-1].name
+    write = partial(_write_unit, folder=folder, output=output, settings=spec.settings)
+    written = [
+        one.files[0] for one in run_units(output, units, write, report, spec.resources, noun="documents")
+    ]
+    catalogue = pa.Table.from_pylist([row for row, _ in planned], _CATALOGUE).sort_by("source")
+    if written:
+        show(output, report, "documents", _sheet(iter_unit(spec.output, written[0].path)))
+    files = [output.publish_table(CATALOGUE, catalogue), *written, *indexes]
+    return commit(spec, files, count_rows(catalogue), {"units": len(units)})
+
+
+def _index_unit(unit: Unit[str], folder: str, output: Output) -> Receipt:
+    """Publish what the edits of a tar are, and where; their images are not read."""
+    rows, start = [], 0
+    with (
+        storage.open_input(storage.join(folder, unit.payload)) as stream,
+        tarfile.open(fileobj=stream, mode="r:") as tar,
+    ):
+        for member in (one for one in tar if one.name.endswith(".json")):  # the last member of each edit
+            edit = Document.model_validate_json(cast(IO[bytes], tar.extractfile(member)).read())
+            end = member.offset_data + member.size + -member.size % tarfile.BLOCKSIZE
+            rows.append(
+                {name: edit.metadata[name] for name in ("source", "task")}
+                | {"sample_id": edit.sample_id, "instruction": caption_of(edit), "origins": edit.origins}
+                | {
+                    "inputs": len(edit.segments) - 2,
+                    "tar": unit.payload,
+                    "offset": start,
+                    "bytes": end - start,
+                }
+            )
+            start = end
+    entry = output.publish_table(f"data/{unit.name}.parquet", pa.Table.from_pylist(rows, _INDEX))
+    return Receipt(unit=unit.name, files=(entry,), counts=Counts(total=len(rows), kept=len(rows)))
+
+
+def _plan(edits: Sequence[Row], settings: InContext, seed: int) -> Iterator[tuple[Row, list[Row]]]:
+    """The catalogue row of every edit and, if it is kept, the edits of its document, the query last."""
+    groups: dict[tuple[str, str], list[Row]] = defaultdict(list)
+    by_task = settings.match == "task"
+    for edit in sorted(edits, key=lambda edit: lot(seed, FAMILY, edit["sample_id"])):
+        if edit["inputs"] > 1:
+            yield _rejected(edit, "several_inputs", f"{edit['inputs']} images are edited"), []
+        elif by_task and edit["task"] == "other":
+            yield _rejected(edit, "few_examples", "its task is unknown"), []
+        else:
+            groups[edit["task"], "" if by_task else fold(edit["instruction"]).rstrip(" .!")].append(edit)
+    for group in groups.values():
+        for number, query in enumerate(group):
+            if fraction(seed, FAMILY, "query", query["sample_id"]) >= settings.share:
+                yield _rejected(query, "not_chosen"), []
+                continue
+            following = (group[(number + step) % len(group)] for step in range(1, _SEARCHED + 1))
+            examples = list(islice(_unrelated(following, query), settings.examples))
+            if len(examples) < settings.examples:
+                detail = f"{len(examples)} edits of other images have its {settings.match}"
+                yield _rejected(query, "few_examples", detail), []
+            else:
+                yield _row([*examples, query], settings), [*examples, query]
+
+
+def _unrelated(edits: Iterator[Row], query: Row) -> Iterator[Row]:
+    """Edits that share no image with the query or each other: that would give the result away."""
+    seen = set(query["origins"])
+    for edit in edits:
+        if seen.isdisjoint(edit["origins"]):
+            seen.update(edit["origins"])
+            yield edit
+
+
+def _row(edits: Sequence[Row], settings: InContext) -> Row:
+    query, parents = edits[-1], [format_id(edit["sample_id"]) for edit in edits]
+    content = [settings.match, settings.prompt, *parents]
+    return {
+        "sample_id": sample_id(FAMILY, [part.encode() for part in content]),
+        "source": f"{query['source']}#in-context",
+        "status": "kept",
+        "task": query["task"],
+        "instruction": query["instruction"],
+        "parents": parents,
+        "origin": query["origins"][-1],
+    }
+
+
+def _rejected(edit: Row, reason: str, detail: str | None = None) -> Row:
+    return _row([edit], InContext()) | {"status": "rejected", "reason": reason, "detail": detail}
+
+
+def _write_unit(
+    unit: Unit[list[tuple[Row, list[Row]]]], folder: str, output: Output, settings: InContext
+) -> Receipt:
+    documents = (
+        _compose(row, [_read(folder, one) for one in edits], settings) for row, edits in unit.payload
+    )
+    entry = output.publish(f"data/{unit.name}.tar", tar_bytes(documents), unit.size)
+    return Receipt(unit=unit.name, files=(entry,), counts=Counts(total=unit.size, kept=unit.size))
+
+
+def _read(folder: str, edit: Row) -> Pair:
+    data = storage.read_range(storage.join(folder, edit["tar"]), edit["offset"], edit["bytes"])
+    with tarfile.open(fileobj=io.BytesIO(data), mode="r:") as tar:
+        media = {member.name: cast(IO[bytes], tar.extractfile(member)).read() for member in tar}
+    return Document.model_validate_json(media.pop(f"{format_id(edit['sample_id'])}.json")), media
+
+
+def _compose(row: Row, edits: Sequence[Pair], settings: InContext) -> Pair:
+    """The document of some edits, of which the last is the query."""
+    query = edits[-1][0]
+    segments: list[Segment] = []
+    media: Media = {}
+    for edit, images in edits:
+        for one in edit.segments:
+            if isinstance(one, ImageSegment):
+                member = f"{format_id(row['sample_id'])}.{len(media)}.{one.member.rpartition('.')[2]}"
+                media[member] = images[one.member]
+                segments.append(one.model_copy(update={"member": member, "loss": one.loss and edit is query}))
+            elif settings.match == "task":
+                segments.append(one)
+            elif edit is query:
+                segments.append(TextSegment(text=settings.prompt, loss=False))
+    metadata = {name: row[name] for name in ("source", "task", "instruction")} | {
+        "truth": query.metadata.get("truth"),
+        # What the edits were made from: a query is held out exactly if its edit is.
+        "parents": [format_id(origin) for edit, _ in edits for origin in edit.origins],
+    }
+    return Document(
+        sample_id=row["sample_id"], family=FAMILY, segments=tuple(segments), metadata=metadata
+    ), media
+
+
+def parts_of(document: Document, media: Media) -> list[str | Image.Image]:
+    """The texts and the decoded images of a curated document, in order."""
+    return [
+        one.text if isinstance(one, TextSegment) else decode(media[one.member], one.width * one.height)
+        for one in document.segments
+    ]
+
+
+def _sheet(documents: Iterator[Pair]) -> bytes:
+    rows = []
+    for document, media in islice(documents, _SHOWN):
+        images = [part for part in parts_of(document, media) if not isinstance(part, str)]
+        for image in images:
+            image.thumbnail((128, 128))
+        rows.append(SampleRow(document.metadata["instruction"], images, [None] * len(images)))
+    return sample_grid(rows, "Example pairs, then the query and its result")
