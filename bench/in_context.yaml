@@ -19,7 +19,7 @@ curation:
     filters: {min_entropy: 0.27, max_border: 0.94, max_frame: 1}
   edit:
     met: 0
-    in_context: {examples: 2, prompt: Do the same., queries: 100}
+    in_context: {examples: 2, prompt: Do the same., queries: 60}
 
 levels:
   demo: {schedule: [1, 2, 3, 4, 6, 8], cell: 8}
@@ -46,7 +46,7 @@ stages:
   examples:
     level: demo
     mixture: {in_context: 1}
-    steps: 900
+    steps: 400
     packs_per_step: 1
     workers: 1
     optimizer: muon
@@ -55,7 +55,7 @@ stages:
     decay: 0.6
     scale_reweight: 1.0
     caption_dropout: 0
-    checkpoint_every: 300
+    checkpoint_every: 100
     packing: {max_tokens: 2048, fill: 1.0, held_out: 0.05}
 
 evaluation:

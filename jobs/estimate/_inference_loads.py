@@ -17,7 +17,7 @@ from nextscale.jobs.diffusion.settings import DiffusionEvaluationSettings, Refin
 from nextscale.jobs.estimate import _tokenizer_memory as tokenizer
 from nextscale.jobs.estimate import _transformer_memory as transformer
 from nextscale.jobs.estimate._loads import Load, Need, Setup, largest
-from nextscale.jobs.evaluate.settings import EvaluateSettings, MetricsSettings, Sampling
+from nextscale.jobs.evaluate.settings import EvaluateSettings, InContextSettings, MetricsSettings, Sampling
 from nextscale.jobs.extract.codes import batch_size
 from nextscale.jobs.extract.settings import Tokens, TokensSettings
 from nextscale.jobs.models.load import preset_config
@@ -54,6 +54,14 @@ def inference_loads(setup: Setup, key: str, settings: BaseModel) -> Iterator[Loa
             yield _generation(
                 setup, settings.level, images, settings.sampling, refinement, more=_JUDGES_BYTES
             )
+        case InContextSettings():
+            assert recipe.curation.edit is not None
+            assert recipe.curation.edit.in_context is not None
+            # At most: every image that is read takes as much of the cache as one that is generated.
+            read = 2 * recipe.curation.edit.in_context.examples + 1
+            rows = read * rows_of(settings.sampling)
+            cache = transformer.generating(setup.transformer, largest(settings.level), rows)
+            yield _generation(setup, settings.level, 1, settings.sampling, None, more=cache)
         case DrawSettings():
             benchmark = recipe.benchmarks[key.rpartition("/")[2]]
             assert not isinstance(benchmark, LmmsEval)
