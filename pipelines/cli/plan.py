@@ -15,6 +15,7 @@ from nextscale.pipelines.cli.options import FitOption, HomeOption, JsonOption, R
 from nextscale.pipelines.workspace._work import recipe_work as recipe_work
 
 if TYPE_CHECKING:
+    from nextscale.assets.job_asset import JobAsset
     from nextscale.jobs.estimate.hours import Cluster, Estimate
     from nextscale.jobs.estimate.rates import Rates
     from nextscale.jobs.estimate.work import Work
@@ -33,6 +34,11 @@ PAPER_GPUS, PAPER_SPEED = 1024, 2517.4
 """Section 4, and Table 3: tokens per second and GPU in `pretrain_512`."""
 CORES_PER_GPU = 12
 SUMMED = ("cpu_hours", "gpu_hours", "bytes", "seconds", "money")
+_CURATED_BY = {
+    **{family: f"curation.{family}" for family in ("understanding", "edit", "thinking")},
+    "in_context": "curation.edit.in_context",
+}
+"""What makes a recipe curate a family, if not its source."""
 
 
 def plan(
@@ -185,7 +191,7 @@ def _took(workspace: Workspace) -> dict[str, float]:
 
 
 def _warnings(workspace: Workspace) -> list[str]:
-    """The warnings about what the home has made, and about limits that admit too small images elsewhere."""
+    """The warnings about what the home has made, limits that admit too small images, and unused families."""
     from nextscale.assets.checks._sizes import admitted
     from nextscale.assets.graph import job_assets
     from nextscale.pipelines.api._warnings import Warnings
@@ -196,8 +202,24 @@ def _warnings(workspace: Workspace) -> list[str]:
     for place in places:
         warnings.check(place)
     made = {place.asset.key for place in places}
-    left = [asset.key for asset in job_assets(workspace.recipe) if asset.key not in made]
-    return [*warnings.summary(), *admitted(left, workspace.recipe)]
+    assets = job_assets(workspace.recipe)
+    left = [asset.key for asset in assets if asset.key not in made]
+    return [*warnings.summary(), *admitted(left, workspace.recipe), *_never_trained_on(assets)]
+
+
+def _never_trained_on(assets: Sequence[JobAsset]) -> list[str]:
+    """A warning for each curated family that no training reads, directly or through what is made from it."""
+    read = {asset.key for asset in assets if asset.is_training}
+    for asset in reversed(assets):  # inputs come first
+        if asset.key in read:
+            read.update(asset.inputs)
+    unused = dict.fromkeys(one.key.partition("/")[0] for one in assets if one.tokens and one.key not in read)
+    return [
+        f"{family} is curated, but no stage trains on it. Add it to a stage's `mixture`, "
+        f"or remove {_CURATED_BY.get(family, f'sources.{family}')}"
+        for family in unused
+        if family != "t2i"  # which every recipe must have
+    ]
 
 
 def _print_table(

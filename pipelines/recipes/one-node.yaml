@@ -4,7 +4,7 @@
 #     nextscale plan --recipe one-node --set expected.t2i.count=1e7 --card H100
 #     nextscale run --recipe one-node --set sources.t2i.uri=/data/tars
 #
-# Both models are downloaded from Hugging Face. On smaller cards, `run` turns on what saves memory, or says
+# All models are downloaded from Hugging Face. On smaller cards, `run` turns on what saves memory, or says
 # what to change: docs/planning.md. The rates and lengths are starting points: this recipe has not run on
 # GPUs yet.
 
@@ -21,6 +21,10 @@ sources:
 curation:
   t2i:
     filters: {min_side: 256}
+    scores:             # docs/safety.md
+      unsafe: {target: "builtin:unsafe", gpus: 0.25}
+      watermark: {target: "builtin:watermark", gpus: 0.25}
+      unlicensed: {target: "builtin:licence"}   # only records each licence, by which a stage can select
 
 levels:                 # those of the tokenizer; images are cropped to squares
   "256": {schedule: [1, 2, 3, 4, 5, 6, 8, 10, 13, 16], cell: 16}

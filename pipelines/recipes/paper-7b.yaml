@@ -1,4 +1,5 @@
 # The paper's training: Qwen2.5-VL-7B learns to read and draw pictures, in the six stages of Table 2.
+# A short side branch teaches it to reason before it generates (6.4).
 #
 #     nextscale plan --recipe paper-7b                             # what it takes
 #     nextscale run --recipe paper-7b --select packs/alignment     # up to the packs of the first stage
@@ -18,9 +19,12 @@ sources:
   t2i:
     kind: mix
     parts:
-      megalith: {kind: megalith, uri: s3://data/megalith-10m}
+      megalith:
+        kind: megalith
+        uri: s3://data/megalith-10m
+        fetch: &fetch {respect_robots: true}   # add `blocked_domains: FILE` if you have such a list
       common_catalog: {kind: common_catalog, uri: s3://data/commoncatalog-cc-by}
-      relaion: {kind: relaion, uri: s3://data/relaion}
+      relaion: {kind: relaion, uri: s3://data/relaion, fetch: *fetch}
   understanding: {kind: llava_onevision, uri: s3://data/llava-onevision}
   edit:
     kind: mix
@@ -28,13 +32,14 @@ sources:
       uniworld: {kind: uniworld, uri: s3://data/uniworld-v1}
       realedit: {kind: realedit, uri: s3://data/realedit}   # with its images downloaded: see docs/sources.md
       sharegpt4o: {kind: sharegpt4o, uri: s3://data/sharegpt-4o-image}
-  subject: {kind: omnicorpus, uri: s3://data/omnicorpus-cc}
+  subject: {kind: omnicorpus, uri: s3://data/omnicorpus-cc, fetch: *fetch}
   video: {kind: koala, uri: s3://data/koala-36m}
   text:
     kind: mix
     parts:
       nemotron_cc: {kind: nemotron_cc, uri: s3://data/nemotron-cc}
       megamath: {kind: megamath, uri: s3://data/megamath}
+      chat: {kind: messages, uri: s3://data/chats}   # for SFT; the paper names no source of its dialogues
 
 # For `nextscale plan`, which lists a source only if it is not named here. About so many records leave the
 # documents of Table 2 after curation; their sizes are ours.
@@ -47,14 +52,62 @@ expected:
   text: {count: 8e8, kilobytes: 4, megapixels: 0, text_tokens: 900}
 
 curation:
+  redact: {}                          # ours: e-mail addresses and phone numbers are removed from all texts
+  understanding:
+    scores: &safety                   # ours: docs/safety.md
+      unsafe: {target: "builtin:unsafe", gpus: 0.25}
+      watermark: {target: "builtin:watermark", gpus: 0.25}
+      # blocked: {target: "builtin:hashes", options: {path: FILE}}
+  edit: {scores: *safety}
+  subject: {scores: *safety}
+  video: {scores: *safety}
   t2i:
     filters: {min_side: 256}
+    scores:
+      <<: *safety
+      unlicensed: {target: "builtin:licence"}   # only records each licence, by which a stage can select
     similar_across_drops: true        # copies are searched in all drops, by hash and by embedding
     embedding: {encoder: {kind: open_clip}, aesthetic: {kind: laion, weights: ./sac+logos+ava1-l14-linearMSE.pth}}
     selection: {min_aesthetic: 5, min_similarity: auto}   # ours
+    topics:                           # zero-shot (5.2), on two levels (Figure 14); the taxonomy is ours
+      by: picture
+      prompt: "an image of {}"
+      taxonomy:
+        people:
+          portraits: [a face, a man, a woman, a child]
+          groups: [a crowd, a family, a wedding, a meeting]
+          sports: [an athlete, a ball game, a race]
+          fashion: [a fashion model, an outfit]
+        animals:
+          pets: [a cat, a dog]
+          mammals: [a wild mammal, a horse, farm animals]
+          birds: [a bird]
+          other animals: [a fish, an insect, a reptile]
+        plants:
+          flowers: [a flower, a bouquet]
+          foliage: [a tree, leaves, a potted plant]
+        landscapes:
+          land: [mountains, a forest, a field, a desert]
+          water: [the sea, a beach, a lake, a river]
+          sky: [clouds, a sunset, the night sky]
+        places:
+          buildings: [a building, a bridge, a monument]
+          streets: [a street, a city skyline]
+          interiors: [a room, a kitchen, an office]
+        food and drinks:
+          dishes: [a meal, a dessert, bread]
+          produce: [fruit, vegetables]
+          drinks: [a drink, a cup of coffee]
+        objects:
+          vehicles: [a car, a train, an airplane, a boat, a bicycle]
+          products: [an electronic device, a tool, a toy, a piece of furniture, a shoe]
+        art and design:
+          artworks: [a painting, a drawing, a sculpture]
+          illustrations: [a cartoon, an anime character, a 3D rendering]
+          graphics: [a logo, a poster, a pattern]
+          documents: [a page of text, a chart, a screenshot, a map]
+    balance: {max_share: 0.3}         # ours
     captions: {by: vlm}               # all pictures are captioned by a model
-  understanding: {}
-  edit: {}
   thinking: {share: 0.0005}         # about 1M triplets of instruction, reasoning and picture (6.4)
 
 vlm: {kind: openai, base_url: "http://127.0.0.1:8000/v1", model: Qwen/Qwen2.5-VL-7B-Instruct}
@@ -86,8 +139,9 @@ model:
   pretrained: Qwen/Qwen2.5-VL-7B-Instruct
 
 # Each `mixture` gives shares of the tokens: Table 2's documents (on the right, in millions) times their usual
-# length. Interleaved documents are those from videos. The paper's one epoch is over a selection for each stage;
-# an epoch here would be over all that the mixture allows, so `tokens` says how long a stage is.
+# length. Interleaved documents are those from videos. The editing column has edits and subject pairs (5.3), by
+# our choice three to one. The paper's one epoch is over a selection for each stage; an epoch here would be over
+# all that the mixture allows, so `tokens` says how long a stage is.
 stages:
   alignment:
     level: "256"
@@ -101,6 +155,8 @@ stages:
   pretrain_256:
     level: "256"
     mixture: {text: 0.171, t2i: 0.584, understanding: 0.161, video: 0.084}           # 662, 1891, 520, 147
+    select:
+      text: &prose {sources: [nemotron_cc, megamath]}
     tokens: 3.4e12
     learning_rate: 1e-4
     packs_per_step: 1024
@@ -110,7 +166,8 @@ stages:
     packing: *packing
   pretrain_512:
     level: "512"
-    mixture: {text: 0.161, t2i: 0.735, edit: 0.084, video: 0.021}                    # 700, 345, 20, 5
+    mixture: {text: 0.161, t2i: 0.735, edit: 0.063, subject: 0.021, video: 0.021}    # 700, 345, 15 + 5, 5
+    select: {text: *prose}
     tokens: 1.8e12
     learning_rate: 1e-4
     scale_reweight: 0.9                # from this level on (eq. 2)
@@ -121,7 +178,8 @@ stages:
     packing: *packing
   pretrain_1024:
     level: "1024"
-    mixture: {text: 0.234, t2i: 0.512, edit: 0.203, video: 0.051}                    # 47, 10, 2, 0.5
+    mixture: {text: 0.234, t2i: 0.512, edit: 0.152, subject: 0.051, video: 0.051}    # 47, 10, 1.5 + 0.5, 0.5
+    select: {text: *prose}
     tokens: 0.2e12
     learning_rate: 1e-4
     scale_reweight: 0.9
@@ -132,8 +190,9 @@ stages:
     packing: *packing
   continued:
     level: "1024"
-    mixture: {text: 0.336, t2i: 0.461, edit: 0.203}                                  # 47, 9, 2
+    mixture: {text: 0.336, t2i: 0.461, edit: 0.152, subject: 0.051}                  # 47, 9, 1.5 + 0.5
     select:
+      text: *prose
       t2i: {min_aesthetic: 6}          # the best-looking pictures; the threshold is ours
     tokens: 0.2e12
     learning_rate: 5e-5
@@ -143,10 +202,24 @@ stages:
     gradient_checkpointing: true
     checkpoint_every: 500
     packing: *packing
+  reasoning:                           # the study of 6.4, on "an intermediate checkpoint"; all settings are ours
+    level: "1024"
+    dialogue: true
+    mixture: {thinking: 1}                                                           # 1
+    tokens: 0.01e12
+    learning_rate: 1e-5
+    scale_reweight: 0.9
+    packs_per_step: 256
+    workers: 256
+    gradient_checkpointing: true
+    packing: *packing
   sft:
+    start_from: continued              # as in Table 2; remove this line to keep the reasoning
     level: "1024"
     dialogue: true                     # with the text tokenizer's markers; only answers are learnt
-    mixture: {text: 0.387, t2i: 0.512, edit: 0.102}                                  # 5, 1, 0.1
+    mixture: {text: 0.387, t2i: 0.512, edit: 0.076, subject: 0.026}                  # 5, 1, 0.075 + 0.025
+    select:
+      text: {sources: [chat]}
     tokens: 0.02e12
     learning_rate: 1e-5
     scale_reweight: 0.9
@@ -174,7 +247,7 @@ reinforcement:                         # 3.2.5 gives m = 8 and the weights of eq
   reward_actors: 8
 
 evaluation:
-  stages: [pretrain_256, pretrain_512, pretrain_1024, continued, sft, rl]
+  stages: [pretrain_256, pretrain_512, pretrain_1024, continued, reasoning, sft, rl]
   prompts: [a red panda in the snow, a street in Lisbon at dusk, a glass of lemonade on a wooden table]
 
 # The paper reports its results without the diffusion decoder of 3.3: docs/diffusion.md has that section.

@@ -37,6 +37,7 @@ from nextscale.infra.plugins.settings import Plugin, map_plugins, plugins_in
 from nextscale.infra.settings import dagster_home, prepare_dagster_home, resolve_home
 from nextscale.jobs.fingerprints.places import is_own_path, map_places
 from nextscale.jobs.recipe import Recipe, read_recipe
+from nextscale.jobs.sources.settings import _has_messages
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterator, Sequence
@@ -314,7 +315,14 @@ def _shipped(name: str, stored: Workspace | None) -> Path:
         earlier = SHIPPED / f"format-{stored.recipe.format}" / f"{name}.yaml"
         if earlier.exists():
             return earlier
+        if name == "paper-7b" and not _is_todays_paper(stored.recipe):
+            return SHIPPED / "0.1.1" / f"{name}.yaml"
     return SHIPPED / f"{name}.yaml"
+
+
+def _is_todays_paper(recipe: Recipe) -> bool:
+    """Whether it has something of today's `paper-7b` that no recipe could have before 0.2.0."""
+    return _has_messages(recipe.sources.text) or recipe.curation.t2i.topics._has_subtopics
 
 
 _CHANGED_IN_PAPER = (

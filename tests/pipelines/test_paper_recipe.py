@@ -5,9 +5,11 @@ from __future__ import annotations
 import pytest
 
 from nextscale.assets import training
+from nextscale.assets.graph import job_assets
 from nextscale.infra.yaml_model import load_yaml_model
 from nextscale.jobs.recipe import Recipe
 from nextscale.model.scales import nearest
+from nextscale.pipelines.cli.plan import _never_trained_on
 from nextscale.pipelines.workspace.home import SHIPPED
 
 TABLE_2 = {
@@ -19,6 +21,8 @@ TABLE_2 = {
     "continued": ("1024", 5e-5, {"text": 47, "t2i": 9, "edit": 2}, 0.2e12),
     "sft": ("1024", 1e-5, {"text": 5, "t2i": 1, "edit": 0.1}, 0.02e12),
 }
+COLUMN = {"subject": "edit"}
+"""The table's editing column has both kinds of section 5.3."""
 PICTURES = {"t2i": 1, "understanding": 1, "edit": 2, "video": 2}
 """In a usual document of a family."""
 WORDS = 150
@@ -31,14 +35,51 @@ def recipe() -> Recipe:
 
 
 def test_it_has_the_stages_of_the_table(recipe: Recipe) -> None:
-    assert list(recipe.stages) == list(TABLE_2)
+    assert [name for name in recipe.stages if name != "reasoning"] == list(TABLE_2)
     for name, (level, rate, documents, tokens) in TABLE_2.items():
         stage = recipe.stages[name]
         assert (stage.level, stage.learning_rate, stage.tokens) == (level, rate, tokens)
-        assert {one.family for one in stage.portions.values()} == set(documents)
+        subjects = {"subject"} if "edit" in documents else set()
+        assert {one.family for one in stage.portions.values()} == {*documents, *subjects}
         assert stage.dialogue == (name == "sft")
         assert (stage.trainable == "new") == (name == "alignment")
         assert stage.scale_reweight == (0.9 if level != "256" else 0)
+
+
+def test_reasoning_is_a_short_branch_off_the_table(recipe: Recipe) -> None:
+    inputs = {asset.key: asset.inputs for asset in job_assets(recipe)}
+    assert "training/continued" in set(inputs["training/reasoning"]) & set(inputs["training/sft"])
+    assert "training/sft" in inputs["training/rl"]
+    stage = recipe.stages["reasoning"]
+    triplet = nearest(recipe.levels[stage.level].schedules(), 1, 1).tokens + WORDS
+    assert (stage.mixture, stage.tokens / triplet) == ({"thinking": 1}, pytest.approx(1e6, rel=0.1))
+
+
+def test_sft_and_no_other_stage_has_the_text_dialogues(recipe: Recipe) -> None:
+    parts = recipe.sources.text.parts
+    for name, stage in recipe.stages.items():
+        if "text" in stage.portions:
+            kinds = {parts[one].kind for one in stage.portions["text"].sources}
+            assert kinds == ({"messages"} if name == "sft" else {"nemotron_cc", "megamath"})
+
+
+def test_every_curated_family_is_trained_on(recipe: Recipe) -> None:
+    curated = {asset.key.partition("/")[0] for asset in job_assets(recipe) if asset.tokens}
+    assert curated == {one.family for stage in recipe.stages.values() for one in stage.portions.values()}
+    assert _never_trained_on(job_assets(recipe)) == []
+
+
+@pytest.mark.parametrize(
+    ("file", "overrides", "unused"),
+    [
+        ("0.1.1/paper-7b.yaml", [], ["subject", "thinking"]),
+        ("paper-7b.yaml", ["stages.reasoning.mixture={thinking: 0, t2i: 1}"], ["thinking"]),
+        ("paper-7b.yaml", ["curation.edit.in_context={}"], ["in_context"]),
+    ],
+)
+def test_a_family_that_is_not_gets_a_warning(file: str, overrides: list[str], unused: list[str]) -> None:
+    warnings = _never_trained_on(job_assets(load_yaml_model(Recipe, str(SHIPPED / file), overrides)))
+    assert [line.split()[0] for line in warnings] == unused
 
 
 def test_coarse_scales_are_watched_where_pictures_become_larger(recipe: Recipe) -> None:
@@ -59,5 +100,6 @@ def test_shares_are_those_of_its_documents(recipe: Recipe, name: str) -> None:
     assert sum(tokens.values()) == pytest.approx(total, rel=0.1)
     mixture = recipe.stages[name].mixture
     assert sum(mixture.values()) == pytest.approx(1, abs=0.002)
-    for family, found in tokens.items():
-        assert mixture[family] == pytest.approx(found / total, rel=0.05 if "text" in documents else 0.1)
+    for column, found in tokens.items():
+        share = sum(weight for family, weight in mixture.items() if COLUMN.get(family, family) == column)
+        assert share == pytest.approx(found / total, rel=0.05 if "text" in documents else 0.1)

@@ -49,16 +49,20 @@ def test_shipped_recipes_keep_the_fingerprints_of_the_last_release(name):
 
 
 def test_a_home_that_began_with_the_papers_recipe_keeps_its_fingerprints(tmp_path):
-    """Only a new home searches for copies across drops, and encodes only what it uses."""
-    assert "t2i/deduplicated" in changed(draft(str(tmp_path), "paper-7b").recipe, LAST["paper-7b"])
+    """Only a new home searches for copies across drops, encodes only what it uses, and mixes every family."""
+    new = changed(draft(str(tmp_path), "paper-7b").recipe, LAST["paper-7b"])
+    assert {"t2i/deduplicated", "raw/text", "packs/sft"} <= set(new)
     then = (
         "curation.t2i.across_drops=false",
         "curation.t2i.similar_across_drops=false",
         "tokens.only_used=false",
     )
-    draft(str(tmp_path), "paper-7b", [*then, "curation.t2i.selection={min_aesthetic: 5}"]).keep_recipe()
+    old = str(SHIPPED / "0.1.1" / "paper-7b.yaml")
+    before = draft(str(tmp_path), old, [*then, "curation.t2i.selection={min_aesthetic: 5}"])
+    before.keep_recipe()
+    assert draft(str(tmp_path), "paper-7b").recipe == before.recipe
     overrides = _as_begun("paper-7b", resume(str(tmp_path)))
-    assert changed(read_recipe(str(SHIPPED / "paper-7b.yaml"), overrides), LAST["paper-7b"]) == []
+    assert changed(read_recipe(old, overrides), LAST["paper-7b"]) == []
 
 
 @pytest.mark.parametrize("own", ["across_drops=true", "selection.min_similarity=0.9"])

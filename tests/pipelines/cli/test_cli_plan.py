@@ -135,8 +135,10 @@ def test_the_papers_recipe_needs_no_data_and_writes_nothing(
     for name in ("training/alignment", "training/pretrain_256"):
         hours = 8 * 7.2e9 * PAPER_TOKENS[name] / 400e12 / 3600
         assert rows[name]["gpu_hours"] == pytest.approx(hours, rel=0.03)
-    plan("paper-7b", small_tokenizer, str(tmp_path), gpu_price=2)
+    assert not [line for line in found["warnings"] if "no stage trains" in line]
+    plan("paper-7b", [*small_tokenizer, "stages.reasoning.mixture={t2i: 1}"], str(tmp_path), gpu_price=2)
     shown = capsys.readouterr().out
+    assert "warning: thinking is curated, but no stage trains on it" in shown
     assert all(words in shown for words in ("1,024 GPUs", "assumed; see --tflops", "2,517", "money"))
     assert not list(tmp_path.iterdir())
 
