@@ -85,6 +85,7 @@ _FETCHED = {
 _T2I = _PICTURES | {
     "similarity": "For a duplicate by meaning: cosine between its embedding and the other picture's.",
     "topic": "The topic found for the picture.",
+    "subtopic": "The subtopic within it; null if the topic has none.",
     "topic_probability": "How probable the encoder finds this topic, from 0 to 1.",
     "text": "The document's caption: the source's or a model's.",
 }

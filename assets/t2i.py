@@ -153,7 +153,7 @@ def assets(recipe: Recipe, listed: str) -> list[JobAsset]:
             ),
             TopicSettings(
                 topics=curation.topics,
-                order=list(curation.topics.taxonomy),
+                order=curation.topics._order,
                 embedding=embedding if by_picture else None,
                 pretrained=encoder.pretrained if by_picture else None,
             ),

@@ -19,6 +19,7 @@ from nextscale.infra.errors import UserError
 from nextscale.jobs.serve.api import create_api
 from nextscale.pipelines.pages import (
     benchmarks,
+    composition,
     data,
     draw,
     overview,
@@ -60,7 +61,7 @@ def create_app(site: Site) -> ASGIApp:
     """The application; put a `Guard` before it."""
     app = FastAPI(openapi_url=None, dependencies=[Depends(_refuse_changes)])
     app.state.site = site
-    for module in (overview, data, thresholds, training, variants, benchmarks, pictures):
+    for module in (overview, data, composition, thresholds, training, variants, benchmarks, pictures):
         app.include_router(module.routes)
     if not site.read_only:
         app.include_router(draw.routes)

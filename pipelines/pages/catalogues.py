@@ -24,7 +24,7 @@ from nextscale.infra.manifest import MANIFEST, Output, digest
 from nextscale.jobs.curate.catalogue import EARLIER
 from nextscale.pipelines.pages.home import Made
 
-FACETS = ("status", "reason", "topic", "task", "subset", "class")
+FACETS = ("status", "reason", "topic", "subtopic", "task", "subset", "class")
 """Columns with few values, by which people narrow a search."""
 
 TEXTS = ("text", "caption", "instruction", "reasoning", "question", "answer", "opening")

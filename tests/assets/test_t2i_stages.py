@@ -65,6 +65,8 @@ def test_a_setting_belongs_to_its_stage_alone(setting: str, stages: set[str]) ->
 def test_the_order_of_the_topics_decides_which_wins() -> None:
     topics = "curation.t2i.topics.taxonomy={one: [cat], two: [dog]}"
     assert changed("curation.t2i.topics.taxonomy={two: [dog], one: [cat]}", topics) == {"topics"}
+    below = "curation.t2i.topics.taxonomy={pets: {one: [cat], two: [dog]}}"
+    assert changed("curation.t2i.topics.taxonomy={pets: {two: [dog], one: [cat]}}", below) == {"topics"}
     assert changed(topics, topics) == set()
 
 

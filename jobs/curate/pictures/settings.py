@@ -107,7 +107,9 @@ class Embedding(Section):
 class Topics(Section):
     """Topics and the words that identify them, in a caption or in what a picture shows."""
 
-    taxonomy: dict[str, list[str]] = Field(default_factory=dict)
+    taxonomy: dict[str, list[str] | dict[str, list[str]]] = Field(default_factory=dict)
+    """The words of each topic, or its subtopics with their words (paper, Figure 14):
+    `{food: [apple, bread], animals: {pets: [cat, dog], birds: [owl]}}`. Quotas and stages select by topic."""
     other: str = "other"
     by: Literal["caption", "picture"] = "caption"
     """`caption`: the first topic with a word in the caption. `picture`: the topic whose words are nearest to
@@ -122,6 +124,24 @@ class Topics(Section):
         if "{}" not in self.prompt:
             raise ValueError(f"prompt {self.prompt!r} has no {{}} for the word")
         return self
+
+    @property
+    def _leaves(self) -> dict[tuple[str, str | None], list[str]]:
+        """The words by topic and subtopic, in the recipe's order; the subtopic is None if there are none."""
+        leaves: dict[tuple[str, str | None], list[str]] = {}
+        for topic, below in self.taxonomy.items():
+            named = below.items() if isinstance(below, dict) else [(None, below)]
+            leaves |= {(topic, subtopic): words for subtopic, words in named}
+        return leaves
+
+    @property
+    def _has_subtopics(self) -> bool:
+        return any(subtopic is not None for _, subtopic in self._leaves)
+
+    @property
+    def _order(self) -> list[str]:
+        """The names of the leaves, such as `food` and `animals/pets`."""
+        return ["/".join(name for name in leaf if name is not None) for leaf in self._leaves]
 
 
 class Captions(Section):

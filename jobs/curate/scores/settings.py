@@ -36,7 +36,7 @@ _IMAGES = (
     "similarity reference target"
 )
 _TAKEN = {
-    "t2i": f"{_IMAGES} text topic topic_probability low_aesthetic",
+    "t2i": f"{_IMAGES} text topic subtopic topic_probability low_aesthetic",
     "subject": f"{_IMAGES} subject subject_type instruction alone dissimilar too_similar",
     "thinking": f"{_IMAGES} instruction reasoning no_instruction instruction_long no_reasoning "
     "reasoning_long only_repeats",

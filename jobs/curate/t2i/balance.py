@@ -21,6 +21,7 @@ from nextscale.jobs.curate.quotas import choose, share_out
 from nextscale.jobs.curate.show import ranked, show
 from nextscale.jobs.curate.stages import publish_decided
 from nextscale.jobs.curate.t2i.settings import Balance, BalanceSettings
+from nextscale.jobs.curate.t2i.topics import _show_subtopics
 
 
 def run(spec: JobSpec[BalanceSettings], report: Reporter) -> Manifest:
@@ -60,6 +61,7 @@ def run(spec: JobSpec[BalanceSettings], report: Reporter) -> Manifest:
             for topic in sorted(available.keys() | quotas.keys())
         },
     }
+    figures |= _show_subtopics(Output(spec.output), report, kept_rows(catalogue), "Topics after balancing")
     return publish_decided(spec, report, catalogue, folder, figures, "pictures")
 
 

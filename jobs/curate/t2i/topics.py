@@ -3,18 +3,20 @@
 By caption, a topic matches if one of its words or phrases occurs in the caption as whole words, ignoring
 case. The first matching topic of the recipe wins; without a match or a caption the topic is `other`. By
 picture, the words of a topic are embedded and compared with the pictures' stored embeddings (see
-`jobs.curate.t2i.zero_shot`); no picture is opened.
+`jobs.curate.t2i.zero_shot`); no picture is opened. A taxonomy on two levels adds the column `subtopic`.
 """
 
 from __future__ import annotations
 
 from collections import Counter
+from typing import Any
 
 import pyarrow as pa
 
 from nextscale.infra.job import JobSpec, only_input
 from nextscale.infra.manifest import Manifest, Output
 from nextscale.infra.reporter import Reporter
+from nextscale.jobs.charts._shares import rings
 from nextscale.jobs.charts.bars import bar_chart
 from nextscale.jobs.curate.catalogue import kept_rows, read_catalogue, set_column
 from nextscale.jobs.curate.pictures.settings import Topics
@@ -33,18 +35,35 @@ def run(spec: JobSpec[TopicSettings], report: Reporter) -> Manifest:
         from nextscale.jobs.curate.t2i.zero_shot import classify_pictures  # loads torch
 
         verdicts = classify_pictures(spec, catalogue["source"].to_pylist())
+        subtopics = [verdict.subtopic for verdict in verdicts]
         catalogue = set_column(catalogue, "topic", [verdict.topic for verdict in verdicts], pa.string())
         probabilities = [verdict.probability for verdict in verdicts]
         catalogue = set_column(catalogue, "topic_probability", probabilities, pa.float64())
     else:
         classify = TopicClassifier(spec.settings.topics)
-        found = [classify(caption) for caption in catalogue["caption"].to_pylist()]
-        catalogue = set_column(catalogue, "topic", found, pa.string())
+        found = [classify.leaf(caption) for caption in catalogue["caption"].to_pylist()]
+        subtopics = [subtopic for _, subtopic in found]
+        catalogue = set_column(catalogue, "topic", [topic for topic, _ in found], pa.string())
+    if spec.settings.topics._has_subtopics:
+        catalogue = set_column(catalogue, "subtopic", subtopics, pa.string())
     topics = dict(sorted(Counter(catalogue["topic"].to_pylist()).items()))
     if topics:
         show(Output(spec.output), report, "topics", bar_chart(ranked(topics), "Topics", "pictures"))
+    figures = {"topics": topics} | _show_subtopics(Output(spec.output), report, catalogue, "Topics")
     noun = "pictures" if by_picture else "captions"
-    return publish_decided(spec, report, catalogue, folder, {"topics": topics}, noun)
+    return publish_decided(spec, report, catalogue, folder, figures, noun)
+
+
+def _show_subtopics(output: Output, report: Reporter, rows: pa.Table, title: str) -> dict[str, Any]:
+    """Show the shares on both levels, if there are two; return the counts as the figure `subtopics`."""
+    if "subtopic" not in rows.column_names or not len(rows):
+        return {}
+    leaves = zip(rows["topic"].to_pylist(), rows["subtopic"].fill_null("").to_pylist(), strict=True)
+    groups: dict[str, dict[str, int]] = {}
+    for (topic, subtopic), count in sorted(Counter(leaves).items()):
+        groups.setdefault(topic, {})[subtopic] = count
+    show(output, report, "subtopics", rings(groups, title, "images"))
+    return {"subtopics": groups}
 
 
 class TopicClassifier:
@@ -52,9 +71,13 @@ class TopicClassifier:
 
     def __init__(self, topics: Topics) -> None:
         self._other = topics.other
-        self._patterns = [(name, whole_words(words)) for name, words in topics.taxonomy.items() if words]
+        self._patterns = [(leaf, whole_words(words)) for leaf, words in topics._leaves.items() if words]
 
     def __call__(self, caption: str | None) -> str:
         """The topic of a caption."""
+        return self.leaf(caption)[0]
+
+    def leaf(self, caption: str | None) -> tuple[str, str | None]:
+        """The topic of a caption, and its subtopic if the topic has any."""
         text = fold(caption or "")
-        return next((name for name, pattern in self._patterns if pattern.search(text)), self._other)
+        return next((leaf for leaf, pattern in self._patterns if pattern.search(text)), (self._other, None))

@@ -4,11 +4,12 @@ Only the words are embedded here, by the text tower alone and on a CPU.
 Each picture is classified on its own, so its topic is a pure function of its embedding,
 the encoder and the topics.
 
-Shapes: N pictures, K topics, W words of a topic, D width of an embedding.
+Shapes: N pictures, K leaves of the taxonomy, W words of one, D width of an embedding.
 """
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Sequence
 from dataclasses import dataclass
 
@@ -32,14 +33,18 @@ class Verdict:
     topic: str
     probability: float | None
     """None if there are no topics."""
+    subtopic: str | None = None
 
 
 class PictureClassifier:
-    """Zero-shot classification of embedded pictures (CLIP, arXiv 2103.00020, section 3.1)."""
+    """Zero-shot classification of embedded pictures (CLIP, arXiv 2103.00020, section 3.1).
+
+    The classes are the leaves of the taxonomy. A topic's probability is the sum over its subtopics.
+    """
 
     def __init__(self, embedder: Embedder, topics: Topics) -> None:
         self._topics = topics
-        words = {name: words for name, words in topics.taxonomy.items() if words}
+        words = {leaf: words for leaf, words in topics._leaves.items() if words}
         self._names = list(words)
         places_D = [_embed_topic(embedder, topics.prompt, words[name]) for name in self._names]
         self._topics_KD = torch.stack(places_D).double() if places_D else torch.empty(0, 0)
@@ -51,10 +56,14 @@ class PictureClassifier:
             return Verdict(self._topics.other, None)
         cosines_K = self._topics_KD @ embedding_D.double()
         probabilities_K = (self._scale * cosines_K).softmax(dim=0)
-        best = int(probabilities_K.argmax())
-        probability = float(probabilities_K[best])
-        sure = probability >= self._topics.min_probability
-        return Verdict(self._names[best] if sure else self._topics.other, probability)
+        found: dict[str, dict[str | None, float]] = defaultdict(dict)
+        for (topic, subtopic), probability in zip(self._names, probabilities_K.tolist(), strict=True):
+            found[topic][subtopic] = probability
+        best = max(found, key=lambda topic: sum(found[topic].values()))
+        probability = sum(found[best].values())
+        if probability < self._topics.min_probability:
+            return Verdict(self._topics.other, probability)
+        return Verdict(best, probability, max(found[best], key=found[best].__getitem__))
 
 
 def classify_pictures(spec: JobSpec[TopicSettings], sources: Sequence[str]) -> list[Verdict]:

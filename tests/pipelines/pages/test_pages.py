@@ -106,6 +106,13 @@ def test_every_stage_shows_its_records(visitor: Visitor) -> None:
     look_at_everything(visitor)
 
 
+def test_each_share_of_the_composition_leads_to_its_records(visitor: Visitor) -> None:
+    rows = re.findall(r'href="(/data/[^"]*)">.*?<td>(\d+)</td>', visitor.read("/composition"), re.S)
+    assert {address.partition("?")[0] for address, _ in rows} == {"/data/t2i/balanced", "/data/edit/mixed"}
+    for address, number in (rows[0], rows[-1]):
+        assert f">{number} record" in visitor.read(html.unescape(address))
+
+
 def test_each_loss_on_the_overview_leads_to_its_records(visitor: Visitor) -> None:
     losses = re.findall(r'href="(/data/[^"]*)">−(\d+)', visitor.read("/"))
     assert len(losses) > 3

@@ -1,12 +1,15 @@
 import subprocess
 import sys
 import unicodedata
+from types import SimpleNamespace
 
 import pytest
+import torch
 
 from nextscale.jobs.curate.pictures.settings import Topics
 from nextscale.jobs.curate.t2i.settings import Balance, T2ICuration
 from nextscale.jobs.curate.t2i.topics import TopicClassifier
+from nextscale.jobs.curate.t2i.zero_shot import PictureClassifier
 
 TOPICS = Topics(taxonomy={"animal": ["cat", "polar bear"], "food": ["Café", "hot dog"], "dog": ["dog"]})
 
@@ -99,3 +102,29 @@ def test_a_target_of_a_topic_that_is_none_is_one_line() -> None:
         T2ICuration(topics=TOPICS, balance=Balance(target={"animal": 1, "foood": 1}))
     T2ICuration(topics=TOPICS, balance=Balance(target={"animal": 1, "other": 1}))
     T2ICuration(topics=TOPICS, balance=Balance(target="even"))
+
+
+TWO_LEVELS = Topics(taxonomy={"animal": {"pet": ["cat"], "bird": ["owl"], "none": []}, "food": ["bread"]})
+
+
+def test_a_caption_gets_the_first_subtopic_that_matches() -> None:
+    classify = TopicClassifier(TWO_LEVELS)
+    found = [classify.leaf(text) for text in ("an owl and a cat", "an owl with bread", "bread", "a stone")]
+    assert found == [("animal", "pet"), ("animal", "bird"), ("food", None), ("other", None)]
+
+
+@pytest.mark.parametrize(
+    ("probabilities", "least", "expected"),
+    [
+        ((0.25, 0.35, 0.4), 0.5, ("animal", "bird")),
+        ((0.25, 0.35, 0.4), 0.7, ("other", None)),
+        ((0.1, 0.2, 0.7), 0.5, ("food", None)),
+    ],
+)
+def test_by_picture_a_topic_has_the_probability_of_its_subtopics(probabilities, least, expected) -> None:
+    axes = dict(zip(("cat", "owl", "bread"), torch.eye(3), strict=True))
+    embedder = SimpleNamespace(scale=1.0, texts=lambda texts: torch.stack([axes[text] for text in texts]))
+    classify = PictureClassifier(embedder, TWO_LEVELS.model_copy(update={"min_probability": least}))
+    verdict = classify(torch.tensor(probabilities).log())
+    assert (verdict.topic, verdict.subtopic) == expected
+    assert verdict.probability == pytest.approx(max(sum(probabilities[:2]), probabilities[2]))

@@ -1,0 +1,97 @@
+"""Composition: the shares of topics, editing tasks and subjects over all drops (the paper's Figures 14, 15).
+
+Only manifests are read, so the page costs no more for a billion records than for a few.
+"""
+
+from __future__ import annotations
+
+import threading
+from collections import Counter, defaultdict
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass
+from typing import Any
+
+from fastapi import APIRouter, HTTPException, Response
+
+from nextscale.jobs.curate.edit.settings import TASKS
+from nextscale.pipelines.pages.home import Snapshot
+from nextscale.pipelines.pages.site import Here, link
+
+routes = APIRouter()
+
+_Counts = Iterable[tuple[str, str, int]]
+"""Group, member and count. A group without members has the empty name as its only one."""
+
+_drawing = threading.Lock()
+"""matplotlib is not safe for threads."""
+
+
+@dataclass(frozen=True)
+class _Part:
+    title: str
+    unit: str
+    counts: Callable[[dict[str, Any]], _Counts]
+    """From the figures of one output."""
+    facets: tuple[str, str]
+    """The catalogue's columns of groups and of members, where the page Data can filter by them."""
+
+
+def _topics(figures: dict[str, Any]) -> _Counts:
+    groups = figures.get("subtopics") or {name: {"": one["kept"]} for name, one in figures["quotas"].items()}
+    return ((name, member, count) for name, members in groups.items() for member, count in members.items())
+
+
+def _tasks(figures: dict[str, Any]) -> _Counts:
+    return ((TASKS.get(task, "other"), task, one["kept"]) for task, one in figures["tasks"].items())
+
+
+def _subjects(figures: dict[str, Any]) -> _Counts:
+    return ((kind, "", count) for kind, count in figures["types"].items())
+
+
+_PARTS = {
+    "t2i/balanced": _Part("Topics", "images", _topics, ("topic", "subtopic")),
+    "edit/mixed": _Part("Editing tasks", "edits", _tasks, ("", "task")),
+    "subject/confirmed": _Part("Types of subjects", "pairs", _subjects, ("", "")),
+}
+
+
+def _groups(home: Snapshot, key: str) -> dict[str, Counter[str]]:
+    """The counts of all drops together; groups come by falling count."""
+    groups: dict[str, Counter[str]] = defaultdict(Counter)
+    for made in home.stages[key].outputs.values() if key in home.stages else ():
+        for group, member, count in _PARTS[key].counts(made.manifest.metadata):
+            if count:
+                groups[group][member] += count
+    return dict(sorted(groups.items(), key=lambda item: (-item[1].total(), item[0])))
+
+
+@routes.get("/composition")
+def composition(site: Here) -> Response:
+    """A chart and a table for each of the three that the home has."""
+    home = site.home.look()
+    sections = [
+        {
+            "part": part,
+            "stage": home.stages[key],
+            "groups": groups,
+            "total": sum(members.total() for members in groups.values()),
+            "chart": link(f"/composition/{key}", v=home.version),
+        }
+        for key, part in _PARTS.items()
+        if (groups := _groups(home, key))
+    ]
+    return site.page("composition", sections=sections)
+
+
+@routes.get("/composition/{key:path}")
+def chart(site: Here, key: str) -> Response:
+    """Rings for topics on two levels, else bars."""
+    from nextscale.jobs.charts._shares import grouped_bars, rings  # matplotlib is slow to import
+
+    if key not in _PARTS or not (groups := _groups(site.home.last_look(), key)):
+        raise HTTPException(404, f"There is no chart of {key}.")
+    draw = rings if key == "t2i/balanced" and any(map(any, groups.values())) else grouped_bars
+    with _drawing:
+        data = draw(groups, _PARTS[key].title, _PARTS[key].unit)
+    return Response(data, media_type="image/png" if data.startswith(b"\x89PNG") else "image/webp")
