@@ -24,8 +24,7 @@ def curve(site: Here, asset: str, name: str) -> Response:
     # Not when the server starts: it loads matplotlib.
     from nextscale.jobs.charts._bands import band_chart
 
-    found = site.home.last_look().comparison
-    if not (curves := found.curves.get(asset, {}).get(name)):
+    curves = site.home.last_look().comparison.curves_by_variant(asset, name)
+    if not any(curves.values()):
         raise HTTPException(404, "No run has this curve.")
-    groups = {variant: list(curves.get(variant, {}).values()) for variant in found.variants}
-    return Response(band_chart(groups, name), media_type="image/png")
+    return Response(band_chart(curves, name), media_type="image/png")

@@ -44,15 +44,15 @@ model:
 stages:
   pretrain:
     level: demo
-    steps: 800
+    steps: 500
     packs_per_step: 1
     workers: 1
     optimizer: muon
     learning_rate: 3e-3
     warmup_steps: 30
     final_learning_rate: 0.05
-    decay: 0.5
-    checkpoint_every: 200   # also measures the held-out loss
+    decay: 0.4
+    checkpoint_every: 100   # also measures the held-out loss
     packing: {max_tokens: 640, fill: 1.0}
 
 evaluation:

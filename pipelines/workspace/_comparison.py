@@ -129,6 +129,11 @@ class Comparison:
     curves: dict[str, dict[str, dict[str, dict[int, Curve]]]]
     """By asset, name, variant and seed."""
 
+    def curves_by_variant(self, asset: str, name: str) -> dict[str, list[Curve]]:
+        """One curve of a training, of each seed that has finished it."""
+        found = self.curves.get(asset, {}).get(name, {})
+        return {variant: list(found.get(variant, {}).values()) for variant in self.variants}
+
     def as_json(self) -> dict[str, Any]:
         """Without the curves."""
 
