@@ -43,6 +43,7 @@ _RECORDS = {
     "truth": "For generated data: what it really shows, as JSON.",
     "metadata": "Anything else from the source, such as the licence, as JSON.",
     "licence": "The record's licence, as its source states it or the recipe declares it.",
+    "blurred_faces": "How many faces were blurred in the document's images.",
     "hosts": "The hosts that were asked for a fetched image: several after redirects.",
     "duplicate_of": "The id of the record that this one is a copy of.",
     "parent": "The id of the text-to-image document that it was made from.",

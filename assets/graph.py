@@ -31,7 +31,8 @@ from nextscale.assets.job_asset import JobAsset
 from nextscale.assets.partitions import FAMILIES
 from nextscale.assets.selection import select as select
 from nextscale.infra.document import Family
-from nextscale.jobs.curate._redaction.settings import Redacting, Redaction
+from nextscale.jobs.curate._faces.settings import Blurring
+from nextscale.jobs.curate._redaction.settings import Redacting
 from nextscale.jobs.recipe import Recipe
 from nextscale.jobs.sources.discover import raw_asset
 
@@ -55,7 +56,9 @@ def job_assets(recipe: Recipe) -> list[JobAsset]:
     if not has_semantic and not any(_SEMANTIC in one.inputs for one in curated):
         curated = [asset for asset in curated if asset.key != _SEMANTIC]
     if redaction := recipe.curation.redact:
-        curated = [_redacting(asset, redaction) for asset in curated]
+        curated = [_told(asset, Redacting, redact=redaction) for asset in curated]
+    if blur := recipe.curation.blur_faces:
+        curated = [_told(asset, Blurring, blur_faces=blur) for asset in curated]
     curated += _replay.assets(recipe)
     extracted = tokens.assets(recipe, curated)
     stages = [
@@ -82,12 +85,12 @@ def job_assets(recipe: Recipe) -> list[JobAsset]:
     ]
 
 
-def _redacting(asset: JobAsset, redaction: Redaction) -> JobAsset:
-    """The asset with `curation.redact` in its settings, if its job applies that."""
+def _told(asset: JobAsset, kind: type[BaseModel], **sections: BaseModel) -> JobAsset:
+    """The asset with sections of `curation` in its settings, if these are of the kind that applies them."""
 
     def settings(recipe: Recipe, partition: str | None) -> BaseModel:
         own = asset.settings(recipe, partition)
-        return own.model_copy(update={"redact": redaction}) if isinstance(own, Redacting) else own
+        return own.model_copy(update=sections) if isinstance(own, kind) else own
 
     return replace(asset, settings=settings)
 

@@ -20,11 +20,13 @@ import pyarrow as pa
 
 from nextscale.infra import storage
 from nextscale.infra.catalogue import Counts, count_rows
-from nextscale.infra.document import Document
+from nextscale.infra.document import Document, format_id
 from nextscale.infra.errors import UserError
 from nextscale.infra.job import JobSpec, commit
 from nextscale.infra.manifest import FileEntry, Manifest, Output, Receipt, read_manifest, read_table
 from nextscale.infra.reporter import Reporter
+from nextscale.jobs.curate._faces.blur import FACES, blurred
+from nextscale.jobs.curate._faces.settings import FaceBlur
 from nextscale.jobs.curate._redaction.apply import redacted
 from nextscale.jobs.curate._redaction.settings import Redaction
 from nextscale.jobs.curate.catalogue import (
@@ -152,6 +154,8 @@ def write(
 ) -> tuple[pa.Table, FileEntry, list[FileEntry]]:
     """Publish the kept rows as documents, in one tar per shard or part of a shard.
 
+    If the settings blur faces, the rows still describe the originals, and get the column `blurred_faces`.
+
     Args:
         own: the rows of this stage.
         folder: the finished stage that they come from.
@@ -165,10 +169,17 @@ def write(
     """
     output = Output(spec.output)
     units = plan_units(kept_rows(own).to_pylist(), read_shards(folder))
-    work = partial(_write_unit, output=output, documents=documents, redact=redact)
+    blur = getattr(spec.settings, "blur_faces", None)
+    work = partial(_write_unit, output=output, documents=documents, redact=redact, blur=blur)
     receipts = run_units(output, units, work, report, spec.resources, noun=noun)
     names = {row["source"]: unit.name for unit in units for row in unit.payload.rows}
     own = set_column(own, "unit", [names.get(source) for source in own["source"].to_pylist()], pa.string())
+    if blur:
+        faces = {id_: number for receipt in receipts for id_, number in receipt.metadata[FACES]}
+        rows = zip(own["sample_id"].to_pylist(), own["unit"].to_pylist(), strict=True)
+        own = set_column(
+            own, FACES, [faces.get(format_id(id_), 0) if unit else None for id_, unit in rows], pa.int32()
+        )
     catalogue = merge([with_stage(complete(own), spec.asset), rejected_before(folder)])
     tars = [file for receipt in receipts for file in receipt.files]
     return catalogue, output.publish_table(CATALOGUE, catalogue), tars
@@ -281,7 +292,10 @@ def _write_unit(
     output: Output,
     documents: Callable[[ShardRows], Iterator[tuple[Document, Media]]],
     redact: Redaction | None,
+    blur: FaceBlur | None,
 ) -> Receipt:
-    data = tar_bytes(redacted(documents(unit.payload), redact))
-    entry = output.publish(f"data/{unit.name}.tar", data, unit.size)
-    return Receipt(unit=unit.name, files=(entry,), counts=Counts(total=unit.size, kept=unit.size))
+    written = list(blurred(redacted(documents(unit.payload), redact), blur))
+    entry = output.publish(f"data/{unit.name}.tar", tar_bytes(written), unit.size)
+    faces = [[format_id(one.sample_id), one.metadata[FACES]] for one, _ in written if FACES in one.metadata]
+    counts = Counts(total=unit.size, kept=unit.size)
+    return Receipt(unit=unit.name, files=(entry,), counts=counts, metadata={FACES: faces} if blur else {})

@@ -17,7 +17,7 @@ from nextscale.jobs.fingerprints.places import find_weights
 from nextscale.model import _hub
 
 _HUB, _LOCAL = "hf-hub:", "local-dir:"
-_FILES = (".pt", ".pth", ".bin", ".ckpt", ".safetensors")
+_FILES = (".pt", ".pth", ".bin", ".ckpt", ".safetensors", ".onnx")
 
 
 @dataclass(frozen=True)

@@ -1,4 +1,4 @@
-"""The checks of built-in scores and block lists, so that a wrong label or line ends a run at its start."""
+"""The checks of built-in scores, block lists and face detectors, before a run starts."""
 
 from __future__ import annotations
 
@@ -8,6 +8,8 @@ from functools import partial
 from pydantic import BaseModel
 
 from nextscale.infra._notices import Notice, warn
+from nextscale.jobs.curate._faces.detect import detector
+from nextscale.jobs.curate._faces.settings import Blurring
 from nextscale.jobs.curate.scores._builtin_settings import Hashes, _Classifier
 from nextscale.jobs.curate.scores.settings import PerRecordSettings, score_name
 from nextscale.jobs.fetch._block_list import BlockList
@@ -31,6 +33,8 @@ def filter_checks(
             yield partial(BlockList, options.path, hashes_in)
         if isinstance(options, _Classifier | Hashes) and key.startswith("t2i/"):
             yield partial(_warn_of_other_families, recipe, str(score_name(key)))
+        if isinstance(settings, Blurring) and settings.blur_faces and runs_here:
+            yield partial(detector, settings.blur_faces)
         if isinstance(settings, FetchSettings) and runs_here:
             yield from _domain_lists(settings)
 

@@ -17,6 +17,7 @@ from nextscale.infra.inference import Inference
 from nextscale.infra.section import Section, _is_empty, is_none
 from nextscale.infra.yaml_model import load_yaml_model
 from nextscale.jobs.benchmarks.settings import Benchmarks
+from nextscale.jobs.curate._faces.settings import FaceBlur
 from nextscale.jobs.curate._redaction.settings import Redaction
 from nextscale.jobs.curate.edit.settings import EditCuration
 from nextscale.jobs.curate.subject.settings import SubjectCuration
@@ -63,6 +64,8 @@ class Curation(Section):
     """Instructions and reasoning for curated pictures, and those of its own source; null makes none."""
     redact: Redaction | None = Field(default=None, exclude_if=is_none)
     """Replaces e-mail addresses and phone numbers in all families' documents; null leaves them."""
+    blur_faces: FaceBlur | None = Field(default=None, exclude_if=is_none)
+    """Blurs the faces in all families' documents; null leaves them."""
 
 
 SampleId = Annotated[str, Field(pattern="^[0-9a-f]{16}$")]

@@ -7,6 +7,7 @@ from typing import Annotated, Literal, Self
 from pydantic import Field, model_validator
 
 from nextscale.infra.section import Section, _is_empty, is_none
+from nextscale.jobs.curate._faces.settings import Blurring
 from nextscale.jobs.curate._redaction.settings import Redacting
 from nextscale.jobs.curate.scores.settings import Bounds, Scores, scores_of
 from nextscale.jobs.sources.settings import EditTask, Source
@@ -178,7 +179,7 @@ class EditSubsetSettings(Section):
     min_judged: int
 
 
-class EditAuditSettings(Redacting):
+class EditAuditSettings(Blurring, Redacting):
     """edit/audited, inputs edit/judged, edit/scored (one drop) and edit/subsets: publishes documents."""
 
     source: Source

@@ -22,6 +22,7 @@ from nextscale.infra.document import format_id
 from nextscale.infra.job import JobSpec, commit, only_input
 from nextscale.infra.manifest import Manifest, Output, Receipt, read_manifest
 from nextscale.infra.reporter import Reporter
+from nextscale.jobs.curate._faces.blur import blurred
 from nextscale.jobs.curate._redaction.apply import redacted
 from nextscale.jobs.curate.captions import judge_caption, normalise
 from nextscale.jobs.curate.catalogue import (
@@ -184,7 +185,7 @@ class ConfirmWorker:
         table = pa.Table.from_pylist(verdicts, schema=VERDICTS)
         files = [self._output.publish_table(f"data/{unit.name}.verdicts.parquet", table)]
         if documents:
-            data = tar_bytes(redacted(documents, self._settings.redact))
+            data = tar_bytes(blurred(redacted(documents, self._settings.redact), self._settings.blur_faces))
             files.append(self._output.publish(f"data/{unit.name}.tar", data, len(documents)))
         files += transcript.publish()
         spent = transcript.usage

@@ -7,6 +7,7 @@ from typing import Annotated, Literal
 from pydantic import Field
 
 from nextscale.infra.section import Section, _is_empty, is_none
+from nextscale.jobs.curate._faces.settings import Blurring
 from nextscale.jobs.curate._redaction.settings import Redacting
 from nextscale.jobs.curate.pictures.settings import (
     AnyEmbedder,
@@ -97,7 +98,7 @@ class CandidateSettings(Section):
     pairs_per_picture: int
 
 
-class ConfirmSettings(Redacting):
+class ConfirmSettings(Blurring, Redacting):
     """subject/confirmed, inputs subject/candidates, subject/grouped and subject/scored (thumbnails)."""
 
     source: Source

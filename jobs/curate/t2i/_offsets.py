@@ -21,6 +21,7 @@ from nextscale.infra import storage
 from nextscale.infra.catalogue import CATALOGUE
 from nextscale.infra.document import Document, ImageSegment, TextSegment, format_id
 from nextscale.infra.manifest import read_manifest
+from nextscale.jobs.curate._faces.blur import FACES
 from nextscale.jobs.curate.documents import picture_segment
 from nextscale.jobs.formats.token_readers import damage_named
 
@@ -60,7 +61,12 @@ def document_of(row: Row) -> Document:
 
 
 def with_offsets(catalogue: pa.Table) -> pa.Table:
-    """Add the column `offset`: the first byte of each kept image in the tar of its `unit`."""
+    """Add the column `offset`: the first byte of each kept image in the tar of its `unit`.
+
+    Not if faces were blurred, since the rows have the sizes of the originals.
+    """
+    if FACES in catalogue.column_names:
+        return catalogue
     rows = catalogue.select(_readable(catalogue.column_names)).to_pylist()
     ends: defaultdict[str, int] = defaultdict(int)
     offsets: dict[int, int] = {}
@@ -103,7 +109,7 @@ def _kept(folder: str, documents: bool) -> pa.Table | None:
     with storage.open_input(uri) as stream, damage_named("the catalogue", uri):
         file = pq.ParquetFile(stream)
         names = file.schema_arrow.names
-        if not {*_IMAGE, *_DOCUMENT} <= {*names, "offset"}:
+        if FACES in names or not {*_IMAGE, *_DOCUMENT} <= {*names, "offset"}:
             return None
         is_stored = "offset" in names
         rows = file.read(_IMAGE if is_stored and not documents else _readable(names), use_threads=False)

@@ -7,6 +7,7 @@ from typing import Annotated, Literal, Self
 from pydantic import Field, model_validator
 
 from nextscale.infra.section import Section, Weights, _is_empty, is_none
+from nextscale.jobs.curate._faces.settings import Blurring
 from nextscale.jobs.curate._redaction.settings import Redacting
 from nextscale.jobs.curate.pictures.settings import Captions, Duplicates, Embedding, Filters, Topics
 from nextscale.jobs.curate.scores.settings import Bounds, PerRecord, Scores, scores_of
@@ -143,7 +144,7 @@ class DeduplicateSettings(Section):
     """As in t2i/selected, with the further input t2i/embedded; None compares no embeddings."""
 
 
-class CaptionSettings(Redacting):
+class CaptionSettings(Blurring, Redacting):
     """t2i/captioned, input t2i/deduplicated and, with a captioner, t2i/described: publishes the documents."""
 
     source: Source

@@ -7,6 +7,7 @@ from typing import Annotated
 from pydantic import Field
 
 from nextscale.infra.section import Section, _is_empty
+from nextscale.jobs.curate._faces.settings import Blurring
 from nextscale.jobs.curate._redaction.settings import Redacting
 from nextscale.jobs.curate.pictures.settings import Filters
 from nextscale.jobs.curate.scores.settings import Bounds, Scores, scores_of
@@ -47,7 +48,7 @@ class WriteSettings(Redacting):
     vlm: VlmSettings
 
 
-class TripletSettings(Redacting):
+class TripletSettings(Blurring, Redacting):
     """thinking/triplets, input thinking/scored (one drop): publishes the curated documents."""
 
     source: Source

@@ -7,6 +7,7 @@ from typing import Annotated, Self
 from pydantic import Field, model_validator
 
 from nextscale.infra.section import Section, _is_empty
+from nextscale.jobs.curate._faces.settings import Blurring
 from nextscale.jobs.curate._redaction.settings import Redacting
 from nextscale.jobs.curate.scores.settings import Bounds, Scores, scores_of
 from nextscale.jobs.sources.settings import Source
@@ -76,7 +77,7 @@ class CheckDialoguesSettings(Section):
     max_pixels: int
 
 
-class DialoguesSettings(Redacting):
+class DialoguesSettings(Blurring, Redacting):
     """understanding/dialogues, input understanding/checked (one drop): publishes the curated documents."""
 
     source: Source

@@ -15,6 +15,7 @@ from nextscale.infra.catalogue import count_rows
 from nextscale.infra.job import JobSpec, commit, only_input
 from nextscale.infra.manifest import Manifest, Output, Receipt
 from nextscale.infra.reporter import Reporter
+from nextscale.jobs.curate._faces.blur import blurred
 from nextscale.jobs.curate._redaction.apply import redacted
 from nextscale.jobs.curate.catalogue import (
     CATALOGUE,
@@ -118,7 +119,7 @@ class Interleaver:
         table = pa.Table.from_pylist(outcomes, schema=OUTCOMES)
         files = [self._output.publish_table(f"data/{unit.name}.outcomes.parquet", table)]
         if documents:
-            data = tar_bytes(redacted(documents, self._settings.redact))
+            data = tar_bytes(blurred(redacted(documents, self._settings.redact), self._settings.blur_faces))
             files.append(self._output.publish(f"data/{unit.name}.tar", data, len(documents)))
         files += transcript.publish()
         spent = transcript.usage

@@ -7,6 +7,7 @@ from typing import Annotated, Any, Literal
 from pydantic import Field, field_validator
 
 from nextscale.infra.section import Section, Weights, _is_empty
+from nextscale.jobs.curate._faces.settings import Blurring
 from nextscale.jobs.curate._redaction.settings import Redacting
 from nextscale.jobs.curate.pictures.settings import Duplicates
 from nextscale.jobs.curate.scores.settings import Bounds, Scores, scores_of
@@ -154,7 +155,7 @@ class SelectSettings(Section):
     max_frames: int
 
 
-class InterleaveSettings(Redacting):
+class InterleaveSettings(Blurring, Redacting):
     """video/interleaved, input video/selected: publishes the curated documents."""
 
     source: VideoSource

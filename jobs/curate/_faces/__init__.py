@@ -1,0 +1,1 @@
+"""Face blurring: faces are made unrecognisable in the images of curated documents."""
