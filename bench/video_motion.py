@@ -1,6 +1,6 @@
 """How well motion tells clips to keep from clips to drop: `mode: residual` beside the paper's rule.
 
-Generated clips have their truth. Stretches of real videos were labelled by eye; name the folder with them:
+Generated clips have their truth. Stretches of real videos are model-labelled; name the folder with them:
 
     python bench/video_motion.py --videos folder
 

@@ -30,7 +30,7 @@ from nextscale.jobs.tokenizer.faces import SUFFIX, FaceCounter, faces_by_member,
 from nextscale.jobs.tokenizer.settings import FaceSettings
 
 FACE = (165, 130, 370, 335)
-"""Where the face of `portrait` is, from ear to ear and from the hat to the chin, by eye."""
+"""Where the face of `portrait` is, from ear to ear and from the hat to the chin; model-labelled."""
 
 
 def portrait() -> Image.Image:

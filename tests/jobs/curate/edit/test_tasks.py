@@ -1,4 +1,4 @@
-"""Tasks by words, against labels by hand for instructions as people write them, and against drawn scenes."""
+"""Tasks by words, against model-labelled instructions in everyday phrasing, and against drawn scenes."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from nextscale.jobs.curate.edit.tasks import task_by_words
 from nextscale.jobs.scenes.edits import sample_edit
 from nextscale.jobs.sources.settings import EditTask
 
-BY_HAND: list[tuple[EditTask, str]] = [
+MODEL_LABELLED: list[tuple[EditTask, str]] = [
     ("add", "Add a hat to the man on the left."),
     ("add", "Put a bird on the branch"),
     ("add", "Can you add some snow on the mountains?"),
@@ -92,11 +92,13 @@ BY_HAND: list[tuple[EditTask, str]] = [
 ]
 
 
-def test_most_instructions_of_people_are_understood() -> None:
-    wrong = [(task, task_by_words(text), text) for task, text in BY_HAND if task_by_words(text) != task]
-    print(f"{len(BY_HAND) - len(wrong)} of {len(BY_HAND)} instructions; not: {wrong}")
-    assert {task for task, _ in BY_HAND} == set(TASKS)
-    assert len(wrong) <= 0.05 * len(BY_HAND)
+def test_most_everyday_instructions_are_understood() -> None:
+    wrong = [
+        (task, task_by_words(text), text) for task, text in MODEL_LABELLED if task_by_words(text) != task
+    ]
+    print(f"{len(MODEL_LABELLED) - len(wrong)} of {len(MODEL_LABELLED)} instructions; not: {wrong}")
+    assert {task for task, _ in MODEL_LABELLED} == set(TASKS)
+    assert len(wrong) <= 0.05 * len(MODEL_LABELLED)
 
 
 def test_instructions_of_drawn_scenes_are_understood() -> None:
