@@ -1,4 +1,4 @@
-.PHONY: setup demo ui test chaos gpu-test cluster-test deploy-test image lint bench lock record-interface
+.PHONY: setup demo ui test chaos gpu-test cluster-test deploy-test image lint docs reference bench lock record-interface
 VENV := .venv
 BIN := $(VENV)/bin
 HOME_DIR ?= $(CURDIR)/.nextscale
@@ -44,6 +44,12 @@ lint: setup
 	$(BIN)/ruff check .
 	$(BIN)/ruff format --check .
 	$(BIN)/mypy
+
+docs: setup  ## build the searchable site from docs/ into build/docs/site; fails on a broken link or anchor
+	$(BIN)/python -m docs.tools.site
+
+reference: setup  ## regenerate docs/reference/ and the recipes' JSON Schema after changing a key, a help text or the API
+	$(BIN)/python -m docs.tools.reference
 
 bench: setup  ## run every benchmark; one that needs arguments only prints its usage (status 2)
 	for script in $$(grep -l __main__ bench/*.py); do $(BIN)/python $$script || test $$? = 2 || exit 1; done

@@ -27,6 +27,7 @@ from nextscale.infra._notices import Notice
 from nextscale.infra._terminal import printable
 from nextscale.infra.errors import UserError, is_interrupt
 from nextscale.pipelines.cli import (
+    _schema,
     compare,
     doctor,
     evaluate_tokenizer,
@@ -74,6 +75,7 @@ Examples:
 - `nextscale evaluate-tokenizer ./holiday --size 256`: how well a tokenizer reconstructs your pictures
 - `nextscale flops`: the FLOPs of an image, by the paper's count and for the real model
 - `nextscale plan --recipe paper-7b`: what a recipe will take, in hours, storage and money
+- `nextscale schema > recipe.schema.json`: completion and checks for recipes in your editor
 - `nextscale status`: what exists and what is out of date, and why
 - `nextscale models`: every model that the home holds, whatever recipe or release trained it
 - `nextscale compare`: the results of a recipe's `variants` and `seeds`, side by side
@@ -105,6 +107,7 @@ app.command()(export.export)
 app.command()(import_tokenizer.import_tokenizer)
 app.command()(evaluate_tokenizer.evaluate_tokenizer)
 app.command()(flops.flops)
+app.command()(_schema.schema)
 app.command()(doctor.doctor)
 
 

@@ -30,6 +30,7 @@ COMMANDS = (
     "import-tokenizer",
     "evaluate-tokenizer",
     "flops",
+    "schema",
     "doctor",
 )
 CONTROL = re.compile(r"[\x00-\x08\x0b-\x1f\x7f]")

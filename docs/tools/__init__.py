@@ -1,0 +1,1 @@
+"""Generates the reference (`make reference`) and builds the site (`make docs`)."""

@@ -1,0 +1,82 @@
+"""The page of the public Python API, read from the source so that torch is not imported."""
+
+from __future__ import annotations
+
+import textwrap
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import griffe
+
+import nextscale
+from docs.tools.markdown import page, prose, table
+
+
+def api_page(root: Path) -> str:
+    """Everything in `nextscale.__all__`, with its public methods and attributes."""
+    blocks = [
+        "# Python API reference",
+        "All that `import nextscale` offers. For examples, see [Python](../python.md).",
+    ]
+    for name in sorted(nextscale.__all__, key=lambda name: name[0].isupper()):  # functions first
+        module = nextscale._MODULES[name]
+        file = root / f"{module.replace('.', '/')}.py"
+        source = griffe.visit(module, file, file.read_text(encoding="utf-8"))
+        blocks += [f"## `nextscale.{name}`", *_described(source[name])]
+    return page(blocks)
+
+
+def _described(thing: Any) -> Iterator[str]:
+    if function := thing.members.get("__init__") if thing.is_class else thing:
+        yield f"```python\n{_signature(thing.name, function)}\n```"
+    yield from _docstring(thing)
+    members = (
+        [one for name, one in thing.members.items() if not name.startswith("_")] if thing.is_class else []
+    )
+    rows = (
+        (f"`{one.name}`", f"`{_type(one.annotation)}`" if one.annotation else "", " ".join(_docstring(one)))
+        for one in members
+        if one.is_attribute
+    )
+    yield table(("name", "type", "meaning"), rows)
+    for method in (one for one in members if one.is_function):
+        yield f"### `{thing.name}.{method.name}`"
+        yield from _described(method)
+
+
+def _type(annotation: Any) -> str:
+    """Without `|`, which a table cannot hold inside code in every dialect of Markdown."""
+    return "`, `".join(str(annotation).split(" | "))
+
+
+def _signature(name: str, function: Any) -> str:
+    parts: list[str] = []
+    for one in (one for one in function.parameters if one.name != "self"):
+        if one.kind is griffe.ParameterKind.keyword_only and "*" not in parts:
+            parts.append("*")
+        if one.kind is griffe.ParameterKind.var_keyword:
+            parts.append(f"**{one.name}: {one.annotation}")
+        else:
+            parts.append(f"{one.name}: {one.annotation}" + f" = {one.default}" * (one.default is not None))
+    result = "" if function.name == "__init__" else f" -> {function.returns}"
+    line = f"{name}({', '.join(parts)}){result}"
+    return (
+        line
+        if len(line) <= 80
+        else f"{name}(\n" + textwrap.indent(",\n".join(parts), "    ") + f",\n){result}"
+    )
+
+
+def _docstring(thing: Any) -> Iterator[str]:
+    for section in thing.docstring.parse("google", warnings=False) if thing.docstring else ():
+        if section.kind is griffe.DocstringSectionKind.parameters:
+            yield table(
+                ("argument", "meaning"), ((f"`{one.name}`", prose(one.description)) for one in section.value)
+            )
+        elif section.kind is griffe.DocstringSectionKind.raises:
+            yield from (f"Raises `{one.annotation}`: {prose(one.description)}" for one in section.value)
+        elif section.kind is griffe.DocstringSectionKind.returns:
+            yield "Returns: " + prose(" ".join(one.description for one in section.value))
+        else:
+            yield prose(section.value)

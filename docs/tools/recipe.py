@@ -1,0 +1,159 @@
+"""The page of recipe keys, made from their JSON Schema."""
+
+from __future__ import annotations
+
+import re
+from collections import defaultdict
+from collections.abc import Iterator
+from typing import Any
+
+import yaml
+
+from docs.tools.markdown import anchor, page, prose, table
+from nextscale.jobs.recipe._schema import TAGS, Schema
+
+INTRODUCTION = """\
+A recipe is the YAML configuration file of a project; the shipped ones are in
+[pipelines/recipes](../../pipelines/recipes). Override any key with `--set stages.sft.steps=20`. An unknown
+key is an error. `NAME` stands for a name of your choice, and `{}` for a section with its own defaults. The
+defaults are those of [format 2](../recipes.md). "Paper" means NextFlow (arXiv 2601.02204); for other terms,
+see the [glossary](../glossary.md).
+
+## Autocompletion in an editor (JSON Schema)
+
+[recipe.schema.json](../../pipelines/recipes/recipe.schema.json) has the same keys. The shipped recipes name
+it in their first line, which editors with the YAML language server read, such as VS Code with the YAML
+extension. For a recipe in another folder, run `nextscale schema > recipe.schema.json` there, and keep or add
+that line:
+
+```yaml
+# yaml-language-server: $schema=recipe.schema.json
+```
+
+The schema checks names, types and ranges. Rules between keys are checked when a command reads the recipe."""
+
+TOP = "Top-level keys"
+
+_LIMITS = {"minimum": "≥", "exclusiveMinimum": ">", "maximum": "≤", "exclusiveMaximum": "<"}
+
+
+def undescribed(schema: Schema) -> list[str]:
+    """The sections and keys without a description, as `Class` and `Class.key`."""
+    missing = []
+    for section in (schema, *schema["$defs"].values()):
+        if "properties" in section:
+            keys = {f"{section['title']}.{name}": key for name, key in section["properties"].items()}
+            named = {section["title"]: section} | keys
+            missing += [name for name, one in named.items() if not one.get("description")]
+    return missing
+
+
+def recipe_page(schema: Schema) -> str:
+    """A table for each section, under the first path at which it occurs."""
+    return page(["# Recipe keys", INTRODUCTION, *_Sections(schema).blocks()])
+
+
+class _Sections:
+    def __init__(self, schema: Schema) -> None:
+        self._root = schema
+        self._defined = {
+            f"#/$defs/{name}": one for name, one in schema["$defs"].items() if "properties" in one
+        }
+        self._headings: dict[str, str] = {}
+        self._paths: dict[str, list[str]] = defaultdict(list)
+        self._place(schema, "")
+
+    def blocks(self) -> Iterator[str]:
+        yield from (f"## {TOP}", self._table(self._root))
+        for reference, heading in self._headings.items():
+            section = self._defined[reference]
+            level = "##" if re.fullmatch(r"\w+(\.NAME)?( \(.*)?", heading) else "###"
+            yield from (f"{level} `{heading}`", prose(section.get("description", "")))
+            if others := list(dict.fromkeys(self._paths[reference]))[1:]:
+                yield f"Also at {', '.join(f'`{path}`' for path in others)}."
+            yield self._table(section)
+
+    def _place(self, section: Schema, path: str) -> None:
+        """Give a heading to each section below this one that has none yet."""
+        found = [
+            place
+            for name, key in section["properties"].items()
+            for place in self._held(key, f"{path}.{name}".lstrip("."))
+        ]
+        for reference, where in found:
+            if ".parts." not in where:  # the parts of a mix are sources again
+                self._paths[reference].append(where)
+            if reference not in self._headings:
+                tag = _tag(self._defined[reference])
+                self._add(reference, where, f"{where} ({tag[0]}: {tag[1]})" if tag else where)
+        for rule in section.get("allOf", ()):
+            target = rule["if"]["properties"]["target"]["const"]
+            reference = rule["then"]["properties"]["options"]["$ref"]
+            self._add(reference, f"{path}.options", f"{path}.options (target: {target})")
+
+    def _add(self, reference: str, path: str, heading: str) -> None:
+        assert heading not in self._headings.values(), f"two sections at {heading} need a tag"
+        self._headings[reference] = heading
+        self._place(self._defined[reference], path)
+
+    def _held(self, node: Schema, path: str) -> Iterator[tuple[str, str]]:
+        """The sections in a type, with their paths."""
+        if node.get("$ref") in self._defined:
+            yield node["$ref"], path
+        for choice in (*node.get("anyOf", ()), *node.get("allOf", ())):
+            yield from self._held(choice, path)
+        if values := _values(node):
+            yield from self._held(values, f"{path}.NAME")
+
+    def _table(self, section: Schema) -> str:
+        rows = (
+            (f"`{name}`", self._type(key), _default(key), prose(key.get("description", "")))
+            for name, key in section["properties"].items()
+            if name not in TAGS
+        )
+        return table(("key", "type", "default", "meaning"), rows)
+
+    def _type(self, node: Schema) -> str:
+        if "allOf" in node:
+            return self._type(node["allOf"][0])
+        if "anyOf" in node:
+            return ", ".join(dict.fromkeys(map(self._type, node["anyOf"])))
+        if section := self._defined.get(node.get("$ref", "")):
+            tag = _tag(section)
+            return f"[{tag[1] if tag else 'section'}](#{anchor(self._headings[node['$ref']])})"
+        if "enum" in node or "const" in node:
+            return ", ".join(map(_code, node.get("enum") or [node["const"]]))
+        if node.get("type") == "array":
+            return f"list of {self._enclosed(node.get('items', {}))}"
+        if node.get("type") == "object":
+            keys = node.get("propertyNames", {})
+            names = f" from {self._enclosed(keys)}" if "enum" in keys else ""
+            return f"map{names} to {self._enclosed(_values(node))}"
+        limits = [f"{sign}\N{NO-BREAK SPACE}{node[name]}" for name, sign in _LIMITS.items() if name in node]
+        return " ".join([node.get("type", "any"), " and ".join(limits)]).strip()
+
+    def _enclosed(self, node: Schema) -> str:
+        text = self._type(node)
+        return f"({text})" if ", " in text else text
+
+
+def _values(node: Schema) -> Schema:
+    """The type of a map's values; empty for anything else."""
+    found = next(iter(node.get("patternProperties", {}).values()), node.get("additionalProperties"))
+    return found if isinstance(found, dict) else {}
+
+
+def _tag(section: Schema) -> tuple[str, str] | None:
+    """The key that selects the section, and its value or values."""
+    keys = section["properties"]
+    values = {name: keys[name].get("enum") or [keys[name]["const"]] for name in TAGS if name in keys}
+    return next(((name, ", ".join(values[name])) for name in values), None)
+
+
+def _default(key: Schema) -> str:
+    return _code(key["default"]) if "default" in key else "required"
+
+
+def _code(value: Any) -> str:
+    text = yaml.safe_dump([value], default_flow_style=True, sort_keys=False, width=10**6, allow_unicode=True)
+    return f"`{text.strip()[1:-1]}`"

@@ -1,0 +1,113 @@
+"""Build the site into `build/docs/site`; fail on a broken link or anchor, or a page not in the index.
+
+Pages link to each other and to source files by their paths in the repository. So that the site stands
+alone, each linked file outside `docs/` becomes a page below `repository/`.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+from typing import Any
+
+import yaml
+
+TOOLS = Path(__file__).parent
+
+_CODE = r"^ *(?P<fence>`{3,}).*?^ *(?P=fence)|(?P<ticks>`+)[^`].*?(?P=ticks)"
+_LINK = re.compile(_CODE + r"|\]\((?![a-z]+:)(?P<path>[^)#\s]+)(?P<anchor>#[^)\s]*)?\)", re.M | re.S)
+"""Matches code too, to skip over it; only a link has a `path`."""
+
+_IMAGES = (".png", ".jpg", ".webp", ".gif", ".svg")
+_LANGUAGES = {".py": "python", ".yaml": "yaml", ".sbatch": "bash"}
+
+
+def build(root: Path, output: Path) -> list[str]:
+    """Build `output/site` from `root/docs`; return the problems."""
+    shutil.rmtree(output, ignore_errors=True)
+    shutil.copytree(TOOLS / "theme", output / "pages/theme")
+    docs = root / "docs"
+    navigation = _navigation((docs / "index.md").read_text(encoding="utf-8"))
+    listed = {"index.md", *(page for pages in navigation.values() for page in pages)}
+    pages = sorted(docs.rglob("*.md"))
+    problems = [
+        f"{page.relative_to(root)}: add a row for this page to docs/index.md"
+        for page in pages
+        if page.relative_to(docs).as_posix() not in listed
+    ]
+    problems += _stage(root, pages, output / "pages")
+    settings = yaml.safe_load((TOOLS / "zensical.yml").read_text(encoding="utf-8"))
+    settings["nav"] = [
+        {"Overview": "index.md"},
+        *({name: pages} for name, pages in navigation.items() if pages),
+    ]
+    (output / "mkdocs.yml").write_text(yaml.safe_dump(settings, sort_keys=False), encoding="utf-8")
+    command = [sys.executable, "-m", "zensical", "build", "--strict"]
+    result = subprocess.run(command, cwd=output, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
+    report = re.sub(r"\x1b\[[\d;]*m", "", result.stdout)
+    if result.returncode:
+        problems.append(re.sub(r"(?s)(?<=found\n)Traceback.*", "", report))
+    return problems
+
+
+def _navigation(index: str) -> dict[str, list[Any]]:
+    """The pages that begin the rows of the index's tables, by the heading above them."""
+    sections = (section.partition("\n") for section in index.split("\n## ")[1:])
+    return {name: re.findall(r"^\| \[.*?\]\((\w[^)#]*\.md)\)", text, re.M) for name, _, text in sections}
+
+
+def _stage(root: Path, pages: list[Path], folder: Path) -> list[str]:
+    """Write the pages and all that they link to into a folder; return the links to missing files."""
+    problems, files = [], list(pages)
+    for file in files:  # grows with the linked files
+
+        def relinked(match: re.Match[str], file: Path = file) -> str:
+            if match["path"] is None:
+                return match[0]
+            target = Path(os.path.normpath(file.parent / match["path"]))
+            if not (target.exists() and target.is_relative_to(root)):
+                line = match.string.count("\n", 0, match.start()) + 1
+                problems.append(f"{file.relative_to(root)}:{line}: there is no {match['path']}")
+                return "]()"
+            if target not in files:
+                files.append(target)
+            path = os.path.relpath(_place(root, target), _place(root, file).parent)
+            return f"]({path}{match['anchor'] or ''})"
+
+        staged = folder / _place(root, file)
+        staged.parent.mkdir(parents=True, exist_ok=True)
+        if file.suffix in _IMAGES:
+            shutil.copy(file, staged)
+        elif file.suffix == ".md":
+            staged.write_text(_LINK.sub(relinked, file.read_text(encoding="utf-8")), encoding="utf-8")
+        else:
+            staged.write_text(_source_page(root, file), encoding="utf-8")
+    return problems
+
+
+def _place(root: Path, file: Path) -> Path:
+    """Where a file or folder of the repository is in the site."""
+    inside = file.is_relative_to(root / "docs")
+    path = file.relative_to(root / "docs") if inside else "repository" / file.relative_to(root)
+    return path if file.suffix in (".md", *_IMAGES) else Path(f"{path}.md")
+
+
+def _source_page(root: Path, file: Path) -> str:
+    """A file's text or a folder's listing, which the search leaves out."""
+    if file.is_dir():
+        text = "\n".join(sorted(one.name for one in file.iterdir() if one.name != "__pycache__"))
+    else:
+        text = file.read_text(encoding="utf-8", errors="replace")
+    code = f"``````{_LANGUAGES.get(file.suffix, 'text')}\n{text.rstrip()}\n``````"
+    return f"---\nsearch: {{exclude: true}}\n---\n\n# `{file.relative_to(root)}`\n\n{code}\n"
+
+
+if __name__ == "__main__":
+    repository = TOOLS.parents[1]
+    if found := build(repository, repository / "build/docs"):
+        sys.exit("\n".join(found))
+    print(f"open {(repository / 'build/docs/site/index.html').as_uri()}")
