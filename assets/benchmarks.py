@@ -7,7 +7,8 @@ from typing import Any, TypeVar
 
 from pydantic import BaseModel
 
-from nextscale.assets.checks import Check, Published, Verdict, no_problems
+from nextscale.assets._asking import _resources
+from nextscale.assets.checks import ANSWERED, CONSERVATION, Check, Published, Verdict, no_problems
 from nextscale.assets.job_asset import JobAsset
 from nextscale.assets.training import GPUS
 from nextscale.infra.job import Resources
@@ -15,7 +16,9 @@ from nextscale.infra.manifest import Output
 from nextscale.infra.plugins.settings import Plugin
 from nextscale.jobs.benchmarks.settings import (
     Benchmark,
+    CanvasPromptSettings,
     DrawSettings,
+    EditCanvas,
     LmmsEval,
     LmmsSettings,
     PluginBenchmark,
@@ -33,12 +36,26 @@ _S = TypeVar("_S", bound=BaseModel)
 
 
 def prompt_assets(recipe: Recipe) -> list[JobAsset]:
-    """The prompts. They need nothing, so a wrong path or version shows before anything is trained."""
-    return [
+    """The prompts. They need no curated data, so a wrong path or version shows before any training."""
+    made = {
+        name: _asset(
+            f"samples/{name}",
+            "_canvas.make",
+            (),
+            benchmark.make,
+            f"Your images for {name}, each with an instruction that a model wrote.",
+            checks=(CONSERVATION, ANSWERED, INTACT),
+            thresholds={"vlm": SPEED_ONLY},
+            resources=_resources(benchmark.make.vlm),
+        )
+        for name, benchmark in recipe.benchmarks.items()
+        if isinstance(benchmark, EditCanvas) and benchmark.make
+    }
+    prompts = [
         _asset(
             f"prompts/{name}",
             "prompts",
-            (),
+            (made[name].key,) if name in made else (),
             _prompt_settings(benchmark),
             f"The prompts of {name}, with what its scorer is asked about each.",
             checks=(INTACT,),
@@ -48,9 +65,12 @@ def prompt_assets(recipe: Recipe) -> list[JobAsset]:
         for name, benchmark in recipe.benchmarks.items()
         if not isinstance(benchmark, LmmsEval)
     ]
+    return [*made.values(), *prompts]
 
 
-def _prompt_settings(benchmark: Benchmark | PluginBenchmark) -> BaseModel:
+def _prompt_settings(benchmark: Benchmark | EditCanvas | PluginBenchmark) -> BaseModel:
+    if isinstance(benchmark, EditCanvas):
+        return _part(CanvasPromptSettings, benchmark, decisions=benchmark._decisions)
     if isinstance(benchmark, Benchmark):
         return _part(PromptSettings, benchmark)
     return _part(PluginPromptSettings, benchmark, plugin=_part(Plugin, benchmark))
@@ -61,7 +81,7 @@ def _part(kind: type[_S], whole: BaseModel, **more: Any) -> _S:
     return kind(**{name: value for name, value in whole if name in kind.model_fields}, **more)
 
 
-def _for_plugin(benchmark: Benchmark | PluginBenchmark) -> Resources:
+def _for_plugin(benchmark: Benchmark | EditCanvas | PluginBenchmark) -> Resources:
     gpus = benchmark.gpus if isinstance(benchmark, PluginBenchmark) else 0
     return Resources(gpus=gpus, without_workers=True) if gpus else Resources()
 

@@ -321,6 +321,17 @@ _BENCHMARKS: Glossary = {
     "perfect": "Whether no score could be higher.",
     "answers": "What the scorer said to each question.",
     "values": "The numbers in each answer; null if it cannot be used.",
+    "judge": "The version of the model that answered; null for other scorers.",
+}
+
+_SAMPLES: Glossary = {
+    "width": "Of the image, in pixels.",
+    "height": "Of the image, in pixels.",
+    "plain": "Share of the image's outline that has a single colour.",
+    "image": "Its copy, below this output's folder `data`.",
+    "category": "One of the nine of EditCanvas.",
+    "task": "The kind of instruction, within its category.",
+    "instruction": "What a vision-language model asks of the image editor.",
 }
 
 _METRICS: Glossary = {
@@ -356,6 +367,7 @@ _GLOSSARIES: tuple[tuple[str, Glossary], ...] = (
         "diffusion/*",
         _TRAINING | {"loss": "Mean squared error of what the backbone predicts from noisy latents."},
     ),
+    ("samples/*", _SAMPLES),
     ("tokens/*", _DOCUMENTS),
     ("packs/*", _DOCUMENTS),
     ("training/rl", _REINFORCEMENT),

@@ -10,6 +10,7 @@ from functools import cached_property
 from nextscale.assets._namespace import UNPREFIXED, Namespace
 from nextscale.assets.home._first_release.fingerprints import OldHome, find_old_home
 from nextscale.assets.home._history.recipes import CURRENT
+from nextscale.assets.home._reviews import merge_reviews
 from nextscale.assets.home.forgotten import merge_forgotten, read_forgotten
 from nextscale.infra import storage
 from nextscale.infra.launch import InProcessLauncher, Launcher, RayJobsLauncher
@@ -26,6 +27,7 @@ class Project:
     """A recipe, its home, and an optional watcher.
 
     Everything the home has forgotten so far is added to the recipe's own list, whoever creates the project.
+    So are its decisions about the samples of benchmarks.
     """
 
     recipe: Recipe
@@ -44,7 +46,7 @@ class Project:
     _manifests: dict[str, Manifest] = field(default_factory=dict, init=False, repr=False, compare=False)
 
     def __post_init__(self) -> None:
-        object.__setattr__(self, "recipe", merge_forgotten(self.recipe, self.home))
+        object.__setattr__(self, "recipe", merge_reviews(merge_forgotten(self.recipe, self.home), self.home))
 
     def find_manifest(self, folder: str) -> Manifest | None:
         """The manifest of a folder, or None while it is not finished.

@@ -18,7 +18,7 @@ from nextscale.infra.manifest import Manifest, Output, Receipt
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.benchmarks.prompts import read_prompts
 from nextscale.jobs.benchmarks.score import DRAWN, picture_path
-from nextscale.jobs.benchmarks.settings import DrawSettings
+from nextscale.jobs.benchmarks.settings import DrawSettings, _AnyKind
 from nextscale.jobs.benchmarks.suite import Case, load_suite
 from nextscale.jobs.curate.captions import normalise
 from nextscale.jobs.diffusion.settings import Refiner
@@ -43,8 +43,7 @@ def run(spec: JobSpec[DrawSettings], report: Reporter) -> Manifest:
         if output.changed(receipt.files):
             output.forget_unit(name)
     units = [Unit(f"{number:05d}", case, samples) for number, case in enumerate(prompts.cases)]
-    # OmniContext asks for new pictures of its subjects, which are square; an edit keeps its shape.
-    arguments = (spec, prompts.kind != "omnicontext")
+    arguments = (spec, True, prompts.kind)
     receipts = run_units(output, units, Drawer, report, spec.resources, arguments=arguments, noun="pictures")
     how: dict[str, object] = {"seed": spec.seed, "samples": samples, "think": settings.think}
     how |= settings.sampling.model_dump(exclude_none=True)
@@ -59,7 +58,7 @@ def run(spec: JobSpec[DrawSettings], report: Reporter) -> Manifest:
 class Drawer:
     """A loaded model that draws the pictures of one prompt at a time."""
 
-    def __init__(self, spec: JobSpec[DrawSettings], keeps_shape: bool) -> None:
+    def __init__(self, spec: JobSpec[DrawSettings], keeps_shape: bool, kind: _AnyKind = "scenes") -> None:
         torch.set_num_threads(1)  # sums depend on their number
         _, stage, name = spec.asset.split("/")
         models = only_input(spec, f"training/{stage}"), only_input(spec, "tokenizer/decoder")
@@ -68,6 +67,7 @@ class Drawer:
         )
         self._generator = generator.refining(Refiner.among(spec.inputs, spec.settings.refinement))
         self._spec, self._prompts, self._keeps_shape = spec, only_input(spec, f"prompts/{name}"), keeps_shape
+        self._suite = load_suite(kind)
 
     def __call__(self, unit: Unit[Case]) -> Receipt:
         """Draw and publish them."""
@@ -75,7 +75,7 @@ class Drawer:
         inputs = tuple(
             decode(storage.read_bytes(storage.join(self._prompts, path))) for path in case.pictures
         )
-        if inputs and self._keeps_shape:
+        if inputs and self._keeps_shape and all(self._suite.of(one).keeps_shape for one in case.questions):
             generator = replace(generator, schedule=nearest(generator.schedules, *inputs[-1].size))
         ask = Ask(
             normalise(case.rewritten or case.prompt), inputs, "think" if spec.settings.think else "picture"

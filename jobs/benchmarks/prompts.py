@@ -8,17 +8,28 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Any
 
+from huggingface_hub.errors import HfHubHTTPError, LocalEntryNotFoundError
+from pydantic import Field
+
 from nextscale.infra import storage
 from nextscale.infra.catalogue import Counts
 from nextscale.infra.errors import UserError
-from nextscale.infra.job import JobSpec, commit
+from nextscale.infra.job import JobSpec, commit, only_input
 from nextscale.infra.manifest import FileEntry, Manifest, Output, digest
 from nextscale.infra.plugins._host import Host
 from nextscale.infra.reporter import Reporter
-from nextscale.infra.section import Section
+from nextscale.infra.section import Section, is_none
+from nextscale.jobs.benchmarks._canvas.cases import read_cases
+from nextscale.jobs.benchmarks._downloads import dataset_missing, require_downloaded
 from nextscale.jobs.benchmarks._row import prompt_row
 from nextscale.jobs.benchmarks.scorers import Query, ask_once
-from nextscale.jobs.benchmarks.settings import PluginPromptSettings, PromptSettings, Rewriter, _AnyKind
+from nextscale.jobs.benchmarks.settings import (
+    CanvasPromptSettings,
+    PluginPromptSettings,
+    PromptSettings,
+    Rewriter,
+    _AnyKind,
+)
 from nextscale.jobs.benchmarks.suite import OVERALL, Case, Question, load_suite
 from nextscale.jobs.media.images import DecodeError, decode_reduced
 from nextscale.jobs.sources.files import one_line
@@ -38,6 +49,8 @@ class Prompts(Section):
     """Its version."""
     unofficial: list[str]
     """How they differ from those behind the paper's table."""
+    protocol: str | None = Field(default=None, exclude_if=is_none)
+    """GEdit's, unless it is the original one."""
 
 
 def read_prompts(folder: str) -> Prompts:
@@ -45,7 +58,9 @@ def read_prompts(folder: str) -> Prompts:
     return Prompts.model_validate_json(storage.read_bytes(storage.join(folder, FILE)))
 
 
-def run(spec: JobSpec[PromptSettings | PluginPromptSettings], report: Reporter) -> Manifest:
+def run(
+    spec: JobSpec[PromptSettings | CanvasPromptSettings | PluginPromptSettings], report: Reporter
+) -> Manifest:
     """Publish the cases.
 
     Raises:
@@ -53,10 +68,12 @@ def run(spec: JobSpec[PromptSettings | PluginPromptSettings], report: Reporter) 
     """
     settings, output = spec.settings, Output(spec.output)
     every, cases, taken, files = list[Case](), list[Case](), Counter[str](), dict[str, FileEntry]()
-    if isinstance(settings, PromptSettings):
-        read, where = _read(settings), str(settings.dataset)
+    left_out = Counter[str]()
+    if isinstance(settings, PluginPromptSettings):
+        read, where, protocol = _read_own(settings), settings.plugin.target, None
     else:
-        read, where = _read_own(settings), settings.plugin.target
+        where = str(settings.dataset or spec.asset)
+        read, protocol = _read(spec, left_out), None if settings.protocol == "original" else settings.protocol
     for case, pictures in read:
         every.append(case)
         taken[case.group] += 1
@@ -65,13 +82,18 @@ def run(spec: JobSpec[PromptSettings | PluginPromptSettings], report: Reporter) 
             files |= {entry.path: entry for entry in entries}
             cases.append(case.model_copy(update={"pictures": tuple(entry.path for entry in entries)}))
     unofficial = _check_version(every, settings) if isinstance(settings, PromptSettings) else []
+    if isinstance(settings, CanvasPromptSettings):
+        _require_samples(every, left_out, spec.asset)
+        unofficial.append("samples of your own, as those of EditCanvas are not published")
     if len(cases) < len(every):
+        left_out["beyond_limit"] = len(every) - len(cases)
         unofficial.append(f"only {len(cases):,} of {len(every):,} prompts")
     cases, rewriter = _rewrite(cases, settings.rewriter, spec, report) if settings.rewriter else (cases, None)
-    prompts = Prompts(kind=settings.kind, cases=cases, rewriter=rewriter, unofficial=unofficial)
+    prompts = Prompts(
+        kind=settings.kind, cases=cases, rewriter=rewriter, unofficial=unofficial, protocol=protocol
+    )
     file = output.publish(FILE, prompts.model_dump_json(indent=1).encode(), len(cases))
-    left_out = {"beyond_limit": len(every) - len(cases)} if len(cases) < len(every) else {}
-    counts = Counts(total=len(every), kept=len(cases), rejected=left_out)
+    counts = Counts(total=len(cases) + left_out.total(), kept=len(cases), rejected=left_out)
     return commit(spec, [file, *files.values()], counts, {"groups": Counter(case.group for case in cases)})
 
 
@@ -82,15 +104,31 @@ def checksum(cases: Sequence[Case]) -> str:
     )[:12]
 
 
-def _read(settings: PromptSettings) -> Iterator[tuple[Case, Sequence[bytes]]]:
+def _read(spec: JobSpec[Any], left_out: Counter[str]) -> Iterator[tuple[Case, Sequence[bytes]]]:
+    require_downloaded(settings := spec.settings)
     try:
-        yield from load_suite(settings.kind).read(
-            Path(settings.repository or "").expanduser(), settings.dataset or ""
-        )
+        if isinstance(settings, CanvasPromptSettings):
+            made = spec.asset.replace("prompts/", "samples/", 1)
+            folder = settings.dataset or storage.join(only_input(spec, made), "data")
+            yield from read_cases(settings, storage.absolute(folder), left_out)
+        else:
+            suite = load_suite(settings.kind)
+            read = suite.protocols.get(settings.protocol, suite).read
+            yield from read(Path(settings.repository or "").expanduser(), settings.dataset or "")
+    except (HfHubHTTPError, LocalEntryNotFoundError) as error:
+        raise dataset_missing(settings.kind, settings.dataset, "the hub does not provide it") from error
     except (OSError, ValueError, LookupError, TypeError, SyntaxError) as error:
         what = f"cannot be read as {settings.kind} ({type(error).__name__}: {one_line(error)})"
-        where = " and ".join(filter(None, (settings.repository, settings.dataset)))
+        places = (settings.repository, getattr(settings, "subject_repository", None), settings.dataset)
+        where = " and ".join(filter(None, places))
         raise UserError(what, where, "docs/benchmarks.md names the files and their versions") from error
+
+
+def _require_samples(cases: Sequence[Case], left_out: Counter[str], asset: str) -> None:
+    if not cases:
+        why = ", ".join(f"{reason} {number:,}" for reason, number in left_out.items()) or "there are none"
+        page = f"Accept some at /review/{asset.partition('/')[2]} of `nextscale up`"
+        raise UserError(f"no sample is left ({why})", asset, page if left_out else "Add some to `dataset`")
 
 
 def _read_own(settings: PluginPromptSettings) -> Iterator[tuple[Case, Sequence[bytes]]]:

@@ -61,6 +61,7 @@ SCHEMA = pa.schema(
         ("perfect", pa.bool_()),
         ("answers", pa.list_(pa.string())),
         ("values", pa.list_(pa.list_(pa.float64()))),
+        ("judge", pa.string()),
     ]
 )
 """A row for each picture, prompt by prompt."""
@@ -89,6 +90,9 @@ def run(spec: JobSpec[ScoreSettings], report: Reporter) -> Manifest:
     of["scorer's settings"] = digest(identity(spec.settings.scorer))[:12]
     if isinstance(spec.settings.scorer, PluginScorer):
         of["plug-in"] = of.pop("scorer")
+    if prompts.protocol:
+        of["protocol"] = prompts.protocol
+    judge = version if isinstance(spec.settings.scorer, Judge) else None
     values = [row["values"] for row in rows]
     columns, changes = aggregate(suite, prompts.cases, values), {}
     if earlier := earlier_alike(spec, of):
@@ -108,9 +112,12 @@ def run(spec: JobSpec[ScoreSettings], report: Reporter) -> Manifest:
     if failures := worst(rows):
         pictures = [decode(storage.read_bytes(storage.join(drawn, row["path"]))) for row in failures]
         labels = [f"score {row['score']:.3g}: {row['prompt']}" for row in failures]
-        sheet = contact_sheet(pictures, labels, title=f"{name}, {stage}: the worst", label_lines=5)
+        title = f"{name}, {stage}: the worst" + (f", judged by {judge}" if judge else "")
+        sheet = contact_sheet(pictures, labels, title=title, label_lines=5)
         show(output, report, "worst", sheet)
-    file = output.publish_table(SCORES, pa.Table.from_pylist(rows, SCHEMA))
+    file = output.publish_table(
+        SCORES, pa.Table.from_pylist([row | {"judge": judge} for row in rows], SCHEMA)
+    )
     return publish_summary(spec, report, summary, [file], counts)
 
 
@@ -231,9 +238,9 @@ def _ask(
 def _row(suite: Suite, case: Case, answers: Sequence[Answer], is_own: bool) -> Row:
     values: list[Values | None] = []
     reason = next((answer.problem for answer in answers if answer.problem), None)
-    for answer in answers:
+    for question, answer in zip(case.questions, answers, strict=True):
         try:
-            values.append(None if answer.problem else suite.parse(answer.text))
+            values.append(None if answer.problem else suite.of(question).parse(answer.text))
         except UnusableError as error:
             values.append(None)
             reason = reason or str(error)

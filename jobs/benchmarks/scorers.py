@@ -85,7 +85,8 @@ class Query:
 
     def images(self) -> list[Image.Image]:
         """As the scorer is to see them."""
-        shown = load_suite(self.kind).shown([decode(storage.read_bytes(uri)) for uri, _ in self.pictures])
+        suite = load_suite(self.kind).of(self.question)
+        shown = suite.shown([decode(storage.read_bytes(uri)) for uri, _ in self.pictures])
         return shown if self.question.with_inputs else shown[-1:]
 
 
@@ -301,7 +302,7 @@ class _AsPublished(Request[Answer]):
 
     def messages(self, max_side: int) -> list[Message]:
         parts: list[Message] = [{"type": "text", "text": self.text}]
-        kind = load_suite(self.query.kind).sent_as
+        kind = load_suite(self.query.kind).of(self.query.question).sent_as
         for picture in self.query.images():
             picture.thumbnail((max_side, max_side))
             picture.save(buffer := io.BytesIO(), kind)

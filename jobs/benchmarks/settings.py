@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Annotated, Literal, Self
 
-from pydantic import BeforeValidator, Field, model_validator
+from pydantic import BeforeValidator, Field, PrivateAttr, model_validator
 
 from nextscale.infra.plugins.settings import Plugin
 from nextscale.infra.section import Section, Weights, is_none
@@ -12,11 +12,20 @@ from nextscale.jobs.diffusion.settings import Refinement
 from nextscale.jobs.evaluate.settings import Sampling
 from nextscale.jobs.extract.settings import FrameLevel
 from nextscale.jobs.reinforce.settings import ObjectsReward, _plugin_by_default
-from nextscale.jobs.vlm.settings import OpenAiEndpoint
+from nextscale.jobs.vlm.settings import InClusterVllm, OpenAiEndpoint, TransformersModel
 
 Kind = Literal["scenes", "geneval", "dpg", "wise", "prism", "imgedit", "omnicontext", "gedit"]
 
-_AnyKind = Kind | Literal["plugin"]
+_AnyKind = Kind | Literal["plugin", "editcanvas"]
+
+_Protocol = Literal["original", "area_512"]
+
+_Category = Literal[
+    "global", "local", "style", "text", "view",
+    "subject_abstract", "subject_object", "subject_human", "subject_style",
+]  # fmt: skip
+
+Decision = Literal["accepted", "rejected"]
 
 EDITING = ("imgedit", "omnicontext", "gedit")
 
@@ -73,6 +82,11 @@ class PromptSettings(Section):
     limit: int | None = Field(default=None, ge=1)
     """Prompts of each group, for a quick look; null: all."""
     rewriter: Rewriter | None = None
+    """A language model that rewrites the prompts before images are generated; null keeps them."""
+    protocol: _Protocol = Field(default="original", exclude_if=lambda name: name == "original")
+    """For GEdit: which version of its script prepares the images. `original`: the dataset's `input_image`,
+    and the edit resized to it. `area_512`, as in later versions: `input_image_raw` and the edit, each resized
+    to the area of 512x512 pixels."""
 
 
 class _Measured(Section):
@@ -104,7 +118,77 @@ class Benchmark(_Measured, PromptSettings):
             raise ValueError(f"{self.kind} needs `repository`, a clone of the official one")
         if (self.dataset is None) == (self.kind in EDITING):
             raise ValueError(f"`dataset` has the pictures to edit: {', '.join(EDITING)} need it, others none")
+        if self.protocol != "original" and self.kind != "gedit":
+            raise ValueError(f"{self.kind} has only one `protocol`")
         return self
+
+
+class CanvasSamples(Section):
+    """How the samples of an EditCanvas benchmark are made from your images (paper, appendix B)."""
+
+    images: Annotated[str, Weights("path")]
+    """A folder of images that the model is not trained on, with any subfolders."""
+    vlm: Annotated[OpenAiEndpoint | InClusterVllm | TransformersModel, Field(discriminator="kind")]
+    """The vision-language model that writes the instructions; as the recipe's section `vlm`."""
+    size: int = Field(default=560, ge=1, le=100_000)
+    """How many images are chosen, each for one sample."""
+    min_side: int = Field(default=1024, ge=1)
+    """Pixels of an image's shorter side."""
+    max_plain: float = Field(default=0.5, ge=0, le=1)
+    """Share of an image's outline that may have a single colour; above it, the background is plain."""
+    categories: list[_Category] | None = Field(default=None, min_length=1)
+    """The categories to make samples for; null: all nine."""
+
+
+class _CanvasPrompts(Section):
+    """Where the samples and rubrics of an EditCanvas benchmark are, and which samples count."""
+
+    kind: Literal["editcanvas"]
+    repository: Annotated[str, Weights("path")]
+    """A clone of GEdit's repository, for the rubric of edits."""
+    subject_repository: Annotated[str, Weights("path")]
+    """A clone of OmniContext's repository, for the rubric of subject-driven generation."""
+    dataset: Annotated[str | None, Weights("path")] = None
+    """In place of `make`: a folder of finished samples, listed in its `samples.jsonl`."""
+    only_accepted: bool = False
+    """Whether a sample counts only once it is accepted on the review page, and not until it is rejected."""
+    protocol: _Protocol = "original"
+    """How the judge sees edits. `original`: resized to their input; `area_512`: both at 512x512's area."""
+    limit: int | None = Field(default=None, ge=1)
+    """Samples of each category, for a quick look; null: all."""
+    rewriter: Rewriter | None = None
+    """A language model that rewrites the instructions before images are generated; null keeps them."""
+
+
+class CanvasPromptSettings(_CanvasPrompts):
+    """prompts/<benchmark> of an `EditCanvas`, with the input samples/<benchmark> unless it has `dataset`."""
+
+    decisions: dict[str, Decision]
+
+
+class EditCanvas(_Measured, _CanvasPrompts):
+    """The paper's benchmark of editing and subject-driven generation, on samples of your own."""
+
+    make: CanvasSamples | None = None
+    """Makes the samples from your images; null needs `dataset`."""
+    scorer: Judge
+    """The vision-language model that scores the images."""
+    _decisions: dict[str, Decision] = PrivateAttr(default={})
+    """They belong to a home, and are never stored with its recipe."""
+
+    @model_validator(mode="after")
+    def _has_samples(self) -> Self:
+        if (self.make is None) == (self.dataset is None):
+            raise ValueError(
+                "the paper's samples are not published: give either `make` or your own `dataset`"
+            )
+        return self
+
+    def _reviewed(self, decisions: dict[str, Decision]) -> Self:
+        """A copy with those of the decisions that change which samples count."""
+        copy, decisive = self.model_copy(), ("accepted", "rejected") if self.only_accepted else ("rejected",)
+        copy._decisions = {id_: one for id_, one in decisions.items() if one in decisive}
+        return copy
 
 
 class PluginScorer(Plugin):
@@ -166,7 +250,7 @@ class LmmsEval(Section):
 Benchmarks = dict[
     Annotated[str, Field(pattern="^[a-z][a-z0-9_]*$")],
     Annotated[
-        Benchmark | LmmsEval | PluginBenchmark,
+        Benchmark | EditCanvas | LmmsEval | PluginBenchmark,
         Field(discriminator="kind"),
         BeforeValidator(_plugin_by_default),
     ],

@@ -6,7 +6,7 @@ import ast
 import json
 import re
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from importlib import import_module
 from pathlib import Path
 from typing import Any, Literal
@@ -84,6 +84,19 @@ class Suite:
     shown: Callable[[list[Image.Image]], list[Image.Image]] = list
     sent_as: Literal["png", "jpeg"] = "png"
     """How the official script prepares the pictures, the drawn one last, for its judge."""
+    keeps_shape: bool = True
+    """Whether an image is generated in the shape of its last input, or square."""
+    protocols: Mapping[str, Suite] = field(default_factory=dict)
+    """Other suites that handle some questions, by the fact `protocol` of those."""
+
+    def of(self, question: Question) -> Suite:
+        """The suite whose `shown`, `sent_as`, `keeps_shape` and `parse` apply to a question."""
+        return self.protocols.get(str(question.facts.get("protocol")), self)
+
+
+def with_facts(questions: Iterable[Question], **facts: Any) -> list[Question]:
+    """The same questions with more facts."""
+    return [one.model_copy(update={"facts": one.facts | facts}) for one in questions]
 
 
 def load_suite(kind: _AnyKind) -> Suite:

@@ -31,6 +31,8 @@ Z = 1.96
 WORST = 24
 
 _PAPER = Path(__file__).parent / "paper"
+_PAPER_JUDGES = {6: "GPT-4o"} | dict.fromkeys(range(7, 12), "GPT-4.1")
+"""By table."""
 
 
 class Score(Section):
@@ -71,6 +73,12 @@ class Summary(Section):
     tokens: int = 0
     """That the recipe's trainings have read so far."""
     counts: Counts = Counts()
+
+    @property
+    def judge(self) -> str | None:
+        """The version of the model that gave the scores; None if a detector, a script or a plug-in did."""
+        scorer: str | None = self.identity.get("scorer")
+        return None if scorer is None or re.fullmatch("verifier|(detector|official) .*", scorer) else scorer
 
     @property
     def main(self) -> list[str]:
@@ -127,7 +135,9 @@ class Table:
 
     def markdown(self) -> str:
         """The same as text."""
-        lines = (f"| {' | '.join(cells)} |" for cells in (self.head, ["---"] * len(self.head), *self.rows))
+        rows = (self.head, ["---"] * len(self.head), *self.rows)
+        # Users name their groups and tasks, and servers their models.
+        lines = (f"| {' | '.join(' '.join(one.replace('|', '¦').split()) for one in row)} |" for row in rows)
         return "\n".join([*lines, "", *(f"- {note}" for note in self.notes), ""])
 
 
@@ -141,9 +151,9 @@ def tabulate(summaries: Sequence[Summary]) -> Table:
     }
     if len(alike) > 1 and last.changes:
         columns[f"{last.stage} − {alike[-2].stage}"] = last.changes
-    columns |= {
-        f"paper: {row['Model']}{' (not comparable)' * bool(last.not_comparable)}": row for row in paper
-    }
+    columns = {name + _marks(last.judge): scores for name, scores in columns.items()}
+    marks = _marks(_PAPER_JUDGES.get(last.table or 0), bool(last.not_comparable))
+    columns |= {f"paper: {row['Model']}{marks}": row for row in paper}
     names = dict.fromkeys(name for one in reversed(alike) for name in one.scores)
     rows = [[name, *(str(column.get(name, "")) for column in columns.values())] for name in names]
     notes = _notes(summaries) + [
@@ -152,6 +162,12 @@ def tabulate(summaries: Sequence[Summary]) -> Table:
     if any("†" in name for name in columns):
         notes.append("† With rewritten prompts.")
     return Table(["score (95% interval)", *columns], rows, notes)
+
+
+def _marks(judge: str | None, not_comparable: bool = False) -> str:
+    """What follows the name of some scores, such as ` (judge: GPT-4.1; not comparable)`."""
+    marks = [f"judge: {judge}"] * bool(judge) + ["not comparable"] * not_comparable
+    return f" ({'; '.join(marks)})" if marks else ""
 
 
 def _notes(summaries: Sequence[Summary]) -> list[str]:
@@ -194,7 +210,8 @@ def publish_summary(
     alike = [*earlier_alike(spec, summary.identity).values(), summary]
     for column in summary.main:
         picture = re.sub(r"\W+", "-", f"curve {column.lower()}")
-        report.picture(picture, output.picture(picture, _curve(alike, column, f"{name}: {column}")))
+        curve = _curve(alike, column, f"{name}: {column}{_marks(summary.judge)}")
+        report.picture(picture, output.picture(picture, curve))
     table = tabulate([*_earlier(spec).values(), summary])
     published = [
         output.publish(SUMMARY, summary.model_dump_json(indent=1).encode()),
@@ -203,6 +220,8 @@ def publish_summary(
     figures: dict[str, Any] = {column: score.value for column, score in summary.scores.items()}
     figures |= {"regressions": summary.regressions, "not comparable": summary.not_comparable}
     figures["compared with"] = alike[-2].stage if summary.changes else None
+    if summary.judge:
+        figures["judge"] = summary.judge
     return commit(spec, [*files, *published], counts, figures)
 
 

@@ -11,7 +11,8 @@ from typing import Any
 import numpy as np
 
 from nextscale.infra.document import Family
-from nextscale.jobs.benchmarks.settings import LmmsEval, PluginBenchmark
+from nextscale.jobs.benchmarks._canvas.tasks import CATEGORIES
+from nextscale.jobs.benchmarks.settings import EditCanvas, LmmsEval, PluginBenchmark
 from nextscale.jobs.benchmarks.suite import load_suite
 from nextscale.jobs.diffusion.settings import UPSCALE, StageName
 from nextscale.jobs.estimate._shapes import shapes_of, tokenizer_shapes
@@ -126,6 +127,7 @@ def work_of(
         "evaluate._metrics": flow.metrics,
         "evaluate._in_context": flow.in_context,
         "benchmarks.draw": flow.benchmark,
+        "benchmarks._canvas.make": lambda step: Work(step, answers=2 * step.settings.size),
         "benchmarks.prompts": Work,
         "benchmarks.score": Work,
         "benchmarks.lmms": partial(Work, note="not included: lmms-eval's tasks"),
@@ -358,7 +360,9 @@ class _Flow:
         note = "" if settings.kind == "scenes" else "not included: its scorer"
         if isinstance(settings, PluginBenchmark) and settings.prompts:
             prompts = min(len(settings.prompts), settings.limit or math.inf)
-        elif isinstance(settings, PluginBenchmark):
+        elif isinstance(settings, EditCanvas) and settings.make:
+            prompts = min(settings.make.size, len(CATEGORIES) * (settings.limit or math.inf))
+        elif isinstance(settings, PluginBenchmark | EditCanvas):
             note = f"assumed: {prompts:,.0f} prompts; {note}"
         work = self._draw(
             step, prompts * (settings.samples or suite.samples), self._recipe.training(stage).level

@@ -13,6 +13,7 @@ from nextscale.infra.errors import UserError
 from nextscale.jobs.evaluate.settings import MetricsSettings
 from nextscale.jobs.fingerprints._named_models import Named, named_models
 from nextscale.jobs.fingerprints._pins import pin, pinned
+from nextscale.jobs.preflight._benchmarks import require_benchmarks, retired_models
 from nextscale.jobs.preflight._model_fits import fit_checks
 from nextscale.jobs.recipe import Recipe
 from nextscale.model._hub import UnavailableError, UnreachableError
@@ -32,12 +33,15 @@ def check_models(
         was_trained: whether the home has trained the recipe's `model` before.
 
     Returns:
-        A warning for each model that could not be checked here, though its job may find it.
+        A warning for each model that could not be checked here, though its job may find it, and for each
+        hosted one that is shut down or will be.
 
     Raises:
         UserError: names the setting.
     """
     is_here = recipe.launcher == "in_process"  # a cluster has other files, and maybe another network
+    if is_here:
+        require_benchmarks(jobs, runs)
     judged = [pinned(home, one) for one in jobs.values() if isinstance(one, MetricsSettings)]
     jobs = {key: one for key, one in jobs.items() if not isinstance(one, MetricsSettings)}
     named = (one for settings in jobs.values() for one in named_models(pinned(home, settings)))
@@ -55,7 +59,8 @@ def check_models(
         except UserError as error:
             if not (warnings and _is_about_files(error)):
                 raise
-    return [*warnings.values(), *(_unusable_judges(judged[0]) if judged and is_here else ())]
+    unusable = _unusable_judges(judged[0]) if judged and is_here else ()
+    return [*warnings.values(), *unusable, *retired_models(jobs)]
 
 
 def _unusable_judges(settings: MetricsSettings) -> Iterator[str]:

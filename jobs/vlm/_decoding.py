@@ -46,6 +46,8 @@ class Style:
     seed: int
     opening: str = ""
     """Words that a single text continues, and that are no part of it."""
+    start: str = ""
+    """Words that a single text begins with."""
 
 
 class Writer:
@@ -64,7 +66,8 @@ class Writer:
         self._logits_V = torch.empty(0)
         space = "" if prompt[-1:].isspace() else " "
         self._steps = self._write(space)
-        self.prompt = f"{prompt}{space}{style.opening}" if style.opening else prompt
+        dictated = style.opening or style.start
+        self.prompt = f"{prompt}{space}{dictated}" if dictated else prompt
         self.tokens: list[int] = []
         self.is_done = False
         self.text: str | None = None
@@ -90,6 +93,9 @@ class Writer:
             self.text = yield from self._free(self._style.max_tokens, one_line=False)
             if self.text and self._style.opening:
                 self.text = self.text[0].upper() + self.text[1:]
+            elif self.text and self._style.start:
+                whole = f"{self._style.start}{' ' * (self.text[0] not in ',.:;!?')}{self.text}"
+                self.text = whole if re.search(r"\w", self.text) else ""  # the start alone is no answer
             return
         values: dict[str, Any] = {}
         for name, field in fields.items():

@@ -101,6 +101,7 @@ class LocalVlm:
             one_sentence=is_short,
             seed=int(request.name[:12], 16) + attempt,
             opening=_OPENING if is_short and question.answer is Caption else "",
+            start=question.values.get("opening", "") if is_short else "",
         )
 
 

@@ -79,6 +79,19 @@ class Thought(Answer):
     reasoning: Text
 
 
+class Contents(Answer):
+    """`canvas_contents`: whether an image shows what some editing tasks need."""
+
+    text: bool
+    person: bool
+
+
+class Instruction(Answer):
+    """`canvas_instruction`: what to ask of an image editor."""
+
+    instruction: Text
+
+
 class Transition(Answer):
     """`transition`: what changes from one frame of a video to a later one."""
 

@@ -24,6 +24,7 @@ from nextscale.infra.errors import UserError
 from nextscale.jobs.media.images import DecodeError
 from nextscale.jobs.vlm._faults import CUT_OFF, THINKING
 from nextscale.jobs.vlm._form import without_thoughts
+from nextscale.jobs.vlm._shutdowns import shutdown_of
 from nextscale.jobs.vlm.question import A, Problem, Reply
 from nextscale.jobs.vlm.request import Message, Request
 from nextscale.jobs.vlm.settings import OpenAiEndpoint
@@ -382,6 +383,8 @@ def _refuse_settings(error: APIStatusError, settings: OpenAiEndpoint, detail: st
         raise UserError(f"the server does not accept {what} ({error.status_code})", url, "Set the right key")
     if error.status_code in (404, 405):
         fix = "Correct vlm.model, or vlm.base_url, which usually ends in /v1"
+        if shutdown := shutdown_of(settings.model):
+            fix = f"{shutdown}; docs/judges.md names others. Else correct `base_url`"
         raise UserError(f"no model {settings.model!r}, or a wrong address ({detail})", url, fix)
     if error.status_code == 402 or error.code == "insufficient_quota":
         raise UserError(f"the account has no credit left ({detail})", url, "Top it up, then run again")

@@ -18,6 +18,7 @@ from starlette.types import ASGIApp, Message, Receive, Scope, Send
 from nextscale.infra.errors import UserError
 from nextscale.jobs.serve.api import create_api
 from nextscale.pipelines.pages import (
+    _review,
     benchmarks,
     composition,
     data,
@@ -61,7 +62,17 @@ def create_app(site: Site) -> ASGIApp:
     """The application; put a `Guard` before it."""
     app = FastAPI(openapi_url=None, dependencies=[Depends(_refuse_changes)])
     app.state.site = site
-    for module in (overview, data, composition, thresholds, training, variants, benchmarks, pictures):
+    for module in (
+        overview,
+        data,
+        composition,
+        thresholds,
+        training,
+        variants,
+        benchmarks,
+        _review,
+        pictures,
+    ):
         app.include_router(module.routes)
     if not site.read_only:
         app.include_router(draw.routes)

@@ -22,8 +22,9 @@ def benchmarks(site: Here, name: str = "", stage: str = "") -> Response:
     recipe = home.project.recipe
     name = name if name in recipe.benchmarks else next(iter(recipe.benchmarks), "")
     scored = {one: made for one in recipe.trainings if (made := home.find(f"evaluation/{one}/{name}", None))}
+    about = {"names": list(recipe.benchmarks), "name": name, "has_samples": f"samples/{name}" in home.stages}
     if not scored:
-        return site.page("benchmarks", names=list(recipe.benchmarks), name=name, stages=[])
+        return site.page("benchmarks", 200, **about, stages=[])
     stages = list(scored)
     stage = stage if stage in scored else stages[-1]
     made = scored[stage]
@@ -33,8 +34,8 @@ def benchmarks(site: Here, name: str = "", stage: str = "") -> Response:
     shown = {"The worst": worst(rows), "Without a score": [row for row in rows if row["reason"]][:WORST]}
     return site.page(
         "benchmarks",
-        names=list(recipe.benchmarks),
-        name=name,
+        200,
+        **about,
         stages=stages,
         stage=stage,
         stale=stale,

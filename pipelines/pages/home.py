@@ -13,6 +13,7 @@ from fastapi import HTTPException
 
 from nextscale.assets.execution.sources import restore_drops
 from nextscale.assets.graph import job_assets
+from nextscale.assets.home._reviews import REVIEWS
 from nextscale.assets.home.forgotten import LIST
 from nextscale.assets.home.locate import Place, all_places, current_drops
 from nextscale.assets.home.project import Project
@@ -189,7 +190,7 @@ class Home:
         Raises:
             UserError: its recipe or a manifest cannot be read.
         """
-        uris = [storage.join(self.uri, path) for path in (CURRENT, LIST)]
+        uris = [storage.join(self.uri, path) for path in (CURRENT, LIST, REVIEWS)]
         kind = dg.EventRecordsFilter(dg.DagsterEventType.ASSET_MATERIALIZATION)
         with self._lock:
             recipe = [storage.file_info(uri).version for uri in uris if storage.exists(uri)]

@@ -1,15 +1,19 @@
 """GEdit-Bench (arXiv 2504.17761; stepfun-ai/Step1X-Edit), all English edits: semantics (SC) and quality (PQ).
 
 Each is the lower of two marks. The official script draws random marks for an answer that it cannot read;
-here, that picture is left out.
+here, that picture is left out. Later versions of the script give the judge other images: `area_512`.
 """
 
 from __future__ import annotations
 
 import math
 import re
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import replace
+from functools import partial
 from pathlib import Path
+
+from PIL import Image
 
 from nextscale.jobs.benchmarks.suite import (
     GPT_4_1,
@@ -25,26 +29,38 @@ from nextscale.jobs.benchmarks.suite import (
     dataset_rows,
     json_scores,
     mean_of,
+    with_facts,
 )
 
 
-def _read(repository: Path, dataset: str) -> Iterator[tuple[Case, list[bytes]]]:
+def _rubrics(repository: Path) -> Callable[[str], list[Question]]:
+    """Maps an instruction to the questions about its edit."""
     script = constants(repository / "GEdit-Bench/viescore/vie_prompts.py")
+    semantics, quality = (
+        "\n".join([script["_context_no_delimit"], *(script[f"_prompts_0shot_{name}"] for name in names)])
+        for names in (("two_image_edit_rule", "tie_rule_SC"), ("rule_PQ",))
+    )
+    return lambda prompt: [
+        Question(text=semantics.replace("<instruction>", prompt)),
+        Question(text=quality, with_inputs=False),
+    ]
 
-    def rubric(*names: str) -> str:
-        return "\n".join(
-            [script["_context_no_delimit"], *(script[f"_prompts_0shot_{name}"] for name in names)]
-        )
 
+def _read(repository: Path, dataset: str, raw: bool = False) -> Iterator[tuple[Case, list[bytes]]]:
+    rubrics = _rubrics(repository)
     for row in dataset_rows(dataset):
         if row["instruction_language"] == "en":
             task, prompt = row["task_type"], row["instruction"]
-            questions = [
-                Question(text=rubric("two_image_edit_rule", "tie_rule_SC").replace("<instruction>", prompt)),
-                Question(text=rubric("rule_PQ"), with_inputs=False),
-            ]
+            questions = with_facts(rubrics(prompt), protocol="area_512") if raw else rubrics(prompt)
             case = Case(id=f"{task}/{row['key']}", group=task, prompt=prompt, questions=questions)
-            yield case, [row["input_image"]["bytes"]]
+            yield case, [row["input_image_raw" if raw else "input_image"]["bytes"]]
+
+
+def _at_512(image: Image.Image) -> Image.Image:
+    """With the area of 512x512 pixels and its own aspect ratio; sides are rounded down, as officially."""
+    ratio = image.width / image.height
+    width = math.sqrt(512 * 512 * ratio)
+    return image.resize((max(1, int(width)), max(1, int(width / ratio))))
 
 
 def _parse(answer: str) -> Values:
@@ -67,7 +83,7 @@ def _columns(means: Means, groups: Sequence[str]) -> Means:
     return {name: mean_of(means, (group + suffix for group in groups)) for name, suffix in suffixes.items()}
 
 
-SUITE = Suite(
+_ORIGINAL = Suite(
     read=_read,
     parse=_parse,
     tally=_tally,
@@ -79,3 +95,7 @@ SUITE = Suite(
     shown=lambda pictures: [pictures[0], pictures[1].resize(pictures[0].size)],
     sent_as="jpeg",
 )
+
+_AREA_512 = replace(_ORIGINAL, read=partial(_read, raw=True), shown=lambda images: [*map(_at_512, images)])
+
+SUITE = replace(_ORIGINAL, protocols={"area_512": _AREA_512})

@@ -7,7 +7,7 @@ As there, scenes get their own rubric only for SC. The paper reports only the tw
 from __future__ import annotations
 
 import math
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 
 from PIL import Image
@@ -31,18 +31,27 @@ SINGLE = {"Character": ["single_character"], "Object": ["single_object"]}
 MAX_PIXELS = 1024 * 1024
 
 
-def _read(repository: Path, dataset: str) -> Iterator[tuple[Case, list[bytes]]]:
+def _rubrics(repository: Path) -> Callable[[str, str], list[Question]]:
+    """Maps an instruction and its task to the questions about its image."""
     script = constants(repository / "omnicontext/prompt_generator.py")
+
+    def questions(prompt: str, task: str) -> list[Question]:
+        names = ("PF_Single_and_Multiple", "SC_Scene" if "scene" in task else "SC_Single_and_Multiple")
+        rubrics = (
+            script["_context_no_delimit"] + script[f"_prompts_0shot_in_context_generation_rule_{name}"]
+            for name in names
+        )
+        return [Question(text=rubric.replace("<instruction>", prompt)) for rubric in rubrics]
+
+    return questions
+
+
+def _read(repository: Path, dataset: str) -> Iterator[tuple[Case, list[bytes]]]:
+    rubrics = _rubrics(repository)
     for row in dataset_rows(dataset):
         if row["instruction_language"] == "en":
             task, prompt = row["task_type"], row["instruction"]
-            names = ("PF_Single_and_Multiple", "SC_Scene" if "scene" in task else "SC_Single_and_Multiple")
-            rubrics = (
-                script["_context_no_delimit"] + script[f"_prompts_0shot_in_context_generation_rule_{name}"]
-                for name in names
-            )
-            questions = [Question(text=rubric.replace("<instruction>", prompt)) for rubric in rubrics]
-            case = Case(id=f"{task}/{row['key']}", group=task, prompt=prompt, questions=questions)
+            case = Case(id=f"{task}/{row['key']}", group=task, prompt=prompt, questions=rubrics(prompt, task))
             yield case, [picture["bytes"] for picture in row["input_images"]]
 
 
@@ -83,4 +92,5 @@ SUITE = Suite(
     scorer=GPT_4_1,
     shown=_shown,
     sent_as="jpeg",
+    keeps_shape=False,
 )

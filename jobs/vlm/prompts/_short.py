@@ -2,6 +2,8 @@
 
 SHORT_PROMPTS = {
     "caption": "Describe this image in one sentence.",
+    "canvas_contents": "Is there any text in this image? Is there a person in this image?",
+    "canvas_instruction": "Suggest a way to {goal}. Be specific, in one sentence.",
     "rewrite_caption": "Describe this image in one sentence.",
     "edit_judge": "The first image was edited with the instruction: {instruction}\n"
     "Does the second image follow it? Give a reason, then a score from 0 to 10.",

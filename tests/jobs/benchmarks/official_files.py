@@ -60,6 +60,7 @@ def write(kind: str, folder: Path) -> dict[str, Any]:
     (data := folder / "dataset").mkdir()
     picture = {"bytes": make_sample(0, 0, 72).png}
     common = {"key": "k", "instruction": "Remove it.", "input_image": picture, "input_images": [picture] * 2}
+    common["input_image_raw"] = {"bytes": make_sample(0, 0, 96).png}
     tasks = ("single_character", "single_object", "scene_object")
     table = pa.Table.from_pylist(
         [

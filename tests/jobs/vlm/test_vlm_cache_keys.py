@@ -24,7 +24,7 @@ from nextscale.jobs.vlm.request import prepare
 from nextscale.jobs.vlm.settings import InClusterVllm, OpenAiEndpoint
 
 SERVER = {"model": "a-model", "base_url": "http://127.0.0.1/v1"}
-VALUES = dict.fromkeys(("caption", "instruction", "prompt", "seconds"), "é")
+VALUES = dict.fromkeys(("caption", "goal", "instruction", "prompt", "seconds"), "é")
 KEYS = [
     ("caption", answers.Caption, "ce4402ea1070a3eb4b599981c1148750203b7bef2de3ad422cb81fc2be52a315"),
     ("rewrite_caption", answers.Caption, "e96a24429edfe23b2cd6ee034c19f2e49a7b37e9b1a3dd8962c6fa17443d8915"),
@@ -52,6 +52,12 @@ KEYS = [
     ),
     ("thinking", answers.Thought, "e5d5bd63d1ccc1752fababb064a90a47bd37df90c8ffecbe187f4e3226f8f949"),
     ("transition", answers.Transition, "858df7454b8e86721e0b8dabab520320edf5212a19068ae935d7a29413eeb50d"),
+    ("canvas_contents", answers.Contents, "fff9e99b4a026c30db9a60d481868f424f45d2c6f15b9a40888d7a64b062eeaf"),
+    (
+        "canvas_instruction",
+        answers.Instruction,
+        "e51c052003d6149e0b3bfa90ac7f4f2a484bf625dfa5ddcfd11c517074bf8ef8",
+    ),
 ]
 
 

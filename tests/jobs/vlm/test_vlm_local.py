@@ -165,10 +165,10 @@ def test_a_model_that_cannot_be_used_is_one_line(tiny, tmp_path):
     refuses("no other code is run")
 
 
-def written(processor, wish, answer=answers.Caption, max_tokens=40, one_sentence=False):
+def written(processor, wish, answer=answers.Caption, max_tokens=40, one_sentence=False, start=""):
     """What becomes of a model that wants to write these words, whatever it is made to write."""
     tokenizer = processor.tokenizer
-    style = Style(max_tokens, 0.0, 1.0, one_sentence, seed=0)
+    style = Style(max_tokens, 0.0, 1.0, one_sentence, seed=0, start=start)
     writer = Writer(answer, Vocabulary(tokenizer, [tokenizer.eos_token_id], []), style, "Assistant:")
     wanted = tokenizer.encode(wish, add_special_tokens=False)
     while not writer.is_done:
@@ -176,6 +176,11 @@ def written(processor, wish, answer=answers.Caption, max_tokens=40, one_sentence
         logits_V[[*wanted[len(writer.tokens) :], tokenizer.eos_token_id][0]] = 1
         writer.step(logits_V)
     return writer.text
+
+
+def test_a_dictated_start_is_part_of_the_answer_but_never_all_of_it(processor):
+    found = [written(processor, wish, answers.Instruction, start="Add a") for wish in (" hat.", ".")]
+    assert found == ["Add a hat.", ""]
 
 
 def test_free_text_ends_with_a_whole_sentence(processor):

@@ -11,8 +11,10 @@ from nextscale.jobs.curate.edit.settings import EditTask as Task
 from nextscale.jobs.vlm.answers import (
     Answer,
     Caption,
+    Contents,
     EditTask,
     EditVerdict,
+    Instruction,
     PictureScore,
     QuestionAnswer,
     SubjectKind,
@@ -27,6 +29,8 @@ from nextscale.jobs.vlm.request import prepare
 from nextscale.jobs.vlm.settings import Asked
 
 ANSWERS: dict[str, tuple[type[Answer], set[str]]] = {
+    "canvas_contents": (Contents, set()),
+    "canvas_instruction": (Instruction, {"goal"}),
     "caption": (Caption, {"caption"}),
     "edit_judge": (EditVerdict, {"instruction"}),
     "edit_task": (EditTask, {"instruction"}),
@@ -51,7 +55,7 @@ def test_a_prompt_takes_its_values_and_asks_for_its_form_without_an_example(name
     request = prepare(Question("k", name, answer, values=values), Asked(model="m"))
     assert all(value in request.text for value in values.values())
     assert "{" not in request.text
-    assert bool(request.schema) == (answer in (EditVerdict, EditTask, PictureScore, SubjectVerdict))
+    assert bool(request.schema) == (answer in (Contents, EditVerdict, EditTask, PictureScore, SubjectVerdict))
     if len(answer.model_fields) > 1:
         places = [request.text.lower().rindex(f'"{field}') for field in answer.model_fields]
         assert places == sorted(places)
@@ -75,7 +79,7 @@ def test_a_value_is_text_whatever_is_in_it() -> None:
 
 
 def test_an_unknown_prompt_is_one_clear_line() -> None:
-    with pytest.raises(UserError, match=r"no prompt '\.\./secrets'. Prompts are caption, edit_judge"):
+    with pytest.raises(UserError, match=r"no prompt '\.\./secrets'. Prompts are .*caption, edit_judge"):
         fill_prompt("../secrets", {}, {})
 
 

@@ -389,7 +389,7 @@ def test_a_benchmark_follows_the_stages_and_warns_of_a_fall(
         page = TestClient(create_app(site)).get("/benchmarks").text
     for words in (
         "<td>4.67 (",
-        "NextFlow-RL (not comparable)",
+        "NextFlow-RL (judge: GPT-4.1; not comparable)",
         "<td>4.49",
         "&lt;b&gt;no",
         "The worst",

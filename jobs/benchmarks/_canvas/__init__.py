@@ -1,0 +1,1 @@
+"""EditCanvas (paper, appendix B) from your own images: tasks, samples, and the job that makes them."""

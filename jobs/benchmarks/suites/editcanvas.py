@@ -1,0 +1,49 @@
+"""EditCanvas (paper, appendix B and Table 11): edits judged as in GEdit, subjects as in OmniContext.
+
+A sample's score is the geometric mean of its two marks. A paradigm's score is the mean of its samples, not of
+its categories, and the overall score is the plain mean of both paradigms. The paper does not say so, but only
+this gives the numbers of its table.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterator, Sequence
+
+from nextscale.jobs.benchmarks._canvas.tasks import CATEGORIES
+from nextscale.jobs.benchmarks.suite import GPT_4_1, OVERALL, Answers, Case, Means, Suite, mean_of
+from nextscale.jobs.benchmarks.suites import gedit, omnicontext
+
+_MARKS = {"Edit": ("Edit PF", "Edit PQ"), "Subject": ("Subject PF", "Subject SC")}
+
+
+def _tally(case: Case, pictures: Sequence[Answers]) -> Iterator[tuple[str, float]]:
+    category, task = CATEGORIES[case.group], case.questions[0].facts.get("task")
+    means = [case.group, f"{category.paradigm} {OVERALL}", *([f"{category.column}: {task}"] if task else [])]
+    for first, second in pictures:
+        if first and second:
+            yield from zip(_MARKS[category.paradigm], (min(first), min(second)), strict=True)
+            yield from ((name, math.sqrt(min(first) * min(second))) for name in means)
+
+
+def _columns(means: Means, groups: Sequence[str]) -> Means:
+    """Those of Table 11, then the tasks."""
+    tasks, columns = sorted(name for name in means if ": " in name), {}
+    for paradigm, marks in _MARKS.items():
+        own = (name for name, one in CATEGORIES.items() if one.paradigm == paradigm and name in groups)
+        columns |= {CATEGORIES[name].column: means[name] for name in own}
+        columns |= {name: means[name] for name in (*marks, f"{paradigm} {OVERALL}")}
+    columns[OVERALL] = mean_of(means, (f"{paradigm} {OVERALL}" for paradigm in _MARKS))
+    return columns | {name: means[name] for name in tasks}
+
+
+SUITE = Suite(
+    read=lambda *_: (),  # it needs two repositories: see `_canvas.cases`
+    parse=gedit.SUITE.parse,
+    tally=_tally,
+    columns=_columns,
+    bounds=(0, 10),
+    table=11,
+    scorer=GPT_4_1,
+    protocols={"original": gedit.SUITE, **gedit.SUITE.protocols, "omnicontext": omnicontext.SUITE},
+)
