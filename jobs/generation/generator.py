@@ -21,7 +21,14 @@ from nextscale.jobs.evaluate.settings import Sampling
 from nextscale.jobs.formats.sequences import LINE_BREAK
 from nextscale.jobs.generation._device import choose_device, choose_dtype, to_fit, tokenizer_dtype
 from nextscale.jobs.generation._within_memory import generate_within_memory, in_batches, within_memory
-from nextscale.jobs.generation.output_files import Generation, Mode, Written, images, with_pictures
+from nextscale.jobs.generation.output_files import (
+    Generation,
+    Mode,
+    Written,
+    _SystemPrompt,
+    images,
+    with_pictures,
+)
 from nextscale.jobs.media.images import fit_to
 from nextscale.jobs.media.tensors import to_images, to_tensor
 from nextscale.jobs.models.load import (
@@ -253,8 +260,14 @@ class Generator:
         """The context for a dialogue: questions and answers in turn, from a question to a question."""
         markers = self._markers
         parts: list[Part] = [TextPart(markers.begin, loss=False)] if markers else []
+        first_space = markers.question_space if markers else ""
+        if markers and (system := markers.system) and turns[0] and isinstance(turns[0][0], _SystemPrompt):
+            prompt = self.text.encode(system.space + turns[0][0])
+            parts = [TextPart((*system.begin, *prompt, *system.question), loss=False)]
+            turns, first_space = [turns[0][1:], *turns[1:]], system.question_space
         for number, turn in enumerate(turns):
             space = (markers.answer_space if number % 2 else markers.question_space) if markers else ""
+            space = space if number else first_space
             for part in turn:
                 if isinstance(part, str):
                     parts.append(TextPart(self.text.encode(space + part), loss=False))

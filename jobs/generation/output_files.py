@@ -27,6 +27,12 @@ PNG_KEY = "nextscale"
 """PNG text chunk that states how a picture was made, as JSON."""
 
 
+class _SystemPrompt(str):
+    """The first text of a first question, if the chat template is to write it as a turn of its own."""
+
+    __slots__ = ()
+
+
 @dataclass(frozen=True)
 class Generation:
     """The outputs for each prompt, one or more, and how they were made."""

@@ -1,7 +1,7 @@
 """The messages of a chat as the turns that a model reads. Loads no torch.
 
-Training documents have no system message, show their images before the question, and mostly have one
-question. A model that has learnt from nothing else answers nonsense to any other form; docs/serving.md has
+Training documents mostly have no system message and one question, and show their images before
+it. A model that has learnt from nothing else answers nonsense to any other form; docs/serving.md has
 the figures.
 """
 
@@ -10,11 +10,11 @@ from __future__ import annotations
 import re
 from collections.abc import Sequence
 from dataclasses import dataclass
-from itertools import groupby
+from itertools import groupby, takewhile
 
 from PIL import Image
 
-from nextscale.jobs.generation.output_files import Written, images, texts
+from nextscale.jobs.generation.output_files import Written, _SystemPrompt, images, texts
 
 _ATTACHMENTS = re.compile(r"\A<attached_files>.*?</attached_files>\s*", re.DOTALL)
 """Open WebUI lists uploads in this way for its tools."""
@@ -45,21 +45,37 @@ def verbatim(messages: Sequence[Said]) -> list[Written]:
     return [[], *turns] if messages and messages[0].role == "assistant" else turns
 
 
-def as_trained(messages: Sequence[Said], converses: bool, describes: bool) -> tuple[list[Written], list[str]]:
+def as_trained(
+    messages: Sequence[Said], converses: bool, describes: bool, has_system_turn: bool = False
+) -> tuple[list[Written], list[str]]:
     """The turns in the form of training documents, and a line for each change.
 
     Args:
         converses: whether the model started from a chat model, and so can use instructions and earlier turns.
         describes: whether the answer is to be text alone.
+        has_system_turn: whether its dialogues can begin with a turn for a system prompt.
     """
     notes: list[str] = []
     messages = [_without_attachments(message, notes) for message in messages]
+    prompt, messages = _system_prompt(messages) if has_system_turn else ([], messages)
     turns = verbatim(messages) if converses else [_last_question(messages, notes)]
     turns[::2] = [_images_first(question, notes) for question in turns[::2]]
+    turns[0] = [*prompt, *turns[0]]
     if describes and not converses and _asks_for_description(turns[-1]):
         notes.append("the model was shown the image alone, which is how it learnt to describe one")
         turns[-1] = images(turns[-1])
     return turns, [f"messages: {note}" for note in dict.fromkeys(notes)]
+
+
+def _system_prompt(messages: list[Said]) -> tuple[Written, list[Said]]:
+    """The system's text before the first question, if there are both, and the other messages."""
+    first = list(
+        takewhile(lambda one: one.role in ("system", "developer") and not images(one.parts), messages)
+    )
+    rest, prompt = messages[len(first) :], _joined([part for one in first for part in one.parts])
+    if prompt and rest and rest[0].role == "user" and _joined(rest[0].parts):
+        return [_SystemPrompt(prompt[0])], rest
+    return [], messages
 
 
 def _last_question(messages: Sequence[Said], notes: list[str]) -> Written:

@@ -69,7 +69,9 @@ class Engine:
         self._usual_tokens = nearest(trained.levels[trained.level].schedules(), 1, 1).tokens
         # Only a chat model's tokenizer comes with markers of its own.
         name = text_tokenizer_of(trained.text_tokenizer)
-        self._converses = name != BUILTIN and load_text(name).markers is not None
+        markers = load_text(name).markers if name != BUILTIN else None
+        self._converses = markers is not None
+        self._has_system_turn = bool(markers and markers.system and self._model.transformer.config.dialogue)
         self.steps = 0
         """How many scales and text tokens it has written, over all documents."""
 
@@ -120,7 +122,9 @@ class Engine:
     def _accept(self, order: Order) -> tuple[_Kind, list[_Sample]]:
         turns, notes = order.turns, list[str]()
         if order.messages:
-            turns, notes = as_trained(order.messages, self._converses, order.mode == "text")
+            turns, notes = as_trained(
+                order.messages, self._converses, order.mode == "text", self._has_system_turn
+            )
         if not turns[-1]:
             raise UserError("is empty", "prompt", "Send a text or a picture")
         task = self._prepare(order, turns)
