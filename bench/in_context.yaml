@@ -46,13 +46,13 @@ stages:
   examples:
     level: demo
     mixture: {in_context: 1}
-    steps: 400
+    steps: 200
     packs_per_step: 1
     workers: 1
     optimizer: muon
     learning_rate: 2e-3
     warmup_steps: 30
-    decay: 0.6
+    decay: 0.5
     scale_reweight: 1.0
     caption_dropout: 0
     checkpoint_every: 100

@@ -210,6 +210,7 @@ def _admitting(values: npt.NDArray[np.float64], is_minimum: bool, like: float) -
 
 def _source(recipe: Recipe, family: str, record: str) -> tuple[str, str]:
     """The setting of the source that a record comes from, and how to look at that source."""
+    family = "edit" if family == "in_context" else family
     family = "t2i" if getattr(recipe.sources, family) in (None, "t2i") else family
     setting, source = f"sources.{family}", getattr(recipe.sources, family)
     if isinstance(source, Mix):

@@ -36,6 +36,10 @@ from nextscale.jobs.pack.sorting import order_of, order_of_keys
 from nextscale.jobs.pack.steps import Context, receipt, unit_name
 from nextscale.jobs.runtime.units import Unit
 
+_STEP = "place"
+"""Names the units and their files. SUMMARY grows with the families, so a new family needs a new name here:
+then a packing that an earlier release left unfinished plans its windows again, with the same result."""
+
 FILES = "files.parquet"
 """Intermediate file: the label of each token file, and the group it is split with."""
 FORGOTTEN = "forgotten"
@@ -125,7 +129,7 @@ def pack_window(documents: Columns, limits: Limits, packer: str) -> Ints:
 
 def _read(context: Context, window: int, chunk: int, dtype: np.dtype[Any]) -> Records:
     count = context.splits + len(_FATES) + 1
-    return read_records(context.output, unit_name("assign", window), chunk, chunk + 1, count, dtype)
+    return read_records(context.output, unit_name(_STEP, window), chunk, chunk + 1, count, dtype)
 
 
 @dataclass(frozen=True)

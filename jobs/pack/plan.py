@@ -19,7 +19,7 @@ from nextscale.infra.errors import UserError
 from nextscale.infra.job import Resources
 from nextscale.infra.manifest import Output, Receipt
 from nextscale.infra.reporter import Reporter
-from nextscale.jobs.pack.assign import FILES, FORGOTTEN, assign
+from nextscale.jobs.pack.assign import _STEP, FILES, FORGOTTEN, assign
 from nextscale.jobs.pack.catalogue import list_documents
 from nextscale.jobs.pack.exchange import publish_chunks, work_file
 from nextscale.jobs.pack.inputs import Choice, TokenFile, group
@@ -141,7 +141,7 @@ def make_plan(request: Request, output: Output, report: Reporter, resources: Res
         cuts=_cuts(request, context, report),
         held_out_windows=_held_out_windows(packing.held_out, scattered, len(windows)),
     )
-    assigned = steps.do("assign", windows, work)
+    assigned = steps.do(_STEP, windows, work)
     packs = [receipt.metadata["packs"] for receipt in assigned]
     held_out_packs = [receipt.metadata["held_out_packs"] for receipt in assigned]
     first_packs = np.cumsum([0, *packs, *held_out_packs])

@@ -244,7 +244,7 @@ def test_a_run_that_ends_anywhere_goes_on_to_the_same_bytes(
     whole = pack(folders, tmp_path / "a", held_out=0.2)
     assert len([f for f in whole.files if "packs-" in f.path]) == 4
     assert whole.metadata["held_out_packs"] > 1
-    for step in ("scatter", "measure", "assign", "catalogue", "split", "packs"):
+    for step in ("scatter", "measure", "place", "catalogue", "split", "packs"):
         for number in (0, 1):
             with pytest.raises(KilledError):
                 pack(folders, tmp_path / "b", held_out=0.2, report=_EndAt(step, number))
@@ -273,7 +273,7 @@ def test_a_unit_whose_receipt_is_missing_is_done_again(
     assert pack(folders, tmp_path / "b").hash == whole.hash
 
 
-@pytest.mark.parametrize("step", ["scatter", "measure", "assign", "catalogue", "split", "packs"])
+@pytest.mark.parametrize("step", ["scatter", "measure", "place", "catalogue", "split", "packs"])
 def test_of_two_runs_the_later_one_takes_what_the_other_finished(
     write_tokens: WriteTokens, pack: Pack, tmp_path: Path, step: str
 ) -> None:
@@ -760,7 +760,7 @@ def test_a_damaged_file_between_steps_is_one_clear_line(
 ) -> None:
     folders = [write_tokens("d0", IDS)]
     with pytest.raises(KilledError):
-        pack(folders, tmp_path / "out", report=_EndAt("assign", 2))
+        pack(folders, tmp_path / "out", report=_EndAt("place", 2))
     for file in (tmp_path / "out/work").glob("measure-*"):
         file.write_bytes(file.read_bytes()[:-40])
     with pytest.raises(UserError, match="intermediate file is damaged"):

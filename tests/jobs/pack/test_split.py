@@ -46,7 +46,7 @@ def moved(
     places["pack"] = np.random.default_rng(repeats).integers(0, buckets, len(places))
     places["place"] = np.arange(len(places))
     output = Output(str(folder))
-    publish_chunks(output, "assign-00000", [places.tobytes(), *[b""] * 5])
+    publish_chunks(output, "place-00000", [places.tobytes(), *[b""] * 5])
     publish_chunks(output, FIRST_PACKS, [np.array([0, buckets], "<i8").tobytes()])
     context = Context(
         output,
