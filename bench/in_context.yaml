@@ -19,7 +19,7 @@ curation:
     filters: {min_entropy: 0.27, max_border: 0.94, max_frame: 1}
   edit:
     met: 0
-    in_context: {examples: 2, prompt: Do the same., queries: 60}
+    in_context: {examples: 2, prompt: Do the same., queries: 40}
 
 levels:
   demo: {schedule: [1, 2, 3, 4, 6, 8], cell: 8}
@@ -46,13 +46,13 @@ stages:
   examples:
     level: demo
     mixture: {in_context: 1}
-    steps: 200
+    steps: 900
     packs_per_step: 1
     workers: 1
     optimizer: muon
     learning_rate: 2e-3
     warmup_steps: 30
-    decay: 0.5
+    decay: 0.15
     scale_reweight: 1.0
     caption_dropout: 0
     checkpoint_every: 100
