@@ -65,7 +65,7 @@ class Robots:
 
     async def _rules(self, url: URL, attempt: int) -> Protego | RefusedError | TroubleError:
         key = url.scheme, url.raw_host, url.port
-        site = self._sites[key] = self._sites.pop(key, None) or _Site()
+        site = self._sites[key] = self._sites.pop(key, _Site())
         if len(self._sites) > _SITES:
             self._sites.popitem(last=False)
         async with site.lock:
@@ -104,4 +104,4 @@ async def read_rules(response: aiohttp.ClientResponse) -> str:
     if len(data) > MAX_BYTES:  # half a rule would match more than the whole one
         del data[max(data.rfind(b"\n"), data.rfind(b"\r"), 0) :]
     # The parser takes a byte order mark for a part of the first line, and would lose the first group.
-    return data.decode("utf-16" if data[:2] in (b"\xff\xfe", b"\xfe\xff") else "utf-8-sig", "replace")
+    return data.decode("utf-16" if data.startswith((b"\xff\xfe", b"\xfe\xff")) else "utf-8-sig", "replace")

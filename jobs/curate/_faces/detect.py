@@ -36,10 +36,9 @@ def detector(settings: FaceBlur) -> Detector:
     from cv2.data import haarcascades
 
     if settings.model is None:
-        names = ("frontalface_alt2", "profileface")
-        return partial(
-            _by_cascades, *(cv2.CascadeClassifier(f"{haarcascades}haarcascade_{n}.xml") for n in names)
-        )
+        files = (f"{haarcascades}haarcascade_{name}.xml" for name in ("frontalface_alt2", "profileface"))
+        frontal, profile = map(cv2.CascadeClassifier, files)
+        return partial(_by_cascades, frontal, profile)
     where = "curation.blur_faces.model"
     try:
         network = cv2.FaceDetectorYN.create(

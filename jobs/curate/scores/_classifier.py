@@ -48,14 +48,14 @@ class Classifier:
         every, size = [image for record in records for image in record], max(len(images), 4)
         found = [self._probabilities(every[start : start + size]) for start in range(0, len(every), size)]
         # Unlike Python's, torch's maximum passes NaN on, so that the record errors.
-        return [float(part.max()) for part in torch.cat(found).cpu().split(list(map(len, records)))]
+        return [float(part.max()) for part in torch.split(torch.cat(found).cpu(), list(map(len, records)))]
 
     @torch.inference_mode()
     def _probabilities(self, images: Sequence[Image.Image]) -> torch.Tensor:
         inputs = self._processor(images=list(map(self._uncropped, images)), return_tensors="pt")
         inputs = inputs.to(self._device)
         if self._texts_LD is None:
-            logits_BL = self._model(**inputs).logits
+            logits_BL: torch.Tensor = self._model(**inputs).logits
             if self._model.config.problem_type == "multi_label_classification" or logits_BL.shape[1] == 1:
                 return logits_BL.sigmoid()[:, self._forbidden].amax(1)
         else:
