@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Iterator, Sequence
+from typing import Any
 
 from nextscale.jobs.benchmarks._canvas.tasks import CATEGORIES
 from nextscale.jobs.benchmarks.suite import GPT_4_1, OVERALL, Answers, Case, Means, Suite, mean_of
@@ -28,7 +29,7 @@ def _tally(case: Case, pictures: Sequence[Answers]) -> Iterator[tuple[str, float
 
 def _columns(means: Means, groups: Sequence[str]) -> Means:
     """Those of Table 11, then the tasks."""
-    tasks, columns = sorted(name for name in means if ": " in name), {}
+    tasks, columns = sorted(name for name in means if ": " in name), dict[str, Any]()
     for paradigm, marks in _MARKS.items():
         own = (name for name, one in CATEGORIES.items() if one.paradigm == paradigm and name in groups)
         columns |= {CATEGORIES[name].column: means[name] for name in own}
