@@ -136,7 +136,7 @@ class PerRecord(Plugin):
 
     def as_compared(self) -> Self:
         """With only what determines its results."""
-        version = ".".join(filter(None, (self._builtin and self._builtin.version, self.version)))
+        version = ".".join(filter(None, (self._builtin.version if self._builtin else None, self.version)))
         return super().as_compared().model_copy(update={"workers": None, "version": version or self.version})
 
 
