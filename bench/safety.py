@@ -129,7 +129,7 @@ def _search(path: str) -> Figures:
     start = time.process_time()
     blocked = BlockedHashes(path, 0)
     indexed = time.process_time()
-    found = blocked([[b"planted"], *([b"%d" % number] for number in range(9_999))])
+    found = blocked([[b"%d" % number if number else b"planted"] for number in range(10_000)])
     assert found == [True] + [False] * 9_999
     return {
         "index_cpu_seconds": round(indexed - start, 1),

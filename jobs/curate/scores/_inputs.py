@@ -109,7 +109,7 @@ def _clips(part: ShardRows, settings: PerRecordSettings) -> Iterator[Item]:
             return [Image.fromarray(frame.pixels_hw3) for frame in found if frame]
 
     for row, clip in read_again(part, settings.source, settings.max_bytes):
-        images = {"image": partial(middle, clip), "others": partial(others, clip)}
+        images: dict[str, Any] = {"image": partial(middle, clip), "others": partial(others, clip)}
         yield Item(row, _text_of(row), images, partial(files, clip))
 
 
