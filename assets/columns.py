@@ -44,6 +44,8 @@ _RECORDS = {
     "metadata": "Anything else from the source, such as the licence, as JSON.",
     "licence": "The record's licence, as its source states it or the recipe declares it.",
     "blurred_faces": "How many faces were blurred in the document's images.",
+    "language": "The text's language, as a code of ISO 639; `und` if it is undetermined.",
+    "overlaps": "The benchmark and the item that the record overlaps most.",
     "hosts": "The hosts that were asked for a fetched image: several after redirects.",
     "duplicate_of": "The id of the record that this one is a copy of.",
     "parent": "The id of the text-to-image document that it was made from.",
@@ -347,6 +349,11 @@ _METRICS: Glossary = {
     "copy": "Whether either is less than half as far as the next nearest training images are on average.",
 }
 
+_INDEX = _T2I | {
+    "item": "The id of the benchmark's item.",
+    "prompt": "Its prompt; null in the rows of its images and their mirror images.",
+}
+
 _GLOSSARIES: tuple[tuple[str, Glossary], ...] = (
     ("raw/*", _LISTINGS),
     ("*/fetched", _FETCHED),
@@ -368,6 +375,7 @@ _GLOSSARIES: tuple[tuple[str, Glossary], ...] = (
         _TRAINING | {"loss": "Mean squared error of what the backbone predicts from noisy latents."},
     ),
     ("samples/*", _SAMPLES),
+    ("index/*", _INDEX),
     ("tokens/*", _DOCUMENTS),
     ("packs/*", _DOCUMENTS),
     ("training/rl", _REINFORCEMENT),

@@ -7,8 +7,10 @@ from dataclasses import replace
 from pydantic import BaseModel
 
 from nextscale.assets import (
+    _cards,
     _in_context,
     _metrics,
+    _overlap,
     _replay,
     benchmarks,
     diffusion,
@@ -59,13 +61,16 @@ def job_assets(recipe: Recipe) -> list[JobAsset]:
         curated = [_told(asset, Redacting, redact=redaction) for asset in curated]
     if blur := recipe.curation.blur_faces:
         curated = [_told(asset, Blurring, blur_faces=blur) for asset in curated]
+    curated = _overlap.with_indexes(recipe, curated)
     curated += _replay.assets(recipe)
     extracted = tokens.assets(recipe, curated)
+    packs = {name: packing.assets(recipe, name, extracted) for name in recipe.stages}
     stages = [
         asset
         for name in recipe.stages
         for asset in (
-            *packing.assets(recipe, name, extracted),
+            *packs[name],
+            *_cards.assets(recipe, name, [*curated, *extracted, *packs[name]]),
             *training.assets(recipe, name),
             *evaluation.assets(recipe, name),
             *_metrics.assets(recipe, name),

@@ -74,6 +74,7 @@ JOBS_FLOORS = (
     "curate",
     "scenes",
     "pack",
+    "_cards",
     "train",
     "tokenizer",
     "semantic",

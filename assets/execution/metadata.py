@@ -13,6 +13,7 @@ from nextscale.assets.columns import describe_column
 from nextscale.infra import storage
 from nextscale.infra.catalogue import Counts
 from nextscale.infra.manifest import Manifest, Output
+from nextscale.jobs._cards.settings import MARKDOWN
 
 INLINE_CHARACTERS = 1000
 """Dagster hides Markdown of this length or more behind a link."""
@@ -37,6 +38,8 @@ def output_metadata(
     if stored and has_pages:
         pictures["current pictures"] = _linked_pictures(key, manifest.partition, list(stored))
     pictures |= {f"picture: {name}": picture_markdown(name, uri) for name, uri in stored.items()}
+    if MARKDOWN in manifest.paths(".md"):
+        pictures["card"] = dg.MetadataValue.md(storage.read_bytes(storage.join(folder, MARKDOWN)).decode())
     values = pictures | _manifest_metadata(folder, manifest) | (more or {}) | _columns(key, folder, manifest)
     return dict(sorted(values.items(), key=lambda entry: _json_length(entry[1])))
 

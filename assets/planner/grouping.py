@@ -38,7 +38,7 @@ def grouped(assets: Sequence[JobAsset]) -> dict[str, list[JobAsset]]:
 
 def stage_of(asset: JobAsset) -> str | None:
     """The stage of the recipe that an asset belongs to, the second part of its key."""
-    is_of_stage = asset.group in ("packing", "training") or asset.key.count("/") == 2
+    is_of_stage = asset.group in ("packing", "cards", "training") or asset.key.count("/") == 2
     return asset.key.split("/")[1] if is_of_stage else None
 
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import cache
+from itertools import pairwise
 from typing import Any, ClassVar
 
 import numpy as np
@@ -18,6 +19,7 @@ from pydantic import create_model
 
 from nextscale.infra.catalogue import PLUGIN_FAILED
 from nextscale.infra.section import Section
+from nextscale.jobs.curate.scores._builtin_settings import BUILTINS
 from nextscale.jobs.curate.scores.settings import Bounds
 
 Verdicts = tuple[list[str | None], list[str | None]]
@@ -72,6 +74,15 @@ class _ScoreRule(Rule):
     """A limit of a plug-in's score, whose name is the reason and the column."""
 
     may_be_missing = True  # the record errored, or has nothing to score
+
+    def broken_by(self, records: pa.Table, limits: Section) -> dict[int, str]:
+        """With the text that a built-in score has in the next column, such as the language."""
+        found, names = super().broken_by(records, limits), records.column_names
+        label = found and dict(pairwise(names)).get(self.reason)
+        if not label or all(label != one.label for one in BUILTINS.values()):
+            return found
+        texts = records[label].to_pylist()
+        return {row: f"{detail} ({texts[row]})" if texts[row] else detail for row, detail in found.items()}
 
 
 def _score_rules(scores: Mapping[str, Bounds]) -> tuple[Rule, ...]:

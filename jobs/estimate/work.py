@@ -121,6 +121,7 @@ def work_of(
         "extract._find_used": Work,
         "extract.run": flow.extract,
         "pack.run": flow.pack,
+        "_cards.run": Work,
         "train.run": flow.train,
         "reinforce.run": flow.reinforce,
         "evaluate.run": flow.evaluate,
@@ -129,6 +130,7 @@ def work_of(
         "benchmarks.draw": flow.benchmark,
         "benchmarks._canvas.make": lambda step: Work(step, answers=2 * step.settings.size),
         "benchmarks.prompts": Work,
+        "benchmarks._overlap.index": Work,
         "benchmarks.score": Work,
         "benchmarks.lmms": partial(Work, note="not included: lmms-eval's tasks"),
     }

@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import math
 import shlex
+from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
+from urllib.parse import quote
 
 import pyarrow.compute as pc
 from huggingface_hub import ModelCard, ModelCardData
@@ -76,12 +78,15 @@ Accuracy is the share of pictures that show exactly what their prompt asks for, 
 
 {{ scores }}
 {%- endif %}
-{%- if credits %}
+{%- if credits or data_cards %}
 ## Data
 
 {% for credit in credits -%}
 - {{ credit }}
 {% endfor %}
+{%- if data_cards -%}
+- Sources, licences and filters of each training: {{ data_cards | join(", ") }}.
+{% endif %}
 {%- endif %}
 ## What it cannot do
 
@@ -111,6 +116,7 @@ def model_card(
     evaluation: str | None,
     base: str | None = None,
     metrics: str | None = None,
+    data_cards: Mapping[str, str] = {},
 ) -> str:
     """The text of a card, in Markdown with metadata for Hugging Face.
 
@@ -118,6 +124,7 @@ def model_card(
         evaluation: that of `evaluation/<stage>/fixed_prompts`, if there is one.
         base: the model that it needs, if the export is a LoRA alone.
         metrics: the folder of `evaluation/<stage>/metrics`, if there is one.
+        data_cards: their stages, by their paths in the export.
     """
     judged = read_manifest(metrics).metadata if metrics else {}
     figures = read_manifest(evaluation).metadata if evaluation else {}
@@ -143,6 +150,7 @@ def model_card(
         # An older recipe may have a benchmark of that name.
         scores=as_markdown(judged) if {"scores", "missing"} <= judged.keys() else "",
         credits=settings.credits,
+        data_cards=[f"[{stage}]({quote(path)})" for path, stage in data_cards.items()],
         limits=stated.limits,
         trainings=[_row(training) for training in settings.trainings],
         side=math.isqrt(settings.levels[settings.level].pixels),

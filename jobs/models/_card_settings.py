@@ -8,12 +8,12 @@ from nextscale.infra.section import Section
 
 
 class Card(Section):
-    """What an export's model card says beyond what was measured. Changing it makes nothing stale."""
+    """What an export's model card says beyond what was measured. Changing it trains nothing again."""
 
     license: str | None = None
     """Of the model, as Hugging Face names it, such as `apache-2.0`."""
     credits: list[str] = Field(default=[])
-    """Who made the data, and under which licence; in Markdown. Fine-tuned models keep them."""
+    """Who made the data, and under which licence; in Markdown. Data cards and fine-tuned models keep them."""
     limits: list[str] = Field(default=[])
     """What else its users should know that it cannot do."""
     list_words: bool = False

@@ -5,6 +5,7 @@
     text/                                        the text tokenizer, unless it is the builtin one
     generate.json                                levels, text tokenizer, sampling
     README.md                                    the model card
+    data_cards/                                  those of its trainings, as Markdown and JSON
 
 `joint` and `decoder` are the image tokenizer after the two trainings with these names. `semantic` is missing
 if the recipe names a published encoder. A tokenizer with the pixel branch alone and no separate decoder

@@ -16,10 +16,13 @@ from nextscale.infra.document import Family
 from nextscale.infra.inference import Inference
 from nextscale.infra.section import Section, _is_empty, is_none
 from nextscale.infra.yaml_model import load_yaml_model
+from nextscale.jobs.benchmarks._overlap.settings import Dataset
 from nextscale.jobs.benchmarks.settings import Benchmarks
 from nextscale.jobs.curate._faces.settings import FaceBlur
 from nextscale.jobs.curate._redaction.settings import Redaction
 from nextscale.jobs.curate.edit.settings import EditCuration
+from nextscale.jobs.curate.scores._builtin_settings import Overlap
+from nextscale.jobs.curate.scores.settings import Score
 from nextscale.jobs.curate.subject.settings import SubjectCuration
 from nextscale.jobs.curate.t2i.settings import T2ICuration
 from nextscale.jobs.curate.text.settings import TextCuration
@@ -120,6 +123,9 @@ class Recipe(Section):
     """By a name of your choice."""
     card: Card | None = Field(default=None, exclude_if=is_none)
     """Credits, licence and limits for the model card of an export."""
+    data_cards: bool = True
+    """Whether a job writes each stage's data card, `cards/<stage>`; exports and pages have it either way.
+    Leaving it out means false for generated scenes, in format 1, and in a home that has run without."""
     forgotten: list[SampleId] = Field(default_factory=list)
     """Documents that no pack may contain. A home has its own list, written by `nextscale forget`."""
 
@@ -220,6 +226,16 @@ class Recipe(Section):
                 if one.licences and not self._licensed_by(str(one.family)):
                     fix = f"add `unlicensed: {{target: builtin:licence}}` to curation.{one.family}.scores"
                     raise ValueError(f"stages.{stage}.select.{name}.licences needs the licences; {fix}")
+        return self
+
+    @model_validator(mode="after")
+    def _overlap_has_benchmarks(self) -> Self:
+        for family, section in self.curation:
+            for name, score in getattr(section, "scores", {}).items():
+                try:
+                    self._compared_with(score)
+                except ValueError as error:
+                    raise ValueError(f"curation.{family}.scores.{name}.options: {error}") from None
         return self
 
     @model_validator(mode="after")
@@ -366,6 +382,10 @@ class Recipe(Section):
             for name, score in getattr(section, "scores", {}).items()
             if score._label == "licence" and one in self._scored_in(family, name)
         ]
+
+    def _compared_with(self, score: Score) -> dict[str, Dataset | None]:
+        """The benchmarks that a score compares records with; none unless it is `builtin:benchmarks`."""
+        return score._builtin.among(self.benchmarks) if isinstance(score._builtin, Overlap) else {}
 
     def _curated_families(self) -> set[Family]:
         """The families that the sources and the curation provide."""

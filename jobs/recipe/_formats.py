@@ -183,7 +183,9 @@ def upgrade(values: dict[str, Any], context: Mapping[str, Any]) -> tuple[dict[st
             fix = "Add `format: 1` if it was written for nextscale 0.1.0, else `format: 2`"
             notices.append(Notice(f"{place}{what}. {fix}"))
     values = _as_meant(values, number)
-    if number == 1 or _is_without_metrics(values):
+    if number == 1 or _is_stored(values) or _is_generated(values):
+        values = {"metrics": None, "data_cards": False} | values
+    elif "metrics" in _group(values.get("benchmarks")):  # which has that asset's key
         values = {"metrics": None} | values
     for path, old, new in _old_spellings(values):
         values = _mapped(values, path, {old: new}.get)
@@ -191,13 +193,11 @@ def upgrade(values: dict[str, Any], context: Mapping[str, Any]) -> tuple[dict[st
     return values | {"format": number}, notices
 
 
-def _is_without_metrics(values: dict[str, Any]) -> bool:
-    """Whether leaving `metrics` out means none: a release before 0.2.0 stored the recipe, a benchmark has
-    that name, or all images are generated scenes."""
+def _is_generated(values: dict[str, Any]) -> bool:
+    """Whether all images are generated scenes."""
     sources = list(_found(values, "sources.t2i.parts.*")) or _found(values, "sources.t2i")
     kinds = [one.get("kind") if isinstance(one, dict) else getattr(one, "kind", None) for one in sources]
-    is_named = "metrics" in _group(values.get("benchmarks"))
-    return _is_stored(values) or is_named or all(kind == "scenes" for kind in kinds)
+    return all(kind == "scenes" for kind in kinds)
 
 
 def _is_stored(values: dict[str, Any]) -> bool:

@@ -32,10 +32,11 @@ def export(
         typer.Option(help="With --lora: that export or language model. Default: what training started from."),
     ] = None,
 ) -> None:
-    """Export a home's trained model as a folder: transformer, image tokenizer, semantic encoder, model card.
+    """Export a home's trained model as a folder: transformer, image tokenizer, semantic encoder, cards.
 
-    The card says what the model was trained on, how well it draws, and what it fails at. Draw with the
-    folder, upload it to Hugging Face, or start other trainings from its parts.
+    The model card says how well the model draws and what it fails at; each stage's data card has its
+    sources, licences and filters. Draw with the folder, upload it to Hugging Face, or start other trainings
+    from its parts.
 
     Examples:
 
@@ -54,10 +55,12 @@ def export(
 
     stored = choose_model(resume(home or home_of(model or "")), model, stage)
 
+    from nextscale.jobs._cards.markdown import as_markdown
     from nextscale.jobs.evaluate.model_card import model_card
     from nextscale.jobs.models._lora_export import reduce_to_lora  # loads torch, which takes seconds
     from nextscale.jobs.models.exported import SETTINGS, write_exported
     from nextscale.pipelines.cli._export_contents import base_of, described_recipe, factors_of, settings_of
+    from nextscale.pipelines.workspace._data_cards import cards_of
 
     factors, base = (factors_of(stored), base_of(stored, base)) if lora else ([], None)
     parts = {"transformer": stored.place.folder, "joint": stored.joint, "decoder": stored.decoder}
@@ -66,8 +69,15 @@ def export(
     if refiner := stored.refiner:
         parts["diffusion"] = refiner.weights
     settings, recipe = settings_of(stored), described_recipe(stored)
+    data = {f"data_cards/{n}-{one.recipe.stage}.md": one for n, one in enumerate(cards_of(stored), 1)}
     card = model_card(
-        out.absolute().name, recipe, settings, stored.evaluation(), base, stored.evaluation("metrics")
+        out.absolute().name,
+        recipe,
+        settings,
+        stored.evaluation(),
+        base,
+        stored.evaluation("metrics"),
+        {path: one.recipe.stage for path, one in data.items()},
     )
     # An empty folder that is there may be a link, mounted, or the current one, so it is filled, not replaced.
     target = out.resolve()
@@ -75,6 +85,12 @@ def export(
     shutil.rmtree(unfinished, ignore_errors=True)
     try:
         write_exported(unfinished, settings, card, parts)
+        for name, one in data.items():
+            (unfinished / name).parent.mkdir(exist_ok=True)
+            (unfinished / name).write_text(as_markdown(one), encoding="utf-8")
+            (unfinished / name).with_suffix(".json").write_text(
+                one.model_dump_json(indent=1), encoding="utf-8"
+            )
         if base:
             reduce_to_lora(unfinished, base, factors, target)
     except BaseException:

@@ -18,6 +18,7 @@ from starlette.types import ASGIApp, Message, Receive, Scope, Send
 from nextscale.infra.errors import UserError
 from nextscale.jobs.serve.api import create_api
 from nextscale.pipelines.pages import (
+    _cards,
     _review,
     benchmarks,
     composition,
@@ -67,6 +68,7 @@ def create_app(site: Site) -> ASGIApp:
         data,
         composition,
         thresholds,
+        _cards,
         training,
         variants,
         benchmarks,

@@ -25,6 +25,8 @@ curation:
       unsafe: {target: "builtin:unsafe", gpus: 0.25}
       watermark: {target: "builtin:watermark", gpus: 0.25}
       unlicensed: {target: "builtin:licence"}   # only records each licence, by which a stage can select
+      # contaminated: {target: "builtin:benchmarks"}   # with `benchmarks`: docs/text-filters.md
+      # foreign: {target: "builtin:language", options: {allow: [en]}}
 
 levels:                 # those of the tokenizer; images are cropped to squares
   "256": {schedule: [1, 2, 3, 4, 5, 6, 8, 10, 13, 16], cell: 16}

@@ -58,6 +58,8 @@ curation:
       unsafe: {target: "builtin:unsafe", gpus: 0.25}
       watermark: {target: "builtin:watermark", gpus: 0.25}
       # blocked: {target: "builtin:hashes", options: {path: FILE}}
+      # contaminated: {target: "builtin:benchmarks"}   # with `benchmarks`, also for text: docs/text-filters.md
+      # foreign: {target: "builtin:language", options: {allow: [en, zh]}}
   edit: {scores: *safety}
   subject: {scores: *safety}
   video: {scores: *safety}

@@ -276,7 +276,7 @@ def draft(home: str | None, recipe: str | None, overrides: list[str] | None = No
     if recipe is not None:
         trust(model)
     model = _with_text_as_trained(model, resolve_home(home))
-    model = _with_metrics_as_begun(model, stored)
+    model = _with_reports_as_begun(model, stored)
 
     def anchored(one: Recipe) -> Recipe:
         # Dagster runs in another folder, where relative paths would not match.
@@ -302,11 +302,13 @@ def _with_text_as_trained(recipe: Recipe, home: str) -> Recipe:
     return before if was_trained(home, before) and not was_trained(home, recipe) else recipe
 
 
-def _with_metrics_as_begun(recipe: Recipe, stored: Workspace | None) -> Recipe:
-    """A finished home stays finished: if it has run a recipe without metrics, it gets them only by asking."""
-    had_none = stored is not None and stored.recipe.name == recipe.name and stored.recipe.metrics is None
-    is_asked = "metrics" in recipe.model_fields_set
-    return recipe.model_copy(update={"metrics": None}) if had_none and not is_asked else recipe
+def _with_reports_as_begun(recipe: Recipe, stored: Workspace | None) -> Recipe:
+    """A finished home stays finished: if it has run a recipe without metrics or data cards, it gets them
+    only by asking."""
+    if stored is None or stored.recipe.name != recipe.name:
+        return recipe
+    before = {key: getattr(stored.recipe, key) for key in {"metrics", "data_cards"} - recipe.model_fields_set}
+    return recipe.model_copy(update={key: value for key, value in before.items() if not value})
 
 
 def _shipped(name: str, stored: Workspace | None) -> Path:

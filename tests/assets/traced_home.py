@@ -85,6 +85,7 @@ def recipe(pictures: str) -> Recipe:
             "stages": stages,
             "evaluation": {"stages": ["first"]},
             "metrics": None,
+            "data_cards": False,
         }
     )
 

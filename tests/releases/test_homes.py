@@ -1,6 +1,7 @@
 """A home of each release opens whole, and keeps its results through new code and new settings."""
 
 import os
+import re
 import shutil
 from contextlib import contextmanager
 from dataclasses import replace
@@ -79,6 +80,10 @@ def test_a_finished_home_opens_and_no_stored_file_changes(old):
     assert draws_as_then(old)
     assert not draws_as_then(old, "--step", 8, "--seed", 1)
     old("export", "-o", "again")
+    assert "[pretrain](data_cards/2-pretrain.md)" in Path("again/README.md").read_text()
+    card = Path("again/data_cards/1-alignment.md").read_text()
+    assert "| t2i | `t2i` | `unknown` | 23 |" in card
+    assert re.search(r"\| `small` \| pixels of the shorter side \| ≥ \d+ \| 1 \|", card)
     for exported in ("again", *Path().glob("exported")):
         old("generate", PROMPT, "--model", exported, "-o", "half.png")
         assert Image.open("half.png").size == (32, 32)
@@ -158,6 +163,10 @@ def test_a_stale_model_says_why_and_stays_reachable(old):
     assert any(model["folder"] in one["checkpoints"] for one in done["documents"])
     assert old.home / "packs/alignment" in [Path(one).parent for one in done["removed"]]
     assert draws_as_then(old, "--model", name)
+    old("export", "--model", name, "-o", "later")
+    card = Path("later/data_cards/1-alignment.md").read_text()
+    assert "**Documents forgotten after this model was trained on them: 1.**" in card
+    assert "| `t2i/filtered` | 24 | 23 | 1 | 0 |" in card
 
 
 def test_a_model_that_was_stale_before_the_upgrade_is_reachable(old):

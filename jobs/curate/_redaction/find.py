@@ -42,7 +42,9 @@ _CUE = regex.compile(
     r"|电话|電話|手机|전화|[☎📞])(?:\W{1,3}(?:me|us|now|at|on|is|no|number)){0,3}\W{0,4})",
     regex.IGNORECASE,
 )
-_JOINED = regex.compile(rf"(?<=[{_LETTER}\d_=#\p{{Sc}}][{_DASH}]?)|(?<=isbn(?:-1[03])?:? )", regex.IGNORECASE)
+_JOINED = regex.compile(
+    rf"(?<=[{_LETTER}\d_=#\p{{Sc}}][{_DASH}]?)|(?<=isbn(?:-1[03])?:?\s{{0,20}})", regex.IGNORECASE
+)
 """Before a number that is a part of an identifier, a formula or a price."""
 _DECIMAL = regex.compile(r"\+?\d+\.\d{1,9}")
 _DATE = regex.compile(

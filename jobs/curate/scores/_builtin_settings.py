@@ -6,11 +6,14 @@ by their content, and a `version` stands for their source.
 
 from __future__ import annotations
 
-from typing import Annotated, ClassVar, Literal, Self
+from collections.abc import Mapping
+from typing import Annotated, Any, ClassVar, Literal, Self
 
 from pydantic import Field, model_validator
 
 from nextscale.infra.section import Section, Weights
+from nextscale.jobs.benchmarks._overlap.settings import Dataset
+from nextscale.jobs.curate._redaction.settings import REGIONS, Regions
 from nextscale.jobs.curate.scores._licence_settings import COLUMN, UNKNOWN, Licence
 from nextscale.jobs.sources.settings import _BlockList
 
@@ -102,11 +105,85 @@ class Licences(Builtin):
     """The licences to keep; one without a version stands for all its versions. Null: all."""
 
 
+class Language(Builtin):
+    """`builtin:language`: from 0 to 1, how much likelier an allowed language is than any other; 0.5 is a tie.
+    It also gives the column `language`."""
+
+    runs = "nextscale.jobs.curate.scores._language:Identifier"
+    of = "text"
+    limits: ClassVar[dict[str, float]] = {"min": 0.01}
+    label = "language"
+
+    allow: list[Annotated[str, Field(pattern="^[a-z]{2,3}$")]] = Field(default=["en"], min_length=1)
+    """The languages to keep, as codes of ISO 639."""
+
+
+class Personal(Builtin):
+    """`builtin:personal`: the number of e-mail addresses and phone numbers in a text."""
+
+    runs = "nextscale.jobs.curate._redaction.apply:count_personal"
+    of = "text"
+    limits: ClassVar[dict[str, float]] = {"max": 0}
+
+    regions: Regions = REGIONS
+    """Countries (ISO 3166) whose phone numbers are also recognised without a calling code."""
+
+
+class Overlap(Builtin):
+    """`builtin:benchmarks`: 1 for a copy of a benchmark's image, else the largest share of a benchmark's
+    prompt that the text has. It also gives the column `overlaps`, which names the benchmark and the item."""
+
+    of = "file"  # it has a job of its own, and so no `runs`
+    limits: ClassVar[dict[str, float]] = {"max": 0.5}
+    label = "overlaps"
+
+    skip: list[str] = Field(default=[])
+    """Benchmarks of the recipe, or tasks of lmms-eval, to leave out."""
+    datasets: dict[Annotated[str, Field(pattern=r"^\w+(-\w+)*$")], Dataset] = Field(default={})
+    """Further benchmarks, by name. Each task of lmms-eval needs one of its name, unless it is skipped."""
+    prompts: bool = True
+    """Whether texts are compared."""
+    images: bool = True
+    """Whether images are compared."""
+    ngram: int = Field(default=8, ge=2, le=64)
+    """Consecutive words that a text must share with a prompt."""
+    max_distance: int = Field(default=10, ge=0, le=32)
+    """The Hamming distance, of 64 bits, up to which colours and details of two images are compared."""
+
+    def among(self, benchmarks: Mapping[str, Any]) -> dict[str, Dataset | None]:
+        """What is compared with, given the recipe's benchmarks; None stands for `prompts/<name>`.
+
+        Raises:
+            ValueError: a benchmark would be left out without being skipped, or there is none.
+        """
+        tasks = {name: getattr(one, "tasks", ()) for name, one in benchmarks.items()}
+        if unknown := sorted(set(self.skip).difference(tasks, *tasks.values())):
+            raise ValueError(f"`skip` names {unknown[0]!r}; benchmarks are {', '.join(tasks) or 'none'}")
+        used = {name: some for name, some in tasks.items() if name not in self.skip}
+        for name, some in used.items():
+            if missing := [task for task in some if task not in (*self.datasets, *self.skip)]:
+                what = f"only lmms-eval has the items of {missing[0]} in benchmarks.{name}"
+                raise ValueError(
+                    f"{what}. Add `datasets: {{{missing[0]}: {{path: ...}}}}`, or `skip: [{name}]`"
+                )
+            if not some and name in self.datasets:
+                raise ValueError(f"datasets.{name} has the name of a benchmark. Choose another")
+        found = {name: None for name, some in used.items() if not some} | self.datasets
+        if not found or not (self.prompts or self.images):
+            raise ValueError(
+                "there is nothing to compare with. Add `benchmarks` to the recipe, or `datasets`"
+            )
+        return found
+
+
 BUILTINS: dict[str, type[Builtin]] = {
     "unsafe": Unsafe,
     "watermark": Watermark,
     "hashes": Hashes,
     "licence": Licences,
+    "language": Language,
+    "personal": Personal,
+    "benchmarks": Overlap,
 }
 
 

@@ -55,7 +55,12 @@ def run(spec: JobSpec[PerRecordSettings], report: Reporter) -> Manifest:
     Raises:
         UserError: it cannot be loaded, or fails for most records.
     """
-    output, ((folder,),) = Output(spec.output), spec.inputs.values()
+    ((folder,),) = spec.inputs.values()
+    return _score(spec, report, folder, Caller)
+
+
+def _score(spec: JobSpec[PerRecordSettings], report: Reporter, folder: str, worker: type[Caller]) -> Manifest:
+    output = Output(spec.output)
     kept = kept_rows(read_catalogue(folder))
     rows = kept.select([name for name in kept.column_names if name not in _NOT_NEEDED]).to_pylist()
     units = plan_units([{"bytes": 0} | row for row in rows], read_shards(folder), None)
@@ -64,7 +69,7 @@ def run(spec: JobSpec[PerRecordSettings], report: Reporter) -> Manifest:
     plugin = spec.settings.plugin
     if not plugin.gpus and spec.inference.device == "cuda":
         report.log(f"{plugin.target} runs on CPUs; for GPUs, set its `gpus`")
-    receipts = run_units(output, units, Caller, report, spec.resources, arguments=(spec,), noun="records")
+    receipts = run_units(output, units, worker, report, spec.resources, arguments=(spec,), noun="records")
     files, schema = [file for receipt in receipts for file in receipt.files], _schema(spec)
     values = read_parts(spec.output, files, schema)
     catalogue = in_order(reject(values, values["reason"].to_pylist(), values["detail"].to_pylist()))

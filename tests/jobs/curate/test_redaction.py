@@ -46,7 +46,7 @@ OTHERS = [
     "logo@2x.png, react@18.2.0, @jane, 5 @ 3.50, meet me @ home.Later",
     "2024-11-30 09:17, 05.11.2020, 1914-1918, 12/25/2019",
     "LinkedAccountId: 215805592, order 10023456, build 2024 1130 0917, 2147483647",
-    "ISBN 978-3-16-148410-0, ISBN 0-306-40615-2, doi 10.1000/182",
+    "ISBN 978-3-16-148410-0, ISBN:\n 0-8247-7487-6, ISBN 0-306-40615-2, doi 10.1000/182",
     "192.168.100.200, version 10.0.19041.1234, 1920x1080, IMG_20200511_123456.jpg",
     "$1,234,567.89, 12 345 678 km, 3.14159265358, +49.1234567, x+12025550143",
     "1 1 2 3 5 8 13 21 34 55 89 144 233 377 610 987 1597 2584 4181 6765 10946",
@@ -112,7 +112,7 @@ def test_a_document_keeps_its_id_and_supervision():
     ]
 
 
-@pytest.mark.parametrize("is_on", [True, False])
+@pytest.mark.parametrize("is_on", [True, pytest.param(False, marks=pytest.mark.chaos)])
 def test_every_stage_that_publishes_documents_redacts_or_reads_only_redacted_ones(is_on):
     recipe = read_recipe(str(SHIPPED / "paper-7b.yaml"), [f"curation.redact={'{}' if is_on else 'null'}"])
     assets, clean = job_assets(recipe), set()

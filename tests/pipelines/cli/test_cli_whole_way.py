@@ -73,7 +73,8 @@ def home(tmp_path_factory: pytest.TempPathFactory) -> Path:
 def first(ray_session: None, home: Path) -> CompletedProcess[str]:
     """The run that made it."""
     source = "sources.t2i={kind: folder, uri: pictures, shard_records: 30}"
-    done = call_in(home, "run", "--recipe", RECIPE, "--set", source, "--set=metrics=null", "--json")
+    without = ("--set=metrics=null", "--set=data_cards=false")
+    done = call_in(home, "run", "--recipe", RECIPE, "--set", source, *without, "--json")
     assert done.returncode == 0, done.stderr
     return done
 

@@ -217,6 +217,7 @@ def test_an_empty_home_says_what_to_do(tmp_path: Path) -> None:
             "/thresholds",
             "/training",
             "/benchmarks",
+            "/cards",
             "/assets/t2i/scored",
             "/assets/raw/t2i",
         ):

@@ -1,0 +1,96 @@
+"""Settings in words that may be published: only what is known to be no path and no secret is told."""
+
+from __future__ import annotations
+
+import os
+import re
+from collections.abc import Iterator, Mapping
+from typing import Any
+
+from pydantic import BaseModel
+
+from nextscale.infra.plugins.settings import Plugin
+from nextscale.infra.section import Weights
+from nextscale.jobs.fingerprints.places import is_own_path
+from nextscale.jobs.sources.settings import Listed, OneSource, UrlSource
+from nextscale.jobs.vlm.settings import Asked
+
+_WORDS = re.compile(r"[\w .,+-]{1,80}")
+_MODEL = re.compile(r"\w[\w.-]*(/[\w.-]+)?(@\w+)?")
+_DATASET = re.compile(r"hf://datasets/([\w.-]+/[\w.-]+)(@\w+)?(/.*)?")
+_MOST_ITEMS = 12
+
+_LOCAL = "local files"
+
+
+def origin_of(source: OneSource) -> str:
+    """Where a source is. Names of folders and buckets are left out: they may name people and projects."""
+    if isinstance(source, Plugin):
+        return f"the plug-in `{_target(source)}`"
+    if not isinstance(source, Listed):
+        return "generated"
+    if found := _DATASET.fullmatch(source.uri):
+        place = f"`{found[1]}{found[2] or ''}` on Hugging Face"
+    else:
+        place = "an object store" if "://" in source.uri else _LOCAL
+    return f"the web, by URLs in {place}" if isinstance(source, UrlSource) else place
+
+
+def plugin_in_words(plugin: Plugin) -> str:
+    """Its target; for a built-in score with its options. Those of other plug-ins may hold keys."""
+    options: object = plugin.options
+    told = public_settings(options) if isinstance(options, BaseModel) else {}
+    return ", ".join([f"`{_target(plugin)}`", *(f"`{key}: {value}`" for key, value in told.items())])
+
+
+def _target(plugin: Plugin) -> str:
+    return os.path.basename(plugin.target)
+
+
+def public_settings(section: BaseModel, exclude: Mapping[str, Any] = {}) -> dict[str, str]:
+    """The numbers, switches, plain words and models of a section, by dotted key.
+
+    Args:
+        exclude: fields to leave out, as pydantic's `exclude`.
+    """
+    return dict(_fields(section, exclude))
+
+
+def _fields(section: BaseModel, exclude: Any) -> Iterator[tuple[str, str]]:
+    for name, field in type(section).model_fields.items():
+        value = getattr(section, name)
+        below = exclude.get(name, ()) if isinstance(exclude, Mapping) else name in exclude or ()
+        if below is True or value is None:
+            continue
+        marks = [mark for mark in field.metadata if isinstance(mark, Weights)]
+        if marks:
+            yield name, _model(value) if marks[0].kind != "path" else _LOCAL
+        elif isinstance(value, Asked):
+            yield name, _model(getattr(value, "model", ""))
+        elif isinstance(value, Plugin):
+            yield name, _target(value)
+        elif isinstance(value, BaseModel):
+            yield from ((f"{name}.{key}", text) for key, text in _fields(value, below))
+        elif text := _plain(value):
+            yield name, text
+
+
+def _model(name: str) -> str:
+    return name if _MODEL.fullmatch(name) and not is_own_path(name) else _LOCAL
+
+
+def _plain(value: Any) -> str | None:
+    """None for what is empty, long, or anything but numbers and plain words."""
+    if isinstance(value, bool):
+        return str(value).lower()
+    if isinstance(value, int | float):
+        return f"{value:.12g}"
+    if isinstance(value, str):
+        return value if _WORDS.fullmatch(value) else None
+    if not isinstance(value, list | tuple | dict) or len(value) > _MOST_ITEMS:
+        return None
+    if isinstance(value, dict):
+        is_flat = all(isinstance(one, int | float) for one in value.values())
+        value = [f"{key} {_plain(one)}" for key, one in value.items()] if is_flat else []
+    texts = [text for one in value if (text := _plain(one))]
+    return f"[{', '.join(texts)}]" if texts and len(texts) == len(value) else None

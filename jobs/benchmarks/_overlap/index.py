@@ -1,0 +1,87 @@
+"""index/<benchmark>: its prompts, and what its images look like, so that no drop decodes them again."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any
+
+import pyarrow as pa
+from PIL import ImageOps
+
+from nextscale.infra import storage
+from nextscale.infra.catalogue import Counts
+from nextscale.infra.errors import UserError
+from nextscale.infra.job import JobSpec, commit
+from nextscale.infra.manifest import Manifest, Output
+from nextscale.infra.reporter import Reporter
+from nextscale.jobs.benchmarks._overlap.images import FIELDS, look_of
+from nextscale.jobs.benchmarks._overlap.settings import Dataset, IndexSettings
+from nextscale.jobs.benchmarks.prompts import read_prompts
+from nextscale.jobs.benchmarks.suite import dataset_rows
+from nextscale.jobs.curate.pictures.measures import SCORE_SIDE
+from nextscale.jobs.media.images import DecodeError, decode_reduced
+from nextscale.jobs.sources.files import one_line
+
+FILE = "data/index.parquet"
+
+_SCHEMA = pa.schema([("item", pa.string()), ("prompt", pa.string()), *FIELDS])
+"""A row for each prompt, for each image, and for its mirror image."""
+
+_Item = tuple[str, str, list[bytes]]
+"""Its id, prompt and image files."""
+
+
+def run(spec: JobSpec[IndexSettings], report: Reporter) -> Manifest:
+    """Publish the index.
+
+    Raises:
+        UserError: the dataset or one of its images cannot be read, or it has nothing to compare with.
+    """
+    dataset, rows, items = spec.settings.dataset, list[dict[str, Any]](), 0
+    where = dataset.path if dataset else spec.asset
+    for item, prompt, files in _of_dataset(dataset) if dataset else _of_prompts(spec):
+        items += 1
+        rows += [{"item": item, "prompt": prompt}] if prompt else []
+        for data in files:
+            try:
+                image, *_ = decode_reduced(data, SCORE_SIDE)
+            except DecodeError as error:
+                what = f"an image of {item} cannot be used: {error.detail}"
+                raise UserError(what, where, "Download it again") from error
+            rows += [{"item": item} | look_of(one) for one in (image, ImageOps.mirror(image))]
+    if not rows:
+        raise UserError("has no prompts and no images", where, "Name a dataset in Parquet or Arrow files")
+    report.progress(items, items, "items")
+    prompts = sum("prompt" in row for row in rows)
+    file = Output(spec.output).publish_table(FILE, pa.Table.from_pylist(rows, _SCHEMA))
+    figures = {"prompts": prompts, "images": (len(rows) - prompts) // 2}
+    return commit(spec, [file], Counts(total=items, kept=items), figures)
+
+
+def _of_prompts(spec: JobSpec[IndexSettings]) -> Iterator[_Item]:
+    ((folder,),) = spec.inputs.values()
+    for case in read_prompts(folder).cases:
+        yield case.id, case.prompt, [storage.read_bytes(storage.join(folder, one)) for one in case.pictures]
+
+
+def _of_dataset(dataset: Dataset) -> Iterator[_Item]:
+    column = dataset.text_column
+    try:
+        for number, row in enumerate(dataset_rows(dataset.path)):
+            if column and column not in row:
+                fix = f"Set `text_column` to null or one of {', '.join(row)}"
+                raise UserError(f"has no column {column!r}", dataset.path, fix)
+            prompt = str(row[column] or "") if column else ""
+            yield f"row {number}", prompt, [data for value in row.values() for data in _images(value)]
+    except (OSError, ValueError) as error:
+        what = f"cannot be read ({type(error).__name__}: {one_line(error)})"
+        raise UserError(what, dataset.path, "Download the dataset, and name its folder") from error
+
+
+def _images(value: Any) -> list[bytes]:
+    """The files in a cell, as `datasets` stores images."""
+    if isinstance(value, list):
+        return [data for one in value for data in _images(one)]
+    if isinstance(value, dict) and value.keys() == {"bytes", "path"}:
+        return [value["bytes"] or b""]
+    return [value] if isinstance(value, bytes) else []

@@ -1,0 +1,62 @@
+"""How much of a benchmark's prompt a text contains, by n-grams of words.
+
+The measure is the share of a prompt's words in n-grams that the text has too. It depends neither on the rest
+of the text nor on its line breaks. A prompt that is shorter than an n-gram counts only as a whole text, line
+or sentence: "a photo of a dog" is a part of countless captions.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterable, Iterator
+
+import regex
+
+from nextscale.jobs.media.words import fold, words
+
+Words = tuple[str, ...]
+
+_NO_WORD = regex.compile(r"[^\p{L}\p{M}\p{N}]+")
+_END = regex.compile(r"""[\n\r!?:;"“”。！？：]|\.(?!\d)""")
+
+_FEWEST_IN_SENTENCE = 3
+"""Words of a prompt that counts as one of several sentences. Shorter ones, such as "Yes", are everywhere."""
+
+
+class PromptIndex:
+    """Prompts by their n-grams. A search takes time linear in the text plus, at worst, the index."""
+
+    def __init__(self, prompts: Iterable[str], ngram: int) -> None:
+        self._ngram, self._lengths = ngram, list[int]()
+        self._short: dict[Words, int] = {}
+        self._places = defaultdict[Words, list[tuple[int, int]]](list)
+        """Each n-gram's prompts, with its position there."""
+        for number, prompt in enumerate(map(_words, prompts)):
+            self._lengths.append(len(prompt))
+            if 0 < len(prompt) < ngram:
+                self._short.setdefault(prompt, number)
+            for position, gram in enumerate(self._grams(prompt)):
+                self._places[gram].append((number, position))
+
+    def best(self, text: str) -> tuple[float, int | None]:
+        """The largest share of a prompt that the text has, and the first such prompt; (0, None) for none."""
+        whole = _words(text)
+        covered = defaultdict[int, set[int]](set)
+        for gram in {gram for gram in self._grams(whole) if gram in self._places}:
+            for number, position in self._places[gram]:
+                covered[number].update(range(position, position + self._ngram))
+        shares = {number: len(found) / self._lengths[number] for number, found in covered.items()}
+        if self._short:
+            parts = (_words(part) for part in {*text.splitlines(), *_END.split(text)})
+            equal = (whole, *(one for one in parts if len(one) >= _FEWEST_IN_SENTENCE))
+            shares |= {self._short[one]: 1.0 for one in equal if one in self._short}
+        first = min(shares, key=lambda number: (-shares[number], number), default=None)
+        return (0.0, None) if first is None else (shares[first], first)
+
+    def _grams(self, some: Words) -> Iterator[Words]:
+        return (some[start : start + self._ngram] for start in range(len(some) - self._ngram + 1))
+
+
+def _words(text: str) -> Words:
+    """Without case and punctuation; in scripts without spaces, each character is one."""
+    return tuple(words(_NO_WORD.sub(" ", fold(text))))

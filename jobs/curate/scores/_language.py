@@ -1,0 +1,66 @@
+"""The score `builtin:language`: language identification with py3langid, whose model is in its package.
+
+A few words rarely identify a language: the most probable one is wrong for most short English captions. So the
+score weighs the allowed languages against the others, and a low limit rejects only what is clearly foreign.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from functools import cache
+
+from py3langid.langid import MODEL_FILE, LanguageIdentifier
+
+from nextscale.infra.errors import UserError
+from nextscale.jobs.media.words import letters
+
+UNDETERMINED = "und"
+
+_NO_LANGUAGE = "zxx"
+"""The model's class for numbers, identifiers and markup, which are foreign to no language."""
+
+_SHORT = 20
+"""Below so many letters, one name or loanword sways the model, so its log-odds count half."""
+
+_EXCERPT, _EXCERPTS = 500, 5
+"""A long text is judged by so many characters, at so many evenly spaced places."""
+
+
+class Identifier:
+    """The plug-in; see `Language` for its options."""
+
+    def __init__(self, allow: Sequence[str]) -> None:
+        self._allow = set(allow)
+        if unknown := sorted(self._allow - set(_model().labels)):
+            known = ", ".join(sorted(set(_model().labels) - {_NO_LANGUAGE}))
+            raise UserError(f"unknown language {unknown[0]!r}", "builtin:language", f"Use some of {known}")
+
+    def __call__(self, texts: Sequence[str]) -> list[tuple[float, str]]:
+        """For each text: a / (a + b), where a and b are the probabilities of the best allowed and the best
+        other language; and its language, if one has more than half of the probability."""
+        return [self._identify(text) for text in texts]
+
+    def _identify(self, text: str) -> tuple[float, str]:
+        sample = _sample(text).lower()  # the model has seen few capitals
+        if not any(map(str.isalpha, sample)):
+            return 1.0, UNDETERMINED
+        ranked = [pair for pair in _model().rank(sample) if pair[0] != _NO_LANGUAGE]
+        allowed = next((chance for code, chance in ranked if code in self._allow), 0.0)
+        other = next((chance for code, chance in ranked if code not in self._allow), 0.0)
+        if letters(sample) < _SHORT:
+            allowed, other = allowed**0.5, other**0.5
+        code, chance = ranked[0]
+        score = allowed / (allowed + other) if allowed + other else 1.0
+        return score, code if chance > 0.5 else UNDETERMINED
+
+
+@cache
+def _model() -> LanguageIdentifier:
+    return LanguageIdentifier.from_model_file(MODEL_FILE, norm_probs=True)
+
+
+def _sample(text: str) -> str:
+    if len(text) <= _EXCERPT * _EXCERPTS:
+        return text
+    step = (len(text) - _EXCERPT) // (_EXCERPTS - 1)
+    return " ".join(text[n * step : n * step + _EXCERPT] for n in range(_EXCERPTS))

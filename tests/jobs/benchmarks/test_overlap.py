@@ -1,0 +1,119 @@
+"""Decontamination: which texts and images overlap a benchmark, and that no benchmark is left out unasked."""
+
+import io
+
+import numpy as np
+import pyarrow as pa
+import pyarrow.parquet as pq
+import pytest
+from PIL import Image, ImageOps
+
+from nextscale.infra.errors import UserError
+from nextscale.infra.job import JobSpec
+from nextscale.infra.manifest import read_table
+from nextscale.infra.reporter import SilentReporter
+from nextscale.jobs.benchmarks._overlap import index
+from nextscale.jobs.benchmarks._overlap.images import looks_of, original_of, reduced
+from nextscale.jobs.benchmarks._overlap.settings import Dataset, IndexSettings
+from nextscale.jobs.benchmarks._overlap.texts import PromptIndex
+from nextscale.jobs.benchmarks.settings import Benchmark, LmmsEval
+from nextscale.jobs.curate.pictures.looks import Looks
+from nextscale.jobs.curate.scores._builtin_settings import Overlap
+
+LONG = "An old lighthouse stands on a cliff while three gulls circle above the grey sea below"
+PROMPTS = PromptIndex(["a photo of a dog", LONG, "Yes", "一只橘色的猫坐在窗台上看雨", "", "..."], 8)
+
+
+@pytest.mark.parametrize(
+    ("text", "expected"),
+    [
+        ("A photo of a DOG.", (1, 0)),
+        ("What is it?\nA photo of a dog\nThanks", (1, 0)),
+        ('The prompt was "a photo of a dog", I think.', (1, 0)),
+        ("a photo of a dog in a park", (0, None)),
+        ("a photo of a cat", (0, None)),
+        ("filler " * 500 + LONG + " filler" * 500, (1, 1)),
+        (LONG.replace(" ", ",\n").replace("three", "ｔｈｒｅｅ"), (1, 1)),
+        (LONG.replace("below", "at dawn"), (15 / 16, 1)),
+        ("while three gulls circle above the grey sea", (0.5, 1)),
+        ("yes!", (1, 2)),
+        ("Is it red? Yes. It is.", (0, None)),
+        ("你看，一只橘色的猫坐在窗台上看雨呢", (1, 3)),
+        ("", (0, None)),
+    ],
+)
+def test_share_of_a_prompt(text, expected):
+    assert PROMPTS.best(text) == expected
+
+
+def image(seed):
+    cells = np.random.default_rng(seed).integers(0, 256, (6, 8, 3), np.uint8)
+    return Image.fromarray(cells).resize((256, 192), Image.Resampling.BICUBIC)
+
+
+def encoded(one, kind="PNG"):
+    one.save(file := io.BytesIO(), kind)
+    return file.getvalue()
+
+
+def indexed(folder, rows, **options):
+    if rows:
+        pq.write_table(pa.Table.from_pylist(rows), folder / "test.parquet")
+    settings = IndexSettings(dataset=Dataset(path=str(folder), **options))
+    spec = JobSpec(asset="index/mine", fingerprint="f", output=str(folder / "out"), settings=settings)
+    index.run(spec, SilentReporter())
+    return read_table(str(folder / "out" / index.FILE))
+
+
+def test_copies_of_a_datasets_images_are_found_and_other_images_are_not(tmp_path):
+    rows = [{"question": f"{n}?", "images": [{"bytes": encoded(image(n)), "path": None}]} for n in range(2)]
+    table = indexed(tmp_path, rows)
+    assert table["prompt"].drop_null().to_pylist() == ["0?", "1?"]
+    table = table.filter(table["prompt"].is_null())
+    files = [encoded(image(1).resize((120, 90)), "JPEG"), encoded(image(1).resize((300, 300)), "WEBP")]
+    looks = looks_of([*map(reduced, files), ImageOps.mirror(image(0)), image(2)])
+    found = [original_of(Looks.of(table), looks, n, Overlap().max_distance) for n in range(4)]
+    assert [None if n is None else table["item"][n].as_py() for n in found] == [
+        "row 1",
+        "row 1",
+        "row 0",
+        None,
+    ]
+
+
+@pytest.mark.parametrize(
+    ("rows", "message"),
+    [
+        ([], "has no prompts and no images"),
+        ([{"query": "?"}], "has no column 'question'.*one of query"),
+        ([{"question": "?", "image": {"bytes": None, "path": "a.png"}}], "an image of row 0 cannot be used"),
+    ],
+)
+def test_a_dataset_that_cannot_be_compared_with_is_refused(tmp_path, rows, message):
+    with pytest.raises(UserError, match=message):
+        indexed(tmp_path, rows)
+
+
+BENCHMARKS = {
+    "shapes": Benchmark(kind="scenes"),
+    "qa": LmmsEval(kind="lmms_eval", python="/p", tasks=["mme"]),
+}
+
+
+@pytest.mark.parametrize(
+    ("options", "expected"),
+    [
+        ({"skip": ["qa"]}, ["shapes"]),
+        ({"skip": ["mme"]}, ["shapes"]),
+        ({"datasets": {"mme": {"path": "owner/mme"}}}, ["shapes", "mme"]),
+        ({}, "only lmms-eval has the items of mme"),
+        ({"skip": ["qa", "shape"]}, "`skip` names 'shape'"),
+        ({"skip": ["qa", "shapes"]}, "nothing to compare with"),
+    ],
+)
+def test_no_benchmark_is_left_out_unasked(options, expected):
+    if isinstance(expected, list):
+        assert list(Overlap(**options).among(BENCHMARKS)) == expected
+        return
+    with pytest.raises(ValueError, match=expected):
+        Overlap(**options).among(BENCHMARKS)
