@@ -44,7 +44,7 @@ def size_difference(edits: pa.Table) -> list[float]:
 RULES = (
     Rule("no_instruction", "min_characters", instruction_letters, "letters of the instruction"),
     Rule("instruction_long", "max_characters", instruction_length, "characters of the instruction"),
-    Rule("small", "min_side", shortest_side, "pixels of the shortest side of any picture"),
+    Rule("small", "min_side", shortest_side, "pixels of the shortest side of any image"),
     Rule("size_mismatch", "max_aspect_difference", aspect_difference, "difference of the aspect ratios"),
     Rule("size_mismatch", "max_size_difference", size_difference, "difference of the sides"),
     Rule("unchanged", "min_changed", "changed", "share of the pixels that changed visibly"),

@@ -18,7 +18,7 @@ def shortest_side(dialogues: pa.Table) -> list[float]:
 
 
 RULES = (
-    Rule("small", "min_side", shortest_side, "pixels of the shortest side of any picture"),
+    Rule("small", "min_side", shortest_side, "pixels of the shortest side of any image"),
     Rule("long", "max_characters", "characters", "characters in all turns together"),
 )
 """In the order in which they are tried; a rejected dialogue has one reason."""

@@ -32,13 +32,13 @@ MOTION_RULES: dict[Literal["residual", "paper"], tuple[Rule, ...]] = {
             "static",
             "min_change",
             change_before_static_camera,
-            "share of the picture that changes before a static camera",
+            "share of the frame that changes with a static camera",
         ),
         Rule(
             "camera_motion",
             "min_change",
             "change",
-            "share of the picture that changes by more than the camera's motion",
+            "share of the frame that changes by more than the camera's motion",
         ),
     ),
     "paper": (
@@ -69,7 +69,7 @@ SOURCE_RULES = (
 RULES = (
     Rule("short", "min_seconds", seconds, "seconds"),
     Rule("small", "min_side", shorter_side, "pixels of the shorter side"),
-    Rule("plain", "max_looks_rank", "looks_rank", "place by aesthetic score, as a share of the clips left"),
-    Rule("unclear", "max_clarity_rank", "clarity_rank", "place by sharpness, as a share of the clips left"),
+    Rule("plain", "max_looks_rank", "looks_rank", "rank by aesthetic score, as a share of the clips left"),
+    Rule("unclear", "max_clarity_rank", "clarity_rank", "rank by sharpness, as a share of the clips left"),
 )
 """For the frame in the middle of a clip, by our own measures."""
