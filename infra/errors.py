@@ -13,8 +13,11 @@ class UserError(Exception):
     def __init__(self, what: str, where: str = "", fix: str = "") -> None:
         super().__init__(what, where, fix)
         self.what = what
+        """What went wrong."""
         self.where = where
+        """The file and line, key or option that it concerns; may be empty."""
         self.fix = fix
+        """What to do about it; may be empty."""
 
     def __str__(self) -> str:
         place = f"{self.where}: " if self.where else ""

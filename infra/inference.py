@@ -11,23 +11,23 @@ from nextscale.infra.section import Section
 
 
 class Inference(Section):
-    """How trained networks run over records: encoders, judges, and the tokenizer during extraction.
+    """Batch inference over records: encoders, reward models, and the tokenizer during extraction.
 
-    These settings change speed, memory and rounding. None is part of a fingerprint, so a run that ended
-    continues with other values.
+    These settings change speed, memory and rounding. None is part of a fingerprint, so an interrupted run can
+    resume with other values.
     """
 
     device: Literal["auto", "cpu", "cuda"] | None = None
     """Null: the recipe's `device`. Extraction, RAFT, `vlm` and plug-ins have settings of their own."""
     batch_size: int | None = Field(default=None, ge=1, le=4096)
-    """Records that a network gets at once. Null: what suits the network and the device. For extraction and
-    RAFT it is only an upper limit. A GPU that runs out of memory halves it."""
+    """Records per forward pass. Null: chosen for the network and the device. For extraction and RAFT it is
+    only an upper limit. It is halved when a GPU runs out of memory."""
     precision: Literal["auto", "fp32", "bf16"] = "auto"
-    """`auto`: bf16 on GPUs that have it, else fp32. Quantisers and heads always compute in fp32."""
+    """`auto`: bf16 on GPUs that support it, else fp32. Quantisers and heads always compute in fp32."""
     workers: int | None = Field(default=None, ge=1)
-    """Of a stage. Null: as many as the GPUs hold; on CPUs, one for each core as far as memory allows."""
+    """Parallel workers per stage. Null: as many as fit the GPUs; on CPUs, one per core if memory allows."""
     gpus_per_worker: float = Field(default=1.0, gt=0, le=1)
-    """With `cuda`; below 1, workers share a GPU."""
+    """GPUs per worker with `cuda`; below 1, workers share a GPU."""
 
     @property
     def wants_gpu(self) -> bool:

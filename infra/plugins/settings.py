@@ -18,10 +18,10 @@ _TIMEOUT = 300.0
 
 
 class Code(Section):
-    """What was found for a target when its recipe was read. With it, a home opens without the files."""
+    """A plug-in's source, as found when the recipe was read. With it, a home opens without the files."""
 
     checksum: str = Field(pattern="^[0-9a-f]{16}$")
-    """Of the source that the target uses."""
+    """Checksum of the source that the target uses."""
     folder: str | None = Field(default=None, exclude_if=is_none)
     """Where its file or package is; null for an installed package."""
     archive: str | None = Field(default=None, exclude_if=is_none)
@@ -34,14 +34,15 @@ class Plugin(Section):
     target: str
     """`mine.py:name`, next to the recipe or in the current folder, or `my_package.module:name`."""
     options: dict[str, JsonValue] = Field(default={})
+    """Keyword arguments for the function or the class."""
     version: str | None = Field(default=None, coerce_numbers_to_str=True)
-    """Stands for the source in fingerprints: only a new version computes anything again."""
+    """Replaces the source's checksum in fingerprints: only a new version recomputes outputs."""
     gpus: float = Field(default=0.0, ge=0)
-    """GPUs for each worker that runs it, or a share of one."""
+    """GPUs per worker; may be a fraction."""
     timeout: float = Field(default=_TIMEOUT, gt=0, le=1_000_000)
-    """Seconds for loading, and for each call."""
+    """Timeout in seconds for loading, and for each call."""
     code: Code | None = Field(default=None, exclude_if=is_none)
-    """Filled in when the recipe is read."""
+    """Filled in when the recipe is read; do not set it."""
 
     @field_validator("options", mode="before")
     @classmethod

@@ -34,7 +34,7 @@ _SCORERS = {"scenes": ("verifier",), "geneval": ("official", "objects"), "dpg": 
 
 
 class Verifier(Section):
-    """Finds the shapes of the drawn world."""
+    """A rule-based scorer that detects the shapes of synthetic scenes."""
 
     kind: Literal["verifier"] = "verifier"
 
@@ -50,20 +50,22 @@ class Official(Section):
 
 
 class Judge(OpenAiEndpoint):
-    """A model behind OpenAI's protocol. It gets the official rubric, and may answer at length."""
+    """A VLM judge behind an OpenAI-compatible API. It gets the official rubric, and may answer at length."""
 
     max_tokens: int = Field(default=4096, ge=1)
     max_side: int = Field(default=4096, ge=32)
 
 
 class Rewriter(Judge):
-    """A language model that words each prompt anew. Pictures are judged against the original."""
+    """A language model that rewrites each prompt (prompt upsampling). Images are scored against the
+    original."""
 
     instruction: str = Field(
         default="Rewrite this prompt for an image generator in more detail. Keep every object, number, "
         "colour and position, and add no other objects. Answer with the new prompt only.\n\n{prompt}",
         pattern=r"\{prompt\}",
     )
+    """The rewriter's prompt template, with `{prompt}` for the original."""
 
 
 ScorerSettings = Annotated[Verifier | ObjectsReward | Official | Judge, Field(discriminator="kind")]
@@ -73,14 +75,15 @@ class PromptSettings(Section):
     """prompts/<benchmark>, without inputs."""
 
     kind: Kind
+    """Which benchmark."""
     repository: Annotated[str | None, Weights("path")] = None
     """A clone of the benchmark's official repository, for its prompts and rubrics."""
     dataset: Annotated[str | None, Weights("dataset")] = None
-    """The pictures to edit: a folder, or for OmniContext and GEdit also a name on Hugging Face."""
+    """The images to edit: a folder, or for OmniContext and GEdit also a name on Hugging Face."""
     official: bool = True
-    """False accepts other prompts than those behind the paper's tables."""
+    """Require the official prompts; false accepts others, whose scores are not comparable."""
     limit: int | None = Field(default=None, ge=1)
-    """Prompts of each group, for a quick look; null: all."""
+    """Maximum prompts per category, for a quick look; null: all."""
     rewriter: Rewriter | None = None
     """A language model that rewrites the prompts before images are generated; null keeps them."""
     protocol: _Protocol = Field(default="original", exclude_if=lambda name: name == "original")
@@ -90,25 +93,27 @@ class PromptSettings(Section):
 
 
 class _Measured(Section):
-    """When and how the pictures of a benchmark are drawn."""
+    """When and how the images of a benchmark are generated."""
 
     stages: list[str] | None = None
-    """After which it is measured; null: those of `evaluation`."""
+    """The stages after which it runs; null: those of `evaluation`."""
     samples: int | None = Field(default=None, ge=1, le=64)
-    """Pictures per prompt; null: as published."""
+    """Images per prompt; null: as published."""
     think: bool = False
+    """Generate a chain of thought before each image."""
     refine: bool = False
-    """Whether the diffusion decoder draws the pictures. To see what it gains, name the benchmark twice."""
+    """Decode the images with the diffusion decoder. To measure its effect, list the benchmark twice."""
     sampling: Sampling | None = None
-    """Null: that of `evaluation`."""
+    """Sampling settings; null: those of `evaluation`."""
     min_scored: float = Field(default=0.9, ge=0, le=1)
-    """A check fails if a smaller share of the pictures has a score."""
+    """A check fails if a smaller share of the images has a score."""
 
 
 class Benchmark(_Measured, PromptSettings):
-    """A benchmark of drawing or editing."""
+    """A benchmark of image generation or editing."""
 
     scorer: ScorerSettings = Verifier()
+    """What scores the images; the benchmark determines which kinds are allowed."""
 
     @model_validator(mode="after")
     def _check(self) -> Self:
@@ -196,7 +201,7 @@ class PluginScorer(Plugin):
 
     kind: Literal["plugin"] = "plugin"
     bounds: tuple[float, float] = (0.0, 1.0)
-    """The lowest and the highest score that it can give; the intervals rest on them."""
+    """The lowest and the highest possible score; confidence intervals depend on them."""
 
     @model_validator(mode="after")
     def _has_range(self) -> Self:
@@ -209,10 +214,11 @@ class PluginBenchmark(_Measured, PluginScorer):
     """Your own benchmark: a scorer, and its prompts. See docs/extending.md."""
 
     prompts: list[Annotated[str, Field(pattern=r"\S")]] | None = Field(default=None, min_length=1)
-    """Null: what the method `prompts` of the target returns."""
+    """The prompts; null: what the target's method `prompts` returns."""
     limit: int | None = Field(default=None, ge=1)
+    """Maximum prompts per category, for a quick look; null: all."""
     rewriter: Rewriter | None = None
-    """Both as in `PromptSettings`."""
+    """A language model that rewrites the prompts; null: none."""
 
 
 class PluginPromptSettings(Section):
@@ -235,16 +241,18 @@ class LmmsEval(Section):
         default=["mmstar", "chartqa", "ocrbench", "mme", "mmbench_en_dev_static", "mmmu_val", "textvqa_val"],
         min_length=1,
     )
-    """By default, those of Table 13. This MMBench needs no judge; the other one guesses if it has none."""
+    """Task names of lmms-eval; by default those of Table 13. This MMBench needs no judge; the other one
+    guesses if it has none."""
     draws: bool = False
-    """Whether the tasks want pictures for answers, as `imgedit` and `gedit_bench` do."""
+    """Whether the tasks expect images as answers, as `imgedit` and `gedit_bench` do."""
     include_path: Annotated[str | None, Weights("path")] = None
     """A folder with task files of your own."""
     limit: int | None = Field(default=None, ge=2, multiple_of=2)
-    """Questions of each task, in pairs for MME's sake; null: all."""
+    """Maximum questions per task; even, because MME's come in pairs. Null: all."""
     stages: list[str] | None = None
+    """The stages after which it runs; null: those of `evaluation`."""
     sampling: Sampling | None = None
-    """Both as in `Benchmark`."""
+    """Sampling settings; null: those of `evaluation`."""
 
 
 Benchmarks = dict[
@@ -270,7 +278,7 @@ class DrawSettings(Section):
 
 
 class ScoreSettings(Section):
-    """evaluation/<stage>/<benchmark>, inputs its prompts and pictures, all trainings, earlier scores."""
+    """evaluation/<stage>/<benchmark>, inputs its prompts and images, all trainings, earlier scores."""
 
     scorer: ScorerSettings | PluginScorer
     repository: Annotated[str | None, Weights("path")]
@@ -278,7 +286,7 @@ class ScoreSettings(Section):
 
 
 class LmmsSettings(Section):
-    """The same for lmms-eval, with tokenizer/decoder in place of prompts and pictures."""
+    """The same for lmms-eval, with tokenizer/decoder in place of prompts and images."""
 
     benchmark: LmmsEval
     drawing: DrawSettings

@@ -18,13 +18,13 @@ UPSCALE: dict[StageName, int] = {"base": 1, "upsampling": 2}
 
 
 class Small(Section):
-    """A new UNet of two million weights that works on pixels, for a laptop."""
+    """A UNet of two million parameters in pixel space, trained from scratch; for a laptop."""
 
     kind: Literal["small"] = "small"
 
 
 class Unet(Section):
-    """A published model of Stable Diffusion 1 or 2's shape. Its UNet is trained whole."""
+    """A pretrained model with the architecture of Stable Diffusion 1 or 2. Its whole UNet is fine-tuned."""
 
     kind: Literal["unet"] = "unet"
     pretrained: Annotated[str, Weights("pipeline")]
@@ -32,25 +32,27 @@ class Unet(Section):
 
 
 class Flux(Section):
-    """A published model of FLUX.1's shape, with any number of layers. It learns in a LoRA."""
+    """A pretrained model with the architecture of FLUX.1, of any depth. It is fine-tuned with LoRA."""
 
     kind: Literal["flux"] = "flux"
     pretrained: Annotated[str, Weights("pipeline")]
     """A folder in diffusers' format, or its name on Hugging Face."""
     lora_rank: int = Field(default=64, ge=1)
+    """Rank of the LoRA."""
 
 
 BackboneSettings = Annotated[Small | Unet | Flux, Field(discriminator="kind")]
 
 
 class Denoising(Section):
-    """How the diffusion decoder draws."""
+    """Sampling settings of the diffusion decoder."""
 
     steps: int = Field(default=20, ge=1, le=1000)
+    """Denoising steps."""
     guidance: float = Field(default=1.0, ge=0)
-    """Weight of the caption; 1 means no guidance."""
+    """Classifier-free guidance scale of the caption; 1: no guidance."""
     code_guidance: float = Field(default=1.0, ge=0)
-    """Weight of the codes. Each guidance that is not 1 takes another pass in every step."""
+    """Guidance scale of the codes. Each scale other than 1 costs another forward pass per step."""
 
     @property
     def weights(self) -> tuple[float, float, float]:
@@ -59,9 +61,10 @@ class Denoising(Section):
 
 
 class Refinement(Section):
-    """What it takes to draw with a trained diffusion decoder, besides its weights."""
+    """What a trained diffusion decoder needs for inference, besides its weights."""
 
     backbone: BackboneSettings = Small()
+    """The denoising network."""
     sampling: Denoising = Denoising()
 
 
@@ -83,21 +86,26 @@ class Refiner:
 
 
 class DiffusionStage(Section):
-    """One of the two trainings (paper 3.3)."""
+    """One of the diffusion decoder's two training stages (paper 3.3)."""
 
     steps: int = Field(ge=1)
+    """Optimizer steps."""
     batch_size: int = Field(default=8, ge=1)
-    """Pictures per step, over all workers."""
+    """Global batch size in images; a multiple of `workers`."""
     learning_rate: float = Field(default=1e-4, gt=0)
+    """Peak learning rate."""
     warmup_steps: int = Field(default=50, ge=0)
+    """Steps of linear learning rate warm-up."""
     workers: int = Field(default=1, ge=1)
+    """Data-parallel workers."""
     threads: int = Field(default=1, ge=1)
-    """CPU threads of each worker. Rounding depends on it, so the recipe sets it, never the machine."""
+    """CPU threads per worker. Rounding depends on it, so it is never taken from the machine."""
     pictures_at_once: int | None = Field(default=None, ge=1)
-    """In a worker's memory; null: its whole share of a step."""
+    """Micro-batch size of a worker (gradient accumulation); null: its whole share of a step."""
     gradient_checkpointing: bool = False
-    """Far less memory for a third more compute."""
+    """Recompute activations: far less memory for a third more compute."""
     checkpoint_every: int = Field(default=200, ge=1)
+    """Steps between checkpoints."""
 
     @model_validator(mode="after")
     def _check(self) -> Self:
@@ -112,18 +120,19 @@ _PAPERS_DATA: dict[str, Data] = {"unet": "synthetic", "flux": "real", "small": "
 
 
 class Diffusion(Refinement):
-    """The diffusion decoder. It learns from the curated pictures of `tokenizer.drops`."""
+    """The diffusion decoder. It trains on the curated images of `tokenizer.drops`."""
 
     level: str
-    """Of the codes. Pictures smaller than a training draws them are left out of it."""
+    """The resolution level of the codes. A stage skips images that are smaller than its output."""
     synthetic: list[str] = Field(default=[])
-    """Which pictures a model has made: parts of a mix, folders or files, as the names of records begin."""
+    """Which images are model-generated: parts of a mix, folders or files, as prefixes of record names."""
     data: Data | None = None
-    """What to train on; null as in the paper: `synthetic` for a published UNet, `real` for FLUX."""
+    """The images to train on; null as in the paper: `synthetic` for a pretrained UNet, `real` for FLUX, else
+    `all`."""
     base: DiffusionStage
-    """At the size that the tokenizer draws."""
+    """Stage 1: at the tokenizer's resolution."""
     upsampling: DiffusionStage | None = None
-    """Then at twice the width and height, from the same codes; null does without."""
+    """Stage 2: at twice the width and height, from the same codes; null: none."""
 
     @model_validator(mode="after")
     def _check(self) -> Self:

@@ -8,15 +8,20 @@ from nextscale.infra.section import Section
 
 
 class Records(Section):
-    """How many records there are, and what an average one holds."""
+    """The expected size of a source, for cost estimates."""
 
     count: float = Field(ge=0)
+    """Number of records."""
     kilobytes: float = Field(default=100, ge=0)
+    """Mean size of a record in kB."""
     megapixels: float = Field(default=0.5, ge=0)
-    """Of all its pictures or frames."""
+    """Mean megapixels of a record, over all its images or frames."""
     text_tokens: float = Field(default=150, ge=0)
+    """Mean text tokens of a record."""
     per_shard: float = Field(default=2000, ge=0)
+    """Records per shard."""
     per_drop: float = Field(default=128_000, ge=0)
+    """Records per drop (data partition)."""
 
     @property
     def shards(self) -> float:

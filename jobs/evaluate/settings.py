@@ -15,23 +15,26 @@ from nextscale.jobs.tokenizer.settings import Level
 
 
 class Sampling(Section):
-    """How images and texts are sampled."""
+    """Sampling settings for images and text."""
 
     guidance: float = Field(default=2.0, ge=0)
+    """Classifier-free guidance (CFG) scale; 1: no guidance."""
     final_guidance: float | None = Field(default=None, ge=0)
-    """Guidance of the finest scale, linear from `guidance` at the coarsest; null: equal for all."""
+    """CFG scale at the finest scale, linear from `guidance` at the coarsest; null: constant."""
     image_guidance: float | None = Field(default=None, ge=0)
-    """Guidance by input images, as in edits; null: the same as by the text."""
+    """CFG scale of input images, as in edits; null: the same as of the text."""
     unguided_scales: int = Field(default=0, ge=0)
     """How many of the finest scales are sampled without guidance, at half the cost."""
     temperature: float = Field(default=1.0, gt=0)
+    """Sampling temperature of image codes."""
     final_temperature: float | None = Field(default=None, gt=0)
-    """Temperature of the finest scale, linear from `temperature` at the coarsest; null: equal for all."""
+    """Temperature at the finest scale, linear from `temperature` at the coarsest; null: constant."""
     top_k: int = Field(default=0, ge=0)
-    """0 keeps all codes."""
+    """Top-k sampling of image codes; 0 keeps all."""
     top_p: float = Field(default=1.0, gt=0, le=1)
+    """Nucleus (top-p) sampling of image codes; 1 keeps all."""
     text_temperature: float | None = Field(default=None, gt=0, exclude_if=is_none)
-    """Of texts; null: 1."""
+    """Sampling temperature of text; null: 1."""
     skipped_scales: int = Field(default=0, ge=0, exclude_if=not_)
     """How many of the finest scales are left out: faster, with less detail. Not in interleaved documents."""
 
@@ -46,16 +49,19 @@ def is_inception(name: str) -> bool:
 
 
 class Evaluation(Section):
-    """Prompts that are sampled after a stage and, for the embedded world, scored from the pixels."""
+    """Fixed prompts that are sampled after a stage; those about synthetic scenes are scored from the
+    pixels."""
 
     stages: list[str] = Field(default_factory=list)
+    """The stages after which the prompts are sampled; `rl` is the GRPO training."""
     prompts: Literal["scenes", "captions"] | Annotated[int, Field(ge=1, le=2000)] | list[str] = "scenes"
-    """`scenes`: fixed prompts of the embedded world, with ground truth; a number: so many random ones.
-    Your own texts, or `captions` for some of those of the curated images, are scored by `metrics`."""
+    """`scenes`: fixed prompts about synthetic scenes, with ground truth; a number: that many random ones.
+    Your own texts, or `captions` for some captions of the curated images, are scored by `metrics`."""
     samples_per_prompt: int = Field(default=4, ge=1)
+    """Images per prompt."""
     sampling: Sampling = Sampling()
     refine: bool = Field(default=False, exclude_if=not_)
-    """Whether the diffusion decoder draws the pictures."""
+    """Decode the images with the diffusion decoder."""
 
 
 CAPTIONS = 8
@@ -93,20 +99,22 @@ class Metrics(Section):
     """Scores of generated images by published encoders, beside those of real images: docs/evaluation.md."""
 
     stages: list[str] | None = None
-    """The trainings to measure; null: the last of `evaluation.stages`, or else the last of all."""
+    """The stages to evaluate; null: the last of `evaluation.stages`, or else the last of all."""
     samples: int = Field(default=100, ge=1, le=50_000)
     """Images in each set that is compared; fewer if fewer are held out."""
     searched: int = Field(default=2000, ge=1, le=200_000)
-    """Training images among which the nearest is sought; at least `samples` are."""
+    """Training images in the nearest-neighbour search for memorisation; at least `samples` are searched."""
     encoder: Annotated[str | None, Weights()] = "facebook/dinov2-small"
-    """For distances: DINOv2, SigLIP or CLIP; for FID, `inception` or a .pth file of it; null does without."""
+    """Feature extractor for distances: DINOv2, SigLIP or CLIP; for FID, `inception` or a .pth file of it;
+    null: none."""
     encoder_size: int | None = Field(default=112, ge=16, le=1024)
-    """Pixels per side that it sees; null: as in its training."""
+    """Input resolution of `encoder`, in pixels; null: its native one."""
     text_encoder: Annotated[str | None, Weights()] = "google/siglip-base-patch16-224"
-    """For the agreement of prompt and image: SigLIP or CLIP; null does without."""
+    """Model for image-text similarity (CLIP score): SigLIP or CLIP; null: none."""
     text_encoder_size: int | None = Field(default=None, ge=16, le=1024)
+    """Input resolution of `text_encoder`, in pixels; null: its native one."""
     threads: int = Field(default=2, ge=1)
-    """On a CPU; the last digits of embeddings depend on it."""
+    """CPU threads; the last digits of embeddings depend on it."""
 
 
 class MetricsSettings(Section):

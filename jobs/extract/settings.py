@@ -17,31 +17,34 @@ from nextscale.jobs.train.settings import Stage
 
 
 class SelfCorrection(Section):
-    """Sampled input codes that the model learns to correct (paper 2.2, 3.2.1)."""
+    """Self-correction: some input codes are sampled instead of nearest, and the model learns to correct them
+    (paper 2.2, 3.2.1)."""
 
     probability: float = Field(default=1.0, ge=0, le=1)
-    """Share of the samples."""
+    """Share of the images to which it applies."""
     share: float = Field(default=0.6, ge=0, le=1)
-    """Share of each scale's tokens."""
+    """Share of such an image's tokens that are sampled, on every scale but the finest."""
     top_k: int = Field(default=50, ge=1)
+    """A sampled token is one of the k nearest codes, chosen uniformly."""
 
 
 class FrameLevel(Level):
-    """A level with a limit that only extraction applies, so that changing it trains no tokenizer again."""
+    """A resolution level: the multi-scale schedules (aspect ratio buckets) that images are fitted to."""
 
     max_frames: int = Field(default=5, ge=2)
-    """How many frames of a video document are used: 5 at 512 and 3 at 1024 in the paper (5.4)."""
+    """Maximum frames of a video document: 5 at 512 and 3 at 1024 in the paper (5.4). Only extraction applies
+    it, so changing it retrains no tokenizer."""
 
 
 Device = Literal["cpu", "cuda"]
 
 
 class Tokens(Section):
-    """Pre-extraction of token indices."""
+    """Offline tokenisation (extraction) of the curated documents."""
 
     self_correction: SelfCorrection = SelfCorrection()
     device: Device = "cpu"
-    """The device that encodes pictures. GPUs round floats differently, so some codes differ."""
+    """The device that encodes images. GPUs round floats differently, so some codes differ."""
     batch_size: int | None = Field(default=None, ge=1, le=4096, exclude_if=is_none)
     """Images that are encoded together, such as 32 for tiny ones on a CPU; a few codes depend on it.
     null: one on a CPU, and 32,768 tokens on a GPU. `inference.batch_size` limits it."""
@@ -49,15 +52,15 @@ class Tokens(Section):
     """Encode only documents that some stage selects, and of those a random share that is enough for its
     `tokens` or `steps`. The others are rejected as `unused`."""
     min_psnr: float = Field(default=10.0, ge=0)
-    """PSNR of pictures decoded from their tokens, in decibels, below which the blocking check fails."""
+    """Minimum PSNR of images decoded from their tokens, in dB; below it, a blocking check fails."""
     max_errored: float = Field(default=0.02, ge=0, le=1)
     """Share of documents that may end in an error before the blocking check fails; one is always allowed."""
     workers: int | None = Field(default=None, ge=1)
     """Parallel workers; null: one per core, or as many as the GPUs allow."""
     gpus_per_worker: float = Field(default=1.0, gt=0)
-    """For `cuda`; below 1, workers share a GPU."""
+    """GPUs per worker with `cuda`; below 1, workers share a GPU."""
     prefetch: int = Field(default=64, ge=0)
-    """Pictures that a worker decodes ahead of encoding; with 0, it alternates between the two."""
+    """Images that a worker decodes ahead of encoding; with 0, it alternates between the two."""
 
 
 class TokensSettings(Section):

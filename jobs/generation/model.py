@@ -67,23 +67,24 @@ class Model:
 
     @property
     def device(self) -> torch.device:
-        """Where it computes."""
+        """The device that the model is on."""
         return self.tokenizer.code_use.device
 
     @property
     def transformer(self) -> NextScaleTransformer:
-        """The torch module; training it changes what this model generates."""
+        """The transformer as a torch module; training it changes what this model generates."""
         return self._generator.transformer
 
     @property
     def tokenizer(self) -> ImageTokenizer:
-        """The torch module that encodes images to codes and decodes them."""
+        """The image tokenizer as a torch module, which encodes images to codes and decodes them."""
         return self._generator.tokenizer
 
     def generate(
         self, prompt: Prompts, *, think: bool = False, **options: Unpack[Options]
     ) -> list[Image.Image]:
-        """`n` images for each prompt, in order. With `think`, the model first writes text for itself."""
+        """Text-to-image: `n` images per prompt, in order. With `think`, a chain of thought precedes each
+        image."""
         return _images(self.write(prompt, mode="think" if think else "picture", **options))
 
     def edit(
@@ -95,12 +96,14 @@ class Model:
         think: bool = False,
         **options: Unpack[Options],
     ) -> list[Image.Image]:
-        """`n` edits for each prompt, at the model's resolution and in the frame of the (last) image.
+        """Edit or inpaint: `n` results per prompt, at the model's resolution, framed like the last image.
 
         Args:
-            prompt: `<image>` marks the places of several images in it.
-            mask: white is redrawn. Results then have the image's size, and its very pixels elsewhere. The
-                prompt may also be a description: see `prompt_kind`.
+            image: one input image, or several.
+            prompt: the instruction; `<image>` marks the places of several images in it.
+            mask: for inpainting: white is regenerated. Results then have the image's size, and its exact
+                pixels elsewhere. The prompt may also be a description: see `prompt_kind`.
+            think: generate a chain of thought before each image.
         """
         if isinstance(image, list | tuple) and not image:
             raise UserError("there is none", "image", "Give the image to edit")
@@ -108,7 +111,7 @@ class Model:
         return _images(self.write(prompt, image, mode=mode, mask=mask, **options))
 
     def describe(self, image: Images, question: str = "", **options: Unpack[Options]) -> str:
-        """A description of an image, or the answer to a question about it."""
+        """Caption an image, or answer a question about it (VQA)."""
         if options.get("n") not in (None, 1):
             raise UserError("`describe` returns one text", "n", 'Use `write` with mode="text" for several')
         return " ".join(output_files.texts(self.write(question, image, mode="text", **options).written[0][0]))
@@ -122,10 +125,10 @@ class Model:
         mask: ImageInput | None = None,
         **options: Unpack[Options],
     ) -> Generation:
-        """Whole documents: `written[prompt][sample]` of the result is a list of strings and images.
+        """Generate text, images or both. The result's `written[prompt][sample]` lists strings and images.
 
         Args:
-            mode: `picture`, `text`, `think` (text, then an image), or `interleaved` (both, until the end).
+            mode: `picture`, `text`, `think` (chain of thought, then an image), or `interleaved` (both).
         """
         options, prompts, inputs = checked(options, mode == "text"), normalised(prompt), read_images(images)
         mask, count = _mask_of(mask, inputs), options.get("n") or 1
@@ -151,9 +154,9 @@ class Model:
         think: bool = False,
         **options: Unpack[Options],
     ) -> list[Path]:
-        """Write a PNG for each sample as it is generated, and `metadata.jsonl`; return the PNGs' paths.
+        """Batch generation: write a PNG per sample, and `metadata.jsonl`; return the PNGs' paths.
 
-        A folder that this began is continued, also with more prompts, to the bytes of a single run.
+        An interrupted call resumes, also with more prompts, and gives the same bytes as a single run.
         `progress` counts `images`.
 
         Raises:
@@ -192,10 +195,10 @@ class Model:
         mask: Image.Image | None = None,
         **options: Unpack[Options],
     ) -> Task:
-        """The step before sampling, for callers that batch or stream. It ignores `n`, `seed` and `progress`.
+        """Prepare a request, for callers that batch or stream. It ignores `n`, `seed` and `progress`.
 
         Args:
-            turns: questions and answers, from a question to a question: texts and RGB or RGBA images.
+            turns: user and assistant turns of texts and RGB or RGBA images; first and last are the user's.
             mask: of the last image, in its size and in mode `1`.
         """
         if mode not in get_args(Mode):

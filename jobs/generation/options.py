@@ -18,38 +18,41 @@ PromptKind = Literal["instruction", "image", "region"]
 
 
 class Options(TypedDict, total=False):
-    """How to generate. An option that is left out or None has its default; for sampling, the model's own."""
+    """Keyword arguments of generation. One that is omitted or None has its default; for sampling, the model's
+    own."""
 
     n: int | None
-    """Samples for each prompt; default: 1."""
+    """Samples per prompt; default: 1."""
     seed: int | None
-    """Default: 0. A sample depends only on the seed, its prompt and its number, up to rounding."""
+    """Random seed; default: 0. A sample depends only on the seed, its prompt and its index, up to
+    rounding."""
     negative_prompt: str | None
-    """What guidance leads away from, in place of an empty prompt."""
+    """Replaces the empty prompt as the unconditional input of classifier-free guidance."""
     aspect: str | tuple[int, int] | None
-    """`"16:9"` or `(16, 9)`; the level's nearest is used. Default: the last input image's, else 1:1."""
+    """Aspect ratio, `"16:9"` or `(16, 9)`; the level's nearest is used. Default: the last input image's, else
+    1:1."""
     level: str | None
     """One of the model's resolution levels."""
     guidance: float | None
-    """Weight of the prompt; 1 means no guidance."""
+    """Classifier-free guidance (CFG) scale of the prompt; 1 means no guidance."""
     final_guidance: float | None
-    """The same at the finest scale."""
+    """CFG scale at the finest scale, linear from `guidance` at the coarsest."""
     image_guidance: float | None
-    """Weight of input images."""
+    """CFG scale of the input images."""
     unguided_scales: int | None
     """How many of the finest scales are sampled without guidance."""
     skipped_scales: int | None
     """How many of the finest scales are left out: faster, with less detail."""
     temperature: float | None
-    """Of images; where only text is generated, of that."""
+    """Sampling temperature of images, or of text if only text is generated."""
     final_temperature: float | None
-    """The same at the finest scale."""
+    """Temperature at the finest scale, linear from `temperature` at the coarsest."""
     text_temperature: float | None
-    """Of text."""
+    """Sampling temperature of text."""
     top_k: int | None
-    """Sample from the k most likely codes; 0 means all."""
+    """Top-k sampling of image codes; 0 keeps all."""
     top_p: float | None
-    """Sample from the likeliest codes of this total probability."""
+    """Nucleus (top-p) sampling of image codes; 1 keeps all."""
     max_text: int | None
     """Maximum number of text tokens; default: 256."""
     max_images: int | None

@@ -11,11 +11,11 @@ class Card(Section):
     """What an export's model card says beyond what was measured. Changing it trains nothing again."""
 
     license: str | None = None
-    """Of the model, as Hugging Face names it, such as `apache-2.0`."""
+    """The model's licence, as Hugging Face names it, such as `apache-2.0`."""
     credits: list[str] = Field(default=[])
     """Who made the data, and under which licence; in Markdown. Data cards and fine-tuned models keep them."""
     limits: list[str] = Field(default=[])
-    """What else its users should know that it cannot do."""
+    """Known limitations of the model, in addition to the measured ones."""
     list_words: bool = False
     """Whether an export lists all words of the training texts, so that generating warns of unknown ones.
     Texts may be private, so without this only the words of the built-in scenes are listed."""

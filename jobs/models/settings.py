@@ -17,37 +17,42 @@ class ModelSizes(Section):
     """Sizes of the transformer that replace the preset's; null keeps one."""
 
     hidden: int | None = Field(default=None, ge=8, le=2**15)
+    """Hidden size."""
     layers: int | None = Field(default=None, ge=1, le=256)
+    """Number of decoder layers."""
     heads: int | None = Field(default=None, ge=1)
-    """Of attention; `hidden` must be an even multiple of it."""
+    """Attention heads; `hidden` must be an even multiple of it."""
     kv_heads: int | None = Field(default=None, ge=1)
-    """A model to start from gets them too, as copies of its own."""
+    """Key-value heads, for grouped-query attention (GQA). A model to start from gets them too, as copies of
+    its own."""
     intermediate: int | None = Field(default=None, ge=1, le=2**17)
-    """Width of the feed-forward layers."""
+    """Hidden size of the feed-forward layers (MLP)."""
 
 
 class Model(Section):
-    """The transformer: fresh weights in the size of a `preset`, or a `pretrained` model."""
+    """The transformer: randomly initialised in the size of a `preset`, or `pretrained`. Set exactly one."""
 
     preset: str | None = None
-    """`tiny`, `small`, `2b` or `7b`."""
+    """The size of a model that is trained from scratch: `tiny`, `small`, `2b` or `7b`."""
     sizes: ModelSizes | None = Field(default=None, exclude_if=is_none)
     """Changes to the preset, such as `{layers: 6}`."""
     pretrained: Annotated[str | None, Weights()] = None
-    """What the first stage starts from, as a local folder or hub name: the text weights of a Llama, Qwen2.5,
-    Qwen3, Qwen2.5-VL, Qwen3-VL or SmolVLM; or all of one of our models, `builtin` or an export."""
+    """Initial weights of the first stage, as a local folder or hub name: the language model of a Llama,
+    Qwen2.5, Qwen3, Qwen2.5-VL, Qwen3-VL or SmolVLM; or a whole nextscale model, `builtin` or an export."""
     text_tokenizer: Annotated[str, Weights("text")] = Field(
         default_factory=lambda known: known.get("pretrained") or "builtin"
     )
     """`builtin`, a local folder, or a hub name that transformers' AutoTokenizer loads. Default: that of
     `pretrained`, which another must equal in its ids, or else `builtin`."""
     input_features: Literal["residual", "accumulated"] = "residual"
-    """What a scale reads: only the previous scale's codes (paper 2.2), or the sum of all so far (VAR)."""
+    """The input of a scale: only the previous scale's codes (paper 2.2), or the sum of all so far (VAR)."""
     context_mode: ContextMode = "native"
+    """How a conditioning image is fed. `shifted`: like a predicted one; `native`: each scale's codes on their
+    own grid; `final`: the sum of all scales on the last grid."""
     read_again: bool = False
-    """Whether a picture that the model draws is also read, in `context_mode`, where its document goes on, as
-    stories and videos do. Otherwise what follows does not see its finest codes, 41% of those at 1024x1024.
-    Such documents become about twice as long."""
+    """Feed a generated image again, in `context_mode`, if its document continues, as stories and videos do.
+    Otherwise later tokens cannot attend to its finest codes, 41% of those at 1024x1024. Such documents become
+    about twice as long."""
     extra_inputs: list[Literal["position", "neighbours", "source"]] | None = Field(
         default=None, exclude_if=is_none
     )
@@ -58,10 +63,10 @@ class Model(Section):
     """Whether text and codes each have their own output head and softmax in training (Figure 9), as they
     always do in generation; that saves compute. null: as the model to start from, or else no (paper 2.2)."""
     experts: int | None = Field(default=None, ge=4, exclude_if=is_none)
-    """Of each feed-forward layer, such as 8; null: a dense one. A dense model to start from becomes one with
-    experts that computes the same at first."""
+    """Experts per feed-forward layer, for a mixture of experts (MoE), such as 8; null: dense. A dense model
+    to start from is upcycled, and computes the same at first."""
     active_experts: int | None = Field(default=None, ge=2, exclude_if=is_none)
-    """How many of them compute a position, such as 2. Together they are as wide as the dense layer."""
+    """Experts per token (top-k routing), such as 2. Together they are as wide as the dense layer."""
 
     @model_validator(mode="before")
     @classmethod

@@ -14,15 +14,16 @@ from nextscale.jobs.models.settings import Model
 
 
 class Portion(Section):
-    """Documents that a mixture gives a share of their own. Conditions that are left out hold for all."""
+    """A subset of documents with its own weight in the mixture. An omitted condition matches all."""
 
     family: Family | None = None
-    """Null: the family that the portion is named after."""
+    """The family (task type) of its documents. Null: the one that the subset is named after."""
     level: str | None = None
-    """Null: the stage's."""
+    """Its resolution level. Null: the stage's."""
     sources: list[str] = Field(default=[])
-    """Where they are from: parts of a mix, folders or files, as the names of records begin."""
+    """Where the documents are from: parts of a mix, folders or files, as prefixes of record names."""
     topics: list[str] = Field(default=[])
+    """Topics of `curation.t2i.topics`, one of which a document must have."""
     min_aesthetic: float | None = None
     """Minimum aesthetic score, on the scale of `curation.t2i.embedding.aesthetic`."""
     scores: dict[str, Bounds] = Field(default={}, exclude_if=_is_empty)
@@ -40,10 +41,10 @@ class Portion(Section):
 
 
 class Packing(Section):
-    """Limits of a pack, and how packs are filled."""
+    """Sequence packing: the limits of a pack (packed sequence), and how packs are filled."""
 
     max_tokens: int = Field(ge=64)
-    """Token cap of one pack."""
+    """Maximum sequence length of a pack, in tokens."""
     fill: float = Field(default=0.95, gt=0, le=1)
     """Compute budget of a pack, as a share of the cost of a pack full of average documents."""
     packer: Literal["balanced", "fixed_budget", "fixed_length"] = "balanced"
@@ -56,15 +57,16 @@ class Packing(Section):
     """What to do with a document within the token cap that costs more than the budget: `alone` gives it its
     own pack."""
     held_out: float = Field(default=0.02, ge=0, le=0.5)
-    """Share of the documents that no stage trains on, so that the loss on them is honest. Those that share
-    content, such as a picture, are held out together. For millions of documents, 0.001 is enough."""
+    """Validation split: the share of documents that no stage trains on. Those that share content, such as an
+    image, are held out together. For millions of documents, 0.001 is enough."""
     repeats: dict[str, Annotated[int, Field(ge=1)]] = Field(default={})
-    """How many times a document of a portion may be packed, so that a scarce one limits the others less.
-    Documents repeat only after every document of the portion was packed. The default is 1."""
+    """Upsampling: how often a document may be packed, by name in `mixture`, so that a scarce subset limits
+    the others less. Documents repeat only after all of the subset were packed. The default is 1."""
     repeat_scarce: bool = False
-    """Instead of `repeats`: repeat scarce portions as often as it takes to pack every document."""
+    """Instead of `repeats`: repeat scarce subsets as often as it takes to pack every document."""
     min_balance: float = Field(default=0.8, ge=0, le=1)
-    """Mean over maximum compute of a step's packs, averaged over all steps, below which a check fails."""
+    """Minimum load balance (mean over maximum compute of a step's packs, averaged over steps); below it, a
+    check fails."""
 
 
 class PackSettings(Section):

@@ -53,20 +53,22 @@ WITH_TOPICS = ("t2i", "understanding", "thinking")
 
 
 class Curation(Section):
-    """Curation, family by family."""
+    """Data curation, with a section for each family (task type)."""
 
     t2i: T2ICuration = T2ICuration()
+    """Text-to-image data: filters, deduplication, topic balancing and captions."""
     understanding: UnderstandingCuration | None = None
-    """Made from curated pictures, and from its own source if there is one; null makes none."""
+    """Image understanding (VQA and captioning) data, from curated images and `sources.understanding`; null:
+    none."""
     edit: EditCuration | None = None
-    """From its own source, and made from curated pictures; null makes none."""
+    """Image editing data, from `sources.edit` and synthesised from curated images; null: none."""
     subject: SubjectCuration = SubjectCuration()
     video: VideoCuration = VideoCuration()
     text: TextCuration = TextCuration()
     thinking: ThinkingCuration | None = None
-    """Instructions and reasoning for curated pictures, and those of its own source; null makes none."""
+    """Chain-of-thought data, from curated images and `sources.thinking`; null: none."""
     redact: Redaction | None = Field(default=None, exclude_if=is_none)
-    """Replaces e-mail addresses and phone numbers in all families' documents; null leaves them."""
+    """Redacts e-mail addresses and phone numbers (PII) in all families' documents; null: no redaction."""
     blur_faces: FaceBlur | None = Field(default=None, exclude_if=is_none)
     """Blurs the faces in all families' documents; null leaves them."""
 
@@ -76,58 +78,68 @@ SampleId = Annotated[str, Field(pattern="^[0-9a-f]{16}$")]
 
 
 class Recipe(Section):
-    """A whole project. Everything a run produces is a pure function of this and the sources."""
+    """The configuration of a whole project. Every output is a function of the recipe and its sources."""
 
     format: int = FORMAT
-    """Whose defaults and meanings apply. 1: those of release 0.1.0; 2: those of 0.1.1 and later."""
+    """Which defaults apply. 1: those of release 0.1.0; 2: those of 0.1.1 and later. See docs/recipes.md."""
     name: str
+    """The project's name, shown in the UI and the model card."""
     seed: int = 0
+    """Random seed of every job: weight initialisation, data order and sampling."""
     seeds: Seeds = Field(default=[], exclude_if=_is_empty)
-    """Train the transformer once with each, in place of `seed`: other initial weights and another order of
-    the packs. The runs share data, tokenizer, packs and prompts. The first gives the home's own model."""
+    """Train the transformer once per seed, in place of `seed`: other initial weights and another data order.
+    The runs share data, tokenizer, packs and prompts. The first gives the home's own model."""
     variants: Variants = Field(default={}, exclude_if=_is_empty)
     """Ablations by name, each with the settings in which it differs from this recipe, the baseline, as for
     `--set`: `{two_heads: {model.separate_heads: true}}`. Each runs with all `seeds`: docs/ablations.md."""
     launcher: Literal["in_process", "ray_jobs"] = "in_process"
     """Where jobs run: in this process with a local Ray, or through the Ray Jobs API."""
     ray_address: str = "http://127.0.0.1:8265"
-    """For `ray_jobs` only."""
+    """URL of the Ray Jobs API, for `launcher: ray_jobs`."""
     device: Device = "auto"
-    """What trains models. `auto`: one GPU per worker, and no more workers than GPUs, if there are any."""
+    """Training device. `auto`: one GPU per worker, and no more workers than GPUs, if there are any."""
     inference: Inference = Field(default=Inference(), exclude_if=lambda section: section == Inference())
-    """How trained networks run over records."""
+    """Batch inference over records: device, batch size and precision."""
     sources: Sources
+    """The raw datasets, by family (task type): docs/sources.md."""
     expected: dict[Family, Records] = Field(default={})
-    """For `nextscale plan` only: the size of sources that it should not list, such as those still to come."""
+    """For `nextscale plan` only: the sizes of sources that it should not list, such as future ones."""
     curation: Curation = Curation()
     vlm: VlmSettings = SourceText()
-    """What answers questions about pictures."""
+    """The vision-language model (VLM) that captions and judges images: docs/vlm.md."""
     levels: dict[str, FrameLevel]
+    """Resolution levels by name, each with its multi-scale schedules. Fine-tuning inherits those of
+    `model.pretrained`."""
     tokenizer: Tokenizer
+    """The image tokenizer (VQ autoencoder). Fine-tuning inherits that of `model.pretrained`."""
     tokenizer_evaluation: TokenizerEvaluation = TokenizerEvaluation()
     diffusion: Diffusion | None = None
-    """A second decoder for the tokenizer's codes, which draws sharper detail; null does without."""
+    """An optional diffusion decoder for the tokenizer's codes, meant to add detail; null: none."""
     tokens: Tokens = Tokens()
+    """Offline tokenisation (extraction) of the curated documents."""
     model: Model
+    """The transformer's architecture and initial weights."""
     replay: Replay | None = Field(default=None, exclude_if=is_none)
-    """Samples of `model.pretrained`, if that is one of our models, which every stage also trains on."""
+    """Against catastrophic forgetting in fine-tuning: samples of `model.pretrained`, if that is a nextscale
+    model, that every stage also trains on; null: none."""
     stages: dict[str, Stage]
-    """In order: each stage starts from the previous one."""
+    """The transformer's training stages by name, in order. Each starts from the previous one."""
     reinforcement: Reinforcement | None = None
-    """Reinforcement learning after the last stage; null does without."""
+    """Reinforcement learning (GRPO) after the last stage; null: none."""
     evaluation: Evaluation = Evaluation()
     metrics: Metrics | None = Metrics()
-    """Null does without. So does leaving it out for generated scenes, which are verified exactly, in format
-    1, and in a home that has run this recipe without."""
+    """Fréchet distance, precision, recall, image-text similarity and memorisation; null: none. If omitted,
+    they are also off for generated scenes, in format 1, and in a home that has run this recipe without
+    them."""
     benchmarks: Benchmarks = Field(default={})
-    """By a name of your choice."""
+    """Benchmarks to run, by a name of your choice: docs/benchmarks.md."""
     card: Card | None = Field(default=None, exclude_if=is_none)
     """Credits, licence and limits for the model card of an export."""
     data_cards: bool = True
     """Whether a job writes each stage's data card, `cards/<stage>`; exports and pages have it either way.
     Leaving it out means false for generated scenes, in format 1, and in a home that has run without."""
     forgotten: list[SampleId] = Field(default_factory=list)
-    """Documents that no pack may contain. A home has its own list, written by `nextscale forget`."""
+    """Sample ids to exclude from all packs. `nextscale forget` adds to a separate list in the home."""
 
     @model_validator(mode="after")
     def _names_agree(self) -> Self:

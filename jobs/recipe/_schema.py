@@ -91,7 +91,7 @@ class _Described(GenerateJsonSchema):
 
     def tagged_union_schema(self, schema: core_schema.TaggedUnionSchema) -> Schema:
         """A tag has a default in its own section, but is needed to choose that section."""
-        choices = []
+        choices: list[Schema] = []
         for tag, choice in schema["choices"].items():
             section = self.generate_inner(choice)
             tagged = {"allOf": [section, {"required": [schema["discriminator"]]}]}

@@ -23,35 +23,35 @@ _CLIP, _CLIP_NAME = "hf-hub:timm/ViT-SO400M-16-SigLIP2-384", "^(hf-hub|local-dir
 
 
 class Reward(Section):
-    """What judges a picture. With several, each is made relative to its group first, then they are summed."""
+    """A reward model. With several, each is normalised within its group before they are summed."""
 
     weight: float = Field(default=1.0, ge=0)
-    """0 only measures it, which shows whether the model learns to please the others alone."""
+    """Weight in the total reward. With 0 it is only logged, which reveals reward hacking of the others."""
     timeout: float = Field(default=120.0, gt=0)
-    """Seconds that a server or an actor may take for a group, after which its scores are missing."""
+    """Timeout in seconds of a server or an actor for one group; after it, the scores are missing."""
 
 
 class SceneReward(Reward):
-    """Whether a picture of the embedded world shows what its prompt asks for, judged from its pixels."""
+    """A rule-based reward: whether the pixels of a synthetic scene show what its prompt asks for."""
 
     kind: Literal["scenes"] = "scenes"
     strict: bool = False
-    """1 if everything is right, otherwise 0; by default, the share of claims that are."""
+    """Binary reward: 1 if every claim of the prompt holds, else 0. Otherwise the share that holds."""
 
 
 class ServedReward(Reward):
-    """A server that gets `{"prompts": [...], "images": [PNG as base64, ...]}` and answers `{"scores": [...]}`
-    in JSON; docs/reinforcement.md has the whole protocol."""
+    """A reward model behind HTTP. It gets `{"prompts": [...], "images": [PNG as base64, ...]}` and answers
+    `{"scores": [...]}`; docs/reinforcement.md has the whole protocol."""
 
     kind: Literal["http"] = "http"
     url: str = Field(pattern="^https?://")
-    """No part of the fingerprint, because servers move."""
+    """The server's URL. It is no part of the fingerprint, because servers move."""
     version: str | None = Field(default=None, coerce_numbers_to_str=True, exclude_if=is_none)
-    """Identifies the judge, with the reward's name: another version trains again."""
+    """Identifies the reward model, with the reward's name: another version trains again."""
 
 
 class ClipReward(Reward):
-    """How near picture and prompt are in the embeddings of a published model, loaded with open_clip."""
+    """CLIP score: the cosine similarity of image and prompt embeddings, from a model of open_clip."""
 
     kind: Literal["clip"] = "clip"
     model: Annotated[str, Weights()] = Field(default=_CLIP, pattern=_CLIP_NAME)
@@ -65,27 +65,30 @@ class ObjectsReward(Reward):
     detector: Annotated[str, Weights()] = "facebook/detr-resnet-50"
     """Any object detector of transformers, as a folder or by its name on Hugging Face."""
     min_confidence: float = Field(default=0.9, ge=0, lt=1)
+    """Minimum confidence of a detection."""
     colours: Annotated[str | None, Weights()] = Field(default=_CLIP, pattern=_CLIP_NAME)
-    """The open_clip model that names the colours of objects; null judges only prompts without colours."""
+    """The open_clip model that classifies the colours of objects; null scores only prompts without
+    colours."""
     strict: bool = False
-    """1 if everything is right, otherwise 0; by default, the share of claims that are."""
+    """Binary reward: 1 if every claim of the prompt holds, else 0. Otherwise the share that holds."""
 
 
 class TextReward(Reward):
-    """Whether the text that a prompt has in quotation marks can be read in the picture."""
+    """An OCR reward: whether the text that a prompt has in quotation marks can be read in the image."""
 
     kind: Literal["text"] = "text"
 
 
 class LooksReward(Reward):
-    """A predictor of human ratings."""
+    """An aesthetic reward model, which predicts human ratings."""
 
     kind: Literal["looks"] = "looks"
     predictor: LaionAesthetic
+    """The aesthetic predictor."""
 
 
 class VlmReward(Reward):
-    """What the model of the section `vlm` thinks of picture and prompt, from 0 to 1."""
+    """VLM as a judge: the score from 0 to 1 that the model of the section `vlm` gives image and prompt."""
 
     kind: Literal["vlm"] = "vlm"
 
@@ -113,23 +116,24 @@ class OwnPrompts(Section):
     """Prompts in a file that all workers can read."""
 
     path: Annotated[str, Weights("path")]
-    """A text file with one per line; JSONL as GenEval has it; or a folder with `prompts.jsonl` and the
-    pictures that its rows name."""
+    """A text file with one per line; JSONL as GenEval has it; or a folder with `prompts.jsonl` and the images
+    that its rows name."""
 
 
 class SceneEdits(Section):
-    """Random edits of the embedded world: a picture and an instruction each."""
+    """Random edits of synthetic scenes: an image and an instruction each."""
 
     edits: int = Field(ge=1, le=20_000)
+    """Number of edits."""
 
 
 class Reinforcement(Section):
-    """Reinforcement learning after the last stage: GRPO on the first scales of pictures (paper 3.2.5)."""
+    """Reinforcement learning after the last stage: GRPO on the coarse scales of images (paper 3.2.5)."""
 
     model_config = ConfigDict(use_attribute_docstrings=True)  # the launchpad shows them
 
     level: str
-    """Of the pictures that are drawn."""
+    """The resolution level of the rollouts."""
     start_from: Annotated[str | None, Weights()] = None
     """A model of the same tokenizers to start from instead of the last stage: `builtin/transformer`."""
     prompts: (
@@ -138,65 +142,71 @@ class Reinforcement(Section):
         | OwnPrompts
         | SceneEdits
     ) = 2000
-    """So many random ones about the embedded world, without the evaluation's texts; or your own."""
+    """The training prompts. A number: that many random prompts about synthetic scenes, without those of the
+    evaluation. Or a list, `{path: FILE}` or `{edits: N}`."""
     steps: int = Field(ge=1)
-    """Updates of the weights."""
+    """Optimizer steps."""
     prompts_per_step: int = Field(default=8, ge=1)
-    """Over all workers."""
+    """Prompts (groups) per step, over all workers."""
     pictures_per_prompt: int = Field(default=8, ge=2)
-    """The group that a picture is compared with."""
+    """Group size: rollouts per prompt, among which advantages are computed."""
     updates: int = Field(default=1, ge=1)
-    """Steps of a round, which learn from the same pictures."""
+    """Optimizer steps per round of rollouts."""
     lag: int = Field(default=0, ge=0, le=8)
-    """A round is drawn with the weights of so many rounds before it. Above 0, actors draw while the workers
-    learn, and each worker keeps copies of the trained weights in its CPU's memory."""
+    """Off-policy lag: a round is sampled with the weights of this many rounds earlier. Above 0, actors sample
+    while the workers train, and each worker keeps copies of the trained weights in CPU memory."""
     completions: int = Field(default=1, ge=1)
-    """How often the fine scales are drawn after the same first ones, whose reward is the mean of them all."""
+    """Samples of the fine scales per coarse prefix; the prefix gets their mean reward."""
     regions: bool = False
-    """Learn only from the codes where the judges found what they scored."""
+    """Compute the loss only on codes in the regions (boxes) that the reward models scored."""
     scales: int = Field(default=8, ge=1)
-    """How many scales learn, from the coarsest. Levels with fewer learn all."""
+    """Number of scales that are trained, from the coarsest. A level with fewer trains all."""
     adapter_rank: int = Field(default=16, ge=0)
-    """Train only an adapter of this rank for these scales: the others are then drawn exactly as before. With
-    0, all weights learn, which all scales share."""
+    """Rank of a LoRA that is active only on these scales, so the others are sampled by the unchanged model. 0
+    trains all weights, which all scales share."""
     scale_reweight: float = Field(default=0.9, ge=0)
-    """Alpha in the paper's eq. 2."""
+    """Loss reweighting towards coarse scales: alpha of the paper's eq. 2."""
     ratio: Literal["code", "scale_mean", "scale"] = "code"
-    """What is clipped: the probability ratio of a code, or of a whole scale, as a mean or as a product."""
+    """The importance ratio that is clipped: of each code, or of a whole scale as a mean or as a product."""
     clip: float = Field(default=0.2, gt=0)
-    """Epsilon of eq. 5. It matters mostly with several `updates`, or a `lag`."""
+    """PPO clip range: epsilon of eq. 5. It matters mostly with several `updates`, or a `lag`."""
     kl_weight: float = Field(default=0.0, ge=0)
-    """Beta of eq. 5: how strongly the model is held near to where it started. Above 0, it takes another copy
-    of the weights, unless only an adapter learns."""
+    """Weight of the KL penalty against the initial (reference) model: beta of eq. 5. Above 0, it takes
+    another copy of the weights, unless only an adapter is trained."""
     kl: Literal["exact", "k3"] = "exact"
-    """The divergence over the whole codebook, or its estimate from the codes that were drawn."""
+    """`exact`: the KL divergence over the whole codebook; `k3`: its estimate from the sampled codes."""
     normalise: bool = True
     """Divide advantages by the group's standard deviation, as eq. 4 does."""
     rewards: dict[str, AnyReward] = Field(default={"claims": SceneReward()}, min_length=1)
-    """By name."""
+    """The reward models, by name."""
     sampling: Sampling = Sampling(guidance=1.0)
-    """How the pictures are drawn; all codes must be possible, so `top_k` and `top_p` keep their defaults."""
+    """Sampling of the rollouts. Every code must be possible, so `top_k` and `top_p` keep their defaults."""
     workers: int = Field(default=1, ge=1)
-    """Processes that share each step, each with a GPU if there are any."""
+    """Data-parallel training workers, each with a GPU if there are any."""
     threads: int = Field(default=1, ge=1)
-    """CPU threads of each worker and actor."""
+    """CPU threads per worker and actor."""
     rollout_actors: int = Field(default=0, ge=0)
-    """Ray actors that draw, each with a GPU if the workers have one. With 0, the workers draw and judge."""
+    """Ray actors that sample rollouts, each with a GPU if the workers have one. With 0, the workers sample
+    and score them (colocated)."""
     reward_actors: int = Field(default=1, ge=1)
     """Ray actors for each reward, if there are `rollout_actors`."""
     pictures_per_batch: int = Field(default=8, ge=1)
-    """How many are drawn, or learnt from, at once. Lower it if memory runs out."""
+    """Micro-batch size for sampling and training. Lower it if memory runs out."""
     gradient_checkpointing: bool = False
-    """Less memory for a third more compute; for edits, whose conditions are long."""
+    """Recompute activations: less memory for a third more compute. Useful for edits, whose inputs are
+    long."""
     learning_rate: float = Field(gt=0)
+    """Peak learning rate."""
     warmup_steps: int = Field(default=5, ge=0)
+    """Steps of linear learning rate warm-up."""
     final_learning_rate: float = Field(default=1.0, ge=0, le=1)
-    """At the last step, as a share of `learning_rate`."""
+    """Learning rate at the last step, as a share of `learning_rate`."""
     weight_decay: float = Field(default=0.0, ge=0)
+    """AdamW's weight decay."""
     checkpoint_every: int = Field(default=20, ge=1)
-    """Steps between two checkpoints; a multiple of `updates`."""
+    """Steps between checkpoints; a multiple of `updates`."""
     keep_every: int | None = Field(default=None, ge=1)
-    """Also keep a checkpoint of every so many steps."""
+    """Also keep a checkpoint every this many steps."""
 
     @model_validator(mode="after")
     def _check(self) -> Self:

@@ -22,12 +22,12 @@ class Replay(Section):
     """Images that `model.pretrained` generates before training. Every stage also trains on them."""
 
     share: float = Field(default=0.5, ge=0, lt=1)
-    """Of each stage's tokens; with 0, nothing is generated."""
+    """Their share of each stage's tokens; with 0, nothing is generated."""
     prompts: Literal["scenes"] | Annotated[list[str], Field(min_length=1)] | OwnPrompts | None = None
     """What the model must not forget: a list, `{path: prompts.txt}`, or `scenes` for random prompts about
     shapes. Null: `scenes` if the model was trained only on these; otherwise nothing is generated."""
     images: int = Field(default=512, ge=1)
-    """How many to generate; the prompts take turns."""
+    """Number of images to generate, cycling through the prompts."""
 
     @property
     def is_on(self) -> bool:

@@ -13,7 +13,7 @@ from nextscale.jobs.curate._redaction.settings import Redacting
 class SemanticEncoder(Section):
     """The encoder behind semantic codes and zero-shot topics.
 
-    Without `pretrained`, a SigLIP2 in the preset's size is trained on captioned pictures (sigmoid loss).
+    Without `pretrained`, a SigLIP2 in the preset's size is trained on captioned images (sigmoid loss).
     """
 
     pretrained: Annotated[str | None, Weights()] = None
@@ -23,17 +23,21 @@ class SemanticEncoder(Section):
     """A folder with an encoder of the same preset to continue from, instead of new weights;
     `builtin/semantic` comes with this package."""
     steps: int = Field(default=400, ge=1)
+    """Optimizer steps."""
     batch_size: int = Field(default=64, ge=2)
-    """Pairs per step; each is a negative for all others."""
+    """Image-caption pairs per step; each is a negative for all others."""
     learning_rate: float = Field(default=1e-3, gt=0)
+    """Peak learning rate."""
     warmup_steps: int = Field(default=50, ge=0)
+    """Steps of linear learning rate warm-up."""
     checkpoint_every: int = Field(default=200, ge=1)
+    """Steps between checkpoints."""
     threads: int = Field(default=1, ge=1)
-    """CPU threads for training, in one process. Rounding depends on it, as everywhere."""
+    """CPU threads of the single training process. Rounding depends on it."""
     pictures: int = Field(default=20_000, ge=2)
-    """Maximum number of training pictures: those with the smallest ids, which are hashes."""
+    """Maximum number of training images: those with the smallest ids, which are hashes."""
     side: int = Field(default=64, ge=8)
-    """Pixels per side in training, a multiple of the preset's patch size; pictures are cropped to squares."""
+    """Pixels per side in training, a multiple of the preset's patch size; images are cropped to squares."""
 
 
 class SemanticSettings(Redacting):

@@ -31,25 +31,25 @@ class Listed(Section):
     """A source whose files are split into shards, the units of work, and drops, the partitions users see."""
 
     uri: str
-    """A folder, or `s3://bucket/prefix`."""
+    """A local folder or a URI, such as `s3://bucket/prefix`: docs/storage.md."""
     drop_shards: int = Field(default=64, ge=1)
-    """Shards per drop."""
+    """Shards per drop (data partition)."""
 
 
 # Any schema ----------------------------------------------------------------------------------
 
 
 class FolderSource(Listed):
-    """A folder of pictures, with captions in `.txt` files of the same name or in lists: docs/layouts.md."""
+    """A folder of images, with captions in `.txt` files of the same name or in lists: docs/layouts.md."""
 
     kind: Literal["folder"] = "folder"
     shard_records: int = Field(default=256, ge=1)
-    """Pictures per unit of work."""
+    """Images per shard."""
     image_key: str | None = Field(default=None, coerce_numbers_to_str=True)
-    """In a list of paths and captions, such as `metadata.csv`: the column of the paths, or its number from
-    1 if there is no header; null: guessed."""
+    """In a list of paths and captions, such as `metadata.csv`: the column of the paths, or its number from 1
+    if there is no header; null: detected."""
     caption_key: str | None = Field(default=None, coerce_numbers_to_str=True)
-    """In such a list: the column of the captions; null: guessed; empty: no list is used."""
+    """The caption column of that list; null: detected; empty: ignore the list."""
 
 
 class WebDatasetSource(Listed):
@@ -60,8 +60,9 @@ class WebDatasetSource(Listed):
 
     kind: Literal["webdataset"] = "webdataset"
     tars: str = ""
-    """Which tars below `uri`, with braces; empty means all. Filled in if `uri` itself names tars."""
+    """The tars below `uri`, as a brace pattern; empty: all. Filled in if `uri` itself names tars."""
     caption_key: str = "caption"
+    """The caption's field in `key.json`."""
 
     @model_validator(mode="before")
     @classmethod
@@ -75,51 +76,61 @@ class WebDatasetSource(Listed):
 
 
 class ParquetSource(Listed):
-    """A folder of `.parquet` files with picture bytes and a caption column."""
+    """A folder of `.parquet` files with image bytes and a caption column."""
 
     kind: Literal["parquet"] = "parquet"
     image_column: str = "image"
+    """The column with the encoded image."""
     caption_column: str = "caption"
+    """The column with the caption."""
 
 
 class JsonlSource(Listed):
-    """Pictures listed in `.jsonl` files, also `.zst` and `.gz`, with a path and a caption per line."""
+    """Images listed in `.jsonl` files, also `.zst` and `.gz`, with a path and a caption per line."""
 
     kind: Literal["jsonl"] = "jsonl"
     image_key: str = "image"
+    """The field with the image's path."""
     caption_key: str = "caption"
+    """The field with the caption."""
 
 
 class TripletWebDatasetSource(WebDatasetSource):
-    """Like `WebDatasetSource`; the caption is an instruction, and `key.json` also has the reasoning."""
+    """WebDataset shards of images, each with an instruction and its reasoning (chain of thought)."""
 
     caption_key: str = "instruction"
+    """The instruction's field in `key.json`."""
     reasoning_key: str = "reasoning"
+    """The reasoning's field in `key.json`."""
 
 
 class TripletParquetSource(ParquetSource):
-    """Like `ParquetSource`; the caption is an instruction, and another column has the reasoning."""
+    """Parquet files with an image, an instruction and its reasoning (chain of thought) per row."""
 
     caption_column: str = "instruction"
+    """The column with the instruction."""
     reasoning_column: str = "reasoning"
+    """The column with the reasoning."""
 
 
 class TripletJsonlSource(JsonlSource):
-    """Like `JsonlSource`; the caption is an instruction, and each line also has the reasoning."""
+    """JSONL files with an image path, an instruction and its reasoning (chain of thought) per line."""
 
     caption_key: str = "instruction"
+    """The field with the instruction."""
     reasoning_key: str = "reasoning"
+    """The field with the reasoning."""
 
 
 class VideoFolderSource(FolderSource):
-    """A folder of videos, in the same layouts as one of pictures."""
+    """A folder of videos, in the same layouts as a folder of images."""
 
     shard_records: int = Field(default=16, ge=1)
-    """Videos per unit of work; fewer if they are large."""
+    """Videos per shard; fewer if they are large."""
 
 
 class VideoWebDatasetSource(WebDatasetSource):
-    """Like `WebDatasetSource`, with members `key.mp4`."""
+    """WebDataset shards with members `key.mp4`."""
 
 
 class TextJsonlSource(Listed):
@@ -127,11 +138,12 @@ class TextJsonlSource(Listed):
 
     kind: Literal["jsonl"] = "jsonl"
     text_key: str = "text"
+    """The field with the text."""
 
 
 class MessagesSource(Listed):
     """Text dialogues in JSON or Parquet: lists of chat messages, with `role` and `content` or ShareGPT's
-    `from` and `value`. Only the assistant's turns are learnt."""
+    `from` and `value`. The loss is on the assistant's turns only."""
 
     kind: Literal["messages"] = "messages"
     messages_key: str | None = None
@@ -143,10 +155,11 @@ class PluginSource(Plugin):
 
     kind: Literal["plugin"] = "plugin"
     shards: int = Field(default=1, ge=1, le=1_000_000)
-    """How often it is called, in parallel, with `shard` (from 0) and `shards`: each call yields its share."""
+    """Number of parallel calls. Each gets `shard` (from 0) and `shards`, and yields its share."""
     shard_records: int = Field(default=256, ge=1)
-    """Records per unit of work in later stages."""
+    """Records per shard in later stages."""
     drop_shards: int = Field(default=64, ge=1)
+    """Shards per drop (data partition)."""
 
 
 # The embedded world --------------------------------------------------------------------------
@@ -154,7 +167,7 @@ class PluginSource(Plugin):
 
 class _Generated(Section):
     generator: int = Field(default=2, ge=1, le=2)
-    """1: the records of release 0.1.0, which has other scenes under the same names."""
+    """Version of the generator. 1: the records of release 0.1.0, which differ under the same names."""
 
     @model_validator(mode="after")
     def _generator_has_options(self) -> Self:
@@ -168,22 +181,26 @@ class Drawn(_Generated):
     """A source that is generated from a seed instead of read."""
 
     count: int = Field(ge=1)
+    """Number of records to generate."""
     size: int = Field(default=64, ge=32, le=1024)
-    """Side in pixels."""
+    """Image side in pixels."""
     seed: int = 0
+    """Random seed of the generator."""
     shard_records: int = Field(default=500, ge=1)
+    """Records per shard."""
     drop_shards: int = Field(default=64, ge=1)
+    """Shards per drop (data partition)."""
 
 
 class DrawnForTests(Drawn):
     """A source that can leave something to test models on."""
 
     hold_out: bool = False
-    """Never show a tenth of the combinations of kind, colour and place."""
+    """Hold out a tenth of the combinations of shape, colour and position, to test generalisation."""
 
 
 class ScenesSource(DrawnForTests):
-    """The embedded world: pictures of 1 to 4 coloured shapes with captions, generated from a seed."""
+    """Synthetic images of 1 to 4 coloured shapes with captions, generated from a seed."""
 
     kind: Literal["scenes"] = "scenes"
     groups: float | None = Field(default=None, gt=0, le=1, exclude_if=is_none)
@@ -197,16 +214,18 @@ class SceneEditsSource(DrawnForTests):
     wrong: float = Field(default=0.02, ge=0, le=1)
     """Share of pairs that do not match their instruction."""
     tasks: dict[EditTask, PositiveFloat] | None = Field(default=None, min_length=1, exclude_if=is_none)
-    """The tasks to draw, with their weights; null: all, in proportions like those of public data."""
+    """The editing tasks to generate, with their weights; null: all, in proportions like those of public
+    data."""
     crowded: bool = Field(default=False, exclude_if=not_)
     """Mostly scenes with several different shapes, in which a model has to find the one that is meant."""
 
 
 class SceneAlbumsSource(Drawn):
-    """Albums of scenes in which a shape recurs, moved and among other shapes. `count` is of pictures."""
+    """Synthetic albums in which a shape recurs, moved and among other shapes. `count` counts images."""
 
     kind: Literal["scene_albums"] = "scene_albums"
     album_pictures: int = Field(default=5, ge=2, le=13)
+    """Images per album."""
 
 
 class SceneVideosSource(DrawnForTests):
@@ -214,6 +233,7 @@ class SceneVideosSource(DrawnForTests):
 
     kind: Literal["scene_videos"] = "scene_videos"
     shard_records: int = Field(default=50, ge=1)
+    """Videos per shard."""
     only: Literal["object"] | None = Field(default=None, exclude_if=is_none)
     """`object`: in each, one shape moves on a plain background, before a still camera; null: every motion."""
 
@@ -223,9 +243,13 @@ class SceneTextsSource(_Generated):
 
     kind: Literal["scene_texts"] = "scene_texts"
     count: int = Field(ge=1)
+    """Number of texts to generate."""
     seed: int = 0
+    """Random seed of the generator."""
     shard_records: int = Field(default=1000, ge=1)
+    """Texts per shard."""
     drop_shards: int = Field(default=64, ge=1)
+    """Shards per drop (data partition)."""
 
 
 # Published datasets, in their own schemas ----------------------------------------------------
@@ -241,23 +265,25 @@ _BlockList = AfterValidator(_is_local)
 
 
 class Fetch(Section):
-    """Limits for fetching pictures by URL."""
+    """Limits for downloading images by URL."""
 
     max_bytes: int = Field(default=50_000_000, ge=1)
-    """Per picture; the download of a larger one is aborted."""
+    """Maximum size of an image; a larger download is aborted."""
     connections: int = Field(default=32, ge=1)
     """Simultaneous connections per worker."""
     per_host: int = Field(default=4, ge=1)
     """Simultaneous connections from one worker to one host."""
     timeout: float = Field(default=20.0, gt=0)
-    """Seconds for one picture, from the first byte sent to the last received, including redirects."""
+    """Timeout in seconds for one image, from the first byte sent to the last received, including
+    redirects."""
     attempts: int = Field(default=3, ge=1)
-    """Per URL; the waits in between grow and are jittered, unless the server asks for a specific wait."""
+    """Attempts per URL, with growing, jittered backoff unless the server sends `Retry-After`."""
     redirects: int = Field(default=5, ge=0)
+    """Maximum number of redirects per URL."""
     private_addresses: bool = False
     """Also fetch from loopback and private networks; only for your own datasets."""
     respect_noai: bool = True
-    """Reject pictures whose X-Robots-Tag says `noai`, `noimageai`, `noindex` or `noimageindex`."""
+    """Reject images whose X-Robots-Tag says `noai`, `noimageai`, `noindex` or `noimageindex`."""
     respect_robots: bool = Field(default=False, exclude_if=not_)
     """Request no URL that its site's robots.txt (RFC 9309) disallows for `nextscale`."""
     robots_agents: tuple[str, ...] = Field(default=(), exclude_if=not_)
@@ -269,9 +295,9 @@ class Fetch(Section):
     contact: str = Field(default="", max_length=200, pattern=r"^[ -~]*$")
     """Your contact address or web page, sent to every server along with this software's name."""
     max_errored: float = Field(default=0.5, ge=0, le=1)
-    """If a larger share of a drop's URLs could not be fetched, nothing is made from the drop."""
+    """Maximum share of a drop's URLs that may fail; above it, downstream assets are blocked."""
     round: int = Field(default=0, ge=0)
-    """Raise it to retry what could not be fetched; nothing else is fetched again."""
+    """Increment it to retry failed downloads; nothing else is downloaded again."""
 
     @model_validator(mode="after")
     def _agents_need_robots(self) -> Self:
@@ -285,11 +311,11 @@ PACE = frozenset({"connections", "per_host", "timeout", "attempts", "contact", "
 
 
 class UrlSource(Listed):
-    """Parquet files with URLs; the pictures are fetched before curation."""
+    """Parquet files with URLs; the images are fetched before curation."""
 
     fetch: Fetch = Fetch()
     shard_records: int = Field(default=10_000, ge=1)
-    """Rows per unit of work."""
+    """Rows per shard."""
 
 
 class UrlListSource(UrlSource):
@@ -297,9 +323,9 @@ class UrlListSource(UrlSource):
 
     kind: Literal["urls"] = "urls"
     url_column: str | None = Field(default=None, coerce_numbers_to_str=True)
-    """Its name, or its number from 1 in a file without a header; null: guessed."""
+    """The URL column: its name, or its number from 1 in a file without a header; null: detected."""
     caption_column: str | None = Field(default=None, coerce_numbers_to_str=True)
-    """The same for captions; null: guessed; empty: there are none."""
+    """The caption column, by name or number; null: detected; empty: no captions."""
 
 
 class MegalithSource(UrlSource):
@@ -321,7 +347,7 @@ class CoyoSource(UrlSource):
 
 
 class CommonCatalogSource(Listed):
-    """CommonCatalog: Parquet with picture bytes in `jpg`, captions in `blip2_caption`, and licences."""
+    """CommonCatalog: Parquet with image bytes in `jpg`, captions in `blip2_caption`, and licences."""
 
     kind: Literal["common_catalog"] = "common_catalog"
 
@@ -331,15 +357,17 @@ class UniWorldSource(Listed):
 
     kind: Literal["uniworld"] = "uniworld"
     shard_records: int = Field(default=1000, ge=1)
+    """Edits per shard."""
 
 
 class RealEditSource(Listed):
-    """RealEdit: CSV with `input_image_name`, `instruction`, `output_image_name`, next to the pictures."""
+    """RealEdit: CSV with `input_image_name`, `instruction`, `output_image_name`, next to the images."""
 
     kind: Literal["realedit"] = "realedit"
     image_folder: str = ""
-    """Folder below `uri` that picture names are relative to; empty means the folder of the CSV file."""
+    """Folder below `uri` that image names are relative to; empty means the folder of the CSV file."""
     shard_records: int = Field(default=1000, ge=1)
+    """Edits per shard."""
 
 
 class ShareGpt4oSource(Listed):
@@ -347,6 +375,7 @@ class ShareGpt4oSource(Listed):
 
     kind: Literal["sharegpt4o"] = "sharegpt4o"
     shard_records: int = Field(default=1000, ge=1)
+    """Edits per shard."""
 
 
 class OmniCorpusSource(UrlSource):
@@ -354,7 +383,7 @@ class OmniCorpusSource(UrlSource):
 
     kind: Literal["omnicorpus"] = "omnicorpus"
     shard_records: int = Field(default=2_000, ge=1)
-    """Pages per unit of work."""
+    """Pages per shard."""
 
 
 class LlavaOneVisionSource(Listed):
@@ -367,9 +396,9 @@ class VideoListSource(Listed):
     """Videos listed by their YouTube id, and found by it among the files below `uri`."""
 
     address: str = Field(default="", pattern=r"^(https?://.*\{id\}.*)?$")
-    """Where to fetch videos that are not there, such as `https://www.youtube.com/watch?v={id}`."""
+    """URL template for downloading missing videos, such as `https://www.youtube.com/watch?v={id}`."""
     shard_records: int = Field(default=64, ge=1)
-    """Rows per unit of work."""
+    """Rows per shard."""
 
 
 class KoalaSource(VideoListSource):
@@ -406,7 +435,9 @@ class Mix(Section, Generic[S]):
 
     kind: Literal["mix"] = "mix"
     parts: dict[str, S] = Field(min_length=1)
+    """The sources by name; none may be another mix."""
     drop_shards: int = Field(default=64, ge=1)
+    """Shards per drop (data partition)."""
 
 
 OneT2I = (
@@ -500,17 +531,24 @@ def without_fetch(source: K) -> K:
 
 
 class Sources(Section):
-    """Where each family's raw data comes from; only pictures with captions (`t2i`) are required."""
+    """The raw datasets, by family (task type); only `t2i` is required. A source's `kind` may be omitted if it
+    has a `target` (a plug-in), or is a folder directly under `t2i`, `subject` or `video`."""
 
     t2i: T2ISource
+    """Text-to-image data: images with captions."""
     understanding: UnderstandingSource | None = None
+    """Image understanding data: dialogues about images (VQA)."""
     edit: EditSource | None = None
+    """Image editing data: input image, instruction and output image."""
     subject: SubjectSource | Literal["t2i"] | None = None
-    """`t2i`: the same pictures, grouped as in their source, for example by folder."""
+    """Groups of images for subject-driven generation. `t2i`: that source's images, grouped as they are
+    stored, for example by folder."""
     video: VideoSource | None = None
+    """Videos, which become interleaved documents of frames and text."""
     text: TextSource | None = None
+    """Text-only data."""
     thinking: ThinkingSource | None = None
-    """Instructions, the reasoning that leads to a picture, and the picture."""
+    """Chain-of-thought data: instruction, reasoning and image."""
 
     @model_validator(mode="before")
     @classmethod

@@ -16,14 +16,14 @@ from nextscale.model.scales import ScaleSchedule, level_schedules
 
 
 class Level(Section):
-    """A resolution level: the scale schedules that its pictures are bucketed into."""
+    """A resolution level: the scale schedules that its images are bucketed into."""
 
     schedule: Literal["table14"] | list[int]
     """`table14`: the paper's 41 aspect ratios; a list: the sides of square grids, coarse to fine."""
     scales: int | None = Field(default=None, ge=1, le=18)
-    """For `table14`: 12 is the 256-level, 16 the 512-level, 18 the 1024-level."""
+    """Number of scales, for `table14`: 12 for 256 pixels, 16 for 512, 18 for 1024."""
     cell: int = Field(default=16, ge=1)
-    """Pixels per side of one grid cell of the finest scale: the tokenizer's stride."""
+    """Pixels per side of a grid cell at the finest scale: the tokenizer's stride (downsampling factor)."""
     margin: int = Field(default=0, ge=0)
     """Pixels per side beyond the last whole cell: SigLIP's 384 pixels are 27 cells of 14, plus 6."""
     pad: bool = Field(default=False, exclude_if=not_)
@@ -53,13 +53,16 @@ class TokenizerStage(Section):
     """One of the tokenizer's three training stages (paper 3.1)."""
 
     steps: int = Field(ge=1)
+    """Optimizer steps."""
     learning_rate: float = Field(default=1e-4, gt=0)
+    """Peak learning rate."""
     warmup_steps: int = Field(default=50, ge=0)
+    """Steps of linear learning rate warm-up."""
     adversarial_start: int | None = Field(default=None, ge=0)
-    """First step with the discriminator; null: never."""
+    """First step with the GAN loss (discriminator); null: never."""
     start_from: Annotated[str | None, Weights()] = Field(default=None, exclude_if=is_none)
-    """A folder with a tokenizer of the same preset to continue from, instead of new weights;
-    `builtin/joint` and `builtin/decoder` come with this package."""
+    """A folder with a tokenizer of the same preset to initialise from; `builtin/joint` and `builtin/decoder`
+    come with this package."""
 
 
 class TokenizerLosses(Section):
@@ -68,13 +71,15 @@ class TokenizerLosses(Section):
     reconstruction: float = Field(default=1.0, ge=0)
     """Mean squared error of pixels in [-1, 1]."""
     perceptual: float = Field(default=1.0, ge=0)
-    """LPIPS. With 0, no VGG-16 weights are needed."""
+    """Perceptual loss (LPIPS). With 0, no VGG-16 weights are needed."""
     adversarial: float = Field(default=0.5, ge=0)
-    """Hinge loss of the patch discriminator, from `adversarial_start` on."""
+    """GAN hinge loss with a patch discriminator, from `adversarial_start` on."""
     codebook: float = Field(default=1.0, ge=0)
+    """VQ codebook loss, which moves codes towards the encoder's outputs."""
     commitment: float = Field(default=0.25, ge=0)
+    """VQ commitment loss, which moves the encoder's outputs towards their codes."""
     semantic: float = Field(default=1.0, ge=0)
-    """1 - cosine between the decoded semantic features and the frozen teacher's."""
+    """Distillation loss: 1 - cosine between the decoded semantic features and the frozen teacher's."""
     clamp: bool = Field(default=False, exclude_if=not_)
     """Whether reconstructions may overshoot pure black and white at no cost, since decoding clamps them.
     Plain backgrounds then come out clean after a short training, instead of speckled."""
@@ -87,61 +92,71 @@ class TokenizerSizes(Section):
     """
 
     codebook_size: int | None = Field(default=None, ge=2, le=2**16)
+    """Number of codes."""
     pixel_width: int | None = Field(default=None, ge=1, le=1024)
-    """Values of a code."""
+    """Dimension of a pixel code."""
     stem: int | None = Field(default=None, ge=1, le=64)
-    """Pixels per side that the CNNs fold into channels; more is cheaper."""
+    """Patch size that the CNNs fold into channels (space-to-depth); larger is cheaper."""
     multipliers: tuple[Annotated[int, Field(ge=1, le=16)], ...] | None = Field(
         default=None, min_length=1, max_length=7
     )
-    """Of the channels, for each resolution of the CNNs, fine to coarse."""
+    """Channel multipliers, one per resolution of the CNNs, fine to coarse."""
     latent_channels: int | None = Field(default=None, ge=1, le=4096)
-    """Between a CNN and the convolution from or to the codes."""
+    """Channels between a CNN and the convolution from or to the codes."""
     encoder_channels: int | None = Field(default=None, ge=1, le=1024)
+    """Base channels of the encoder."""
     encoder_blocks: int | None = Field(default=None, ge=1, le=16)
+    """Residual blocks per resolution of the encoder."""
     decoder_channels: int | None = Field(default=None, ge=1, le=1024)
+    """Base channels of the decoder."""
     decoder_blocks: int | None = Field(default=None, ge=0, le=16)
-    """Residual blocks per resolution; the decoder has one more."""
+    """The decoder has one more residual block per resolution than this."""
     norm_groups: int | None = Field(default=None, ge=1)
-    """Both numbers of channels must be multiples of it."""
+    """Groups of GroupNorm; `encoder_channels` and `decoder_channels` must be multiples of it."""
 
 
 class TokenizerShared(Section):
     """Settings that the image tokenizer's three training stages have in common."""
 
     preset: str
+    """The architecture: `nextflow` (the paper's), `tokenflow-clipb`, `tokenflow-siglip`, or for CPUs `photo`,
+    `scenes`, `scenes-128` and `tiny`. Required without `pretrained`."""
     sizes: TokenizerSizes | None = Field(default=None, exclude_if=is_none)
+    """Overrides of the preset's sizes."""
     level: str | Annotated[list[str], Field(min_length=1)]
-    """Level whose schedules the tokenizer trains on, or several, such as `["256", "512"]`: each takes an
-    equal share of the steps."""
+    """The resolution level to train on, or several, such as `["256", "512"]`, which share the steps equally.
+    Required without `pretrained`."""
     batch_size: int = Field(default=16, ge=1)
-    """Pictures per step, over all workers; a multiple of `workers`. With several levels, those of the
-    smallest: steps at larger levels have fewer pictures, with as many pixels."""
+    """Global batch size in images; a multiple of `workers`. With several levels, that of the smallest: larger
+    levels have fewer images per step, with as many pixels."""
     micro_batch: int | None = Field(default=None, ge=1, exclude_if=is_none)
-    """Images that a worker computes at once, at the smallest level; it changes only the rounding. Null: its
-    whole share of a step, or on a GPU as many as fit."""
+    """Images per forward pass of a worker at the smallest level (gradient accumulation); it changes only the
+    rounding. Null: the worker's whole share of a step, or on a GPU as many as fit."""
     gradient_checkpointing: bool | None = Field(default=None, exclude_if=is_none)
-    """Far less memory for a third more compute. Null: only if a GPU needs it."""
+    """Recompute activations: far less memory for a third more compute. Null: only if a GPU needs it."""
     workers: int = Field(default=2, ge=1)
+    """Data-parallel workers."""
     threads: int = Field(default=1, ge=1)
-    """CPU threads of each worker. Rounding depends on it, so the recipe sets it, never the machine."""
+    """CPU threads per worker. Rounding depends on it, so it is never taken from the machine."""
     checkpoint_every: int = Field(default=200, ge=1)
+    """Steps between checkpoints."""
     ema: float | None = Field(default=None, gt=0, lt=1)
-    """Decay of the published moving average of weights, such as 0.9999; null publishes the last weights."""
+    """Decay of the exponential moving average (EMA) of the weights, such as 0.9999. The EMA weights are the
+    stage's output; null: no EMA."""
     codebook_fit: Literal["kmeans", "damped", "dictionary"] = Field(
         default="kmeans", exclude_if=lambda fit: fit == "kmeans"
     )
-    """How the first codes are fitted. `damped` suits the presets for CPUs and images with flat areas.
-    `dictionary` picks them among the cells of all images, for a codebook with room for each distinct cell."""
+    """Codebook initialisation. `damped` suits the presets for CPUs and images with flat areas. `dictionary`
+    picks codes among the cells of all images, for a codebook with room for each distinct cell."""
     losses: TokenizerLosses = TokenizerLosses()
     vgg16: Annotated[str | None, Weights("path")] = None
     """A local file with torchvision's VGG-16 weights for LPIPS; null: torch's cache or a download."""
     face_oversampling: int = Field(default=1, ge=1)
-    """How often a picture with a face is shown per epoch; with 1, faces are not searched for."""
+    """How often an image with a face is sampled per epoch; with 1, no face detection runs."""
     min_psnr: float = Field(default=15.0, gt=0)
-    """PSNR of held-out pictures, in decibels, below which the blocking check fails."""
+    """Minimum PSNR of held-out images, in dB; below it, a blocking check fails."""
     min_codebook_use: float = Field(default=0.05, gt=0, le=1)
-    """Share of the codebook in use below which the blocking check fails."""
+    """Minimum codebook utilisation; below it (codebook collapse), a blocking check fails."""
 
     @model_validator(mode="after")
     def _check(self) -> Self:
@@ -179,26 +194,28 @@ class TokenizerShared(Section):
 
 
 class Tokenizer(TokenizerShared):
-    """The image tokenizer: a finished one, or up to three training stages."""
+    """The image tokenizer: a pretrained one, or up to three training stages."""
 
     pretrained: Annotated[str | None, Weights()] = Field(default=None, min_length=1, exclude_if=is_none)
-    """A finished tokenizer, used unchanged: `builtin`, an exported model (folder or hub name), a folder of
+    """A pretrained tokenizer, used frozen: `builtin`, an exported model (folder or hub name), a folder of
     `import-tokenizer`, or a file of TokenFlow, VAR or Switti (`owner/name/file` on the hub). Then no other
-    key is needed, and those of the three stages are not used."""
+    key is needed, and those of the three stages are ignored."""
     preset: str | None = None  # type: ignore[assignment]
     level: str | Annotated[list[str], Field(min_length=1)] | None = None  # type: ignore[assignment]
     drops: list[str] | None = Field(default=None, min_length=1)
-    """Drops of pictures to train on, such as `t2i-0000`; null: all, so that new drops require a new training
-    and a new extraction of all tokens. Set it once the tokenizer is good."""
+    """Drops of images to train on, such as `t2i-0000`. Null: all, so a new drop retrains the tokenizer and
+    extracts all tokens again. Set it once the tokenizer is good."""
     semantic: SemanticEncoder = SemanticEncoder()
     keep_semantic: bool = Field(default=False, exclude_if=not_)
-    """Have the asset `tokenizer/semantic` even if neither `joint` nor curation needs it."""
+    """Build the asset `tokenizer/semantic` even if neither `joint` nor curation needs it."""
     pixel: TokenizerStage | None = None
-    """The pixel branch alone, so that the semantic one does not dominate it."""
+    """Stage 1: the pixel branch alone, so that the semantic one does not dominate. Required without
+    `pretrained`."""
     joint: TokenizerStage | None = None
-    """Both branches with one index, everything warm-started; null: no semantic branch."""
+    """Stage 2: both branches with a shared index, warm-started; null: no semantic branch."""
     decoder: TokenizerStage | None = None
-    """Only a pixel decoder of twice the width and depth; indices do not change. null keeps the decoder."""
+    """Stage 3: a pixel decoder of twice the width and depth, with the indices frozen; null: keep the
+    decoder."""
 
     @model_validator(mode="after")
     def _can_be_trained(self) -> Self:
@@ -229,22 +246,22 @@ class Tokenizer(TokenizerShared):
 
 
 class TokenizerEvaluation(Section):
-    """How the tokenizer is measured (paper 6.6, Table 12)."""
+    """Evaluation of the tokenizer's reconstructions (paper 6.6, Table 12)."""
 
     pictures: int = Field(default=256, ge=2)
-    """Maximum number of held-out pictures."""
+    """Maximum number of held-out images."""
     levels: list[str] | None = None
-    """Levels to measure at; null: those it trains on, or for a pretrained one those that the recipe uses."""
+    """Levels to evaluate at; null: those it trains on, or for a pretrained one those that the recipe uses."""
     lpips: bool = False
-    """Measure LPIPS (needs VGG-16, see tokenizer.vgg16)."""
+    """Compute LPIPS; needs VGG-16, see `tokenizer.vgg16`."""
     rfid: bool = False
-    """Measure rFID (needs Inception)."""
+    """Compute reconstruction FID (rFID); needs Inception."""
     inception: Annotated[str | None, Weights("path")] = None
     """A local file with torch-fidelity's Inception weights for rFID; null: torch's cache or a download."""
 
 
 class FaceSettings(Section):
-    """tokenizer/faces, input t2i/captioned (one drop): which pictures show a face."""
+    """tokenizer/faces, input t2i/captioned (one drop): which images show a face."""
 
 
 class TokenizerSettings(Section):

@@ -20,16 +20,16 @@ from nextscale.model.transformer.layout import PackedBatch
 
 @dataclass(frozen=True)
 class Pack:
-    """Documents that together take about as much compute as those of any other pack."""
+    """A packed sequence: documents that together take about as much compute as any other pack."""
 
     batch: PackedBatch
-    """As one sequence of tensors; a transformer returns its loss when it is called with this."""
+    """The documents as one sequence of tensors; a transformer called with it returns the loss."""
     documents: list[DocumentTokens]
-    """As they are stored: sample id, family, and segments with text ids or image codes."""
+    """The stored documents: sample id, family, and segments with text ids or image codes."""
 
 
 class PackDataset(Dataset[Pack]):
-    """The packs of finished `packs/<stage>` outputs, by number. `Project.packs` makes one.
+    """A map-style PyTorch dataset of the packs in `packs/<stage>`. `Project.packs` returns one.
 
     It holds no open file, so a `DataLoader` may fork or spawn workers. Packs differ in length: with a
     `batch_size`, a loader yields lists of them.
@@ -47,9 +47,9 @@ class PackDataset(Dataset[Pack]):
         if not 0 <= caption_dropout <= 1:
             raise UserError(f"cannot be {caption_dropout}", "caption_dropout", "Give a share from 0 to 1")
         self.config = config
-        """Of the transformer that the batches are laid out for."""
+        """The configuration of the transformer that the batches are laid out for."""
         self.epoch = 0
-        """Decides which captions are left out. Workers see its value when they start."""
+        """Seeds the caption dropout; set it before each epoch. Workers read it when they start."""
         self._reader = PackReader(folders, held_out)
         self._loader = PackLoader(self._reader, seed, config, caption_dropout, scale_reweight, None)
 

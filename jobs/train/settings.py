@@ -15,15 +15,17 @@ from nextscale.jobs.pack.settings import Packing, Portion
 
 
 class Change(Section):
-    """What is different from some step of a stage on."""
+    """What changes from some step of a stage on."""
 
     learning_rate: float = Field(gt=0)
+    """The new peak learning rate."""
 
 
 class Lora(Section):
-    """Low-rank adaptation (arXiv 2106.09685) of the decoder's layers, whose own weights are frozen."""
+    """Low-rank adaptation (LoRA, arXiv 2106.09685) of the decoder's layers, whose own weights are frozen."""
 
     rank: int = Field(default=16, ge=1, le=1024)
+    """Rank of the update of each projection."""
     alpha: float | None = Field(default=None, gt=0)
     """The update is scaled by alpha / rank. Null: the rank."""
     targets: list[Literal["attention", "feed_forward"]] = Field(
@@ -33,90 +35,91 @@ class Lora(Section):
 
 
 class Stage(Section):
-    """One training stage (the paper's Table 2)."""
+    """One training stage of the transformer (the paper's Table 2). With a nextscale model as
+    `model.pretrained`, `level`, `dialogue`, `learning_rate` and `packing.max_tokens` default to what suits
+    that model."""
 
     model_config = ConfigDict(use_attribute_docstrings=True)  # the launchpad shows them
 
     level: str
+    """The resolution level to train at: a name in `levels`."""
     mixture: dict[str, Annotated[float, Field(ge=0)]] = Field(default={"t2i": 1.0})
-    """The weight of each family, or of what `select` names: its share of the tokens, relative to the
-    others'."""
+    """Data mixture: the relative share of tokens of each family, or of each name in `select`."""
     select: dict[str, Portion] = Field(default={})
-    """Documents with a share of their own, by name, such as `{best: {family: t2i, min_aesthetic: 6}}`. Those
-    that meet no conditions are left to their whole family."""
+    """Named subsets with their own weight in `mixture`, such as `{best: {family: t2i, min_aesthetic: 6}}`.
+    Documents that match none stay in their family's share."""
     dialogue: bool = False
-    """Whether documents are dialogues, as in fine-tuning: the text tokenizer's markers separate questions
-    from answers, and only answers are learnt."""
+    """Apply the chat template and compute the loss on answers only, as in supervised fine-tuning (SFT)."""
     drops: list[str] | None = Field(default=None, min_length=1)
-    """Drops to train on, such as `t2i-0000`; null: all, so that new drops require a new training. Families of
-    which none is named are read whole."""
+    """Drops to train on, such as `t2i-0000`. Null: all, so a new drop restarts the training. A family of
+    which no drop is named is read whole."""
     start_from: Annotated[str | None, Weights()] = None
-    """What to start from, instead of the stage before: an earlier one, `pretrain_256`, or its checkpoint of
-    some step, `pretrain_256@5000`, with its moments; or the mean weights of several, without moments,
-    `pretrain_256@4000+4500+5000`; or a model of ours, as a folder or by its name on Hugging Face."""
+    """Initial weights, instead of the previous stage's: an earlier stage, `pretrain_256`; one of its
+    checkpoints with the optimizer state, `pretrain_256@5000`; the average of several without it,
+    `pretrain_256@4000+4500+5000`; or a nextscale model, as a folder or Hugging Face name."""
     trainable: Literal["new", "all", "connector", "head"] = "all"
-    """`new`: only the weights added for images; the alignment stage. For alignment in two steps (3.2.2),
-    `connector`: those of them on the input side, with the image embeddings; `head`: their output rows."""
+    """Which weights are trained; the others are frozen. `new`: those added for images (the alignment stage).
+    For alignment in two steps (3.2.2), `connector`: their input side, with the image embeddings; `head`:
+    their output rows."""
     lora: Lora | None = Field(default=None, exclude_if=is_none)
-    """Train a LoRA, such as `{rank: 16}`, instead of the weights. Those added for images learn beside it if
-    `trainable` names them, or if they were never trained. The stage publishes the merged model."""
+    """Train a LoRA, such as `{rank: 16}`, instead of all weights. Those added for images are trained too if
+    `trainable` names them, or if they were never trained. The stage's output is the merged model."""
     steps: int = Field(default=0, ge=0)
-    """How long to train; 0 if `tokens` or `epochs` say so."""
+    """Optimizer steps. Set exactly one of `steps`, `tokens` and `epochs`."""
     tokens: float | None = Field(default=None, gt=0)
-    """How many tokens to train on, such as `3.4e12`."""
+    """Token budget, such as `3.4e12`."""
     epochs: float | None = Field(default=None, gt=0)
-    """How often to train on all packs."""
+    """Passes over all packs."""
     packs_per_step: int = Field(default=2, ge=1)
-    """Over all workers."""
+    """Global batch size, in packs (packed sequences). A worker with several accumulates their gradients."""
     workers: int = Field(default=2, ge=1)
-    """Processes that share each step, each with a GPU if there are any."""
+    """Data-parallel workers, each with a GPU if there are any."""
     min_workers: int | None = Field(default=None, ge=1)
-    """How many workers are enough. While machines are lost, training goes on with those that are left, and
-    from the first checkpoint after they are back with all. Null always waits for all."""
+    """Elastic training: after a failure, continue with at least this many workers, and with all from the
+    first checkpoint after they return. Null: always wait for all."""
     threads: int = Field(default=1, ge=1)
-    """CPU threads of each worker. Rounding depends on it, so it is set here and never by the machine."""
+    """CPU threads per worker. Rounding depends on it, so it is never taken from the machine."""
     zero_stage: int = Field(default=1, ge=1, le=3)
-    """What DeepSpeed shards over the workers. 1: moments; 2: also gradients; 3: also weights. Left out, it
-    is the lowest that fits the GPUs."""
+    """DeepSpeed ZeRO stage. 1 shards the optimizer state, 2 also the gradients, 3 also the weights. If
+    omitted, the lowest that fits the GPUs."""
     offload_optimizer: bool = False
-    """Keep fp32 weights and moments in the CPU's memory and update them there, with `threads`: 12 bytes per
-    weight less on the GPUs, over all workers, but slower steps."""
+    """Offload fp32 weights and optimizer state to the CPU and update them there, with `threads`: 12 bytes per
+    parameter less on the GPUs, over all workers, but slower steps."""
     learning_rate: float = Field(ge=0)
-    """With 0, the stage measures its losses and changes no weight."""
+    """Peak learning rate. With 0, the stage measures its losses and changes no weight."""
     new_learning_rate: float | None = Field(default=None, ge=0)
-    """Of the weights added for images, if they should learn faster than those of a published language model.
-    It rises and falls with `learning_rate`."""
+    """Peak learning rate of the weights added for images, on the same schedule; null: `learning_rate`."""
     embedding_learning_rate: float | None = Field(default=None, ge=0, exclude_if=is_none)
-    """Of the text embeddings, such as ten times `learning_rate` where most words are rare. It rises and falls
-    with `learning_rate`."""
+    """Peak learning rate of the text embeddings, on the same schedule, such as ten times `learning_rate`
+    where most words are rare."""
     optimizer: Literal["adamw", "muon"] = Field(default="adamw", exclude_if=lambda name: name == "adamw")
     """`muon` updates the decoder's matrices with Muon, and the rest with AdamW. It is for small models: every
     worker holds all weights and computes in fp32, whatever `zero_stage` and `offload_optimizer` say."""
     warmup_steps: int = Field(default=20, ge=0)
+    """Steps of linear learning rate warm-up."""
     final_learning_rate: float = Field(default=0.1, ge=0, le=1)
-    """At the last step, as a share of `learning_rate`."""
+    """Learning rate at the last step, as a share of `learning_rate`."""
     decay: float = Field(default=1.0, ge=0, le=1)
-    """Share of the steps, at the end, over which the learning rate falls along a cosine. With 0 it stays at
-    its peak, and a stage with more `steps` continues where the shorter one ended."""
+    """Share of the steps, at the end, with cosine decay: 1 is a cosine schedule, 0.2 warmup-stable-decay.
+    With 0 the rate stays at its peak, and a stage with more `steps` resumes where the shorter one ended."""
     changes: dict[Annotated[int, Field(ge=1)], Change] = Field(default={})
-    """What changes after some steps, such as `{5000: {learning_rate: 5e-5}}` where the loss rose. Training
-    continues from the last checkpoint before."""
+    """Changes by step, such as `{5000: {learning_rate: 5e-5}}` after a loss spike. Training resumes from the
+    last checkpoint up to that step."""
     weight_decay: float = Field(default=0.05, ge=0)
-    """Of matrices; norms and biases do not decay."""
+    """Weight decay of matrices; norms and biases have none."""
     decay_embeddings: bool = False
     """Whether `weight_decay` also applies to embeddings."""
     caption_dropout: float = Field(default=0.1, ge=0, le=1)
-    """Share of captions left out, for classifier-free guidance."""
+    """Probability of dropping a caption, which trains classifier-free guidance (CFG)."""
     scale_reweight: float = Field(default=0.0, ge=0)
-    """Alpha of eq. 2; the paper uses 0.9 from the 512-level on."""
+    """Loss reweighting towards coarse scales: alpha of eq. 2. The paper uses 0.9 from 512 pixels on."""
     gradient_checkpointing: bool = False
-    """Keep only the layer inputs for the backward pass: far less memory for a third more compute. Left
-    out, it is on if the GPUs need it."""
+    """Recompute activations in the backward pass: far less memory for a third more compute. If omitted, it is
+    on if the GPUs need it."""
     checkpoint_every: int = Field(default=200, ge=1)
-    """Steps between two checkpoints. The two newest stay, and the one with the lowest loss of held-out
-    documents."""
+    """Steps between checkpoints. The two newest are kept, and the one with the lowest validation loss."""
     keep_every: int | None = Field(default=None, ge=1)
-    """Also keep a checkpoint of every so many steps."""
+    """Also keep a checkpoint every this many steps."""
     packing: Packing
 
     @model_validator(mode="after")

@@ -59,25 +59,30 @@ class Asked(Section):
     """Settings of a model, whatever runs it."""
 
     model: str
+    """The model's name on the server."""
     temperature: float = Field(default=0.0, ge=0, le=2)
+    """Sampling temperature; 0 is greedy decoding."""
     max_tokens: int = Field(default=512, ge=1)
-    """Per answer; a longer one is cut off and does not count."""
+    """Maximum tokens per answer; a truncated answer is discarded."""
     max_side: int = Field(default=768, ge=32)
-    """Pixels; larger pictures are scaled down before they are sent."""
+    """Larger images are downscaled to this many pixels per side before they are sent."""
     prompts: dict[str, str] = Field(default_factory=dict)
-    """Texts that replace prompts of `jobs/vlm/prompts`, by name, with the same `{placeholders}`."""
+    """Overrides for the prompt templates in `jobs/vlm/prompts`, by name, with the same `{placeholders}`."""
     round: int = Field(default=0, ge=0)
-    """Raise it to retry questions that did not reach the model; answered ones are not asked again."""
+    """Increment it to retry requests that did not reach the model; answered ones are not sent again."""
     min_answered: float = Field(default=0.98, ge=0, le=1)
-    """If a smaller share of a drop's questions reached the model, nothing is made from the drop."""
+    """Minimum share of a drop's requests that must reach the model; below it, downstream assets are
+    blocked."""
     max_malformed: float = Field(default=0.25, ge=0, le=1)
-    """Share of the answers that may be cut off, echoes, contradictions or of another form."""
+    """Maximum share of answers that are truncated, echo the prompt, contradict themselves or have the wrong
+    format."""
     max_identical: int | None = Field(default=15, ge=1)
-    """How many different images in a row may get the same text as their answer; null for any number."""
+    """Maximum number of consecutive, different images with the same answer; null: no limit."""
     short_prompts: bool | None = None
-    """Prompts of one sentence, for small models. Null: only for `transformers` below 2 billion weights."""
+    """Use one-sentence prompts, for small models. Null: only for `transformers` below 2 billion
+    parameters."""
     fill_captions: bool = False
-    """Whether it captions the images that have no usable caption, although `captions.by` is `source`."""
+    """Caption the images that have no usable caption, even if `captions.by` is `source`."""
 
 
 class OpenAiEndpoint(Asked):
@@ -85,22 +90,23 @@ class OpenAiEndpoint(Asked):
 
     kind: Literal["openai"] = "openai"
     base_url: str
-    """Such as `http://127.0.0.1:8000/v1`."""
+    """The API's base URL, such as `http://127.0.0.1:8000/v1`."""
     api_key: str | None = "OPENAI_API_KEY"
     """Name of the environment variable that holds the key; null if the server needs none."""
     concurrency: int = Field(default=16, ge=1)
     """Concurrent requests per worker."""
     requests_per_minute: int | None = Field(default=None, ge=1)
-    """Per worker."""
+    """Rate limit per worker; null: none."""
     timeout: float = Field(default=120.0, gt=0)
-    """Seconds per answer."""
+    """Timeout in seconds per answer."""
     attempts: int = Field(default=4, ge=1)
-    """Per question: after errors, refusals and malformed answers."""
+    """Attempts per request; errors, refusals and malformed answers are retried."""
     retry_wait: float = Field(default=1.0, gt=0)
-    """Seconds before the first retry after an error; each further wait is twice as long, with jitter."""
+    """Seconds before the first retry after an error; then exponential backoff with jitter."""
     input_price: float = Field(default=0.0, ge=0)
-    """Per million tokens, in any currency; the cost in the metadata uses the same one."""
+    """Price per million input tokens, in any currency, for the cost in the asset's metadata."""
     output_price: float = Field(default=0.0, ge=0)
+    """Price per million output tokens."""
     extra_body: _ExtraBody = Field(default_factory=dict)
     """Added to every request, such as `{reasoning_effort: low}`; null removes one of our parameters."""
 
@@ -121,19 +127,22 @@ class OpenAiEndpoint(Asked):
 
 
 class InClusterVllm(Asked):
-    """vLLM on the cluster's own GPUs. `model` is a folder or a hub name."""
+    """vLLM on the cluster's own GPUs."""
 
     kind: Literal["vllm"] = "vllm"
     model: Annotated[str, Weights()]
+    """A local folder or a Hugging Face name."""
     engines: int = Field(default=1, ge=1)
     """Replicas; each takes the GPUs that one engine needs."""
     batch_size: int = Field(default=64, ge=1)
+    """Requests that an engine gets at once."""
     max_model_len: int = Field(default=8192, ge=512)
+    """vLLM's context length in tokens."""
     command: str | None = Field(default=None, pattern=r"\S")
     """Starts a server from another environment, such as `/opt/vllm/bin/vllm serve`; no shell reads it.
     Null runs vLLM in this environment, through `ray.data.llm`."""
     gpus: int = Field(default=1, ge=0)
-    """With `command`: of each server."""
+    """With `command`: GPUs per server."""
     start_timeout: float = Field(default=1800.0, gt=0)
     """With `command`: seconds until a server must be ready."""
     extra_body: _ExtraBody = Field(default_factory=dict)
@@ -147,26 +156,28 @@ class InClusterVllm(Asked):
 
 
 class TransformersModel(Asked):
-    """An image-text-to-text model of transformers, loaded by each worker. `model` is a folder or hub name."""
+    """An image-text-to-text model of transformers, loaded by each worker."""
 
     kind: Literal["transformers"] = "transformers"
     model: Annotated[str, Weights()]
+    """A local folder or a Hugging Face name."""
     max_tokens: int = Field(default=256, ge=1)
-    """Per answer. Of a longer one, the finished sentences count."""
+    """Maximum tokens per answer. Of a truncated one, the complete sentences are kept."""
     fill_captions: bool = True
     split_images: bool = False
-    """Whether a model that can tile images does so. That shows it small print, and takes much longer."""
+    """Let a model that supports it split images into tiles: better for small print, but much slower."""
     repetition_penalty: float = Field(default=1.1, ge=1)
-    """For tokens that are already in the answer; those of the prompt are not penalised."""
+    """Penalty on tokens that are already in the answer; those of the prompt are not penalised."""
     attempts: int = Field(default=2, ge=1)
-    """Per question: after refusals and malformed answers."""
+    """Attempts per request; refusals and malformed answers are retried."""
     device: Literal["auto", "cpu", "cuda"] = "auto"
     """`auto`: a GPU per worker, if there are any."""
     workers: int | None = Field(default=None, ge=1)
-    """Null: one per GPU; on CPUs, as many as cores and memory allow."""
+    """Parallel workers. Null: one per GPU; on CPUs, as many as cores and memory allow."""
     threads: int = Field(default=1, ge=1)
-    """Of each worker on a CPU."""
+    """CPU threads per worker."""
     batch_size: int = Field(default=8, ge=1)
+    """Requests per batch."""
 
 
 VlmSettings = Annotated[

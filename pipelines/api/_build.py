@@ -36,16 +36,17 @@ class RunResult:
     """What a run made or reused."""
 
     home: str
+    """The home (output directory), as an absolute path or a URI."""
     recipe: Recipe
-    """With all overrides."""
+    """The recipe with all overrides."""
     outputs: list[StageResult]
     """Inputs first; each has `asset`, `partition`, `counts`, `seconds`, `reused` and `folder`."""
     warnings: list[str]
-    """Of the checks that do not block."""
+    """Messages of the non-blocking checks that failed."""
     broken: list[str]
     """A line for each output that lost records."""
     made_by_others: int = 0
-    """How many outputs were made for variants and further seeds; they are not among `outputs`."""
+    """Number of outputs made for variants and further seeds; they are not among `outputs`."""
 
     def __repr__(self) -> str:
         return "\n".join([*map(done_line, self.outputs), *(f"warning: {line}" for line in self.warnings)])

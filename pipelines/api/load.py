@@ -26,7 +26,7 @@ def load(
     device: str | torch.device | None = None,
     dtype: str | torch.dtype | None = None,
 ) -> Model:
-    """Load a model. None of its author's code runs.
+    """Load a model. No remote code is executed.
 
     Args:
         model: a shipped model, such as `builtin`; a folder that `nextscale export` wrote, or its name on
@@ -34,7 +34,7 @@ def load(
             one that the home has trained; if the default home has none, the default shipped model.
         home: a folder or `s3://bucket/prefix`. Default: `$NEXTSCALE_HOME`, else `./.nextscale`.
         stage: the home's training stage. Default: the last trained one.
-        step: the checkpoint of this step, also while the stage trains; or the mean of several: `"400+500"`.
+        step: this step's checkpoint, also while the stage trains; or the average of several: `"400+500"`.
         device: default: a GPU if there is one.
         dtype: `bfloat16`, `float16` or `float32`. Default: bfloat16 on a GPU that has it, else float32.
 

@@ -28,7 +28,7 @@ Selection = str | Sequence[str]
 
 
 class Project:
-    """A recipe and the home that stores its results. Creating one leaves the home as it is.
+    """A recipe and the home that stores its results. Creating one writes nothing.
 
     Every call reads the recipe again, so an edit of its file counts at once. All raise `UserError` for what a
     caller can fix.
@@ -49,7 +49,7 @@ class Project:
         fit: int | str | None = None,
     ) -> None:
         self.home = resolve_home(None if home is None else os.fspath(home))
-        """As an absolute path or a URI."""
+        """The home (output directory), as an absolute path or a URI."""
         self._named = None if recipe is None else os.fspath(recipe)
         self._found = self._named and _anchored(self._named)
         self._overrides = _as_lines(overrides or ())
@@ -61,14 +61,15 @@ class Project:
         return f"nextscale.Project({self._recipe!r}, home={self.home!r})"
 
     def run(self, select: Selection | None = None, *, rebuild: Selection | None = None) -> RunResult:
-        """Make the selected assets and all that they need, unless they exist; progress goes to stderr.
+        """Materialise the selected assets and their dependencies, unless cached; progress goes to stderr.
 
-        After an interrupt or an error, the same call continues. A local Ray starts when it is first needed,
+        After an interrupt or an error, the same call resumes. A local Ray starts when it is first needed,
         and stays for later runs. The home remembers the recipe.
 
         Args:
-            select: default: everything.
-            rebuild: assets to make again if older code made them.
+            select: keys (`t2i/captioned`), patterns (`packs/*`) or groups (`group:curation_t2i`); `key+`
+                adds everything downstream. Default: all assets.
+            rebuild: assets to recompute if older code made them.
         """
         from nextscale.pipelines.api._guest import as_guest
 
@@ -89,7 +90,7 @@ class Project:
         return build(_with_selected(workspace, _joined(select)), _joined(select), _joined(rebuild))
 
     def status(self) -> list[StageStatus]:
-        """The state of every output, inputs first: `fresh`, `outdated`, `stale`, `missing` or `failed`."""
+        """The state of every output, upstream first: `fresh`, `outdated`, `stale`, `missing` or `failed`."""
         return self._workspace().statuses()
 
     def compare(self) -> dict[str, Any]:
@@ -103,7 +104,7 @@ class Project:
         return _finished(self._workspace(), key)
 
     def catalogue(self, key: str, columns: Sequence[str] | None = None) -> pa.Table:
-        """A row for each record that went into an asset, with its `status`, `reason` and measures."""
+        """A table with a row for each input record of an asset: its `status`, `reason` and measures."""
         import pyarrow as pa
 
         from nextscale.infra.manifest import read_manifest, read_table
@@ -132,12 +133,12 @@ class Project:
         caption_dropout: float = 0.0,
         config: TransformerConfig | None = None,
     ) -> PackDataset:
-        """The finished packs of a training stage, as a torch dataset.
+        """The packed sequences of a training stage, as a PyTorch dataset for your own `DataLoader`.
 
         Args:
-            held_out: those of the documents that no training reads, instead of the others.
-            caption_dropout: the share of images whose text is left out, as guidance needs.
-            config: of the transformer that reads them. Default: of the recipe's `model`.
+            held_out: the validation split instead of the training split.
+            caption_dropout: the probability of dropping a caption, for classifier-free guidance.
+            config: the configuration of the transformer that reads them. Default: the recipe's `model`.
         """
         from nextscale.jobs.fingerprints._pins import pinned
         from nextscale.jobs.models.load import load_text, tokenizer_config, transformer_config

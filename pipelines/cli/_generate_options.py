@@ -32,11 +32,11 @@ PromptFile = Annotated[
 ]
 Images = Annotated[
     list[Path] | None,
-    Option("--image", "-i", help="Input picture: to edit, to describe, or as an example. Repeatable."),
+    Option("--image", "-i", help="Input image: to edit, to describe, or as an example. Repeatable."),
 ]
 Mask = Annotated[
     Path | None,
-    Option(help="Inpaint the last --image: white is redrawn, and all other pixels stay exactly as they are."),
+    Option(help="Inpaint the last --image: white is regenerated, and all other pixels stay unchanged."),
 ]
 KindOfPrompt = Annotated[
     PromptKind | None,
@@ -48,13 +48,13 @@ KindOfPrompt = Annotated[
 NegativePrompt = Annotated[
     str | None, Option(help="What the images should not show. Needs guidance above 1.")
 ]
-Text = Annotated[bool, Option("--text", help="Write text instead of a picture.")]
-Think = Annotated[bool, Option("--think", help="Write text first, then the picture.")]
-Interleaved = Annotated[bool, Option("--interleaved", help="Write text and pictures until the model stops.")]
+Text = Annotated[bool, Option("--text", help="Generate text instead of an image.")]
+Think = Annotated[bool, Option("--think", help="Generate a chain of thought, then the image.")]
+Interleaved = Annotated[bool, Option("--interleaved", help="Generate interleaved text and images.")]
 Samples = Annotated[
-    int, Option("--n", min=1, max=64, help="Samples per prompt. In a single file, several come as a sheet.")
+    int, Option("--n", min=1, max=64, help="Samples per prompt. In a single file, several come as a grid.")
 ]
-Seed = Annotated[int, Option(min=0, help="The same seed gives the same pictures.")]
+Seed = Annotated[int, Option(min=0, help="The same seed gives the same images.")]
 Aspect = Annotated[
     str | None,
     Option(
@@ -68,24 +68,24 @@ Step = Annotated[
     Option(
         metavar="STEP[+STEP...]",
         help="Use the stage's checkpoint of this step, also while it is still training; "
-        "or the mean of several, such as 400+500.",
+        "or the average of several, such as 400+500.",
     ),
 ]
-ShowScales = Annotated[bool, Option("--show-scales", help="Show each picture as it was after every scale.")]
-Refine = Annotated[bool, Option("--refine", help="Draw with the diffusion decoder, if the model has one.")]
+ShowScales = Annotated[bool, Option("--show-scales", help="Show each image as it was after every scale.")]
+Refine = Annotated[bool, Option("--refine", help="Decode with the diffusion decoder, if the model has one.")]
 MaxText = Annotated[int, Option(min=1, help="Maximum number of text tokens.")]
-MaxImages = Annotated[int, Option(min=1, help="Maximum number of --interleaved pictures.")]
+MaxImages = Annotated[int, Option(min=1, help="Maximum number of --interleaved images.")]
 Guidance = Annotated[
-    float | None, Option(min=0, help=f"Weight of the prompt; 1 means no guidance. {RECIPES}")
+    float | None, Option(min=0, help=f"Classifier-free guidance (CFG) scale; 1 means none. {RECIPES}")
 ]
 ImageGuidance = Annotated[
-    float | None, Option(min=0, help=f"Weight of --image; if unset, the same as the prompt's. {RECIPES}")
+    float | None, Option(min=0, help=f"CFG scale of --image; if unset, the same as the prompt's. {RECIPES}")
 ]
 Temperature = Annotated[
-    float | None, Option(min=0.01, help=f"Below 1 is safer, above 1 more varied. {RECIPES}")
+    float | None, Option(min=0.01, help=f"Sampling temperature; higher is more varied. {RECIPES}")
 ]
 FinalTemperature = Annotated[
-    float | None, Option(min=0.01, help=f"For the finest scale; if unset, the same for all. {RECIPES}")
+    float | None, Option(min=0.01, help=f"Temperature at the finest scale; if unset, constant. {RECIPES}")
 ]
 SkippedScales = Annotated[
     int | None,
@@ -96,10 +96,8 @@ Dtype = Annotated[
     str | None,
     Option(help="bfloat16, float16 or float32. Default: bfloat16 on a GPU that has it, else float32."),
 ]
-TopK = Annotated[
-    int | None, Option(min=0, help=f"Sample from the k most likely codes; 0 means all. {RECIPES}")
-]
+TopK = Annotated[int | None, Option(min=0, help=f"Top-k sampling of image codes; 0 keeps all. {RECIPES}")]
 TopP = Annotated[
     float | None,
-    Option(min=0.01, max=1, help=f"Sample from the likeliest codes of this total share. {RECIPES}"),
+    Option(min=0.01, max=1, help=f"Nucleus (top-p) sampling of image codes; 1 keeps all. {RECIPES}"),
 ]

@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 
 
 def compare(home: HomeOption = None, as_json: JsonOption = False) -> None:
-    """Compare the variants of a home's recipe: what differs, and means and spreads over the seeds.
+    """Compare the variants (ablations) of a home's recipe: what differs, means and spreads over the seeds.
 
     It shows what is finished, also during a run. `nextscale up` has the same with curves.
 

@@ -27,7 +27,7 @@ RFID_PICTURES = 5000
 
 def evaluate_tokenizer(
     pictures: Annotated[
-        Path, typer.Argument(help="Folder of pictures; subfolders are included.", metavar="PICTURES")
+        Path, typer.Argument(help="Folder of images; subfolders are included.", metavar="PICTURES")
     ],
     tokenizer: Annotated[
         Path | None,
@@ -42,11 +42,11 @@ def evaluate_tokenizer(
         list[int] | None,
         typer.Option(
             min=1,
-            help="Pixels per side of a square picture; other shapes get about the same area. Repeatable. "
+            help="Pixels per side of a square image; other shapes get about the same area. Repeatable. "
             "Default: the sizes that the home's tokenizer was trained on, else 256.",
         ),
     ] = None,
-    square: Annotated[bool, typer.Option("--square", help="Crop all pictures to squares.")] = False,
+    square: Annotated[bool, typer.Option("--square", help="Crop all images to squares.")] = False,
     lpips: Annotated[bool, typer.Option("--lpips", help="Also measure LPIPS, which needs VGG-16.")] = False,
     vgg16: Annotated[
         str | None,
@@ -66,19 +66,19 @@ def evaluate_tokenizer(
     ] = None,
     out: Annotated[
         Path | None,
-        typer.Option("--out", "-o", help="PNG file to write: each picture above its reconstruction."),
+        typer.Option("--out", "-o", help="PNG file to write: each image above its reconstruction."),
     ] = None,
     as_json: JsonOption = False,
 ) -> None:
-    """Measure how well an image tokenizer reconstructs pictures.
+    """Measure how well an image tokenizer reconstructs images.
 
-    At each size, every picture is scaled and cropped to the tokenizer's nearest aspect ratio, encoded into
+    At each size, every image is scaled and cropped to the tokenizer's nearest aspect ratio, encoded into
     token indices, decoded again, and compared as 8-bit pixels:
 
     - PSNR (decibels) and SSIM (at most 1): similarity pixel by pixel; higher is better
     - LPIPS (from 0): perceptual distance; lower is better
-    - rFID (from 0): distance between the two sets of pictures; lower is better. It needs thousands of
-      pictures, and only figures for the same number of pictures are comparable
+    - rFID (from 0): distance between the two sets of images; lower is better. It needs thousands of
+      images, and only figures for the same number of images are comparable
     - codebook use: the share of the codes that are used
 
     Examples:

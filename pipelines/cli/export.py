@@ -34,9 +34,9 @@ def export(
 ) -> None:
     """Export a home's trained model as a folder: transformer, image tokenizer, semantic encoder, cards.
 
-    The model card says how well the model draws and what it fails at; each stage's data card has its
-    sources, licences and filters. Draw with the folder, upload it to Hugging Face, or start other trainings
-    from its parts.
+    The model card says how well the model scores and what it fails at; each stage's data card has its
+    sources, licences and filters. Generate with the folder, upload it to Hugging Face, or start other
+    trainings from its parts.
 
     Examples:
 

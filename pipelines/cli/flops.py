@@ -42,8 +42,8 @@ def flops(
         list[int] | None,
         typer.Option(help="Layer width h for the paper's comparison. Repeatable. Default: 2048 and 4096."),
     ] = None,
-    experts: Annotated[int, typer.Option(help="Experts of each feed-forward layer; 0 is a dense one.")] = 0,
-    active_experts: Annotated[int, typer.Option(help="How many of them compute a token.")] = 0,
+    experts: Annotated[int, typer.Option(help="MoE: experts per feed-forward layer; 0 is dense.")] = 0,
+    active_experts: Annotated[int, typer.Option(help="MoE: experts per token.")] = 0,
     as_json: JsonOption = False,
 ) -> None:
     """Count the FLOPs of an image: the paper's analysis (A.2) next to the real architecture.

@@ -74,7 +74,7 @@ def generate(
     device: flags.Device = None,
     dtype: flags.Dtype = None,
 ) -> None:
-    """Generate pictures and text with the trained model of the home; without one, with that of nextscale.
+    """Generate images and text with the home's trained model, or else with a shipped one.
 
     Examples:
 
@@ -82,13 +82,13 @@ def generate(
     - `nextscale generate "a red circle" "two blue stars" --n 8 --seed 7 --guidance 3 --aspect 16:9`
     - `nextscale generate --prompts prompts.txt -o samples`: a file for each image; run it again to continue
     - `nextscale generate "a circle" --negative-prompt "a red circle" --guidance 3`
-    - `nextscale generate "a red circle" --show-scales`: how the picture comes into being, scale by scale
-    - `nextscale generate "a red circle" --skipped-scales 1`: a faster draft of the same picture
-    - `nextscale generate "a red circle" --refine`: the same codes, drawn by the diffusion decoder
+    - `nextscale generate "a red circle" --show-scales`: the image after each scale
+    - `nextscale generate "a red circle" --skipped-scales 1`: a faster draft of the same image
+    - `nextscale generate "a red circle" --refine`: the same codes, decoded by the diffusion decoder
     - `nextscale generate "Change the background to black." --image circle.png -o dark.png`: an edit
     - `nextscale generate "a red circle left of a blue star" --image in.png --mask right.png`: inpainting
-    - `nextscale generate "a red circle" --stage pretrain_256 --step 500`: how training is getting on
-    - `nextscale generate --text --image circle.png`: describe a picture
+    - `nextscale generate "a red circle" --stage pretrain_256 --step 500`: sample a checkpoint
+    - `nextscale generate --text --image circle.png`: describe an image
     - `nextscale generate "<image> is to <image> as <image> is to" -i a.png -i b.png -i c.png`: by example
     - `nextscale generate --think "draw a shape with three sides in the colour of grass"`: text first
     - `nextscale generate --interleaved "a story about a red circle on a white background" -o story.md`
@@ -219,7 +219,7 @@ def _read_file(file: Path) -> Iterator[str]:
 
 
 def watch_writing(view: View, name: str, mode: Mode, refine: bool = False) -> Progress:
-    """Start a progress bar for scales if the mode writes pictures, and one for tokens if it writes text."""
+    """Start a progress bar for scales if the mode writes images, and one for tokens if it writes text."""
     units = {Mode.picture: ["scales"], Mode.text: ["tokens"]}.get(mode, ["tokens", "scales"])
     units += ["refined"] * refine
     reports = {unit: view.watch(name, unit if len(units) > 1 else None) for unit in units}

@@ -39,7 +39,7 @@ def import_tokenizer(
         Path | None, typer.Option(help="JSON file to write: how each tensor was used.", metavar="FILE")
     ] = None,
 ) -> None:
-    """Import a tokenizer of TokenFlow, VAR or Switti. It gives the same indices and pictures as their code.
+    """Import a tokenizer of TokenFlow, VAR or Switti. It gives the same indices and images as their code.
 
     TokenFlow's CLIP file works at 224 and 256 pixels, its SigLIP file at 384, VAR's at 256, and Switti's at
     512 and 1024. Every tensor in the file is accounted for; a missing or unknown tensor or a wrong shape is

@@ -50,36 +50,36 @@ from nextscale.pipelines.cli.output_file import NothingWritten
 INTERRUPTED = 130
 
 HELP = """
-Trains a model that generates pictures from text, starting from captioned pictures: curates them, trains an
+Trains a model that generates images from text, starting from captioned images: curates them, trains an
 image tokenizer, turns the data into packs of tokens, and trains a transformer on these. Every step is a
-Dagster asset with lineage, counts and pictures. Any command can be killed at any time: run it again to
+Dagster asset with lineage, counts and images. Any command can be killed at any time: run it again to
 continue, with byte-identical results.
 
-A **recipe** is a YAML file that describes a whole project: where the pictures come from, the filters, the
+A **recipe** is a YAML file that describes a whole project: where the images come from, the filters, the
 resolution levels, the tokenizer, the model and its training stages. Use a shipped one (`demo`, `folder`),
 edit a copy, or change single settings with `--set`. A **home** is the folder (or `s3://bucket/prefix`) that
 stores everything built from a recipe; nothing is built twice.
 
 Examples:
 
-- `nextscale demo`: the whole pipeline on a laptop, from pictures to a trained model, without downloads
+- `nextscale demo`: the whole pipeline on a laptop, from images to a trained model, without downloads
 - `nextscale up`: view the results in a browser
-- `nextscale generate "a red circle" -o circle.png`: pictures from the trained model
+- `nextscale generate "a red circle" -o circle.png`: images from the trained model
 - `nextscale serve`: the same for programs, behind OpenAI's protocol
 - `nextscale export -o my-model`: the trained model as a folder to share, with its model card
 - `nextscale inspect ./holiday`: what is in a folder, and the lines of recipe that read it
-- `nextscale run --recipe folder --set sources.t2i.uri=./holiday`: train on your own captioned pictures
+- `nextscale run --recipe folder --set sources.t2i.uri=./holiday`: train on your own captioned images
 - `nextscale run --recipe demo --select t2i/captioned`: stop after curation; `--select` takes asset keys
   (`t2i/captioned`), patterns (`packs/*`) and groups (`group:curation_t2i`), separated by commas
 - `nextscale import-tokenizer tokenflow_clipb_32k_enhanced.pt -o tokenflow`: convert published weights
-- `nextscale evaluate-tokenizer ./holiday --size 256`: how well a tokenizer reconstructs your pictures
+- `nextscale evaluate-tokenizer ./holiday --size 256`: how well a tokenizer reconstructs your images
 - `nextscale flops`: the FLOPs of an image, by the paper's count and for the real model
 - `nextscale plan --recipe paper-7b`: what a recipe will take, in hours, storage and money
 - `nextscale schema > recipe.schema.json`: completion and checks for recipes in your editor
 - `nextscale status`: what exists and what is out of date, and why
 - `nextscale models`: every model that the home holds, whatever recipe or release trained it
 - `nextscale compare`: the results of a recipe's `variants` and `seeds`, side by side
-- `nextscale trace ./holiday/beach.jpg`: what happened to a picture, up to the checkpoints that saw it
+- `nextscale trace ./holiday/beach.jpg`: what happened to an image, up to the checkpoints that saw it
 - `nextscale forget ./holiday/beach.jpg`: remove it from all packs
 """
 

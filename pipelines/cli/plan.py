@@ -52,7 +52,7 @@ def plan(
     cpus: Annotated[
         int | None,
         typer.Option(
-            min=1, help=f"Its cores. Default: this machine's; for a cluster, {CORES_PER_GPU} per GPU."
+            min=1, help=f"CPU cores. Default: this machine's; for a cluster, {CORES_PER_GPU} per GPU."
         ),
     ] = None,
     runs: Annotated[
@@ -62,15 +62,15 @@ def plan(
     tflops: Annotated[
         float | None, typer.Option(min=0.001, help="TFLOP/s that one of your GPUs reached in a training.")
     ] = None,
-    gpu_price: Annotated[float, typer.Option(min=0, help="Of one GPU for an hour.")] = 0,
-    cpu_price: Annotated[float, typer.Option(min=0, help="Of one core for an hour.")] = 0,
-    storage_price: Annotated[float, typer.Option(min=0, help="Of a terabyte for a month.")] = 0,
+    gpu_price: Annotated[float, typer.Option(min=0, help="Price per GPU-hour.")] = 0,
+    cpu_price: Annotated[float, typer.Option(min=0, help="Price per core-hour.")] = 0,
+    storage_price: Annotated[float, typer.Option(min=0, help="Price per terabyte-month.")] = 0,
     as_json: JsonOption = False,
     fit: FitOption = None,
     card: Annotated[
         str | None,
         typer.Option(
-            help="Their kind, such as RTX-4090, L40S or A100-40, or their GiB. Default: this machine's, "
+            help="GPU type, such as RTX-4090, L40S or A100-40, or its GiB. Default: this machine's, "
             "else H100."
         ),
     ] = None,

@@ -63,7 +63,7 @@ def run(
         str | None,
         typer.Option(
             "--rebuild",
-            help="Make these assets again if older code made them; written like `--select`. The old outputs "
+            help="Recompute these assets if older code made them; written like `--select`. The old outputs "
             "stay in the home.",
             metavar="SELECTION",
         ),
@@ -112,13 +112,13 @@ def demo(
     settings: SetOption = None,
     from_scratch: Annotated[
         bool,
-        typer.Option("--from-scratch", help="Train from new weights; too briefly to follow prompts well."),
+        typer.Option("--from-scratch", help="Train from random weights; too briefly to follow prompts well."),
     ] = False,
 ) -> None:
-    """Run the whole pipeline, from captioned pictures to a trained model, in minutes on two cores.
+    """Run the whole pipeline, from captioned images to a trained model, in minutes on two cores.
 
-    Draws 64x64 scenes of coloured shapes with captions, curates them, trains an image tokenizer, extracts
-    and packs tokens, trains a transformer in the paper's stages, generates pictures for fixed prompts and
+    Generates 64x64 scenes of coloured shapes with captions, curates them, trains an image tokenizer, extracts
+    and packs tokens, trains a transformer in the paper's stages, generates images for fixed prompts and
     scores them from their pixels. Every training continues from the model that comes with nextscale. If it is
     killed, run it again to continue. A second run recomputes nothing and says so.
     """

@@ -22,9 +22,9 @@ def serve(
     model: ModelOption = None,
     stage: StageOption = None,
     port: Annotated[int, typer.Option(min=1, max=65535, help="Port on 127.0.0.1.")] = 8000,
-    replicas: Annotated[int, typer.Option(min=1, help="Copies of the model, one for each GPU.")] = 1,
+    replicas: Annotated[int, typer.Option(min=1, help="Model replicas, one per GPU.")] = 1,
     batch: Annotated[
-        int, typer.Option(min=1, help="Pictures or texts that a copy writes at once. Fewer need less memory.")
+        int, typer.Option(min=1, help="Maximum batch size of a replica. Lower it to save memory.")
     ] = 16,
     queue: Annotated[
         int, typer.Option(min=1, help="Requests that may wait; more are refused with 503.")
@@ -38,7 +38,7 @@ def serve(
     ] = False,
     dtype: Dtype = None,
 ) -> None:
-    """Draw, edit and chat for any client of OpenAI's protocol, with the model that `generate` would use.
+    """Serve the model that `generate` would use behind an OpenAI-compatible API: images, edits and chat.
 
     ```python
     client = openai.OpenAI(base_url="http://127.0.0.1:8000/v1", api_key="none")

@@ -24,7 +24,7 @@ ROOM_FOR_REASONS = 150
 
 
 def status(home: HomeOption = None, as_json: JsonOption = False) -> None:
-    """Show the state and counts of every asset and partition, and where the latest pictures are.
+    """Show the state and counts of every asset and partition, and where the latest images are.
 
     `fresh` matches the current recipe and inputs. So does `outdated`, but older code made it: it stays in use
     until `run --rebuild`. `stale` was built from other settings or inputs, which are named, and `missing` was

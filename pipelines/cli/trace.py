@@ -32,7 +32,7 @@ def trace(
     home: HomeOption = None,
     as_json: JsonOption = False,
 ) -> None:
-    """Follow a record to the checkpoints that saw it, and back.
+    """Show the lineage of a record, up to the checkpoints that saw it; or that of a pack or checkpoint.
 
     For a sample or a record: what each stage decided about it and why, the documents made from it, their
     tokens, the packs that hold them, and the checkpoints trained on these packs, directly or through an

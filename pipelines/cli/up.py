@@ -58,7 +58,7 @@ def up(
         ),
     ] = False,
 ) -> None:
-    """Look at the data in a browser, tune thresholds, follow trainings and draw; Dagster is at /dagster.
+    """Start the web UI: browse data, tune thresholds, follow trainings, generate. Dagster is at /dagster.
 
     Listens on 127.0.0.1 only, because anyone who can reach it can run code on this machine. Stop it with
     Ctrl-C.

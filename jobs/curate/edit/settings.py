@@ -18,11 +18,11 @@ class SyntheticEdits(Section):
     """Which synthetic edits to make, and how many. Their mix of tasks approaches `curation.edit.target`."""
 
     per_picture: float = Field(default=1.0, ge=0, le=12)
-    """Edits planned per curated picture; with a fraction, that share of the pictures gets one more."""
+    """Edits planned per curated image; with a fraction, that share of the images gets one more."""
     max_side: int = Field(default=1024, ge=64)
-    """Pixels; larger pictures are scaled down before they are edited."""
+    """Larger images are downscaled to this many pixels per side before they are edited."""
     min_object: int = Field(default=48, ge=1)
-    """Pixels; a cut-out object whose longer side is shorter than this is not used."""
+    """Minimum longer side of a cut-out object, in pixels."""
     min_changed: float = Field(default=0.005, ge=0, le=1)
     """Share of visibly changed pixels below which an edit counts as unchanged."""
 
@@ -79,21 +79,22 @@ class EditLimits(Section):
     """Limits above which an edit is not decoded."""
 
     max_bytes: int = Field(default=50_000_000, ge=1)
-    """Encoded size of one picture."""
+    """Maximum file size of one image."""
     max_pixels: int = Field(default=100_000_000, ge=1)
-    """Width times height of one picture, from the header."""
+    """Maximum width times height of one image, from the header."""
     max_pictures: int = Field(default=8, ge=2)
-    """Pictures of one edit, including the result."""
+    """Maximum number of images in an edit, including the result."""
 
 
 class EditFilters(Section):
-    """Thresholds for pictures and instructions. An edit with a measure beyond one of them is rejected."""
+    """Thresholds for images and instructions. An edit with a measure beyond one of them is rejected."""
 
     min_characters: int = Field(default=3, ge=1)
-    """Letters of the instruction after normalising, counted as in captions."""
+    """Minimum letters in the normalised instruction, counted as in captions."""
     max_characters: int = Field(default=2000, ge=1)
+    """Maximum characters in the instruction."""
     min_side: int = Field(default=64, ge=1)
-    """Shorter side of any picture, in pixels."""
+    """Minimum shorter side of every image, in pixels."""
     max_aspect_difference: float = Field(default=0.01, ge=0)
     """Largest relative difference between the aspect ratios before and after the edit."""
     max_size_difference: float | None = Field(default=0.0, ge=0)
@@ -103,21 +104,22 @@ class EditFilters(Section):
 
 
 class EditCuration(Section):
-    """Which edits to keep, and which to make."""
+    """Curation and synthesis of image editing data."""
 
     limits: EditLimits = EditLimits()
     filters: EditFilters = EditFilters()
     scores: Annotated[Scores, scores_of("edit")] = Field(default={}, exclude_if=_is_empty)
-    """Your own, by name, of a source's edits: docs/extending.md."""
+    """Further scores of the source's edits, by name: built-in ones or plug-ins (docs/extending.md)."""
     judge: Literal["measured", "vlm"] = "measured"
-    """What decides whether an edit follows its instruction. `measured`: no model; edits of drawn scenes are
-    checked against their truth, and any other local edit is bad if it changed almost everything. `vlm`: the
-    model in `vlm`."""
+    """What judges whether an edit follows its instruction. `measured`: no model; edits of synthetic scenes
+    are checked against their ground truth, and other local edits against `max_changed`. `vlm`: the model in
+    `vlm`."""
     tasks: Literal["words", "vlm"] = "words"
-    """What decides an edit's task if its source does not: words of the instruction, or the model in `vlm`."""
+    """What classifies an edit's task if its source does not: keywords of the instruction, or the model in
+    `vlm`."""
     max_changed: float = Field(default=0.9, ge=0, le=1)
-    """With `measured`, a local edit without a truth is bad if a larger share of its pixels changed
-    visibly."""
+    """With `judge: measured`, a local edit without ground truth is bad if a larger share of its pixels
+    changed visibly."""
     min_score: int = Field(default=7, ge=0, le=10)
     """An edit is bad if its score is lower, or if the judge says that it does not follow its instruction."""
     max_bad: float = Field(default=0.05, ge=0, le=1)
@@ -133,7 +135,7 @@ class EditCuration(Section):
     fewer edits than their weight asks for, and keep all of them. With 1, every task gets its share and the
     scarcest one limits the size of the mix; with 0, all edits are kept."""
     synthetic: SyntheticEdits | None = None
-    """Edits made from curated pictures; null makes none."""
+    """Synthetic edits of curated images; null: none."""
     in_context: InContext | None = Field(default=None, exclude_if=is_none)
     """Documents of example pairs and a query, made from the edits; null makes none."""
 
@@ -202,4 +204,4 @@ class SyntheticSettings(Section):
     target: dict[str, float]
     """Weight of each task; the tasks of the edits made approach these weights."""
     max_pixels: int
-    """Width times height above which a picture is not decoded."""
+    """Width times height above which an image is not decoded."""

@@ -14,34 +14,35 @@ AUTO: Final = "auto"
 
 
 class Filters(Section):
-    """Thresholds of the heuristic picture filters. A picture beyond one of them is rejected."""
+    """Thresholds of the heuristic image quality filters. An image beyond any of them is rejected."""
 
     max_bytes: int = Field(default=50_000_000, ge=1)
-    """Encoded size. Checked before decoding."""
+    """Maximum file size, checked before decoding."""
     max_pixels: int = Field(default=100_000_000, ge=1)
-    """Width times height from the header. Checked before decoding."""
+    """Maximum width times height, checked from the header before decoding."""
     min_side: int = Field(default=64, ge=1)
+    """Minimum length of the shorter side, in pixels."""
     max_aspect: float = Field(default=4.0, ge=1)
-    """Longer side over shorter side. The schedules cover 1:4 to 4:1."""
+    """Maximum aspect ratio, longer side over shorter. The paper's schedules cover 1:4 to 4:1."""
     min_entropy: float = Field(default=1.0, ge=0)
-    """Entropy of the luminance histogram in bits; low for a near-solid picture."""
+    """Minimum entropy of the luminance histogram, in bits; rejects near-solid images."""
     min_sharpness: float = Field(default=5.0, ge=0)
-    """Variance of the Laplacian of the luminance at 256 pixels; low for a blurred picture."""
+    """Minimum variance of the Laplacian of the luminance at 256 pixels; rejects blurred images."""
     max_border: float = Field(default=0.4, ge=0, le=1)
-    """Share of the area in a uniform frame around the content."""
+    """Maximum share of the area in a uniform border around the content."""
     max_frame: float = Field(default=0.05, ge=0, le=1)
-    """Share of the area in bands of one colour along the sides, with or without writing on them: letterboxes,
-    captions and watermarks around the content. Set it to 1 for drawings on a plain background, where a large
-    square looks like a framed picture."""
+    """Maximum share of the area in single-colour bands along the sides, with or without text: letterboxes,
+    caption bars and watermark strips. Set it to 1 for drawings on a plain background, where a large square
+    looks like a framed image."""
 
 
 class Duplicates(Section):
-    """When two pictures count as duplicates."""
+    """Thresholds of near-duplicate detection by perceptual hash."""
 
     max_distance: int = Field(default=2, ge=0, le=16)
-    """Hamming distance between 64-bit perceptual hashes; the colours must agree too."""
+    """Maximum Hamming distance between the 64-bit perceptual hashes of duplicates; colours must match too."""
     max_colour_difference: float = Field(default=8.0, ge=0)
-    """Largest difference of any of the 8x8 cells: the mean over its channels, in steps of 0..255."""
+    """Maximum colour difference of duplicates in any of 8x8 cells: the mean over channels, from 0 to 255."""
 
 
 class SemanticEmbedder(Section):
@@ -67,7 +68,7 @@ class TransformersEmbedder(Section):
     model: Annotated[str, Weights()]
     """A folder or hub name."""
     precision: Literal["full", "int8"] = "full"
-    """`int8`: on x86 CPUs, multiply in 8 bits, which is faster and a little less exact. GPUs ignore it."""
+    """`int8`: 8-bit matrix products on x86 CPUs, which are faster and slightly less exact. GPUs ignore it."""
 
 
 AnyEmbedder = Annotated[
@@ -76,8 +77,8 @@ AnyEmbedder = Annotated[
 
 
 class MeasuredAesthetic(Section):
-    """A score from 0 to 10: how colourful, contrasty and sharp a picture is. It needs no download, ignores
-    composition, subject and taste, and is not comparable with the scores of a trained predictor."""
+    """A heuristic score from 0 to 10, of colourfulness, contrast and sharpness. It needs no download, ignores
+    composition and subject, and is not comparable with the scores of a trained predictor."""
 
     kind: Literal["measures"] = "measures"
 
@@ -92,32 +93,36 @@ class LaionAesthetic(Section):
     clip: Annotated[str, Weights()] = Field(
         default="hf-hub:timm/vit_large_patch14_clip_224.openai", pattern="^(hf-hub|local-dir):."
     )
-    """The CLIP that the predictor was trained on, for open_clip."""
+    """The CLIP model that the predictor was trained on, as an open_clip name."""
 
 
 class Embedding(Section):
-    """The encoder that embeds pictures, and the model that gives their aesthetic scores."""
+    """Image embeddings and aesthetic scores."""
 
     encoder: AnyEmbedder = SemanticEmbedder()
+    """The image encoder, for semantic deduplication and zero-shot topics."""
     aesthetic: Annotated[MeasuredAesthetic | LaionAesthetic, Field(discriminator="kind")] = (
         MeasuredAesthetic()
     )
+    """The aesthetic scorer."""
 
 
 class Topics(Section):
-    """Topics and the words that identify them, in a caption or in what a picture shows."""
+    """Topics and the words that identify them, in a caption or in what an image shows."""
 
     taxonomy: dict[str, list[str] | dict[str, list[str]]] = Field(default_factory=dict)
     """The words of each topic, or its subtopics with their words (paper, Figure 14):
     `{food: [apple, bread], animals: {pets: [cat, dog], birds: [owl]}}`. Quotas and stages select by topic."""
     other: str = "other"
+    """Name of the topic for images that match none."""
     by: Literal["caption", "picture"] = "caption"
-    """`caption`: the first topic with a word in the caption. `picture`: the topic whose words are nearest to
-    the picture's embedding (zero-shot)."""
+    """`caption`: the first topic with a keyword in the caption. `picture`: zero-shot classification of the
+    image's embedding."""
     prompt: str = "{}"
-    """For `picture`: the sentence that each word is inserted into, such as `a photo of a {}`."""
+    """For `by: picture`: the prompt template of each keyword, such as `a photo of a {}`."""
     min_probability: float = Field(default=0.0, ge=0, le=1)
-    """For `picture`: if the best topic's probability (softmax over topics) is lower, the topic is `other`."""
+    """For `by: picture`: if the best topic's probability (softmax over topics) is lower, the topic is
+    `other`."""
 
     @model_validator(mode="after")
     def _check(self) -> Self:
@@ -148,11 +153,13 @@ class Captions(Section):
     """Where captions come from, and their limits."""
 
     by: Literal["source", "vlm"] = "source"
-    """`source`: the source's own. `vlm`: written by the model of the section `vlm` from the picture and the
+    """`source`: keep the source's captions. `vlm`: recaption with the section `vlm`, from the image and the
     source's caption."""
     min_characters: int = Field(default=3, ge=1)
-    """Letters; a character that stands for a syllable or a word, as in Chinese, counts as three."""
+    """Minimum caption length in letters; a character for a syllable or a word, as in Chinese, counts as
+    three."""
     max_characters: int = Field(default=2000, ge=1)
+    """Maximum caption length in characters."""
 
 
 class ScoreSettings(Section):

@@ -57,10 +57,12 @@ _NO_REASONS = ("duplicate", "_failed", "_died", "_error", "_fetched", "_unreacha
 
 
 class Bounds(Section):
-    """Limits of a score. Both ends are allowed; null is no limit."""
+    """Inclusive limits of a score."""
 
     min: float | None = None
+    """The lowest score that is kept; null: no limit."""
     max: float | None = None
+    """The highest score that is kept; null: no limit."""
 
     @model_validator(mode="after")
     def _admit_something(self) -> Self:
@@ -73,13 +75,13 @@ class PerRecord(Plugin):
     """A plug-in that is called with a list of images or texts, and returns one value for each."""
 
     options: dict[str, JsonValue] = Field(default={}, validate_default=True)
-    """Keyword arguments. For a `builtin:` target, they are checked and held as its section of options."""
+    """Keyword arguments of the plug-in, or the options of a `builtin:` target."""
     of: Input | None = None
-    """What the list holds. Null: images, but texts in the families `text` and `understanding`."""
+    """The plug-in's input. Null: images, but texts in the families `text` and `understanding`."""
     batch_size: int = Field(default=16, ge=1)
-    """The longest list."""
+    """Maximum number of items per call."""
     workers: int | None = Field(default=None, ge=1)
-    """How many load it at once. Null: one for each core, or as many as the GPUs hold."""
+    """Parallel workers. Null: one per core, or as many as fit the GPUs."""
 
     @model_validator(mode="before")
     @classmethod
@@ -141,7 +143,8 @@ class PerRecord(Plugin):
 
 
 class Score(PerRecord, Bounds):
-    """A plug-in that returns numbers. Records beyond its limits are rejected, with its name as the reason."""
+    """A built-in score (`target: builtin:<name>`) or a plug-in that returns numbers. Records beyond its
+    limits are rejected, with its name as the reason."""
 
     @property
     def without_limits(self) -> PerRecord:

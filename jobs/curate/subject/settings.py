@@ -54,26 +54,27 @@ _Cosine = Annotated[float, Field(ge=-1, le=1)] | Literal["auto"]
 
 
 class SubjectCuration(Section):
-    """Which pictures of a group become pairs."""
+    """Curation of image pairs that show the same subject, for subject-driven generation."""
 
     filters: Filters = Filters()
     scores: Annotated[Scores, scores_of("subject")] = Field(default={}, exclude_if=_is_empty)
-    """Your own, by name: docs/extending.md."""
+    """Further scores to store and filter by, by name: built-in ones or plug-ins (docs/extending.md)."""
     duplicates: Duplicates = Duplicates()
-    """Within a group: a pair of near copies teaches copying."""
+    """Deduplication within a group: a pair of near-duplicates would teach copying."""
     max_group: int = Field(default=32, ge=2)
-    """Pictures per group; from a larger group this many are drawn. Pairs grow with the square."""
+    """Maximum images per group; larger groups are subsampled, since pairs grow quadratically."""
     min_similarity: _Cosine = 0.6
-    """Cosine of two pictures' embeddings below which the pair is no candidate. `auto`: the encoder's own."""
+    """Minimum cosine similarity of a candidate pair's embeddings. `auto`: the encoder's own threshold."""
     max_similarity: _Cosine = 0.97
-    """Cosine above which two pictures count as near copies. `auto`: the encoder's own."""
+    """Cosine similarity above which two images are near-duplicates. `auto`: the encoder's own threshold."""
     pairs_per_picture: int = Field(default=3, ge=1)
-    """Maximum number of candidates with the same picture; the most similar are taken first."""
+    """Maximum number of candidates with the same image; the most similar are taken first."""
     words: dict[SubjectType, list[str]] = WORDS
-    """Words that name a subject in captions, by its type: for `vlm.kind: source`, which reads no pictures.
-    If captions share several, one of the first type counts, in the order of types above."""
+    """Keywords that name a subject in captions, by its type, for `vlm.kind: source`. If captions share
+    several, the types rank human, animal, object, abstract, style."""
     encoder: AnyEmbedder | None = Field(default=None, exclude_if=is_none)
-    """Null: that of `curation.t2i.embedding` if it is of kind `transformers`, else the semantic encoder."""
+    """The image encoder. Null: that of `curation.t2i.embedding` if its kind is `transformers`, else the
+    semantic encoder."""
 
     def embedding(self, of_t2i: Embedding | None) -> Embedding:
         """How the pictures are embedded, given `curation.t2i.embedding`."""

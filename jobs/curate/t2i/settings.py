@@ -16,26 +16,26 @@ from nextscale.jobs.vlm.settings import VlmSettings
 
 
 class Selection(Section):
-    """Selection by aesthetic score and by meaning. The defaults keep everything."""
+    """Aesthetic filtering and semantic deduplication. The defaults keep everything."""
 
     min_aesthetic: float | None = None
     """Minimum aesthetic score, on the scale of `embedding.aesthetic`."""
     min_similarity: Annotated[float, Field(gt=0, le=1)] | Literal["auto"] | None = None
-    """Cosine of two pictures' embeddings from which they count as duplicates; one per drop is kept.
-    `auto`: the encoder's own threshold."""
+    """Cosine similarity of embeddings from which two images are duplicates; one per drop is kept. `auto`: the
+    encoder's own threshold; null: no semantic deduplication."""
 
 
 class Balance(Section):
     """Resampling to a flatter topic distribution: a cap for every topic, or quotas."""
 
     max_share: float = Field(default=1.0, gt=0, le=1)
-    """No topic keeps more than this share of the balanced set; 1 keeps everything."""
+    """Maximum share of any topic in the balanced set; 1 keeps everything."""
     target: Literal["even"] | dict[str, float] | None = None
     """Quotas instead of the cap: a weight for each topic, or `even` for equal weights of all topics found. A
-    topic without a weight keeps nothing. No picture is repeated, so a topic with too few keeps all it has."""
+    topic without a weight keeps nothing. No image is repeated, so a topic with too few keeps all it has."""
     total: int | None = Field(default=None, ge=1)
-    """For `target`: pictures per drop, split into quotas. By default as many as possible without any
-    non-empty topic falling short."""
+    """For `target`: images per drop, split into quotas. By default as many as possible without any non-empty
+    topic falling short."""
 
     @model_validator(mode="after")
     def _check(self) -> Self:
@@ -54,20 +54,20 @@ class T2ICuration(Section):
 
     filters: Filters = Filters()
     scores: Annotated[Scores, scores_of("t2i")] = Field(default={}, exclude_if=_is_empty)
-    """Your own, by name: docs/extending.md."""
+    """Further scores to store and filter by, by name: built-in ones or plug-ins (docs/extending.md)."""
     duplicates: Duplicates = Duplicates()
     across_drops: bool = True
-    """Whether copies are also searched for in earlier drops, which must then be finished first."""
+    """Also deduplicate against earlier drops, which must then be finished first."""
     similar_across_drops: bool = False
-    """Whether that search also uses embeddings, with `selection.min_similarity`."""
+    """Also use embeddings across drops, with the threshold `selection.min_similarity`."""
     embedding: Embedding | None = None
-    """Null embeds nothing, unless topics are assigned by picture."""
+    """Image embeddings and aesthetic scores; null: none, unless `topics.by` is `picture`."""
     selection: Selection = Selection()
     topics: Topics = Topics()
     balance: Balance = Balance()
     captions: Captions = Captions()
     captioner: PerRecord | None = Field(default=None, exclude_if=is_none)
-    """A plug-in that writes the captions, in place of the source's; null: `captions.by` says who does."""
+    """A plug-in that writes the captions; null: see `captions.by`."""
 
     @model_validator(mode="after")
     def _check(self) -> Self:
@@ -115,15 +115,15 @@ class SelectSettings(Section):
 
 
 class TopicSettings(Section):
-    """t2i/topics, input t2i/selected, or t2i/filtered if nothing is embedded; by picture also t2i/embedded
-    and, if it is trained, tokenizer/semantic for the words."""
+    """t2i/topics, input t2i/selected, or t2i/filtered if nothing is embedded; by image also t2i/embedded and,
+    if it is trained, tokenizer/semantic for the words."""
 
     topics: Topics
     order: list[str]
     """The topics in the order of the recipe: the first match wins, and comparing mappings ignores their
     order."""
     embedding: Embedding | None = None
-    """For topics by picture: how their words are embedded."""
+    """For topics by image: how their words are embedded."""
     pretrained: Annotated[str | None, Weights()] = None
     """The semantic encoder, if none is trained."""
 

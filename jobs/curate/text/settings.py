@@ -16,40 +16,46 @@ class TextFilters(Section):
     """Quality thresholds: Gopher's rules (Rae et al., arXiv 2112.11446, A1), in shares and counts."""
 
     min_characters: int = Field(default=200, ge=1)
+    """Minimum length in characters."""
     max_characters: int = Field(default=200_000, ge=1)
+    """Maximum length in characters."""
     min_words: int = Field(default=50, ge=1)
+    """Minimum number of words."""
     min_word_length: float = Field(default=3.0, ge=0)
-    """Average characters per word."""
+    """Minimum mean characters per word."""
     max_word_length: float = Field(default=10.0, ge=1)
+    """Maximum mean characters per word."""
     max_symbols: float = Field(default=0.1, ge=0)
-    """`#` and ellipses per word."""
+    """Maximum number of `#` and ellipses per word."""
     min_alphabetic: float = Field(default=0.8, ge=0, le=1)
-    """Share of words with a letter. Lower it for mathematics."""
+    """Minimum share of words with a letter. Lower it for mathematics."""
     min_stop_words: int = Field(default=2, ge=0)
-    """Distinct words that occur in nearly every English text; set it to 0 for other languages."""
+    """Minimum number of distinct English stop words; set it to 0 for other languages."""
     max_bullet_lines: float = Field(default=0.9, ge=0, le=1)
+    """Maximum share of lines that start with a bullet."""
     max_ellipsis_lines: float = Field(default=0.3, ge=0, le=1)
+    """Maximum share of lines that end with an ellipsis."""
     max_repeated_lines: float = Field(default=0.3, ge=0, le=1)
-    """Share of lines that repeat an earlier one."""
+    """Maximum share of lines that repeat an earlier one."""
     max_top_phrase: float = Field(default=0.2, ge=0, le=1)
-    """Share of characters in the most frequent pair of words."""
+    """Maximum share of characters in the most frequent word bigram."""
 
 
 class TextDuplicates(Section):
-    """When two texts of a drop count as duplicates."""
+    """Near-duplicate detection among the texts of a drop."""
 
     min_similarity: float = Field(default=0.8, gt=0, le=1)
-    """Jaccard similarity of their sets of word 5-grams, estimated by MinHash."""
+    """Jaccard similarity of word 5-grams, estimated by MinHash, from which two texts are duplicates."""
 
 
 class TextCuration(Section):
-    """Which texts to keep, and how much of each subset."""
+    """Filtering, deduplication and mixing of text-only data."""
 
     max_bytes: int = Field(default=10_000_000, ge=1)
-    """Size of one text, checked before anything else."""
+    """Maximum size of a text, checked first."""
     filters: TextFilters = TextFilters()
     scores: Annotated[Scores, scores_of("text")] = Field(default={}, exclude_if=_is_empty)
-    """Your own, by name: docs/extending.md."""
+    """Further scores to store and filter by, by name: built-in ones or plug-ins (docs/extending.md)."""
     duplicates: TextDuplicates = TextDuplicates()
     weights: dict[str, float] = Field(default_factory=dict)
     """Relative share of each subset in the mix, by characters. Subsets are the parts of a `mix` source. By

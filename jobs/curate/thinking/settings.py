@@ -16,28 +16,29 @@ from nextscale.jobs.vlm.settings import VlmSettings
 
 
 class ThinkingFilters(Filters):
-    """Thresholds for instructions and reasoning; those for pictures apply to a source's triplets."""
+    """Thresholds for instructions and reasoning; those for images apply to a source's triplets."""
 
     min_instruction: int = Field(default=3, ge=1)
-    """Letters; a character that stands for a syllable or a word, as in Chinese, counts as three."""
+    """Minimum letters in the instruction; a character for a syllable or a word, as in Chinese, counts as
+    three."""
     max_instruction: int = Field(default=2000, ge=1)
-    """Characters."""
+    """Maximum characters in the instruction."""
     min_reasoning: int = Field(default=10, ge=1)
-    """Letters, counted in the same way."""
+    """Minimum letters in the reasoning, counted in the same way."""
     max_reasoning: int = Field(default=4000, ge=1)
-    """Characters."""
+    """Maximum characters in the reasoning."""
     min_new_words: int = Field(default=3, ge=0)
-    """Different words that the instruction does not have: reasoning without any only repeats it."""
+    """Minimum number of distinct words of the reasoning that are not in the instruction."""
 
 
 class ThinkingCuration(Section):
-    """Instructions and reasoning for curated pictures, and the triplets of a source."""
+    """Chain-of-thought data: instruction, reasoning and image, from curated images or from a source."""
 
     share: float = Field(default=0.1, ge=0, le=1)
-    """Share of the curated pictures for which a vision-language model writes an instruction and reasoning."""
+    """Share of the curated images for which a vision-language model writes an instruction and reasoning."""
     filters: ThinkingFilters = ThinkingFilters()
     scores: Annotated[Scores, scores_of("thinking")] = Field(default={}, exclude_if=_is_empty)
-    """Your own, by name, of a source's triplets: docs/extending.md."""
+    """Further scores of the source's triplets, by name: built-in ones or plug-ins (docs/extending.md)."""
 
 
 class WriteSettings(Redacting):

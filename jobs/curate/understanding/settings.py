@@ -15,38 +15,41 @@ from nextscale.jobs.vlm.settings import VlmSettings
 
 
 class TextRich(Section):
-    """When a picture has enough text to be asked about it. Text is found by optical character recognition."""
+    """When an image has enough text, by optical character recognition (OCR), to get a question about it."""
 
     min_characters: int = Field(default=8, ge=1)
+    """Minimum number of recognised characters."""
     min_confidence: float = Field(default=0.8, ge=0, le=1)
-    """Mean confidence of the lines found."""
+    """Minimum mean confidence of the recognised lines."""
 
 
 class Dialogues(Section):
     """Limits for a source's own dialogues."""
 
     max_bytes: int = Field(default=50_000_000, ge=1)
-    """Size of one picture. Checked before decoding, as are the pixels."""
+    """Maximum file size of an image, checked before decoding."""
     max_pixels: int = Field(default=100_000_000, ge=1)
+    """Maximum width times height of an image, checked before decoding."""
     min_side: int = Field(default=32, ge=1)
+    """Minimum shorter side of an image, in pixels."""
     max_characters: int = Field(default=20_000, ge=1)
-    """In all turns together."""
+    """Maximum characters in all turns together."""
 
 
 class UnderstandingCuration(Section):
-    """The questions about curated pictures. The shares are of all pictures; the rest is not used."""
+    """Image understanding data. The shares are of all curated images; the rest is not used."""
 
     rewritten: float = Field(default=0.5, ge=0, le=1)
-    """Captions rewritten by a vision-language model, or left unchanged if there is none."""
+    """Share that gets a caption rewritten by the VLM, or unchanged if there is none."""
     knowledge: float = Field(default=0.1, ge=0, le=1)
-    """Knowledge questions about what is shown."""
+    """Share that gets a knowledge question about what is shown."""
     inverted: float = Field(default=0.1, ge=0, le=1)
-    """Inverted text-to-image documents: the picture first, then its caption."""
+    """Share that becomes captioning data: the image first, then its caption."""
     text_rich: TextRich | None = TextRich()
-    """Pictures with text get a question about it, whatever their share; null disables the search for text."""
+    """Images with text get an OCR question, whatever the shares; null: no OCR."""
     dialogues: Dialogues = Dialogues()
     scores: Annotated[Scores, scores_of("understanding")] = Field(default={}, exclude_if=_is_empty)
-    """Your own, by name, of a source's dialogues: docs/extending.md."""
+    """Further scores of the source's dialogues, by name: built-in ones or plug-ins (docs/extending.md)."""
 
     @model_validator(mode="after")
     def _check(self) -> Self:
@@ -56,7 +59,7 @@ class UnderstandingCuration(Section):
 
 
 class ReadTextSettings(Section):
-    """understanding/read, input t2i/captioned (one drop): the text in every picture, without thresholds."""
+    """understanding/read, input t2i/captioned (one drop): the text in every image, without thresholds."""
 
 
 class WriteSettings(Redacting):

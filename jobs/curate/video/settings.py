@@ -22,16 +22,17 @@ class DisFlow(Section):
 
 
 class RaftFlow(Section):
-    """RAFT, as torchvision has it. More accurate, but 100 times slower on a CPU."""
+    """Optical flow by torchvision's RAFT. More accurate than DIS, but 100 times slower on a CPU."""
 
     kind: Literal["raft"] = "raft"
     model: Literal["small", "large"] = "small"
+    """The size of RAFT."""
     weights: Annotated[str | None, Weights("path")] = None
     """A `.safetensors` or `.pth` file with torchvision's names. Null: torchvision's own, downloaded once."""
     device: Literal["cpu", "cuda"] = "cpu"
-    """GPUs round floats differently, so the measures differ slightly."""
+    """Where RAFT runs. GPUs round differently, so the measures differ slightly."""
     gpus_per_worker: float = Field(default=1.0, gt=0)
-    """For `cuda`; below 1, workers share a GPU."""
+    """GPUs per worker with `cuda`; below 1, workers share a GPU."""
 
 
 FlowMethod = Annotated[DisFlow | RaftFlow, Field(discriminator="kind")]
@@ -43,25 +44,31 @@ class SourceScores(Section):
     Clips without such scores are judged by our own measures instead."""
 
     min_aesthetic: float | None = 4.3
+    """Minimum aesthetic score; null: no limit."""
     min_clarity: float | None = 0.7
+    """Minimum clarity score; null: no limit."""
     min_motion: float | None = 4.0
+    """Minimum motion score; null: no limit."""
 
 
 class VideoFilters(Section):
-    """Limits for our own measures, taken from the frame in the middle of a clip."""
+    """Quality filters of clips. Image measures are taken from the middle frame."""
 
     min_seconds: float = Field(default=2.0, ge=0)
+    """Minimum duration of a clip."""
     min_side: int = Field(default=64, ge=1)
+    """Minimum shorter side of a frame, in pixels."""
     max_looks_rank: float = Field(default=0.3, ge=0, le=1)
-    """Keeps the best 30% by aesthetic score of the clips that are left. Very small drops lose fewer."""
+    """Share of the remaining clips to keep, by aesthetic score. Very small drops lose fewer."""
     max_clarity_rank: float = Field(default=0.5, ge=0, le=1)
-    """Keeps the sharpest half of those."""
+    """Share of those to keep, by sharpness."""
 
 
 class VideoClass(Section):
-    """Clips with one of some words in their caption."""
+    """A class of clips to downsample."""
 
     words: list[str] = Field(min_length=1)
+    """Keywords; a clip belongs to the class if its caption has one."""
     keep: float = Field(default=0.5, gt=0, le=1)
     """The share of these clips to keep."""
 
@@ -76,17 +83,17 @@ class ResidualMotion(Section):
 
     mode: Literal["residual"] = "residual"
     min_change: float = Field(default=0.004, ge=0, le=1)
-    """Share of the picture that moves against the camera or is replaced, averaged over the two seconds in
-    which it is largest. A person who walks through a wide street scene takes about 0.01."""
+    """Share of the image that moves against the camera or is replaced, averaged over the two seconds in which
+    it is largest. A person who walks through a wide street scene takes about 0.01."""
 
 
 class PaperMotion(Section):
-    """The paper's rule (5.4), which judges the flow of the whole picture. It drops most single objects and
+    """The paper's rule (5.4), which judges the flow of the whole image. It drops most single objects and
     keeps a camera that zooms or rolls; it is here for comparison. The paper gives no values."""
 
     mode: Literal["paper"] = "paper"
     min_magnitude: float = Field(default=0.001, ge=0)
-    """Mean length of the flow, in diagonals of the picture per second; less is static."""
+    """Mean length of the flow, in diagonals of the image per second; less is static."""
     min_direction_variance: float = Field(default=0.01, ge=0, le=1)
     """Circular variance of the flow's directions; less is a moving camera, unless the flow is very long."""
 
@@ -96,22 +103,24 @@ MotionLimits = Annotated[ResidualMotion | PaperMotion, Field(discriminator="mode
 
 
 class VideoCuration(Section):
-    """Which clips become documents, and with how many frames."""
+    """Curation of videos into interleaved documents of frames and text."""
 
     max_bytes: int = Field(default=4_000_000_000, ge=1)
-    """Size of one video."""
+    """Maximum file size of a video."""
     source_scores: SourceScores = SourceScores()
     filters: VideoFilters = VideoFilters()
     scores: Annotated[Scores, scores_of("video")] = Field(default={}, exclude_if=_is_empty)
-    """Your own, by name: docs/extending.md."""
+    """Further scores to store and filter by, by name: built-in ones or plug-ins (docs/extending.md)."""
     duplicates: Duplicates = Duplicates()
-    """Between clips of different videos."""
+    """Deduplication between clips of different videos."""
     classes: dict[str, VideoClass] = CLASSES
-    """Classes of which there is too much. A clip counts in the one with the smallest share."""
+    """Over-represented classes to downsample, by name. A clip counts in the one with the smallest `keep`."""
     flow: FlowMethod = DisFlow()
+    """The optical flow method."""
     motion: MotionLimits = ResidualMotion()
+    """The motion filter; `mode` defaults to `residual`."""
     max_frames: int = Field(default=5, ge=2)
-    """Per document. `levels.<name>.max_frames` can lower it for a level."""
+    """Maximum frames per document. `levels.<name>.max_frames` can lower it for a level."""
     crop_bars: bool = False
     """Whether black bars (letterboxes, pillarboxes) are cropped off before measuring and writing."""
 
