@@ -21,7 +21,7 @@ from nextscale.assets.tokens import TOKENIZER, tokens_read
 from nextscale.infra import storage
 from nextscale.infra.document import parse_id
 from nextscale.jobs.curate.scores.settings import score_key
-from nextscale.jobs.pack.settings import PackSettings
+from nextscale.jobs.pack.settings import _COMPOSED, PackSettings
 from nextscale.jobs.recipe import Recipe
 
 PACKS, HELD_OUT = "data/packs-", "data/held-out-"
@@ -50,13 +50,14 @@ def assets(recipe: Recipe, stage: str, tokens: Sequence[JobAsset]) -> list[JobAs
         if portion.licences
         for score in recipe._licensed_by(str(portion.family))
     }
+    composed = [_COMPOSED] if "tokens/in_context" in mixed else []
     return [
         JobAsset(
             key=f"packs/{stage}",
             group="packing",
             job="nextscale.jobs.pack.run:run",
             area=f"packs/{stage}",
-            inputs=(*mixed, TOKENIZER, *sorted(scores)),
+            inputs=(*mixed, TOKENIZER, *sorted(scores), *composed),
             records_from=tuple(mixed),
             settings=lambda recipe, _: _settings(recipe, stage),
             description=f"What stage {stage} trains on: one row is one pack.",

@@ -25,13 +25,14 @@ from nextscale.jobs.curate.scores.settings import score_name
 from nextscale.jobs.fingerprints.places import as_compared
 from nextscale.jobs.formats.schemas import PACKS_SCHEMA, SCHEDULES_KEY, with_metadata
 from nextscale.jobs.models.load import load_text, require_markers, tokenizer_config, transformer_config
+from nextscale.jobs.pack._forgotten import with_composed
 from nextscale.jobs.pack.exchange import WORK
 from nextscale.jobs.pack.figures import compare_packers, comparison, pack_figures, sample_packs
 from nextscale.jobs.pack.inputs import count_documents, find_files
 from nextscale.jobs.pack.plan import Plan, Request, make_plan
 from nextscale.jobs.pack.portions import Mixture
 from nextscale.jobs.pack.records import Cost
-from nextscale.jobs.pack.settings import PackSettings
+from nextscale.jobs.pack.settings import _COMPOSED, PackSettings
 from nextscale.jobs.pack.show import pack_fill, packer_bars
 from nextscale.jobs.pack.split import split
 from nextscale.jobs.pack.steps import Steps, receipt
@@ -81,7 +82,7 @@ def make_request(settings: PackSettings, inputs: Mapping[str, Sequence[str]], se
         seed: of the recipe.
     """
     scores = [folder for name in sorted(inputs) if score_name(name) for folder in inputs[name]]
-    tokens = [name for name in sorted(inputs) if name != TOKENIZER and not score_name(name)]
+    tokens = [name for name in sorted(inputs) if name not in (TOKENIZER, _COMPOSED) and not score_name(name)]
     folders = [folder for name in tokens for folder in inputs[name]]
     files, documents = find_files(folders, scores), count_documents(folders)
     (tokenizer,) = inputs[TOKENIZER]
@@ -98,7 +99,7 @@ def make_request(settings: PackSettings, inputs: Mapping[str, Sequence[str]], se
         mixture=Mixture(weights, settings.portions),
         cost=Cost(cost.per_position, cost.per_pair),
         seed=seed,
-        forgotten=settings.forgotten,
+        forgotten=with_composed(settings.forgotten, inputs.get(_COMPOSED, ())),
         dialogue=settings.model.text_tokenizer if settings.dialogue else None,
         place=f"packing of stage {settings.stage_name!r}",
     )

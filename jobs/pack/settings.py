@@ -12,6 +12,9 @@ from nextscale.jobs.curate.scores._licence_settings import Licence
 from nextscale.jobs.curate.scores.settings import Bounds
 from nextscale.jobs.models.settings import Model
 
+_COMPOSED = "in_context/composed"
+"""An input of stages that mix its documents: it says which edits each shows."""
+
 
 class Portion(Section):
     """A subset of documents with its own weight in the mixture. An omitted condition matches all."""

@@ -16,6 +16,7 @@ from tests.jobs.pack.conftest import LONG, SCHEDULE, WriteTokens, document, pair
 
 from nextscale.infra import storage
 from nextscale.infra.catalogue import Counts
+from nextscale.infra.document import format_id
 from nextscale.infra.errors import UserError
 from nextscale.infra.job import JobSpec, Resources
 from nextscale.infra.manifest import Manifest, Output, Receipt, read_table
@@ -56,6 +57,7 @@ def pack(tokenizer: str) -> Pack:
         mixture: dict[str, float] | None = None,
         portions: dict[str, Portion] | None = None,
         forgotten: tuple[int, ...] = (),
+        composed: Sequence[str] = (),
         report: Reporter | None = None,
         **packing: Any,
     ) -> Manifest:
@@ -73,7 +75,7 @@ def pack(tokenizer: str) -> Pack:
             asset="packs/alignment",
             fingerprint="f",
             seed=seed,
-            inputs=inputs | {"tokenizer/joint": [tokenizer]},
+            inputs=inputs | {"tokenizer/joint": [tokenizer], "in_context/composed": list(composed)},
             output=str(output),
             settings=settings,
         )
@@ -827,3 +829,14 @@ def test_tokens_of_0_1_0_cannot_be_selected_by_what_they_lack(
         "portions": {"text": Portion(topics=["cats"])},
     }
     assert pack([old, texts], tmp_path / "mixed", **mixed).counts.kept
+
+
+@pytest.mark.usefixtures("one_by_one")
+def test_a_document_that_was_composed_later_of_a_forgotten_edit_is_left_out(pack, write_tokens, tmp_path):
+    parents = [list(map(format_id, edits)) for edits in ([7, 8], [8, 9], [9, 7])]
+    catalogue = pa.table({"sample_id": pa.array([1, 2, 3], pa.uint64()), "parents": parents})
+    Output(composed := str(tmp_path / "composed")).publish_table("data/catalogue.parquet", catalogue)
+    tokens = [write_tokens("all", [[1, 2, 3]], "in_context")]
+    given = {"mixture": {"in_context": 1.0}, "composed": [composed]}
+    assert pack(tokens, tmp_path / "a", forgotten=(7,), **given).counts.rejected == {"forgotten": 2}
+    assert pack(tokens, tmp_path / "b", forgotten=(6,), **given).counts.kept == 3

@@ -160,6 +160,9 @@ def test_the_recipe_gets_tokens_and_an_evaluation_only_if_it_asks():
     assert keys("curation.edit.in_context=null") == set()
     assert keys("curation.edit.in_context.queries=0") == {"in_context/composed"}
     assert {"tokens/in_context", "evaluation/sft/in_context"} <= keys("stages.sft.mixture.in_context=1")
+    assets = job_assets(recipe_with("stages.sft.mixture.in_context=1"))
+    readers = [one.key for one in assets if one.group == "packing" and "in_context/composed" in one.inputs]
+    assert readers == ["packs/sft"], "to leave out what shows a forgotten edit"
     with pytest.raises(UserError, match="mixes in_context, but"):
         keys("stages.sft.mixture.in_context=1", "curation.edit.in_context=null")
     with pytest.raises(UserError, match="in_context needs edits"):
