@@ -85,6 +85,13 @@ def _scores(recipe: Recipe, family: str) -> Mapping[str, Score]:
     return getattr(getattr(recipe.curation, family, None), "scores", {})
 
 
+def _named_licences(recipe: Recipe, family: str) -> Iterator[str]:
+    for score in _scores(recipe, family).values():
+        if score._label == "licence":
+            options: Any = score._builtin
+            yield from (options.default, *options.declared.values(), *(options.allow or ()))
+
+
 def _settings(
     recipe: Recipe, stage: str, steps: Sequence[JobAsset], licensed_by: dict[str, str]
 ) -> CardSettings:
@@ -104,6 +111,7 @@ def _settings(
         ],
         steps=[_step(recipe, asset) for asset in steps],
         licensed_by=licensed_by,
+        named_licences=sorted({name for family in sources for name in _named_licences(recipe, family)}),
         redaction=_redaction(recipe.curation.redact),
         benchmarks={
             family: sorted(

@@ -22,6 +22,7 @@ from nextscale.infra.catalogue import CATALOGUE
 from nextscale.infra.document import parse_id
 from nextscale.infra.manifest import read_manifest
 from nextscale.infra.section import Section
+from nextscale.jobs._cards.licences import published
 from nextscale.jobs._cards.settings import CardSettings
 from nextscale.jobs.curate.scores._licence_settings import COLUMN, UNKNOWN
 from nextscale.jobs.curate.scores._licences import joined, stated
@@ -77,8 +78,8 @@ def count_contents(
             for folder in inputs.get(key, ()):
                 drop = records.get(read_manifest(folder).partition)
                 for name, licence in _origins(_newly_seen(folder, ids, seen), drop) if drop else ():
-                    part = name.partition("/")[0]
-                    found[_family(key), _family(licensor) + f"/{part}" * (part in parts), licence] += 1
+                    part, told = name.partition("/")[0], published(licence, settings.named_licences)
+                    found[_family(key), _family(licensor) + f"/{part}" * (part in parts), told] += 1
     for (family, *_), number in found.items():
         families[family] -= number
     found.update({(family, None, UNKNOWN): number for family, number in families.items() if number})

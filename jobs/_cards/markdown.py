@@ -6,10 +6,11 @@ from collections.abc import Iterable, Iterator, Sequence
 
 from nextscale.infra.catalogue import Counts
 from nextscale.jobs._cards.card import DataCard
+from nextscale.jobs._cards.licences import OTHER
 from nextscale.jobs._cards.settings import Step
 
 _LICENCES = 50
-"""Rows of the table; a source may have free text for licences."""
+"""Rows of the table."""
 
 
 def as_markdown(card: DataCard) -> str:
@@ -62,6 +63,8 @@ def _licences(card: DataCard) -> Iterator[str]:
         return
     yield "## Licences"
     yield "As the records state them or the recipe declares them; nobody has verified them."
+    if any(OTHER in one.licence.split("+") for one in card.licences):
+        yield f"{_code(OTHER)} stands for terms that are no common licence."
     rows: list[Sequence[object]] = [
         (one.family, _code(one.source) if one.source else "not traced", _code(one.licence), one.documents)
         for one in card.licences[:_LICENCES]

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from pydantic import Field
+
 from nextscale.infra.section import Section
 
 MARKDOWN = "data/card.md"
@@ -48,6 +50,8 @@ class CardSettings(Section):
     """Inputs first."""
     licensed_by: dict[str, str]
     """For each asset with the documents of a drop, the one that has the licences of their records."""
+    named_licences: list[str] = Field(default=[])
+    """Those that the recipe declares or allows."""
     redaction: str | None
     """What is replaced, in words."""
     benchmarks: dict[str, list[str]]

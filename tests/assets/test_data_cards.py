@@ -5,6 +5,7 @@ import shutil
 from pathlib import Path
 
 import numpy as np
+import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
 from fastapi.testclient import TestClient
@@ -12,13 +13,14 @@ from made_videos import moving
 from PIL import Image
 from small_project import small_recipe
 from stage_outputs import folder_recipe
-from support import iter_documents
+from support import commit, iter_documents
 
 from nextscale.assets._cards import card_asset
 from nextscale.assets.graph import job_assets, select
 from nextscale.assets.planner.plan import materialize_stale
 from nextscale.infra.document import format_id
 from nextscale.infra.errors import UserError
+from nextscale.infra.manifest import Output
 from nextscale.jobs._cards.card import make_card, read_card
 from nextscale.jobs._cards.markdown import as_markdown
 from nextscale.jobs.media.videos import Frame, encode
@@ -238,3 +240,30 @@ def test_curation_waits_for_a_benchmark_that_is_made_from_ones_own_images():
     recipe = folder_recipe(canvas, "curation.t2i.scores.contaminated.target=builtin:benchmarks")
     needed = [one.key for one in select(job_assets(recipe), "+t2i/filtered")]
     assert needed[:3] == ["samples/own", "prompts/own", "index/own"]
+
+
+def test_a_card_names_common_licences_and_those_of_the_recipe_but_no_free_text(tmp_path):
+    texts = [
+        "© Jane Doe, jane@example.com",
+        "/home/jane/LICENSE",
+        ["CC0", "ask Jane"],
+        "CC BY 4.0",
+        "In-house",
+    ]
+    rows = [
+        {"sample_id": n, "source": f"{n}", "status": "kept", "metadata": json.dumps({"rights": text})}
+        | {"family": "t2i", "portion": "t2i", "tokens": 1, "packs": [0]}
+        for n, text in enumerate(texts)
+    ]
+    table = pa.Table.from_pylist(rows)
+    table = table.set_column(0, "sample_id", table["sample_id"].cast(pa.uint64()))
+    commit(tmp_path, "t2i/scored", [Output(str(tmp_path)).publish_table("data/catalogue.parquet", table)], 5)
+    recipe = folder_recipe(
+        "curation.t2i.scores.own={target: 'builtin:licence', options: {allow: [in-house]}}"
+    )
+    (asset,) = (one for one in job_assets(recipe) if one.key == "cards/alignment")
+    inputs = {key: [str(tmp_path)] for key in ("packs/alignment", "t2i/captioned", "t2i/score_own")}
+    card = make_card(asset.settings(recipe, None), inputs)
+    licences = {one.licence: one.documents for one in card.licences}
+    assert licences == {"other": 2, "cc0-1.0+and+other": 1, "cc-by-4.0": 1, "in-house": 1}
+    assert "jane" not in (as_markdown(card) + card.model_dump_json()).lower()
