@@ -15,17 +15,24 @@ Span = tuple[int, int]
 
 # Not `\w`: in scripts without spaces, it would take the sentence around an address, too.
 _LETTER = r"\p{Latin}\p{Cyrillic}\p{Greek}\p{M}"
-_LOCAL = rf"[{_LETTER}\d_.%+'-]"
-_AT = r"(?:[@＠]|&\#0?64;| ?[\[({<](?:at|@)[\])}>] ?| @ (?=\S{1,63}\.(?:com|org|net|edu)(?![a-z])))"
+# With invisible characters, such as soft hyphens, by which web pages let an address break.
+_LOCAL = rf"[{_LETTER}\p{{Cf}}\d_.%+'-]"
+_LABEL = rf"[{_LETTER}\p{{Cf}}\d-]{{1,63}}+"
+_AT = (
+    r"(?:\\?@|＠|&(?:\#0?64|\#x0{0,2}40|commat);| ?[\[({<](?:at|@)[\])}>] ?"
+    r"| @ (?=\S{1,63}\.(?:com|org|net|edu)(?![a-z])))"
+)
+_IN_URL = "%40"
+_NAME_AT = rf"(?:{_LOCAL}++{_AT}|(?:(?!{_IN_URL}){_LOCAL})++{_IN_URL})"
 _DOT = r"(?:[.．]| ?[\[({<](?:dot|\.)[\])}>] ?)"
 _NO_DOMAINS = "png|jpe?g|gif|webp|svg|avif"
 """Ends of file names such as `logo@2x.png`."""
 _EMAIL = regex.compile(
-    rf"(?:\G|(?<!{_LOCAL}))[.'-]*+(?P<address>{_LOCAL}++{_AT}(?:[{_LETTER}\d-]{{1,63}}+{_DOT}){{1,16}}"
+    rf"(?:\G|(?<!{_LOCAL}))[.'-]*+(?P<address>{_NAME_AT}(?:{_LABEL}{_DOT}){{1,16}}\p{{Cf}}?"
     rf"(?!(?:{_NO_DOMAINS})\b)(?:xn--[a-z\d-]{{1,59}}|[{_LETTER}]{{2,24}}+))",
     regex.IGNORECASE,
 )
-_HAS_AT = regex.compile(_AT, regex.IGNORECASE)
+_HAS_AT = regex.compile(f"{_AT}|{_IN_URL}", regex.IGNORECASE)
 
 _DASH = r"\-‐-―−－"
 _GAP = rf"(?:\p{{Zs}}?[{_DASH}/]\p{{Zs}}?|[.\p{{Zs}}]|\p{{Zs}}?[(（]|[)）][{_DASH}\p{{Zs}}]?)"
@@ -38,8 +45,9 @@ _AMERICAN = regex.compile(
 )
 """Its punctuation gives it away, whether or not the number is assigned."""
 _CUE = regex.compile(
-    r"(?<=(?:\b(?:t[eé]l|t[eé]l[eé](?:phone|fono?)|phone|mobile?|fax|call|sms|whatsapp|hotline|тел(?:ефон)?)"
-    r"|电话|電話|手机|전화|[☎📞])(?:\W{1,3}(?:me|us|now|at|on|is|no|number)){0,3}\W{0,4})",
+    r"(?<=(?:\b(?:t[eé]l|t[eé]l[eé](?:phone|fono?)|phone|cell(?:phone)?|mob(?:ile?)?|fax|call|sms|whatsapp"
+    r"|hotline|тел(?:ефон)?)|电话|電話|手机|전화|[☎📞])"
+    r"(?:\W{1,3}(?:me|us|now|at|on|is|no|number)){0,3}\W{0,4})",
     regex.IGNORECASE,
 )
 _JOINED = regex.compile(
@@ -131,7 +139,8 @@ def _national(run: str, regions: Sequence[str]) -> Iterator[Span]:
     """Assigned numbers of some regions, grouped as is usual there."""
     groups = _GROUP.findall(run) if len(run) <= _LONGEST_NATIONAL else []
     digits = "".join(groups)
-    if len(groups) < 2 or len(digits) < _FEWEST_NATIONAL:
+    # `regex` may know digits of a later Unicode version than `int` does.
+    if len(groups) < 2 or len(digits) < _FEWEST_NATIONAL or not digits.isdecimal():
         return
     # The matcher is slow, so it searches within a run only if there is a trunk prefix.
     has_prefix = any(group[0] == "0" and group.strip("0") for group in groups)

@@ -22,6 +22,12 @@ EMAILS = [
     "jane @ example.com",
     "jane＠example.com",
     "jane&#64;example.com",
+    "jane&#x40;example.com",
+    "jane&commat;example.com",
+    "jane%40example.com",
+    "jane%40work@example.com",
+    r"jane\@example.com",
+    "jane\N{ZERO WIDTH SPACE}@exam\N{SOFT HYPHEN}ple.\N{ZERO WIDTH SPACE}com",
     f"{'j' * 100}@example.com",
 ]
 PHONES = [
@@ -50,6 +56,7 @@ OTHERS = [
     "192.168.100.200, version 10.0.19041.1234, 1920x1080, IMG_20200511_123456.jpg",
     "$1,234,567.89, 12 345 678 km, 3.14159265358, +49.1234567, x+12025550143",
     "1 1 2 3 5 8 13 21 34 55 89 144 233 377 610 987 1597 2584 4181 6765 10946",
+    "logo%402x.png, \U0001ccf1\U0001ccf1 " + "\U0001ccf2" * 8,  # digits since Unicode 16
     "a phone 2007-2012, call on 2024-11-30",
 ]
 
@@ -68,6 +75,8 @@ def test_planted_values_go_and_the_rest_stays(value, mark):
     ("text", "expected"),
     [
         ("Tel.: 2025550143", "Tel.: [phone]"),
+        ("Cell: 2025550143", "Cell: [phone]"),
+        ("/leave?who=jane%40example.com&x=1", "/leave?who=[email]&x=1"),
         ("Call me at 555-0100!", "Call me at [phone]!"),
         ("电话：13800138000", "电话：[phone]"),
         ("tel:+12025550143", "tel:[phone]"),
