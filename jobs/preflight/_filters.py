@@ -10,8 +10,8 @@ from pydantic import BaseModel
 from nextscale.infra._notices import Notice, warn
 from nextscale.jobs.curate._faces.detect import detector
 from nextscale.jobs.curate._faces.settings import Blurring
-from nextscale.jobs.curate.scores._builtin_settings import Hashes, _Classifier
-from nextscale.jobs.curate.scores.settings import PerRecordSettings, score_name
+from nextscale.jobs.curate.scores._builtin_settings import Hashes, Licences, Overlap, _Classifier
+from nextscale.jobs.curate.scores.settings import PerRecordSettings, Score, score_name
 from nextscale.jobs.fetch._block_list import BlockList
 from nextscale.jobs.recipe import Recipe
 from nextscale.jobs.sources.settings import FetchSettings, Mix, UrlSource
@@ -31,12 +31,18 @@ def filter_checks(
             from nextscale.jobs.curate.scores._hashes import hashes_in
 
             yield partial(BlockList, options.path, hashes_in)
-        if isinstance(options, _Classifier | Hashes) and key.startswith("t2i/"):
+        if key.startswith("t2i/") and _keeps_images_out(options):
             yield partial(_warn_of_other_families, recipe, str(score_name(key)))
         if isinstance(settings, Blurring) and settings.blur_faces and runs_here:
             yield partial(detector, settings.blur_faces)
         if isinstance(settings, FetchSettings) and runs_here:
             yield from _domain_lists(settings)
+
+
+def _keeps_images_out(options: object) -> bool:
+    if isinstance(options, Licences):
+        return options.allow is not None
+    return isinstance(options, _Classifier | Hashes | Overlap)
 
 
 def _domain_lists(settings: FetchSettings) -> Iterator[Callable[[], object]]:
@@ -50,13 +56,18 @@ def _domain_lists(settings: FetchSettings) -> Iterator[Callable[[], object]]:
 
 def _warn_of_other_families(recipe: Recipe, name: str) -> None:
     """A filter of t2i is easily taken for one of all images, above all with `sources.subject: t2i`."""
-    target = recipe.curation.t2i.scores[name].target
+    wanted = _purpose(recipe.curation.t2i.scores[name])
     sections = {one: getattr(recipe.curation, one) for one in recipe.sources.given() if one != "text"}
     lacking = [
         family
         for family, section in sections.items()
-        if section and all(score.target != target for score in section.scores.values())
+        if section and wanted not in map(_purpose, section.scores.values())
     ]
     if lacking:
         what = f"curation.t2i.scores.{name} does not see the images of {', '.join(lacking)}"
         warn(Notice(f"{what}. Add it to curation.{lacking[0]}.scores, too"))
+
+
+def _purpose(score: Score) -> tuple[str, set[str]]:
+    """Two classifiers of one target are two filters if they forbid different things."""
+    return score.target, set(getattr(score._builtin, "forbidden", ()))

@@ -16,7 +16,8 @@ COLUMN = "licence"
 UNKNOWN = "unknown"
 
 _ADDRESS = re.compile(
-    r"(?:https?://)?(?:www\.)?creativecommons\.org/(?:licenses|publicdomain)/([a-z-]+)(?:/(\d\.\d))?(?:/\S*)?"
+    r"(?:https?://)?(?:www\.)?creativecommons\.org/(?:licenses|publicdomain)/([a-z-]+)(?:/(\d\.\d))?"
+    r"(?:/[\w./-]*)?(?:[?#][\w=&.-]*)?"  # not any rest, which may name a second licence
 )
 _WORDS = {
     "creative-commons": "cc",

@@ -69,5 +69,7 @@ def _name_of(value: Any) -> str:
     if isinstance(value, list):
         return joined(map(_name_of, value))
     if isinstance(value, Mapping):
-        return _name_of(value.get("url") or value.get("name"))
+        # One of an unknown form still states something, so it must not get the default.
+        named = value.get("spdx_id") or value.get("url") or value.get("name")
+        return _name_of(named or " ".join(str(one) for one in value.values() if one is not None))
     return normalised(str(value))

@@ -185,7 +185,12 @@ def test_a_stricter_licence_is_not_taken_for_a_freer_one():
     assert is_among("cc-by-4.0", ["cc-by"])
     assert is_among(stated({"licenses": ["CC0", "CC BY 4.0"]}), ["cc-by", "cc0-1.0"])
     others = ["CC BY-NC 4.0", "CC BY 4.0 NC", "cc-by-nd", "not CC BY", "CC BY, no AI", ["cc-by", "GPL"], 4]
-    assert not [one for one in others if is_among(stated({"license": one}), ["cc-by"])]
+    address = "https://creativecommons.org/licenses"
+    others += [f"{address}/by/2.0/{joint}{address}/by-nc/2.0/" for joint in ",;|"]
+    others += [{"id": "cc-by-nc-4.0"}, {"spdx_id": "GPL-3.0"}, {"type": "cc-by", "commercial": False}]
+    score = Unlicensed(None, "cc-by", {}, ["cc-by"])
+    assert not [one for one in others if not score([{"license": one}], ["a"])[0][0]]
+    assert stated({"license": f"{address}/by/4.0/?ref=chooser-v1"}) == "cc-by-4.0"
 
 
 def test_a_record_states_its_licence_or_takes_that_of_its_folder():
@@ -209,3 +214,24 @@ def test_a_subject_pair_is_selected_only_if_both_licences_fit(tmp_path):
     mixture = Mixture({"subject": 1}, {"subject": Portion(licences=["CC BY"])})
     pairs = with_scores(pairs, mixture, [("licence", str(tmp_path / "catalogue"))])
     assert mixture.assign(pairs, None, 0).tolist() == [0, NONE, NONE, NONE]
+
+
+@pytest.mark.parametrize(
+    ("score", "warns"),
+    [
+        ("{target: 'builtin:licence', options: {allow: [cc0]}}", True),
+        ("{target: 'builtin:benchmarks', options: {datasets: {mine: {path: ./mine}}}}", True),
+        ("{target: 'builtin:unsafe', options: {forbidden: [a firearm]}}", True),
+        ("{target: 'builtin:unsafe'}", False),
+        ("{target: 'builtin:licence'}", False),
+    ],
+)
+def test_a_filter_that_subject_pairs_lack_is_warned_of(score, warns, monkeypatch):
+    monkeypatch.setattr("nextscale.jobs.preflight._filters.warn", (notices := []).append)
+    monkeypatch.setattr("nextscale.jobs.curate.scores._classifier.forbidden_positions", lambda *_: [])
+    scores = UNSAFE.replace("t2i", "subject"), f"curation.t2i.scores.mine={score}"
+    recipe = small_recipe("sources.subject=t2i", *scores)
+    jobs = {one.key: one.settings(recipe, None) for one in job_assets(recipe) if "score_" in one.key}
+    for check in filter_checks(recipe, jobs, True):
+        check()
+    assert ("subject" in repr(notices)) == warns
