@@ -21,6 +21,7 @@ _DATASET = re.compile(r"hf://datasets/([\w.-]+/[\w.-]+)(@\w+)?(/.*)?")
 _MOST_ITEMS = 12
 
 _LOCAL = "local files"
+_HUB = "hf-hub:"
 
 
 def origin_of(source: OneSource) -> str:
@@ -64,7 +65,8 @@ def _fields(section: BaseModel, exclude: Any) -> Iterator[tuple[str, str]]:
             continue
         marks = [mark for mark in field.metadata if isinstance(mark, Weights)]
         if marks:
-            yield name, _model(value) if marks[0].kind != "path" else _LOCAL
+            is_path = marks[0].kind == "path" and not value.startswith(_HUB)
+            yield name, _LOCAL if is_path else _model(value.removeprefix(_HUB))
         elif isinstance(value, Asked):
             yield name, _model(getattr(value, "model", ""))
         elif isinstance(value, Plugin):

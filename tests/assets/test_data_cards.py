@@ -209,6 +209,8 @@ def test_a_card_has_no_paths_and_no_secrets(tmp_path):
         f"sources.t2i={json.dumps({'kind': 'mix', 'parts': parts})}",
         f"curation.t2i.scores={json.dumps(scores)}",
         "curation.t2i.captions.by=vlm",
+        "curation.t2i.embedding.encoder={kind: open_clip, model: 'hf-hub:owner/clip'}",
+        "curation.t2i.topics={by: picture, taxonomy: {pets: [a cat]}}",
         "vlm={kind: openai, base_url: 'https://hidden.example/v1', model: /hidden/vlm}",
         "stages.alignment.select={t2i: {sources: [own/hidden]}}",
     )
@@ -219,6 +221,7 @@ def test_a_card_has_no_paths_and_no_secrets(tmp_path):
     assert str(tmp_path) not in text
     assert "| `t2i/hub` | `parquet` | `owner/name@abc` on Hugging Face |" in text
     assert "| `blue` | `mine.py:blue` | ≤ 0.5 |" in text
+    assert "encoder.model: owner/clip`" in text
 
 
 def test_generated_scenes_get_the_asset_only_by_asking():
