@@ -35,7 +35,7 @@ def _described(thing: Any) -> Iterator[str]:
         [one for name, one in thing.members.items() if not name.startswith("_")] if thing.is_class else []
     )
     rows = (
-        (f"`{one.name}`", f"`{_type(one.annotation)}`" if one.annotation else "", " ".join(_docstring(one)))
+        (f"`{one.name}`", f"`{one.annotation}`" if one.annotation else "", " ".join(_docstring(one)))
         for one in members
         if one.is_attribute
     )
@@ -43,11 +43,6 @@ def _described(thing: Any) -> Iterator[str]:
     for method in (one for one in members if one.is_function):
         yield f"### `{thing.name}.{method.name}`"
         yield from _described(method)
-
-
-def _type(annotation: Any) -> str:
-    """Without `|`, which a table cannot hold inside code in every dialect of Markdown."""
-    return "`, `".join(str(annotation).split(" | "))
 
 
 def _signature(name: str, function: Any) -> str:

@@ -11,8 +11,8 @@ import re
 import shutil
 import subprocess
 import sys
+from functools import partial
 from pathlib import Path
-from typing import Any
 
 import yaml
 
@@ -54,7 +54,7 @@ def build(root: Path, output: Path) -> list[str]:
     return problems
 
 
-def _navigation(index: str) -> dict[str, list[Any]]:
+def _navigation(index: str) -> dict[str, list[str]]:
     """The pages that begin the rows of the index's tables, by the heading above them."""
     sections = (section.partition("\n") for section in index.split("\n## ")[1:])
     return {name: re.findall(r"^\| \[.*?\]\((\w[^)#]*\.md)\)", text, re.M) for name, _, text in sections}
@@ -62,28 +62,31 @@ def _navigation(index: str) -> dict[str, list[Any]]:
 
 def _stage(root: Path, pages: list[Path], folder: Path) -> list[str]:
     """Write the pages and all that they link to into a folder; return the links to missing files."""
-    problems, files = [], list(pages)
+    problems: list[str] = []
+    files = list(pages)
+
+    def relinked(file: Path, match: re.Match[str]) -> str:
+        if match["path"] is None:
+            # In a table, GitHub needs `|` escaped even inside code; here the backslash would show.
+            return match[0].replace(r"\|", "|") if match["ticks"] else match[0]
+        target = Path(os.path.normpath(file.parent / match["path"]))
+        if not (target.exists() and target.is_relative_to(root)):
+            line = match.string.count("\n", 0, match.start()) + 1
+            problems.append(f"{file.relative_to(root)}:{line}: there is no {match['path']}")
+            return "]()"
+        if target not in files:
+            files.append(target)
+        path = os.path.relpath(_place(root, target), _place(root, file).parent)
+        return f"]({path}{match['anchor'] or ''})"
+
     for file in files:  # grows with the linked files
-
-        def relinked(match: re.Match[str], file: Path = file) -> str:
-            if match["path"] is None:
-                return match[0]
-            target = Path(os.path.normpath(file.parent / match["path"]))
-            if not (target.exists() and target.is_relative_to(root)):
-                line = match.string.count("\n", 0, match.start()) + 1
-                problems.append(f"{file.relative_to(root)}:{line}: there is no {match['path']}")
-                return "]()"
-            if target not in files:
-                files.append(target)
-            path = os.path.relpath(_place(root, target), _place(root, file).parent)
-            return f"]({path}{match['anchor'] or ''})"
-
         staged = folder / _place(root, file)
         staged.parent.mkdir(parents=True, exist_ok=True)
         if file.suffix in _IMAGES:
             shutil.copy(file, staged)
         elif file.suffix == ".md":
-            staged.write_text(_LINK.sub(relinked, file.read_text(encoding="utf-8")), encoding="utf-8")
+            text = _LINK.sub(partial(relinked, file), file.read_text(encoding="utf-8"))
+            staged.write_text(text, encoding="utf-8")
         else:
             staged.write_text(_source_page(root, file), encoding="utf-8")
     return problems

@@ -1,3 +1,4 @@
+# yaml-language-server: $schema=recipe.schema.json
 # The whole pipeline on a laptop, without downloads: `nextscale demo`.
 #
 # A recipe describes a whole project. Results depend only on this file and the sources: the same recipe gives

@@ -1,3 +1,4 @@
+# yaml-language-server: $schema=recipe.schema.json
 # Over a thousand named things at 96x96 pixels, alone, at places and in pairs: about one core-hour.
 #
 #     python bench/emoji_data.py ./emoji-data              # in a checkout; see docs/emoji.md

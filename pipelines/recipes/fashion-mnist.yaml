@@ -1,3 +1,4 @@
+# yaml-language-server: $schema=recipe.schema.json
 # Fashion-MNIST (Zalando Research, MIT licence): 60,000 grey product photographs of 28x28 pixels, in ten classes.
 #
 #     python bench/fashion_data.py /usr/share/datasets/fashion-mnist ./fashion-mnist     # idx files to Parquet

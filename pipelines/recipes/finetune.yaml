@@ -1,3 +1,4 @@
+# yaml-language-server: $schema=recipe.schema.json
 # Teach one of our models your images: a folder of them, each with its caption in a .txt file of the same name.
 #
 #     nextscale run --recipe finetune --set model.pretrained=builtin --set sources.t2i.uri=./mine

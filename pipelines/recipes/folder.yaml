@@ -1,3 +1,4 @@
+# yaml-language-server: $schema=recipe.schema.json
 # Your own pictures: a folder of pictures, each with its caption in a .txt file of the same name.
 #
 #     pictures/bear.png      pictures/bear.txt      ("A brown bear, standing.")

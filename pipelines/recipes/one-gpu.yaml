@@ -1,3 +1,4 @@
+# yaml-language-server: $schema=recipe.schema.json
 # Your own images on one GPU with 24 GB: Qwen2.5-0.5B learns to generate them at 256x256 pixels, in the codes
 # of VAR's tokenizer. Each image has its caption in a .txt file of the same name.
 #

@@ -1,3 +1,4 @@
+# yaml-language-server: $schema=recipe.schema.json
 # Millions of your own images on one machine with 8 GPUs of 80 GB: Qwen2.5-1.5B learns to generate them at
 # 256x256 and then 512x512 pixels, in the codes of Switti's tokenizer.
 #

@@ -1,3 +1,4 @@
+# yaml-language-server: $schema=recipe.schema.json
 # The paper's training: Qwen2.5-VL-7B learns to read and draw pictures, in the six stages of Table 2.
 # A short side branch teaches it to reason before it generates (6.4).
 #

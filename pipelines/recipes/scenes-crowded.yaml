@@ -1,3 +1,4 @@
+# yaml-language-server: $schema=recipe.schema.json
 # Continues the model of scenes-edits.yaml on crowded scenes, so that it learns which shape an instruction
 # means. scenes-moves.yaml continues it.
 #

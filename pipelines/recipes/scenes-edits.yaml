@@ -1,3 +1,4 @@
+# yaml-language-server: $schema=recipe.schema.json
 # Continues `builtin` on edits and descriptions. docs/findings.md says why it is poor at them.
 #
 #     nextscale run --recipe scenes-edits --home ./edits

@@ -1,3 +1,4 @@
+# yaml-language-server: $schema=recipe.schema.json
 # One more hour for the model that comes with nextscale, on one core: new scenes, mostly edits and descriptions.
 #
 #     nextscale run --recipe scenes-more --home ./more

@@ -1,3 +1,4 @@
+# yaml-language-server: $schema=recipe.schema.json
 # Continues the model of scenes-crowded.yaml on new edits, half of them moves. The result is shipped as `scenes`.
 #
 #     nextscale export --home ./crowded -o ./scenes-crowded

@@ -1,3 +1,4 @@
+# yaml-language-server: $schema=recipe.schema.json
 # A small diffusion decoder for the codes of the model that comes with nextscale. It shows how the parts fit
 # together, but trains too briefly to draw as well as the tokenizer: see docs/diffusion.md.
 #

@@ -1,3 +1,4 @@
+# yaml-language-server: $schema=recipe.schema.json
 # The last training of the model that comes with nextscale: stories, and two groups of shapes in one picture.
 #
 #     nextscale run --recipe scenes-stories --home ./stories

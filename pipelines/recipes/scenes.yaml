@@ -1,3 +1,4 @@
+# yaml-language-server: $schema=recipe.schema.json
 # The model that comes with nextscale: the world of the demo, for hours instead of minutes.
 #
 #     nextscale run --recipe scenes --home ./scenes        # resumes exactly, so it can be trained in blocks

@@ -1,0 +1,128 @@
+"""The generated reference is complete and current, and the JSON Schema agrees with the reader of recipes."""
+
+import json
+import re
+
+import pytest
+from jsonschema import Draft202012Validator
+
+import nextscale
+from docs.tools.recipe import recipe_page, undescribed
+from docs.tools.reference import ROOT, generated
+from nextscale.infra import _yaml
+from nextscale.infra.errors import UserError
+from nextscale.infra.section import Section
+from nextscale.infra.yaml_model import _models_in
+from nextscale.jobs.recipe import Recipe, read_recipe
+from nextscale.jobs.recipe._schema import TAGS, recipe_schema
+
+RECIPES = ROOT / "pipelines/recipes"
+SCHEMA = json.loads((RECIPES / "recipe.schema.json").read_text())
+
+SMALLEST = """
+format: 2
+name: small
+sources: {t2i: {uri: ./images}}
+levels: {256: {schedule: table14, scales: 12}}
+tokenizer: {pretrained: builtin}
+model: {preset: tiny}
+stages: {sft: {level: 256, steps: 10_000, learning_rate: 1e-4, packing: {max_tokens: 4096}}}
+"""
+
+
+class Added(Section):
+    """A new section."""
+
+    explained: int = 0
+    """Has a description."""
+    unexplained: int = 0
+
+
+class Extended(Recipe):
+    """A recipe with a new section."""
+
+    added: Added = Added()
+
+
+def as_in_an_editor(text):
+    return _yaml.with_types(_yaml.construct(_yaml.compose(text)))
+
+
+def test_the_committed_files_are_current():
+    stale = [path for path, text in generated().items() if (ROOT / path).read_text(encoding="utf-8") != text]
+    assert not stale, "run `make reference`"
+
+
+def test_every_key_has_a_description():
+    assert not undescribed(recipe_schema()), "write a docstring below each, then run `make reference`"
+
+
+def test_a_new_key_is_listed_and_needs_a_description():
+    schema = recipe_schema(Extended)
+    assert "Added.unexplained" in undescribed(schema)
+    assert "Added.explained" not in undescribed(schema)
+    assert "| `explained` | integer | `0` | Has a description. |" in recipe_page(schema)
+
+
+def test_the_page_has_a_table_for_every_section():
+    page = (ROOT / "docs/reference/recipe.md").read_text(encoding="utf-8")
+    tables = [re.findall(r"^\| `(\w+)`", section, re.M) for section in page.split("\n#")]
+    sections = [Recipe]
+    for section in sections:
+        assert [name for name in section.model_fields if name not in TAGS] in tables, section
+        held = {one for field in section.model_fields.values() for one in _models_in(field.annotation)}
+        sections += held - set(sections)
+
+
+def test_the_page_has_all_of_the_public_api():
+    page = (ROOT / "docs/reference/api.md").read_text(encoding="utf-8")
+    assert sorted(re.findall(r"^## `nextscale\.(\w+)`", page, re.M)) == sorted(nextscale.__all__)
+    assert not re.findall(r"^\| `.*\|  \|$", page, re.M), "write a docstring for each of these attributes"
+
+
+def test_the_command_prints_the_schema(capsys):
+    from nextscale.pipelines.cli.main import app
+
+    app(["schema"], standalone_mode=False)
+    assert json.loads(capsys.readouterr().out) == SCHEMA
+
+
+@pytest.mark.parametrize(
+    "file", sorted(RECIPES.rglob("*.yaml")), ids=lambda file: str(file.relative_to(RECIPES))
+)
+def test_the_schema_accepts_a_shipped_recipe(file):
+    text = file.read_text(encoding="utf-8")
+    Draft202012Validator(SCHEMA).validate(as_in_an_editor(text))
+    if file.parent == RECIPES:
+        assert text.startswith("# yaml-language-server: $schema=recipe.schema.json\n")
+
+
+@pytest.mark.parametrize(
+    ("line", "is_valid"),
+    [
+        ("seed: 1", True),
+        ("sede: 1", False),
+        ("seed: many", False),
+        ("device: tpu", False),
+        ("curation: {t2i: {filters: {min_side: 32}}}", True),
+        ("curation: {t2i: {filters: {min_sied: 32}}}", False),
+        ("curation: {t2i: {filters: {min_side: 0}}}", False),
+        ("curation: {video: {motion: {min_change: 0}}}", True),
+        ("curation: {t2i: {scores: {nsfw: {target: 'builtin:unsafe', options: {forbidden: [x]}}}}}", True),
+        ("curation: {t2i: {scores: {nsfw: {target: 'builtin:unsafe', options: {forbiden: [x]}}}}}", False),
+        ("vlm: {kind: transformers, model: a/b}", True),
+        ("vlm: {model: a/b}", False),
+        ("vlm: {kind: transformers, model: a/b, base_url: 'http://localhost'}", False),
+        ("benchmarks: {mine: {target: 'mine:score', version: 1}}", True),
+        ("benchmarks: {scenes: {kind: scenes, smaples: 1}}", False),
+    ],
+)
+def test_schema_and_reader_agree(tmp_path, line, is_valid):
+    file = tmp_path / "recipe.yaml"
+    file.write_text(SMALLEST + line)
+    assert Draft202012Validator(SCHEMA).is_valid(as_in_an_editor(SMALLEST + line)) == is_valid
+    if is_valid:
+        read_recipe(str(file))
+    else:
+        with pytest.raises(UserError, match=line.partition(":")[0]):
+            read_recipe(str(file))

@@ -1,0 +1,39 @@
+"""`make docs` on a small repository: it needs no network, and is strict about links."""
+
+import re
+
+from docs.tools.site import build
+
+INDEX = "# Home\n\n## Guides\n\n| page |\n|---|\n| [Guide](guide.md) |\n"
+
+
+def built(root, guide, other=None):
+    (root / "docs").mkdir()
+    (root / "docs/index.md").write_text(INDEX)
+    (root / "docs/guide.md").write_text(f"# Guide\n\n## Set `a.b` (MoE)\n\n{guide}\n")
+    (root / "README.md").write_text("# Read me\n\n## Install\n")
+    (root / "result.json").write_text('{"seconds": 12345}')
+    if other:
+        (root / "docs" / other).write_text("# Other\n")
+    return "\n".join(build(root, root / "build"))
+
+
+def test_linked_files_are_in_the_site_and_nothing_is_loaded_from_a_network(tmp_path):
+    links = "[a](#set-ab-moe) [b](../README.md#install) [c](../result.json) `[no](link.md)`"
+    assert built(tmp_path, links) == ""
+    site = tmp_path / "build/site"
+    page = (site / "guide.html").read_text()
+    assert 'href="repository/result.json.html"' in page
+    assert "12345" in (site / "repository/result.json.html").read_text()
+    assert not re.findall(r'<(?:script|link|img)[^>]*"https?:', page)
+
+
+def test_missing_files_missing_anchors_and_unlisted_pages_fail(tmp_path):
+    files = ["gone.md", "../gone.json", "gone.png", "../.."]
+    anchors = ["#gone", "index.md#gone", "../README.md#gone"]
+    problems = built(tmp_path, "\n".join(f"[a]({link})" for link in files + anchors), other="other.md")
+    for line, name in enumerate(files, 5):
+        assert f"docs/guide.md:{line}: there is no {name}" in problems
+    for line in (9, 10, 11):
+        assert f"guide.md:{line}:" in problems
+    assert "docs/other.md: add a row" in problems
