@@ -11,6 +11,7 @@ import argparse
 import itertools
 import re
 from collections.abc import Iterable, Iterator
+from pathlib import Path
 from typing import Any
 
 from harness import write_result
@@ -80,7 +81,7 @@ def main() -> None:
             reconstructed(generator, sample_scene(SEED, n)) for n in range(RECONSTRUCTED)
         ),
     }
-    write_result("scenes", figures, PACKAGES)
+    write_result(f"scenes-{Path(folder).name}", figures, PACKAGES)
 
 
 def parse() -> argparse.Namespace:

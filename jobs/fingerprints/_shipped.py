@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
-DEFAULT_MODEL = "builtin"
+DEFAULT_MODEL = "scenes"
 """Generates where no model is named. Defaults of recipes and functions do not follow it."""
 
 _FOLDER = Path(__file__).parents[1] / "models"

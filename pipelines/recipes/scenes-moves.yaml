@@ -110,7 +110,7 @@ evaluation:
   samples_per_prompt: 1
   sampling:
     guidance: 1.3
-    temperature: 0.8
+    temperature: 0.3
     final_temperature: 0.1
     text_temperature: 0.3   # descriptions are either right or wrong
 
