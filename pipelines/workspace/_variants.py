@@ -126,6 +126,11 @@ def _place(path: str, name: str) -> str:
 
 def _outputs(recipe: Recipe) -> object:
     """All that the fingerprints of a recipe's outputs follow from."""
+    model = recipe.model
+    if model.preset and not any(stage.start_from for stage in recipe.stages.values()):
+        # Null means "as the model to start from". Without one, it is the same as off.
+        unset = {name: getattr(model, name) or None for name in ("separate_heads", "extra_inputs")}
+        recipe = recipe.model_copy(update={"model": model.model_copy(update=unset)})
     assets = {
         asset.key: (
             asset.inputs,

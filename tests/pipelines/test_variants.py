@@ -56,6 +56,7 @@ def test_runs_differ_only_in_what_their_seed_and_settings_affect(tmp_path):
         ("variants:\n  a: {}", 2, "variants.a: differs in nothing from the baseline"),
         ("variants:\n  a:", 2, "differs in nothing"),
         ("variants:\n  a: {model.preset: tiny}", 2, "variants.a: differs in no output from the baseline"),
+        ("variants:\n  a: {model.separate_heads: false}", 2, "no output from the baseline"),
         ("variants:\n  a: {stages.alignment.checkpoint_every: 3}", 2, "no output from the baseline"),
         (
             "variants:\n  a: {seed: 1}\n  b: {seed: 1, model.read_again: no}",
