@@ -176,7 +176,7 @@ def test_a_picture_is_drawn_and_edited(browser: webdriver.Chrome, server: str) -
     browser.get(f"{server}/draw")
     browser.find_element("name", "seed").send_keys("3")
     browser.find_element("name", "prompt").send_keys("a red circle on a white background\n")
-    sees(browser, ["Finished.", "builtin, seed 3"])
+    sees(browser, ["Finished.", "scenes, seed 3"])
     assert len(browser.find_elements("css selector", ".scales img")) == 6
     assert browser.execute_script(corner) > 200
     click(browser, "Edit this")

@@ -222,7 +222,7 @@ def test_an_empty_home_says_what_to_do(tmp_path: Path) -> None:
             "/assets/raw/t2i",
         ):
             assert "<code>nextscale run" in visitor.read(path)
-        assert "<option>builtin" in visitor.read("/draw")
+        assert "<option>scenes" in visitor.read("/draw")
 
 
 def test_shared_pages_change_nothing(visitor: Visitor) -> None:
