@@ -49,7 +49,7 @@ def band_chart(groups: Mapping[str, Sequence[Mapping[int, float]]], title: str) 
                 ms=4,
             )
         axes.fill_between(steps_P, low_P, high_P, color=style["color"], alpha=0.18, linewidth=0)
-        axes.plot(steps_P, mean_P, linewidth=1.7, label=name, **style)
+        axes.plot(steps_P, mean_P, linewidth=1.7, label=name, color=style["color"], ls=style["linestyle"])
     dress(axes, title)
     axes.set_xlabel("step", fontsize=9)
     axes.xaxis.set_major_locator(MaxNLocator(6, integer=True, min_n_ticks=1))

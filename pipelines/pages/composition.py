@@ -5,7 +5,6 @@ Only manifests are read, so the page costs no more for a billion records than fo
 
 from __future__ import annotations
 
-import threading
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
@@ -14,6 +13,7 @@ from typing import Any
 from fastapi import APIRouter, HTTPException, Response
 
 from nextscale.jobs.curate.edit.settings import TASKS
+from nextscale.pipelines.pages._chart_lock import CHART_LOCK
 from nextscale.pipelines.pages.home import Snapshot
 from nextscale.pipelines.pages.site import Here, link
 
@@ -21,9 +21,6 @@ routes = APIRouter()
 
 _Counts = Iterable[tuple[str, str, int]]
 """Group, member and count. A group without members has the empty name as its only one."""
-
-_drawing = threading.Lock()
-"""matplotlib is not safe for threads."""
 
 
 @dataclass(frozen=True)
@@ -92,6 +89,6 @@ def chart(site: Here, key: str) -> Response:
     if key not in _PARTS or not (groups := _groups(site.home.last_look(), key)):
         raise HTTPException(404, f"There is no chart of {key}.")
     draw = rings if key == "t2i/balanced" and any(map(any, groups.values())) else grouped_bars
-    with _drawing:
+    with CHART_LOCK:
         data = draw(groups, _PARTS[key].title, _PARTS[key].unit)
     return Response(data, media_type="image/png" if data.startswith(b"\x89PNG") else "image/webp")

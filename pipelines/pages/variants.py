@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from fastapi import APIRouter, HTTPException, Response
 
+from nextscale.pipelines.pages._chart_lock import CHART_LOCK
 from nextscale.pipelines.pages.site import Here
 from nextscale.pipelines.workspace._comparison import HOW_TO_READ
 
@@ -27,4 +28,5 @@ def curve(site: Here, asset: str, name: str) -> Response:
     curves = site.home.last_look().comparison.curves_by_variant(asset, name)
     if not any(curves.values()):
         raise HTTPException(404, "No run has this curve.")
-    return Response(band_chart(curves, name), media_type="image/png")
+    with CHART_LOCK:
+        return Response(band_chart(curves, name), media_type="image/png")

@@ -35,6 +35,7 @@ from nextscale.infra.formats import NewerFormatError
 from nextscale.infra.plugins._trust import is_trusted, trust
 from nextscale.infra.plugins.settings import Plugin, map_plugins, plugins_in
 from nextscale.infra.settings import dagster_home, prepare_dagster_home, resolve_home
+from nextscale.jobs.curate.scores._builtin_settings import PREFIX as BUILTIN_PREFIX
 from nextscale.jobs.fingerprints.places import is_own_path, map_places
 from nextscale.jobs.recipe import Recipe, read_recipe
 from nextscale.jobs.sources.settings import _has_messages
@@ -324,7 +325,14 @@ def _shipped(name: str, stored: Workspace | None) -> Path:
 
 def _is_todays_paper(recipe: Recipe) -> bool:
     """Whether it has something of today's `paper-7b` that no recipe could have before 0.2.0."""
-    return _has_messages(recipe.sources.text) or recipe.curation.t2i.topics._has_subtopics
+    t2i = recipe.curation.t2i
+    return (
+        _has_messages(recipe.sources.text)
+        or t2i.topics._has_subtopics
+        # So that a home with safety filters never falls back to a recipe without them.
+        or recipe.curation.redact is not None
+        or any(score.target.startswith(BUILTIN_PREFIX) for score in t2i.scores.values())
+    )
 
 
 _CHANGED_IN_PAPER = (

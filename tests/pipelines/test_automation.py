@@ -107,6 +107,7 @@ def test_a_misspelt_selection_fails_with_the_nearest_name(made: Made, instance: 
     assert "Did you mean 't2i/filtered'" in failure(result)
 
 
+@pytest.mark.chaos
 def test_a_failed_check_fails_the_run_and_says_why(
     made: Made, instance: dg.DagsterInstance, tmp_path: Path
 ) -> None:

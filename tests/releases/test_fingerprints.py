@@ -126,3 +126,10 @@ def test_the_fingerprints_of_the_first_release_follow_from_its_stored_recipe(nam
                 for partition in partition_keys(asset.partitioning, asset.levels, ["drop"])
             )
     assert found == FIRST[name]
+
+
+def test_a_new_home_of_the_papers_recipe_keeps_its_safety_filters(tmp_path):
+    draft(
+        str(tmp_path), "paper-7b", ["sources.text={kind: scene_texts, count: 9}", "curation.t2i.topics={}"]
+    ).keep_recipe()
+    assert "unsafe" in draft(str(tmp_path), "paper-7b").recipe.curation.t2i.scores

@@ -28,7 +28,8 @@ _PREFIX = "score_"
 
 _COMMON = (
     "sample_id source status reason detail stage shard unit subset part bytes sha256 truth metadata row kept "
-    "caption caption_problem group parent parents duplicate_of offset licence hosts blurred_faces"
+    "caption caption_problem group parent parents duplicate_of offset licence hosts blurred_faces "
+    "language overlaps"
 )
 _IMAGES = (
     "format width height entropy sharpness contrast colourfulness border frame "

@@ -125,7 +125,10 @@ def test_the_scores_of_a_source_lead_to_their_limit(tmp_path):
 @pytest.mark.parametrize("name", _HINTS)
 def test_every_hint_names_settings_that_exist(tmp_path, name):
     key, _, reason = name.partition(" ") if "/" in name else ("t2i/topics", "", name)
-    why = advice(tmp_path, key, [{"reason": reason or "unheard_of"}])
+    recipe = (
+        folder_recipe(*SOURCES, "curation.edit.in_context={}") if "in_context" in _HINTS[name] else RECIPE
+    )
+    why = advice(tmp_path, key, [{"reason": reason or "unheard_of"}], recipe)
     assert _HINTS[name].partition("{")[0] in why
     assert not re.search(r"\{\w", why)
 

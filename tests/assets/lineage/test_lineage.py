@@ -322,6 +322,7 @@ def test_an_ambiguous_name_lists_what_it_may_mean(built: Built, tmp_path: Path) 
             trace(Home([elsewhere]), project.recipe, text)
 
 
+@pytest.mark.chaos
 def test_a_home_on_s3_tells_the_same(built: Built, s3_root: str) -> None:
     project, instance, _ = built
     for area in ("raw", "curated", "tokens", "packs", "checkpoints", "evals"):

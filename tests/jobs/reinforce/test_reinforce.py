@@ -24,6 +24,7 @@ from nextscale.jobs.train.checkpoints import continued_runs
 from nextscale.jobs.train.loop import SPIKE, largest_norm
 
 
+@pytest.mark.chaos
 def test_a_model_learns_what_a_server_rewards(reinforce: Callable[..., Manifest], tmp_path: Path) -> None:
     found = reinforce(
         steps=30,

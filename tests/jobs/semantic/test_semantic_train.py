@@ -76,6 +76,7 @@ def test_mixed_precision_changes_the_loss_little() -> None:
     assert losses[0] != losses[1] == pytest.approx(losses[0], rel=0.02)
 
 
+@pytest.mark.chaos
 def test_the_job_learns_which_caption_belongs_to_a_picture(trained: Spec, untrained: Spec) -> None:
     figures = read_manifest(trained.output).metadata
     assert figures["steps"] == 200

@@ -1,5 +1,6 @@
 """Real language models, as they are published, predict text as in transformers."""
 
+import pytest
 import torch
 from tests.published import SMOLLM, SMOLVLM, published
 from transformers import AutoModelForCausalLM, AutoModelForImageTextToText
@@ -23,6 +24,7 @@ def require_same_text(ours, kind, name):
     )
 
 
+@pytest.mark.chaos
 def test_smollm2_after_alignment(make_spec):
     """Its embeddings are tied, and weight decay must not reach them."""
     spec = make_spec("run", trainable="new", steps=1, packs_per_step=1, warmup_steps=0, decay_embeddings=True)

@@ -82,6 +82,7 @@ def through(url: str, built: list[Any] | None = None) -> Build:
 
 
 @pytest.mark.usefixtures("ray_session")
+@pytest.mark.chaos
 def test_questions_go_through_the_pipeline_and_their_answers_come_in_order(
     server: VlmServer, tmp_path: Path
 ) -> None:

@@ -58,6 +58,7 @@ def score(number, text="a dog"):
     return Question(str(number), "picture_score", answers.PictureScore, (image,), {"prompt": text})
 
 
+@pytest.mark.chaos
 def test_smolvlm_captions_an_image_in_one_sentence_and_only_once(tmp_path):
     image = Image.new("RGB", (200, 200), "white")
     ImageDraw.Draw(image).ellipse((40, 40, 160, 160), "red")

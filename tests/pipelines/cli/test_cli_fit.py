@@ -203,6 +203,7 @@ def test_samples_come_before_all_that_they_do_not_need(home, images, monkeypatch
         "understanding",
         "edit",
         "subject",
+        "cards",
     }
     assert ("tokenizer/semantic" in parts[-1]) == is_offline
 

@@ -15,6 +15,7 @@ from nextscale.pipelines.cli.main import main
 from nextscale.pipelines.workspace.home import draft, resume
 
 
+@pytest.mark.chaos
 def test_from_nothing_kept_to_a_warning(ray_session, tmp_path, monkeypatch, capsys):
     for number, side in enumerate((40, 8)):  # a drop each
         (tmp_path / "pictures").mkdir(exist_ok=True)

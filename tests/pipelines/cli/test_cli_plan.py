@@ -51,6 +51,7 @@ def test_a_missing_source_is_named(tmp_path: Path) -> None:
         surveyed("t2i", f"{{kind: folder, uri: {tmp_path}/none}}")
 
 
+@pytest.mark.chaos
 def test_a_picture_that_is_only_read_counts_as_the_model_reads_it() -> None:
     def flops(family: str, mode: str) -> float:
         stage = "{sft: {level: demo, epochs: 1, learning_rate: 1, packing: {max_tokens: 640}}}"

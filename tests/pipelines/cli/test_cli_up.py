@@ -96,6 +96,7 @@ def test_nothing_is_left_whenever_and_however_up_is_ended(seed: int, tmp_path: P
         assert again.stdout.readline().startswith("starting (log: "), "home and port are free"
 
 
+@pytest.mark.chaos
 def test_a_server_that_cannot_start_says_why(tmp_path: Path) -> None:
     home = tmp_path / "home"
     (home / "dagster").mkdir(parents=True)

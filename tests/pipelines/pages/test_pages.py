@@ -234,6 +234,7 @@ def test_shared_pages_change_nothing(visitor: Visitor) -> None:
     assert ">Save<" not in guest.read(f"{FILTERED}/outcome", min_side=65)
 
 
+@pytest.mark.chaos
 def test_a_home_in_a_bucket(
     visitor: Visitor, built: Path, s3_root: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -43,6 +43,8 @@ def steps(
         "vlm": SourceText(),
         "words": WORDS,
         "scores": {},
+        "redact": None,
+        "blur_faces": None,
     } | changes
     plan: dict[str, tuple[Any, type[Any], tuple[str, ...]]] = {
         "scored": (score.run, ScoreSettings, ("raw/subject",)),
