@@ -36,8 +36,8 @@ def band_chart(groups: Mapping[str, Sequence[Mapping[int, float]]], title: str) 
         if not curves:
             continue
         steps_P, values_RP = _in_windows(curves)
-        dash, colour = divmod(number, len(_COLOURS))
-        style = {"color": _COLOURS[colour], "linestyle": _DASHES[dash % len(_DASHES)]}
+        # Dashes keep a curve visible under an equal one, as of a stage that variants share.
+        style = {"color": _COLOURS[number % len(_COLOURS)], "linestyle": _DASHES[number % len(_DASHES)]}
         low_P, mean_P, high_P = (reduce(values_RP, axis=0) for reduce in (np.nanmin, np.nanmean, np.nanmax))
         if len(steps_P) < _POINTS // 4:
             axes.errorbar(
