@@ -35,7 +35,6 @@ from nextscale.infra.formats import NewerFormatError
 from nextscale.infra.plugins._trust import is_trusted, trust
 from nextscale.infra.plugins.settings import Plugin, map_plugins, plugins_in
 from nextscale.infra.settings import dagster_home, prepare_dagster_home, resolve_home
-from nextscale.jobs.curate.scores._builtin_settings import PREFIX as BUILTIN_PREFIX
 from nextscale.jobs.fingerprints.places import is_own_path, map_places
 from nextscale.jobs.recipe import Recipe, read_recipe
 from nextscale.jobs.sources.settings import _has_messages
@@ -331,7 +330,7 @@ def _is_todays_paper(recipe: Recipe) -> bool:
         or t2i.topics._has_subtopics
         # So that a home with safety filters never falls back to a recipe without them.
         or recipe.curation.redact is not None
-        or any(score.target.startswith(BUILTIN_PREFIX) for score in t2i.scores.values())
+        or any(score._is_builtin for score in t2i.scores.values())
     )
 
 
