@@ -210,6 +210,8 @@ def main() -> None:
     parser.add_argument("--sheets", type=Path, help="a folder for contact sheets")
     parser.add_argument("--only", nargs="+", choices=parts)
     options = parser.parse_args()
+    if options.sheets:
+        options.sheets.mkdir(parents=True, exist_ok=True)
     os.environ.setdefault("HF_HOME", huggingface_hub.constants.HF_HOME)  # it would follow XDG_CACHE_HOME
     files = sorted(
         one for one in options.images.rglob("*") if one.suffix.lower() in (".png", ".jpg", ".jpeg")
