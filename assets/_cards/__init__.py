@@ -174,7 +174,7 @@ def _redaction(redact: Redaction | None) -> str | None:
         return None
     national = f" (national formats of {', '.join(redact.regions)} included)" if redact.regions else ""
     kinds = ["e-mail addresses"] * bool(redact.email) + [f"phone numbers{national}"] * bool(redact.phone)
-    return f"In all texts, placeholders replace {' and '.join(kinds)}. Text in images is not redacted."
+    return f"In curated texts, placeholders replace {' and '.join(kinds)}. Text in images is not redacted."
 
 
 def _complete(output: Published) -> Verdict:
