@@ -37,7 +37,8 @@ def main() -> None:
         for asset in found.curves
         for curve in options.curves
     ]
-    Image.fromarray(np.hstack([Image.open(io.BytesIO(one)) for one in charts])).save(PICTURES / f"{name}.png")
+    pixels_HWC = np.hstack([np.asarray(Image.open(io.BytesIO(one))) for one in charts])
+    Image.fromarray(pixels_HWC).save(PICTURES / f"{name}.png")
 
 
 if __name__ == "__main__":
