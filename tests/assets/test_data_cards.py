@@ -187,7 +187,7 @@ def test_the_card_after_forgetting_is_the_same_from_the_job_and_on_the_page(run)
 @pytest.mark.chaos
 def test_a_benchmark_that_is_not_downloaded_ends_the_run(run):
     missing = "benchmarks.geneval={kind: geneval, repository: /no/geneval, scorer: {kind: objects}}"
-    with pytest.raises(UserError, match=r"/no/geneval.*cannot be read as geneval"):
+    with pytest.raises(UserError, match=r"/no/geneval.*is not downloaded yet"):
         run("+t2i/filtered", missing)
 
 
