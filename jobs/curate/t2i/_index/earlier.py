@@ -24,7 +24,7 @@ from nextscale.jobs.curate.t2i._index.runs import Arrays, Run, Runs, Words
 
 LOOKS = "data/looks.parquet"
 
-_FOLDER = "copies-1"
+_FOLDER = "copies-2"
 """In the cache. The number is the format."""
 
 _NAMES = "names"

@@ -16,12 +16,9 @@ from collections.abc import Iterator, Sequence
 from itertools import combinations, permutations
 
 import numpy as np
-import numpy.typing as npt
 
 from nextscale.jobs.curate.pictures.duplicates import BAND_BITS, BANDS
-from nextscale.jobs.curate.t2i._index.runs import Run, Words, with_values, without_repeats
-
-Ints = npt.NDArray[np.int64]
+from nextscale.jobs.curate.t2i._index.runs import Ints, Run, Words, spread, with_values, without_repeats
 
 _SCANNED = 64
 """A range of a table up to this size is compared in full."""
@@ -58,14 +55,17 @@ class HashSearch:
             theirs = [np.empty(0, np.uint64)]
             for name, order in self._orders.items():
                 keys_Q, back = queries[name], np.argsort(order).tolist()
-                if not self._in_second:
+                if self._in_second:
+                    table_N = run[f"{name}.keys"]
+                else:
                     keys_Q = keys_Q[run.may_have(name, keys_Q)]
-                for asked, found in self._pairs(run[f"{name}.keys"], keys_Q):
+                    table_N = run.around(name, keys_Q)
+                for asked, found in self._pairs(table_N, keys_Q):
                     own.append(_in_order(_distinct(asked), back))
                     theirs.append(_in_order(_distinct(found), back))
             near, keys_N = _distinct(np.concatenate(theirs)), run[f"{_IMAGES}.keys"]
             starts, ends = np.searchsorted(keys_N, near), np.searchsorted(keys_N, near, "right")
-            places.append(run[f"{_IMAGES}.values"][_spread(starts, ends)])
+            places.append(run[f"{_IMAGES}.values"][spread(starts, ends)])
         return _distinct(np.concatenate(own)), np.sort(np.concatenate(places))
 
     def _keys(self, hashes_N: Words) -> Iterator[tuple[str, Words]]:
@@ -77,7 +77,7 @@ class HashSearch:
             for keys_R, starts_R, ends_R in self._ranges(keys_N, keys_Q[first : first + _QUERIES]):
                 for some in (slice(start, start + _RANGES) for start in range(0, len(keys_R), _RANGES)):
                     asked = np.repeat(keys_R[some], ends_R[some] - starts_R[some])
-                    found = keys_N[_spread(starts_R[some], ends_R[some])]
+                    found = keys_N[spread(starts_R[some], ends_R[some])]
                     near = np.bitwise_count(asked ^ found) <= self._distance
                     yield asked[near], found[near]
 
@@ -122,9 +122,3 @@ def _in_order(hashes_N: Words, order: list[int]) -> Words:
 
 def _distinct(hashes_N: Words) -> Words:
     return without_repeats(np.sort(hashes_N))
-
-
-def _spread(starts_R: Ints, ends_R: Ints) -> Ints:
-    """All positions of some ranges."""
-    sizes_R = ends_R - starts_R
-    return np.arange(sizes_R.sum()) + np.repeat(ends_R - np.cumsum(sizes_R), sizes_R)

@@ -9,10 +9,11 @@ A run is a folder of arrays of little-endian 64-bit integers. The name of an arr
     <table>.keys      sorted; without repeats, unless the table has values
     <table>.values    one for each key; those of equal keys in the order of the drops
     <table>.marks     for a table without values: a Bloom filter of its keys' first 32 bits, in which each
-                      sets three bits of one word
+                      sets five bits of one word
+    <table>.fences    for a table without values: the first key of each block of 64
     anything else     concatenated
 
-Shapes: N keys, Q queries.
+Shapes: N keys, Q queries, R ranges of a table.
 """
 
 from __future__ import annotations
@@ -23,6 +24,7 @@ import mmap
 import os
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, suppress
+from functools import partial
 from itertools import pairwise
 from pathlib import Path
 
@@ -32,6 +34,7 @@ import numpy.typing as npt
 from nextscale.infra import storage
 
 Words = npt.NDArray[np.uint64]
+Ints = npt.NDArray[np.int64]
 Arrays = Mapping[str, Words]
 
 _SIZES = "sizes.json"
@@ -40,11 +43,14 @@ _SIZES = "sizes.json"
 _STEP = 1 << 19
 """Keys of each run that a merge holds in memory at a time."""
 
+_BLOCK = 64
+"""Keys between two fences."""
+
 _MARKS_PER_KEY = 16
 _MOST_MARKS = 32
 """As a power of two."""
 
-_RANDOM = np.frombuffer(hashlib.shake_128(b"marks").digest(3 << 12), np.uint8).reshape(3, -1)
+_RANDOM = np.frombuffer(hashlib.shake_128(b"marks").digest(5 << 12), np.uint8).reshape(5, -1)
 _MASKS = np.bitwise_or.reduce(np.uint64(1) << (_RANDOM % 64).astype(np.uint64))
 
 
@@ -74,6 +80,23 @@ class Run(Mapping[str, Words]):
         marks = self[f"{table}.marks"]
         words_Q, masks_Q = _marked(keys_Q, len(marks))
         return np.asarray(marks.take(words_Q) & masks_Q == masks_Q)
+
+    def around(self, table: str, keys_Q: Words) -> Words:
+        """A sorted part of a table, with all keys that start with the same 32 bits as one of `keys_Q`.
+
+        A binary search in a large mapped table takes several page faults, each far slower than a small read.
+        So only the blocks that the fences point to are read, unless the keys are too crowded for that.
+        """
+        fences, rest, name = self[f"{table}.fences"], np.uint64(0xFFFFFFFF), f"{table}.keys"
+        starts_R = np.maximum(np.searchsorted(fences, keys_Q & ~rest) - 1, 0)
+        ends_R = np.searchsorted(fences, keys_Q | rest, "right")
+        if (ends_R - starts_R).sum() > min(4 * len(keys_Q), len(fences) // 16):
+            return self[name]
+        size = 8 * _BLOCK
+        offsets = (size * without_repeats(np.sort(spread(starts_R, ends_R)))).tolist()
+        with (self.folder / name).open("rb", buffering=0) as file:
+            read = partial(os.pread, file.fileno(), size)
+            return np.frombuffer(b"".join(map(read, offsets)), np.uint64)
 
 
 class Runs:
@@ -123,6 +146,12 @@ def without_repeats(sorted_N: Words) -> Words:
     return sorted_N[np.append(True, sorted_N[1:] != sorted_N[:-1])] if len(sorted_N) else sorted_N
 
 
+def spread(starts_R: Ints, ends_R: Ints) -> Ints:
+    """All positions of some ranges."""
+    sizes_R = ends_R - starts_R
+    return np.arange(sizes_R.sum()) + np.repeat(ends_R - np.cumsum(sizes_R), sizes_R)
+
+
 def with_values(table: str, keys_N: Words, values_N: Words) -> dict[str, Words]:
     """The arrays of a table of one drop."""
     order_N = np.argsort(keys_N, kind="stable")
@@ -165,10 +194,12 @@ def _merged_pairs(parts: Sequence[Arrays], table: str) -> Iterator[tuple[str, Wo
 def _merged_keys(parts: Sequence[Arrays], table: str) -> Iterator[tuple[str, Words]]:
     keys = [part[f"{table}.keys"] for part in parts]
     bits = min(max(sum(map(len, keys)) * _MARKS_PER_KEY, 64).bit_length(), _MOST_MARKS)
-    marks = np.zeros(1 << (bits - 6), np.uint64)
+    marks, written = np.zeros(1 << (bits - 6), np.uint64), 0
     for spans in _spans(keys):
         keys_N = without_repeats(np.sort(_joined(keys, spans)))
         yield f"{table}.keys", keys_N
+        yield f"{table}.fences", keys_N[-written % _BLOCK :: _BLOCK].copy()
+        written += len(keys_N)
         if len(keys_N):
             words_N, masks_N = _marked(keys_N, len(marks))
             firsts = np.append(0, np.flatnonzero(words_N[1:] != words_N[:-1]) + 1)
@@ -176,7 +207,7 @@ def _merged_keys(parts: Sequence[Arrays], table: str) -> Iterator[tuple[str, Wor
     yield f"{table}.marks", marks
 
 
-def _marked(keys_N: Words, words: int) -> tuple[npt.NDArray[np.int64], Words]:
+def _marked(keys_N: Words, words: int) -> tuple[Ints, Words]:
     """Of each key, its word among some and its bits in that. Sorted keys have ascending words."""
     last_N = (keys_N >> np.uint64(32)).view(np.int64) & (len(_MASKS) - 1)
     return (keys_N >> np.uint64(65 - words.bit_length())).view(np.int64), _MASKS.take(last_N)

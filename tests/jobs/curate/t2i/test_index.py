@@ -85,6 +85,22 @@ def test_decisions_are_those_of_comparing_all_pairs(tmp_path, monkeypatch, dista
     assert 0 < len(expected) < size
 
 
+@pytest.mark.parametrize("block", [1, 5, 64])
+def test_copies_are_found_in_any_block_of_a_large_table(tmp_path, monkeypatch, block):
+    monkeypatch.setattr(runs, "_BLOCK", block)
+    monkeypatch.setattr(runs, "_STEP", 3001)
+    rng = np.random.default_rng(block)
+    values = rng.integers(2**64, size=20_000, dtype=np.uint64)
+    values[1::2] = values[::2] ^ rng.integers(2**32, size=10_000, dtype=np.uint64)  # pairs that start alike
+    earlier = [publish(tmp_path, n, looks(values[n::2], first_id=10_000 * n)) for n in range(2)]
+    order = np.argsort(values)
+    # Only the table that starts with the two highest bands finds these.
+    for rows in (order[[0, -1]], order[63:66], order[3000:3004], rng.choice(order, 8)):
+        expected = {n: (row % 2 * 10_000 + row // 2, f"d{row % 2}") for n, row in enumerate(rows.tolist())}
+        assert search(looks(values[rows] ^ 0x10001), earlier, tmp_path) == expected
+        assert search(looks(values[rows] ^ 0x10003), earlier, tmp_path) == {}
+
+
 def test_a_new_drop_reads_only_the_drop_before_it_and_its_candidates(tmp_path):
     earlier, own, expected = spread_out(tmp_path / "old")
     search(own, earlier[:4], tmp_path / "old")
@@ -141,10 +157,10 @@ def test_a_home_in_a_store_has_its_tables_on_each_machine(s3_root, tmp_path, mon
 def test_a_crowd_of_hashes_is_not_read(tmp_path, monkeypatch):
     values, spread, read = (
         np.random.default_rng(0).integers(2**32, size=20_000, dtype=np.uint64),
-        hashes._spread,
+        hashes.spread,
         [],
     )
-    monkeypatch.setattr(hashes, "_spread", lambda *ranges: read.append(spread(*ranges)) or read[-1])
+    monkeypatch.setattr(hashes, "spread", lambda *ranges: read.append(spread(*ranges)) or read[-1])
     assert search(looks(values[-1:] ^ 3), [publish(tmp_path, 0, looks(values))], tmp_path) == {
         0: (19_999, "d0")
     }
