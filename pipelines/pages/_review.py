@@ -40,7 +40,7 @@ def review(
     stage = home.stage(key)
     if (made := home.find(key, None)) is None:
         return site.page(
-            "empty", title="Review", missing=f"The samples of {name} are not made yet.", select=key
+            "empty", title="Review", missing=f"The samples of {name} have not been built yet.", select=key
         )
     decisions, every = read_decisions(site.home.uri), _samples(made).values()
     samples = [(one, decisions.get(one.id, "undecided")) for one in every if category in ("", one.category)]
@@ -77,7 +77,7 @@ def store(
     """Decide about some samples, and show the same page again."""
     known = _samples(_made(site.home.last_look(), f"samples/{name}"))
     if not known.keys() >= set(sample):
-        raise HTTPException(404, f"{name} has no such sample. Reload the page: it may have been made anew.")
+        raise HTTPException(404, f"{name} has no such sample. Reload the page: it may have been rebuilt.")
     decide(site.home.uri, sample, None if decision == "undecided" else decision)
     return RedirectResponse(link(f"/review/{name}", state=state, category=category, page=page), 303)
 

@@ -97,7 +97,7 @@ def create_app(site: Site) -> ASGIApp:
 
 async def _refuse_changes(request: Request, site: Here) -> None:
     if site.read_only and request.method != "GET":
-        raise HTTPException(403, "These pages are shared read-only.")
+        raise HTTPException(403, "This shared UI is read-only.")
 
 
 def _explain(request: Request, error: Exception) -> Response:
@@ -110,7 +110,7 @@ def _explain(request: Request, error: Exception) -> Response:
     elif isinstance(error, UserError):
         status, message = 400, str(error)
     else:
-        status, message = 500, f"{type(error).__name__}: {error}. The log of `nextscale up` has the details."
+        status, message = 500, f"{type(error).__name__}: {error}. See the log of `nextscale up` for details."
     if status == 500 or (isinstance(error, UserError) and error.where.startswith(site.home.uri)):
         site.home.distrust()  # a file may have been removed since the last look
     return site.page("error", status, message=message, whole="hx-request" not in request.headers)

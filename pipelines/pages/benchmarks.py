@@ -31,7 +31,10 @@ def benchmarks(site: Here, name: str = "", stage: str = "") -> Response:
     stale = home.stages[made.asset.key].is_superseded  # then its pictures may have been drawn anew
     drawn = None if stale else home.find(f"pictures/{stage}/{name}", None)
     rows = read_table(storage.join(made.folder, SCORES)).to_pylist() if drawn else []
-    shown = {"The worst": worst(rows), "Without a score": [row for row in rows if row["reason"]][:WORST]}
+    shown = {
+        "Lowest-scoring images": worst(rows),
+        "Images without a score": [row for row in rows if row["reason"]][:WORST],
+    }
     return site.page(
         "benchmarks",
         200,

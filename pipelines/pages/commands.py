@@ -55,7 +55,7 @@ class Commands:
     def require_idle(self) -> None:
         """Raise a UserError if a command runs."""
         if self._last and self._last[1].poll() is None:
-            raise UserError("is still running", self._last[0], "Wait for it, or stop it on the overview")
+            raise UserError("is still running", self._last[0], "Wait, or stop it on the Overview page")
 
     def told(self) -> Told | None:
         """How the last command stands."""

@@ -49,7 +49,7 @@ def _subjects(figures: dict[str, Any]) -> _Counts:
 _PARTS = {
     "t2i/balanced": _Part("Topics", "images", _topics, ("topic", "subtopic")),
     "edit/mixed": _Part("Editing tasks", "edits", _tasks, ("", "task")),
-    "subject/confirmed": _Part("Types of subjects", "pairs", _subjects, ("", "")),
+    "subject/confirmed": _Part("Subject types", "pairs", _subjects, ("", "")),
 }
 
 
@@ -87,7 +87,7 @@ def chart(site: Here, key: str) -> Response:
     from nextscale.jobs.charts._shares import grouped_bars, rings  # matplotlib is slow to import
 
     if key not in _PARTS or not (groups := _groups(site.home.last_look(), key)):
-        raise HTTPException(404, f"There is no chart of {key}.")
+        raise HTTPException(404, f"There is no chart for {key}.")
     draw = rings if key == "t2i/balanced" and any(map(any, groups.values())) else grouped_bars
     with CHART_LOCK:
         data = draw(groups, _PARTS[key].title, _PARTS[key].unit)

@@ -96,7 +96,9 @@ def record(site: Here, key: str, source: str, drop: str = "") -> Response:
     stage = home.stage(key)
     found = site.catalogues.named([stage.output(drop)] if stage.has_records else [], [source]).get(source)
     if found is None:
-        raise HTTPException(404, f"{key} has no record of this name; it may have been rejected earlier.")
+        raise HTTPException(
+            404, f"{key} has no record with this name; an earlier stage may have rejected it."
+        )
     (card,) = cards(home, site.catalogues, [found])
     pictures, scored = card.pictures, home.find(f"{stage.family}/scored", drop)
     if len(pictures) == 1 and scored and stage.family in ("t2i", "subject"):

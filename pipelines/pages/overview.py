@@ -109,7 +109,7 @@ def cover(site: Here, key: str, drop: str = "", name: str = "") -> Response:
             storage.read_bytes(uri), media_type="image/webp" if uri.endswith("webp") else "image/png"
         )
     if name:
-        raise HTTPException(404, "There is no such picture.")
+        raise HTTPException(404, "There is no such image.")
     return Response(_NO_PICTURE, media_type="image/svg+xml")
 
 

@@ -143,7 +143,7 @@ def file(site: Here, key: str, path: str, drop: str = "") -> Response:
     """A picture that a model drew for an evaluation."""
     made = site.home.last_look().stage(key).output(drop)
     if path not in made.rows or not path.endswith(".png"):
-        raise HTTPException(404, "There is no such picture.")
+        raise HTTPException(404, "There is no such image.")
     return Response(storage.read_bytes(storage.join(made.folder, path)), 200, _CACHED, "image/png")
 
 
@@ -159,7 +159,7 @@ def original(site: Here, key: str, name: str, drop: str = "") -> Response:
         site.catalogues.named([made], [name]).get(name) if key in ("t2i/scored", "subject/scored") else None
     )
     if record is None or record.row["status"] != "kept" or record.sample_id in home.forgotten:
-        raise HTTPException(404, "There is no such picture.")
+        raise HTTPException(404, "There is no such image.")
     settings: Any = made.asset.settings(home.project.recipe, made.partition)
     shard = next(shard for shard in read_shards(made.folder) if shard.name == record.row["shard"])
     try:
@@ -176,7 +176,7 @@ def _for_browsers(data: bytes, side: int) -> Response:
             picture = decode_reduced(data, side)[0]
             picture.thumbnail((side, side))
     except DecodeError as error:
-        raise HTTPException(404, f"This is no picture: {error.detail}.") from error
+        raise HTTPException(404, f"This image cannot be decoded: {error.detail}.") from error
     picture.save(buffer, "JPEG", quality=92, subsampling=0)
     return Response(buffer.getvalue(), 200, _CACHED, "image/jpeg")
 

@@ -114,7 +114,9 @@ class Recounts:
                 time.sleep(0.2)
         if process.returncode:
             lines = log.read_text(errors="replace").splitlines() if process.returncode > 0 else []
-            raise UserError(lines[-1] if lines else "it was killed, perhaps for lack of memory")
+            raise UserError(
+                lines[-1] if lines else "the recount was killed, possibly because it ran out of memory"
+            )
         return True
 
 

@@ -243,7 +243,7 @@ def recount(request: Request, site: Here, family: str, name: str, drop: str = ""
     """What depends on the records that pass; the page asks until it is known."""
     home, stage, limits = _find(site, family, name)
     if not stage.asset.only_decides:
-        raise HTTPException(404, f"{stage.key} writes documents, so only a run can count it.")
+        raise HTTPException(404, f"{stage.key} writes documents, so its counts cannot be previewed.")
     outputs = stage.chosen(drop)
     found = site.recounts.ask(home, limits.change(home.project.recipe, request.query_params), outputs)
     made = {asset.key: [home.find(asset.key, one.partition) for one in outputs] for asset in found.assets}
@@ -294,7 +294,7 @@ def _measured(site: Site, outputs: tuple[Made, ...], limits: Limits) -> Measured
         except KeyError as error:
             key = outputs[0].asset.key
             raise UserError(
-                "its last run lacks a measure", key, f"Run: nextscale run --select {key}"
+                "its last run did not store a required score", key, f"Run: nextscale run --select {key}"
             ) from error
 
 

@@ -19,8 +19,8 @@ from nextscale.pipelines.workspace._variants import differences, runs_of
 from nextscale.pipelines.workspace.home import Workspace
 
 HOW_TO_READ = (
-    "Mean ± standard deviation over the seeds. Differences from the baseline pair equal seeds and have a 95% "
-    "t-interval; * marks one that excludes 0. Losses are in nats per token."
+    "Mean ± standard deviation across seeds. Differences from the baseline are paired by seed, with a 95% "
+    "t-interval; * marks an interval that excludes 0. Losses are in nats per token."
 )
 
 

@@ -109,7 +109,7 @@ def test_dagster_shows_a_picture_at_once_and_leads_to_our_page(
     until(lambda: browser.execute_script(wide), lambda: f"no picture in: {text_of(browser)[:3000]}")
     sees(browser, ["64-bit hash"])
     browser.get(browser.find_element("css selector", "a[href='/assets/t2i/filtered']").get_attribute("href"))
-    sees(browser, ["Its records", "Its thresholds"])
+    sees(browser, ["Records", "Statistics"])
 
 
 @pytest.mark.chaos
@@ -142,16 +142,16 @@ def test_a_rejected_picture_is_found_and_kept_by_moving_a_slider(
     sees(browser, [f"{MARKUP}.png rejected", "<script>document.title", "t2i/scored"])
     assert browser.execute_script("return [...document.images].every(image => image.naturalWidth)")
     record = browser.current_url
-    click(browser, "Move this threshold", "a")
-    sees(browser, ["0 would come back"])
+    click(browser, "Adjust this threshold", "a")
+    sees(browser, ["0 newly kept"])
     browser.find_element("css selector", "[aria-label=min_sharpness]").send_keys(webdriver.Keys.HOME)
-    sees(browser, ["2 would come back", MARKUP, "recounted"])
+    sees(browser, ["2 newly kept", MARKUP, "recounted"])
     shown = browser.execute_script("""
         return [...document.querySelectorAll('[data-count]')].map(row =>
             [row.closest('table').dataset.stage ?? 't2i/filtered', row.dataset.count,
              +row.cells[2].innerText]);
     """)
-    click(browser, "Save and curate again")
+    click(browser, "Save and rerun curation")
     sees(browser, ["nextscale run --select"])
     until(lambda: "is running." not in text_of(browser), lambda: text_of(browser))
     assert "has finished." in text_of(browser)
@@ -179,7 +179,7 @@ def test_a_picture_is_drawn_and_edited(browser: webdriver.Chrome, server: str) -
     sees(browser, ["Finished.", "scenes, seed 3"])
     assert len(browser.find_elements("css selector", ".scales img")) == 6
     assert browser.execute_script(corner) > 200
-    click(browser, "Edit this")
+    click(browser, "Edit this image")
     browser.switch_to.active_element.send_keys("Change the background to black.\n")
     sees(browser, ["Change the background", "Finished."])
     assert browser.execute_script(corner) < 60

@@ -12,8 +12,8 @@ function picture(file, alt) {
 function edit(files) {
   inputs = files;
   $("#inputs").hidden = !files.length;
-  $("#inputs span").replaceChildren(...files.map((file) => picture(file, "A picture to edit")));
-  $("#go").textContent = files.length ? "Edit" : "Draw";
+  $("#inputs span").replaceChildren(...files.map((file) => picture(file, "Image to edit")));
+  $("#go").textContent = files.length ? "Edit" : "Generate";
   form.prompt.placeholder = files.length ? "Change the background to black." : "a red circle left of a blue star";
   form.prompt.value = $("#files").value = "";
   form.prompt.focus();
@@ -52,7 +52,7 @@ function show(drawing, event, { prompt, model }) {
   const bytes = Uint8Array.from(atob(event.b64_json), (character) => character.charCodeAt(0));
   const file = new File([bytes], `${prompt.slice(0, 60)}-${event.seed}.png`, { type: "image/png" });
   const scale = picture(file, `After scale ${$(".scales", drawing).children.length + 1}`);
-  const unknown = event.unknown_words.length && `The model has never read: ${event.unknown_words.join(", ")}.`;
+  const unknown = event.unknown_words.length && `Words that are not in the model's training data: ${event.unknown_words.join(", ")}.`;
   const adjusted = event.adjustments.map((line) => `${line}.`);
   const about = [`${model}, seed ${event.seed}, ${event.size}.`, ...adjusted, unknown, event.revised_prompt];
   $(".scales", drawing).append(scale);
@@ -74,7 +74,7 @@ form.addEventListener("submit", async (submission) => {
   const options = { ...Object.fromEntries(given), stream: true, partial_images: 64 };
   const drawing = $("#drawing").content.firstElementChild.cloneNode(true);
   $("#problem").textContent = "";
-  $("#state").textContent = "Drawing… The first picture of a model takes longer.";
+  $("#state").textContent = "Generating… The first image takes longer, because the model has to load.";
   try {
     for await (const event of events(await ask(options, current.signal))) {
       if (!drawing.isConnected) $("#drawings").prepend(drawing);
@@ -86,7 +86,7 @@ form.addEventListener("submit", async (submission) => {
     if (error.name === "AbortError") return;
     $("#state").textContent = "";
     const isNetwork = error instanceof TypeError;
-    $("#problem").textContent = isNetwork ? "The server does not answer. Is `nextscale up` still running?" : error.message;
+    $("#problem").textContent = isNetwork ? "The server is not responding. Is `nextscale up` still running?" : error.message;
   }
 });
 

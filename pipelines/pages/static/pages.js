@@ -9,12 +9,12 @@ document.addEventListener("htmx:afterRequest", ({ detail: { elt, xhr, successful
   if (elt.id === "outcome" && !successful) {
     // Counts for other limits must not stay beside these.
     elt.replaceChildren();
-    document.querySelector("#summary").textContent = "These limits cannot be counted.";
+    document.querySelector("#summary").textContent = "No preview is available for these thresholds.";
   }
 });
 
 document.addEventListener("htmx:sendError", () => {
-  problem.textContent = "The server does not answer. Is `nextscale up` still running?";
+  problem.textContent = "The server is not responding. Is `nextscale up` still running?";
 });
 
 // Moved limits are kept in the address, so that they survive a look at an example, and can be sent to others.

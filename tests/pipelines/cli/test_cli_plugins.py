@@ -254,10 +254,10 @@ def test_a_score_has_a_slider_that_runs_no_code(folder, tmp_path):
         try:
             until(lambda: server.started, str)
             browser.get(f"http://127.0.0.1:{port}/thresholds/t2i/filtered")
-            sees(browser, ["blue.max", "0 would be dropped"])
+            sees(browser, ["blue.max", "0 would be newly rejected"])
             slider = browser.find_element("css selector", "[type=range][aria-label='blue.max']")
             slider.send_keys("\ue011", "\ue014" * 50)  # Home, then to the right
-            sees(browser, ["4 would be dropped", "recounted", "scores:"])
+            sees(browser, ["4 would be newly rejected", "recounted", "scores:"])
         finally:
             server.should_exit = True
             thread.join()

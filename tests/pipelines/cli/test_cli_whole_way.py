@@ -393,7 +393,7 @@ def test_a_benchmark_follows_the_stages_and_warns_of_a_fall(
         "NextFlow-RL (judge: GPT-4.1; not comparable)",
         "<td>4.49",
         "&lt;b&gt;no",
-        "The worst",
+        "Lowest-scoring images",
         "curve-overall",
     ):
         assert words in page

@@ -65,7 +65,7 @@ def addresses(page: str, start: str = "/", attribute: str = "href") -> list[str]
 
 
 def counts(page: str) -> list[tuple[str, int]]:
-    """The column `with these` of a page's tables."""
+    """The column `preview` of a page's tables."""
     rows = re.findall(r'data-count="(\w+)">.*?<td>[\d,]+</td><td>([\d,]+)', page)
     return [(name, int(number.replace(",", ""))) for name, number in rows]
 
@@ -94,7 +94,7 @@ def look_at_everything(visitor: Visitor) -> None:
             ), key
         if limits_of(stage):
             visitor.read(f"/thresholds/{key}")
-            assert "0 would be dropped, 0 would come back" in (
+            assert "0 would be newly rejected, 0 newly kept" in (
                 outcome := visitor.read(f"/thresholds/{key}/outcome")
             )
             assert all(stage.counts.rejected.get(reason, 0) == number for reason, number in counts(outcome))

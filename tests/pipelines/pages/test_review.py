@@ -45,7 +45,7 @@ def test_decisions_on_the_page_choose_the_prompts(tmp_path):
                 return visitor.post("/review/canvas", data={"sample": sample, "decision": decision})
 
             assert "/review/canvas" in addresses(visitor.read("/benchmarks"))
-            assert "not made yet" in visitor.read("/review/canvas")
+            assert "not been built yet" in visitor.read("/review/canvas")
             ids, page = build("canvas"), visitor.read("/review/canvas")
             assert list(dict.fromkeys(re.findall(r'name="sample" value="(\w+)"', page))) == ids
             assert canvas_files.MARKUP not in page
