@@ -47,10 +47,12 @@ def card_asset(recipe: Recipe, stage: str, earlier: Sequence[JobAsset]) -> JobAs
         area=f"cards/{stage}",
         inputs=tuple(dict.fromkeys([*(one.key for one in reversed(steps)), *licensed_by.values()])),
         settings=lambda _recipe, _: settings(),
-        description=f"The data card of stage {stage}: sources, licences, filters, and what was forgotten.",
+        description=f"The data card of stage {stage}: sources, licences, filters and forgotten records.",
         levels_read=packs.levels_read,
         drops=packs.drops,
         checks=(_COMPLETE,),
+        # Rewording an asset's description must not make stored cards stale.
+        thresholds={"steps": {"__all__": {"description"}}},
     )
 
 

@@ -16,22 +16,22 @@ _LICENCES = 50
 def as_markdown(card: DataCard) -> str:
     """The whole card, as GitHub and Hugging Face show it."""
     sections = (_mixture, _sources, _licences, _protection, _forgotten, _filters)
-    blocks = [f"# Data card of stage {_code(card.recipe.stage)}"]
+    blocks = [f"# Data card for stage {_code(card.recipe.stage)}"]
     return "\n\n".join([*blocks, *(block for section in sections for block in section(card))]) + "\n"
 
 
 def _mixture(card: DataCard) -> Iterator[str]:
     if not card.portions:
-        yield "Its packs were removed from the home, so its documents and their licences cannot be counted."
+        yield "This stage's packs were deleted, so its documents and their licences cannot be counted."
         return
     documents, tokens = (sum(getattr(one, name) for one in card.portions) for name in ("documents", "tokens"))
     yield (
-        f"Its packs hold {documents:,} documents and {tokens:,} tokens, repeats included. Training reads "
-        "them in random order, and may end before it has read all."
+        f"This stage's packs contain {documents:,} documents and {tokens:,} tokens, including repeats. "
+        "Training reads them in random order, and may stop before the end of the first epoch."
     )
     selected = card.recipe.portions
     yield _table(
-        ("portion", "selects", "documents", "tokens", "share"),
+        ("portion", "selection", "documents", "tokens", "share"),
         (
             (
                 _code(one.portion),
@@ -44,7 +44,7 @@ def _mixture(card: DataCard) -> Iterator[str]:
         ),
     )
     if drops := card.recipe.drops:
-        yield f"Of their families, it reads only the drops {', '.join(map(_code, drops))}."
+        yield f"Within their families, only these drops are used: {', '.join(map(_code, drops))}."
 
 
 def _sources(card: DataCard) -> Iterator[str]:
@@ -62,16 +62,16 @@ def _licences(card: DataCard) -> Iterator[str]:
     if not card.licences:
         return
     yield "## Licences"
-    yield "As the records state them or the recipe declares them; nobody has verified them."
+    yield "Licences are as stated by the records or declared in the recipe. They have not been verified."
     if any(OTHER in one.licence.split("+") for one in card.licences):
-        yield f"{_code(OTHER)} stands for terms that are no common licence."
+        yield f"{_code(OTHER)} stands for terms other than a common licence."
     rows: list[Sequence[object]] = [
         (one.family, _code(one.source) if one.source else "not traced", _code(one.licence), one.documents)
         for one in card.licences[:_LICENCES]
     ]
     if rest := card.licences[_LICENCES:]:
-        rows.append(("", "", f"{len(rest):,} further rows, in the JSON", sum(one.documents for one in rest)))
-    yield _table(("family", "made from", "licence", "documents"), rows)
+        rows.append(("", "", f"{len(rest):,} more rows in the JSON file", sum(one.documents for one in rest)))
+    yield _table(("family", "source", "licence", "documents"), rows)
 
 
 def _protection(card: DataCard) -> Iterator[str]:
@@ -88,20 +88,22 @@ def _protection(card: DataCard) -> Iterator[str]:
 
 
 def _forgotten(card: DataCard) -> Iterator[str]:
-    yield "## Forgotten"
+    yield "## Forgotten records"
     packs = card.counts.get(f"packs/{card.recipe.stage}")
     if not card.recipe.forgotten:
-        yield "Nothing had been forgotten when the stage was packed."
+        yield "No records had been forgotten (excluded on request) when the stage was packed."
     else:
-        left_out = f" Documents left out for that: {packs.rejected.get('forgotten', 0):,}." if packs else ""
-        yield f"Ids of records and documents forgotten before packing: {card.recipe.forgotten:,}.{left_out}"
+        left_out = (
+            f" Documents excluded as a result: {packs.rejected.get('forgotten', 0):,}." if packs else ""
+        )
+        yield f"Record and document ids forgotten before packing: {card.recipe.forgotten:,}.{left_out}"
     if card.forgotten_since:
         yield f"**Documents forgotten after this model was trained on them: {card.forgotten_since:,}.**"
 
 
 def _filters(card: DataCard) -> Iterator[str]:
     yield "## Filters"
-    yield "In each step, in = kept + rejected + errored. A rejected record counts for its first reason."
+    yield "In each step, in = kept + rejected + errored. A rejected record is counted under its first reason."
     rows = (
         (_code(key), one.total, one.kept, sum(one.rejected.values()), one.errored)
         for key, one in card.counts.items()
@@ -116,7 +118,7 @@ def _step(step: Step, counts: Counts | None) -> Iterator[str]:
     if not (step.filters or step.settings or rejected):
         return
     yield f"### {_code(step.key)}"
-    yield step.description if counts else f"{step.description} The home has no counts of it."
+    yield step.description if counts else f"{step.description} Its counts are not available."
     rows = [
         (_code(one.reason), one.measure, one.limit, rejected.get(one.reason, 0) if counts else "")
         for one in step.filters

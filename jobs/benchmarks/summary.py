@@ -157,7 +157,7 @@ def tabulate(summaries: Sequence[Summary]) -> Table:
     names = dict.fromkeys(name for one in reversed(alike) for name in one.scores)
     rows = [[name, *(str(column.get(name, "")) for column in columns.values())] for name in names]
     notes = _notes(summaries) + [
-        f"A slip in the paper's row {row['Model']}: {row['Slip']}." for row in paper if row["Slip"]
+        f"Inconsistency in the paper's row {row['Model']}: {row['Slip']}." for row in paper if row["Slip"]
     ]
     if any("†" in name for name in columns):
         notes.append("† With rewritten prompts.")
@@ -184,14 +184,15 @@ def _notes(summaries: Sequence[Summary]) -> list[str]:
         failed = {"errored" if one.identity.get("plug-in") else "unreachable": one.counts.errored}
         if lost := [f"{n:,} {why}" for why, n in (one.counts.rejected | failed).items() if n]:
             notes.append(
-                f"Of {one.counts.total:,} pictures of {one.stage}, these lack a score: {', '.join(lost)}."
+                f"Images of {one.stage} without a score, out of {one.counts.total:,}: {', '.join(lost)}."
             )
     if untested := [name for name in last.main if not last.scores[name].interval]:
-        notes.append(f"Without an interval, so no regression is noticed: {', '.join(untested)}.")
+        notes.append(f"No confidence interval, so regressions cannot be detected: {', '.join(untested)}.")
     if last.needed:
-        needs = ", ".join(f"{difference} needs {pictures:,}" for difference, pictures in last.needed.items())
+        needs = ", ".join(f"{images:,} for {difference}" for difference, images in last.needed.items())
         notes.append(
-            f"With {last.counts.kept:,} pictures. Between two models, an overall difference of {needs}."
+            f"Based on {last.counts.kept:,} images. "
+            f"Images needed to detect an overall difference between two models: {needs}."
         )
     told = ", ".join(f"{name} {value}" for name, value in last.identity.items() if value is not None)
     return [*notes, f"Measured with: {told}."]
@@ -238,7 +239,7 @@ def _curve(summaries: Sequence[Summary], column: str, title: str) -> bytes:
     )
     axes.set_xlim(-0.5, len(known) - 0.5)
     dress(axes, title)
-    axes.set_xlabel("stage, and tokens of training so far", fontsize=9)
+    axes.set_xlabel("stage, with cumulative training tokens", fontsize=9)
     axes.set_ylabel("score, with its 95% interval", fontsize=9)
     axes.grid(axis="y", color=LINES)
     return encode_figure(figure)

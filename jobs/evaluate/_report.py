@@ -27,10 +27,10 @@ _ROWS = {
     "fid": ("FID", ",.1f"),
     "precision": ("precision", ".2f"),
     "recall": ("recall", ".2f"),
-    "cosine": ("prompt: cosine", ".3f"),
-    "picked": ("prompt: picked", ".2f"),
-    "pixel_distance": ("nearest: pixels", ".3f"),
-    "encoder_distance": ("nearest: encoder", ".3f"),
+    "cosine": ("CLIP score", ".3f"),
+    "picked": ("retrieval accuracy", ".2f"),
+    "pixel_distance": ("nearest (pixels)", ".3f"),
+    "encoder_distance": ("nearest (encoder)", ".3f"),
     "copy": ("copies", ".2f"),
 }
 
@@ -65,16 +65,16 @@ def as_markdown(figures: Mapping[str, Any]) -> str:
 
 def _notes(figures: Mapping[str, Any]) -> list[str]:
     notes = [
-        f"The model generates from captions and prompts at {figures['size']} pixels. "
-        "Its ceilings are real held-out images and the tokenizer's reconstructions of them."
+        f"Images are generated at {figures['size']} pixels. "
+        "Real held-out images and the tokenizer's reconstructions of them are the upper bounds."
     ]
     if encoder := figures.get("encoder"):
-        notes.append(f"Distances are to as many training images, by {encoder}; lower is better.")
+        notes.append(f"The Fréchet distance is to an equal number of training images, using {encoder}.")
     if encoder := figures.get("text_encoder"):
-        notes.append(f"Prompts are picked among {figures['among']} by {encoder}.")
+        notes.append(f"CLIP score and retrieval among {figures['among']} prompts use {encoder}.")
     searched, trained = figures["searched"], figures["trained"]
     if searched < trained:
-        notes.append(f"Copies were sought only in a sample: {searched:,} of {trained:,} training images.")
+        notes.append(f"Only {searched:,} of {trained:,} training images were searched for copies.")
     elif searched:
-        notes.append(f"Copies were sought in all {searched:,} training images.")
+        notes.append(f"All {searched:,} training images were searched for copies.")
     return notes

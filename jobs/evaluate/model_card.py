@@ -32,9 +32,9 @@ OFTEN_WRONG = 0.5
 """Accuracy below which the card warns of a kind of prompt."""
 
 _INPUTS = {
-    "residual": "Each scale reads the codes of the scale before it: the paper's residual inputs.",
-    "accumulated": "Each scale reads the sum of all scales before it, as in VAR: accumulated inputs, not the "
-    "paper's residual ones.",
+    "residual": "The input to each scale is the previous scale's codes (NextFlow's residual inputs).",
+    "accumulated": "The input to each scale is the sum of all previous scales, as in VAR (accumulated "
+    "inputs, not NextFlow's residual inputs).",
 }
 
 _TEMPLATE = """\
@@ -44,30 +44,30 @@ _TEMPLATE = """\
 
 # {{ name }}
 
-A transformer that reads and writes text token by token and pictures scale by scale, with its image tokenizer.
-Trained with nextscale {{ version }}, recipe `{{ recipe }}`. Its data: {{ sources | join(", ") }}.
-{%- if start %} The first stage started from {{ start }}.{% endif %}
+A transformer with its image tokenizer. It generates text token by token, and images scale by scale.
+Trained with nextscale {{ version }}, recipe `{{ recipe }}`. Data sources: {{ sources | join(", ") }}.
+{%- if start %} The first stage was initialised from {{ start }}.{% endif %}
 
 {{ inputs }}
 {%- if base %}
 
-This folder holds a LoRA alone. It needs its base, {{ base }}, which `adapter_config.json` names.
+This folder contains only a LoRA adapter. It needs the base model {{ base }}, named in `adapter_config.json`.
 {%- endif %}
 
 ```
 nextscale generate {{ prompt }} --model {{ folder }}
 ```
 
-| training | steps | pictures drawn | tokens | hours | loss of held-out documents | commit |
+| stage | steps | target images | tokens | hours | held-out loss | commit |
 |---|---|---|---|---|---|---|
 {% for row in trainings -%}
 | {{ row | join(" | ") }} |
 {% endfor %}
 {%- if accuracy %}
-Accuracy is the share of pictures that show exactly what their prompt asks for, judged from pixels alone, with
-95% intervals. Chance is what random pictures of the same kind reach.
+Accuracy is the share of generated images that match their prompt exactly, verified from the pixels, with a
+95% confidence interval. Chance is the accuracy of random images of the same kind.
 
-| prompts | accuracy | interval | chance | pictures |
+| prompts | accuracy | interval | chance | images |
 |---|---|---|---|---|
 {% for row in accuracy -%}
 | {{ row | join(" | ") }} |
@@ -85,18 +85,18 @@ Accuracy is the share of pictures that show exactly what their prompt asks for, 
 - {{ credit }}
 {% endfor %}
 {%- if data_cards -%}
-- Sources, licences and filters of each training: {{ data_cards | join(", ") }}.
+- Sources, licences and filters for each stage: {{ data_cards | join(", ") }}.
 {% endif %}
 {%- endif %}
-## What it cannot do
+## Limitations
 
-- It knows only what its training pictures show, at about {{ side }}x{{ side }} pixels.
+- It is limited to the content of its training images, at about {{ side }}x{{ side }} pixels.
 {%- if words %}
-- It has seen no photographs, and has read only {{ words }} English words, which `generate.json` lists.
+- It has seen no photographs, and only {{ words }} distinct English words, which `generate.json` lists.
 {%- endif %}
 {%- if refines %}
-- `--refine` draws with its diffusion decoder, which this card does not measure.
-{%- if backbone %} It needs {{ backbone }}, whose licence applies to it.{% endif %}
+- `--refine` decodes with its diffusion decoder, which this card does not evaluate.
+{%- if backbone %} It needs {{ backbone }}, whose licence also applies.{% endif %}
 {%- endif %}
 {%- if wrong %}
 - **Often wrong**: {{ wrong | join(", ") }}.
@@ -104,7 +104,7 @@ Accuracy is the share of pictures that show exactly what their prompt asks for, 
 {%- for limit in limits %}
 - {{ limit }}
 {%- endfor %}
-- This card does not measure edits, descriptions or stories. They take longer to learn than drawing.
+- This card does not evaluate editing, captioning or interleaved generation, which take longer to learn.
 
 """
 

@@ -124,15 +124,15 @@ card:
       Unicode License (Unicode-DFS-2016).
   limits:
     - >-
-      **It memorises every thing.** There is one drawing of each, and its cells of 16x16 pixels are entries of the
-      tokenizer's codebook. The transformer learns which cells a name means, and where to put them. Only
-      backgrounds, places and pairs are composed anew.
-    - It cannot generate a new thing or another view of one, and its tokenizer is of no use for other images.
-    - It generates all cells in one step, so it shows nothing of generation from coarse to fine.
+      **It memorises every emoji.** There is one image of each, and its 16x16 patches are entries of the
+      tokenizer's codebook. The transformer learns which patches belong to a name, and where to put them. Only
+      the combinations of backgrounds, positions and pairs are new.
+    - It cannot generate a new object or another view of a known one, and its tokenizer is of no use for other images.
+    - It generates all patches in one step, so it does not demonstrate coarse-to-fine generation.
     - >-
-      It knows things by their CLDR names and a few keywords, in prompts like those of its training: one or two
-      things, a place, and a white, blue, green or pink background. Other prompts give a jumble of cells.
+      It knows emoji by their CLDR names and a few keywords, in prompts like its training captions: one or two
+      emoji, a position, and a white, blue, green or pink background. Other prompts give a jumble of patches.
     - It was not trained to edit or describe images.
     - >-
-      Held-out documents show the same things as the trained ones, often in the same composition, so their
+      Held-out documents show the same emoji as the training set, often in the same composition, so their
       loss says little about generalisation.

@@ -2,6 +2,7 @@
 
 import json
 import shutil
+from dataclasses import replace
 from pathlib import Path
 
 import numpy as np
@@ -174,7 +175,7 @@ def test_the_card_after_forgetting_is_the_same_from_the_job_and_on_the_page(run)
     after = run("+cards/finetune", f"forgotten=['{sample}']")
     assert [key for key, one in after.items() if not one.reused] == ["packs/finetune", "cards/finetune"]
     card = read_card(after["cards/finetune"].folder)
-    assert "forgotten before packing: 1. Documents left out for that: 1." in as_markdown(card)
+    assert "forgotten before packing: 1. Documents excluded as a result: 1." in as_markdown(card)
     assert not any(one in card.model_dump_json() for one in (sample, "cc0"))
 
     workspace, packs = run.workspace, after["packs/finetune"].folder
@@ -232,6 +233,16 @@ def test_generated_scenes_get_the_asset_only_by_asking():
     assert [one.key for one in asked if one.group == "cards"] == [f"cards/{name}" for name in recipe.stages]
     steps = card_asset(recipe, "pretrain_256", assets).settings(recipe, None).steps
     assert (steps[0].key, steps[-1].key) == ("t2i/scored", "packs/pretrain_256")
+
+
+def test_rewording_a_description_leaves_the_card_fresh():
+    def fingerprint(recipe, **changes):
+        assets = [replace(one, **changes) for one in job_assets(recipe)]
+        return card_asset(recipe, "pretrain_256", assets).fingerprint(recipe, None, {})
+
+    recipe = small_recipe()
+    assert fingerprint(recipe, description="Other words.") == fingerprint(recipe)
+    assert fingerprint(small_recipe("curation.t2i.filters.min_side=17")) != fingerprint(recipe)
 
 
 def test_curation_waits_for_a_benchmark_that_is_made_from_ones_own_images():

@@ -148,7 +148,7 @@ def test_kills_and_a_judge_that_comes_later_give_the_same_bytes(home, tmp_path, 
     assert whole["missing"] == whole[UNAVAILABLE] == []
     assert {one["images"] for one in whole["scores"].values()} == {LEAST}
     assert {len(one) for one in whole["scores"].values()} == {9}
-    assert f"only in a sample: 20 of {whole['trained']} training images" in as_markdown(whole)
+    assert f"Only 20 of {whole['trained']} training images" in as_markdown(whole)
     assert {Image.open(path).size for path in tmp_path.glob("late/data/*/*.png")} == {(32, 32)}
 
 

@@ -54,7 +54,7 @@ def test_a_lora_is_exported_alone_and_fine_tuned_further(nextscale, hub, tmp_pat
     call("export", "--home=first", "-o", "merged")
     call("export", "--home=first", "--lora", "-o", "lora")
     assert [path.name for path in (tmp_path / "lora").rglob("*.safetensors")] == ["adapter_model.safetensors"]
-    assert "It needs its base, `builtin`" in (tmp_path / "lora/README.md").read_text()
+    assert "It needs the base model `builtin`" in (tmp_path / "lora/README.md").read_text()
     commit = hub.push("team/lora", tmp_path / "lora")
     wanted = image("--model=merged")
     assert image("--model=team/lora") == wanted != image("--model=builtin")
@@ -70,4 +70,4 @@ def test_a_lora_is_exported_alone_and_fine_tuned_further(nextscale, hub, tmp_pat
     assert [one["stage"] for one in after.pop("trainings")][-4:] == ["stories", "finetune", "rl", "finetune"]
     assert "story" in after["words"]
     assert after.items() <= before.items()
-    assert f"started from `team/lora@{commit}`" in (tmp_path / "again/README.md").read_text()
+    assert f"initialised from `team/lora@{commit}`" in (tmp_path / "again/README.md").read_text()

@@ -52,5 +52,5 @@ def test_a_missing_judge_is_named_everywhere_until_the_same_command_finds_it(hub
     assert "cosine" in body["figures"][KEY]["scores"]["own"]
     terminal, page, metadata = shown()
     assert GAP not in terminal + page + metadata
-    assert all("prompt: cosine" in text for text in (terminal, page))
+    assert all("CLIP score" in text for text in (terminal, page))
     assert made()[0] == []
