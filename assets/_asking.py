@@ -9,8 +9,8 @@ from nextscale.infra.job import Resources
 from nextscale.jobs.vlm.settings import Asked, InClusterVllm, TransformersModel, VlmSettings
 
 _CORRECTED = (
-    "echoes of the prompt, contradictions and aborted replies are no answers, plain text is one, and failed "
-    "requests count towards the cost; a rebuild takes all other answers from the cache"
+    "replies that echo the prompt, contradict themselves or are cut off are rejected, plain text is "
+    "accepted, and failed requests count towards the cost; a rebuild takes all other answers from the cache"
 )
 
 

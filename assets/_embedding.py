@@ -47,7 +47,7 @@ class Encoder:
         """Fields of the stage that embeds; its version is `corrected` where 0.1.1 embedded wrongly."""
         if self.pretrained is None or find_shipped(self.pretrained):
             return {"resources": self.resources, "version": before}
-        correction = "a published encoder sees images as its own processor prepares them, not cropped"
+        correction = "images are preprocessed by the pretrained encoder's own processor, not cropped"
         return {"resources": self.resources, "version": corrected, "corrections": {corrected: correction}}
 
     def threshold_checks(self, section: str) -> tuple[Check, ...]:
@@ -57,7 +57,7 @@ class Encoder:
             limits = getattr(output.settings, "selection", output.settings)
             return _fits(limits, output.manifest.metadata, f"{section}.min_similarity")
 
-        check = Check("threshold_fits", "The threshold suits the encoder's cosines.", run, blocks=False)
+        check = Check("threshold_fits", "The similarity threshold suits the encoder.", run, blocks=False)
         return () if self.inputs else (check,)
 
 
@@ -68,8 +68,8 @@ def _fits(limits: Any, metadata: dict[str, Any], setting: str) -> Verdict:
     problems = []
     if given == AUTO and not is_measured and encoder != OWN:
         guess = f"{setting}=auto is {own:g}, but was not measured for this encoder"
-        problems.append(f"{guess}. Look at the stage's sheets, then set a number")
+        problems.append(f"{guess}. Check the stage's contact sheets, then set a number")
     elif given not in (AUTO, None) and is_measured and given < own - _MARGIN:
-        low = f"with this encoder, unrelated images reach a cosine of {given:g}"
+        low = f"with this encoder, unrelated images reach a cosine similarity of {given:g}"
         problems.append(f"{low}. Set {setting}=auto, which is {own:g}")
     return no_problems(problems, f"{setting} is {own if given == AUTO else given}")

@@ -54,7 +54,7 @@ def evaluations(recipe: Recipe, name: str) -> list[JobAsset]:
             area=f"evals/{name}/in_context",
             inputs=(f"training/{name}", "tokenizer/decoder", _COMPOSED),
             settings=lambda _recipe, _: settings,
-            description=f"Whether the model infers an edit from example pairs after stage {name}.",
+            description=f"In-context editing after stage {name}: can the model infer an edit from examples?",
             checks=(_CONTROLLED,),
             resources=Resources(gpus=GPUS[recipe.device], without_workers=True),
         )
@@ -69,7 +69,7 @@ def _form(output: Published) -> Verdict:
         if (images := sum(one["kind"] == "image" for one in segments)) != wanted:
             problems.append(f"{name} has {images} images, not {wanted}")
         if [one["loss"] for one in segments] != [False] * (len(segments) - 1) + [True]:
-            problems.append(f"{name} does not supervise only its last image")
+            problems.append(f"{name} must have a loss on its last image only")
     return no_problems(problems, f"{number} documents of {wanted} images", documents=number)
 
 
@@ -79,11 +79,9 @@ def _controlled(output: Published) -> Verdict:
         return Verdict(False, "no query is held out. Use more edits, or raise the stages' packing.held_out")
     if "nearer" not in found:
         return Verdict(False, "all documents show the same edit, so there is no control. Add other tasks")
-    why = (
-        f"{found['nearer']:.0%} of {found['queries']} results are nearer to the truth with their own examples"
-    )
+    why = f"{found['nearer']:.0%} of {found['queries']} results are better with their own examples"
     return Verdict(True, f"{why}; chance is 50%", {"nearer": found["nearer"]})
 
 
-_FORM = Check("learns_the_result", "Every document has its examples, and learns only the last image.", _form)
+_FORM = Check("learns_the_result", "Every document has examples, and a loss on its last image only.", _form)
 _CONTROLLED = Check("has_control", "There are held-out queries, and a control.", _controlled, blocks=False)

@@ -26,7 +26,7 @@ def assets(recipe: Recipe, stage: str) -> list[JobAsset]:
             area=f"evals/{stage}/metrics",
             inputs=(f"training/{stage}", "tokenizer/decoder", "t2i/captioned", *packs, *own),
             settings=lambda recipe, _: _settings(recipe, stage),
-            description=f"Fréchet distance, agreement with prompts and memorisation after stage {stage}.",
+            description=f"Fréchet distance, CLIP score and memorisation after stage {stage}.",
             checks=(_EVERY_SCORE,),
             thresholds={"metrics": {"stages"}},
             resources=Resources(gpus=training.GPUS[recipe.device], without_workers=True),
@@ -75,4 +75,4 @@ def _every_score(output: Published) -> Verdict:
     return no_problems([" ".join(missing)] if missing else [], "no score is missing")
 
 
-_EVERY_SCORE = Check("every_score", "Every judge was there, and enough images.", _every_score, blocks=False)
+_EVERY_SCORE = Check("every_score", "Every metric could be computed.", _every_score, blocks=False)

@@ -24,7 +24,7 @@ def with_indexes(recipe: Recipe, curated: list[JobAsset]) -> list[JobAsset]:
                 asset,
                 job="nextscale.jobs.benchmarks._overlap.run:run",
                 inputs=(*asset.inputs, *sorted(own)),
-                description="How much each usable record overlaps an item of a benchmark, before any limit.",
+                description="The overlap of each usable record with benchmark items, before thresholds.",
             )
         stages.append(asset)
     return [*indexes.values(), *stages]

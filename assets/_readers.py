@@ -8,7 +8,8 @@ from nextscale.jobs.sources.places import roots
 from nextscale.jobs.sources.settings import Source
 
 _CORRECTED = (
-    "a failing store is not taken for damage, and more kinds of files, tables and captions are read whole"
+    "storage errors are not mistaken for corrupt data, and more file, table and caption formats are read "
+    "completely"
 )
 
 

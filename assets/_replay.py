@@ -24,7 +24,7 @@ def assets(recipe: Recipe) -> list[JobAsset]:
             area="curated/t2i/replay",
             inputs=(),
             settings=lambda _recipe, _partition: settings,
-            description="What the model generates before training; every stage also trains on it.",
+            description="Samples from the base model, replayed in every stage to limit forgetting.",
             checks=(CONSERVATION, UNIQUE_IDS),
             tokens="replay",
             resources=Resources(gpus=GPUS[recipe.device]),

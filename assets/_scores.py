@@ -32,7 +32,7 @@ def per_record(key: str, measured: str, plugin: PerRecord, source: Source, max_b
         "curate.scores.run",
         (measured,),
         PerRecordSettings(source=source, max_bytes=max_bytes, plugin=plugin),
-        f"What `{plugin.target}` returns for each usable record, before any limit.",
+        f"The score from `{plugin.target}` for each usable record, before thresholds.",
         (NONE_FAILED,),
         resources=Resources(workers=plugin.workers, gpus=plugin.gpus),
     )
@@ -48,4 +48,4 @@ def _none_failed(output: Published) -> Verdict:
     return Verdict(False, printable(why), {"errored": counts.errored})
 
 
-NONE_FAILED = Check("none_failed", "The plug-in fails for no record.", _none_failed, blocks=False)
+NONE_FAILED = Check("none_failed", "The plug-in succeeds for every record.", _none_failed, blocks=False)

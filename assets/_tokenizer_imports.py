@@ -7,8 +7,8 @@ from nextscale.jobs.tokenizer._sources import CopySettings, ImportSettings, Part
 
 _DESCRIPTIONS: dict[Part, str] = {
     "semantic": "The semantic encoder that comes with the pretrained tokenizer, unchanged.",
-    "joint": "The pretrained tokenizer, unchanged: images to token indices, coarse scales first, and back.",
-    "decoder": "The same indices with its best pixel decoder: this one generates images.",
+    "joint": "The pretrained tokenizer, unchanged: encodes images to multi-scale tokens, and decodes them.",
+    "decoder": "The pretrained tokenizer with its best pixel decoder, used for generating images.",
 }
 
 
@@ -36,6 +36,6 @@ def copied(stage: str, before: str) -> JobAsset:
         area=f"checkpoints/tokenizer/{stage}",
         inputs=(before,),
         settings=lambda _recipe, _partition: CopySettings(),
-        description=f"A copy of {before}: the recipe leaves this training out.",
+        description=f"A copy of {before}: the recipe skips this training stage.",
         is_import=True,
     )

@@ -57,7 +57,7 @@ def prompt_assets(recipe: Recipe) -> list[JobAsset]:
             "prompts",
             (made[name].key,) if name in made else (),
             _prompt_settings(benchmark),
-            f"The prompts of {name}, with what its scorer is asked about each.",
+            f"The prompts of {name}, with the scorer's questions for each.",
             checks=(INTACT,),
             thresholds={"rewriter": SPEED_ONLY},
             resources=_for_plugin(benchmark),
@@ -128,7 +128,7 @@ def assets(recipe: Recipe, stage: str) -> Iterator[JobAsset]:
             "draw",
             inputs,
             drawing,
-            f"What {stage} draws for {name}.",
+            f"The images generated for {name} after {stage}.",
             checks=(INTACT,),
             resources=gpus,
         )
@@ -171,26 +171,25 @@ def _scored(output: Published) -> Verdict:
     empty = {row["group"] for row in rows} - {row["group"] for row in rows if not row["reason"]}
     problems = []
     if len(rows) - len(lost) < output.settings.min_scored * len(rows):
-        problems.append(
-            f"{len(lost):,} of {len(rows):,} pictures have no score, such as {', '.join(lost[:3])}"
-        )
-    problems += [
-        f"no picture of {group} has a score" for group in sorted(empty) if output.settings.min_scored
-    ]
-    return no_problems(problems, f"{len(rows) - len(lost):,} of {len(rows):,} pictures have a score")
+        problems.append(f"{len(lost):,} of {len(rows):,} images have no score, such as {', '.join(lost[:3])}")
+    problems += [f"no image in {group} has a score" for group in sorted(empty) if output.settings.min_scored]
+    return no_problems(problems, f"{len(rows) - len(lost):,} of {len(rows):,} images have a score")
 
 
 def _no_regression(output: Published) -> Verdict:
     figures = output.manifest.metadata
     before = figures["compared with"]
-    fine = f"not clearly worse than after {before}" if before else "no earlier stage was measured alike"
+    fine = f"not significantly worse than {before}" if before else "no earlier stage is comparable"
     return no_problems([f"since {before}, {fall}" for fall in figures["regressions"]], fine)
 
 
-INTACT = Check("files_intact", "Every file is there, as it was published.", _intact)
+INTACT = Check("files_intact", "Every file exists and matches its checksum.", _intact)
 SCORED = Check(
-    "enough_scored", "The scorer's answers can be read, for at least `min_scored` of the pictures.", _scored
+    "enough_scored", "The scorer's answers are usable for at least `min_scored` of the images.", _scored
 )
 NO_REGRESSION = Check(
-    "no_regression", "The score is not clearly below that of the stage before.", _no_regression, blocks=False
+    "no_regression",
+    "The score is not significantly below the previous stage's.",
+    _no_regression,
+    blocks=False,
 )

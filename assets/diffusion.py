@@ -17,8 +17,8 @@ from nextscale.jobs.recipe import Recipe
 from nextscale.jobs.train.settings import HOW_IT_RUNS
 
 _DESCRIPTIONS: dict[StageName, str] = {
-    "base": "A diffusion model that draws pictures from their codes and captions.",
-    "upsampling": "The same at twice the width and height, from the same codes.",
+    "base": "A diffusion decoder that generates images from their tokens and captions.",
+    "upsampling": "The diffusion decoder, trained further to decode at twice the width and height.",
 }
 
 
@@ -56,7 +56,7 @@ def assets(recipe: Recipe) -> list[JobAsset]:
             vgg16=recipe.tokenizer.vgg16,
             forgotten=sorted(recipe.forgotten),
         ),
-        description="Held-out pictures from the same codes, by the tokenizer's decoder and by diffusion.",
+        description="Reconstructions of held-out images: the tokenizer's decoder vs. the diffusion decoder.",
         resources=Resources(gpus=GPUS[recipe.device], without_workers=True),
     )
     return [*trainings, evaluation]

@@ -72,7 +72,7 @@ def assets(recipe: Recipe) -> list[JobAsset]:
                     target={task: curation.target.get(task, 0.0) for task in TASKS},
                     max_pixels=curation.limits.max_pixels,
                 ),
-                "Edits made from curated pictures: of scenes, of cut-out objects and of whole pictures.",
+                "Synthetic edits of curated images: scene edits, object cutouts and whole-image edits.",
                 (UNIQUE_IDS, CHANGED, TASKS_RECORDED, FORM, DECODABLE, DOCUMENTS),
                 records_from=(),
                 family="t2i",
@@ -90,7 +90,7 @@ def assets(recipe: Recipe) -> list[JobAsset]:
         EditMixSettings(
             target={str(task): weight for task, weight in curation.target.items()}, met=curation.met
         ),
-        "The edits of all drops, from the source and synthetic, with the target's shares of tasks.",
+        "The source and synthetic edits of all drops, resampled to the target task distribution.",
         (UNIQUE_IDS, TASK_SHARES, FORM, DECODABLE, DOCUMENTS),
         partitioning="none",
         records_from=inputs,
@@ -112,7 +112,7 @@ def _found(curation: EditCuration, source: Source, vlm: VlmSettings, listed: str
             "curate.edit.score",
             (listed,),
             EditScoreSettings(source=source, limits=curation.limits),
-            "Every pair, decoded and measured: how much differs, where, and how well the rest is preserved.",
+            "Every pair, decoded and scored: how much changed, where, and how well the rest is preserved.",
             **reading_version(source, "3", "4"),
         ),
         *scores,
@@ -121,7 +121,7 @@ def _found(curation: EditCuration, source: Source, vlm: VlmSettings, listed: str
             "curate.edit.match",
             ("edit/scored", *(one.key for one in scores)),
             EditMatchSettings(filters=curation.filters, scores=bounds_of(curation.scores)),
-            "Pairs of the same size that differ and have an instruction, without duplicates.",
+            "Deduplicated pairs that have matching sizes, a visible change and an instruction.",
             (UNIQUE_IDS, thresholds_hold(RULES, "filters")),
             version="3",
             only_decides=True,
@@ -152,7 +152,7 @@ def _found(curation: EditCuration, source: Source, vlm: VlmSettings, listed: str
                 max_bad=curation.max_bad,
                 min_judged=curation.min_judged,
             ),
-            description="The share of bad edits in each subset, over all drops, and the rejected subsets.",
+            description="The share of bad edits in each subset, across all drops, and the rejected subsets.",
             family="edit",
             checks=(SUBSETS,),
             version="2",
@@ -162,7 +162,7 @@ def _found(curation: EditCuration, source: Source, vlm: VlmSettings, listed: str
             "curate.edit.audit",
             ("edit/judged", "edit/subsets", "edit/scored"),
             EditAuditSettings(source=source, min_score=curation.min_score, max_changed=max_changed),
-            "The curated documents: edits that follow their instruction, from subsets that mostly do.",
+            "The curated documents: edits that follow their instruction, from subsets that passed the audit.",
             (UNIQUE_IDS, NO_BAD, FORM, DECODABLE, DOCUMENTS),
         ),
     ]
@@ -241,7 +241,7 @@ def _form(output: Published) -> Verdict:
         number += 1
         if problem := _form_problem(document):
             problems.append(f"{path}: {document['sample_id']:016x} {problem}")
-    return no_problems(problems, f"{number} documents: pictures, instruction, picture", documents=number)
+    return no_problems(problems, f"{number} documents: images, instruction, result", documents=number)
 
 
 def _form_problem(document: Row) -> str | None:
@@ -252,9 +252,9 @@ def _form_problem(document: Row) -> str | None:
     if document["family"] != "edit" or not before or set(kinds) != {"image"}:
         return f"has family {document['family']} and starts with {kinds}"
     if text["kind"] != "text" or not text["text"].strip() or after["kind"] != "image":
-        return "has no instruction before its last picture"
+        return "has no instruction before its last image"
     if any(segment["loss"] for segment in (*before, text)) or not after["loss"]:
-        return "does not supervise only its last picture"
+        return "must have a loss on its last image only"
     if not _is_task(document["metadata"].get("task")):
         return f"has task {document['metadata'].get('task')!r}"
     return None
@@ -325,9 +325,9 @@ def _difference_problem(before: bytes, after: bytes) -> str | None:
     except DecodeError as error:
         return f"does not decode: {error.reason}"
     if pictures[0].size != pictures[1].size:
-        return f"has pictures of different sizes, {pictures[0].size} and {pictures[1].size}"
+        return f"has images of different sizes, {pictures[0].size} and {pictures[1].size}"
     largest = max(ImageChops.difference(*pictures).tobytes())
-    return None if largest > _VISIBLE else "has two identical pictures"
+    return None if largest > _VISIBLE else "has two identical images"
 
 
 def _tasks(output: Published) -> Verdict:
@@ -348,11 +348,11 @@ def _tasks(output: Published) -> Verdict:
 JUDGED = Check("all_judged", "Every kept edit has a verdict, a score and a task.", _judged)
 SUBSETS = Check("bad_subsets_go", "Subsets with too many bad edits are rejected, and no others.", _subsets)
 NO_BAD = Check("no_bad_edits", "No bad edit was kept, and none from a rejected subset.", _no_bad)
-FORM = Check("document_form", "Documents are pictures and an instruction, then the picture to learn.", _form)
+FORM = Check("document_form", "Each document has input images, an instruction, then the target image.", _form)
 TASK_SHARES = Check(
-    "task_shares", "Each task keeps its quota of the target, or everything it has.", _task_shares
+    "task_shares", "Each task keeps its quota, or all of its edits if it has fewer.", _task_shares
 )
 CHANGED = Check(
-    "pictures_change", "Pictures before and after have the same size and differ in enough pixels.", _changed
+    "pictures_change", "The images before and after have the same size and differ in enough pixels.", _changed
 )
 TASKS_RECORDED = Check("tasks_recorded", "Each task's planned and kept edits are recorded correctly.", _tasks)

@@ -33,7 +33,7 @@ def assets(recipe: Recipe, stage: str) -> list[JobAsset]:
                 keep_every=recipe.training(stage).keep_every,
                 refinement=diffusion.refinement if diffusion else None,
             ),
-            description=f"Pictures that the model generates from fixed prompts after stage {stage}.",
+            description=f"Images generated from fixed prompts after stage {stage}.",
             checks=(SAMPLES,),
             resources=Resources(gpus=GPUS[recipe.device], without_workers=True),
             version="3",
@@ -56,7 +56,7 @@ def _samples(output: Published) -> Verdict:
     if isinstance(evaluation.prompts, list) and set(samples) != set(evaluation.prompts):
         problems.append(f"{len(samples)} prompts were sampled, the recipe has {len(evaluation.prompts)}")
     problems += [f"{row['path']} is not published" for row in rows if row["path"] not in published]
-    return no_problems(problems, f"{len(rows)} pictures of {len(samples)} prompts", pictures=len(rows))
+    return no_problems(problems, f"{len(rows)} images for {len(samples)} prompts", pictures=len(rows))
 
 
-SAMPLES = Check("every_prompt", "Every prompt has its samples, and every picture is published.", _samples)
+SAMPLES = Check("every_prompt", "Every prompt has its samples, and every image is saved.", _samples)

@@ -42,7 +42,7 @@ def assets(recipe: Recipe) -> list[JobAsset]:
             "fetch.run",
             (_listing(family, source),),
             FetchSettings(source=source),
-            "The pictures behind the source's URLs, and a ledger of the servers' responses.",
+            "The images downloaded from the source's URLs, and a log of the server responses.",
             (AS_LISTED, WITHIN_LIMITS, ENOUGH),
             **reading_version(source, "3", "4"),
             thresholds={"source": {**_ONLY_PACE, "parts": {"__all__": _ONLY_PACE}}},
@@ -85,9 +85,9 @@ def _as_listed(output: Published) -> Verdict:
                 if row is None:
                     problems.append(f"{path}: {member.name} is published but not kept")
                 elif row["bytes"] != member.size or checksum not in (None, row["sha256"]):
-                    problems.append(f"{path}: {member.name}, picture {number}, is not what was fetched")
+                    problems.append(f"{path}: {member.name}, image {number}, differs from the download")
     problems += [f"{path}: {name} is not published" for path, name in sorted(expected, key=str)]
-    return no_problems(problems, f"the tars match the ledger, {hashed} checksums verified", hashed=hashed)
+    return no_problems(problems, f"the tars match the catalogue, {hashed} checksums verified", hashed=hashed)
 
 
 def _within_limits(output: Published) -> Verdict:
@@ -99,7 +99,7 @@ def _within_limits(output: Published) -> Verdict:
             problems.append(f"{row['source']} was kept with HTTP {row['http_status']}")
         if not 0 < row["bytes"] <= limits.max_bytes:
             problems.append(f"{row['source']} has {row['bytes']} bytes, the limit is {limits.max_bytes}")
-    return no_problems(problems, f"{len(rows)} pictures are within the limits", kept=len(rows))
+    return no_problems(problems, f"{len(rows)} images are within the limits", kept=len(rows))
 
 
 def _enough(output: Published) -> Verdict:
@@ -124,9 +124,9 @@ def _links(output: Published) -> list[Row]:
 
 ALL_USABLE = Check("all_usable", "The plug-in yields only usable records.", _all_usable, blocks=False)
 AS_LISTED = Check(
-    "as_listed", f"Tars hold each kept picture once, by size and by {HASHED} checksums per tar.", _as_listed
+    "as_listed",
+    f"The tars contain each kept image once (all sizes and {HASHED} checksums per tar are verified).",
+    _as_listed,
 )
-WITHIN_LIMITS = Check(
-    "within_limits", "Kept pictures are complete and within the size limit.", _within_limits
-)
-ENOUGH = Check("enough", "No more URLs than the recipe allows are left to retry.", _enough)
+WITHIN_LIMITS = Check("within_limits", "Kept images are complete and within the size limit.", _within_limits)
+ENOUGH = Check("enough", "The share of unreachable URLs is within the recipe's limit.", _enough)

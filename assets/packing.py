@@ -60,7 +60,7 @@ def assets(recipe: Recipe, stage: str, tokens: Sequence[JobAsset]) -> list[JobAs
             inputs=(*mixed, TOKENIZER, *sorted(scores), *composed),
             records_from=tuple(mixed),
             settings=lambda recipe, _: _settings(recipe, stage),
-            description=f"What stage {stage} trains on: one row is one pack.",
+            description=f"The packed sequences that stage {stage} trains on, one per row.",
             levels_read=mixed,
             drops=recipe.stages[stage].drops,
             checks=(NOTHING_LOST, HELD_OUT_APART, LIMITS, MIXTURE, BALANCE),
@@ -203,7 +203,7 @@ def _held_out_apart(output: Published) -> Verdict:
         shown = np.isin(origins.flatten().to_numpy(), held_out)
         rows = pc.list_parent_indices(origins).to_numpy()[shown]
         ids = documents.field("sample_id").to_numpy()[np.unique(rows)].tolist()
-        problems += [f"document {id_:016x} shows what a held-out one teaches" for id_ in ids]
+        problems += [f"document {id_:016x} leaks the target of a held-out document" for id_ in ids]
     return no_problems(problems, f"{len(taught)} held-out documents", held_out=len(taught))
 
 
@@ -222,8 +222,8 @@ def _limits(output: Published) -> Verdict:
         for wrong, what in (
             (tokens > packing.max_tokens, f"has more than {packing.max_tokens} tokens"),
             (expensive & ~alone, f"costs more than {budget:.4g} FLOPs"),
-            (tokens != batch["tokens"].to_numpy(), "has a different number of tokens than it says"),
-            (wrong_cost, "has a different cost than it says"),
+            (tokens != batch["tokens"].to_numpy(), "has the wrong token count recorded"),
+            (wrong_cost, "has the wrong cost recorded"),
             (number == 0, "is empty"),
         ):
             problems += [f"pack {pack} {what}" for pack in batch["pack"].to_numpy()[wrong].tolist()]
@@ -286,12 +286,12 @@ def _balance(output: Published) -> Verdict:
 
 NOTHING_LOST = Check(
     "nothing_lost",
-    "Every document is in packs, as often as the recipe allows, or rejected for a reason.",
+    "Every document is packed as often as the recipe allows, or rejected for a reason.",
     _nothing_lost,
 )
 HELD_OUT_APART = Check(
-    "held_out_apart", "Nothing that a held-out document teaches is in a pack for training.", _held_out_apart
+    "held_out_apart", "No target of a held-out document leaks into a training pack.", _held_out_apart
 )
 LIMITS = Check("limits_hold", "No pack exceeds the token cap or the compute budget.", _limits)
-MIXTURE = Check("mixture", "The shares of the tokens are within 1% of the recipe's.", _mixture)
+MIXTURE = Check("mixture", "The token shares are within 1% of the recipe's.", _mixture)
 BALANCE = Check("balance", "The packs of a step cost about the same, so no device waits for long.", _balance)

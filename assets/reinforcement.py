@@ -35,7 +35,7 @@ def assets(recipe: Recipe) -> list[JobAsset]:
             area=f"checkpoints/{NAME}",
             inputs=(*before, "tokenizer/joint", "tokenizer/decoder"),
             settings=lambda recipe, _: _settings(recipe),
-            description=f"The transformer after reinforcement learning. Its rewards: {judges}.",
+            description=f"The transformer after reinforcement learning (GRPO). Rewards: {judges}.",
             checks=(REWARDED, RESUMABLE),
             thresholds={"reinforcement": HOW_IT_RUNS, "vlm": SPEED_ONLY},
             at_launch=("reinforcement", AT_LAUNCH),
@@ -66,7 +66,7 @@ def _rewarded(output: Published) -> Verdict:
     table, passed, said = output.table(METRICS), True, []
     for name, reward in output.settings.reinforcement.rewards.items():
         if f"reward/{name}" not in table.column_names:
-            said.append(f"{name} scored no picture")
+            said.append(f"{name} scored no image")
             passed &= not reward.weight
             continue
         values = np.array(table[f"reward/{name}"].drop_null().to_pylist())
@@ -74,13 +74,13 @@ def _rewarded(output: Published) -> Verdict:
         first, last = values[:quarter], values[-quarter:]
         noise = float(np.sqrt(first.var() / quarter + last.var() / quarter))
         falls = quarter >= MIN_STEPS and first.mean() - last.mean() > STANDARD_ERRORS * noise
-        note = " (too few steps to tell)" if quarter < MIN_STEPS else " (it falls)" if falls else ""
+        note = " (too few steps to tell)" if quarter < MIN_STEPS else " (falling)" if falls else ""
         said.append(f"{name} from {first.mean():.3f} to {last.mean():.3f}{note}")
         passed &= not (falls and reward.weight)
     if not output.manifest.counts.kept:
-        said.append("nothing was learnt: no group had different rewards")
+        said.append("nothing was learnt: rewards were equal within every group")
         passed &= len(table) < MIN_STEPS
     return Verdict(passed, ", ".join(said))
 
 
-REWARDED = Check("rewarded", "No reward that is trained on falls.", _rewarded)
+REWARDED = Check("rewarded", "No optimised reward decreases during training.", _rewarded)

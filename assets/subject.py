@@ -57,7 +57,7 @@ def assets(recipe: Recipe, listed: str) -> list[JobAsset]:
             "curate.subject.score",
             (listed,),
             ScoreSettings(source=source, max_bytes=limits.max_bytes, max_pixels=limits.max_pixels),
-            "Every decodable picture, measured, with the group it appeared in.",
+            "Every decodable image, with its scores and its group.",
             **reading_version(source, "5", "6"),
         ),
         stage(
@@ -70,7 +70,7 @@ def assets(recipe: Recipe, listed: str) -> list[JobAsset]:
                 embedding=embedding,
                 pretrained=encoder.pretrained,
             ),
-            "An embedding and an aesthetic score for each usable picture.",
+            "An embedding and an aesthetic score for each usable image.",
             (EMBEDDINGS,),
             **encoder.embedding_job("3", "4"),
         ),
@@ -85,7 +85,7 @@ def assets(recipe: Recipe, listed: str) -> list[JobAsset]:
                 max_group=curation.max_group,
                 scores=bounds_of(curation.scores),
             ),
-            "Pictures that satisfy every threshold, without duplicates in a group and without groups of one.",
+            "Images that pass every threshold, deduplicated within each group; single images are rejected.",
             (thresholds_hold(PICTURE_RULES, "filters"), GROUPS),
             version="2",
             only_decides=True,
@@ -99,7 +99,7 @@ def assets(recipe: Recipe, listed: str) -> list[JobAsset]:
                 max_similarity=curation.max_similarity,
                 pairs_per_picture=curation.pairs_per_picture,
             ),
-            "Pairs of pictures from one group, neither too different nor too similar. "
+            "Pairs of images from the same group, neither too different nor too similar. "
             "From here on, a record is a pair.",
             (
                 UNIQUE_IDS,
@@ -137,7 +137,7 @@ def _groups(output: Published) -> Verdict:
     sizes = Counter(rows["group"].to_pylist())
     limit = output.settings.max_group
     problems = [
-        f"group {group} kept {n} pictures, not 2 to {limit}"
+        f"group {group} kept {n} images, not 2 to {limit}"
         for group, n in sizes.items()
         if not 2 <= n <= limit
     ]
@@ -149,7 +149,7 @@ def _groups(output: Published) -> Verdict:
         for row in rows.select(["source", "bytes", "width", "height"]).to_pylist()
         if row["bytes"] > filters.max_bytes or row["width"] * row["height"] > filters.max_pixels
     ]
-    return no_problems(problems, f"{len(sizes)} groups of 2 to {limit} pictures", groups=len(sizes))
+    return no_problems(problems, f"{len(sizes)} groups of 2 to {limit} images", groups=len(sizes))
 
 
 def _pairs_per_picture(output: Published) -> Verdict:
@@ -157,7 +157,7 @@ def _pairs_per_picture(output: Published) -> Verdict:
     used = Counter(rows["reference"].to_pylist()) + Counter(rows["target"].to_pylist())
     most = output.settings.pairs_per_picture
     problems = [f"{source} is in {n} pairs, the limit is {most}" for source, n in used.items() if n > most]
-    return no_problems(problems, f"{len(rows)} pairs, no picture in more than {most}", pairs=len(rows))
+    return no_problems(problems, f"{len(rows)} pairs, no image in more than {most}", pairs=len(rows))
 
 
 def _group_of(output: Published) -> dict[str, str]:
@@ -175,7 +175,7 @@ def _every_pair(output: Published) -> Verdict:
     distinct = {(row["group"], frozenset((row["reference"], row["target"]))) for row in rows}
     different = Counter(group for group, _ in distinct)
     problems = [
-        f"group {group} has {sizes[group]} pictures, but {different[group]} pairs in {found[group]} rows"
+        f"group {group} has {sizes[group]} images, but {different[group]} pairs in {found[group]} rows"
         for group in sorted(sizes | found)
         if not different[group] == found[group] == sizes[group] * (sizes[group] - 1) // 2
     ]
@@ -195,7 +195,7 @@ def _same_group(output: Published) -> Verdict:
     group_of = _group_of(output)
     rows = output.kept().select(["source", "group", "reference", "target"]).to_pylist()
     problems = [
-        f"{row['source']} is a pair of group {row['group']}, but its pictures are not in it"
+        f"{row['source']} is a pair of group {row['group']}, but its images are not in it"
         for row in rows
         if {group_of.get(row["reference"]), group_of.get(row["target"])} != {row["group"]}
     ]
@@ -214,21 +214,21 @@ def _pair_documents(output: Published) -> Verdict:
             problems.append(f"{name} is not {form}")
             continue
         if segments[0]["sha256"] == segments[2]["sha256"]:
-            problems.append(f"{name} asks for the same picture that it shows")
+            problems.append(f"{name} has the same image as reference and target")
         if not segments[1]["text"].strip():
             problems.append(f"{name} has no instruction")
-    return no_problems(problems, f"{total} documents show one picture and ask for another", documents=total)
+    return no_problems(
+        problems, f"{total} documents have a reference and a different target", documents=total
+    )
 
 
-GROUPS = Check(
-    "groups_pairable", "Every group has at least two different pictures, and not too many.", _groups
-)
-PAIRS_PER_PICTURE = Check("pairs_per_picture", "No picture is in too many pairs.", _pairs_per_picture)
-EVERY_PAIR = Check("every_pair", "Every pair of pictures in a group was considered once.", _every_pair)
-NO_PAIR_TWICE = Check("no_pair_twice", "No two pictures are paired twice, in either order.", _no_pair_twice)
-SAME_GROUP = Check("same_group", "Both pictures of a pair are from its group.", _same_group)
+GROUPS = Check("groups_pairable", "Every group has at least two different images, and not too many.", _groups)
+PAIRS_PER_PICTURE = Check("pairs_per_picture", "No image is in too many pairs.", _pairs_per_picture)
+EVERY_PAIR = Check("every_pair", "Every pair of images in a group was considered once.", _every_pair)
+NO_PAIR_TWICE = Check("no_pair_twice", "No two images are paired twice, in either order.", _no_pair_twice)
+SAME_GROUP = Check("same_group", "Both images of a pair come from the same group.", _same_group)
 PAIR_DOCUMENTS = Check(
     "pair_documents",
-    "Every document shows one picture, says what to draw, and asks for another.",
+    "Every document has a reference image, an instruction and a different target image.",
     _pair_documents,
 )

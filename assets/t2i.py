@@ -86,7 +86,7 @@ def assets(recipe: Recipe, listed: str) -> list[JobAsset]:
             "curate.t2i.score",
             (listed,),
             ScoreSettings(source=source, max_bytes=limits.max_bytes, max_pixels=limits.max_pixels),
-            "Every record, decoded, measured and hashed, before any threshold.",
+            "Every record, decoded, scored and hashed, before any threshold is applied.",
             (SCORES,),
             **reading_version(source, "5", "6"),
         ),
@@ -101,7 +101,7 @@ def assets(recipe: Recipe, listed: str) -> list[JobAsset]:
                 captions=captions,
                 scores=bounds_of(curation.scores),
             ),
-            "Pictures that satisfy every threshold and are not duplicates, according to their measures.",
+            "Images that pass every quality threshold, without exact or near duplicates.",
             (UNIQUE_IDS, thresholds_hold(RULES, "filters"), DUPLICATES),
             version="2",
             only_decides=True,
@@ -120,7 +120,7 @@ def assets(recipe: Recipe, listed: str) -> list[JobAsset]:
                     embedding=embedding,
                     pretrained=encoder.pretrained,
                 ),
-                "An embedding and an aesthetic score for each decodable picture.",
+                "An embedding and an aesthetic score for each decodable image.",
                 (EMBEDDINGS,),
                 **encoder.embedding_job("2", "3"),
             ),
@@ -129,7 +129,7 @@ def assets(recipe: Recipe, listed: str) -> list[JobAsset]:
                 "curate.t2i.select",
                 ("t2i/filtered", "t2i/embedded", "t2i/scored"),
                 SelectSettings(selection=curation.selection, captions=captions),
-                "Pictures selected by aesthetic score and by meaning.",
+                "Images selected by aesthetic score and semantic deduplication.",
                 (
                     UNIQUE_IDS,
                     thresholds_hold(SELECTION, "selection"),
@@ -157,7 +157,7 @@ def assets(recipe: Recipe, listed: str) -> list[JobAsset]:
                 embedding=embedding if by_picture else None,
                 pretrained=encoder.pretrained if by_picture else None,
             ),
-            "A topic for each picture.",
+            "A topic for each image.",
             (UNIQUE_IDS, TOPICS),
             version="3",
             only_decides=True,
@@ -167,7 +167,7 @@ def assets(recipe: Recipe, listed: str) -> list[JobAsset]:
             "curate.t2i.balance",
             ("t2i/topics",),
             BalanceSettings(balance=curation.balance),
-            "Resampled to a flatter distribution of topics, or to quotas.",
+            "Images resampled to a flatter topic distribution, or to quotas.",
             (UNIQUE_IDS, TOPIC_SHARE, QUOTAS),
             only_decides=True,
         ),
@@ -180,7 +180,7 @@ def assets(recipe: Recipe, listed: str) -> list[JobAsset]:
                 captions=None if captioner else captions,
                 min_similarity=curation.selection.min_similarity if curation.similar_across_drops else None,
             ),
-            "Pictures that are in no earlier drop.",
+            "Images deduplicated against earlier drops.",
             (UNIQUE_IDS, EARLIER_COPIES),
             earlier_drops=curation.across_drops,
             only_decides=True,
@@ -191,7 +191,7 @@ def assets(recipe: Recipe, listed: str) -> list[JobAsset]:
             "curate.t2i.caption",
             ("t2i/deduplicated", *(one.key for one in described)),
             CaptionSettings(source=source, captions=curation.captions, vlm=captioner),
-            "The curated documents: pictures with clean captions, as WebDataset tars.",
+            "The curated documents: images with clean captions, as WebDataset tars.",
             (UNIQUE_IDS, ANSWERED, DECODABLE, DOCUMENTS, CAPTIONS),
             thresholds={"vlm": SPEED_ONLY},
             tokens="t2i",
@@ -219,11 +219,11 @@ def _scores(output: Published) -> Verdict:
         if width * height > limits.max_pixels:
             problems.append(f"{row['source']}: {width}x{height} pixels, the limit is {limits.max_pixels}")
     problems += [
-        f"{row['source']} was rejected as {row['reason']} although it has measures"
+        f"{row['source']} was rejected as {row['reason']} although it has scores"
         for row in output.catalogue().to_pylist()
         if row["status"] != "kept" and row["width"] is not None
     ]
-    return no_problems(problems, f"{len(kept)} pictures, each with {len(measures)} measures", kept=len(kept))
+    return no_problems(problems, f"{len(kept)} images, each with {len(measures)} scores", kept=len(kept))
 
 
 def _earlier_copies(output: Published) -> Verdict:
@@ -243,7 +243,7 @@ def _earlier_copies(output: Published) -> Verdict:
         wanted -= ids
     lost = (copies[id_]["source"] for id_ in sorted(wanted))
     problems += [f"{source} was rejected, but no earlier drop has a copy" for source in lost]
-    return no_problems(problems, f"{len(copies)} pictures have copies in earlier drops", copies=len(copies))
+    return no_problems(problems, f"{len(copies)} images have copies in earlier drops", copies=len(copies))
 
 
 def _meanings(output: Published) -> Verdict:
@@ -262,15 +262,15 @@ def _meanings(output: Published) -> Verdict:
             for other, its in vectors.items()
             if other != source and float(vector @ its) > limit + ROUNDING
         ]
-    return no_problems(problems, f"{len(sources)} pictures, no two alike", kept=len(sources))
+    return no_problems(problems, f"{len(sources)} images, no semantic duplicates", kept=len(sources))
 
 
 def _topics(output: Published) -> Verdict:
     topics = output.settings.topics
     known = {*topics.taxonomy, topics.other}
     found = Counter(output.kept()["topic"].to_pylist())
-    problems = [f"{n} pictures have topic {topic!r}" for topic, n in found.items() if topic not in known]
-    return no_problems(problems, f"{found.total()} pictures in {len(found)} topics", topics=len(found))
+    problems = [f"{n} images have topic {topic!r}" for topic, n in found.items() if topic not in known]
+    return no_problems(problems, f"{found.total()} images in {len(found)} topics", topics=len(found))
 
 
 def _share(output: Published) -> Verdict:
@@ -303,7 +303,7 @@ def _quotas(output: Published) -> Verdict:
     problems += [f"topic {topic!r} has no recorded quota" for topic in available if topic not in quotas]
     problems += _off_target({topic: row["quota"] for topic, row in quotas.items()}, output.settings.balance)
     short = sum(row["short"] for row in quotas.values())
-    fine = f"{len(quotas)} topics meet their quotas, {short} pictures short"
+    fine = f"{len(quotas)} topics meet their quotas, {short} images short"
     return no_problems(problems, fine, topics=len(quotas), short=short)
 
 
@@ -332,14 +332,14 @@ def _captions(output: Published) -> Verdict:
     return no_problems(problems, f"{len(rows)} captions within their limits", captions=len(rows))
 
 
-SCORES = Check("scores_whole", "Every picture that decodes has all measures, within the limits.", _scores)
+SCORES = Check("scores_whole", "Every decoded image has all scores, and is within the size limits.", _scores)
 EARLIER_COPIES = Check(
     "earlier_copies_stay",
-    "Copies of pictures in earlier drops exist, and are kept only once.",
+    "An image is rejected as a copy if, and only if, an earlier drop has it.",
     _earlier_copies,
 )
-MEANINGS = Check("meanings_differ", "No two kept pictures mean the same.", _meanings)
-TOPICS = Check("topics_known", "Every kept record has a topic of the recipe.", _topics)
+MEANINGS = Check("meanings_differ", "No two kept images are semantic duplicates.", _meanings)
+TOPICS = Check("topics_known", "Every kept record has one of the recipe's topics.", _topics)
 TOPIC_SHARE = Check("topic_share", "No topic exceeds its share of the kept records.", _share)
-QUOTAS = Check("quotas_kept", "Topics keep their quotas, or everything they have.", _quotas)
+QUOTAS = Check("quotas_kept", "Each topic keeps its quota, or all of its images if it has fewer.", _quotas)
 CAPTIONS = Check("captions_within_limits", "Published captions have the required length.", _captions)

@@ -35,7 +35,7 @@ def assets(recipe: Recipe) -> list[JobAsset]:
             "curate.text.score",
             (records_asset(recipe, "text"),),
             TextScoreSettings(source=source, max_bytes=curation.max_bytes),
-            "Every text, measured: length, words, repetition, and a signature for finding duplicates.",
+            "Every text, with statistics on length, words and repetition, and a MinHash signature.",
             **reading_version(source, "3", "4"),
         ),
         *scores,
@@ -46,7 +46,7 @@ def assets(recipe: Recipe) -> list[JobAsset]:
             TextFilterSettings(
                 filters=curation.filters, duplicates=curation.duplicates, scores=bounds_of(curation.scores)
             ),
-            "Texts that satisfy every threshold and are not duplicates.",
+            "Texts that pass every threshold and are not duplicates.",
             (UNIQUE_IDS, thresholds_hold(RULES, "filters")),
             version="4",
             only_decides=True,
@@ -56,7 +56,7 @@ def assets(recipe: Recipe) -> list[JobAsset]:
             "curate.text.mix",
             ("text/filtered",),
             TextMixSettings(source=source, max_bytes=curation.max_bytes, weights=curation.weights),
-            "The curated texts: every subset with its share, as WebDataset tars.",
+            "The curated texts: the subsets mixed by weight, as WebDataset tars.",
             (UNIQUE_IDS, MIXTURE, DOCUMENTS),
             partitioning="none",
             tokens="text",

@@ -39,7 +39,7 @@ def assets(recipe: Recipe) -> list[JobAsset]:
                 "curate.thinking.write",
                 ("t2i/captioned",),
                 WriteSettings(share=curation.share, filters=curation.filters, vlm=recipe.vlm),
-                "Curated pictures with an indirect instruction and the reasoning that leads to them.",
+                "Curated images, each with an indirect instruction and a chain of thought.",
                 (UNIQUE_IDS, ANSWERED, thresholds_hold(TEXT_RULES, "filters"), DECODABLE, DOCUMENTS, ORDER),
                 family="t2i",
                 thresholds={"vlm": SPEED_ONLY, "filters": set(Filters.model_fields)},
@@ -58,7 +58,7 @@ def assets(recipe: Recipe) -> list[JobAsset]:
             "curate.thinking.score",
             (records_asset(recipe, "thinking"),),
             ScoreSettings(source=source, max_bytes=filters.max_bytes, max_pixels=filters.max_pixels),
-            "Every triplet of the source, its picture decoded and measured.",
+            "Every triplet of instruction, reasoning and image, with the image decoded and scored.",
             **reading_version(source, "1", "2"),
         ),
         *scores,
@@ -67,7 +67,7 @@ def assets(recipe: Recipe) -> list[JobAsset]:
             "curate.thinking.triplets",
             ("thinking/scored", *(one.key for one in scores)),
             TripletSettings(source=source, filters=filters, scores=bounds_of(curation.scores)),
-            "Triplets that satisfy every threshold, as WebDataset tars.",
+            "Triplets that pass every threshold, as WebDataset tars.",
             (UNIQUE_IDS, thresholds_hold(RULES, "filters"), DECODABLE, DOCUMENTS, ORDER),
             tokens="triplets",
         ),
@@ -81,9 +81,11 @@ def _order(output: Published) -> Verdict:
         for _, name, document in output.documents()
     ]
     problems = [f"{name} has the segments {segments}" for name, segments in found if segments != wanted]
-    return no_problems(problems, f"{len(found)} documents think before they draw", documents=len(found))
+    return no_problems(
+        problems, f"{len(found)} documents have the reasoning before the image", documents=len(found)
+    )
 
 
 ORDER = Check(
-    "thinks_first", "Every document is an instruction, and learns the reasoning, then the picture.", _order
+    "thinks_first", "Every document has an instruction, then reasoning and an image as targets.", _order
 )

@@ -28,9 +28,9 @@ from nextscale.jobs.vlm.settings import fills_captions
 Stage = Literal["pixel", "joint", "decoder"]
 
 _DESCRIPTIONS: dict[Stage, str] = {
-    "pixel": "The pixel branch alone: a multi-scale VQGAN that the joint training starts from.",
-    "joint": "Both branches with a shared index: pictures to token indices, coarse scales first, and back.",
-    "decoder": "The same indices with a pixel decoder of twice the width and depth: this one draws pictures.",
+    "pixel": "The pixel branch alone: a multi-scale VQGAN that initialises the joint training.",
+    "joint": "Both branches with shared indices: encodes images to multi-scale tokens, and decodes them.",
+    "decoder": "The same codes with a pixel decoder of twice the width and depth, used for generation.",
 }
 
 TOLERANCE_DECIBELS = 0.5
@@ -64,7 +64,7 @@ def semantic_assets(recipe: Recipe) -> list[JobAsset]:
                 preset=recipe.tokenizer.semantic_preset,
                 text_tokenizer=recipe.model.text_tokenizer,
             ),
-            description="A small SigLIP2 that learns the meaning of pictures from their captions.",
+            description="The semantic encoder: a small SigLIP2, trained on images and their captions.",
             checks=(RESUMABLE, LEARNT),
             thresholds={"semantic": HOW_IT_RUNS},
             resources=Resources(gpus=GPUS[recipe.device]),
@@ -88,7 +88,7 @@ def assets(recipe: Recipe) -> list[JobAsset]:
                 area="curated/faces",
                 inputs=("t2i/captioned",),
                 settings=lambda _, __: FaceSettings(),
-                description="Which pictures show a face: these are used more often in training.",
+                description="Face detection: images with faces are oversampled in tokenizer training.",
                 partitioning="drop",
                 checks=(EVERY_PICTURE,),
                 version="2",
@@ -140,7 +140,7 @@ def _evaluation(recipe: Recipe, measured: list[JobAsset]) -> JobAsset:
             vgg16=recipe.tokenizer.vgg16,
             min_psnr=recipe.tokenizer.min_psnr if is_pretrained else None,
         ),
-        description="Quality of reconstructed held-out pictures, by stage and resolution (Table 12).",
+        description="Reconstruction quality on held-out images, by stage and resolution (Table 12).",
         checks=(_SUITS_DATA,) if is_pretrained else regression,
         thresholds={"min_psnr": True},
         resources=Resources(gpus=GPUS[recipe.device], without_workers=True),
@@ -166,7 +166,7 @@ def _at_least(name: str, output: Published) -> Verdict:
     floor = getattr(output.settings.tokenizer, f"min_{name}")
     # NaN counts as too small.
     passed = math.isfinite(value) and value >= floor
-    why = f"{name} is {value:.4g}, the floor is {floor:g}"
+    why = f"{name} is {value:.4g}, the minimum is {floor:g}"
     return Verdict(passed, why, {"floor": floor, name: str(value)})
 
 
@@ -174,7 +174,7 @@ def _learnt(output: Published) -> Verdict:
     figures = output.manifest.metadata
     first, last = float(figures["first"]["loss"]), float(figures["last"]["loss"])
     found, chance = float(figures["retrieval"]), float(figures["retrieval_chance"])
-    why = f"loss from {first:.3f} to {last:.3f}; {found:.1%} of held-out pictures find their caption, "
+    why = f"loss from {first:.3f} to {last:.3f}; held-out retrieval accuracy is {found:.1%}, "
     why += f"chance is {chance:.1%}"
     # An encoder trained on few pictures generalises poorly, so retrieval is reported but not required.
     # Nor does one that continues from a trained encoder get better in a few steps.
@@ -188,9 +188,9 @@ def _every_picture(output: Published) -> Verdict:
     keys = [(r["sample_id"], r["member"]) for p in paths for r in output.table(p).to_pylist()]
     problems = []
     if not len(keys) == counts.total == curated:
-        problems.append(f"{curated} pictures were curated, {counts.total} counted, {len(keys)} listed")
+        problems.append(f"{curated} images were curated, {counts.total} counted, {len(keys)} listed")
     if len(set(keys)) != len(keys):
-        problems.append(f"{len(keys) - len(set(keys))} pictures are listed twice")
+        problems.append(f"{len(keys) - len(set(keys))} images are listed twice")
     return no_problems(problems, counts.describe(), pictures=len(keys))
 
 
@@ -223,13 +223,17 @@ def _suits_data(output: Published) -> Verdict:
     return no_problems(problems, ", ".join(f"{k} {v}" for k, v in figures.items()), **figures)
 
 
-_SUITS_DATA = Check("psnr_floor", "These images survive encoding and decoding.", _suits_data, blocks=False)
-PSNR = Check("psnr_floor", "Held-out pictures survive encoding and decoding.", partial(_at_least, "psnr"))
-CODEBOOK_USE = Check(
-    "codebook_use", "Held-out pictures use enough of the codebook.", partial(_at_least, "codebook_use")
+_SUITS_DATA = Check(
+    "psnr_floor", "Reconstructions of your images reach the minimum PSNR.", _suits_data, blocks=False
 )
-LEARNT = Check("learnt", "Pictures and their captions did not drift apart in training.", _learnt)
-EVERY_PICTURE = Check("every_picture", "Every curated picture was examined once.", _every_picture)
+PSNR = Check(
+    "psnr_floor", "Reconstructions of held-out images reach the minimum PSNR.", partial(_at_least, "psnr")
+)
+CODEBOOK_USE = Check(
+    "codebook_use", "Held-out images use enough of the codebook.", partial(_at_least, "codebook_use")
+)
+LEARNT = Check("learnt", "The contrastive loss did not rise during training.", _learnt)
+EVERY_PICTURE = Check("every_picture", "Every curated image was examined once.", _every_picture)
 NO_REGRESSION = Check(
-    "no_regression", "The larger decoder draws from the same indices, and no worse.", _no_regression
+    "no_regression", "The larger decoder uses the same codes, and reconstructs no worse.", _no_regression
 )

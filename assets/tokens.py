@@ -33,7 +33,7 @@ SCHEDULES = b"nextscale.schedules"
 
 TOKENIZER = "tokenizer/joint"
 
-_TEMPLATES = "dialogues had other markers than the chat template if those end in a space or a think block"
+_TEMPLATES = "dialogues now match chat templates whose markers end in a space or a think block"
 
 _NOT_OF_VIDEOS = {"tokens": {"min_psnr", "max_errored", "workers", "gpus_per_worker", "prefetch"}}
 _NOT_OF_CONTENT = {**_NOT_OF_VIDEOS, "max_frames": True}
@@ -62,7 +62,7 @@ def used_assets(recipe: Recipe, curated: Sequence[JobAsset]) -> list[JobAsset]:
             area=f"tokens/used-{family}",
             inputs=tuple(documents.key for documents in datasets),
             settings=partial(_used_settings, family),
-            description=f"The share of the documents of {family} that the stages will use at one level.",
+            description=f"The subset of the {family} documents that training will use at one level.",
             partitioning="level",
             family=datasets[0].family,
             levels=recipe.levels_of(family),
@@ -92,7 +92,7 @@ def tokens_read(recipe: Recipe, stage: str, tokens: Sequence[JobAsset]) -> dict[
     """
     mixed = {one.family for one in recipe.packed_stages[stage].portions.values()}
     if missing := sorted(map(str, mixed - {_family(asset.inputs[0]) for asset in tokens})):
-        what = f"no asset publishes documents of {', '.join(missing)}"
+        what = f"no asset produces documents for {', '.join(missing)}"
         fix = "Remove its weight, or set `tokens` in the last stage of its curation"
         raise UserError(what, f"recipe, stages.{stage}.mixture", fix)
     families = {asset.key: _family(asset.inputs[0]) for asset in tokens}
@@ -122,7 +122,7 @@ def _asset(recipe: Recipe, documents: JobAsset, levels: tuple[str, ...]) -> JobA
     if not documents.has_images:
         return JobAsset(
             inputs=(documents.key,),
-            description=f"Token indices of {documents.key}.",
+            description=f"The token ids of {documents.key}.",
             checks=(CONSERVATION, FEW_ERRORS, IDS_IN_RANGE, LENGTHS),
             thresholds=_NOT_OF_TEXTS,
             resources=Resources(workers=None if is_cuda else tokens.workers),
@@ -130,7 +130,7 @@ def _asset(recipe: Recipe, documents: JobAsset, levels: tuple[str, ...]) -> JobA
         )
     return JobAsset(
         inputs=(documents.key, TOKENIZER, *([f"used/{_family(documents.key)}"] if tokens.only_used else [])),
-        description=f"Token indices of {documents.key}, with self-correction inputs.",
+        description=f"The token ids of {documents.key}, with self-correction inputs.",
         partitioning="level" if documents.partitioning == "none" else "drop_level",
         levels=levels,
         checks=(CONSERVATION, FEW_ERRORS, IDS_IN_RANGE, LENGTHS, DECODED_BACK, KEEPS_RECORDS, NOT_EMPTY),
@@ -248,9 +248,9 @@ def _few_errors(output: Published) -> Verdict:
 def _decoded_back(output: Published) -> Verdict:
     sample = output.manifest.metadata.get("decoded_back")
     if sample is None:
-        return no_problems([], "no document has a picture", pictures=0)
+        return no_problems([], "no document has an image", pictures=0)
     psnr, floor = float(sample["psnr"]), output.settings.tokens.min_psnr
-    why = f"{sample['pictures']} pictures have {psnr:.2f} dB, the floor is {floor:g}"
+    why = f"{sample['pictures']} images have a PSNR of {psnr:.2f} dB, the minimum is {floor:g}"
     passed = math.isfinite(psnr) and psnr >= floor
     return Verdict(passed, why, {"pictures": sample["pictures"], "psnr": psnr})
 
@@ -264,5 +264,5 @@ CONSERVATION = Check(
 )
 FEW_ERRORS = Check("few_errors", "Hardly any documents failed with an error.", _few_errors)
 DECODED_BACK = Check(
-    "decoded_back", "Pictures decoded from their tokens resemble the originals.", _decoded_back
+    "decoded_back", "Images decoded from their tokens resemble the originals.", _decoded_back
 )

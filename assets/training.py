@@ -83,12 +83,12 @@ def _finite(output: Published) -> Verdict:
     steps = output.settings.stage.steps or output.manifest.metadata["steps"]
     problems = []
     if table["step"].to_pylist() != list(range(1, steps + 1)):
-        problems.append(f"{len(table)} steps are measured, the recipe says {steps}")
+        problems.append(f"{len(table)} steps are logged, the recipe says {steps}")
     for name in table.column_names:
         values = _values(table, name)
         if wrong := int((~np.isfinite(values)).sum()):
             problems.append(f"{name} is not finite at {wrong} of {len(values)} steps")
-    return no_problems(problems, f"every measurement of {len(table)} steps is finite", steps=len(table))
+    return no_problems(problems, f"all metrics of {len(table)} steps are finite", steps=len(table))
 
 
 def _coarse_loss(output: Published) -> Verdict:
@@ -103,7 +103,7 @@ def _coarse_loss_kept(output: Published) -> Verdict:
     packs, and packs come in random order, so its last steps see the same kind of data. `coarse_loss` misses a
     loss that rises at once and then falls, but not as far as before.
     """
-    return _no_rise(output, FIRST_STEPS, "with the weights of the stage before")
+    return _no_rise(output, FIRST_STEPS, "with the previous stage's weights")
 
 
 def _no_rise(output: Published, most: int | None, start: str) -> Verdict:
@@ -117,7 +117,7 @@ def _no_rise(output: Published, most: int | None, start: str) -> Verdict:
     if not names and "loss/text" in table.column_names:
         return Verdict(True, "the stage predicts only text")
     if not names:
-        return Verdict(False, "no loss per scale is measured")
+        return Verdict(False, "no per-scale loss is logged")
     rows = zip(*(table[name].to_pylist() for name in names), strict=True)
     loss = np.array([row for row in rows if None not in row]).mean(axis=1)  # a skipped step may lack some
     window = max(1, len(loss) // 4)
@@ -157,11 +157,11 @@ def _usable(output: Published) -> Verdict:
     return no_problems(problems, f"{len(names)} weight file(s), complete", files=len(names))
 
 
-FINITE = Check("loss_finite", "Every step is measured and every measurement is finite.", _finite)
+FINITE = Check("loss_finite", "Every step is logged, and no metric is NaN or infinite.", _finite)
 COARSE_LOSS = Check("coarse_loss", "The coarse scales' loss does not rise over the stage.", _coarse_loss)
 COARSE_LOSS_KEPT = Check(
     "coarse_loss_kept",
-    "With larger pictures, the coarse scales' loss does not rise above that of the stage before.",
+    "At the higher resolution, the coarse scales' loss does not exceed the previous stage's.",
     _coarse_loss_kept,
 )
 RESUMABLE = Check("resumable", "The next stage can start from the published weights.", _usable)

@@ -49,7 +49,7 @@ def assets(recipe: Recipe) -> list[JobAsset]:
                 "curate.understanding.read",
                 ("t2i/captioned",),
                 ReadTextSettings(),
-                "The text in every curated picture, by optical character recognition.",
+                "The text in every curated image, read by OCR.",
                 (UNIQUE_IDS,),
                 family="t2i",
                 version="2",
@@ -67,7 +67,7 @@ def assets(recipe: Recipe) -> list[JobAsset]:
                 text_rich=curation.text_rich,
                 vlm=recipe.vlm,
             ),
-            "Curated pictures with captions, questions and answers to learn, as WebDataset tars.",
+            "Captioning and question answering (VQA) documents from curated images, as WebDataset tars.",
             (UNIQUE_IDS, ANSWERED, TASKS, DECODABLE, DOCUMENTS),
             family="t2i",
             thresholds={"vlm": SPEED_ONLY},
@@ -86,7 +86,7 @@ def assets(recipe: Recipe) -> list[JobAsset]:
             "curate.understanding.check",
             (records_asset(recipe, "understanding"),),
             CheckDialoguesSettings(source=source, max_bytes=limits.max_bytes, max_pixels=limits.max_pixels),
-            "Every dialogue of the source, decoded and measured.",
+            "Every dialogue of the source, decoded and scored.",
             **reading_version(source, "4", "5"),
         ),
         *scores,
@@ -95,7 +95,7 @@ def assets(recipe: Recipe) -> list[JobAsset]:
             "curate.understanding.dialogues",
             ("understanding/checked", *(one.key for one in scores)),
             DialoguesSettings(source=source, dialogues=limits, scores=bounds_of(curation.scores)),
-            "Dialogues that satisfy every threshold, as WebDataset tars.",
+            "Dialogues that pass every threshold, as WebDataset tars.",
             (UNIQUE_IDS, thresholds_hold(RULES, "dialogues"), DECODABLE, DOCUMENTS),
             tokens="dialogues",
             version="2",
@@ -112,7 +112,7 @@ def _tasks(output: Published) -> Verdict:
     for name in ("rewritten", "knowledge", "inverted"):
         share = getattr(output.settings, name)
         if _tail(tasks[name], drawn, share) < _CHANCE:
-            problems.append(f"{name} has {tasks[name]} of {drawn} pictures, its share is {share:.1%}")
+            problems.append(f"{name} has {tasks[name]} of {drawn} images, its share is {share:.1%}")
     shares = {str(name): number for name, number in tasks.items() if name}
     return no_problems(problems, f"{len(shares)} tasks have their shares", **shares)
 
@@ -135,4 +135,4 @@ def _tail(number: int, drawn: int, share: float) -> float:
     )
 
 
-TASKS = Check("task_shares", "Every task has its share of the pictures.", _tasks)
+TASKS = Check("task_shares", "Every task has its share of the images.", _tasks)

@@ -60,7 +60,7 @@ def assets(recipe: Recipe) -> list[JobAsset]:
                 source_scores=curation.source_scores,
                 crop_bars=curation.crop_bars,
             ),
-            "Every clip between two cuts, with the looks of its middle, unless its source rates it too low.",
+            "Every clip between two cuts, scored on its middle frame, unless its source rates it too low.",
             (SOURCE_SCORES,),
             records_from=(),  # a video has any number of clips
             **reading_version(source, "2", "3"),
@@ -76,10 +76,10 @@ def assets(recipe: Recipe) -> list[JobAsset]:
                 classes=curation.classes,
                 scores=bounds_of(curation.scores),
             ),
-            "Clips that satisfy every threshold, without duplicates and with fewer of some classes.",
+            "Clips that pass every threshold, deduplicated, with some classes downsampled.",
             (UNIQUE_IDS, thresholds_hold(RULES, "filters"), CLASS_SHARES),
             version="3",
-            corrections={"3": "ranks no longer count clips that are already rejected"},
+            corrections={"3": "percentile ranks no longer count clips that are already rejected"},
             only_decides=True,
         ),
         stage(
@@ -87,7 +87,7 @@ def assets(recipe: Recipe) -> list[JobAsset]:
             "curate.video.track",
             ("video/filtered",),
             TrackSettings(source=source, max_bytes=curation.max_bytes, flow=flow),
-            "The motion in each clip, by optical flow: of the camera, and against it.",
+            "The motion in each clip, from optical flow: camera motion and object motion.",
             (UNIQUE_IDS,),
             version="2",
             resources=Resources(gpus=gpus),
@@ -98,7 +98,7 @@ def assets(recipe: Recipe) -> list[JobAsset]:
             "curate.video.select",
             ("video/tracked",),
             SelectSettings(motion=curation.motion, max_frames=curation.max_frames),
-            "Clips in which more than the camera moves, with the times of the frames that show it.",
+            "Clips with more than camera motion, and the timestamps of their chosen frames.",
             (UNIQUE_IDS, thresholds_hold(MOTION_RULES[curation.motion.mode], "motion")),
             only_decides=True,
         ),
@@ -107,7 +107,7 @@ def assets(recipe: Recipe) -> list[JobAsset]:
             "curate.video.interleave",
             ("video/selected",),
             InterleaveSettings(source=source, max_bytes=curation.max_bytes, vlm=recipe.vlm),
-            "The curated documents: frames with the text of what changes in between, as WebDataset tars.",
+            "The curated documents: frames interleaved with text about the changes, as WebDataset tars.",
             (UNIQUE_IDS, SOMETHING_KEPT, ANSWERED, DOCUMENTS, FRAMES, DECODABLE),
             thresholds={"vlm": SPEED_ONLY},
             tokens="video",
@@ -126,7 +126,9 @@ def _source_scores(output: Published) -> Verdict:
             score, limit = scores.get(str(rule.measure), math.inf), getattr(limits, rule.setting)
             if limit is not None and not (isinstance(score, int | float) and score >= limit):
                 problems.append(f"{source} was kept with {rule.measure} {score}, the limit is {limit:g}")
-    return no_problems(problems, f"the sources of {len(rows)} clips rate none too low", kept=len(rows))
+    return no_problems(
+        problems, f"{len(rows)} clips pass the thresholds on the source's scores", kept=len(rows)
+    )
 
 
 def _class_shares(output: Published) -> Verdict:
@@ -153,7 +155,7 @@ def _something_kept(output: Published) -> Verdict:
     reasons = Counter(output.table(CATALOGUE, ["reason"])["reason"].to_pylist())
     total, kept = reasons.total(), reasons.pop(None, 0)
     most = ", ".join(f"{reason} {number}" for reason, number in reasons.most_common(3))
-    why = f"{kept} of {total} clips are kept; rejected most: {most or 'none'}"
+    why = f"{kept} of {total} clips are kept; top rejection reasons: {most or 'none'}"
     return Verdict(kept > 0 or total < MANY, why, {"clips": total, "kept": kept})
 
 
@@ -175,11 +177,13 @@ def _frames(output: Published) -> Verdict:
     return no_problems(problems, f"{total} frames in order", frames=total)
 
 
-SOURCE_SCORES = Check("source_scores", "No clip is kept that its source rates too low.", _source_scores)
+SOURCE_SCORES = Check(
+    "source_scores", "Every kept clip passes the thresholds on the source's own scores.", _source_scores
+)
 CLASS_SHARES = Check("class_shares", "Every class has its share of clips.", _class_shares)
 SOMETHING_KEPT = Check(
-    "something_kept", "Of the clips of a drop, at least one is kept.", _something_kept, blocks=False
+    "something_kept", "At least one clip of the drop is kept.", _something_kept, blocks=False
 )
 FRAMES = Check(
-    "frames_in_order", "Documents have frames in order, with a text between them at most.", _frames
+    "frames_in_order", "Documents have frames in order, with at most one text between any two.", _frames
 )

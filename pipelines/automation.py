@@ -79,7 +79,7 @@ def packing(load: Load, job: dg.JobDefinition, namespace: Namespace = UNPREFIXED
         minimum_interval_seconds=PACKING_SECONDS,
         default_status=dg.DefaultSensorStatus.STOPPED,
         description="Updates curation, tokens and packs when the data, the recipe or the image tokenizer "
-        "has changed, once per change. Starts no training.",
+        "has changed, once per change. Never starts a training run.",
     )
     def pack_new_drops(context: dg.SensorEvaluationContext) -> dg.RunRequest | dg.SkipReason:
         try:
@@ -105,7 +105,7 @@ def nightly(load: Load, job: dg.JobDefinition, namespace: Namespace = UNPREFIXED
         job=job,
         cron_schedule=NIGHT,
         default_status=dg.DefaultScheduleStatus.STOPPED,
-        description="Finds new drops and updates curation, tokens and packs. Starts no training.",
+        description="Finds new drops and updates curation, tokens and packs. Never starts a training run.",
     )
     def bring_up_to_date_nightly(context: dg.ScheduleEvaluationContext) -> dg.RunRequest | dg.SkipReason:
         try:
@@ -135,7 +135,7 @@ def _answer(
 def _why_not(project: Project, backlog: Backlog, instance: dg.DagsterInstance) -> str | None:
     """The reason not to request a run now, if any."""
     if not backlog.words:
-        return "the packs hold every drop"
+        return "the packs contain every drop"
     if not backlog.ready:
         jobs = [
             project.namespace.name(name)
@@ -143,7 +143,7 @@ def _why_not(project: Project, backlog: Backlog, instance: dg.DagsterInstance) -
             if any(asset.key in backlog.trainings for asset in assets)
         ]
         missing = f"the training of {', '.join(backlog.trainings)}"
-        return f"everything left waits for {missing}: start {', then '.join(jobs)}"
+        return f"the remaining assets are waiting for {missing}: start {', then '.join(jobs)}"
     active = dg.RunsFilter(job_name=project.namespace.name(NAME), statuses=_NOT_OVER)
     if runs := instance.get_runs(active, limit=1):
         return f"run {runs[0].run_id} is in progress"
@@ -155,8 +155,8 @@ def _asked_before(backlog: Backlog, last: dg.DagsterRun | None) -> str | None:
     if last is None or last.tags.get(STATE_TAG) != backlog.state:
         return None
     if not last.is_success:
-        return f"run {last.run_id} did not finish: fix what it reports, then start it again"
+        return f"run {last.run_id} did not finish: fix the error in its log, then launch it again"
     if last.tags.get(WHY_TAG) == backlog.words:
-        fix = "start it again, or restart `nextscale up` if the code has changed"
+        fix = "launch it again, or restart `nextscale up` if the code has changed"
         return f"run {last.run_id} succeeded, but the same work is left: {fix}"
     return None

@@ -31,13 +31,13 @@ class BringUpToDate(dg.Config):
 
     selection: str = Field(
         default=PACKS,
-        description="Assets to build if they are missing or stale: keys, patterns and groups, with commas. "
+        description="Assets to build if missing or stale: comma-separated keys, patterns and groups. "
         "A leading + adds everything upstream, a trailing + everything downstream. "
-        f"`{PACKS}`: the packs of every stage and all they need: curation, the image tokenizer's trainings, "
+        f"`{PACKS}` selects every stage's packs and their inputs: curation, tokenizer training and "
         "tokens. More examples: `t2i/*`, `+tokens/edit`, `group:packing`. Fresh assets are not rebuilt.",
     )
     rebuild: str = Field(
-        default="", description="Assets to make again if older code made them, written like `selection`."
+        default="", description="Assets to rebuild if they are outdated. Same syntax as `selection`."
     )
 
 
@@ -50,7 +50,7 @@ def bring_up_to_date(project: Project) -> dg.JobDefinition:
         name=names.name("look"),
         pool=names.pool(GPU),
         out=dg.Out(dg.Nothing),
-        description="Find new drops and log what the packs lack.",
+        description="Find new drops and log what is missing from the packs.",
     )
     def look(context: dg.OpExecutionContext) -> None:
         with failing_in_one_line():
@@ -62,7 +62,7 @@ def bring_up_to_date(project: Project) -> dg.JobDefinition:
         pool=names.pool(CORES),
         ins={"seen": dg.In(dg.Nothing)},
         out=dg.Out(dg.Nothing),
-        description="Build what is missing or stale, inputs first.",
+        description="Build missing and stale assets in dependency order.",
     )
     def make(context: dg.OpExecutionContext, config: BringUpToDate) -> None:
         watched = replace(project, watch=lambda key, part: RunLog(context.log, describe(key, part)))
@@ -88,7 +88,7 @@ def bring_up_to_date(project: Project) -> dg.JobDefinition:
         name=names.name(NAME),
         tags={tag: names.name(value) for tag, value in ALONE.items()},
         executor_def=living_executor,
-        description="Build what is missing or stale in a selection; by default, all that packing needs.",
+        description="Build the selected assets if missing or stale; by default, the packs and their inputs.",
     )
     def job() -> None:
         # Ops need names of their own in a code location; a run's configuration is the same under any prefix.

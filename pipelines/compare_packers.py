@@ -21,7 +21,7 @@ NAME = "compare_packers"
 COLUMNS = {
     "throughput": "tokens/s, relative to the paper's packer",
     "balance": "mean / max compute of a step",
-    "p99": "99% of steps are above",
+    "p99": "1st percentile of steps",
     "worst": "worst step",
     "token_fill": "tokens / cap",
     "packs": "packs",
@@ -35,13 +35,15 @@ class ComparePackers(dg.Config):
     """What to simulate. Null fields are taken from the recipe. All packers get the same documents, each once,
     without those over the compute budget."""
 
-    stage: str | None = Field(default=None, description="A stage of the recipe; null: the last one.")
+    stage: str | None = Field(
+        default=None, description="The training stage to simulate; null means the last one."
+    )
     ranks: int | None = Field(
         default=None,
         ge=1,
         description="Packs per training step, one per rank: a step takes as long as its most expensive pack.",
     )
-    max_tokens: int | None = Field(default=None, ge=64, description="Token cap of a pack.")
+    max_tokens: int | None = Field(default=None, ge=64, description="Maximum tokens per pack.")
     fill: float | None = Field(
         default=None,
         gt=0,
@@ -63,7 +65,7 @@ def compare_packers(project: Project) -> dg.JobDefinition:
         name=names.name("simulate"),
         pool=names.pool(CORES),
         out=dg.Out(dg.Nothing),
-        description="Simulate every packer on the documents' columns.",
+        description="Simulate every packer on the documents' lengths and costs.",
     )
     def simulate(context: dg.OpExecutionContext, config: ComparePackers) -> None:
         packing = {
@@ -77,14 +79,14 @@ def compare_packers(project: Project) -> dg.JobDefinition:
         pictures = {name: picture_markdown(name, uri) for name, uri in Output(folder).pictures().items()}
         context.add_output_metadata(
             {"table": _table(manifest.metadata["packers"]), "path": dg.MetadataValue.path(folder)}
-            | {f"picture: {name}": picture for name, picture in pictures.items()}
+            | {f"image: {name}": picture for name, picture in pictures.items()}
             | counts_metadata(manifest.counts)
         )
 
     @dg.job(
         name=names.name(NAME),
         executor_def=living_executor,
-        description="Simulate every packer on a stage's tokens; shows a table and a chart.",
+        description="Compare all packing algorithms on a stage's tokens, in a simulation.",
     )
     def job() -> None:
         simulate.alias("simulate")()

@@ -17,21 +17,21 @@ from nextscale.infra._notices import OldSpelling, warn
 _ALL_STAGES = "train_and_evaluate"
 
 _WORDS = {
-    "read_benchmarks": "Read and check the prompts of the benchmarks.",
+    "read_benchmarks": "Load and validate the benchmark prompts.",
     "mix_curated": "Combine all drops.",
-    "find_faces": "Find the pictures with faces in one drop.",
-    "train_semantic_encoder": "Train the small semantic encoder of pictures.",
+    "find_faces": "Detect faces in the images of one drop.",
+    "train_semantic_encoder": "Train the small semantic image encoder.",
     "train_tokenizer": "Train and evaluate the image tokenizer.",
     "import_tokenizer": "Copy the pretrained image tokenizer into the home.",
     "evaluate_tokenizer": "Measure how well the pretrained image tokenizer reconstructs the curated images.",
-    "generate_replay": "Generate the samples that keep the pretrained model from forgetting.",
-    "train_diffusion_decoder": "Train the diffusion decoder, and compare it with the tokenizer's.",
+    "generate_replay": "Generate replay samples from the base model, to limit catastrophic forgetting.",
+    "train_diffusion_decoder": "Train the diffusion decoder, and compare it with the tokenizer's decoder.",
 }
 
 _STAGE = (
-    "Pack, train, check and evaluate stage {}. The launchpad sets how the training runs. What it trains "
-    "(steps, learning rate, mixture) is in the recipe. A run that was cancelled or killed continues from its "
-    "last checkpoint when it is launched again."
+    "Pack, train, check and evaluate stage {}. Runtime settings are in the launchpad; hyperparameters "
+    "(steps, learning rate, mixture) are in the recipe. If you relaunch a cancelled or killed run, it "
+    "resumes from its last checkpoint."
 )
 
 
@@ -74,7 +74,7 @@ def _all_stages(
         context.log.warning(advice)
         warn(OldSpelling(advice))
 
-    description = f"{advice}. It does their work in one run."
+    description = f"{advice}. This job runs all of them at once."
     return _job(names, _ALL_STAGES, [asset for _, asset in stages], description, deprecated)
 
 
@@ -84,7 +84,7 @@ def _describe(name: str, assets: Sequence[JobAsset]) -> str:
     first = assets[0]
     if stage := stage_of(first):
         return (
-            f"Measure stage {stage} on the benchmarks."
+            f"Evaluate stage {stage} on the benchmarks."
             if first.group == "benchmarks"
             else _STAGE.format(stage)
         )

@@ -198,9 +198,9 @@ def _files_have_records(output: Published) -> Verdict:
     shards = _uncounted(output)
     names = files_without_records(shards, output.table(CATALOGUE, ["shard", "source"])) if shards else []
     if not names:
-        return Verdict(True, "every listed file gave a record, or is empty")
+        return Verdict(True, "every listed file yielded a record or is empty")
     more = f" and {len(names) - 1:,} more files" if len(names) > 1 else ""
-    why = f"no record was found in {names[0]!r}{more}. `nextscale inspect` shows what a source holds"
+    why = f"no record was found in {names[0]!r}{more}. `nextscale inspect` shows what a source contains"
     return Verdict(False, why, {"files": len(names)})
 
 
@@ -220,7 +220,7 @@ def _unique(values: list[str], noun: str) -> Verdict:
 
 CONSERVATION = Check("conservation", "In = kept + rejected (each with a reason) + errored.", _conservation)
 FILES_HAVE_RECORDS = Check(
-    "files_have_records", "Every listed file gives a record, or is empty.", _files_have_records, blocks=False
+    "files_have_records", "Every listed file yields a record or is empty.", _files_have_records, blocks=False
 )
 UNIQUE_SOURCES = Check("unique_sources", "No input record is listed twice.", _unique_sources)
 UNIQUE_IDS = Check("unique_ids", "No two kept records have the same sample id.", _unique_ids)
@@ -266,14 +266,14 @@ def thresholds_hold(rules: Sequence[Rule], section: str = "") -> Check:
 def _answered(output: Published) -> Verdict:
     models = [value for _, value in output.settings if isinstance(value, Asked)]
     if not models:
-        return Verdict(True, "no model was asked")
+        return Verdict(True, "no model was queried")
     said = output.manifest.metadata["vlm"]
     problems = review(output.folder, output.manifest, models[0])
-    fine = f"{said['asked'] - said['unreachable']} of {said['asked']} questions reached the model"
+    fine = f"{said['asked'] - said['unreachable']} of {said['asked']} requests reached the model"
     return no_problems(problems, fine, asked=said["asked"], unreachable=said["unreachable"])
 
 
-ANSWERED = Check("enough_answered", "Enough questions reached the model, and got usable answers.", _answered)
+ANSWERED = Check("enough_answered", "Enough requests reached the model and got usable answers.", _answered)
 
 
 # Documents: they match the kept records, and their pictures decode ---------------------------
@@ -294,7 +294,7 @@ def _decodable(output: Published) -> Verdict:
                     decode_reduced(read_member(tar, member), 1, sys.maxsize)
                 except DecodeError as error:
                     problems.append(f"{path}: {member.name} does not decode: {error.detail}")
-    return no_problems(problems, f"{opened} pictures decode", opened=opened)
+    return no_problems(problems, f"{opened} images decode", opened=opened)
 
 
 def _documents(output: Published) -> Verdict:
@@ -310,8 +310,8 @@ def _documents(output: Published) -> Verdict:
     return no_problems(problems, f"{number} documents, as in the catalogue", documents=number)
 
 
-DECODABLE = Check("decodable", f"Published pictures decode ({DECODED} tested per tar).", _decodable)
-DOCUMENTS = Check("documents_published", "The tars hold each kept record once, and no others.", _documents)
+DECODABLE = Check("decodable", f"Published images decode ({DECODED} tested per tar).", _decodable)
+DOCUMENTS = Check("documents_published", "The tars contain each kept record once, and no others.", _documents)
 
 
 # Pictures: one of several duplicates is kept, embeddings are complete ------------------------
@@ -323,13 +323,13 @@ def _duplicates(output: Published) -> Verdict:
     ids = {row["sample_id"] for row in remaining}
     duplicates = [r for r in rows if r["status"] == "rejected" and r["reason"].endswith("_duplicate")]
     problems = [
-        f"{row['source']} is not a duplicate of a kept picture"
+        f"{row['source']} is not a duplicate of a kept image"
         for row in duplicates
         if row["duplicate_of"] not in ids
     ]
     equal = Counter(row["sha256"] for row in remaining)
-    problems += [f"{n} kept pictures have the checksum {sha256}" for sha256, n in equal.items() if n > 1]
-    fine = f"{len(duplicates)} duplicates, each of a kept picture"
+    problems += [f"{n} kept images have the checksum {sha256}" for sha256, n in equal.items() if n > 1]
+    fine = f"{len(duplicates)} duplicates, each of a kept image"
     return no_problems(problems, fine, duplicates=len(duplicates))
 
 
@@ -343,14 +343,14 @@ def _embeddings(output: Published) -> Verdict:
         widths.add(len(vector))
         length = float(np.linalg.norm(vector))
         if not abs(length - 1) <= ROUNDING:
-            problems.append(f"{source}: its embedding has length {length:.4g}")
+            problems.append(f"{source}: its embedding has norm {length:.4g}")
         if not math.isfinite(aesthetic):
             problems.append(f"{source}: its aesthetic score is {aesthetic}")
     if found != wanted:
-        problems.append(f"{wanted.total()} pictures, {found.total()} embeddings for {len(found)} of them")
+        problems.append(f"{wanted.total()} images, {found.total()} embeddings for {len(found)} of them")
     if len(widths) > 1:
-        problems.append(f"embeddings have widths {sorted(widths)}")
-    return no_problems(problems, f"{found.total()} embeddings, one per picture", embeddings=found.total())
+        problems.append(f"embeddings have dimensions {sorted(widths)}")
+    return no_problems(problems, f"{found.total()} embeddings, one per image", embeddings=found.total())
 
 
 def stored_embeddings(folder: str) -> Iterator[tuple[str, npt.NDArray[np.float32], float]]:
@@ -362,6 +362,6 @@ def stored_embeddings(folder: str) -> Iterator[tuple[str, npt.NDArray[np.float32
 
 
 DUPLICATES = Check(
-    "duplicates_stay_once", "One of several duplicates is kept, and the others name it.", _duplicates
+    "duplicates_stay_once", "One image per set of duplicates is kept; the others refer to it.", _duplicates
 )
-EMBEDDINGS = Check("embeddings_whole", "Every picture has one embedding, of length 1.", _embeddings)
+EMBEDDINGS = Check("embeddings_whole", "Every image has one embedding, with unit norm.", _embeddings)

@@ -18,8 +18,8 @@ from nextscale.infra.job import JobSpec
 from nextscale.jobs.recipe import Recipe
 
 HELP = (
-    "How the training runs; the values hold for this run. What is trained, such as steps and learning rate, "
-    "is in the recipe."
+    "Runtime settings for this run only. Hyperparameters, such as steps and learning rate, are set in the "
+    "recipe."
 )
 
 

@@ -24,13 +24,13 @@ _AT_ONCE = 10_000
 _FILES = "files of the source"
 
 _WORDS: dict[Family, str] = {
-    "t2i": "Pictures with captions",
-    "understanding": "Dialogues about pictures",
-    "edit": "Pictures before and after an edit, with its instruction",
-    "subject": "Pictures in the groups they appeared in",
+    "t2i": "Images with captions",
+    "understanding": "Dialogues about images",
+    "edit": "Images before and after an edit, with its instruction",
+    "subject": "Groups of related images",
     "video": "Videos",
     "text": "Texts",
-    "thinking": "Instructions, reasoning and pictures",
+    "thinking": "Instructions, reasoning and images",
 }
 
 
@@ -40,7 +40,7 @@ def raw_assets(
     """The raw data of every source of a recipe."""
     specs = []
     for family in recipe.sources.given():
-        words = f"{_WORDS[family]}, as they are in the source, listed in drops. Nothing is copied."
+        words = f"{_WORDS[family]}: a listing of the raw source, split into drops. No data is copied."
         specs.append(
             dg.AssetSpec(
                 namespace.key(raw_asset(family)),

@@ -112,7 +112,7 @@ def run(spec: JobSpec[ScoreSettings], report: Reporter) -> Manifest:
     if failures := worst(rows):
         pictures = [decode(storage.read_bytes(storage.join(drawn, row["path"]))) for row in failures]
         labels = [f"score {row['score']:.3g}: {row['prompt']}" for row in failures]
-        title = f"{name}, {stage}: the worst" + (f", judged by {judge}" if judge else "")
+        title = f"{name}, {stage}: lowest scores" + (f", judged by {judge}" if judge else "")
         sheet = contact_sheet(pictures, labels, title=title, label_lines=5)
         show(output, report, "worst", sheet)
     file = output.publish_table(

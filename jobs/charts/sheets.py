@@ -142,7 +142,7 @@ def sample_sheet(rows: Sequence[SampleRow], cell: int | None = None, title: str 
         below = _write(sheet, row.prompt, x, y + 4, _SIDE_WIDTH - _GAP, 4)
         judged = [passed for passed in row.passed if passed is not None]
         if judged:
-            _write(sheet, f"{sum(judged)} of {len(judged)} right", x, below + 2, _SIDE_WIDTH, 1, MUTED)
+            _write(sheet, f"{sum(judged)} of {len(judged)} correct", x, below + 2, _SIDE_WIDTH, 1, MUTED)
         for place, (image, passed) in enumerate(zip(row.images, row.passed, strict=True)):
             left = x + _SIDE_WIDTH + place * pitch
             _paste(sheet, image, left, y, cell)

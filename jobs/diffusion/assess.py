@@ -110,7 +110,7 @@ def run(spec: JobSpec[DiffusionEvaluationSettings], report: Reporter) -> Manifes
     quality = output.publish_table("data/quality.parquet", pa.Table.from_pylist(rows, QUALITY_SCHEMA))
     originals = [case.picture for case in cases[:SHOWN]]
     shown = {name: _published(output, receipts[name], originals) for name in units}
-    grid = reconstruction_grid(originals, shown, title="Held-out pictures, from the same codes")
+    grid = reconstruction_grid(originals, shown, title="Held-out images, decoded from the same codes")
     report.picture("reconstructions", output.picture("reconstructions", grid))
     published = [quality, *(file for name in units for file in receipts[name].files)]
     return commit(spec, published, counts, {name: receipts[name].metadata for name in units})

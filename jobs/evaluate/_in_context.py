@@ -206,11 +206,11 @@ def _means(rows: Sequence[Row], column: str) -> dict[str, float]:
 def _show(
     output: Output, report: Reporter, cases: Sequence[_Case], rows: Sequence[Row], found: dict[str, Any]
 ) -> None:
-    title = f"Distance from the true result, {found['queries']} queries"
-    show(output, report, "error", bar_chart(found["error"], title, "mean absolute error of pixels, 0 to 1"))
+    title = f"Error against the ground truth, {found['queries']} queries"
+    show(output, report, "error", bar_chart(found["error"], title, "mean absolute pixel error, 0 to 1"))
     if "accuracy" in found:
         show(output, report, "accuracy", bar_chart(found["accuracy"], "Correct results", "share of queries"))
-    title = "Examples, query, true result; generated after own, other and no examples"
+    title = "Examples, query, ground truth; generated with own, other and no examples"
     show(output, report, "queries", sample_grid(list(_strips(output, cases[:_SHOWN], rows)), title))
 
 

@@ -31,9 +31,9 @@ def sheets(sets: Sets, rows: Rows) -> Iterator[tuple[str, bytes]]:
     if OWN in sets and "cosine" in rows[OWN][0]:
         shown = list(islice(zip(sets[OWN], rows[OWN], strict=True), _OWN_SHOWN))
         labels = [
-            f"{row['cosine']:.3f}{', picked' * (row['picked'] == 1)}: {row['prompt']}" for _, row in shown
+            f"{row['cosine']:.3f}{', retrieved' * (row['picked'] == 1)}: {row['prompt']}" for _, row in shown
         ]
-        title = "Your prompts: the cosine of each image, and whether its prompt is picked"
+        title = "Your prompts: each image's CLIP score, and whether it retrieves its prompt"
         yield "your-prompts", contact_sheet([one.load() for one, _ in shown], labels, 8, title=title)
 
 
@@ -51,5 +51,5 @@ def _nearest(sets: Sets, rows: Rows) -> bytes:
             cells.append((nearest.load(), f"{space} {row[f'{space}_distance']:.2f}: {nearest.prompt}"))
         cells.append((None, ""))
     images, labels = zip(*cells, strict=True)
-    title = "The closest generated images, each beside its nearest training images"
+    title = "Memorisation: generated images beside their nearest training images"
     return contact_sheet(images, labels, 3 * (len(spaces) + 2), 96, title)

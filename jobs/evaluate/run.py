@@ -263,14 +263,14 @@ def _show(output: Output, rows: Rows, summary: dict[str, Any], stage: str, repor
     if "accuracy" in summary:
         png = bar_chart(
             summary["accuracy"],
-            f"{stage}: pictures that match their prompt",
-            unit="share of pictures; marks: chance",
+            f"{stage}: images that match their prompt",
+            unit="accuracy (marker: chance)",
             reference=summary["chance"],
         )
         report.picture("accuracy", output.picture("accuracy", png))
     wrong = sorted((row for row in rows if row["passed"] is False), key=lambda row: row["score"])[:SHOWN]
     if wrong:
-        title = f"{stage}: the pictures that miss most of their prompt"
+        title = f"{stage}: the images that match their prompt least"
         sheet = contact_sheet(list(map(image, wrong)), [row["prompt"] for row in wrong], title=title)
         report.picture("worst", output.picture("worst", sheet))
 
@@ -284,7 +284,7 @@ def _show_scales(
         seeds = sample_seeds(spec.seed, case.prompt, 1)
         strip = generator.sample(case.prompt, seeds, spec.settings.evaluation.sampling)
         strips.append(SampleRow(case.prompt, strip, [None] * len(strip)))
-    report.picture("scales", output.picture("scales", sample_grid(strips, title="After every scale")))
+    report.picture("scales", output.picture("scales", sample_grid(strips, title="Decoded after each scale")))
 
 
 def _show_steps(output: Output, rows: Rows, stage: str, report: Reporter) -> None:
@@ -302,7 +302,7 @@ def _show_steps(output: Output, rows: Rows, stage: str, report: Reporter) -> Non
     if rows[0]["passed"] is not None:
         shares = [_mean(group, "passed") for group in by_step.values()]
         title = f"{stage}: accuracy on {len(prompts)} prompts"
-        png = bar_chart(dict(zip(names, shares, strict=True)), title, unit="share of pictures")
+        png = bar_chart(dict(zip(names, shares, strict=True)), title, unit="accuracy")
         report.picture("accuracy over training", output.picture("accuracy-over-training", png))
 
 

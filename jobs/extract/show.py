@@ -53,7 +53,7 @@ def decoded_back(
             codes_1N = torch.from_numpy(segment.inputs.astype(np.int64))[None]
             decoded.append(to_images(tokenizer.decode(codes_1N, schedule))[0])
     rows = {"from tokens": decoded}
-    sheet = reconstruction_grid(originals, rows, title="Pictures before and after tokenization")
+    sheet = reconstruction_grid(originals, rows, title="Images before and after tokenization")
     report.picture("decoded_back", plan.output.picture("decoded_back", sheet))
     psnr = np.mean([_psnr(*pair) for pair in zip(originals, decoded, strict=True)])
     return {"decoded_back": {"pictures": len(samples), "psnr": round(float(psnr), 2)}}

@@ -119,7 +119,7 @@ def _show(output: Output, report: Reporter, links: pa.Table, shards: list[Shard]
         again = " (try again)" if status == "errored" else ""
         outcomes[f"{reason or status}{again}".replace("_", " ")] = float(number)
     if outcomes:
-        png = bar_chart(outcomes, "Outcomes of the URLs", "URLs")
+        png = bar_chart(outcomes, "Download outcomes", "URLs")
         report.picture("outcomes", output.picture("outcomes", png))
     if sample := list(_sample(links, shards)):
         sheet = contact_sheet([image for image, _ in sample], [label for _, label in sample])

@@ -96,7 +96,7 @@ def markdown_files(generation: Generation, name: str) -> dict[str, bytes]:
                     continue
                 picture = f"{name}-{len(files) + 1}.png"
                 files[picture] = png_bytes(part, generation.made_by)
-                lines.append(f"![picture]({picture})")
+                lines.append(f"![image]({picture})")
     return files | {f"{name}.md": ("\n\n".join(lines) + "\n").encode()}
 
 

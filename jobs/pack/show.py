@@ -27,10 +27,10 @@ def pack_fill(tokens: npt.ArrayLike, costs: npt.ArrayLike, max_tokens: int, budg
     """Two histograms over packs: the used shares of the token cap and of the compute budget."""
     figure = new_figure(_WIDTH, 3.2)
     left, right = figure.subplots(1, 2, sharey=True)
-    _histogram(left, np.asarray(tokens) / max_tokens, f"used share of {max_tokens:,} tokens", BLUE)
-    _histogram(right, np.asarray(costs) / budget, f"used share of {number(budget)} FLOPs", ORANGE)
+    _histogram(left, np.asarray(tokens) / max_tokens, f"utilisation of {max_tokens:,} tokens", BLUE)
+    _histogram(right, np.asarray(costs) / budget, f"utilisation of {number(budget)} FLOPs", ORANGE)
     left.set_ylabel("packs", fontsize=9)
-    title = "How full the packs are"
+    title = "Pack utilisation"
     figure.suptitle(title, x=0.01, ha="left", fontsize=12, fontweight="bold", color=INK)
     return encode_figure(figure)
 
@@ -47,7 +47,7 @@ def packer_bars(figures: Mapping[str, Mapping[str, float]], ranks: int) -> bytes
     titles = {
         "throughput": ("tokens/s, simulated", GREEN),
         "balance": ("balance, mean / max compute", ORANGE),
-        "token_fill": ("token fill, of the cap", BLUE),
+        "token_fill": ("token fill, tokens / cap", BLUE),
     }
     for axes, (measure, (title, color)) in zip(panels, titles.items(), strict=True):
         values = [one[measure] for one in figures.values()]

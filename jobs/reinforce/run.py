@@ -86,7 +86,7 @@ def run(spec: JobSpec[ReinforceSettings], report: Reporter) -> Manifest:
         )
         run_loop(reinforce, task, section.workers, spec.resources, spec.output, report, None, actors, advice)
     figures = {"text_tokenizer": spec.settings.model.text_tokenizer.partition(PIN)[0], INPUTS: inputs}
-    return commit_training(spec, report, "Rewards", "mean over the pictures of a step", **figures)
+    return commit_training(spec, report, "Rewards", "mean reward per step", **figures)
 
 
 def reinforce(world: World, task: Task[ReinforceSettings]) -> Ending:

@@ -67,7 +67,7 @@ def run(spec: JobSpec[ReplaySettings], report: Reporter) -> Manifest:
     sheet = contact_sheet(
         [first_picture(*one) for one in shown],
         [caption_of(document) for document, _ in shown],
-        title="What the model generates before training",
+        title="Replay samples from the base model",
     )
     report.picture("samples", output.picture("samples", sheet))
     figures = {"prompts": len({prompt for _, prompt in numbered})}

@@ -270,7 +270,7 @@ def evaluate(encoder: Siglip2Model, pairs: Pairs, output: Output) -> dict[str, f
     texts_ND = torch.cat([embed_texts(encoder, pairs.ids_NT[[n]].to(device)) for n in every])
     nearest = (images_ND @ texts_ND.T).argmax(dim=1).tolist()
     captions = [pairs.captions[number] for number in nearest[:SHOWN]]
-    title = "Held-out pictures, each with its nearest caption"
+    title = "Held-out images, each with its nearest caption"
     sheet = contact_sheet(to_images(pairs.images(every[:SHOWN])), captions, title=title)
     output.picture("nearest_captions", sheet)
     return {

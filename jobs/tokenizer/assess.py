@@ -76,7 +76,7 @@ def run(spec: JobSpec[TokenizerEvaluationSettings], report: Reporter) -> Manifes
     assessment.show(receipts)
     overall = [row for row in rows if row["schedule"] == ALL]
     bars = {f"{row['stage']}, level {row['level']}": row["psnr"] for row in overall}
-    output.picture("psnr", bar_chart(bars, "PSNR on held-out pictures", "decibels"))
+    output.picture("psnr", bar_chart(bars, "PSNR on held-out images", "decibels"))
     for name, uri in output.pictures().items():
         report.picture(name, uri)
     figures: dict[str, dict[str, Row]] = {stage: {} for stage in assessment.stages}
@@ -160,7 +160,7 @@ class _Assessment:
             shown = (self._pictures.one(number, schedules)[0] for number in self._chosen[:SHOWN])
             originals = [to_images(original_13HW)[0] for original_13HW in shown]
             decoded = {stage: self._published(receipts[f"{level}-{stage}"]) for stage in self.stages}
-            grid = reconstruction_grid(originals, decoded, title=f"Held-out pictures, level {level}")
+            grid = reconstruction_grid(originals, decoded, title=f"Held-out images, level {level}")
             self._output.picture(f"reconstructions-{level}", grid)
 
     def _published(self, receipt: Receipt) -> list[Image.Image]:

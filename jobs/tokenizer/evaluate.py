@@ -48,9 +48,9 @@ def evaluate(
         if place < SHOWN:
             originals += to_images(original_13HW)
             decoded += to_images(decoded_13HW)
-    grid = reconstruction_grid(originals, {"reconstructed": decoded}, title="Held-out pictures")
+    grid = reconstruction_grid(originals, {"reconstructed": decoded}, title="Held-out images")
     output.picture("reconstructions", grid)
-    title = "Codes by how often they occur in held-out pictures"
+    title = "Codebook usage on held-out images"
     output.picture("codes", bar_chart(code_uses(metrics.code_counts()), title, "codes"))
     figures = metrics.compute()[ALL]
     names = ("psnr", "ssim", "codebook_use", "dead_codes", "perplexity")

@@ -232,7 +232,7 @@ def _sheet(
     if not shown:
         return None
     pictures, labels = zip(*shown, strict=True)
-    return contact_sheet(pictures, labels, title="Pictures with faces")
+    return contact_sheet(pictures, labels, title="Images with faces")
 
 
 def _framed(picture: Image.Image) -> tuple[Image.Image, str]:

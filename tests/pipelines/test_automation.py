@@ -229,7 +229,9 @@ def test_no_training_is_asked_for(made: Made, folder: Project, instance: dg.Dags
     project, history, _ = made
     request, words = ask(project, history)
     assert request is None
-    assert words.startswith("everything left waits for the training of tokenizer/semantic, tokenizer/pixel, ")
+    assert words.startswith(
+        "the remaining assets are waiting for the training of tokenizer/semantic, tokenizer/pixel, "
+    )
     night = ask_at_night(project, history)
     assert isinstance(night, dg.SkipReason)
     assert night.skip_message == words
@@ -248,7 +250,8 @@ def test_the_jobs_that_all_waits_for_are_named_in_order(made: Made, topics: str,
     request, words = ask(project, history)
     assert request is None
     trainings = ["tokenizer/semantic", "tokenizer/pixel", "tokenizer/joint"]
-    told = f"everything left waits for the training of {', '.join(trainings)}: start {', then '.join(jobs)}. "
+    waiting = f"the remaining assets are waiting for the training of {', '.join(trainings)}"
+    told = f"{waiting}: start {', then '.join(jobs)}. "
     assert words.startswith(told)
     definitions = definitions_of(project)
     made_by = [definitions.resolve_job_def(name).asset_layer.selected_asset_keys for name in jobs]
@@ -267,7 +270,7 @@ def test_of_a_run_that_succeeded_nothing_is_to_be_mended(made: Made, tmp_path: P
         assert "t2i/captioned: 1 stale" in why
         job = definitions_of(project).resolve_job_def("bring_up_to_date")
         run = job.execute_in_process(request.run_config, instance=instance, tags=request.tags)
-        assert ask(project, instance)[1].startswith("everything left waits for the training of ")
+        assert ask(project, instance)[1].startswith("the remaining assets are waiting for the training of ")
         shutil.rmtree(first)
         away = second.rename(tmp_path / "away")
         more, words = ask(project, instance)
@@ -277,7 +280,7 @@ def test_of_a_run_that_succeeded_nothing_is_to_be_mended(made: Made, tmp_path: P
         away.rename(second)
         again, words = ask(project, instance)
         assert again is None
-        assert words.startswith(f"run {run.run_id} succeeded, but the same work is left: start it")
+        assert words.startswith(f"run {run.run_id} succeeded, but the same work is left: launch it")
         assert words.endswith(f". {why}")
 
 

@@ -32,7 +32,7 @@ def show_matched(output: Output, report: Reporter, catalogue: pa.Table, scored: 
 
     def change(row: Row) -> str:
         before, after = (f"{row['width'][n]}x{row['height'][n]}" for n in (row["compared"], -1))
-        sizes = after if before == after else f"{before} became {after}"
+        sizes = after if before == after else f"{before} → {after}"
         return f"{sizes}, {row['detail'] or format(row['changed'], '.0%') + ' of the pixels changed'}"
 
     _show_rows(output, report, catalogue, scored, change)
@@ -42,7 +42,7 @@ def show_audit(output: Output, report: Reporter, shares: Mapping[str, float], li
     """Show the share of bad edits in every subset, worst first, each with a mark at the limit."""
     if shares:
         percents = {name or "all": 100 * share for name, share in shares.items()}
-        title = "Bad edits by subset (mark: limit)"
+        title = "Bad edits by subset (marker: threshold)"
         png = bar_chart(percents, title, "% of judged edits", dict.fromkeys(percents, 100 * limit))
         show(output, report, "subsets", png)
 

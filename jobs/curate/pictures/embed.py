@@ -184,4 +184,9 @@ def _show(output: Output, report: Reporter, catalogue: pa.Table, scored: str) ->
         if rows:
             shown = [images[row["source"]] for row in rows]
             labels = [f"{row['aesthetic']:.2f}" for row in rows]
-            show(output, report, name, contact_sheet(shown, labels, title=f"The {name} by aesthetic score"))
+            show(
+                output,
+                report,
+                name,
+                contact_sheet(shown, labels, title=f"The {name} images by aesthetic score"),
+            )

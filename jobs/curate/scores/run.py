@@ -76,7 +76,7 @@ def _score(spec: JobSpec[PerRecordSettings], report: Reporter, folder: str, work
     _require_most(spec, catalogue, receipts)
     figures: dict[str, Any] = {}
     if (name := score_name(spec.asset)) and len(found := catalogue[name].drop_null()):
-        show(output, report, "scores", histogram(found.to_numpy(), f"The score {name}", name))
+        show(output, report, "scores", histogram(found.to_numpy(), f"Score: {name}", name))
         figures = {"quantiles": {name: quantiles(found)}}
     if label := plugin._label:
         figures["labels"] = {

@@ -50,7 +50,7 @@ def show_grouped(output: Output, report: Reporter, catalogue: pa.Table, scored: 
         images = [thumbnails[row["source"]] for row in rows]
         show(output, report, name, contact_sheet(images, labels, cell=_CELL))
     sizes = Counter(Counter(kept_rows(catalogue)["group"].to_pylist()).values())
-    bars = {f"{size} pictures": float(sizes[size]) for size in sorted(sizes)}
+    bars = {f"{size} images": float(sizes[size]) for size in sorted(sizes)}
     show(output, report, "groups", bar_chart(bars, "Group sizes", "groups"))
 
 
@@ -76,7 +76,7 @@ def show_candidates(
         dict(zip(names, np.histogram(values, edges)[0].astype(float).tolist(), strict=True))
         for values in (cosines, cosines[kept])
     )
-    title = "Similarity of the pairs within a group (mark: kept)"
+    title = "Similarity of the pairs within a group (marker: kept)"
     show(output, report, "similarity", bar_chart(every, title, "pairs", stay))
 
 
@@ -98,8 +98,8 @@ def show_confirmed(
         output, report, sheets, scored, pictures, lambda row: row["instruction"] or row["detail"] or ""
     )
     bars = {kind: float(types[kind]) for kind in sorted(types)}
-    show(output, report, "types", bar_chart(bars, "Pairs by type of subject", "pairs"))
-    show_stages(output, report, catalogue, ("candidates", "confirmed"), "Pairs kept, stage by stage")
+    show(output, report, "types", bar_chart(bars, "Pairs by subject type", "pairs"))
+    show_stages(output, report, catalogue, ("candidates", "confirmed"), "Pairs kept by each stage")
 
 
 def _show_pairs(

@@ -47,7 +47,7 @@ def run(spec: JobSpec[BalanceSettings], report: Reporter) -> Manifest:
     if available:
         before = ranked(available)
         after = {topic: float(kept[topic]) for topic in before}
-        png = bar_chart(after, "Topics after balancing (mark: before)", "pictures", before)
+        png = bar_chart(after, "Topics after balancing (marker: before)", "images", before)
         show(Output(spec.output), report, "topics", png)
     figures = {
         "largest_share": max(kept.values()) / kept.total() if kept else 0.0,

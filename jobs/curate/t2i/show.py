@@ -30,11 +30,11 @@ STAGES = ("fetched", "scored", "filtered", "selected", "topics", "balanced", "de
 def show_scored(output: Output, report: Reporter, catalogue: pa.Table) -> None:
     """A sheet with some of the pictures, and a chart of the reasons why other records could not be scored."""
     if counts := reasons_of(catalogue):
-        show(output, report, "reasons", bar_chart(ranked(counts), "Records that cannot be used", "records"))
+        show(output, report, "reasons", bar_chart(ranked(counts), "Unusable records, by reason", "records"))
     if rows := sample(kept_rows(catalogue), SHEET_PICTURES):
         images = thumbnails_of(output.uri, rows)
         shown, labels = [images[row["source"]] for row in rows], [_size(row) for row in rows]
-        title = "Some of the pictures, before filtering"
+        title = "A sample of the images, before filtering"
         show(output, report, "scored", contact_sheet(shown, labels, title=title))
 
 
@@ -49,13 +49,13 @@ def show_filtered(
     for reason in (*REASONS[: -len(copies)], *scores, *failed, *copies):
         left -= counts[reason]
         stages.append(FunnelStage(reason.replace("_", " "), left, {reason: counts[reason]}))
-    show(output, report, "funnel", funnel(stages, f"{len(catalogue):,} pictures, filter by filter"))
+    show(output, report, "funnel", funnel(stages, f"Images kept by each filter, of {len(catalogue):,}"))
     show_decided(output, report, catalogue, scored)
 
 
 def show_captioned(output: Output, report: Reporter, catalogue: pa.Table, tars: list[str]) -> None:
     """A contact sheet with captions, a histogram of their lengths, and the funnel over all stages."""
-    show_stages(output, report, catalogue, STAGES, "Records kept, stage by stage")
+    show_stages(output, report, catalogue, STAGES, "Records kept by each stage")
     lengths = [len(text) for text in kept_rows(catalogue)["text"].to_pylist()]
     if not lengths:
         return
@@ -94,7 +94,7 @@ def show_decided(
         if name.endswith("duplicate"):
             firsts = (images[originals[row["duplicate_of"]]["source"]] for row in rows)
             shown = [_beside(first, image) for first, image in zip(firsts, shown, strict=True)]
-            title += ", each beside the one that was kept"
+            title += " (left: the image that was kept)"
         labels = [row["detail"] or label(row) for row in rows]
         show(output, report, name, contact_sheet(shown, labels, title=title))
 

@@ -73,11 +73,11 @@ def run(spec: JobSpec[TextMixSettings], report: Reporter) -> Manifest:
     receipts = run_units(output, units, work, report, spec.resources, noun="texts")
     whole = merge([with_stage(catalogue.drop_columns(["drop"]), spec.asset), earlier])
     files = [output.publish_table(CATALOGUE, whole), *(f for r in receipts for f in r.files)]
-    show_stages(output, report, whole, STAGES, "Texts kept, stage by stage")
+    show_stages(output, report, whole, STAGES, "Texts kept by each stage")
     if subsets:
         taken = {name: float(figures["taken"]) for name, figures in subsets.items()}
         available = {name: float(figures["available"]) for name, figures in subsets.items()}
-        png = bar_chart(taken, "Taken from each subset (mark: available)", "characters", available)
+        png = bar_chart(taken, "Text kept by subset (marker: available)", "characters", available)
         show(output, report, "subsets", png)
     figures = {"texts": len(kept), "characters": sum(kept["characters"].to_pylist()), "subsets": subsets}
     return commit(spec, files, count_rows(catalogue), figures)

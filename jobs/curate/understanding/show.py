@@ -19,7 +19,7 @@ def show_written(output: Output, report: Reporter, catalogue: pa.Table, tars: li
     if tasks:
         values = {task: float(number) for task, number in sorted(tasks.items())}
         show(output, report, "tasks", bar_chart(values, "Documents by task", "documents"))
-    show_stages(output, report, with_stage(catalogue, "written"), ("written",), "Pictures with a task")
+    show_stages(output, report, with_stage(catalogue, "written"), ("written",), "Images assigned a task")
     for task in sorted(tasks):
         show_documents(output, report, task, tars, task)
 
@@ -27,5 +27,5 @@ def show_written(output: Output, report: Reporter, catalogue: pa.Table, tars: li
 def show_dialogues(output: Output, report: Reporter, catalogue: pa.Table, tars: list[str]) -> None:
     """The funnel of a source's dialogues, and some of them."""
     stages = ("checked", "dialogues")
-    show_stages(output, report, catalogue, stages, "Dialogues kept, stage by stage")
+    show_stages(output, report, catalogue, stages, "Dialogues kept by each stage")
     show_documents(output, report, "dialogues", tars, "dialogue")

@@ -76,7 +76,7 @@ def show_flows(output: Output, report: Reporter, clips: pa.Table) -> None:
         flows = (_stored(row, output.uri, "flow") for row in rows)
         images = [_wheel(), *(Image.open(io.BytesIO(flow)) for flow in flows)]
         labels = ["colour: direction; paler: slower", *map(_motion, rows)]
-        sheet = contact_sheet(images, labels, columns=3, cell=200, title="Frames, and their optical flow")
+        sheet = contact_sheet(images, labels, columns=3, cell=200, title="Frames and their optical flow")
         show(output, report, "flow", sheet)
 
 
@@ -107,7 +107,7 @@ def show_documents(output: Output, report: Reporter, catalogue: pa.Table, tars: 
 
     And the funnel.
     """
-    show_stages(output, report, catalogue, STAGES, "Clips kept, stage by stage")
+    show_stages(output, report, catalogue, STAGES, "Clips kept by each stage")
     found = list(islice((pair for tar in tars for pair in iter_unit(output.uri, tar)), 8 * DOCUMENTS))
     if not found:
         return
@@ -121,7 +121,9 @@ def show_documents(output: Output, report: Reporter, catalogue: pa.Table, tars: 
     columns = max(len(media) for _, media in chosen)
     rows = [[*_frames(*pair), *[(None, "")] * (columns - len(pair[1]))] for pair in chosen]
     images, labels = zip(*(frame for row in rows for frame in row), strict=True)
-    sheet = contact_sheet(images, labels, columns, 120, "Documents: frames, and the texts before them")
+    sheet = contact_sheet(
+        images, labels, columns, 120, "Documents: each frame with the text that precedes it"
+    )
     show(output, report, "documents", sheet)
 
 
@@ -145,7 +147,7 @@ def _wheel() -> Image.Image:
 def _motion(track: Row) -> str:
     """What moves in the interval that changes most."""
     most = max(track["intervals"], key=lambda interval: (interval["change"], interval["magnitude"]))
-    return f"camera: {most['camera_kind']}; {most['change']:.1%} changes"
+    return f"camera: {most['camera_kind']}; {most['change']:.1%} changed"
 
 
 def _strip(clip: Row, tracked: str) -> SampleRow:
@@ -157,7 +159,7 @@ def _strip(clip: Row, tracked: str) -> SampleRow:
     for time, data in islice(zip(times, thumbnails, strict=True), STRIP_FRAMES):
         image = _open(data, 90)
         images.append(ImageOps.expand(image, 3, GREEN) if time in (clip["frames"] or ()) else image)
-    words = clip["detail"] or f"{clip['change']:.1%} changes"
+    words = clip["detail"] or f"{clip['change']:.1%} changed"
     return SampleRow(f"{words}; camera: {clip['camera_kind']}", images, [None] * len(images))
 
 
@@ -177,10 +179,10 @@ def _limits_chart(clips: pa.Table, limits: MotionLimits) -> bytes:
         lines: tuple[float | None, float]
         if isinstance(one, ResidualMotion):
             x, y, lines = "camera", "change", (None, one.min_change)
-            names = "speed of the camera, diagonals per second", "share of the picture that changes otherwise"
+            names = "camera speed, diagonals per second", "share of the frame with other motion"
         else:
             x, y, lines = "magnitude", "direction_variance", (one.min_magnitude, one.min_direction_variance)
-            names = "length of the flow, diagonals per second", "variance of its directions"
+            names = "flow magnitude, diagonals per second", "variance of flow directions"
         reasons = np.array([reason or "kept" for reason in judge(clips, MOTION_RULES[one.mode], one)[0]])
         for reason, colour in (("kept", GREEN), ("static", MUTED), ("camera_motion", RED)):
             some = clips.filter(pa.array(reasons == reason))
@@ -193,7 +195,7 @@ def _limits_chart(clips: pa.Table, limits: MotionLimits) -> bytes:
             set_limits(-_SMALL / 3, 2 * max(pc.max(clips[axis]).as_py(), 10 * _SMALL))
         axes.set_xscale("symlog", linthresh=_SMALL)
         axes.set_yscale("symlog", linthresh=_SMALL)
-        dress(axes, f"{one.mode} ({'decides' if place == 1 else 'for comparison'})")
+        dress(axes, f"{one.mode} ({'in use' if place == 1 else 'for comparison'})")
         axes.set_xlabel(names[0], fontsize=9)
         axes.set_ylabel(names[1], fontsize=9)
         axes.legend(frameon=False, fontsize=8, labelcolor=INK)

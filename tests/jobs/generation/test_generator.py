@@ -202,7 +202,7 @@ def test_an_interleaved_document_is_markdown_with_its_pictures(models: Models) -
     assert files
     assert sorted(files) == [f"story-{n}.png" for n in range(1, len(files) + 1)]
     for name, content in files.items():
-        assert f"![picture]({name})" in text
+        assert f"![image]({name})" in text
         assert PNG_KEY in Image.open(io.BytesIO(content)).info
 
 

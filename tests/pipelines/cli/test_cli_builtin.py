@@ -108,5 +108,5 @@ def test_it_tells_a_story(nextscale: Run, tmp_path: Path) -> None:
         == 0
     )
     assert re.search(
-        r"out-1.png\)\s+The red circle moves .*\s+!\[picture\]\(out-2.png", (tmp_path / "out.md").read_text()
+        r"out-1.png\)\s+The red circle moves .*\s+!\[image\]\(out-2.png", (tmp_path / "out.md").read_text()
     )
