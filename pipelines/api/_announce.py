@@ -1,10 +1,10 @@
-"""What `run` and `status` say about the outputs that a home already has."""
+"""What `run` and `status` say about the outputs that a home already has, and a failed run about its own."""
 
 from __future__ import annotations
 
 import sys
 from collections import defaultdict
-from collections.abc import Container, Iterator, Sequence
+from collections.abc import Container, Iterable, Iterator, Sequence
 from typing import TYPE_CHECKING
 
 from nextscale.assets.graph import job_assets
@@ -14,9 +14,12 @@ from nextscale.assets.home._history.judges import describe_judges
 from nextscale.assets.home._records import InstanceRecords
 from nextscale.assets.home.project import Project
 from nextscale.assets.planner._status import StageStatus, all_statuses
+from nextscale.pipelines.api._commands import command
 
 if TYPE_CHECKING:
     import dagster as dg
+
+    from nextscale.assets.planner.plan import StageResult
 
 _MOST_NAMED = 6
 
@@ -35,11 +38,11 @@ def announce(project: Project, instance: dg.DagsterInstance, keys: Container[str
     reused = [one for one in outputs if _is_finished(project, one)]
     left = [one for one in outputs if not _is_finished(project, one)]
     if project.rebuild and project.rebuild.isdisjoint(one.asset for one in left):
-        print("nothing to rebuild: older code made none of these assets in the selection", file=sys.stderr)
+        print("nothing to rebuild: none of the selected assets was built by older code", file=sys.stderr)
     older = sum(one.state == "outdated" for one in reused)
     if not reused or not (left or older):
         return {one.asset for one in left}
-    of_older_code = f" ({older:,} of older code; `nextscale status` says more)" if older else ""
+    of_older_code = f" ({older:,} built by older code; see `nextscale status`)" if older else ""
     lines = [f"reusing {len(reused):,} finished outputs{of_older_code}"]
     trainings = {asset.key for asset in job_assets(project.recipe) if asset.is_training}
     for one in left:
@@ -55,8 +58,23 @@ def announce(project: Project, instance: dg.DagsterInstance, keys: Container[str
     return {one.asset for one in left}
 
 
+def with_account_of_failure(results: Iterable[StageResult], home: str) -> Iterator[StageResult]:
+    """Pass on the results of a run. If it fails after computing some, print to stderr that these are kept."""
+    computed = []
+    try:
+        for result in results:
+            computed += [] if result.reused else [result.asset]
+            yield result
+    except Exception:
+        if computed:
+            kept = f"{len(computed):,} new output{'s' * (len(computed) > 1)}, up to {computed[-1]}"
+            print(f"stopped after {kept}; the next run reuses all finished work", file=sys.stderr)
+            print(f"to see what is left: {command(home, 'status')}", file=sys.stderr, flush=True)
+        raise
+
+
 def cautions(project: Project, outputs: Sequence[StageStatus]) -> Iterator[str]:
-    """What fingerprints do not show of some outputs: a reinforcement's judges, and stages that lost packs."""
+    """What fingerprints do not show of some outputs: the reward models of RL, and stages that lost packs."""
     for one in outputs:
         if one.asset == "training/rl":
             yield from describe_judges(project, one.folder)
@@ -78,7 +96,7 @@ def explain(outputs: Sequence[StageStatus]) -> Iterator[str]:
     for (state, why), same in by_reason.items():
         yield f"{state}: {_names(same)}: {why}"
     if any(one.state == "outdated" for one in outputs):
-        yield "outdated outputs stay in use; to make some again: nextscale run --rebuild SELECTION"
+        yield "outdated outputs stay in use; to recompute some: nextscale run --rebuild SELECTION"
 
 
 def _names(outputs: Sequence[StageStatus]) -> str:

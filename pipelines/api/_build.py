@@ -1,4 +1,4 @@
-"""One run of a recipe: make what is missing or stale in a selection, and tell of it on stderr."""
+"""One run of a recipe: build what is missing or stale in a selection, with progress on stderr."""
 
 from __future__ import annotations
 
@@ -22,7 +22,8 @@ from nextscale.assets.selection import select as selected
 from nextscale.infra.errors import UserError
 from nextscale.jobs.recipe import Recipe
 from nextscale.jobs.recipe._variants import BASELINE
-from nextscale.pipelines.api._announce import announce
+from nextscale.pipelines.api._announce import announce, with_account_of_failure
+from nextscale.pipelines.api._commands import command
 from nextscale.pipelines.api._conservation import broken_links
 from nextscale.pipelines.api._first_samples import first_samples, in_turn, print_forecast, print_samples
 from nextscale.pipelines.api._warnings import Warnings
@@ -89,6 +90,7 @@ def build(workspace: Workspace, select: str | None = None, rebuild: str | None =
     # Dagster knows one output of each asset, the latest. That has to be the home's own.
     _build(workspace, select, None)
     if failed:
+        print(f"to compare the finished runs: {command(workspace.home, 'compare')}", file=sys.stderr)
         (run, why), count = failed[0], f"{len(failed)} of {len(others) + 1} runs failed"
         raise UserError(f"{count}; {run.title}: {why.what}", why.where, why.fix)
     return replace(made, warnings=warnings, broken=broken)
@@ -155,8 +157,9 @@ def _build(workspace: Workspace, select: str | None, rebuild: str | None, is_own
             parts = in_turn(chosen, first)
         warnings, locator = Warnings(project), Locator(project, drops)
         made = (materialize_stale(project, instance, part, drops, wanted=named) for part in parts)
-        for result in chain.from_iterable(made):
-            view.finish(result)
+        for result in with_account_of_failure(chain.from_iterable(made), project.home):
+            if result.seconds or not result.reused:  # `announce` has counted the others
+                view.finish(result)
             results.append(result)
             if result.asset == first:
                 print_samples(workspace, result)

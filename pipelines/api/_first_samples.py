@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import shlex
 import sys
 from collections.abc import Collection, Sequence
 
@@ -11,6 +10,7 @@ from nextscale.assets.job_asset import JobAsset
 from nextscale.assets.planner.plan import StageResult
 from nextscale.infra.errors import UserError
 from nextscale.infra.manifest import Output
+from nextscale.pipelines.api._commands import command, shortened
 from nextscale.pipelines.workspace._fit import FOLDER
 from nextscale.pipelines.workspace._fit_choice import cores
 from nextscale.pipelines.workspace.home import Workspace
@@ -59,14 +59,18 @@ def print_forecast(workspace: Workspace, chosen: list[JobAsset], left: Collectio
 
 def print_samples(workspace: Workspace, result: StageResult) -> None:
     """Print to stderr where the finished samples are, and how to get better ones."""
-    stage, home = result.asset.split("/")[1], f"--home {shlex.quote(workspace.home)}"
-    sheets = [uri for name, uri in Output(result.folder).pictures().items() if name.startswith("samples")]
-    lines = [f"first samples: {sheets[0] if sheets else result.folder}", f"in a browser: nextscale up {home}"]
+    stage, home = result.asset.split("/")[1], workspace.home
+    grid = shortened(sample_grid_of(result.folder) or result.folder)
+    lines = [f"first samples: {grid}", f"web UI: {command(home, 'up')}"]
     if steps := workspace.recipe.training(stage).steps:
-        lines.append(
-            f"to train longer, afterwards: nextscale run {home} --set stages.{stage}.steps={4 * steps}"
-        )
+        longer = command(home, "run", "--set", f"stages.{stage}.steps={4 * steps}")
+        lines.append(f"to train longer afterwards: {longer}")
     print("\n".join(lines), file=sys.stderr, flush=True)
+
+
+def sample_grid_of(folder: str) -> str | None:
+    """The URI of the first grid of samples in an output of `fixed_prompts`."""
+    return next((uri for name, uri in Output(folder).pictures().items() if name.startswith("samples")), None)
 
 
 def _minutes(seconds: float) -> str:

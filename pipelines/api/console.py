@@ -112,10 +112,11 @@ def format_pace(seconds: float, left: int) -> str:
     return f", {seconds:.2g} s each, {timedelta(seconds=round(seconds * left))} left"
 
 
-def format_reasons(counts: Counts) -> str:
-    """Reasons for rejection, most frequent first: `small 46, border 1`."""
+def format_reasons(counts: Counts, most: int | None = None) -> str:
+    """Reasons for rejection, most frequent first: `small 46, border 1`; all, or at `most` so many."""
     ranked = sorted(counts.rejected.items(), key=lambda pair: (-pair[1], pair[0]))
-    return ", ".join(f"{reason} {number:,}" for reason, number in ranked)
+    shown = [f"{reason} {number:,}" for reason, number in ranked if number]
+    return ", ".join(shown if most is None or len(shown) <= most else [*shown[:most], "..."])
 
 
 class View(Protocol):
@@ -140,7 +141,7 @@ def make_view() -> View:
 def done_line(result: StageResult) -> str:
     """A finished output with its counts and reasons."""
     how = "reused" if result.reused else f"{result.seconds:.1f} s"
-    why = f"; rejected: {format_reasons(result.counts)}" if result.counts.rejected else ""
+    why = f"; rejected: {reasons}" if (reasons := format_reasons(result.counts)) else ""
     return f"{title(result.asset, result.partition)}: {result.counts.describe()} ({how}){why}"
 
 
@@ -186,7 +187,7 @@ class BarView:
 
 
 class _Bar(SilentReporter):
-    """The reporter of one job on a terminal. Pictures are listed at the end of a run."""
+    """The reporter of one job on a terminal."""
 
     def __init__(self, bars: Progress, task: TaskID) -> None:
         self.bars = bars
@@ -229,7 +230,7 @@ class LineView:
 
 
 class _Lines(SilentReporter):
-    """The reporter of one job without a terminal. Pictures are listed at the end of a run."""
+    """The reporter of one job without a terminal."""
 
     def __init__(self, view: LineView, name: str) -> None:
         self.view = view

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import shlex
 from itertools import groupby
 from typing import TYPE_CHECKING
 
@@ -21,6 +20,7 @@ def compare(home: HomeOption = None, as_json: JsonOption = False) -> None:
     - `nextscale run --set 'variants.two_heads={model.separate_heads: true}' --set 'seeds=[0, 1, 2]'`
     - `nextscale compare --json`: also the value of each seed, and the names of the models
     """
+    from nextscale.pipelines.api._commands import command
     from nextscale.pipelines.workspace import _comparison
     from nextscale.pipelines.workspace.home import resume
 
@@ -31,7 +31,7 @@ def compare(home: HomeOption = None, as_json: JsonOption = False) -> None:
         return
     _print_comparison(found)
     if any(len(one.finished) < len(found.seeds) for one in found.variants.values()):
-        print(f"to finish the other runs: nextscale run --home {shlex.quote(workspace.home)}")
+        print(f"to finish the other runs: {command(workspace.home, 'run')}")
 
 
 def _print_comparison(found: Comparison) -> None:

@@ -6,7 +6,7 @@ import json
 import os
 from collections.abc import Mapping, Sequence
 from dataclasses import asdict
-from typing import TYPE_CHECKING, Annotated
+from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
@@ -16,6 +16,7 @@ from nextscale.pipelines.workspace._work import recipe_work as recipe_work
 
 if TYPE_CHECKING:
     from nextscale.assets.job_asset import JobAsset
+    from nextscale.jobs.estimate._cards import Hardware
     from nextscale.jobs.estimate.hours import Cluster, Estimate
     from nextscale.jobs.estimate.rates import Rates
     from nextscale.jobs.estimate.work import Work
@@ -57,7 +58,9 @@ def plan(
     ] = None,
     runs: Annotated[
         int,
-        typer.Option(min=1, help="Drops made at once: 1 in `nextscale run`, the pools' limits in backfills."),
+        typer.Option(
+            min=1, help="Drops processed at once: 1 in `nextscale run`, the pools' limits in backfills."
+        ),
     ] = 1,
     tflops: Annotated[
         float | None, typer.Option(min=0.001, help="TFLOP/s that one of your GPUs reached in a training.")
@@ -78,8 +81,9 @@ def plan(
     """Estimate what a recipe will take: records, tokens, hours, memory, storage, time and money.
 
     Checks the models, lists the sources, reads a few records and times the networks on this machine; nothing
-    is built. What has run in the home is shown beside the estimate. For data that you do not have yet, use
-    the recipe's section `expected`.
+    is built. Actual times from the home are shown beside the estimates. For data you do not have yet, use
+    the recipe's section `expected`. With `variants` or `seeds`, the table is of the first run, and a second
+    one adds what the others do not share with it.
 
     Examples:
 
@@ -112,19 +116,24 @@ def plan(
                 assumed = round(ASSUMED_TFLOPS * peak / (H100.peak_tflops or peak))
         cluster = Cluster(cpus, gpus, tflops or assumed, cpu_price, gpu_price, runs)
         rows, took = [estimate(work, cluster, rates) for work in works], _took(workspace)
+        by_run = _estimate_runs(workspace, rows, cluster, rates, memory.hardware if memory else None)
         warnings = [*unchecked, *_warnings(workspace), *(memory.warnings if memory else ())]
     total = {name: sum(getattr(row, name) for row in rows) for name in SUMMED}
-    monthly = total["bytes"] / 1e12 * storage_price
     if as_json:
         assets = [asdict(row) | {"took_seconds": took.get(row.asset)} for row in rows]
         where = asdict(cluster) | {"tflops_assumed": tflops is None}
-        whole = total | {"storage_monthly": monthly}
+        whole = total | {"storage_monthly": total["bytes"] / 1e12 * storage_price}
         found = {"cluster": where, "assets": assets, "total": whole, "warnings": warnings}
-        print(json.dumps(found | {"memory": memory and memory.as_json()}))
+        print(json.dumps(found | {"memory": memory and memory.as_json(), "runs": by_run}))
         return
-    print(f"{workspace.recipe.name} on {cluster.cpus:,} cores and {cluster.gpus:,} GPUs, asset by asset")
-    _print_table(rows, total, took, "GPU hours" if tflops else "GPU hours\nassumed")
-    if monthly:
+    name = workspace.recipe.name + (f", run 1 of {len(by_run)}," if by_run else "")
+    print(f"{name} on {cluster.cpus:,} cores and {cluster.gpus:,} GPUs, asset by asset")
+    gpu_title = "GPU hours" if tflops else "GPU hours\nassumed"
+    lines = {row.asset: asdict(row) | {"took": took.get(row.asset)} for row in rows}
+    all_took = sum(took.values()) if len(took) == len(rows) else None
+    _print_table("asset", lines, total | {"took": all_took}, gpu_title)
+    total = _print_runs(by_run, gpu_title) if by_run else total
+    if monthly := total["bytes"] / 1e12 * storage_price:
         print(f"storage: {monthly:,.2f} more per month")
     if runs == 1 and any(work.jobs >= 10 and 2 * work.workers <= cluster.cpus for work in works):
         print("One drop at a time leaves most of this cluster idle: see --runs, or raise `drop_shards`.")
@@ -138,6 +147,30 @@ def plan(
         _print_paper(rows)
     for line in warnings:
         print(f"warning: {line}")
+
+
+def _estimate_runs(
+    workspace: Workspace, rows: Sequence[Estimate], cluster: Cluster, rates: Rates, hardware: Hardware | None
+) -> list[dict[str, Any]]:
+    """What each variant and seed adds to the runs before it, given the `rows` of the first; empty for one."""
+    if not workspace.recipe.has_several_runs:
+        return []
+    from nextscale.jobs.estimate.hours import estimate
+    from nextscale.jobs.fingerprints._pins import pinned
+    from nextscale.pipelines.workspace._variants import own_assets, runs_of
+
+    runs = runs_of(workspace.recipe, workspace.home)
+    by_variant, found = {runs[0].variant: rows}, []
+    for run, keys in zip(runs, own_assets(runs), strict=True):
+        if run.variant not in by_variant:  # a seed changes no estimate
+            recipe = pinned(workspace.home, run.recipe)
+            works = recipe_work(recipe, rates)
+            works = plan_memory(recipe, works, hardware)[1] if hardware else works
+            by_variant[run.variant] = [estimate(work, cluster, rates) for work in works]
+        own = [row for row in by_variant[run.variant] if row.asset in keys]
+        sums = {name: sum(getattr(row, name) for row in own) for name in SUMMED}
+        found.append({"variant": run.variant, "seed": run.recipe.training_seed, "assets": len(own)} | sums)
+    return found
 
 
 def _check_models(workspace: Workspace) -> list[str]:
@@ -223,13 +256,13 @@ def _never_trained_on(assets: Sequence[JobAsset]) -> list[str]:
 
 
 def _print_table(
-    rows: Sequence[Estimate], total: Mapping[str, float], took: Mapping[str, float], gpu_title: str
+    kind: str, rows: Mapping[str, Mapping[str, Any]], total: Mapping[str, Any], gpu_title: str
 ) -> None:
     from nextscale.pipelines.api.console import make_console, start_table
 
-    lines = [asdict(row) | {"took": took.get(row.asset)} for row in rows]
-    lines.append({"asset": "total", **total, "took": sum(took.values()) if len(took) == len(rows) else None})
+    lines = [{**row, kind: name} for name, row in (*rows.items(), ("total", total))]
     columns = {
+        "assets": ("assets", _short),
         "records": ("records", _short),
         "tokens": ("tokens", _short),
         "cpu_hours": ("CPU hours", _hours),
@@ -240,20 +273,28 @@ def _print_table(
         "took": ("took", _time),
     }
     shown = {name: column for name, column in columns.items() if any(line.get(name) for line in lines)}
-    table = start_table(("asset",), [title.replace(" ", "\n") for title, _ in shown.values()])
+    table = start_table((kind,), [title.replace(" ", "\n") for title, _ in shown.values()])
     for line in lines:
         cells = (show(line[name]) if line.get(name) else "" for name, (_, show) in shown.items())
-        table.add_row(line["asset"], *cells, style="bold" if line is lines[-1] else None)
+        table.add_row(line[kind], *cells, style="bold" if line is lines[-1] else None)
     make_console().print(table)
+
+
+def _print_runs(runs: Sequence[Mapping[str, Any]], gpu_title: str) -> dict[str, float]:
+    """Print the table of variants and seeds; return their total."""
+    print(f"\nall {len(runs)} runs; each counts only the assets that no earlier run builds")
+    total = {name: sum(run[name] for run in runs) for name in SUMMED}
+    _print_table("run", {f"{run['variant']}, seed {run['seed']}": run for run in runs}, total, gpu_title)
+    return total
 
 
 def _print_basis(rows: Sequence[Estimate], cluster: Cluster, rates: Rates, assumed: bool) -> None:
     from nextscale.jobs.estimate.hours import ASSUMED_ANSWERS, OTHER_NETWORKS
 
-    print(f"\nCPUs: networks as timed on this machine; the rest, and the shares kept, as on {rates.machine}")
+    print(f"\nCPUs: networks as timed on this machine; other speeds and keep rates as on {rates.machine}")
     if any(row.gpu_hours for row in rows):
         print(f"GPUs: {cluster.tflops:g} TFLOP/s, {'assumed; see --tflops' if assumed else 'as given'}")
-        print(f"assumed: {OTHER_NETWORKS:.0%} of that outside the stages; {ASSUMED_ANSWERS:g} answers/s")
+        print(f"assumed: {OTHER_NETWORKS:.0%} of that outside training; {ASSUMED_ANSWERS:g} VLM responses/s")
     for note in dict.fromkeys(row.note for row in rows if row.note):
         print(f"{note} ({', '.join(row.asset for row in rows if row.note == note)})")
 
@@ -274,7 +315,7 @@ def _print_comparison(
 def _print_paper(rows: Sequence[Estimate]) -> None:
     from nextscale.pipelines.api.console import make_console, start_table
 
-    table = start_table(("beside the paper",), ("tokens", "Table 2", "tokens/s/GPU", "Table 3"))
+    table = start_table(("compared with the paper",), ("tokens", "Table 2", "tokens/s/GPU", "Table 3"))
     for row in rows:
         if row.asset in PAPER_TOKENS and row.gpu_hours:
             speed, known = row.tokens / row.gpu_hours / 3600, row.asset == "training/pretrain_512"
@@ -284,7 +325,7 @@ def _print_paper(rows: Sequence[Estimate]) -> None:
     make_console().print(table)
     seconds = sum(PAPER_TOKENS.values()) / PAPER_SPEED / PAPER_GPUS
     print(f"At the speed of Table 3, the paper's {PAPER_GPUS:,} GPUs need {_time(seconds)} for its tokens.")
-    print("It names neither its time nor its kind of GPU.")
+    print("The paper states neither its training time nor its GPU type.")
 
 
 def _short(number: float, units: Sequence[str] = ("", "k", "M", "B", "T")) -> str:

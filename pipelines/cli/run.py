@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-import shlex
+import time
 from dataclasses import asdict
 from typing import TYPE_CHECKING, Annotated, Any
 
@@ -41,8 +41,16 @@ FROM_SCRATCH = [
     "stages.pretrain_512.learning_rate=2e-3",
 ]
 """What the demo's recipe needs to train from new weights."""
-SINGLE_OBJECT = "single_object"
-GROUP = "group:"  # public since 0.1.0; `assets.selection` reads selections
+SINGLE_OBJECT, GROUP = "single_object", "group:"  # unused, but public since 0.1.0
+
+_VerboseOption = Annotated[
+    bool,
+    typer.Option(
+        "--verbose",
+        "-v",
+        help="Before the summary, list every output, loss, score and image. Also works after a finished run.",
+    ),
+]
 
 
 def run(
@@ -63,17 +71,18 @@ def run(
         str | None,
         typer.Option(
             "--rebuild",
-            help="Recompute these assets if older code made them; written like `--select`. The old outputs "
+            help="Recompute these assets if older code built them; written like `--select`. The old outputs "
             "stay in the home.",
             metavar="SELECTION",
         ),
     ] = None,
     fit: FitOption = None,
+    verbose: _VerboseOption = False,
 ) -> None:
     """Build everything a recipe describes. Existing results are reused, also those of earlier releases.
 
     The home remembers the recipe: `up`, `status` and `generate` use it from then on. If it has `variants` or
-    `seeds`, all are run and then compared.
+    `seeds`, all are run and then compared. It ends with a short summary and the next commands.
 
     Examples:
 
@@ -83,28 +92,7 @@ def run(
     - `nextscale run --set stages.pretrain_256.steps=500`
     - `nextscale run --rebuild training/sft+`: after an upgrade, train this stage with the corrected code
     """
-    from nextscale.pipelines.api.console import make_console, stage_table
-    from nextscale.pipelines.cli._metrics import print_metrics, read_metrics
-
-    made = _build(nextscale.Project(recipe, home, settings, fit=fit), select, rebuild)
-    results = made.outputs
-    if as_json:
-        print(json.dumps(_to_json(made)))
-    else:
-        make_console().print(stage_table(results))
-        _print_losses(results)
-        print_metrics(read_metrics(made.recipe, results))
-        _print_benchmarks(made.recipe, results)
-        if made.recipe.has_several_runs:
-            _print_comparison(_compared(made))
-        reused = all(result.reused for result in results) and not made.made_by_others
-        print("nothing to do: everything already exists" if reused else "done")
-        for line in made.warnings:
-            print(f"warning: {line}")
-        if results:
-            print(f"the last output: {results[-1].folder}")
-            print(f"next: nextscale up --home {shlex.quote(made.home)}")
-    made.require_whole()
+    _run(nextscale.Project(recipe, home, settings, fit=fit), verbose, select, rebuild, as_json)
 
 
 def demo(
@@ -114,6 +102,7 @@ def demo(
         bool,
         typer.Option("--from-scratch", help="Train from random weights; too briefly to follow prompts well."),
     ] = False,
+    verbose: _VerboseOption = False,
 ) -> None:
     """Run the whole pipeline, from captioned images to a trained model, in minutes on two cores.
 
@@ -122,13 +111,37 @@ def demo(
     scores them from their pixels. Every training continues from the model that comes with nextscale. If it is
     killed, run it again to continue. A second run recomputes nothing and says so.
     """
-    from nextscale.infra.manifest import read_manifest
+    overrides = [*(FROM_SCRATCH if from_scratch else []), *(settings or [])]
+    _run(nextscale.Project("demo", home, overrides), verbose)
+
+
+def _run(
+    project: nextscale.Project,
+    verbose: bool,
+    select: str | None = None,
+    rebuild: str | None = None,
+    as_json: bool = False,
+) -> None:
+    from nextscale.pipelines.api.console import stdout_to_stderr
+
+    began = time.monotonic()
+    with stdout_to_stderr():
+        made = project.build(select, rebuild=rebuild)
+    if as_json:
+        print(json.dumps(_to_json(made)))
+    else:
+        from nextscale.pipelines.cli._summary import print_summary
+
+        if verbose:
+            _print_everything(made)
+        print_summary(made, time.monotonic() - began)
+    made.require_whole()
+
+
+def _print_everything(made: RunResult) -> None:
     from nextscale.pipelines.api.console import make_console, stage_table
     from nextscale.pipelines.cli._metrics import print_metrics, read_metrics
 
-    made = _build(
-        nextscale.Project("demo", home, [*(FROM_SCRATCH if from_scratch else []), *(settings or [])])
-    )
     results = made.outputs
     make_console().print(stage_table(results))
     _print_losses(results)
@@ -136,31 +149,9 @@ def demo(
     _print_benchmarks(made.recipe, results)
     if made.recipe.has_several_runs:
         _print_comparison(_compared(made))
+    for uris in _pictures(_evaluations(results)).values():
+        print(*(f"image: {uri}" for uri in uris), sep="\n")
     print()
-    if not made.broken:
-        print("conserved: at every stage, each record was kept, rejected with a reason, or errored")
-    if all(result.reused for result in results) and not made.made_by_others:
-        print("recomputed: nothing; everything already existed")
-    pictures = _pictures(results)
-    for result in _evaluations(results):
-        figures = read_manifest(result.folder).metadata
-        if SINGLE_OBJECT in figures.get("accuracy", {}):
-            accuracy, chance = figures["accuracy"][SINGLE_OBJECT], figures["chance"][SINGLE_OBJECT]
-            times = f"chance {chance:.1%} ({accuracy / chance:.1f} times)"
-            print(f"{result.asset}: single-object accuracy {accuracy:.1%}, {times}")
-        for uri in pictures.get(result.asset, []):
-            print(f"picture: {uri}")
-    place = shlex.quote(made.home)
-    print(f"\nnext: nextscale up --home {place}")
-    print(f'      nextscale generate "a red circle on a white background" --home {place} -o out.png')
-    made.require_whole()
-
-
-def _build(project: nextscale.Project, select: str | None = None, rebuild: str | None = None) -> RunResult:
-    from nextscale.pipelines.api.console import stdout_to_stderr
-
-    with stdout_to_stderr():
-        return project.build(select, rebuild=rebuild)
 
 
 def _compared(made: RunResult) -> Comparison:
@@ -171,7 +162,7 @@ def _compared(made: RunResult) -> Comparison:
 
 
 LOSSES = {"loss": "loss", "text": "loss/text", "layout": "loss/scale_1", "held out": "loss/held_out"}
-"""Columns of the table of losses. The coarsest scale decides the layout of a picture."""
+"""Columns of the table of losses. The coarsest scale decides the layout of an image."""
 
 
 def _losses(results: Sequence[StageResult]) -> dict[str, dict[str, dict[str, float]]]:
@@ -221,7 +212,7 @@ def _evaluations(results: Sequence[StageResult]) -> list[StageResult]:
 
 
 def _pictures(results: Sequence[StageResult]) -> dict[str, list[str]]:
-    """URIs of the pictures, for each asset that has any."""
+    """URIs of the images, for each asset that has any."""
     from nextscale.infra.manifest import Output
 
     found = {result.asset: sorted(Output(result.folder).pictures().values()) for result in results}

@@ -4,17 +4,18 @@ from __future__ import annotations
 
 import json
 import posixpath
-import shlex
 from collections import Counter
-from dataclasses import asdict
+from dataclasses import asdict, replace
 from datetime import timedelta
 from typing import TYPE_CHECKING, Any
 
+from nextscale.pipelines.api._commands import command
 from nextscale.pipelines.cli.options import HomeOption, JsonOption
 
 if TYPE_CHECKING:
     from nextscale.assets.home.project import Project
     from nextscale.assets.planner._status import StageStatus
+    from nextscale.pipelines.workspace.home import Workspace
 
 ROOM_FOR_SIZES = 110
 """Minimum terminal width, in columns, to show files and bytes next to the counts."""
@@ -26,11 +27,12 @@ ROOM_FOR_REASONS = 150
 def status(home: HomeOption = None, as_json: JsonOption = False) -> None:
     """Show the state and counts of every asset and partition, and where the latest images are.
 
-    `fresh` matches the current recipe and inputs. So does `outdated`, but older code made it: it stays in use
-    until `run --rebuild`. `stale` was built from other settings or inputs, which are named, and `missing` was
-    never built. For a training that runs, it tells the time left; for one that was interrupted, where it
-    continues. For each source, it tells how many files were read, and why others were ignored, as of the last
-    run. This only reads the home: it does not check the sources for new files.
+    `fresh` matches the current recipe and inputs. So does `outdated`, but older code built it: it stays in
+    use until `run --rebuild`. `stale` was built from other settings or inputs, which are named, and `missing`
+    was never built. It shows the time left of a running training, and the step from which an interrupted one
+    resumes. For each source, it shows how many files the last run read, and why it ignored others. With
+    `variants` or `seeds`, the table is of the first run, and the finished assets of every run are counted.
+    This only reads the home: it does not check the sources for new files.
     """
     from rich.markup import escape
 
@@ -56,6 +58,7 @@ def status(home: HomeOption = None, as_json: JsonOption = False) -> None:
         for summary in summaries
     ]
     metrics = read_metrics(workspace.recipe, (output for output, _ in rows))
+    runs = _runs(workspace)
     if as_json:
         assets = [
             {
@@ -71,7 +74,7 @@ def status(home: HomeOption = None, as_json: JsonOption = False) -> None:
         ]
         files = [{"family": family, "inventory": uri} | one.model_dump() for family, uri, one in sources]
         about = {"home": workspace.home, "recipe": workspace.recipe.name}
-        print(json.dumps(about | {"assets": assets, "sources": files, "metrics": metrics}))
+        print(json.dumps(about | {"assets": assets, "sources": files, "metrics": metrics, "runs": runs}))
         return
     console = make_console()
     with_sizes, with_reasons = console.width >= ROOM_FOR_SIZES, console.width >= ROOM_FOR_REASONS
@@ -84,7 +87,8 @@ def status(home: HomeOption = None, as_json: JsonOption = False) -> None:
         if with_reasons:
             cells.append(format_reasons(output.counts) if output.counts else "")
         table.add_row(escape(title(output.asset, output.partition)), output.state, *cells)
-    print(f"{workspace.home}: recipe {workspace.recipe.name}")
+    first = f", run 1 of {len(runs)} ({_title(runs[0])})" if runs else ""
+    print(f"{workspace.home}: recipe {workspace.recipe.name}{first}")
     console.print(table)
     states = Counter(output.state for output, _ in rows)
     print(", ".join(f"{count:,} {state}" for state, count in states.items()))
@@ -97,14 +101,41 @@ def status(home: HomeOption = None, as_json: JsonOption = False) -> None:
         if published["training"]:
             print(f"{output.asset} {_describe(**published['training'])}")
     print_metrics(metrics)
+    _print_runs(runs, workspace.home)
     if pictures := [uri for _, published in rows for uri in published["pictures"]]:
-        print(f"{len(pictures):,} pictures; to view them: nextscale up --home {shlex.quote(workspace.home)}")
+        print(f"{len(pictures):,} images; to view them: {command(workspace.home, 'up')}")
         print(f"the latest: {posixpath.dirname(pictures[-1])}")
 
 
+def _runs(workspace: Workspace) -> list[dict[str, Any]]:
+    """How many assets each variant has finished with each seed; empty for a recipe of one run."""
+    if not workspace.recipe.has_several_runs:
+        return []
+    from nextscale.assets.graph import job_assets
+    from nextscale.pipelines.workspace._variants import runs_of
+
+    found = []
+    for run in runs_of(workspace.recipe, workspace.home):
+        places = replace(workspace, recipe=run.recipe).places()
+        finished = {one.asset.key for one in places} - {one.asset.key for one in places if not one.manifest}
+        counts = {"finished": len(finished), "assets": len(job_assets(run.recipe))}
+        found.append({"variant": run.variant, "seed": run.recipe.training_seed} | counts)
+    return found
+
+
+def _print_runs(runs: list[dict[str, Any]], home: str) -> None:
+    for number, run in enumerate(runs, 1):
+        print(f"run {number} ({_title(run)}): {run['finished']:,} of {run['assets']:,} assets finished")
+    if runs:
+        print(f"to compare the runs: {command(home, 'compare')}")
+
+
+def _title(run: dict[str, Any]) -> str:
+    return f"{run['variant']}, seed {run['seed']}"
+
+
 def _published(project: Project, output: StageStatus) -> dict[str, Any]:
-    """Number and size of an output's files, its pictures, and where it stands if it is a training that has
-    begun and not finished."""
+    """Number and size of an output's files, its images, and the progress of an unfinished training."""
     from nextscale.infra.manifest import Output
     from nextscale.jobs.train.progress import read_standing
 
@@ -123,7 +154,7 @@ def _published(project: Project, output: StageStatus) -> dict[str, Any]:
 
 
 def _describe(running: bool, step: int, steps: int | None, seconds_left: float | None) -> str:
-    """Where a training stands, in words."""
+    """The progress of a training, in words."""
     place = f"step {step:,}" + (f" of {steps:,}" if steps else "")
     if not running:
         return f"was interrupted; it continues from {place if step else 'the start'}"

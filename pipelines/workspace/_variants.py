@@ -7,7 +7,7 @@ the recipe comes from its file or from the home. Runs share the outputs whose fi
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from copy import deepcopy
 from dataclasses import dataclass
 from typing import Any
@@ -80,6 +80,22 @@ def with_checked_variants(
     return recipe.model_copy(update={"variants": variants})
 
 
+def own_assets(runs: Sequence[Run]) -> list[set[str]]:
+    """For each run, the keys of the assets that it shares with no earlier run, by settings and inputs."""
+    seen: list[object] = []
+    own = []
+    for run in runs:
+        (sources, assets), numbers, before = _outputs(run.recipe), dict[str, int](), len(seen)
+        for key, (inputs, *settings) in assets.items():
+            # An input that is no asset is raw data: `raw/t2i`.
+            made_from = [numbers.get(one, sources.get(one.removeprefix("raw/"))) for one in inputs]
+            if (identity := (key, settings, made_from)) not in seen:
+                seen.append(identity)
+            numbers[key] = seen.index(identity)
+        own.append({key for key, number in numbers.items() if number >= before})
+    return own
+
+
 def differences(baseline: Recipe, variant: Recipe) -> dict[str, tuple[Any, Any]]:
     """By dotted key, the values of both wherever they differ, also as a side effect of another setting."""
 
@@ -124,7 +140,7 @@ def _place(path: str, name: str) -> str:
     return f"{path}:{yaml_model._line(node, ['variants', name])}" if is_written else "--set"
 
 
-def _outputs(recipe: Recipe) -> object:
+def _outputs(recipe: Recipe) -> tuple[dict[str, Any], dict[str, tuple[Any, ...]]]:
     """All that the fingerprints of a recipe's outputs follow from."""
     model = recipe.model
     if model.preset and not any(stage.start_from for stage in recipe.stages.values()):

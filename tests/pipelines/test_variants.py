@@ -12,8 +12,11 @@ import nextscale
 from nextscale import UserError
 from nextscale.assets.graph import job_assets
 from nextscale.infra.plugins._trust import is_trusted
+from nextscale.pipelines.cli.plan import plan
+from nextscale.pipelines.cli.run import run as run_command
+from nextscale.pipelines.cli.status import status
 from nextscale.pipelines.workspace._comparison import Metric, Sample
-from nextscale.pipelines.workspace._variants import differences, runs_of
+from nextscale.pipelines.workspace._variants import differences, own_assets, runs_of
 from nextscale.pipelines.workspace.home import begin, draft, resume
 
 TINY = (Path(__file__).parent / "cli/tiny.yaml").read_text()
@@ -48,6 +51,20 @@ def test_runs_differ_only_in_what_their_seed_and_settings_affect(tmp_path):
         "stages.pretrain_256.learning_rate": (3e-3, 1e-4)
     }
     assert not {"seeds", "variants"} & plain.model_dump().keys()  # earlier releases can read what is stored
+
+
+def test_a_run_owns_what_it_changes_and_all_after_it(tmp_path):
+    more = """seeds: [0, 7]\nvariants:
+      slow: {stages.pretrain_256.learning_rate: 1e-4}
+      both: {stages.pretrain_256.learning_rate: 1e-4, evaluation.samples_per_prompt: 2}
+      more: {sources.t2i.count: 90}
+    """
+    workspace = draft(str(tmp_path / "home"), write(tmp_path, more), ["metrics=null", "data_cards=false"])
+    baseline, slow, both, more, seed, *_ = own_assets(runs_of(workspace.recipe, workspace.home))
+    assert baseline == more == {asset.key for asset in job_assets(workspace.recipe)}
+    assert both == {"evaluation/pretrain_256/fixed_prompts"}
+    assert slow == both | {"training/pretrain_256"}
+    assert seed == slow | {"training/alignment"}
 
 
 @pytest.mark.parametrize(
@@ -125,7 +142,7 @@ def test_the_recipes_of_the_findings_are_valid(path, tmp_path):
 
 
 @pytest.mark.chaos
-def test_one_command_runs_all_variants_and_a_failure_holds_up_no_other(tmp_path, ray_session):
+def test_one_command_runs_all_variants_and_a_failure_holds_up_no_other(tmp_path, ray_session, capsys):
     from tests.pipelines.pages.test_pages import addresses, visit
 
     more = """seeds: [0, 1]\nvariants:
@@ -158,6 +175,20 @@ def test_one_command_runs_all_variants_and_a_failure_holds_up_no_other(tmp_path,
         assert "Some runs are not finished" in page
         assert visitor.get(addresses(page, "/variants/curve", "src")[0]).content.startswith(b"\x89PNG")
         assert visitor.get("/variants/curve", params={"asset": "a", "name": "b"}).status_code == 404
+
+    assert "to compare the finished runs: nextscale compare --home" in capsys.readouterr().err
+    status(str(home), as_json=True)
+    counted = json.loads(capsys.readouterr().out)["runs"]
+    assert [one["finished"] == one["assets"] for one in counted] == [True, False, True] * 2
+    plan(home=str(home), as_json=True)
+    planned = json.loads(capsys.readouterr().out)
+    assert planned["runs"][0]["seconds"] == planned["total"]["seconds"]
+    assert all(0 < one["seconds"] < planned["total"]["seconds"] for one in planned["runs"][1:])
+    run_command(settings=["variants={}", "seeds=[0, 2]"], home=str(home))
+    summary = capsys.readouterr().out
+    assert "more computed for other variants and seeds" in summary
+    assert re.search(r"\nbaseline +[\d.]+ ± ", summary)
+    assert "nextscale compare --home" in summary
 
     again = nextscale.Project(recipe, home, [*small, "variants={}"]).run()
     assert all(one.reused for one in again.outputs)

@@ -42,6 +42,7 @@ def test_from_nothing_kept_to_a_warning(ray_session, tmp_path, monkeypatch, caps
     assert (
         "t2i/filtered [t2i-0001]: check keeps_records failed: kept none of its 2 records in 2 drops" in line
     )
+    assert said.splitlines()[-3].startswith("stopped after 3 new outputs, up to t2i/scored;")
     (failed,) = shown("keeps_records")
     assert failed.severity == dg.AssetCheckSeverity.ERROR
     assert failed.description in line
@@ -52,6 +53,9 @@ def test_from_nothing_kept_to_a_warning(ray_session, tmp_path, monkeypatch, caps
     code, printed, said = run("--set", fix, "--select", "t2i/filtered")
     assert code == 0
     assert "warning: t2i/filtered [t2i-0001]: kept nothing of its one record: small 1" in printed
+    assert re.search(r"\nt2i +2 +1 +1 +0 +t2i/filtered +small 1", printed)  # over both drops
+    assert "generate" not in printed
+    assert printed.endswith(f"  run the rest:   nextscale run --home {home}\n")
     (small,) = shown("large_enough")
     assert small.severity == dg.AssetCheckSeverity.WARN
     assert f"warning: t2i/filtered [t2i-0000]: {small.description}" in said

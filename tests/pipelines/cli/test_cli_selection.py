@@ -112,5 +112,5 @@ def test_only_the_sources_of_a_selection_are_read(
     sys.argv += ["--set", fix]
     assert main() == 0
     said = capsys.readouterr().out
-    (last,) = (line for line in said.splitlines() if line.startswith("the last output: "))
-    assert (Path(last.removeprefix("the last output: ")) / "data/catalogue.parquet").exists()
+    (last,) = (line for line in said.splitlines() if line.startswith("output of video/selected"))
+    assert (Path(last.partition(": ")[2]) / "data/catalogue.parquet").exists()

@@ -6,6 +6,7 @@ import io
 import json
 import os
 import re
+import shlex
 import shutil
 import signal
 import subprocess
@@ -128,8 +129,24 @@ def test_every_stage_is_made_and_accounted_for(first: CompletedProcess[str]) -> 
 def test_a_second_run_makes_nothing_anew(first: CompletedProcess[str], home: Path, run_in: RunIn) -> None:
     before = {path: path.stat().st_mtime_ns for path in home.rglob("data/*")}
     assert first.returncode == 0
-    assert "nothing to do: everything already exists" in run_in(home, "run").stdout
+    done = run_in(home, "run")
+    assert done.stdout.startswith(f"nothing to do: everything already exists ({len(STAGES)} outputs")
+    assert len(done.stdout.splitlines()) == 6
+    assert "t2i/filtered" not in done.stderr
+    said = dict(re.findall(r"^ *([\w ]+): +(.*)", done.stdout, re.MULTILINE))
+    assert Image.open(home.parent / said["samples"]).width > 32
+    program, *arguments = shlex.split(said["generate"])
+    assert Path(shutil.which(program)).samefile(COMMAND)
+    assert call_in(home, *arguments).stdout == "out.png\n"
     assert {path: path.stat().st_mtime_ns for path in home.rglob("data/*")} == before
+
+
+def test_the_listing_and_the_commands_suit_the_selection(first, home):
+    assert first.returncode == 0
+    said = call_in(home, "run", "--select", "training/alignment", "--verbose").stdout
+    assert all(f"\n{stage} " in said for stage in ("t2i/scored", "tokenizer/joint", "training/alignment"))
+    assert "\nmodel: alignment/" in said
+    assert f"--stage alignment -o out.png --home {shlex.quote(str(home))}\n" in said
 
 
 def test_status_reads_the_same_counts(first: CompletedProcess[str], home: Path) -> None:
@@ -381,7 +398,12 @@ def test_a_benchmark_follows_the_stages_and_warns_of_a_fall(
             copy, "run", "--set", f"benchmarks.edits={json.dumps(edits)}", "--select", "group:benchmarks"
         )
     assert done.returncode == 0, done.stderr
-    assert "Warning: after pretrain_256, Overall changed by -3.67" in done.stdout
+    assert "warning: evaluation/pretrain_256/edits: since alignment, Overall changed by -3.67" in done.stdout
+    assert re.search(
+        r"\n  edits: Overall 1.00 .*; 1 of 4 images have no score; judge: .*; not comp", done.stdout
+    )
+    assert re.search(r"\nt2i +60 +\d+ +\d+ +0 +t2i/captioned", done.stdout)
+    assert "run the rest: " in done.stdout
     with begin(str(copy), None).open_instance() as instance, open_site(str(copy), instance) as site:
         check = dg.AssetCheckKey(dg.AssetKey(["evaluation", "pretrain_256", "edits"]), "no_regression")
         verdict = instance.get_latest_asset_check_evaluation_record(check).evaluation
