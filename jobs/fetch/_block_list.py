@@ -9,10 +9,11 @@ import sqlite3
 import weakref
 import zlib
 from collections.abc import Callable, Iterator
-from contextlib import closing
+from contextlib import closing, suppress
 from functools import partial
 from pathlib import Path
 
+from nextscale.infra._notices import Notice, warn
 from nextscale.infra._terminal import printable
 from nextscale.infra.errors import UserError
 from nextscale.infra.manifest import digest
@@ -60,6 +61,18 @@ class BlockList:
         """What follows the prefix in the entries that have it."""
         query = "select entry from entries where entry between ? and ?"
         return (one[len(prefix) :] for (one,) in self._index.execute(query, (prefix, f"{prefix}\U0010ffff")))
+
+
+def warn_if_empty(path: str, parse: Parse) -> None:
+    """Warn of a list without entries, as a failed download leaves one. Only its first entry is read.
+
+    Raises:
+        UserError: it is malformed up to there.
+    """
+    place = Path(path).expanduser()
+    with suppress(OSError):  # `BlockList` reports that, on the machines that need the list
+        if place.exists() and next(_entries(place, parse), None) is None:
+            warn(Notice(f"{path}: the block list has no entries, so it blocks nothing. Check its download"))
 
 
 def _write_index(index: Path, entries: Iterator[str]) -> None:

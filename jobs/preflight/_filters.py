@@ -12,7 +12,7 @@ from nextscale.jobs.curate._faces.detect import detector
 from nextscale.jobs.curate._faces.settings import Blurring
 from nextscale.jobs.curate.scores._builtin_settings import Hashes, Licences, Overlap, _Classifier
 from nextscale.jobs.curate.scores.settings import PerRecordSettings, Score, score_name
-from nextscale.jobs.fetch._block_list import BlockList
+from nextscale.jobs.fetch._block_list import BlockList, Parse, warn_if_empty
 from nextscale.jobs.recipe import Recipe
 from nextscale.jobs.sources.settings import FetchSettings, Mix, UrlSource
 
@@ -20,23 +20,23 @@ from nextscale.jobs.sources.settings import FetchSettings, Mix, UrlSource
 def filter_checks(
     recipe: Recipe, jobs: Mapping[str, BaseModel], runs_here: bool
 ) -> Iterator[Callable[[], object]]:
-    """Checks that raise `UserError`; see `fit_checks`. A list is read only where its index will be used."""
+    """Checks that raise `UserError`; see `fit_checks`. A list is indexed only where it will be used."""
     for key, settings in jobs.items():
         options = settings.plugin._builtin if isinstance(settings, PerRecordSettings) else None
         if isinstance(options, _Classifier):
             from nextscale.jobs.curate.scores._classifier import forbidden_positions
 
             yield partial(forbidden_positions, options.model, options.forbidden, options.allowed)
-        if isinstance(options, Hashes) and runs_here:
+        if isinstance(options, Hashes):
             from nextscale.jobs.curate.scores._hashes import hashes_in
 
-            yield partial(BlockList, options.path, hashes_in)
+            yield from _list_checks(options.path, hashes_in, runs_here)
         if key.startswith("t2i/") and _keeps_images_out(options):
             yield partial(_warn_of_other_families, recipe, str(score_name(key)))
         if isinstance(settings, Blurring) and settings.blur_faces and runs_here:
             yield partial(detector, settings.blur_faces)
-        if isinstance(settings, FetchSettings) and runs_here:
-            yield from _domain_lists(settings)
+        if isinstance(settings, FetchSettings):
+            yield from _domain_lists(settings, runs_here)
 
 
 def _keeps_images_out(options: object) -> bool:
@@ -45,13 +45,19 @@ def _keeps_images_out(options: object) -> bool:
     return isinstance(options, _Classifier | Hashes | Overlap)
 
 
-def _domain_lists(settings: FetchSettings) -> Iterator[Callable[[], object]]:
+def _list_checks(path: str, parse: Parse, runs_here: bool) -> Iterator[Callable[[], object]]:
+    if runs_here:
+        yield partial(BlockList, path, parse)
+    yield partial(warn_if_empty, path, parse)
+
+
+def _domain_lists(settings: FetchSettings, runs_here: bool) -> Iterator[Callable[[], object]]:
     source = settings.source
     for part in source.parts.values() if isinstance(source, Mix) else (source,):
         if isinstance(part, UrlSource) and part.fetch.blocked_domains:
-            from nextscale.jobs.fetch._domains import BlockedDomains
+            from nextscale.jobs.fetch._domains import domains_in
 
-            yield partial(BlockedDomains, part.fetch.blocked_domains)
+            yield from _list_checks(part.fetch.blocked_domains, domains_in, runs_here)
 
 
 def _warn_of_other_families(recipe: Recipe, name: str) -> None:
