@@ -40,4 +40,7 @@ def _index(name: str, dataset: Dataset | None) -> JobAsset:
         settings=lambda *_: IndexSettings(dataset=dataset),
         description=f"The prompts of {name} and the hashes of its images, for decontamination.",
         checks=(INTACT,),
+        # Only the reading of datasets has changed.
+        version="2" if dataset else "1",
+        corrections={"2": "images in base64, in nested columns or in files were ignored"} if dataset else {},
     )

@@ -159,13 +159,15 @@ def json_lines(path: Path) -> list[Any]:
     return [json.loads(line) for line in split_lines(decode_file(path.read_bytes())) if line.strip()]
 
 
+def _dataset_folder(dataset: str) -> Path:
+    if (folder := Path(dataset).expanduser()).is_dir():
+        return folder
+    return Path(snapshot_download(dataset, repo_type="dataset", allow_patterns=["*.parquet", "*.arrow"]))
+
+
 def dataset_rows(dataset: str) -> Iterator[dict[str, Any]]:
     """The rows of a Hugging Face dataset in Parquet or Arrow files: a folder, or a name on the hub."""
-    folder = Path(dataset).expanduser()
-    if not folder.is_dir():
-        folder = Path(
-            snapshot_download(dataset, repo_type="dataset", allow_patterns=["*.parquet", "*.arrow"])
-        )
+    folder = _dataset_folder(dataset)
     for path in sorted(folder.rglob("*.parquet")) or sorted(folder.rglob("data-*.arrow")):
         is_parquet = path.suffix == ".parquet"
         for batch in pq.ParquetFile(path).iter_batches(16) if is_parquet else pa.ipc.open_stream(path):

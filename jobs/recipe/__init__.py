@@ -242,10 +242,13 @@ class Recipe(Section):
 
     @model_validator(mode="after")
     def _overlap_has_benchmarks(self) -> Self:
+        known: dict[str, Dataset | None] = {}
         for family, section in self.curation:
             for name, score in getattr(section, "scores", {}).items():
                 try:
-                    self._compared_with(score)
+                    for key, dataset in self._compared_with(score).items():
+                        if known.setdefault(key, dataset) != dataset:  # all scores share `index/<key>`
+                            raise ValueError(f"another score has another dataset {key!r}. Rename one")
                 except ValueError as error:
                     raise ValueError(f"curation.{family}.scores.{name}.options: {error}") from None
         return self

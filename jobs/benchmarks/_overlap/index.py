@@ -9,15 +9,17 @@ import pyarrow as pa
 from PIL import ImageOps
 
 from nextscale.infra import storage
+from nextscale.infra._terminal import printable
 from nextscale.infra.catalogue import Counts
 from nextscale.infra.errors import UserError
 from nextscale.infra.job import JobSpec, commit
 from nextscale.infra.manifest import Manifest, Output
 from nextscale.infra.reporter import Reporter
+from nextscale.jobs.benchmarks._overlap._cells import MissingImageError, images_in
 from nextscale.jobs.benchmarks._overlap.images import FIELDS, look_of
 from nextscale.jobs.benchmarks._overlap.settings import Dataset, IndexSettings
 from nextscale.jobs.benchmarks.prompts import read_prompts
-from nextscale.jobs.benchmarks.suite import dataset_rows
+from nextscale.jobs.benchmarks.suite import _dataset_folder, dataset_rows
 from nextscale.jobs.curate.pictures.measures import SCORE_SIDE
 from nextscale.jobs.media.images import DecodeError, decode_reduced
 from nextscale.jobs.sources.files import one_line
@@ -26,6 +28,8 @@ FILE = "data/index.parquet"
 
 _SCHEMA = pa.schema([("item", pa.string()), ("prompt", pa.string()), *FIELDS])
 """A row for each prompt, for each image, and for its mirror image."""
+
+_ONLY_PROMPTS = "set this dataset's `images: false` to compare only prompts"
 
 _Item = tuple[str, str, list[bytes]]
 """Its id, prompt and image files."""
@@ -65,23 +69,23 @@ def _of_prompts(spec: JobSpec[IndexSettings]) -> Iterator[_Item]:
 
 
 def _of_dataset(dataset: Dataset) -> Iterator[_Item]:
-    column = dataset.text_column
+    column, number, has_images = dataset.text_column, -1, False
     try:
-        for number, row in enumerate(dataset_rows(dataset.path)):
+        folder = _dataset_folder(dataset.path)
+        for number, row in enumerate(dataset_rows(str(folder))):
             if column and column not in row:
                 fix = f"Set `text_column` to null or one of {', '.join(row)}"
                 raise UserError(f"has no column {column!r}", dataset.path, fix)
-            prompt = str(row[column] or "") if column else ""
-            yield f"row {number}", prompt, [data for value in row.values() for data in _images(value)]
+            files = images_in(row, folder) if dataset.images else []
+            has_images |= bool(files)
+            yield f"row {number}", str(row[column] or "") if column else "", files
+    except MissingImageError as error:
+        what = printable(f"row {number} names the image {str(error)[:200]!r}, which is not in its folder")
+        fix = f"Name a folder that has it at this relative path, or {_ONLY_PROMPTS}"
+        raise UserError(what, dataset.path, fix) from error
     except (OSError, ValueError) as error:
         what = f"cannot be read ({type(error).__name__}: {one_line(error)})"
         raise UserError(what, dataset.path, "Download the dataset, and name its folder") from error
-
-
-def _images(value: Any) -> list[bytes]:
-    """The files in a cell, as `datasets` stores images."""
-    if isinstance(value, list):
-        return [data for one in value for data in _images(one)]
-    if isinstance(value, dict) and value.keys() == {"bytes", "path"}:
-        return [value["bytes"] or b""]
-    return [value] if isinstance(value, bytes) else []
+    if dataset.images and number >= 0 and not has_images:
+        fix = f"Use a copy with images as bytes, base64 or relative paths, or {_ONLY_PROMPTS}"
+        raise UserError("no column has images", dataset.path, fix)

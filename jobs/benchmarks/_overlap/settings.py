@@ -17,6 +17,8 @@ class Dataset(Section):
     """A folder, or a name on Hugging Face, from where all its splits are downloaded."""
     text_column: str | None = "question"
     """The column with the prompts; null: only images count."""
+    images: bool = True
+    """False for a dataset without images, or whose images you lack: only prompts count."""
 
 
 class IndexSettings(Section):

@@ -1,5 +1,6 @@
 """Decontamination: which texts and images overlap a benchmark, and that no benchmark is left out unasked."""
 
+import base64
 import io
 
 import numpy as np
@@ -13,12 +14,15 @@ from nextscale.infra.job import JobSpec
 from nextscale.infra.manifest import read_table
 from nextscale.infra.reporter import SilentReporter
 from nextscale.jobs.benchmarks._overlap import index
+from nextscale.jobs.benchmarks._overlap._cells import images_in
 from nextscale.jobs.benchmarks._overlap.images import looks_of, original_of, reduced
 from nextscale.jobs.benchmarks._overlap.settings import Dataset, IndexSettings
 from nextscale.jobs.benchmarks._overlap.texts import PromptIndex
 from nextscale.jobs.benchmarks.settings import Benchmark, LmmsEval
 from nextscale.jobs.curate.pictures.looks import Looks
 from nextscale.jobs.curate.scores._builtin_settings import Overlap
+from nextscale.jobs.recipe import read_recipe
+from nextscale.pipelines.workspace.home import SHIPPED
 
 LONG = "An old lighthouse stands on a cliff while three gulls circle above the grey sea below"
 PROMPTS = PromptIndex(["a photo of a dog", LONG, "Yes", "一只橘色的猫坐在窗台上看雨", "", "..."], 8)
@@ -81,17 +85,74 @@ def test_copies_of_a_datasets_images_are_found_and_other_images_are_not(tmp_path
     ]
 
 
+def text_of(data):
+    return base64.b64encode(data).decode()
+
+
+@pytest.mark.parametrize("kind", ["JPEG", "PNG", "GIF", "WEBP", "TIFF", "BMP", "AVIF"])
+def test_images_are_found_in_every_form(tmp_path, kind):
+    data = encoded(image(0).resize((16, 12)), kind)
+    text = text_of(data)
+    (tmp_path / "my images").mkdir()
+    (tmp_path / "my images/a.PNG").write_bytes(data)
+    forms = [
+        text,
+        text.encode(),
+        base64.encodebytes(data).decode(),
+        base64.urlsafe_b64encode(data).decode().rstrip("="),
+        [{"type": "image_url", "image_url": {"url": f"data:image/png;base64,{text}"}}],
+        {"bytes": data, "path": "elsewhere.png", "width": 16},
+        {"bytes": None, "path": "my images/a.PNG"},
+        "my images/a.PNG",
+    ]
+    for form in forms:
+        assert images_in({"question": LONG, "hash": "ab" * 32, "cell": form}, tmp_path) == [data]
+    assert images_in({"cell": str([text, text]), "id": "cats/0020.png"}, tmp_path) == [data, data]
+
+
+def test_a_column_of_base64_gives_the_same_index(tmp_path):
+    data = encoded(image(0), "JPEG")
+    tables = []
+    for name, cell in {"bytes": data, "base64": text_of(data)}.items():
+        (tmp_path / name).mkdir()
+        tables.append(indexed(tmp_path / name, [{"question": "?", "image": cell}]))
+    assert len(tables[0]) == 3
+    assert tables[0].equals(tables[1])
+
+
 @pytest.mark.parametrize(
     ("rows", "message"),
     [
         ([], "has no prompts and no images"),
         ([{"query": "?"}], "has no column 'question'.*one of query"),
-        ([{"question": "?", "image": {"bytes": None, "path": "a.png"}}], "an image of row 0 cannot be used"),
+        ([{"question": "?", "image": {"bytes": None, "path": "a.png"}}], "row 0 names the image 'a.png'"),
+        ([{"question": "?", "image": "https://example.test/a.jpg?s=1"}], "names the image 'https://"),
+        ([{"question": "?", "image": "../outside.png"}], "not in its folder"),
+        ([{"question": "?", "image": b"\xff", "more": {"bytes": None, "path": "b"}}], "names the image 'b'"),
+        ([{"question": "?", "image": text_of(encoded(image(0)))[:101]}], "an image of row 0 cannot be used"),
+        ([{"question": "?", "image_id": "17"}], "no column has images.*`images: false`"),
     ],
 )
 def test_a_dataset_that_cannot_be_compared_with_is_refused(tmp_path, rows, message):
+    image(0).save(tmp_path / "outside.png")
+    (folder := tmp_path / "dataset").mkdir()
     with pytest.raises(UserError, match=message):
-        indexed(tmp_path, rows)
+        indexed(folder, rows)
+    if rows and "question" in rows[0]:
+        assert indexed(folder, rows, images=False)["prompt"].to_pylist() == ["?"]
+
+
+def test_a_name_means_one_dataset_in_all_families():
+    def score(family, path):
+        options = f"{{datasets: {{mine: {{path: {path}}}}}}}"
+        return f"curation.{family}.scores.seen={{target: 'builtin:benchmarks', options: {options}}}"
+
+    def recipe(other):
+        return read_recipe(str(SHIPPED / "demo.yaml"), [score("t2i", "a/a"), score("edit", other)])
+
+    assert "seen" in recipe("a/a").curation.edit.scores
+    with pytest.raises(UserError, match="another dataset 'mine'"):
+        recipe("b/b")
 
 
 BENCHMARKS = {
