@@ -68,7 +68,7 @@ def bar_chart(
     return encode_figure(figure)
 
 
-def funnel(stages: Sequence[FunnelStage], title: str = "Records kept by each stage") -> bytes:
+def funnel(stages: Sequence[FunnelStage], title: str = "What each stage kept") -> bytes:
     """A bar for each stage: kept, then rejected, with the most frequent reasons below it."""
     figure = new_figure(_WIDTH, 1.0 + 0.62 * max(1, len(stages)))
     axes = figure.add_subplot()
