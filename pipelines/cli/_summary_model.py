@@ -103,7 +103,7 @@ def _training(figures: Mapping[str, Any]) -> str:
     for name, title in (titles or {"loss": "loss", "loss/held_out": "held-out loss"}).items():
         ends = dict.fromkeys(f"{means[name]:.2f}" for means in (first, last) if name in means)
         parts += [f"{title} {' to '.join(ends)}"] if ends else []
-    return ", ".join([f"training: {figures['steps']:,} steps", *parts])
+    return ", ".join([f"training: {figures['steps']:,} step{'s' * (figures['steps'] != 1)}", *parts])
 
 
 def _accuracy(figures: Mapping[str, Any]) -> str:
