@@ -9,7 +9,6 @@ from typing import TYPE_CHECKING, Any
 
 from nextscale.infra import storage
 from nextscale.infra.manifest import Output, read_manifest, read_table
-from nextscale.jobs.evaluate._report import _ROWS, HELD_OUT, OWN, TRAINING
 from nextscale.pipelines.api._commands import shortened
 from nextscale.pipelines.api._first_samples import sample_grid_of
 from nextscale.pipelines.workspace._stored_model import _SHOWN_DIGITS
@@ -87,7 +86,9 @@ def tokenizer_lines(outputs: Sequence[StageResult]) -> Iterator[str]:
     """The PSNR and the reconstructions of the image tokenizer, if it was evaluated."""
     for folder in (one.folder for one in outputs if one.asset == "evaluation/tokenizer"):
         figures = read_manifest(folder).metadata
-        levels = next((figures[stage] for stage in ("decoder", "joint", "pixel") if stage in figures), {})
+        levels: dict[str, Any] = next(
+            (figures[stage] for stage in ("decoder", "joint", "pixel") if stage in figures), {}
+        )
         scores = [f"{row['psnr']:.1f} dB at level {name}" for name, row in levels.items() if row.get("psnr")]
         if scores:
             yield f"tokenizer: PSNR {', '.join(scores)}"
@@ -115,6 +116,8 @@ def _accuracy(figures: Mapping[str, Any]) -> str:
 
 def _metrics(figures: Mapping[str, Any]) -> str:
     """Those of the held-out captions; a small data set may have none."""
+    from nextscale.jobs.evaluate._report import _ROWS, HELD_OUT, OWN, TRAINING
+
     sets = {HELD_OUT: "held-out captions", TRAINING: "training captions", OWN: "your prompts"}
     for name, prompts in sets.items():
         scores = figures["scores"].get(name) or {}
