@@ -9,7 +9,8 @@ brute-force  the million hashes, each against all of earlier drops; needs `pip i
 
 Drop after drop, each does what `t2i/deduplicated` does for the search: it extends the index, looks up its
 images, reads and compares the candidates, and publishes its looks. Catalogues and sheets are left out, and
-making up the data is not counted. Each size has its own process with one thread.
+making up the data is not counted. Each size has its own process with one thread. The sizes take turns, drop
+by drop, so that all run from start to end, and a change in the machine's speed does not enter their ratios.
 """
 
 from __future__ import annotations
@@ -19,14 +20,16 @@ import os
 import re
 import sys
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, MutableMapping
 from concurrent.futures import ProcessPoolExecutor
 from contextlib import contextmanager
+from dataclasses import dataclass
 from functools import partial
 from itertools import pairwise
 from multiprocessing import get_context
 from pathlib import Path
 from tempfile import TemporaryDirectory
+from threading import Condition
 from typing import Any
 
 import numpy as np
@@ -74,21 +77,22 @@ def main() -> None:
 class Home:
     """Drops that are searched and published in turn, and the CPU time of that."""
 
-    def __init__(self, folder: str) -> None:
-        self.folder, self.cache = folder, f"{folder}/cache"
+    def __init__(self, folder: str, wait: Callable[[int], None]) -> None:
+        """`wait` gets the number of images of the next drop, and returns when it is that drop's turn."""
+        self.folder, self.cache, self._wait = folder, f"{folder}/cache", wait
         self.drops: list[str] = []
         self.seconds: list[float] = []
 
     def by_hash(self, looks: pa.Table) -> dict[int, int]:
         """Add a drop; return the sample id of each row's copy."""
-        with self._next() as (output, files):
+        with self._next(len(looks)) as (output, files):
             found = find_copies(Looks.of(looks), self.drops, Duplicates(), SilentReporter(), self.cache)
             files.append(output.publish_table(LOOKS, _without(looks, [*found]), GROUP_ROWS))
         return {row: id_ for row, (id_, _) in found.items()}
 
     def by_embedding(self, ids: Hashes, vectors_ND: npt.NDArray[np.float16]) -> dict[int, int]:
         """The same by embedding."""
-        with self._next() as (output, files):
+        with self._next(len(ids)) as (output, files):
             own = Embedded.after(self.drops, vectors_ND)
             found = find_similar(own, self.drops, SIMILARITY, SilentReporter(), self.cache)
             looks = _without(own.added_to(pa.table({"sample_id": ids})), [*found])
@@ -96,12 +100,37 @@ class Home:
         return {row: id_ for row, ((id_, _), _) in found.items()}
 
     @contextmanager
-    def _next(self) -> Iterator[tuple[Output, list[FileEntry]]]:
+    def _next(self, images: int) -> Iterator[tuple[Output, list[FileEntry]]]:
+        self._wait(images)
         name, start, files = str(len(self.drops)), time.process_time(), list[FileEntry]()
         yield (output := Output(f"{self.folder}/{name}")), files
         output.commit(Manifest(asset="", partition=name, fingerprint="", files=tuple(files), counts=Counts()))
         self.drops.append(output.uri)
         self.seconds.append(time.process_time() - start)
+
+
+@dataclass
+class Turns:
+    """Lets one process work at a time: that of the size which is least advanced."""
+
+    changed: Condition
+    images: MutableMapping[int, int]
+    """By size: those that are done, or in the drop that is next."""
+
+    def wait(self, size: int, images: int) -> None:
+        """End the last turn of a size, and wait for its next."""
+        with self.changed:
+            self.images[size] += images
+            self.changed.notify_all()
+            self.changed.wait_for(
+                lambda: size == min(self.images.items(), key=lambda one: one[1] / one[0])[0]
+            )
+
+    def leave(self, size: int) -> None:
+        """End the last turn of a size."""
+        with self.changed:
+            del self.images[size]
+            self.changed.notify_all()
 
 
 def _without(table: pa.Table, rows: list[int]) -> pa.Table:
@@ -110,19 +139,21 @@ def _without(table: pa.Table, rows: list[int]) -> pa.Table:
 
 def growth(search: Callable[[Home, int], Figures], *sizes: int) -> Figures:
     """The figures of each size, and the ratio of its time to that of the size before."""
-    figures = {}
-    for size in sizes:
-        with ProcessPoolExecutor(1, get_context("spawn")) as process:
-            figures[str(size)] = process.submit(_measure, search, size).result()
-        print(size, figures[str(size)], flush=True)
+    spawn = get_context("spawn")
+    with spawn.Manager() as shared, ProcessPoolExecutor(len(sizes), spawn, max_tasks_per_child=1) as pool:
+        turns = Turns(shared.Condition(), shared.dict(dict.fromkeys(sizes, 0)))
+        figures = dict(zip(map(str, sizes), pool.map(partial(_measure, search, turns), sizes), strict=True))
     for smaller, larger in pairwise(figures.values()):
         larger["ratio"] = round(larger["cpu_seconds"] / smaller["cpu_seconds"], 1)
     return figures
 
 
-def _measure(search: Callable[[Home, int], Figures], size: int) -> Figures:
+def _measure(search: Callable[[Home, int], Figures], turns: Turns, size: int) -> Figures:
     with TemporaryDirectory() as folder:
-        own = search(home := Home(folder), size)
+        try:
+            own = search(home := Home(folder, partial(turns.wait, size)), size)
+        finally:
+            turns.leave(size)
         stored = sum(file.stat().st_size for file in Path(home.cache).rglob("*") if file.is_file())
     return own | {
         "drops": len(home.drops),
