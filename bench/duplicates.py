@@ -17,7 +17,6 @@ from __future__ import annotations
 
 import math
 import os
-import re
 import sys
 import time
 from collections.abc import Callable, Iterator, MutableMapping
@@ -35,7 +34,7 @@ from typing import Any
 import numpy as np
 import numpy.typing as npt
 import pyarrow as pa
-from harness import write_result
+from harness import peak_mib, write_result
 
 from nextscale.infra.catalogue import Counts
 from nextscale.infra.manifest import FileEntry, Manifest, Output
@@ -159,7 +158,7 @@ def _measure(search: Callable[[Home, int], Figures], turns: Turns, size: int) ->
         "drops": len(home.drops),
         "cpu_seconds": round(sum(home.seconds), 2),
         "median_drop_seconds": round(float(np.median(home.seconds[len(home.seconds) // 2 :])), 3),
-        "peak_mib": int(re.findall(r"VmHWM:\s*(\d+)", Path("/proc/self/status").read_text())[0]) >> 10,
+        "peak_mib": peak_mib(),
         "cache_mib": stored >> 20,
     }
 

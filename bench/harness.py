@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import os
 import platform
+import re
 import statistics
 import subprocess
 import time
@@ -53,6 +54,11 @@ def timed(call: Call, device: str) -> float:
 
         torch.cuda.synchronize()
     return time.perf_counter() - start
+
+
+def peak_mib() -> int:
+    """Peak resident memory of this process. Unlike `ru_maxrss`, it does not start at the parent's."""
+    return int(re.findall(r"VmHWM:\s*(\d+)", Path("/proc/self/status").read_text())[0]) >> 10
 
 
 def hardware() -> dict[str, Any]:

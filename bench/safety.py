@@ -13,7 +13,6 @@ import io
 import json
 import os
 import random
-import resource
 import tempfile
 import time
 from collections.abc import Callable, Sequence
@@ -23,7 +22,7 @@ from pathlib import Path
 from typing import Any
 
 import huggingface_hub.constants
-from harness import RESULTS, write_result
+from harness import RESULTS, peak_mib, write_result
 from PIL import Image, ImageDraw, ImageFont, ImageOps
 
 from nextscale.jobs.curate._faces.blur import blur
@@ -134,7 +133,7 @@ def _search(path: str) -> Figures:
     return {
         "index_cpu_seconds": round(indexed - start, 1),
         "file_cpu_microseconds": round((time.process_time() - indexed) * 100),
-        "peak_mib": resource.getrusage(resource.RUSAGE_SELF).ru_maxrss >> 10,
+        "peak_mib": peak_mib(),
         "index_mib": sum(one.stat().st_size for one in Path(path).parent.rglob("*.sqlite")) >> 20,
     }
 
