@@ -25,13 +25,15 @@ def main() -> None:
     """Write `<recipe>-cpu.json`, and `<recipe>.png` with the named curves of every stage side by side."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
     parser.add_argument("home")
-    parser.add_argument("--curves", nargs="+", default=["image loss"])
+    parser.add_argument("--curves", nargs="*", default=["image loss"], help="without names: no image")
     options = parser.parse_args()
     workspace = resume(options.home)
     found, name = compare(workspace), workspace.recipe.name
     if unfinished := [variant for variant, one in found.variants.items() if one.finished != found.seeds]:
         parser.error(f"not finished: {', '.join(unfinished)}")
     write_result(name, found.as_json(), ["torch"])
+    if not options.curves:
+        return
     charts = [
         band_chart(found.curves_by_variant(asset, curve), f"{asset.removeprefix('training/')}: {curve}")
         for asset in found.curves
