@@ -1,5 +1,5 @@
 # yaml-language-server: $schema=recipe.schema.json
-# The paper's Figure 9 and Table 1 in small, with a published language model: two output heads instead of one,
+# The paper's Figure 9 and Table 1 at small scale, with a published language model: two output heads,
 # and a quarter of text in the mixture. It downloads 270 MB, and stores 15 models of 540 MB.
 #
 #     nextscale run --recipe ablation-backbone --home ./backbone

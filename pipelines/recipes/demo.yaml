@@ -10,7 +10,7 @@ format: 2        # whose defaults apply; keep it in a copy, and later releases r
 name: demo
 seed: 0          # for everything random: shuffles, corrections, initial weights
 
-# Where the pictures come from. `scenes` draws pictures of 1 to 4 coloured shapes, with captions. The content
+# Where the images come from. `scenes` renders images of 1 to 4 coloured shapes, with captions. The content
 # of every scene is known, so the trained model can be scored from the pixels it generates.
 # The other kinds are `folder`, `webdataset` and `parquet`; see folder.yaml.
 sources:
@@ -18,7 +18,7 @@ sources:
     kind: scenes
     count: 2000
     size: 64            # pixels per side
-    shard_records: 500  # pictures per shard: the unit of work for one worker
+    shard_records: 500  # images per shard: the unit of work for one worker
     drop_shards: 64     # shards per drop: the partition that you see and re-run
   edit:                 # pairs before and after an edit; one subset is of poor quality and gets rejected
     kind: scene_edits
@@ -31,7 +31,7 @@ sources:
     kind: scene_videos
     count: 48
     shard_records: 24
-  text:                 # texts about scenes; a tenth of them are worthless
+  text:                 # texts about scenes; a tenth of them are low-quality
     kind: scene_texts
     count: 1000
 
@@ -41,17 +41,17 @@ curation:
   t2i:
     filters:            # drawings are flatter than photos, so most limits are looser than the defaults
       min_side: 64
-      min_entropy: 0.27    # bits; rejects the emptiest pictures
-      min_sharpness: 10    # rejects the faintest pictures, such as yellow on white
-      max_border: 0.94     # rejects pictures with only one small shape in a corner
-      max_frame: 1         # off: a large square would look like a framed picture
+      min_entropy: 0.27    # bits; rejects the emptiest images
+      min_sharpness: 10    # rejects the faintest images, such as yellow on white
+      max_border: 0.94     # rejects images with only one small shape in a corner
+      max_frame: 1         # off: a large square would look like a framed image
     duplicates:
       max_distance: 2            # bits of the 64-bit perceptual hash
       max_colour_difference: 4   # steps of 0..255
     topics:
-      by: picture       # by the picture's embedding from the small encoder, trained on captions; or `caption`
+      by: picture       # by the image's embedding from the small encoder, trained on captions; or `caption`
       prompt: a {}      # template that makes a word read like a caption
-      taxonomy:         # words for each topic; the topic nearest to the picture wins
+      taxonomy:         # words for each topic; the topic nearest to the image wins
         crosses: [cross, crosses]
         stars: [star, stars]
         triangles: [triangle, triangles]
@@ -61,14 +61,14 @@ curation:
       max_share: 0.25   # no topic is more than a quarter of the result
     captions:
       min_characters: 3
-  understanding:        # the same pictures with questions and answers
-    rewritten: 0.4      # these are shares of the pictures; without a model, captions stay as they are
+  understanding:        # the same images with questions and answers
+    rewritten: 0.4      # these are shares of the images; without a model, captions stay as they are
     knowledge: 0.2      # questions about colours and counts, answered from the known content of a scene
-    inverted: 0.1       # the picture first, then its caption
+    inverted: 0.1       # the image first, then its caption
     text_rich: null     # scenes contain no text
   edit:
     filters: {}
-    synthetic:          # edits made from the curated pictures, for tasks that are rare in the source
+    synthetic:          # edits made from the curated images, for tasks that are rare in the source
       per_picture: 0.2
   subject:
     filters:
@@ -80,17 +80,17 @@ curation:
     max_similarity: 0.999
     min_similarity: 0.2
   video:
-    filters:            # 1 keeps all; by default, only the best looking and the sharpest clips are kept
+    filters:            # 1 keeps all; by default, clips are ranked by aesthetics and sharpness
       max_looks_rank: 1
       max_clarity_rank: 1
   text:
     filters:
       min_words: 30
-  thinking:             # riddles about the same pictures, and the reasoning that solves them before drawing
+  thinking:             # riddles about the same images, and the chain of thought that solves them
     share: 0.2
 
-# Resolution levels: the token grids of a picture, coarse to fine. The finest grid of `demo` has 8x8 cells of
-# 8x8 pixels, so a picture of 64x64 pixels takes 130 tokens; at half the size, in `small`, it takes 30. The
+# Resolution levels: the token grids of an image, coarse to fine. The finest grid of `demo` has 8x8 cells of
+# 8x8 pixels, so an image of 64x64 pixels takes 130 tokens; at half the size, in `small`, it takes 30. The
 # tokenizer and each stage name their level.
 levels:
   small:
@@ -101,8 +101,8 @@ levels:
     cell: 8             # pixels per cell of the finest grid
     max_frames: 2       # of a video; more would not fit into a pack
 
-# The image tokenizer: turns pictures into codebook indices and back. It is trained in three stages, after a
-# small encoder that learns from the captions what pictures mean.
+# The image tokenizer: turns images into codebook indices and back. It is trained in three stages, after a
+# small encoder that learns image semantics from the captions.
 # `start_from: builtin/...` continues from the model that comes with nextscale, so a few steps are enough.
 # `nextscale demo --from-scratch` starts from new weights instead, with more steps and higher learning rates.
 # `--set tokenizer.pretrained=builtin` uses that tokenizer as it is, without any training.
@@ -114,9 +114,9 @@ tokenizer:
   checkpoint_every: 200 # a killed run continues from the last checkpoint
   losses:
     perceptual: 0       # off: LPIPS needs VGG-16's weights, which would have to be downloaded
-  min_psnr: 20          # decibels on held-out pictures; below this, later steps do not start
+  min_psnr: 20          # decibels on held-out images; below this, later steps do not start
   min_codebook_use: 0.5
-  semantic:             # learns which pictures and captions belong together
+  semantic:             # learns to match images and captions
     start_from: builtin/semantic
     steps: 15
     batch_size: 64
@@ -144,21 +144,21 @@ tokenizer:
 tokens:
   self_correction:
     # The paper corrects 60% of the tokens, among the 50 nearest of 32,768 codes, and trains on billions of
-    # pictures. Corrected tokens are harder to predict, so this short run uses few of them.
-    probability: 1.0    # of the pictures
+    # images. Corrected tokens are harder to predict, so this short run uses few of them.
+    probability: 1.0    # of the images
     share: 0.1          # of each scale's tokens
     top_k: 2            # number of nearest codes to sample from
 
-# The transformer, which reads text and generates pictures scale by scale.
+# The transformer, which reads text and generates images scale by scale.
 model:
   preset: tiny
   # The input of each scale is the sum of all coarser scales. With the paper's `residual`, the model must
   # collect these through attention, which takes longer to learn than the demo runs.
   input_features: accumulated
 
-# Training stages: the paper's, in small. Each starts from the one before.
+# Training stages: the paper's, scaled down. Each starts from the one before.
 stages:
-  alignment:            # trains only the new weights for pictures: connector, embeddings, output rows
+  alignment:            # trains only the new weights for images: connector, embeddings, output rows
     start_from: builtin/transformer
     dialogue: false     # as in pretraining; `sft` returns to the dialogues that this model knows
     level: small
@@ -171,7 +171,7 @@ stages:
     packing: &packing
       max_tokens: 320   # token cap of a pack; documents are packed by compute
       fill: 1.0
-  pretrain_256:         # trains all weights, on small pictures, which are cheap
+  pretrain_256:         # trains all weights, on small images, which are cheap
     level: small
     steps: 40
     packs_per_step: 2
@@ -195,7 +195,7 @@ stages:
     warmup_steps: 10
     scale_reweight: 0.5   # alpha in the paper's eq. 2: the few tokens of the coarse scales decide the layout
     packing: *packing
-  continued:            # the best-looking pictures, at a lower rate
+  continued:            # the images with the best aesthetic scores, at a lower rate
     level: demo
     steps: 20
     packs_per_step: 2
@@ -206,7 +206,7 @@ stages:
     warmup_steps: 0
     scale_reweight: 0.5
     packing: *packing
-  sft:                  # fine-tuning on dialogues, of which only answers are learnt
+  sft:                  # fine-tuning on dialogues, of which only answers count in the loss
     level: demo
     steps: 40
     packs_per_step: 2
@@ -214,35 +214,35 @@ stages:
     mixture:
       t2i: 0.9
       understanding: 0.05
-      thinking: 0.05    # riddles, solved before the picture is drawn
+      thinking: 0.05    # riddles, solved before the image is generated
     dialogue: true
-    keep_every: 20      # the fixed prompts are also drawn after so many steps
+    keep_every: 20      # the evaluation also samples the checkpoints of these steps
     learning_rate: 2e-4
     warmup_steps: 0
     scale_reweight: 0.5
     packing: *packing
 
-# Reinforcement learning (GRPO): the model draws each prompt several times, and learns from the better pictures.
+# Reinforcement learning (GRPO): the model samples each prompt several times, and learns from the best.
 reinforcement:
   level: demo
   steps: 8
   prompts_per_step: 4
-  scales: 4             # only the first scales learn, in an adapter; they decide what is drawn where
+  scales: 4             # only the first scales learn, in an adapter; they decide the layout
   learning_rate: 3e-4
   sampling: {guidance: 1, temperature: 0.8, final_temperature: 0.1}
   rewards:
     claims: {kind: scenes}   # the share of the prompt's claims that the pixels confirm
 
-# Fixed prompts, sampled after a stage. With `scenes`, each picture is scored against its prompt.
+# Fixed prompts, sampled after a stage. With `scenes`, each image is scored against its prompt.
 evaluation:
   stages: [sft, rl]
   prompts: scenes
   samples_per_prompt: 2
   sampling:
     guidance: 1.3           # weight of the prompt; 1 means no guidance
-    temperature: 0.8        # for the coarsest scale, which decides what is drawn where
+    temperature: 0.8        # for the coarsest scale, which decides the layout
     final_temperature: 0.1  # for the finest scale, which adds the details
 
 # Benchmarks, after the same stages. For GenEval, DPG, WISE and the others, see docs/benchmarks.md.
 benchmarks:
-  scenes: {kind: scenes, limit: 8, samples: 2}   # GenEval's protocol in the drawn world; 8 prompts of each kind
+  scenes: {kind: scenes, limit: 8, samples: 2}   # GenEval's protocol on scenes; 8 prompts of each kind

@@ -81,7 +81,7 @@ stages:
     packing: &packing
       max_tokens: 1536
       fill: 1.0
-  rare:                 # large batches: between two looks at a rare code, Adam pushes its logit down again
+  rare:                 # large batches: Adam pushes the logit of a rare code down between its occurrences
     level: emoji
     steps: 100
     packs_per_step: 8

@@ -1,5 +1,5 @@
 # yaml-language-server: $schema=recipe.schema.json
-# Teach one of our models your images: a folder of them, each with its caption in a .txt file of the same name.
+# Fine-tune a nextscale model on a folder of images, each with its caption in a .txt file of the same name.
 #
 #     nextscale run --recipe finetune --set model.pretrained=builtin --set sources.t2i.uri=./mine
 #     nextscale generate "a caption like yours" -o out.png
@@ -41,7 +41,7 @@ tokens:
     share: 0.1
     top_k: 2
 
-replay:                 # the model's own samples, so that it does not forget
+replay:                 # the model's own samples, against catastrophic forgetting
   share: 0.4            # of the tokens; 0 generates none
   images: 512
   # prompts: {path: ./old-prompts.txt}   # needed unless the model knows only shapes, as `builtin` does
@@ -63,5 +63,5 @@ stages:
 
 evaluation:
   stages: [finetune]
-  prompts: captions     # some of yours
+  prompts: captions     # a sample of your captions
   samples_per_prompt: 4

@@ -1,7 +1,7 @@
 # yaml-language-server: $schema=recipe.schema.json
-# Your own pictures: a folder of pictures, each with its caption in a .txt file of the same name.
+# Your own data: a folder of images, each with its caption in a .txt file of the same name.
 #
-#     pictures/bear.png      pictures/bear.txt      ("A brown bear, standing.")
+#     holiday/bear.png      holiday/bear.txt      ("A brown bear, standing.")
 #
 #     nextscale run --recipe folder --set sources.t2i.uri=./holiday
 #
@@ -25,24 +25,24 @@ sources:
     # Others: {kind: webdataset, uri: s3://bucket/tars} with key.jpg and key.txt in each tar;
     #         {kind: parquet, uri: ./tables, image_column: jpg, caption_column: caption};
     #         published datasets in their own schemas, and more families: see docs/sources.md
-  # video: {uri: ./videos}   # frames and texts in turn; add `video` to a stage's mixture
-  subject: t2i          # look for pairs of one subject in the same pictures, folder by folder
+  # video: {uri: ./videos}   # interleaved frames and text; add `video` to a stage's mixture
+  subject: t2i          # look for pairs of one subject in the same images, folder by folder
 
 curation:
   t2i:
     filters:
       max_bytes: 50_000_000      # both are checked before decoding,
-      max_pixels: 100_000_000    # since a small file can claim to be a huge picture
+      max_pixels: 100_000_000    # since a small file can claim to be a huge image
       min_side: 64               # level 256 needs up to 128, and a run warns; with enough data, use 256
       max_aspect: 4.0            # the schedules cover 1:4 to 4:1
-      min_entropy: 1.0           # bits; low for nearly solid pictures
-      min_sharpness: 5.0         # low for blurred pictures
+      min_entropy: 1.0           # bits; low for nearly solid images
+      min_sharpness: 5.0         # low for blurred images
       max_border: 0.6            # share of the area in a uniform border: screenshots, scans
       max_frame: 0.05            # share in bands along the sides: letterboxes, captions, watermarked frames
     duplicates:
       max_distance: 10
       max_colour_difference: 24
-    # Select by meaning and looks, with published models:
+    # Semantic deduplication and aesthetic filtering, with published models:
     # embedding:
     #   encoder: {kind: transformers, model: google/siglip-base-patch16-224}   # also for subjects
     #   aesthetic: {kind: laion, weights: sac+logos+ava1-l14-linearMSE.pth}
@@ -61,29 +61,29 @@ curation:
       max_share: 1.0             # 1 keeps everything; with 0.5, no topic is more than half of the result
                                  # or use `target`: `even` for equal topics, or a weight for each
     captions:
-      by: source               # or vlm: the model in the section `vlm` captions every picture
+      by: source               # or vlm: the model in the section `vlm` captions every image
       min_characters: 3
       max_characters: 2000
-  understanding:               # pictures followed by text about them; the numbers are shares of the pictures
+  understanding:               # images followed by text about them; the numbers are shares of the images
     rewritten: 0.5
     knowledge: 0.1             # needs a model; without one, these are rejected as no_answer
     inverted: 0.1
-    text_rich: {min_characters: 8}   # questions about text in pictures; null turns them off
+    text_rich: {min_characters: 8}   # questions about text in images; null turns them off
   edit:
-    synthetic:                 # edits made from the pictures: cut-outs are added, removed, recoloured, ...
+    synthetic:                 # edits made from the images: cut-outs are added, removed, recoloured, ...
       per_picture: 1.0
   subject:
     filters: {min_side: 64, max_border: 0.6}
     min_similarity: auto       # the encoder's own threshold
   video:                       # the defaults select from millions of web videos; these keep your own
     crop_bars: true            # letterboxes and pillarboxes
-    filters: {max_looks_rank: 1, max_clarity_rank: 1}   # 0.3 and 0.5 keep only the best looking and sharpest
+    filters: {max_looks_rank: 1, max_clarity_rank: 1}   # 0.3 and 0.5 keep only the most aesthetic and sharpest
     classes: {}                # by default, half of the clips with people are rejected
     source_scores: {min_aesthetic: null, min_clarity: null, min_motion: null}
-  # thinking: {share: 0.1}     # reasoning before the picture, for this share of them; needs a model
+  # thinking: {share: 0.1}     # reasoning before the image, for this share of them; needs a model
 
-# The model that answers questions about pictures. `source` uses none and keeps the captions as they are.
-# To caption the pictures that have no caption, also on a CPU:
+# The model that answers questions about images. `source` uses none and keeps the captions as they are.
+# To caption the images that have no caption, also on a CPU:
 #   {kind: transformers, model: HuggingFaceTB/SmolVLM-256M-Instruct}
 # For an OpenAI-compatible server, such as vLLM or SGLang:
 #   {kind: openai, base_url: http://127.0.0.1:8000/v1, model: ...}
@@ -102,7 +102,7 @@ levels:
 #   level: ["256", "512", "1024"]   # several at once, if `levels` has them
 #   batch_size: 256
 #   ema: 0.9999
-#   face_oversampling: 3          # show pictures with faces three times as often
+#   face_oversampling: 3          # show images with faces three times as often
 #   vgg16: ./vgg16-397923af.pth   # for the perceptual loss; if missing, torchvision downloads the file
 #   losses: {}                    # TokenFlow's weights
 #   semantic: {pretrained: google/siglip2-so400m-patch16-naflex}
@@ -117,7 +117,7 @@ tokenizer:
     perceptual: 0       # needs VGG-16's weights
   min_psnr: 14
   min_codebook_use: 0.02
-  semantic:             # a small encoder that learns from captions what pictures mean
+  semantic:             # a small encoder that learns image semantics from captions
     steps: 400
     batch_size: 32
     side: 96
@@ -153,7 +153,7 @@ stages:
     warmup_steps: 10
     checkpoint_every: 50
     packing:
-      max_tokens: 4096  # a picture of this level is about 900 tokens
+      max_tokens: 4096  # an image of this level is about 900 tokens
   pretrain_256:
     level: "256"
     steps: 1000

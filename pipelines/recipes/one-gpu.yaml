@@ -5,7 +5,7 @@
 #     nextscale plan --recipe one-gpu --set sources.t2i.uri=./mine --card RTX-4090
 #     nextscale run --recipe one-gpu --set sources.t2i.uri=./mine
 #
-# Both models are downloaded from Hugging Face. On a smaller card, `run` turns on what saves memory, or says
+# Both models are downloaded from Hugging Face. On a smaller GPU, `run` turns on what saves memory, or says
 # what to change: docs/planning.md. The language model knows no images at first, so it learns only what yours
 # show, and needs many. The rates and lengths are starting points: this recipe has not run on a GPU yet.
 
@@ -39,7 +39,7 @@ tokens:
 model:
   pretrained: Qwen/Qwen2.5-0.5B
   input_features: accumulated   # as VAR reads its codes
-  separate_heads: true          # codes need no logits of 152,000 words
+  separate_heads: true          # image codes need no logits over 152,000 text tokens
 
 stages:
   alignment:            # only the weights added for images
@@ -65,6 +65,6 @@ stages:
 
 evaluation:
   stages: [pretrain_256]
-  prompts: captions     # some of yours
+  prompts: captions     # a sample of your captions
   samples_per_prompt: 4
   sampling: {guidance: 3.0}

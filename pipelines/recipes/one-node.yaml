@@ -5,7 +5,7 @@
 #     nextscale plan --recipe one-node --set expected.t2i.count=1e7 --card H100
 #     nextscale run --recipe one-node --set sources.t2i.uri=/data/tars
 #
-# All models are downloaded from Hugging Face. On smaller cards, `run` turns on what saves memory, or says
+# All models are downloaded from Hugging Face. On smaller GPUs, `run` turns on what saves memory, or says
 # what to change: docs/planning.md. The rates and lengths are starting points: this recipe has not run on
 # GPUs yet.
 
@@ -43,7 +43,7 @@ tokens:
 model:
   pretrained: Qwen/Qwen2.5-1.5B
   input_features: accumulated   # as VAR and Switti read these codes
-  separate_heads: true          # codes need no logits of 152,000 words
+  separate_heads: true          # image codes need no logits over 152,000 text tokens
 
 stages:
   alignment:            # only the weights added for images
@@ -77,6 +77,6 @@ stages:
 
 evaluation:
   stages: [pretrain_256, pretrain_512]
-  prompts: captions     # some of yours
+  prompts: captions     # a sample of your captions
   samples_per_prompt: 4
   sampling: {guidance: 3.0}

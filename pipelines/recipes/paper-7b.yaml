@@ -1,5 +1,5 @@
 # yaml-language-server: $schema=recipe.schema.json
-# The paper's training: Qwen2.5-VL-7B learns to read and draw pictures, in the six stages of Table 2.
+# The paper's training: Qwen2.5-VL-7B learns to understand and generate images, in the six stages of Table 2.
 # A short side branch teaches it to reason before it generates (6.4).
 #
 #     nextscale plan --recipe paper-7b                             # what it takes
@@ -15,7 +15,7 @@ launcher: ray_jobs
 ray_address: http://127.0.0.1:8265
 device: cuda
 
-# Published datasets that the paper names, with pictures and texts as their authors list them (5.1 to 5.5).
+# Published datasets that the paper names, with images and texts as their authors list them (5.1 to 5.5).
 sources:
   t2i:
     kind: mix
@@ -110,8 +110,8 @@ curation:
           graphics: [a logo, a poster, a pattern]
           documents: [a page of text, a chart, a screenshot, a map]
     balance: {max_share: 0.3}         # ours
-    captions: {by: vlm}               # all pictures are captioned by a model
-  thinking: {share: 0.0005}         # about 1M triplets of instruction, reasoning and picture (6.4)
+    captions: {by: vlm}               # all images are captioned by a model
+  thinking: {share: 0.0005}         # about 1M triplets of instruction, reasoning and image (6.4)
 
 vlm: {kind: openai, base_url: "http://127.0.0.1:8000/v1", model: Qwen/Qwen2.5-VL-7B-Instruct}
 
@@ -122,10 +122,10 @@ levels:
 
 tokenizer:
   preset: nextflow
-  drops: [t2i-0000, t2i-0001, t2i-0002, t2i-0003]   # each worker lists their pictures: name some of every part
+  drops: [t2i-0000, t2i-0001, t2i-0002, t2i-0003]   # each worker lists their images: name some of every part
   level: ["256", "512", "1024"]
   batch_size: 256
-  workers: 8                          # micro-batches are as large as the cards allow
+  workers: 8                          # micro-batches are as large as the GPUs allow
   ema: 0.9999
   face_oversampling: 3                # ours
   semantic: {pretrained: google/siglip2-so400m-patch16-naflex}
@@ -153,7 +153,7 @@ stages:
     tokens: 0.01e12
     learning_rate: 1e-3
     packs_per_step: 1024
-    workers: 1024                      # frozen layers keep activations too: 80 GB cards turn checkpointing on
+    workers: 1024                      # frozen layers keep activations too: 80 GB GPUs turn checkpointing on
     packing: &packing {max_tokens: 32_768, held_out: 0.001}
   pretrain_256:
     level: "256"
@@ -196,7 +196,7 @@ stages:
     mixture: {text: 0.336, t2i: 0.461, edit: 0.152, subject: 0.051}                  # 47, 9, 1.5 + 0.5
     select:
       text: *prose
-      t2i: {min_aesthetic: 6}          # the best-looking pictures; the threshold is ours
+      t2i: {min_aesthetic: 6}          # the images with the best aesthetic scores; the threshold is ours
     tokens: 0.2e12
     learning_rate: 5e-5
     scale_reweight: 0.9
@@ -219,7 +219,7 @@ stages:
   sft:
     start_from: continued              # as in Table 2; remove this line to keep the reasoning
     level: "1024"
-    dialogue: true                     # with the text tokenizer's markers; only answers are learnt
+    dialogue: true                     # with the text tokenizer's markers; only answers count in the loss
     mixture: {text: 0.387, t2i: 0.512, edit: 0.076, subject: 0.026}                  # 5, 1, 0.075 + 0.025
     select:
       text: {sources: [chat]}
@@ -237,7 +237,7 @@ reinforcement:                         # 3.2.5 gives m = 8 and the weights of eq
   scale_reweight: 0.9
   prompts: {path: ./rl-prompts.jsonl}  # with GenEval's clauses
   rewards:
-    objects: {kind: http, url: "http://geneval:9000"}   # large judges run on GPUs of their own
+    objects: {kind: http, url: "http://geneval:9000"}   # large reward models run on GPUs of their own
     taste: {kind: http, url: "http://pickscore:9000", weight: 0}   # only measured
   steps: 1000
   prompts_per_step: 48

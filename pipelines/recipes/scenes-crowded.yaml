@@ -41,7 +41,7 @@ curation:
     duplicates:
       max_distance: 2
       max_colour_difference: 4
-  understanding:        # a picture, then its caption or answers about it
+  understanding:        # an image, then its caption or answers about it
     rewritten: 0
     knowledge: 0.1
     inverted: 0.9

@@ -39,7 +39,7 @@ curation:
     duplicates:
       max_distance: 2
       max_colour_difference: 4
-  understanding:        # a picture, then its caption or answers about it
+  understanding:        # an image, then its caption or answers about it
     rewritten: 0
     knowledge: 0.1
     inverted: 0.9
@@ -137,7 +137,7 @@ stages:
     scale_reweight: 1.0
     caption_dropout: 0.04
     checkpoint_every: 250
-    keep_every: 1000    # the evaluation shows what was drawn after so many steps
+    keep_every: 1000    # the evaluation also samples the checkpoints of these steps
     packing: *packing
 
 evaluation:

@@ -32,7 +32,7 @@ curation:
     duplicates:
       max_distance: 2
       max_colour_difference: 4
-  understanding:        # a picture, then its caption or answers about it
+  understanding:        # an image, then its caption or answers about it
     rewritten: 0
     knowledge: 0.1
     inverted: 0.9
@@ -56,7 +56,7 @@ levels:
     max_frames: 2
 
 # In a recipe of your own, write `tokenizer: {pretrained: builtin}`. These trainings change nothing; they stay
-# so that homes which began with this recipe keep their results.
+# so that homes created with this recipe keep their results.
 tokenizer:
   preset: scenes
   level: demo
@@ -100,7 +100,7 @@ stages:
     decay: 0.5
     scale_reweight: 0.5
     checkpoint_every: 250
-    keep_every: 1000    # the evaluation shows what was drawn after so many steps
+    keep_every: 1000    # the evaluation also samples the checkpoints of these steps
     packing:
       max_tokens: 1280
       fill: 1.0

@@ -1,6 +1,6 @@
 # yaml-language-server: $schema=recipe.schema.json
 # A small diffusion decoder for the codes of the model that comes with nextscale. It shows how the parts fit
-# together, but trains too briefly to draw as well as the tokenizer: see docs/diffusion.md.
+# together, but trains too briefly to decode as well as the tokenizer: see docs/diffusion.md.
 #
 #     nextscale run --recipe scenes-refine --select group:diffusion
 #
@@ -22,7 +22,7 @@ levels:
   demo: {schedule: [1, 2, 3, 4, 6, 8], cell: 8}
 
 # In a recipe of your own, write `tokenizer: {pretrained: builtin}`. These trainings change nothing; they stay
-# so that homes which began with this recipe keep their results.
+# so that homes created with this recipe keep their results.
 tokenizer:
   preset: scenes
   level: demo
@@ -37,7 +37,7 @@ tokenizer:
 diffusion:
   backbone: {kind: small}   # a new UNet on pixels; `unet` and `flux` start from published models
   level: demo
-  base: {steps: 4000, learning_rate: 2e-3}         # 64x64 pixels, as the tokenizer draws them
+  base: {steps: 4000, learning_rate: 2e-3}         # 64x64 pixels, as the tokenizer decodes them
   upsampling: {steps: 1000, learning_rate: 1e-3}   # 128x128, from the same codes
   sampling: {steps: 8}
 
@@ -58,6 +58,6 @@ stages:                 # one step that changes nothing, so that the home has a 
 
 evaluation:
   stages: [copy]
-  refine: true          # the diffusion decoder draws the pictures
+  refine: true          # the diffusion decoder generates the images
   samples_per_prompt: 1
   sampling: {guidance: 1.3, temperature: 0.8, final_temperature: 0.1}

@@ -1,5 +1,5 @@
 # yaml-language-server: $schema=recipe.schema.json
-# The last training of the model that comes with nextscale: stories, and two groups of shapes in one picture.
+# The last training of the model that comes with nextscale: stories, and two groups of shapes in one image.
 #
 #     nextscale run --recipe scenes-stories --home ./stories
 #     nextscale export --home ./stories -o my-model
@@ -30,7 +30,7 @@ curation:
     duplicates:
       max_distance: 2
       max_colour_difference: 4
-  understanding:        # a picture, then its caption or answers about it
+  understanding:        # an image, then its caption or answers about it
     rewritten: 0
     knowledge: 0.04
     inverted: 0.3
@@ -54,7 +54,7 @@ levels:
     max_frames: 3
 
 # In a recipe of your own, write `tokenizer: {pretrained: builtin}`. These trainings change nothing; they stay
-# so that homes which began with this recipe keep their results.
+# so that homes created with this recipe keep their results.
 tokenizer:
   preset: scenes
   level: demo
@@ -98,7 +98,7 @@ stages:
     decay: 0.5
     scale_reweight: 0.5
     checkpoint_every: 200
-    keep_every: 600     # the evaluation shows what was drawn after so many steps
+    keep_every: 600     # the evaluation also samples the checkpoints of these steps
     packing:
       max_tokens: 1280
       fill: 1.0

@@ -19,7 +19,7 @@ sources:
     kind: scene_edits
     count: 8000
     hold_out: true
-    seed: 1             # other scenes than the pictures above
+    seed: 1             # different scenes from the images above
     wrong: 0
   video:
     kind: scene_videos
@@ -38,7 +38,7 @@ curation:
     duplicates:
       max_distance: 2
       max_colour_difference: 4
-  understanding:        # a picture, then its caption or answers about it
+  understanding:        # an image, then its caption or answers about it
     rewritten: 0
     knowledge: 0.2
     inverted: 0.4
@@ -100,7 +100,7 @@ model:
   input_features: accumulated
 
 stages:
-  pretrain_256:         # small pictures: what is where
+  pretrain_256:         # low resolution: learns the layout
     level: small
     steps: 2000
     packs_per_step: 2
@@ -131,8 +131,8 @@ stages:
     checkpoint_every: 500
     packing:
       <<: *packing
-      repeats: {video: 5}   # few are worth keeping
-  sft:                  # dialogues, of which only answers are learnt
+      repeats: {video: 5}   # few checkpoints are worth keeping
+  sft:                  # dialogues, of which only answers count in the loss
     level: demo
     steps: 4000
     packs_per_step: 2
@@ -146,12 +146,12 @@ stages:
     dialogue: true
     learning_rate: 2e-3
     warmup_steps: 100
-    decay: 0            # the next stage goes on at the same rate
+    decay: 0            # the next stage continues at the same rate
     scale_reweight: 0.5
     checkpoint_every: 500
     packing:
       <<: *packing
-      repeats: {video: 5}   # few are worth keeping
+      repeats: {video: 5}   # few checkpoints are worth keeping
   tasks:                # the same with more edits and descriptions, which take longer to learn
     level: demo
     steps: 2600
@@ -170,7 +170,7 @@ stages:
     decay: 0.6          # more steps continue from before the decay
     scale_reweight: 0.5
     checkpoint_every: 500
-    keep_every: 1000    # the evaluation shows what was drawn after so many steps
+    keep_every: 1000    # the evaluation also samples the checkpoints of these steps
     packing:
       <<: *packing
       repeats: {video: 5, edit: 2}
