@@ -29,7 +29,7 @@ class Namespace:
     def __post_init__(self) -> None:
         for part in self.prefix:
             if not isinstance(part, str) or not re.fullmatch(r"\w+", part, re.ASCII):
-                raise UserError(f"{part!r} is no valid name", "key_prefix", "Use letters, digits and _")
+                raise UserError(f"{part!r} is not a valid name", "key_prefix", "Use letters, digits and _")
 
     def key(self, asset: str) -> dg.AssetKey:
         """An asset's key: `cats/t2i/filtered`."""

@@ -15,7 +15,7 @@ def require_bf16(machines: Sequence[Machine]) -> None:
         for gpu in machine.gpus:
             if not gpu.has_bf16:
                 what = f"its {gpu.name} has no bfloat16, which training needs (Ampere or later)"
-                fix = "Leave the card out with CUDA_VISIBLE_DEVICES, or set `device: cpu`"
+                fix = "Exclude this GPU with CUDA_VISIBLE_DEVICES, or set `device: cpu`"
                 raise UserError(what, f"node {machine.address}", fix)
 
 
@@ -29,8 +29,8 @@ def mixed_gpus(machines: Sequence[Machine]) -> str | None:
         return None
     kinds = "; ".join(f"{len(where)} x {kind} on {_some(where)}" for kind, where in places.items())
     return (
-        f"the GPUs differ: {kinds}. A training must fit the smallest and waits for the slowest. "
-        "Keep one kind with CUDA_VISIBLE_DEVICES where Ray starts"
+        f"the GPUs differ: {kinds}. Training must fit the smallest and waits for the slowest. "
+        "Select one kind with CUDA_VISIBLE_DEVICES where Ray starts"
     )
 
 
@@ -43,14 +43,14 @@ def transport_report(machines: Sequence[Machine]) -> list[str]:
     lines = []
     for transport, where in places.items():
         if transport.name == "TCP":
-            note = f", as {transport.detail}; that slows large trainings"
+            note = f", as {transport.detail}; that slows down training at scale"
         else:
             note = f" ({transport.detail})" + (f", but {transport.problem}" if transport.problem else "")
         advice = ". See docs/gpus.md#the-network" if transport.name == "TCP" or transport.problem else ""
         lines.append(f"NCCL on {_some(where)}: {transport.name}{note}{advice}")
     if len({transport.name for transport in places}) > 1:
         lines.append(
-            "NCCL cannot connect nodes with different transports: mend them, or set NCCL_NET=Socket on all"
+            "NCCL cannot connect nodes with different transports: fix them, or set NCCL_NET=Socket on all"
         )
     return lines
 

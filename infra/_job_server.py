@@ -55,7 +55,7 @@ def connect(address: str) -> JobSubmissionClient:
         try:
             return JobSubmissionClient(address, headers=headers)
         except AuthenticationError as error:
-            fix = "Set RAY_AUTH_TOKEN to the cluster's"
+            fix = "Set RAY_AUTH_TOKEN to the cluster's token"
             raise UserError("the job server does not accept our token", address, fix) from error
         except ConnectionError as error:
             fix = "Start Ray there with its dashboard, or correct ray_address in the recipe"
@@ -80,7 +80,7 @@ def patiently(request: Callable[[], T], address: str) -> T:
                 raise
             if failures == RECONNECTS:
                 what = f"the job server does not answer ({' '.join(str(error).split())[:200]})"
-                fix = "Its jobs go on; run the same command again to follow them"
+                fix = "Its jobs keep running; run the same command again to follow them"
                 raise UserError(what, address, fix) from error
         time.sleep(FIRST_WAIT * 2**failures)
         failures += 1

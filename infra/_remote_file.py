@@ -23,7 +23,7 @@ class RemoteFile(AbstractBufferedFile):  # type: ignore[misc]
             self._file.seek(start)
             data: bytes = self._file.read(wanted)
             if len(data) != wanted:  # a proxy cut the answer short, or ignored the range
-                raise OSError(f"{len(data)} bytes came instead of {wanted}")
+                raise OSError(f"received {len(data)} bytes instead of {wanted}")
         except Exception as error:
             raise explain(self._uri, error) from error
         return data

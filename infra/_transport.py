@@ -42,7 +42,7 @@ def nccl_transport(root: Path = Path("/")) -> Transport:
     if not {layer for _, layer in ports.values()} & {"InfiniBand", "Ethernet"}:
         return Transport(name="TCP", detail="its RDMA devices need a plug-in, as EFA does")
     if not any(os.access(file, os.R_OK | os.W_OK) for file in root.glob("dev/infiniband/uverbs*")):
-        return Transport(name="TCP", detail="it may not open /dev/infiniband/uverbs*")
+        return Transport(name="TCP", detail="it has no permission to open /dev/infiniband/uverbs*")
     if not _loads("libibverbs.so.1"):
         return Transport(name="TCP", detail="libibverbs is not installed")
     if not usable:
@@ -53,7 +53,7 @@ def nccl_transport(root: Path = Path("/")) -> Transport:
     return Transport(
         name="InfiniBand" if "InfiniBand" in usable.values() else "RoCE",
         detail=", ".join(usable),
-        problem=f"it may lock only {locked >> 10:,} KiB of memory" if is_short else "",
+        problem=f"it is allowed to lock only {locked >> 10:,} KiB of memory" if is_short else "",
     )
 
 

@@ -182,7 +182,7 @@ def _excess(total: _Extent) -> str | None:
     if total.depth > MAX_DEPTH:
         return f"nested deeper than {MAX_DEPTH} levels"
     if total.values > MAX_VALUES:
-        return f"more than {MAX_VALUES:,} values, with aliases written out"
+        return f"more than {MAX_VALUES:,} values, with aliases expanded"
     if total.characters > MAX_BYTES:
-        return f"more than {MAX_BYTES:,} characters, with aliases written out"
+        return f"more than {MAX_BYTES:,} characters, with aliases expanded"
     return None

@@ -125,8 +125,10 @@ class RayJobsLauncher:
         state = server.state(client, name)
         manifest = find_manifest(spec.output) if state in ("SUCCEEDED", MISSING) else None
         if manifest is None and state == MISSING:
-            fix = "Run the same command again; it continues where the job was"
-            raise UserError(f"the cluster has forgotten job {name}, as after a restart", self.address, fix)
+            fix = "Run the same command again; the job resumes where it stopped"
+            raise UserError(
+                f"the cluster no longer knows job {name}, perhaps after a restart", self.address, fix
+            )
         if manifest is None:
             raise RuntimeError(f"Ray job {name} {state.lower()} without a manifest\n{''.join(own_lines)}")
         return manifest
@@ -136,7 +138,7 @@ class RayJobsLauncher:
         if not _preflight(self.address, home).gpus and needs_gpus:
             fix = "Add GPU workers (if on demand, set NEXTSCALE_MAX_GPUS there), or change `device: cuda`"
             raise UserError(
-                "the recipe wants GPUs, and the cluster has none and can start none", self.address, fix
+                "the recipe needs GPUs, but the cluster has none and cannot add any", self.address, fix
             )
 
     def machines(self, home: str) -> list[Machine]:
@@ -166,7 +168,9 @@ class RayJobsLauncher:
                 entrypoint_num_gpus=gpus or None,
             )
         elif json.loads(storage.read_bytes(uri))["settings"] != json.loads(told)["settings"]:
-            report.log("this already runs with other settings; to change them, cancel it and launch it again")
+            report.log(
+                "this is already running with other settings; to change them, cancel it and launch it again"
+            )
         return name
 
 

@@ -90,4 +90,4 @@ def _require_answer(address: str) -> None:
         socket.create_connection((host.strip("[]"), int(port)), timeout=10).close()
     except OSError as error:
         fix = "Start Ray there, or unset RAY_ADDRESS to use only this machine"
-        raise UserError("no Ray answers", f"RAY_ADDRESS={address}", fix) from error
+        raise UserError("no Ray cluster responds", f"RAY_ADDRESS={address}", fix) from error

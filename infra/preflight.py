@@ -105,7 +105,9 @@ def describe_node(probe: str) -> str:
     error, own = "", f"{probe}-{secrets.token_hex(4)}"
     try:
         if not storage.exists(probe):
-            raise UserError("it does not see the same files", fix="Use a bucket, or a folder that all share")
+            raise UserError(
+                "it does not see the same files", fix="Use a bucket, or a folder that all nodes share"
+            )
         storage.publish_bytes(own, b".")
         storage.remove(own)
     except Exception as failure:

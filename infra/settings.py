@@ -140,7 +140,7 @@ def _use_own_schema(config: Path, schema: str) -> None:
     if "postgres" not in storage:
         if _shared_folder() and (storage or not _OLD_STORAGES.isdisjoint(settings)):
             fix = "Remove it to keep SQLite files here, or use `storage: postgres:`"
-            raise UserError("homes cannot be kept apart in this storage", str(config), fix)
+            raise UserError("this Dagster storage cannot keep several homes separate", str(config), fix)
         return
     import sqlalchemy as sql
 

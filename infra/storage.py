@@ -181,7 +181,7 @@ def read_range(uri: str, start: int, length: int) -> bytes:
                 return file.read(length)
         data = bytes(fs.cat_file(path, start=start, end=start + length))
         if len(data) > length or (len(data) < length and start + len(data) < fs.size(path)):
-            raise OSError(f"{len(data)} bytes came instead of {length}")
+            raise OSError(f"received {len(data)} bytes instead of {length}")
         return data
 
     return _guard(uri, read) if length else b""  # stores take an empty range for the whole file
@@ -234,7 +234,7 @@ def list_everything(uri: str) -> tuple[list[FileInfo], dict[str, str]]:
                 continue
             name = place.removeprefix(base)
             if name.startswith("/") or ".." in name.split("/"):
-                left_out[place] = "a key that is no path"
+                left_out[place] = "a key that is not a valid path"
             elif not is_leftover(name):
                 files.append(FileInfo(f"{top}/{name}", size, mark))
             elif not any(own in name for own in _OWN):

@@ -41,7 +41,7 @@ def decode_file(data: bytes) -> str:
     offset = len(codecs.BOM_UTF8) if data.startswith(codecs.BOM_UTF8) else 0
     for line in data[offset:].splitlines(keepends=True):
         if (text := decode(line)) is None:
-            reason = "not UTF-8, and the encoding cannot be told"
+            reason = "not UTF-8, and the encoding cannot be detected"
             raise UnicodeDecodeError("utf-8", data, offset, offset + len(line), reason)
         lines.append(text)
         offset += len(line)

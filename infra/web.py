@@ -17,7 +17,7 @@ from starlette.responses import JSONResponse, PlainTextResponse, RedirectRespons
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 MAX_BODY_BYTES = 50_000_000
-_TOO_LARGE = f"The request has over {MAX_BODY_BYTES:,} bytes. Send fewer or smaller pictures."
+_TOO_LARGE = f"The request has over {MAX_BODY_BYTES:,} bytes. Send fewer or smaller images."
 
 _LOCAL = ("localhost", "127.0.0.1", "[::1]")
 
@@ -51,7 +51,7 @@ class Guard:
         """The response to a request that is not passed on."""
         is_secret = self._is_secret_link(request)
         if _from_another_site(request) and not is_secret:
-            return _refusal(request, "Requests from the pages of other sites are refused.", 403)
+            return _refusal(request, "Cross-site requests are refused.", 403)
         length = request.headers.get("content-length", "")
         if length.isdecimal() and int(length) > MAX_BODY_BYTES:
             return _refusal(request, _TOO_LARGE, 413)

@@ -88,9 +88,9 @@ def _not_valid(error: yaml.MarkedYAMLError, text: str, path: str) -> UserError:
     number = error.problem_mark.line if error.problem_mark else 0
     place = f"{path}:{number + 1}"
     if isinstance(error, _yaml.LimitError):
-        return UserError(str(error.problem), place, "Write it more plainly, with fewer groups and aliases")
+        return UserError(str(error.problem), place, "Simplify it, with less nesting and fewer aliases")
     if found := _PLACEHOLDER.search("".join(text.split("\n")[number : number + 1])):
-        return UserError(f"{found[0]} is a placeholder of a template", place, "Fill it in, or use --set")
+        return UserError(f"{found[0]} is a template placeholder", place, "Fill it in, or use --set")
     fix = "Remove it" if "control character" in str(error.problem) else "Check indentation and brackets"
     return UserError(f"not valid YAML: {error.problem}", place, fix)
 

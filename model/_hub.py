@@ -141,7 +141,9 @@ def split_name(name: str) -> tuple[str, str, str | None]:
         UnavailableError: it is no such name.
     """
     if not (found := _NAME.fullmatch(name)):
-        raise UnavailableError(f"{name!r} is no name on Hugging Face", "Write owner/name, or give a path")
+        raise UnavailableError(
+            f"{name!r} is not a valid Hugging Face name", "Write owner/name, or give a path"
+        )
     return found[1], found[2].lstrip("/"), found[4] or found[3]
 
 
@@ -164,7 +166,7 @@ def _snapshot(name: str, commit: str, patterns: Sequence[str], enough: str) -> P
         if not any(folder.glob(enough)):
             raise
     if not folder.is_dir():
-        raise UnavailableError(f"{name.partition(PIN)[0]} has no files of a model", "Check its name")
+        raise UnavailableError(f"{name.partition(PIN)[0]} has no model files", "Check its name")
     return folder
 
 
@@ -232,14 +234,14 @@ def _explained(name: str) -> Iterator[None]:
         if status in (401, 404):
             what = f"{shown} is neither a path nor a model on Hugging Face"
             raise UnavailableError(what, "Check the name; if it is private, run `hf auth login`") from error
-        what = f"{shown} is no path, and Hugging Face refused it (HTTP {status})"
+        what = f"{shown} is not a local path, and Hugging Face refused it (HTTP {status})"
         raise UnreachableError(what, "Check the name and your token, or give a local folder") from error
     except Exception as error:  # the transport's errors have no common class
         if isinstance(error, OSError) and error.errno:
             what = f"{repository} cannot be downloaded ({error.strerror})"
             raise UnavailableError(what, f"Check {constants.HF_HUB_CACHE}, or set HF_HOME") from error
-        what = f"{shown} is no path and not completely in the cache, and Hugging Face cannot be reached"
-        raise UnreachableError(what, f"Run `{_command(name)}` with a network") from error
+        what = f"{shown} is neither a local path nor fully cached, and Hugging Face cannot be reached"
+        raise UnreachableError(what, f"Run `{_command(name)}` with network access") from error
     finally:
         logging.set_verbosity(verbosity)
 

@@ -151,6 +151,6 @@ def nearest(schedules: Sequence[ScaleSchedule], width: int, height: int) -> Scal
     The ratios and resolutions printed in the paper are nominal; five of them disagree with their grids.
     """
     if not schedules or width < 1 or height < 1:
-        raise ValueError(f"none of {len(schedules)} schedules fits a picture of {width}x{height}")
+        raise ValueError(f"none of {len(schedules)} schedules fits an image of {width}x{height}")
     wanted = math.log(width / height)
     return min(schedules, key=lambda schedule: abs(math.log(schedule.width / schedule.height) - wanted))

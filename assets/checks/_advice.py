@@ -51,7 +51,7 @@ def _source_score(rule: Rule) -> Rule:
 
 _BYTES = Rule("too_many_bytes", "max_bytes", _stated(r"(\d+) bytes, the limit"), "bytes")
 _PIXELS = Rule("too_many_pixels", "max_pixels", _stated(r"(\d+)x(\d+) pixels"), "pixels")
-_IMAGES = Rule("too_many_pictures", "max_pictures", _stated(r"(\d+) pictures, the limit"), "images")
+_IMAGES = Rule("too_many_pictures", "max_pictures", _stated(r"(\d+) \w+, the limit"), "images")
 _CAPTIONS = (
     Rule("caption_short", "min_characters", _each("caption", letters), "letters"),
     Rule("caption_long", "max_characters", _stated(r"(\d+) characters, the limit"), "characters"),
@@ -95,7 +95,7 @@ _HINTS = {
     "alone": "Put images of one subject into one folder; each needs at least two that pass the filters",
     "no_group": "Use a source whose images come in groups, such as folders",
     "subject/confirmed": "Name the subject in both captions with a word of curation.subject.words. Or let a "
-    "model look: " + _MODEL.replace("Set", "set"),
+    "model check: " + _MODEL.replace("Set", "set"),
     "no_shared_subject": "Put images of the same person, animal or thing into one folder",
     "bad_edit": "Check that images and instructions belong together: {inspect}. The limits are "
     "{curation.edit.min_score} and {curation.edit.max_changed}",
@@ -105,7 +105,7 @@ _HINTS = {
     "object_too_small": "Set {curation.edit.synthetic.min_object=1}",
     "edit/synthetic": _TASKS,
     "text/mixed over_quota": "Add texts to the scarcest subset, or set {curation.text.weights={}}",
-    "unavailable": "The videos can no longer be fetched: download them, and name their folder in {source}",
+    "unavailable": "The videos can no longer be fetched: download them, and set their folder in {source}",
     "private_address": "If these servers are your own, set {source}.fetch.private_addresses=true",
     "unused": "No stage selects them; to encode all documents, set {tokens.only_used=false}",
     "too_small": "Use larger images, or a smaller level in the section levels",

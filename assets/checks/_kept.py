@@ -69,7 +69,7 @@ def why_empty(outputs: Sequence[Published]) -> str:
     first = next(row for row in rows if cause in (row["reason"], row["status"]))
     example = f"{first['source']} ({': '.join(filter(None, [first['reason'], first['detail']]))})"
     fix = advise(output, first["reason"])
-    none = f"none of its {counts.total:,} records" if counts.total > 1 else "nothing of its one record"
+    none = f"none of its {counts.total:,} records" if counts.total > 1 else "nothing of its only record"
     return printable(f"kept {none}{drops}: {most}; for example {example}. {fix}")
 
 

@@ -89,7 +89,7 @@ def _large_enough(output: Published) -> Verdict:
         return Verdict(True, "no level is known")
     recipe, key = output.context.recipe, output.context.asset.key
     if not (levels := _levels(key, recipe)) or not output.manifest.counts.kept:
-        return Verdict(True, "no training generates any of these images")
+        return Verdict(True, "no stage trains on generating these images")
     images = _generated(output.kept())
     counts = {name: number for name in levels if (number := _too_small(images, recipe.levels[name]))}
     if not counts:

@@ -212,7 +212,7 @@ def _run(place: Place, project: Project, context: dg.AssetExecutionContext) -> t
     try:
         with in_turn(
             Path(locks, "at_work", submission_id(spec)),
-            lambda: report.log("another process is making this output; waiting for it to finish"),
+            lambda: report.log("another process is building this output; waiting for it to finish"),
         ):
             made = find_manifest(place.folder)
             return made or project.launcher.run(asset.job, spec, report), made is not None

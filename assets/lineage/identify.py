@@ -94,7 +94,7 @@ def _begin_so(home: Home, texts: Sequence[str]) -> dict[str, set[int]]:
     ids = {row["sample_id"] for stage in stages for row in _rows(stage, "sample_id", within)}
     found = {text: {id_ for id_ in ids if format_id(id_).startswith(text.lower())} for text in texts}
     for text, several in found.items():
-        _refuse_several(text, sorted(map(format_id, several)), "samples start like this")
+        _refuse_several(text, sorted(map(format_id, several)), "sample ids have this prefix")
     return found
 
 
@@ -165,4 +165,4 @@ def _rows(stage: Place, column: str, condition: Condition) -> Iterator[Row]:
 def _refuse_several(text: str, found: list[str], what: str) -> None:
     if len(found) > 1:
         shown = ", ".join(found[:_SHOWN]) + (", ..." if len(found) > _SHOWN else "")
-        raise UserError(f"{len(found)} {what}: {shown}", text, "Give more of the one you mean")
+        raise UserError(f"{len(found)} {what}: {shown}", text, "Give a longer id or path")

@@ -74,7 +74,7 @@ def _explained(status: StageStatus, locator: Locator, asset: JobAsset) -> StageS
     if status.state != "stale":
         return status
     if status.counts is not None:
-        return replace(status, why="finished, but not yet checked with the present recipe")
+        return replace(status, why="finished, but not yet checked with the current recipe")
     return replace(status, why=why_stale(locator, asset, status.partition, status.earlier))
 
 

@@ -17,7 +17,7 @@ def api_page(root: Path) -> str:
     """Everything in `nextscale.__all__`, with its public methods and attributes."""
     blocks = [
         "# Python API reference",
-        "All that `import nextscale` offers. For examples, see [Python](../python.md).",
+        "Everything that `import nextscale` exports. For examples, see [Python](../python.md).",
     ]
     for name in sorted(nextscale.__all__, key=lambda name: name[0].isupper()):  # functions first
         module = nextscale._MODULES[name]

@@ -48,7 +48,7 @@ def _shipped(home: str, plugin: Plugin) -> Plugin:
     elif source is None or not storage.exists(uri):
         where = os.path.join(plugin.code.folder or "", plugin.target)
         if source is None:
-            raise UserError("the plug-in is not there", where, "Restore it, or name the recipe with --recipe")
+            raise UserError("the plug-in is missing", where, "Restore it, or name the recipe with --recipe")
         raise UserError("the plug-in was edited after the recipe was read", where, "Run the command again")
     return plugin.model_copy(update={"code": plugin.code.model_copy(update={"archive": uri})})
 
@@ -71,7 +71,7 @@ def root_here(plugin: Plugin, spare: Path) -> Path | None:
         return spare
     if code is None and not is_file(plugin.target):
         return None
-    what = "was edited after the recipe was read" if source else "is not there"
+    what = "was edited after the recipe was read" if source else "is missing"
     raise UserError(f"the plug-in {what}", plugin.target, "Check the file, and run the command again")
 
 

@@ -62,7 +62,9 @@ class _Loaded:
         for part in name.split("."):
             if not hasattr(self._call, part):
                 close = difflib.get_close_matches(part, dir(self._call), n=1)
-                raise LookupError(f"{place} has no {name!r}" + (f" (but {close[0]!r})" if close else ""))
+                raise LookupError(
+                    f"{place} has no {name!r}" + (f" (did you mean {close[0]!r}?)" if close else "")
+                )
             self._call = getattr(self._call, part)
         return (*_definition(self._call), (module.__file__ or place, 1))
 

@@ -327,9 +327,9 @@ class _Process:
             self._child.wait(10)
         status = self._child.returncode or 0
         how = signal.strsignal(-status) if status < 0 else f"exit status {status}"
-        hint = ", as when memory runs out" if status == -signal.SIGKILL else ""
+        hint = ", probably out of memory" if status == -signal.SIGKILL else ""
         by_kernel = status == -signal.SIGKILL and oom_kills() > self._oom_kills
-        return Problem(f"ended its process ({how}{hint})", self._frames(), is_out_of_memory=by_kernel)
+        return Problem(f"crashed its process ({how}{hint})", self._frames(), is_out_of_memory=by_kernel)
 
     def _trace(self) -> bytes:
         return os.pread(self._traces.fileno(), 1 << 16, 0)

@@ -56,14 +56,14 @@ def number(value: Any) -> float:
 def text(value: Any) -> str:
     """A string that UTF-8 can encode."""
     if not isinstance(value, str):
-        raise BadValueError(f"{shown(value)}, not a text")
+        raise BadValueError(f"{shown(value)}, not a string")
     if value.encode("utf-8", "replace").decode() != value:
-        raise BadValueError("a text with lone surrogates")
+        raise BadValueError("a string with lone surrogates")
     return str(value)
 
 
 def labelled(value: Any) -> tuple[float, str]:
     """A number and a text."""
     if not isinstance(value, tuple) or len(value) != 2:
-        raise BadValueError(f"{shown(value)}, not a number and a text")
+        raise BadValueError(f"{shown(value)}, not a number and a string")
     return number(value[0]), text(value[1])

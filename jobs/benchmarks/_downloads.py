@@ -43,17 +43,17 @@ def require_downloaded(settings: PromptSettings | CanvasPromptSettings, with_dat
     if dataset is None or storage.is_remote(dataset) or not _is_missing(dataset):
         return
     if settings.kind == "editcanvas":
-        fix = "The paper's are not published; replace `dataset` with `make`, as in docs/editcanvas.md"
-        raise UserError("the samples of editcanvas are not made yet", dataset, fix)
+        fix = "The paper's samples are not published; replace `dataset` with `make`, as in docs/editcanvas.md"
+        raise UserError("the samples of editcanvas have not been built yet", dataset, fix)
     if settings.kind not in DATASETS or Path(dataset).expanduser().exists() or not is_hub_name(dataset):
         raise dataset_missing(settings.kind, dataset)
 
 
 def dataset_missing(kind: str, dataset: str, why: str = "") -> UserError:
     """The error for images to edit that are neither here nor on the hub."""
-    fix = f"Download it as https://github.com/{_REPOSITORIES[kind]} says"
+    fix = f"Download it as described at https://github.com/{_REPOSITORIES[kind]}"
     if kind in DATASETS:
-        fix = f"Run `hf download {DATASETS[kind]} --repo-type dataset --local-dir DIR`, and name DIR"
+        fix = f"Run `hf download {DATASETS[kind]} --repo-type dataset --local-dir DIR`, and use DIR"
     return UserError(f"the dataset of {kind} is not downloaded yet{why and f' ({why})'}", dataset, fix)
 
 

@@ -44,7 +44,7 @@ def run(spec: JobSpec[DrawSettings], report: Reporter) -> Manifest:
             output.forget_unit(name)
     units = [Unit(f"{number:05d}", case, samples) for number, case in enumerate(prompts.cases)]
     arguments = (spec, True, prompts.kind)
-    receipts = run_units(output, units, Drawer, report, spec.resources, arguments=arguments, noun="pictures")
+    receipts = run_units(output, units, Drawer, report, spec.resources, arguments=arguments, noun="images")
     how: dict[str, object] = {"seed": spec.seed, "samples": samples, "think": settings.think}
     how |= settings.sampling.model_dump(exclude_none=True)
     how |= refined_by(Refiner.among(spec.inputs, settings.refinement))

@@ -176,9 +176,7 @@ def _run_task(benchmark: LmmsEval, task: str, model: str, folder: Path, output: 
     if not (reports := list(folder.rglob("*results.json"))):  # it may exit with 0 after an error
         plain = re.sub(r"\x1b\[[\d;]*m", "", said.decode(errors="replace"))
         last = (re.findall(r"\w*Error: .*", plain) or plain.strip().split("\n")[-1:])[0][:300]
-        raise UserError(
-            f"lmms-eval wrote no report for {task}: {last}", log, "This file has all that it said"
-        )
+        raise UserError(f"lmms-eval wrote no report for {task}: {last}", log, "This file has its full output")
     answers = [
         line
         for path in sorted(folder.rglob("*samples*.jsonl"))

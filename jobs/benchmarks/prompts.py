@@ -153,7 +153,7 @@ def _publish_picture(output: Output, case: Case, data: bytes, where: str) -> Fil
     try:
         decode_reduced(data or b"", 64)
     except DecodeError as error:
-        what = f"a picture of {case.id} cannot be used: {error.detail}"
+        what = f"an image of {case.id} cannot be used: {error.detail}"
         raise UserError(what, where, "Replace it, or download it again") from error
     return output.publish(f"data/inputs/{hashlib.sha256(data).hexdigest()[:24]}", data)
 
@@ -183,6 +183,6 @@ def _rewrite(
     answers, version = ask_once(queries, rewriter, spec, report)
     pairs = list(zip(cases, answers, strict=True))
     if kept := [case.id for case, answer in pairs if not answer.text]:
-        report.log(f"the rewriter gave nothing for {', '.join(kept)}: these stay as they are")
+        report.log(f"the rewriter returned nothing for {', '.join(kept)}: these prompts stay unchanged")
         version += f", but for {len(kept)} prompts"
     return [case.model_copy(update={"rewritten": answer.text or None}) for case, answer in pairs], version

@@ -199,8 +199,8 @@ def _files(folder: str) -> dict[str, tuple[str, str]]:
     """The URI and checksum of each file of an input, by path."""
     files = read_manifest(folder).files
     if changed := Output(folder).changed(files):
-        what = f"{len(changed):,} pictures are missing or damaged: {', '.join(changed[:5])}"
-        raise UserError(what, folder, f"Remove its {MANIFEST} and run again, which makes them anew")
+        what = f"{len(changed):,} images are missing or damaged: {', '.join(changed[:5])}"
+        raise UserError(what, folder, f"Remove its {MANIFEST} and run again, which regenerates them")
     return {file.path: (storage.join(folder, file.path), file.sha256) for file in files}
 
 
@@ -267,7 +267,7 @@ def _differences(
     if isinstance(scorer, Judge) and (scorer.max_side < 2048 or scorer.temperature > 1):
         found.append("the judge's max_side or temperature")
     if samples < suite.samples:
-        found.append(f"{samples} instead of {suite.samples} pictures per prompt")
+        found.append(f"{samples} instead of {suite.samples} images per prompt")
     if prompts.rewriter and prompts.kind != "geneval":  # whose table marks rewriters with a dagger
         found.append("rewritten prompts")
     return found

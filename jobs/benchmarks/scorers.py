@@ -132,7 +132,7 @@ def ask_once(
     answers = [store.answers[store.uri(query)] for query in queries]
     lost = sum(answer.problem is not None for answer in answers)
     if isinstance(scorer, Judge) and len(answers) - lost < scorer.min_answered * len(answers):
-        fix = "Run again to ask only these, or lower `min_answered`"
+        fix = "Run again to retry only these, or lower `min_answered`"
         why = ", ".join(sorted({answer.problem for answer in answers if answer.problem}))
         raise UserError(
             f"{lost:,} of {len(answers):,} questions were not answered ({why})", scorer.base_url, fix
@@ -140,8 +140,8 @@ def ask_once(
     if isinstance(scorer, PluginScorer) and lost:
         first = next(answer.problem for answer in answers if answer.problem)
         if lost == len(answers):
-            raise UserError(f"no picture has a score ({first})", scorer.target, "Fix the plug-in")
-        report.log(f"{lost:,} of {len(answers):,} pictures have no score, the first because of {first}")
+            raise UserError(f"no image has a score ({first})", scorer.target, "Fix the plug-in")
+        report.log(f"{lost:,} of {len(answers):,} images have no score, the first because of {first}")
     return answers, store.version or "unknown"
 
 
@@ -175,8 +175,10 @@ class _Store:
             storage.publish_bytes(self._pin, version.encode())
             self.version = version
         if version and version != self.version:
-            what = f"the model has changed from {self.version} to {version}, and their answers are not mixed"
-            raise UserError(what, self.folder, "Bring the first back, or name an exact version as `model`")
+            what = (
+                f"the model has changed from {self.version} to {version}, and their answers cannot be mixed"
+            )
+            raise UserError(what, self.folder, "Restore the first model, or pin an exact version in `model`")
         if answer.problem is None:  # another server of the same model may not refuse
             storage.publish_bytes(self.uri(query), answer.model_dump_json().encode())
         self.answers[self.uri(query)] = answer
@@ -233,7 +235,7 @@ def _ask_plugin(scorer: PluginScorer, queries: Sequence[Query], pending: Sequenc
                 elif low <= value <= high:
                     answer = Answer(text=repr(value))
                 else:
-                    answer = Answer(problem=f"{scorer.target}: returned {value:g}, beyond its `bounds`")
+                    answer = Answer(problem=f"{scorer.target}: returned {value:g}, outside its `bounds`")
                 keep(query, answer, scorer.identity)
 
 
@@ -253,9 +255,7 @@ def packages(python: str) -> dict[str, str]:
     try:
         return dict(json.loads(subprocess.check_output(command, cwd="/", env=own_environment())))
     except (OSError, ValueError, subprocess.CalledProcessError) as error:
-        raise UserError(
-            "is no Python of version 3.8 or later", python, "Correct `python` in the recipe"
-        ) from error
+        raise UserError("is not Python 3.8 or later", python, "Correct `python` in the recipe") from error
 
 
 def _ask_official(
@@ -289,7 +289,7 @@ def _ask_official(
                 code = process.wait()
                 log.seek(0)
                 last = log.read().strip().splitlines()[-3:]
-                what = f"ended with code {code}: {' | '.join(map(str.strip, last))}"
+                what = f"exited with code {code}: {' | '.join(map(str.strip, last))}"
                 raise UserError(what, script, f"Check that it runs with {python}; finished answers are kept")
             keep(query, Answer(text=json.loads(line)), version)
 

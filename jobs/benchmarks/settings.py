@@ -122,7 +122,9 @@ class Benchmark(_Measured, PromptSettings):
         if self.repository is None and self.kind != "scenes":
             raise ValueError(f"{self.kind} needs `repository`, a clone of the official one")
         if (self.dataset is None) == (self.kind in EDITING):
-            raise ValueError(f"`dataset` has the pictures to edit: {', '.join(EDITING)} need it, others none")
+            raise ValueError(
+                f"`dataset` (the images to edit) is required for {', '.join(EDITING)}, and only for these"
+            )
         if self.protocol != "original" and self.kind != "gedit":
             raise ValueError(f"{self.kind} has only one `protocol`")
         return self

@@ -127,7 +127,7 @@ def ask_about_pictures(
         report,
         within_memory(spec.resources, spec.settings.vlm),
         arguments=(output, captioned, spec.settings.vlm, spec.cache, *arguments),
-        noun="pictures",
+        noun="images",
     )
     files = [file for receipt in receipts for file in receipt.files]
     catalogue = read_parts(spec.output, files, asker.schema)

@@ -90,7 +90,7 @@ def read_originals(part: ShardRows, source: Source) -> Iterator[tuple[Row, bytes
 
     largest = max(row["bytes"] for row in part.rows)
     records = read_pictures(source, part.shard, largest, part.sources)
-    for row, record in match(part, records, same, "picture"):
+    for row, record in match(part, records, same, "image"):
         assert record.image is not None
         yield row, record.image
 

@@ -194,7 +194,7 @@ def _check_errors(output: Output, receipts: list[Receipt], noun: str, report: Re
     counts = sum((receipt.counts for receipt in receipts), Counts())
     if counts.errored <= max(1, counts.total // 2):
         if counts.errored:
-            again = f"to try them again, remove {output.uri}"
+            again = f"to retry them, remove {output.uri}"
             report.log(f"{counts.errored} {noun} could not be measured; the catalogue says why; {again}")
         return
     failed = [receipt for receipt in receipts if receipt.counts.errored]
@@ -269,7 +269,7 @@ def _rows(measures: Measures[Any], record: AnyRecord, shard: Shard) -> Iterator[
 
 def _lost(measures: Measures[Any], shard: Shard, sources: Iterator[str], doing: str) -> pa.Table:
     """Rows for records that could not be measured."""
-    detail = f"{doing} ended each of {DEATHS_OF_ONE} workers; a worker with more memory may survive it"
+    detail = f"{DEATHS_OF_ONE} workers died while {doing}; a worker with more memory may succeed"
     lost = (measures.record(source, reason=WORKER_DIED, detail=detail) for source in sources)
     return pa.Table.from_pylist([measures.row(record, shard) for record in lost], schema=measures.schema)
 

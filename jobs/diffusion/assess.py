@@ -99,7 +99,7 @@ def run(spec: JobSpec[DiffusionEvaluationSettings], report: Reporter) -> Manifes
             drawn: list[Image.Image] = []
             for picture in _draw(spec, comparison, cases, *units[name]):
                 drawn.append(picture)
-                report.progress(len(drawn), len(cases), f"pictures of {name}")
+                report.progress(len(drawn), len(cases), f"images of {name}")
             pngs = enumerate(map(encode_png, drawn[:SHOWN]))
             files = tuple(output.publish(f"data/{name}/{number}.png", png) for number, png in pngs)
             receipt = Receipt(
@@ -198,8 +198,8 @@ def _held_out(
     ]
     chosen = large[: spec.settings.evaluation.pictures]
     if not chosen:
-        what = f"none of the {len(held_out)} held-out pictures is as large as the decoder draws"
-        raise UserError(what, spec.asset, "Add larger pictures, or use a smaller level")
+        what = f"none of the {len(held_out)} held-out images is as large as the decoder's output"
+        raise UserError(what, spec.asset, "Add larger images, or use a smaller level")
     cases = []
     for number in chosen:
         (original_13HW, size), (ref, (caption, truth)) = pictures.one(number, list(sizes)), found[number]

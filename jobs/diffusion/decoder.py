@@ -136,7 +136,9 @@ class DiffusionDecoder(nn.Module):
         image_13HW = backbone.autoencoder.decode(latents_1Lyx)
         if image_13HW.isnan().any():  # it would be saved as a black picture
             raise UserError(
-                "the picture is not finite", "diffusion decoder", "Use less guidance, or train it again"
+                "the image has NaN or infinite values",
+                "diffusion decoder",
+                "Use less guidance, or train it again",
             )
         return image_13HW
 
@@ -149,7 +151,7 @@ class DiffusionDecoder(nn.Module):
         stride = self.backbone.autoencoder.stride
         height, width = self.config.upscale * schedule.height, self.config.upscale * schedule.width
         if height % stride or width % stride:
-            what = f"its pictures' sides are multiples of {stride}, so it cannot draw {width}x{height}"
+            what = f"its image sides must be multiples of {stride}, so it cannot generate {width}x{height}"
             raise UserError(what, WHERE, "Use another level")
         return height // stride, width // stride
 
@@ -166,7 +168,7 @@ class DiffusionDecoder(nn.Module):
         for name, weight in self.learning().items():
             found = weights.get(name)
             if found is None or found.shape != weight.shape:
-                raise ValueError(f"{name} is missing or of another shape")
+                raise ValueError(f"{name} is missing or has the wrong shape")
             weight.data.copy_(found)
 
     def save(self, folder: str | Path) -> None:
@@ -213,7 +215,7 @@ def require_memory(decoder: DiffusionDecoder, device: torch.device, *, trains: b
     )
     if needed > (there := _memory(device)):
         place = "the GPU" if device.type == "cuda" else "this machine"
-        what = f"{'training' if trains else 'drawing with'} it takes more than {needed / 2**30:.1f} GiB"
+        what = f"{'training' if trains else 'generating with'} it takes more than {needed / 2**30:.1f} GiB"
         raise UserError(
             f"{what}, and {place} has {there / 2**30:.1f} free",
             WHERE,

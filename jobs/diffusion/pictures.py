@@ -77,9 +77,9 @@ class TrainingPictures:
         kept = [number for number, reason in enumerate(reasons) if not reason]
         self.counts = Counts(total=len(refs), kept=len(kept), rejected=dict(Counter(filter(None, reasons))))
         if not kept:
-            fix = "Add larger pictures, or change `level`, `data` or `synthetic` of `diffusion`"
+            fix = "Add larger images, or change `level`, `data` or `synthetic` of `diffusion`"
             why = ", ".join(f"{count:,} are {reason}" for reason, count in self.counts.rejected.items())
-            what = f"there are no pictures to train on: of {len(refs):,}, {why or 'none was curated'}"
+            what = f"there are no images to train on: of {len(refs):,}, {why or 'none was curated'}"
             raise SharedError(what, f"diffusion/{settings.stage_name}", fix)
         self.pictures = Pictures(refs, device)
         self.order = BatchOrder(to_buckets(refs, kept, self._sizes, settings.stage.batch_size), task.seed)

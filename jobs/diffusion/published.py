@@ -67,7 +67,7 @@ class Published:
             part for part, kind in listed.items() if "text_encoder" in part and kind and part not in networks
         ]
         if others or listed.get(denoiser) != networks[denoiser]:
-            raise self._error(f"is a {index.get('_class_name')}, no model of kind {settings.kind}", _KNOWN)
+            raise self._error(f"is a {index.get('_class_name')}, not a model of kind {settings.kind}", _KNOWN)
         for part, kind in networks.items():
             if listed.get(part) != kind:
                 raise self._error(f"has no {part} of class {kind}", _COMPLETE)
@@ -99,7 +99,7 @@ class Published:
         """The configuration of the noise, which has `key` if it is of the expected kind."""
         config = self._read("scheduler/scheduler_config.json")
         if key not in config or config.get("prediction_type", "epsilon") not in _PREDICTIONS:
-            what = f"has another kind of noise: a {config.get('_class_name')}"
+            what = f"has an unsupported noise scheduler: {config.get('_class_name')}"
             raise self._error(f"{what} with prediction_type {config.get('prediction_type')}", _KNOWN)
         return config
 
@@ -135,7 +135,7 @@ class Published:
     def require_equal(self, what: str, found: object, needed: int | None) -> None:
         """Refuse parts that do not fit together, as in models for inpainting or with control pictures."""
         if found != needed:
-            what = f"has another shape: its {what} is {found}, where we need {needed}"
+            what = f"has an unsupported shape: its {what} is {found} instead of {needed}"
             raise self._error(what, "Use a plain text-to-image model")
 
     def _file(self, file: str) -> Path:

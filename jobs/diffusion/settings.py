@@ -137,7 +137,7 @@ class Diffusion(Refinement):
     @model_validator(mode="after")
     def _check(self) -> Self:
         if self.trained_on == "synthetic" and not self.synthetic:
-            raise ValueError("it trains on synthetic pictures: name them in `synthetic`, or set `data: all`")
+            raise ValueError("it trains on synthetic images: list them in `synthetic`, or set `data: all`")
         return self
 
     @property

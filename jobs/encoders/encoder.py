@@ -118,7 +118,7 @@ def load_encoder(
         with published_folder(place) as name, runner.loading():
             model, trained_on = load_semantic_encoder(name), TrainedOn.load(local_folder(name))
         if trained_on is None:
-            raise ValueError(f"{place!r} is no semantic encoder: it lacks {INPUTS_FILE}")
+            raise ValueError(f"{place!r} is not a semantic encoder: it lacks {INPUTS_FILE}")
     # Loaded only for texts: if it is a local folder, it may have moved by now.
     text = cache(lambda: load_text(trained_on.text_tokenizer))
     return DualEncoder(

@@ -71,8 +71,8 @@ def card_named(name: str, where: str) -> Card:
     number = re.fullmatch(r"(\d+(?:\.\d+)?) ?(?:gi?b)?", name.strip().lower())
     if number and 0 < float(number[1]) <= _MOST_GIB:
         return Card("GPU", float(number[1]))
-    fix = f"Give its GiB, such as 16, or one of {', '.join(card.name for card in CARDS)}"
-    raise UserError(f"unknown card {name[:60]!r}", where, fix)
+    fix = f"Give its memory in GiB, such as 16, or one of {', '.join(card.name for card in CARDS)}"
+    raise UserError(f"unknown GPU type {name[:60]!r}", where, fix)
 
 
 def _plain(name: str) -> str:

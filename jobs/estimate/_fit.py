@@ -93,7 +93,7 @@ class Fitter:
                 return f"It fits in {found.gpu:.1f} GiB with --set {' --set '.join(changes)}{note}"
         is_host = need.gpu <= USABLE * self._hardware.card.gib
         return (
-            f"No setting leaves enough room: use larger {'hosts' if is_host else 'cards'}, or a smaller model"
+            f"No setting leaves enough room: use larger {'hosts' if is_host else 'GPUs'}, or a smaller model"
         )
 
     def _fits(self, need: Need, share: float) -> bool:

@@ -59,7 +59,7 @@ def estimate(work: Work, cluster: Cluster, rates: Rates) -> Estimate:
     step, rate = work.step, rates.of(work.step.job)
     needed = work.workers if work.is_training else 1
     if step.gpus and needed > cluster.gpus:
-        fix = "Name the cluster with --gpus and --cpus, or lower `workers`"
+        fix = "Give the cluster's size with --gpus and --cpus, or lower `workers`"
         raise UserError(f"needs GPUs: {needed:,.0f}, but the cluster has {cluster.gpus:,}", step.key, fix)
     flops = sum(times * one.flops for times, one in work.passes)
     core_seconds = work.core_seconds + work.records * rate.per_record + work.megapixels * rate.per_megapixel
@@ -79,7 +79,7 @@ def estimate(work: Work, cluster: Cluster, rates: Rates) -> Estimate:
     ):
         answering, note = (
             0.0,
-            f"assumed: {CORE_SECONDS_PER_ANSWER:g} core-seconds per answer, as of SmolVLM-256M",
+            f"assumed: {CORE_SECONDS_PER_ANSWER:g} core-seconds per answer, as for SmolVLM-256M",
         )
         core_seconds += work.answers * CORE_SECONDS_PER_ANSWER
     start = rate.start + (rates.workers_start if work.is_training and (work.workers > 1 or gpus) else 0)

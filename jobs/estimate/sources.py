@@ -54,7 +54,9 @@ def survey(recipe: Recipe, family: Family) -> Records:
     if plugins := _plugins_of(source):
         fix = f"Say how many records to expect: --set expected.{family}.count=10000"
         raise UserError(
-            f"only a run calls {plugins[0].target}, so its size is unknown", f"sources.{family}", fix
+            f"{plugins[0].target} is only called in a run, so the source's size is unknown",
+            f"sources.{family}",
+            fix,
         )
     shards, text = list_shards(family, source), counting_text(recipe)
     found = merged([_part(family, source, list(own), text) for _, own in groupby(shards, attrgetter("part"))])

@@ -231,7 +231,7 @@ class _Flow:
         assert diffusion is not None
         pictures = min(step.settings.evaluation.pictures, 0.02 * self._kept[step.inputs[0]].count)
         passes = tuple(self._refine(pictures, diffusion.level, stage) for stage in diffusion.stages)
-        return Work(step, records=pictures, passes=passes, note="not included: reading text in pictures")
+        return Work(step, records=pictures, passes=passes, note="not included: OCR")
 
     def _refine(self, pictures: float, level: str, stage: StageName | None = None) -> tuple[float, Pass]:
         """Drawing with the diffusion decoder of a stage; by default, of the last."""
@@ -284,7 +284,7 @@ class _Flow:
         found = merged([one for family, _ in families for one in self._documents[family]])
         tokens = self._epoch(stage)
         is_cut = stage.drops or any(one.has_conditions for one in stage.portions.values())
-        note = "at most: counted without `select` and `drops`" if is_cut else ""
+        note = "upper bound: counted without `select` and `drops`" if is_cut else ""
         return Work(
             step, found.count, tokens=tokens, bytes=self._stored(tokens), workers=found.shards, note=note
         )

@@ -56,8 +56,8 @@ _SUMMARIES: dict[str, Callable[[list[float]], float]] = {
 
 _OF_SETS = "Fréchet distance, precision and recall"
 _SCORES_OF = {
-    ENCODER: f"{_OF_SETS}, and the nearest images by the encoder",
-    TEXT_ENCODER: "agreement with prompts",
+    ENCODER: f"{_OF_SETS}, and nearest neighbours by the encoder",
+    TEXT_ENCODER: "CLIP score and retrieval accuracy",
     FID: "FID",
 }
 
@@ -169,13 +169,13 @@ def _missing(split: Split, sets: Sets, judged: Embedded, settings: MetricsSettin
     for judge, error in judged.failures.items():
         yield f"Missing: {_SCORES_OF[judge]}. {str(error).rstrip('.')}. The next run tries again."
     if len(judged.embeddings.get(TEXT_ENCODER, {}).get(PROMPTS, ())) == 1:
-        yield "Missing: how often the prompt is picked. All captions are the same."
+        yield "Missing: retrieval accuracy. All captions are the same."
     held_out, hold_more = (
         len(sets.get(REAL, ())),
-        "Raise packing.held_out, which trains again, or add images.",
+        "Raise packing.held_out, which retrains the model, or add images.",
     )
     if not split.training:
-        yield "Missing: all that needs real images. The model was not trained on captioned images."
+        yield "Missing: every score that needs real images. The model was not trained on captioned images."
     elif not held_out:
         yield f"Missing: the ceilings and held-out captions. No image is held out. {hold_more}"
     if not split.training or not settings.judges.keys() & {ENCODER, FID}:
@@ -184,7 +184,7 @@ def _missing(split: Split, sets: Sets, judged: Embedded, settings: MetricsSettin
     if settings.metrics.samples < LEAST_IMAGES:
         yield f"Missing: {_OF_SETS}. {needed}. Raise metrics.samples."
     elif len(split.training) < LEAST_IMAGES:
-        yield f"Missing: {_OF_SETS}. {needed} in the training, not {len(split.training)}. Add images."
+        yield f"Missing: {_OF_SETS}. {needed} in the training set, not {len(split.training)}. Add images."
     elif 0 < held_out < LEAST_IMAGES:
         yield f"Missing: {_OF_SETS} of held-out images. {needed}, not {held_out}. {hold_more}"
 

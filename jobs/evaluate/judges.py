@@ -102,7 +102,7 @@ class InceptionJudge:
 
         # FID is compared with published figures, which were computed in float32.
         self._runner = Runner(runner.device, runner.settings.model_copy(update={"precision": "fp32"}))
-        fix = "Name a .pth file with torch-fidelity's Inception weights"
+        fix = "Specify a .pth file with torch-fidelity's Inception weights"
         file = None if name == INCEPTION else str(local_file(name))
         with runner.loading():
             self._model = load_inception(file, setting, fix).to(runner.device)

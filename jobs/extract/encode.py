@@ -112,7 +112,7 @@ class Encoder:
         places = self._places(prepared, piece)
         if self.pictures is None:
             left = list(places)
-            assert not left, "without schedules, a document with pictures is refused"
+            assert not left, "without schedules, a document with images is refused"
             return join([piece])
         for batch in bucketed(places, self.pictures.size):
             seeds = [self._seed(place) for place in batch]

@@ -83,7 +83,7 @@ def load(document: Document, media: Media) -> Load:
 
 def _picture(image: ImageSegment, data: bytes, schedules: Sequence[ScaleSchedule]) -> Picture:
     if hashlib.sha256(data).hexdigest() != image.sha256:
-        raise DecodeError("checksum", f"{image.member} is not the picture that curation stored")
+        raise DecodeError("checksum", f"{image.member} is not the image that curation stored")
     # Curation has already accepted this size, so it is the limit here.
     picture = decode(data, image.width * image.height)
     schedule = nearest(schedules, *picture.size)

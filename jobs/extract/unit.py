@@ -102,7 +102,7 @@ class Extractor:
 
 def _given_up(tar: Tar, span: Span) -> Piece:
     """Refuse the only document of a span, which no worker survived."""
-    detail = f"the worker died each of {DEATHS_OF_ONE} times that it was encoded alone"
+    detail = f"the worker died in all {DEATHS_OF_ONE} attempts to encode it alone"
     return Piece(
         refused=[
             Refusal(document.sample_id, "errored", WORKER_DIED, detail, DEATHS_OF_ONE)

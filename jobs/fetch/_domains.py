@@ -60,7 +60,7 @@ def _domain(word: str) -> str:
         host = host.strip("[]").rstrip(".")
         if (address := _address(host)) or _NAME.fullmatch(host):
             return address or host
-    raise ValueError("is no domain and no IP address")
+    raise ValueError("is neither a domain nor an IP address")
 
 
 def _address(host: str) -> str | None:

@@ -36,7 +36,7 @@ class PrivateAddressError(OSError):
 
     def __init__(self) -> None:
         # One text for all addresses, so that a host with several still gives this error.
-        super().__init__("the address is not of the public internet")
+        super().__init__("not a public internet address")
 
 
 def is_public(address: Address) -> bool:

@@ -81,7 +81,9 @@ def check_type(content_type: str, encoding: str, status: int) -> None:
         RefusedError: `not_a_picture`.
     """
     if encoding not in ("", "identity"):
-        raise RefusedError("not_a_picture", f"content encoding {encoding[:40]}, not asked for", status)
+        raise RefusedError(
+            "not_a_picture", f"content encoding {encoding[:40]}, which was not requested", status
+        )
     picture = content_type.startswith("image/") and content_type != "image/svg+xml"
     if not picture and content_type not in _VAGUE:
         raise RefusedError("not_a_picture", f"content type {content_type[:80]}", status)
@@ -102,7 +104,7 @@ def suffix_of(head: bytes, status: int) -> str:
     for magic, suffix in _MAGIC.items():
         if head.startswith(magic):
             return suffix
-    raise RefusedError("not_a_picture", "no known picture format" if head else "no bytes", status)
+    raise RefusedError("not_a_picture", "unknown image format" if head else "empty response", status)
 
 
 def retry_after(value: str | None) -> float | None:

@@ -114,7 +114,7 @@ class Client:
             if isinstance(found, Outcome):
                 return replace(found, hosts=hosts)
             url = found
-        raise RefusedError("too_many_redirects", f"more than {self.limits.redirects}")
+        raise RefusedError("too_many_redirects", f"more than {self.limits.redirects} redirects")
 
     def _check_domain(self, url: URL) -> None:
         if self._blocked and (entry := self._blocked.entry_for(str(url.raw_host))):
@@ -210,14 +210,14 @@ class Client:
         if isinstance(cause, PrivateAddressError):
             return RefusedError("private_address", str(cause))
         if isinstance(error, aiohttp.InvalidURL | UnicodeError):
-            return RefusedError("bad_url", "not a URL that can be asked for")
+            return RefusedError("bad_url", "invalid URL")
         if isinstance(error, aiohttp.ClientConnectorDNSError):
-            return TroubleError("unresolved", "the host has no address")
+            return TroubleError("unresolved", "the host name cannot be resolved")
         if isinstance(error, aiohttp.ClientSSLError):
-            return TroubleError("tls", "no trustworthy connection")
+            return TroubleError("tls", "no secure (TLS) connection")
         if isinstance(error, TimeoutError):
-            return TroubleError("timeout", f"no picture within {self.limits.timeout:g} s")
-        return TroubleError("connection", "the connection failed or broke off")
+            return TroubleError("timeout", f"no image within {self.limits.timeout:g} s")
+        return TroubleError("connection", "the connection failed or was interrupted")
 
 
 async def _rules_or_redirect(response: aiohttp.ClientResponse) -> str | URL:
@@ -229,7 +229,7 @@ async def _rules_or_redirect(response: aiohttp.ClientResponse) -> str | URL:
 def user_agent(contact: str = "") -> str:
     """The User-Agent that we send to servers."""
     about = f"; {contact}" if contact else ""
-    return f"{AGENT}/{__version__} (pictures for training an image model{about})"
+    return f"{AGENT}/{__version__} (images for training an image model{about})"
 
 
 def parse_url(text: str, base: URL | None = None) -> URL:
@@ -272,7 +272,7 @@ def _write(file: FileIO, chunk: bytes, path: Path) -> None:
             chunk = chunk[file.write(chunk) :]
     except OSError as error:
         fix = "Free up space there or set TMPDIR, then run again"
-        raise UserError(f"cannot store pictures: {error.strerror}", str(path.parent), fix) from error
+        raise UserError(f"cannot store images: {error.strerror}", str(path.parent), fix) from error
 
 
 def _wait(attempt: int, asked: float | None) -> float:

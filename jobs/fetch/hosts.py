@@ -59,5 +59,7 @@ class Hosts:
             raise TroubleError("host_down", f"{MAX_FAILURES} failures in a row", wait=math.inf, asked=False)
         wait = self._ready_at.get(host, 0.0) - asyncio.get_running_loop().time()
         if math.isinf(wait):
-            raise TroubleError("busy", "the host asks for more patience", wait=math.inf, asked=False)
+            raise TroubleError(
+                "busy", "the host's Retry-After is too long to wait for", wait=math.inf, asked=False
+            )
         return wait

@@ -51,7 +51,7 @@ def run(spec: JobSpec[FetchSettings], report: Reporter) -> Manifest:
     ((listed,),) = spec.inputs.values()
     shards = read_shards(listed)
     units = [Unit(shard.name, shard, max(1, shard.records)) for shard in shards]
-    noun = "pictures" if all(shard.records for shard in shards) else "shards"
+    noun = "images" if all(shard.records for shard in shards) else "shards"
     work = partial(fetch_shard, output=output, source=spec.settings.source, family=family, cache=spec.cache)
     receipts = run_units(output, units, work, report, spec.resources, noun=noun)
     published = [file for receipt in receipts for file in receipt.files]

@@ -92,7 +92,7 @@ def _download(url: str, place: Path, max_bytes: int) -> tuple[str, str] | None:
             client.download([url])
     except DownloadError as error:
         if any(isinstance(cause, OSError) and cause.errno in _FULL for cause in _causes(error)):
-            fix = "Free space, or name another folder in XDG_CACHE_HOME, then run again"
+            fix = "Free space, or set another folder in XDG_CACHE_HOME, then run again"
             raise UserError("the disk is full", str(place.parent), fix) from error
         detail = " ".join(str(error).removeprefix("ERROR: ").split())[:200]
         return ("not_fetched" if _is_temporary(error) else "unavailable"), detail

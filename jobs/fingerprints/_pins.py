@@ -39,7 +39,7 @@ def find_pin(home: str, hub_name: str) -> str | None:
     uri = _uri(home, hub_name)
     data = storage.find_bytes(uri)
     if data is not None and not re.fullmatch(rb"[0-9a-f]{40}", data.strip()):
-        raise UserError("this is no commit", uri, "Remove the file to use the model's newest one")
+        raise UserError("not a commit hash", uri, "Remove the file to use the model's latest commit")
     return None if data is None else data.decode().strip()
 
 

@@ -54,7 +54,7 @@ def as_dialogue(document: DocumentTokens, text: TextTokenizer) -> DocumentTokens
         ValueError: the tokenizer has none.
     """
     if text.markers is None:
-        raise ValueError("the text tokenizer has no markers for dialogues")
+        raise ValueError("the text tokenizer has no chat markers for dialogues")
     if all(segment.kind == "text" and segment.loss for segment in document.segments):
         return document
     line_break = text.encode(LINE_BREAK)  # no ids at all for some tokenizers, as for an image

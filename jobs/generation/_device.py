@@ -49,9 +49,7 @@ def choose_dtype(name: str | torch.dtype | None, device: torch.device) -> torch.
     if name is None:
         if lacks_bf16:
             warn(
-                Notice(
-                    "this GPU has no bfloat16, so the model uses float32; dtype float16 needs half of that"
-                )
+                Notice("this GPU has no bfloat16, so the model uses float32; dtype float16 halves its memory")
             )
         return torch.bfloat16 if device.type == "cuda" and not lacks_bf16 else torch.float32
     if (dtype := _DTYPES.get(str(name).removeprefix("torch."))) is None:

@@ -50,7 +50,9 @@ class OutputFolder:
                 self._remove_unlisted()
                 yield self
         except TakenError as error:
-            raise UserError("another process writes to it", str(self._path), f"Wait, {_ANOTHER}") from error
+            raise UserError(
+                "another process is writing to it", str(self._path), f"Wait, {_ANOTHER}"
+            ) from error
         except OSError as error:
             fix = f"Correct that and run again, {_ANOTHER}"
             raise UserError(f"cannot be written ({error.strerror})", str(self._path), fix) from error
@@ -108,7 +110,7 @@ class OutputFolder:
             now = _flat(settings)
             if changed := [key for key in now | before if now.get(key) != before.get(key)]:
                 named = ", ".join(_change(key, before.get(key), now.get(key)) for key in changed)
-                what = f"was begun with other settings ({named})"
+                what = f"was started with other settings ({named})"
                 raise UserError(what, str(self._path), f"Use the same ones, {_ANOTHER}")
         else:
             storage.publish_bytes(str(file), (json.dumps(settings, indent=2, sort_keys=True) + "\n").encode())
@@ -132,9 +134,9 @@ class OutputFolder:
                 name = prompt = None
             if name != path.name:
                 fix = "Remove this line and all after it; their images are then generated again"
-                raise UserError(f"expected the line of {path.name}", f"{file}:{number + 1}", fix)
+                raise UserError(f"expected the line for {path.name}", f"{file}:{number + 1}", fix)
             if prompt != self._prompts[index := number // self._samples]:
-                what = f"was begun with other prompts (number {index + 1} was {str(prompt)[:80]!r})"
+                what = f"was started with other prompts (number {index + 1} was {str(prompt)[:80]!r})"
                 raise UserError(what, str(self._path), f"Add new prompts only at the end, {_ANOTHER}")
         os.truncate(file, sum(len(line) + 1 for line in whole))
 

@@ -58,13 +58,13 @@ def read_image(image: object, name: str = "image") -> Image.Image:
             image = _read_file(Path(image).expanduser(), name)
         if isinstance(image, bytes) and is_sheet(image):
             fix = "Generate it with --n 1 and a single prompt"
-            raise UserError("a sheet of several pictures, not a picture", name, fix)
+            raise UserError("a grid of several images, not a single image", name, fix)
         if not isinstance(image, bytes | Image.Image):
             fix = "Give a PIL image or the path of a file"
             raise UserError(f"expected an image, got {type(image).__name__}", name, fix)
         found = decode_rgba(image) if isinstance(image, bytes) else to_upright_rgba(image)
     except DecodeError as error:
-        raise UserError(f"not a usable picture: {error.detail}", name, "Check the file") from error
+        raise UserError(f"not a usable image: {error.detail}", name, "Check the file") from error
     if 0 in found.size:
         raise UserError(f"has {found.width}x{found.height} pixels", name, "Give a larger one")
     return found.convert("RGB") if found.getchannel("A").getextrema()[0] == 255 else found
@@ -75,9 +75,9 @@ def _read_file(path: Path, name: str) -> bytes:
         with path.open("rb") as stream:
             data = stream.read(MAX_IMAGE_BYTES + 1)
     except OSError as error:
-        raise UserError(f"cannot read the picture ({error.strerror})", name, "Check the path") from error
+        raise UserError(f"cannot read the image ({error.strerror})", name, "Check the path") from error
     if len(data) > MAX_IMAGE_BYTES:
-        raise UserError(f"over {MAX_IMAGE_BYTES:,} bytes", name, "Make the picture smaller")
+        raise UserError(f"over {MAX_IMAGE_BYTES:,} bytes", name, "Make the image smaller")
     return data
 
 
@@ -90,10 +90,12 @@ def read_mask(mask: ImageInput, image: Image.Image) -> Image.Image:
     given = read_image(mask, "mask")
     if abs(given.width * image.height - given.height * image.width) > 2 * max(*given.size, *image.size):
         sizes = f"{given.width}x{given.height} is stretched to the image's {image.width}x{image.height}"
-        warn(Notice(f"the mask has another aspect ratio: its {sizes}"))
+        warn(Notice(f"the mask has a different aspect ratio: its {sizes}"))
     found = _selected(given, image).resize(image.size, Image.Resampling.NEAREST)
     if found.getbbox() is None:
-        raise UserError("no part of it is white", "mask", "Paint what is to be redrawn white, the rest black")
+        raise UserError(
+            "no part of it is white", "mask", "Paint the region to regenerate white, and the rest black"
+        )
     return found
 
 

@@ -22,7 +22,7 @@ MAX_DEPTH = 100
 
 _COLUMNS = ("prompt", "prompts", "caption", "text")
 _FIX = "Correct or remove this line"
-_NOT_UTF8 = "not UTF-8, and the encoding cannot be told"
+_NOT_UTF8 = "not UTF-8, and the encoding cannot be detected"
 
 
 def read_prompt_file(path: Path) -> list[tuple[str, str | dict[str, Any]]]:
@@ -102,7 +102,7 @@ def _rows(file: str, opener: Opener) -> list[tuple[str, dict[str, Any]]] | None:
     column, rows = table.find(*_COLUMNS), list(table.rows())
     if column is None:
         if len(table.columns) > 1 and table.has_header and not any(row.problem for row in rows):
-            fix = "Name the column of the prompts so, or use the extension .txt for a prompt per line"
+            fix = "Rename the prompts' column, or use the extension .txt for one prompt per line"
             raise UserError(f"no column 'prompt' among {listed(table.columns)}", file, fix)
         return None
     found = []

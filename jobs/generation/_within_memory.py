@@ -59,7 +59,7 @@ def in_batches(
             if len(batch) == 1:
                 raise
             size = (len(batch) + 1) // 2
-            warn(Notice(f"{len(batch)} samples do not fit the memory together; trying {size} at a time"))
+            warn(Notice(f"{len(batch)} samples do not fit in memory together; trying {size} at a time"))
     return results
 
 

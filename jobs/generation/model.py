@@ -106,7 +106,7 @@ class Model:
             think: generate a chain of thought before each image.
         """
         if isinstance(image, list | tuple) and not image:
-            raise UserError("there is none", "image", "Give the image to edit")
+            raise UserError("no image given", "image", "Give the image to edit")
         mode: Mode = "think" if think else "picture"
         return _images(self.write(prompt, image, mode=mode, mask=mask, **options))
 
@@ -160,7 +160,7 @@ class Model:
         `progress` counts `images`.
 
         Raises:
-            UserError: the folder has other files, or was begun with other prompts, options or weights.
+            UserError: the folder has other files, or was started with other prompts, options or weights.
         """
         options, texts, inputs = checked(options), normalised(prompts), read_images(images)
         if options.get("show_scales"):
@@ -239,16 +239,18 @@ class Model:
         said = " ".join([*prompts, options.get("negative_prompt") or ""]).replace(IMAGE_MARK, " ")
         if found := unknown_words(said, self.trained.words):
             is_scenes = self.trained.name in ("builtin", "scenes") and is_shipped_model(self.trained.name)
-            known = "It knows coloured shapes, in English" if is_scenes else "See its card for what it knows"
+            known = (
+                "It knows coloured shapes, in English"
+                if is_scenes
+                else "See its model card for what it knows"
+            )
             named = textwrap.shorten(", ".join(repr(one[:30]) for one in found), 200, placeholder=" and more")
-            warn(Notice(f"the model has never read {named}. {known}"))
+            warn(Notice(f"the model was not trained on {named}. {known}"))
         if isinstance(aspect := options.get("aspect"), tuple):
             (width, height), size = aspect, nearest(self._level(options).schedules(), *aspect)
             if width * size.height != height * size.width:
                 warn(
-                    Notice(
-                        f"aspect {width}:{height}: the level's nearest is {size.width}x{size.height} pixels"
-                    )
+                    Notice(f"aspect {width}:{height}: the nearest size is {size.width}x{size.height} pixels")
                 )
 
 

@@ -101,7 +101,7 @@ def checked(options: Mapping[str, Any], only_text: bool = False) -> Options:
             continue
         given[name] = _value(name, value)
         if only_text and name in _OF_IMAGES:
-            raise UserError("applies only to pictures", name, "Leave it out: text has only a temperature")
+            raise UserError("applies only to images", name, "Leave it out: text has only a temperature")
     if only_text and "temperature" in given:
         given["text_temperature"] = given.pop("temperature")
     return cast(Options, given)

@@ -51,8 +51,8 @@ def with_pictures(prompt: str, pictures: Sequence[Image.Image]) -> Written:
     first, *pieces = (piece.strip() for piece in prompt.split(IMAGE_MARK))
     unmarked = len(pictures) - len(pieces)
     if unmarked < 0:
-        what = f"more {IMAGE_MARK} marks ({len(pieces)}) than pictures ({len(pictures)})"
-        raise UserError(what, "generate", "Give one picture for each mark")
+        what = f"more {IMAGE_MARK} placeholders ({len(pieces)}) than images ({len(pictures)})"
+        raise UserError(what, "generate", "Give one image for each placeholder")
     parts: list[str | Image.Image] = [*pictures[:unmarked], first]
     for picture, piece in zip(pictures[unmarked:], pieces, strict=True):
         parts += [picture, piece]

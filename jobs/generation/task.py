@@ -140,7 +140,9 @@ def _require_maskable(mask: Image.Image | None, mode: Mode, options: Options) ->
 
 def _require_skippable(skipped: int, scales: int, mode: Mode, options: Options) -> None:
     if mode == "interleaved" and options.get("skipped_scales"):
-        raise UserError("an interleaved document goes on from whole images", "skipped_scales", "Leave it out")
+        raise UserError(
+            "an interleaved document needs all scales of its images", "skipped_scales", "Leave it out"
+        )
     if mode in ("picture", "think") and skipped >= scales:
         raise UserError(f"an image has only {scales} scales", "skipped_scales", f"Give at most {scales - 1}")
 

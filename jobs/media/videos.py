@@ -276,7 +276,7 @@ class Video:
             raise DecodeError("not_a_video", f"not one of {_NAMES}") from error
         self._stream = self._container.streams.best("video")
         if self._stream is None or self._stream.disposition & Disposition.attached_pic:
-            raise DecodeError("no_video", "only sound, subtitles or a cover")
+            raise DecodeError("no_video", "only audio, subtitles or cover art")
         if self._stream.codec_context is None:
             raise DecodeError("unsupported_format", "there is no decoder for it")
         self._stream.codec_context.thread_count = 1  # many workers decode in parallel

@@ -47,7 +47,7 @@ def check_transformer(recipe: Recipe, was_trained: bool = False) -> None:
     if any(stage.dialogue for stage in recipe.stages.values()):
         require_markers(text, "model.text_tokenizer")
     config = sized_config(model, text, codebook_size=1, codebook_width=1)  # no text weight depends on them
-    with blaming("model.pretrained", "Download the model again, or name another"):
+    with blaming("model.pretrained", "Download the model again, or use another"):
         if model.pretrained and not own_folder(model.pretrained):
             folder = local_folder(model.pretrained, weights=False)
             if _has_weights(folder):
@@ -82,6 +82,6 @@ def _text_conflict(model: Model) -> UserError | None:
     if fits and (rows is None or given.size <= rows):
         return None
     theirs, ours = (name.partition(PIN)[0] for name in (model.text_tokenizer, model.pretrained))
-    what = f"{theirs!r} has other ids than those that {ours!r} was trained on"
+    what = f"{theirs!r} has different token ids from those that {ours!r} was trained on"
     fix = f"Remove this setting, or use --set model.text_tokenizer={ours}"
     return UserError(what, "model.text_tokenizer", fix)

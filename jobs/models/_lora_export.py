@@ -85,7 +85,7 @@ def reduce_to_lora(folder: Path, base: str, factors: Sequence[Mapping[str, Tenso
     Raises:
         UserError: there is no such base, or the model is not the base with these factors.
     """
-    with blaming("--base", "Name the export or the language model that the LoRA was trained on"):
+    with blaming("--base", "Specify the export or the language model that the LoRA was trained on"):
         stored = _folder_of(base)
         whole = whole_export(stored)
         start = _weights_of(whole, TransformerConfig.load(folder / _TRANSFORMER))
@@ -127,7 +127,9 @@ def whole_export(folder: Path, depth: int = 0) -> Path:
     if not ((folder / LORA_CONFIG).is_file() and (folder / SETTINGS).is_file()):
         return folder
     if depth >= _MOST_BASES:
-        raise UserError(f"it rests on more than {_MOST_BASES} other LoRAs", str(folder), "Export it merged")
+        raise UserError(
+            f"it is stacked on more than {_MOST_BASES} other LoRAs", str(folder), "Export it merged"
+        )
     lora = _read_config(folder)
     base = whole_export(_verified_base(folder, lora), depth + 1)
     caches = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache")
@@ -159,16 +161,16 @@ def _merge(folder: Path, lora: _Config, base: Path, place: Path) -> None:
     for name, parameter in parameters.items():
         weight = tensors.pop(name) if name in tensors else start.get(name)
         if weight is None or weight.shape != parameter.shape:
-            raise ValueError(f"neither the LoRA nor its base has a fitting {name}")
+            raise ValueError(f"neither the LoRA nor its base has a matching {name}")
         keys = [f"{name.removesuffix('.weight')}{factor}.weight" for factor in (B, A)]
         if all(key in tensors for key in keys):
             b_OR, a_RE = map(tensors.pop, keys)
             if not _fits(b_OR, a_RE, weight):
-                raise ValueError(f"the factors of {name} do not fit it")
+                raise ValueError(f"the LoRA matrices of {name} do not match its shape")
             weight = plus(weight.float(), b_OR.float() * (lora.lora_alpha / lora.r) @ a_RE.float())
         weights |= _halved({name: weight})
     if tensors:
-        raise ValueError(f"the model has no place for {min(tensors)}")
+        raise ValueError(f"the model has no parameter for {min(tensors)}")
     save_model(weights, config, place / _TRANSFORMER)
     shutil.copyfile(folder / SETTINGS, place / SETTINGS)
     for part in (name for name in (*_PARTS, "text") if (folder / name).is_dir()):
@@ -202,9 +204,9 @@ def _verified_base(folder: Path, config: _Config) -> Path:
         base = _folder_of(name)
     except UnavailableError as error:
         fix = error.fix if is_hub_name(name) else fix
-        raise UserError(f"its base is missing ({error.what})", where, fix) from error
+        raise UserError(f"its base model is missing ({error.what})", where, fix) from error
     if _checksum(base) != config.nextscale.base_sha256:
-        raise UserError(f"{name} has other weights than its base had", where, fix)
+        raise UserError(f"{name} has different weights from the LoRA's base model", where, fix)
     return base
 
 

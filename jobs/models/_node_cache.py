@@ -58,7 +58,7 @@ def cached_copy(output: str, files: Sequence[FileEntry]) -> Iterator[Path]:
         try:
             folder = _use(root, output, files, using)
         except OSError as error:
-            fix = f"Name another folder in {FOLDER_VARIABLE}"
+            fix = f"Set another folder in {FOLDER_VARIABLE}"
             storage.warn_once(f"{root}: {error.strerror}, so every process downloads its models. {fix}")
             folder = using.enter_context(temporary_copy(output, files))
         yield folder
@@ -71,8 +71,8 @@ def temporary_copy(output: str, files: Sequence[FileEntry]) -> Iterator[Path]:
         try:
             _download(output, files, Path(folder))
         except OSError as error:
-            fix = f"Name a folder with {_gigabytes(files):.1f} GB of free space in {FOLDER_VARIABLE}"
-            raise UserError(f"cannot take the model ({error.strerror})", gettempdir(), fix) from error
+            fix = f"Set a folder with {_gigabytes(files):.1f} GB of free space in {FOLDER_VARIABLE}"
+            raise UserError(f"cannot store the model ({error.strerror})", gettempdir(), fix) from error
         yield Path(folder)
 
 

@@ -113,7 +113,9 @@ def find_exported(name: str) -> str:
             folder = own_folder(name, weights=True) or local_folder(name, weights=False)
     if not (folder / SETTINGS).is_file():
         fix = "Export or copy the model again"
-        raise UserError(f"this folder has no {SETTINGS}: it is no exported model, or only a part", name, fix)
+        raise UserError(
+            f"this folder has no {SETTINGS}: it is not an exported model, or only part of one", name, fix
+        )
     return str(merged_if_lora(folder))
 
 

@@ -31,7 +31,7 @@ from nextscale.model.transformer.model import NextScaleTransformer
 
 _CONFIG = "config.json"
 _TRANSFORMER = "transformer"
-NAME_A_BACKBONE = "Name another language model, `builtin`, or a folder that `nextscale export` wrote"
+NAME_A_BACKBONE = "Use another language model, `builtin`, or a folder that `nextscale export` wrote"
 
 
 @contextmanager
@@ -204,7 +204,7 @@ def require_markers(text: TextTokenizer, name: str) -> None:
         UserError: it has no chat template, or one without special tokens.
     """
     if text.markers is None:
-        what = "this text tokenizer does not say how to mark the turns of a dialogue"
+        what = "this text tokenizer has no chat format for dialogues"
         fix = "Use one with a chat template, such as that of an -Instruct model, or set `dialogue: false`"
         raise UserError(what, name, fix)
 

@@ -92,10 +92,12 @@ class Model(Section):
         if self.sizes and self.pretrained:
             raise ValueError("a pretrained model has its own sizes: set sizes to null")
         if self.read_again and self.context_mode == "shifted":
-            raise ValueError("read_again needs `context_mode: native` or `final`; shifted shows nothing new")
+            raise ValueError(
+                "read_again needs `context_mode: native` or `final`; shifted adds no information"
+            )
         experts, active = self.experts, self.active_experts
         if (experts is None) != (active is None):
-            raise ValueError("experts and active_experts belong together: set both, such as 8 and 2")
+            raise ValueError("experts and active_experts must be set together, such as 8 and 2")
         if experts and active and (experts == active or experts % active):
             raise ValueError(f"experts ({experts}) must be a larger multiple of active_experts ({active})")
         return self

@@ -194,7 +194,7 @@ def _cuts(request: Request, context: Context, report: Reporter) -> tuple[Cut, ..
         scarce = max(sums, key=lambda name: wanted[name] / sums[name] / repeats.get(name, 1))
         more = f"packing.repeats: {{{scarce}: {repeats.get(scarce, 1) + 1}}}"
         report.log(
-            f"{scarce} is scarce: the mixture uses {used:.0%} of the tokens. Weigh it less, or set {more}"
+            f"{scarce} is scarce: the mixture uses {used:.0%} of the tokens. Lower its weight, or set {more}"
         )
     return tuple(
         make_cut(context, number, ranges, wanted[name])

@@ -115,7 +115,7 @@ def _pack(spec: JobSpec[PackSettings], output: Output, report: Reporter) -> Rece
         reasons = ", ".join(f"{n} {reason}" for reason, n in counts.rejected.items())
         fix = "Raise max_tokens"
         if "forgotten" in counts.rejected:
-            fix = "All that fit in a pack are forgotten: remove the stage from the recipe, or add data"
+            fix = "All documents that fit in a pack were forgotten: remove the stage, or add data"
         raise UserError(f"no document can be packed: {reasons}", request.place, fix)
     # Move the rows of the token files to their packs.
     steps, context = Steps(output, report, spec.resources), plan.context

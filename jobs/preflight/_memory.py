@@ -44,7 +44,7 @@ def hardware_of(recipe: Recipe, machines: Sequence[Machine], is_cluster: bool) -
 def refuse(problem: UserError) -> None:
     """Raise a problem with the GPUs, unless the user has turned the check off."""
     if os.environ.get(CHECK_VARIABLE, "").lower() not in ("off", "0", "false"):
-        fix = f"{problem.fix}. To try all the same, set {CHECK_VARIABLE}=off"
+        fix = f"{problem.fix}. To try anyway, set {CHECK_VARIABLE}=off"
         raise UserError(problem.what, problem.where, fix)
 
 

@@ -35,7 +35,7 @@ def check_starts(recipe: Recipe) -> None:
             warn(Notice(warning))
         if stage.new_learning_rate and not stage.learning_rate:
             fix = "To train only the weights for images, use `trainable: new`"
-            warn(Notice(f"stages.{name}: with a learning_rate of 0, nothing learns. {fix}"))
+            warn(Notice(f"stages.{name}: with a learning_rate of 0, no weights are updated. {fix}"))
         configs[name], dialogues[name] = config, stage.dialogue if stage.learning_rate else had_dialogue
     if recipe.reinforcement:
         config = next(reversed(configs.values()), None)
@@ -44,8 +44,10 @@ def check_starts(recipe: Recipe) -> None:
             base.require_tokenizers(recipe.model, config_of(recipe.tokenizer), _first_tokenizer(recipe))
             config = base.config
         if config and config.prefix_rank:
-            fix = "Set it to null, or start from the model before that"
-            raise UserError("the model to start from was reinforced already", "reinforcement", fix)
+            fix = "Set it to null, or start from the model before reinforcement learning"
+            raise UserError(
+                "the model to start from has already had reinforcement learning", "reinforcement", fix
+            )
 
 
 def _check_base(base: Base, recipe: Recipe) -> None:
@@ -53,10 +55,10 @@ def _check_base(base: Base, recipe: Recipe) -> None:
     base.require_tokenizers(model, config_of(tokenizer), _first_tokenizer(recipe))
     base.require_inputs(model)
     if (own := base.config.input_features) != model.input_features:
-        warn(Notice(f"model.input_features: {base.name} keeps its own. Set it to {own}"))
+        warn(Notice(f"model.input_features: {base.name} keeps its own value. Set it to {own}"))
     # No error, because the recipe that trained the model's tokenizer may well train the same again.
     if base.export and not _first_name(recipe):
-        what = f"{base.name} will be refused unless the new image tokenizer turns out the same as its own"
+        what = f"{base.name} will be refused unless the new image tokenizer turns out identical to its own"
         warn(Notice(f"{base.setting}: {what}. {base.tokenizer_fix}"))
 
 

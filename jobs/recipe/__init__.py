@@ -153,7 +153,7 @@ class Recipe(Section):
             if level not in self.levels:
                 raise ValueError(f"{where} names level {level!r}; levels are {sorted(self.levels)}")
         if RL in self.stages and (self.reinforcement or self.format > 1):
-            raise ValueError(f"stages.{RL}: this name belongs to the training of `reinforcement`")
+            raise ValueError(f"stages.{RL}: this name is reserved for `reinforcement`")
         for name, stage in self.stages.items():
             families = {str(portion.family) for portion in stage.portions.values()}
             if missing := sorted(families - self._curated_families()):
@@ -166,7 +166,7 @@ class Recipe(Section):
     @model_validator(mode="after")
     def _metrics_have_stages(self) -> Self:
         if self.metrics and "metrics" in self.benchmarks:
-            raise ValueError("benchmarks.metrics: this name belongs to the section `metrics`")
+            raise ValueError("benchmarks.metrics: this name is reserved for the section `metrics`")
         if self.metrics and (unknown := sorted(set(self.metrics.stages or ()) - set(self.trainings))):
             raise ValueError(f"metrics names stage {unknown[0]!r}; stages are {self.trainings}")
         return self
@@ -174,7 +174,7 @@ class Recipe(Section):
     @model_validator(mode="after")
     def _benchmarks_have_stages(self) -> Self:
         if "fixed_prompts" in self.benchmarks:
-            raise ValueError("benchmarks.fixed_prompts: this name belongs to `evaluation`")
+            raise ValueError("benchmarks.fixed_prompts: this name is reserved for `evaluation`")
         for name, benchmark in self.benchmarks.items():
             if unknown := sorted(set(benchmark.stages or ()) - set(self.trainings)):
                 raise ValueError(f"benchmarks.{name} names stage {unknown[0]!r}; stages are {self.trainings}")
@@ -197,7 +197,7 @@ class Recipe(Section):
         if any(
             self.levels[self.diffusion.level].cell != self.levels[n].cell for n in self.tokenizer.levels[:1]
         ):
-            raise ValueError("diffusion.level has another `cell` than the tokenizer's level")
+            raise ValueError("diffusion.level has a different `cell` from the tokenizer's level")
         return self
 
     @model_validator(mode="after")
@@ -211,7 +211,7 @@ class Recipe(Section):
         ]
         for where, one in selected:
             if one.family not in WITH_TOPICS and (one.topics or one.min_aesthetic is not None):
-                raise ValueError(f"{where}: only pictures with captions have topics and scores")
+                raise ValueError(f"{where}: only images with captions have topics and scores")
             if unknown := sorted(set(one.topics) - topics):
                 raise ValueError(
                     f"{where}.topics names {unknown[0]!r}; topics are {', '.join(sorted(topics))}"
@@ -229,7 +229,9 @@ class Recipe(Section):
     def _scores_have_records(self) -> Self:
         for family, section in self.curation:
             if getattr(section, "scores", None) and family not in self.sources.given():
-                raise ValueError(f"curation.{family}.scores are of the records of sources.{family}: add it")
+                raise ValueError(
+                    f"curation.{family}.scores apply to the records of sources.{family}, which is not set"
+                )
         for stage, section in self.stages.items():
             for name, one in section.portions.items():
                 if unknown := [score for score in one.scores if not self._scored_in(str(one.family), score)]:
@@ -264,7 +266,7 @@ class Recipe(Section):
                 continue
             if start is None or "/" in start or os.path.exists(start):
                 continue
-            what = f"{start!r} is no earlier stage and no folder; earlier stages are {earlier}"
+            what = f"{start!r} is neither an earlier stage nor a folder; earlier stages are {earlier}"
             raise ValueError(f"stages.{name}.start_from: {what}")
         return self
 
@@ -277,7 +279,7 @@ class Recipe(Section):
                 "curation.edit.in_context needs edits: add sources.edit or curation.edit.synthetic"
             )
         if "in_context" in self.benchmarks:
-            raise ValueError("benchmarks.in_context: this name belongs to curation.edit.in_context")
+            raise ValueError("benchmarks.in_context: this name is reserved for curation.edit.in_context")
         return self
 
     @model_validator(mode="after")

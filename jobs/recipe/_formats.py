@@ -150,7 +150,7 @@ class _Stated(BaseModel):
     def _is_known(cls, number: int | None) -> int | None:
         if number is not None and number > FORMAT:
             raise ValueError(
-                f"{number} is of a newer release; this one reads up to {FORMAT}. Upgrade nextscale"
+                f"{number} is from a newer release; this one reads up to {FORMAT}. Upgrade nextscale"
             )
         return number
 

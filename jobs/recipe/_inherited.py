@@ -79,10 +79,8 @@ def _offered(name: str, values: Values, is_needed: bool, home: str | None) -> Va
                 what = f"{name} is incomplete or damaged ({type(error).__name__}: {error})"
                 raise UserError(what, _WHERE, "Export or download the model again") from error
     if is_needed and "levels" not in values:
-        what = f"{name} is no export of nextscale, so it has no image tokenizer and no levels"
-        raise UserError(
-            what, _WHERE, "Name `builtin` or an export; for a language model, use --recipe folder"
-        )
+        what = f"{name} is not a nextscale export, so it has no image tokenizer and no levels"
+        raise UserError(what, _WHERE, "Use `builtin` or an export; for a language model, use --recipe folder")
     return {}
 
 

@@ -18,16 +18,14 @@ _SHARED = ("format", "name", "seeds", "variants", "forgotten")
 
 def _as_values(changes: Any) -> Any:
     if not changes:
-        raise ValueError(
-            "differs in nothing from the baseline. Add a setting, such as `model.separate_heads`"
-        )
+        raise ValueError("does not differ from the baseline. Add a setting, such as `model.separate_heads`")
     if not isinstance(changes, dict):
         raise ValueError("expected settings by their dotted keys, such as `{model.separate_heads: true}`")
     for key in map(str, changes):
         if not all(key.split(".")):
             raise ValueError(f"{key!r} is not of the form key.subkey")
         if key.partition(".")[0] in _SHARED:
-            raise ValueError(f"{key!r} holds for all variants. Set it at the top of the recipe")
+            raise ValueError(f"{key!r} applies to all variants. Set it at the top of the recipe")
     return with_types(changes)
 
 
@@ -36,7 +34,7 @@ def _well_named(variants: dict[str, Any]) -> dict[str, Any]:
         if name.lower() == BASELINE:
             raise ValueError(f"{name!r} is the name of the recipe itself. Choose another")
         if not re.fullmatch(r"[\w-]{1,40}", name):
-            raise ValueError(f"{name!r} is no valid name. Use up to 40 letters, digits, _ and -")
+            raise ValueError(f"{name!r} is not a valid name. Use up to 40 letters, digits, _ and -")
     return variants
 
 

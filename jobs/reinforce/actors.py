@@ -98,9 +98,7 @@ class RolloutActor:
         for bucket in weights.buckets:
             assign(model, load(ray.get(bucket)))
         if stale := sorted(checksums(trained(model)).items() ^ weights.checksums.items()):
-            what = (
-                f"{stale[0][0]} of a rollout actor is not the trainer's after the sync of step {weights.step}"
-            )
+            what = f"{stale[0][0]} differs between a rollout actor and the trainer after step {weights.step}"
             raise UserError(what, "training/rl", "Check that all machines run the same version of nextscale")
         self._step = weights.step
 

@@ -29,7 +29,7 @@ _COCO_NAMES = {"computer mouse": "mouse", "tv remote": "remote", "computer keybo
 _SAME_OBJECT = 0.7
 """Intersection over union from which two boxes of a class count once."""
 
-_FIX = "Name an object detector of transformers, or a folder with one"
+_FIX = "Use an object detector from transformers, or a folder with one"
 
 
 def require_detector(reward: ObjectsReward, where: str) -> None:
@@ -44,7 +44,7 @@ def require_detector(reward: ObjectsReward, where: str) -> None:
         folder = local_folder(reward.detector, weights=False)
         config = AutoConfig.from_pretrained(folder, trust_remote_code=False)
         if type(config) not in MODEL_FOR_OBJECT_DETECTION_MAPPING:
-            raise ValueError(f"a model of type {config.model_type} detects no objects")
+            raise ValueError(f"a model of type {config.model_type} is not an object detector")
 
 
 class Detector:

@@ -66,7 +66,9 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
     parser.add_argument("scorer", help="its name in flow_grpo: pickscore, imagereward, geneval, ocr, ...")
     parser.add_argument("--device", default="cuda" if torch.cuda.is_available() else "cpu")
-    parser.add_argument("--host", default="127.0.0.1", help="anyone who reaches this address may ask")
+    parser.add_argument(
+        "--host", default="127.0.0.1", help="anyone who reaches this address can send requests"
+    )
     parser.add_argument("--port", type=int, default=9000)
     options = parser.parse_args()
     scorer = importlib.import_module("flow_grpo.rewards").multi_score(options.device, {options.scorer: 1.0})

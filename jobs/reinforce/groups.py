@@ -130,7 +130,7 @@ class Panel:
         for name, reward in section.rewards.items():
             start, key = time.monotonic(), (order.round, name)
             stalls = self._timeouts[key] >= MAX_TIMEOUTS
-            scores = missing("not asked after timeouts", count * completions) if stalls else ask(name)
+            scores = missing("skipped after earlier timeouts", count * completions) if stalls else ask(name)
             if scores is None:
                 continue
             rewards_GC[name] = np.reshape([one.value for one in scores], (count, completions))
@@ -138,7 +138,7 @@ class Panel:
                 self._timeouts[key] += (
                     len(reasons) == len(scores) and time.monotonic() - start >= reward.timeout
                 )
-                pictures = f"{len(reasons)} pictures of {order.prompt.text[:60]!r}"
+                pictures = f"{len(reasons)} images of {order.prompt.text[:60]!r}"
                 problems.append(f"reward {name}: no score for {pictures} ({reasons[0]})")
             if section.regions and reward.weight:
                 # Of the whole group: a picture that lacks an object has to learn where the others have it.

@@ -34,7 +34,11 @@ def start_policy(
     section, where = task.settings.reinforcement, _start(task)
     model = load_transformer(where, device, dtype)
     if model.config.prefix_rank:
-        raise UserError("the model was reinforced already", where, "Start from the model before that")
+        raise UserError(
+            "the model has already had reinforcement learning",
+            where,
+            "Start from the model before reinforcement learning",
+        )
     if not section.adapter_rank:
         return model
     scales = min(section.scales, max(len(schedule.grids) for schedule in task.settings.level.schedules()))

@@ -78,7 +78,7 @@ def open_picture(picture: Path | bytes) -> Image.Image:
         return decode(picture.read_bytes())
     except (OSError, DecodeError) as error:
         why = error.strerror if isinstance(error, OSError) else error.detail
-        raise UserError(f"not a usable picture: {why}", str(picture), fix) from error
+        raise UserError(f"not a usable image: {why}", str(picture), fix) from error
 
 
 def _edit(seed: int, number: int) -> Prompt:
@@ -102,7 +102,7 @@ class _Row(BaseModel):
 
 def _read_file(path: Path) -> list[Prompt]:
     file = path / "prompts.jsonl" if path.is_dir() else path
-    fix = "Name a .txt, .jsonl or .csv file with a prompt per line in reinforcement.prompts.path"
+    fix = "Set reinforcement.prompts.path to a .txt, .jsonl or .csv file with one prompt per line"
     if not (".txt" in file.name.lower() or is_json(file.name) or is_table(file.name)):
         raise UserError("not a file of prompts", str(file), fix)
     prompts = []
@@ -123,7 +123,7 @@ def _parse(values: dict[str, Any], folder: Path) -> Prompt:
 
     def inside(name: str) -> Path:
         if not folder.is_dir():
-            raise ValueError("prompts with pictures need the path of a folder, with prompts.jsonl in it")
+            raise ValueError("prompts with images need the path of a folder, with prompts.jsonl in it")
         if not (folder / name).resolve().is_relative_to(folder):
             raise ValueError(f"{name!r} is outside the folder")
         return folder / name

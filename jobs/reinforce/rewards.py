@@ -160,12 +160,12 @@ def try_judge(judge: Judge, name: str, prompts: Sequence[Prompt]) -> tuple[list[
     """
     where, known = f"reinforcement.rewards.{name}", [judge.knows(prompt) for prompt in prompts]
     if not any(known):
-        fix = "`scenes` and `objects` need clauses about things they know, `text` words in quotation marks"
-        raise UserError(f"cannot judge any of the prompts, such as {prompts[0].text[:60]!r}", where, fix)
+        fix = "`scenes` and `objects` need clauses about objects they know; `text` needs quoted words"
+        raise UserError(f"cannot score any of the prompts, such as {prompts[0].text[:60]!r}", where, fix)
     lines = []
     if not all(known):
         first = prompts[known.index(False)].text[:60]
-        lines.append(f"cannot judge {known.count(False)} of {len(known)} prompts, such as {first!r}")
+        lines.append(f"cannot score {known.count(False)} of {len(known)} prompts, such as {first!r}")
     own = [prompt for prompt, knows in zip(prompts, known, strict=True) if knows]
     examples = [prompt for prompt in own if prompt.example] or list(filter(judge.knows, _examples()))
     noise = Image.fromarray(np.random.default_rng(0).integers(256, size=(256, 256, 3), dtype=np.uint8))
@@ -175,17 +175,19 @@ def try_judge(judge: Judge, name: str, prompts: Sequence[Prompt]) -> tuple[list[
     asked = [_score(judge, examples[n], [one, others[n - 1], noise]) or [] for n, one in enumerate(good)]
     if answered := [[one.value for one in row] for row in asked if not any(one.problem for one in row)]:
         right, wrong, noisy = np.mean(answered, axis=0)
-        lines.append(f"{right:.3g} for right pictures, {wrong:.3g} for wrong ones, {noisy:.3g} for noise")
+        lines.append(
+            f"{right:.3g} for matching images, {wrong:.3g} for mismatched ones, {noisy:.3g} for noise"
+        )
         # A judge of looks ignores the prompt, so wrong pictures may tie.
         if right <= noisy or right < wrong - 0.05 * (right - noisy):
-            lines.append("does not prefer the right pictures; check that higher scores mean better ones")
+            lines.append("does not prefer the matching images; check that higher scores mean better ones")
     else:  # a server may know only the training's prompts
         (blind,) = _score(judge, own[0], [noise]) or []
         if blind.problem and all(one.problem for row in asked for one in row):
-            fix = "Check the judge, then run the same command again"
-            raise UserError(f"no score for any picture ({blind.problem})", where, fix)
+            fix = "Check the reward model, then run the same command again"
+            raise UserError(f"no score for any image ({blind.problem})", where, fix)
         said = f"no score ({blind.problem})" if blind.problem else f"{blind.value:.3g}"
-        lines.append(f"{said} for noise; give some prompts an `example` to try it on good pictures")
+        lines.append(f"{said} for noise; give some prompts an `example` to test it on good images")
     return known, [f"reward {name}: {line}" for line in lines]
 
 
@@ -360,7 +362,7 @@ class ServedJudge(Judge):
         boxes = reply.boxes or [()] * count
         for name, answers in (("scores", reply.scores), ("lists of boxes", boxes)):
             if len(answers) != count:
-                return missing(f"the reply has {len(answers)} {name} for {count} pictures", count)
+                return missing(f"the reply has {len(answers)} {name} for {count} images", count)
         values = [math.nan if value is None else value for value in reply.scores]
         return list(map(Score, values, boxes))
 

@@ -66,7 +66,7 @@ class Rollouts:
         for name, reward in self._section.rewards.items():
             if isinstance(reward, PluginReward) and reward.gpus and self._world.device.type != "cuda":
                 what, where = "asks for a GPU, and the workers have none", f"reinforcement.rewards.{name}"
-                raise UserError(what, where, "Set `gpus: 0`, or `rollout_actors` to judge in actors")
+                raise UserError(what, where, "Set `gpus: 0`, or `rollout_actors` to score in actors")
 
     def prepare(self) -> None:
         """Read the prompts and try the judges; keep the prompts that can be learnt from.
@@ -91,20 +91,20 @@ class Rollouts:
             usable |= {number for number, knows in enumerate(known) if knows and reward.weight}
         note_asked(self._task.output, addresses(self._section, self._task.settings.vlm))
         if len(usable) < len(prompts):
-            self._world.log(f"{len(prompts) - len(usable)} prompts are left out: no reward can judge them")
+            self._world.log(f"{len(prompts) - len(usable)} prompts are skipped: no reward can score them")
         return [prompts[number] for number in sorted(usable)]
 
     def _require_scales(self) -> None:
         most = max(0, min(len(one.grids) for one in self._generator.schedules) - self._section.scales)
         if self._section.sampling.skipped_scales > most:
-            what = f"would leave out some of the {self._section.scales} scales that are learnt"
+            what = f"would skip some of the {self._section.scales} scales that are trained"
             raise UserError(what, "reinforcement.sampling.skipped_scales", f"Give at most {most}")
 
     def _require_room(self, prompt: Prompt) -> None:
         """Refuse a prompt that could not be drawn, now rather than at its step. No picture is encoded."""
         generator, where = self._generator, f"reinforcement.prompts, {prompt.text[:60]!r}"
         if prompt.text.count(IMAGE_MARK) > len(prompt.images):
-            raise UserError(f"more {IMAGE_MARK} marks than pictures", where, "Correct or remove it")
+            raise UserError(f"more {IMAGE_MARK} placeholders than images", where, "Correct or remove it")
         schedules = [nearest(generator.schedules, *open_picture(image).size) for image in prompt.images]
         zeros = {one: np.zeros(one.tokens, np.int64) for one in schedules}
         blank = [ImagePart(one, zeros[one], zeros[one], loss=False) for one in schedules]
@@ -175,7 +175,9 @@ class Rollouts:
         try:
             record(self._task.output, group, version * self._section.updates)
         except UserError as error:  # such as a full disk
-            group.problems.append(f"{error}. Training goes on, but a later run would ask the judges again")
+            group.problems.append(
+                f"{error}. Training continues, but a later run would query the reward models again"
+            )
         return group
 
     def tensors(self) -> Iterator[tuple[str, Tensor]]:

@@ -224,7 +224,7 @@ class _Trainer:
         self._watch(groups)
         row |= measure(groups, section)
         if not codes and row["pictures_unjudged"] < row["pictures"]:
-            self._world.log(f"step {step + 1} changes nothing: within each group, all rewards are equal")
+            self._world.log(f"step {step + 1} updates no weights: within each group, all rewards are equal")
         return row
 
     def _empty_batch(self) -> Batch:
@@ -291,13 +291,13 @@ class _Trainer:
             if reward.weight and self._silent[name] >= GIVE_UP:
                 where, fix = (
                     f"reinforcement.rewards.{name}",
-                    "Check the judge, then run the same command again",
+                    "Check the reward model, then run the same command again",
                 )
                 said = (
                     line for group in new for line in group.problems if line.startswith(f"reward {name}:")
                 )
                 why = "".join(f"; {line.partition(': ')[2]}" for line in islice(said, 1))
-                raise SharedError(f"no picture got a score in {GIVE_UP} rounds{why}", where, fix)
+                raise SharedError(f"no image got a score in {GIVE_UP} rounds{why}", where, fix)
 
     def speed(self, row: Row, seconds: float) -> Row:
         """Pictures per second, and the seconds of a step's parts, summed over those who share them."""

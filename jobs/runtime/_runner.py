@@ -166,7 +166,7 @@ class Runner:
 
     def _alone(self, what: str) -> AbstractContextManager[None]:
         """For what a GPU has to hold, however small the batches are."""
-        key, fix = "device", "Free the GPU of other programs and run again, or set it to cpu"
+        key, fix = "device", "Stop other programs on the GPU and run again, or set it to cpu"
         if self.settings.gpus_per_worker < 1:
             key, fix = "gpus_per_worker", f"Raise it, so that fewer workers share a GPU, {_RESUMES}"
         return enough_memory(f"the GPU has too little memory for {what}", f"{self.section}.{key}", fix)

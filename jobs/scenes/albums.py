@@ -62,7 +62,7 @@ def sample_album(seed: int, number: int, pictures: int) -> Album:
         ValueError: an album needs at least two pictures, and no more than there are looks for.
     """
     if not 2 <= pictures <= MAX_PICTURES:
-        raise ValueError(f"an album has 2 to {MAX_PICTURES} pictures, got {pictures}")
+        raise ValueError(f"an album has 2 to {MAX_PICTURES} images, got {pictures}")
     rng = random_for("album", seed, number)
     looks = list(product(KINDS, COLORS))
     rng.shuffle(looks)

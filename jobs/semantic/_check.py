@@ -27,6 +27,6 @@ def check_encoder(recipe: Recipe, settings: EmbedSettings | TopicSettings) -> No
         config.require_embeddings()
         if needs_text and not config.has_text:
             fix = "Use SigLIP or CLIP, or set curation.t2i.topics.by=caption"
-            raise UserError(f"{config.name!r} embeds no text, which topics by picture need", setting, fix)
+            raise UserError(f"{config.name!r} embeds no text, which zero-shot topics need", setting, fix)
         if needs_text:
             config.text_tokenizer()

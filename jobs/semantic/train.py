@@ -86,7 +86,7 @@ def run(spec: JobSpec[SemanticSettings], report: Reporter) -> Manifest:
             raise UserError(
                 f"{different} different captions are too few to train a semantic encoder",
                 "semantic encoder training",
-                "Add captioned pictures, or set tokenizer.semantic.pretrained to a published encoder",
+                "Add captioned images, or set tokenizer.semantic.pretrained to a published encoder",
             )
         advice = partial(for_whole_batch, "tokenizer.semantic.batch_size")
         run_loop(train, task, 1, spec.resources, spec.output, report, less_memory=advice)

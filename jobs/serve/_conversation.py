@@ -62,7 +62,7 @@ def as_trained(
     turns[::2] = [_images_first(question, notes) for question in turns[::2]]
     turns[0] = [*prompt, *turns[0]]
     if describes and not converses and _asks_for_description(turns[-1]):
-        notes.append("the model was shown the image alone, which is how it learnt to describe one")
+        notes.append("the model was shown the image alone, as in its captioning training")
         turns[-1] = images(turns[-1])
     return turns, [f"messages: {note}" for note in dict.fromkeys(notes)]
 
@@ -87,7 +87,9 @@ def _last_question(messages: Sequence[Said], notes: list[str]) -> Written:
         notes.append("system and tool messages were left out: the model was trained without them")
     *earlier, question = verbatim(dialogue)
     if earlier:
-        notes.append("only the last question and the latest images were read: the model learnt single turns")
+        notes.append(
+            "only the last question and the latest images were read: the model knows only single turns"
+        )
     if images(question):
         return question
     return [*next(filter(None, map(images, reversed(earlier))), ()), *question]

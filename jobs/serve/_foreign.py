@@ -33,7 +33,7 @@ _IGNORED = "is not supported, and was ignored"
 _MOST_UNKNOWN = 16
 """Of those that a reply names."""
 
-_NOT_KEPT = Foreign((False, {}, ""), "nothing is kept about a request")
+_NOT_KEPT = Foreign((False, {}, ""), "requests are not stored")
 _NO_CACHE = Foreign((), "prompts are not cached")
 _NO_TOOLS = Foreign(([],), "the model calls no tools, and answered without them")
 

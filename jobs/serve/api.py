@@ -65,7 +65,7 @@ def find_model(request: Request, name: str) -> Json:
     """One of them."""
     models: dict[str, Json] = {model["id"]: model for model in list_models(request)["data"]}
     if name not in models:
-        raise HTTPException(404, f"model: there is none called {name!r}. Models: {', '.join(models)}")
+        raise HTTPException(404, f"model: there is no model called {name!r}. Models: {', '.join(models)}")
     return models[name]
 
 
@@ -153,7 +153,7 @@ async def _whole(request: Request, order: Order, chunks: AsyncIterator[Json]) ->
 
     async def watch() -> None:
         if (await request.receive())["type"] == "http.disconnect":
-            order.tell(HTTPException(499, "the client has gone"))
+            order.tell(HTTPException(499, "the client disconnected"))
 
     watching = create_task(watch())
     try:

@@ -94,7 +94,7 @@ class Body(BaseModel):
 
     def _order(self, turns: Sequence[Written], mode: Mode, **more: Any) -> Order:
         if not turns[-1]:
-            raise UserError("is empty", "prompt", "Send a text or a picture")
+            raise UserError("is empty", "prompt", "Send text or an image")
         width, _, height = self.size.partition("x")
         size = (int(width), int(height)) if height else None
         if size and (max(size) > MAX_SIDE or self.n * size[0] * size[1] > MAX_PIXELS):
@@ -150,7 +150,7 @@ class Editing(Drawing):
     def pictures(self) -> list[Image.Image]:
         """The decoded uploads."""
         if not self.image and not self.several:
-            raise UserError("is missing", "image", "Upload a picture, or use /v1/images/generations")
+            raise UserError("is missing", "image", "Upload an image, or use /v1/images/generations")
         return _decode([upload.file.read() for upload in (*self.image, *self.several)])
 
     def _inputs(self) -> tuple[Written, Image.Image | None]:
@@ -160,7 +160,9 @@ class Editing(Drawing):
             return with_pictures(self.prompt, pictures), None
         first, *others = pictures
         if others and IMAGE_MARK in self.prompt:
-            raise UserError(f"cannot be combined with several {IMAGE_MARK} marks", "mask", "Leave them out")
+            raise UserError(
+                f"cannot be combined with several {IMAGE_MARK} placeholders", "mask", "Leave them out"
+            )
         if self.n * first.width * first.height > MAX_PIXELS:
             raise UserError(f"would give over {MAX_PIXELS:,} pixels", "n", "Ask for fewer")
         # The model edits the last picture that it reads.
@@ -191,7 +193,7 @@ class ImageContent(BaseModel):
         head, _, encoded = self.image_url.url.partition(",")
         fix = "Send it as data:image/png;base64,..."
         if not (head.startswith("data:") and head.endswith(";base64")):
-            raise UserError("pictures are not fetched", "image_url", fix)
+            raise UserError("image URLs are not fetched", "image_url", fix)
         try:
             return base64.b64decode(encoded)
         except ValueError as error:
@@ -256,7 +258,7 @@ class Chat(Body):
             raise UserError("the last one is the assistant's", "messages", "End with a question")
         parts = [part for message in self.messages for part in message.parts()]
         if sum(len(part.text) for part in parts if isinstance(part, TextContent)) > MAX_CHARACTERS:
-            raise UserError(f"have over {MAX_CHARACTERS:,} characters", "messages", "Leave out the oldest")
+            raise UserError(f"exceed {MAX_CHARACTERS:,} characters", "messages", "Remove the oldest")
         pictures = iter(_decode([part.data() for part in parts if isinstance(part, ImageContent)]))
 
         def read(part: TextContent | ImageContent) -> str | Image.Image:
@@ -290,14 +292,14 @@ class Chat(Body):
 def _decode(files: Sequence[bytes]) -> list[Image.Image]:
     """Decode the pictures of a request; their sizes are checked before."""
     if len(files) > MAX_PICTURES:
-        raise UserError(f"{len(files)} pictures", "image", f"Send at most {MAX_PICTURES}")
+        raise UserError(f"{len(files)} images", "image", f"Send at most {MAX_PICTURES}")
     pictures, left = [], MAX_PIXELS
     for number, data in enumerate(files, 1):
         try:
             picture = decode(data, left)
         except DecodeError as error:
             fix = f"Send PNG, JPEG or WebP, with at most {MAX_PIXELS:,} pixels in all"
-            raise UserError(f"picture {number} cannot be used: {error.detail}", "image", fix) from error
+            raise UserError(f"image {number} cannot be used: {error.detail}", "image", fix) from error
         left -= picture.width * picture.height
         picture.thumbnail((MAX_SIDE, MAX_SIDE))
         pictures.append(picture)
@@ -311,12 +313,12 @@ def _read_mask(data: bytes, size: tuple[int, int]) -> Image.Image:
     except DecodeError as error:
         raise UserError(f"cannot be used: {error.detail}", "mask", "Send a PNG") from error
     if abs(given.width * size[1] - given.height * size[0]) > max(*given.size, *size):
-        raise UserError("has another shape than its picture", "mask", "Send both in the same size")
+        raise UserError("has a different shape from its image", "mask", "Send both in the same size")
     opacity = given.getchannel("A")
     redrawn = given.convert("L") if opacity.getextrema() == (255, 255) else ImageOps.invert(opacity)
     mask = redrawn.resize(size, Image.Resampling.NEAREST).convert("1", dither=Image.Dither.NONE)
     if mask.getbbox() is None:
         raise UserError(
-            "selects nothing", "mask", "Make what is to be redrawn transparent, or white on black"
+            "selects nothing", "mask", "Make the region to regenerate transparent, or white on black"
         )
     return mask

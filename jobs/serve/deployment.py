@@ -107,7 +107,7 @@ def deploy(trained: Trained, serving: Serving) -> str:
     if serve.status().proxies:
         # It would keep its own address, which may be open to the whole network.
         raise UserError(
-            "Ray Serve already runs on this cluster", "RAY_ADDRESS", "End it first: serve shutdown"
+            "Ray Serve is already running on this cluster", "RAY_ADDRESS", "Stop it first: serve shutdown"
         )
     gpus = int(ray.cluster_resources().get("GPU", 0))
     room = gpus or int(ray.cluster_resources()["CPU"])

@@ -126,7 +126,7 @@ class Engine:
                 order.messages, self._converses, order.mode == "text", self._has_system_turn
             )
         if not turns[-1]:
-            raise UserError("is empty", "prompt", "Send a text or a picture")
+            raise UserError("is empty", "prompt", "Send text or an image")
         task = self._prepare(order, turns)
         config = task.generator.transformer.config
         max_text = min(order.max_text, 1 + config.max_positions - task.positions)
@@ -212,7 +212,7 @@ class Engine:
 def _adjustments(order: Order, task: Task, max_text: int) -> Iterator[str]:
     """How a task differs from its order."""
     if max_text < order.max_text and order.mode != "picture":
-        yield f"max_tokens: lowered to {max_text:,}, which is what the context has room for"
+        yield f"max_tokens: lowered to {max_text:,}, to fit the context length"
     if order.size and order.mode != "text":
         schedule = task.generator.schedule
         own = (order.mask or task.finish(Image.new("RGB", (schedule.width, schedule.height)))).size
@@ -220,7 +220,7 @@ def _adjustments(order: Order, task: Task, max_text: int) -> Iterator[str]:
             yield resizing(own, order.size)
     reads_images = order.mode == "interleaved" or has_images(task.request(0).context)
     if "image_guidance" in order.sampling and not reads_images:
-        yield "image_guidance: the model reads no image for it to weigh"
+        yield "image_guidance: has no effect without an input image"
 
 
 def _shown(scales: int, previews: int) -> set[int]:

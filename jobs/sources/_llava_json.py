@@ -66,7 +66,7 @@ def parse_turns(conversations: Any) -> tuple[Turn, ...]:
             or str(turn.get("from")) not in _ROLES
             or not is_text(turn.get("value"))
         ):
-            raise ValueError("a turn without a known speaker or a text")
+            raise ValueError("a turn without a known role or without text")
     return tuple(Turn(_ROLES[turn["from"]], turn["value"]) for turn in conversations)
 
 
@@ -135,7 +135,7 @@ def _entry(element: Element, place: str, folder: str, subset: str) -> Entry:
     except ValueError as error:
         return replace(entry, reason="no_dialogue", detail=str(error))
     if record.get("video"):
-        return replace(entry, reason="no_dialogue", detail="it is about a video")
+        return replace(entry, reason="no_dialogue", detail="the dialogue is about a video")
     images = record.get("image") or []
     return with_pictures(entry, folder, images if isinstance(images, list) else [images], None)
 
@@ -154,7 +154,7 @@ def _from_tars(
         if entry.reason or not entry.pictures:
             yield _record(entry, (), entry.reason, entry.detail)
         elif len(entry.pictures) > 1:
-            yield _record(entry, (), "no_file", "several images are only read unpacked")
+            yield _record(entry, (), "no_file", "dialogues with several images need them unpacked")
         else:
             waiting[entry.pictures[0]].append(entry)
     damage = ""
@@ -169,7 +169,7 @@ def _from_tars(
         except tarfile.TarError as error:
             damage = f", and {tar.uri} is damaged: {one_line(error)}"
     for name, missing in waiting.items():
-        yield from (_record(entry, (), "no_file", f"{name} is in no tar{damage}") for entry in missing)
+        yield from (_record(entry, (), "no_file", f"{name} is not in any tar{damage}") for entry in missing)
 
 
 def _members(

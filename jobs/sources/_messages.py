@@ -139,7 +139,7 @@ def _turns(fields: Mapping[str, Any], keys: Sequence[str]) -> tuple[Turn, ...]:
     turns = tuple(replace(run[0], text="\n\n".join(turn.text for turn in run)) for run in runs)
     roles = [turn.role for turn in turns]
     if not roles:
-        raise ValueError("no message of the assistant")
+        raise ValueError("no assistant message")
     if "system" in roles[1:]:
         raise ValueError("a system message after the first turn")
     if "user" not in roles[: roles.index("assistant")]:
@@ -157,15 +157,15 @@ def _turn(message: Any) -> Turn:
         raise ValueError("a message that is not an object")
     name = str(message.get("role") or message.get("from"))
     if name.lower() not in _ROLES:
-        raise ValueError(f"a message of the role {name[:40]!r}")
+        raise ValueError(f"a message with the role {name[:40]!r}")
     if message.get("tool_calls") or message.get("function_call"):
         raise ValueError("a message calls a tool")
     role = _ROLES[name.lower()]
     if role == "assistant" and message.get("weight") == 0:
-        raise ValueError("an answer has weight 0, but all answers would be learnt")
+        raise ValueError("an answer has weight 0, but all answers would be trained on")
     content = message.get("content") or message.get("value") or ""
     parts = content if isinstance(content, list) else [content]
     texts = [part.get("text") if isinstance(part, dict) else part for part in parts]
     if not all(isinstance(text, str) for text in texts):
-        raise ValueError("a message with other content than text")
+        raise ValueError("a message with content other than text")
     return Turn(role, "".join(map(str, texts)))

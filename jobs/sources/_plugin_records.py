@@ -112,7 +112,7 @@ def _json(value: Any) -> str:
 
 def _turns(values: Any) -> tuple[Turn, ...]:
     if not isinstance(values, list | tuple) or not values:
-        raise BadValueError(f"{shown(values)}, not a list of the user's and the assistant's texts in turn")
+        raise BadValueError(f"{shown(values)}, not a list of alternating user and assistant messages")
     return tuple(Turn("assistant" if n % 2 else "user", text(one)) for n, one in enumerate(values))
 
 

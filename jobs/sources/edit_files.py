@@ -69,9 +69,9 @@ def below(*parts: object) -> str:
     """
     for part in parts:
         if not isinstance(part, str) or not part or not is_text(part) or "\0" in part or "://" in part:
-            raise ValueError(f"{part!r:.100} is no path")
+            raise ValueError(f"{part!r:.100} is not a path")
         if part.startswith("/") or ".." in part.split("/"):
-            raise ValueError(f"{part!r:.100} leaves the source's folder")
+            raise ValueError(f"{part!r:.100} is outside the source's folder")
     return str(PurePosixPath(*map(str, parts)))
 
 
@@ -206,10 +206,13 @@ def json_entries(json: FileInfo, start: int, make: Callable[[Element, str], Entr
 def _problem(entry: Entry, uri: str, files: Files, max_bytes: int) -> tuple[str | None, str | None]:
     """Why the pictures of an entry cannot be read; checked before reading any."""
     if len(entry.pictures) > MAX_PICTURES:
-        return "too_many_pictures", f"{len(entry.pictures)} pictures, no source may have over {MAX_PICTURES}"
+        return (
+            "too_many_pictures",
+            f"{len(entry.pictures)} images, more than the {MAX_PICTURES} that any source may have",
+        )
     for path in entry.pictures:
         if (file := find_file(path, files)) is None:
-            return "no_file", f"{path} is not there"
+            return "no_file", f"{path} does not exist"
         if leaves(uri, file):
             return "bad_path", f"{path} is a link out of the source's folder"
         if file.bytes > max_bytes:

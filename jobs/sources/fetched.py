@@ -56,7 +56,7 @@ def pictures_tar(members: Mapping[str, bytes]) -> bytes:
 def iter_pictures(shard: Shard, max_bytes: int, wanted: frozenset[str] | None) -> Iterator[Record]:
     """The records of a shard whose files are such tars; only those in `wanted`, if given, are read."""
     for file in shard.files:
-        assert file.uri.endswith(".tar"), f"{file.uri} lists URLs; its pictures are in <family>/fetched"
+        assert file.uri.endswith(".tar"), f"{file.uri} lists URLs; its images are in <family>/fetched"
         with storage.open_input(file.uri) as stream, tarfile.open(fileobj=stream, mode="r:") as tar:
             entry: dict[str, Any] = {}
             for member in tar:

@@ -27,7 +27,7 @@ from nextscale.jobs.sources.settings import FolderSource
 from nextscale.jobs.sources.shards import Shard
 from nextscale.jobs.sources.values import canonical
 
-WANTED = "pictures"
+WANTED = "images"
 
 
 def list_shards(

@@ -42,7 +42,7 @@ def iter_elements(stream: IO[bytes], start: int = 0) -> Iterator[Element]:
     text = _Text(stream, start)
     if not start:
         if text.skip_to() != "[":
-            raise DamagedError("no JSON array", 0)
+            raise DamagedError("not a JSON array", 0)
         text.position += 1
     for offset, data in _elements(text):
         try:
@@ -51,7 +51,7 @@ def iter_elements(stream: IO[bytes], start: int = 0) -> Iterator[Element]:
             raise DamagedError("not UTF-8", offset) from error
         yield Element(offset, value)
     if text.skip_to():
-        raise DamagedError("more after the end of the array", text.offset)
+        raise DamagedError("extra data after the end of the array", text.offset)
 
 
 def iter_json_texts(stream: IO[bytes]) -> Iterator[bytes]:
@@ -73,11 +73,11 @@ def _elements(text: _Text) -> Iterator[tuple[int, bytes]]:
     """The offset and text of each element from the position on, which ends up after the array."""
     while (character := text.skip_to()) != "]":
         if not character:
-            raise DamagedError("cut off", text.offset)
+            raise DamagedError("truncated", text.offset)
         yield text.offset, text.take_value()
         following = text.skip_to()
         if following not in (",", "]"):
-            raise DamagedError("cut off" if not following else "no comma between elements", text.offset)
+            raise DamagedError("truncated" if not following else "no comma between elements", text.offset)
         text.position += following == ","
     text.position += 1
 
@@ -124,9 +124,9 @@ class _Text:
             except ValueError:
                 pass
             if len(self._buffer) - self.position > MAX_ELEMENT_BYTES:
-                raise DamagedError(f"no JSON within {MAX_ELEMENT_BYTES} bytes", self.offset)
+                raise DamagedError(f"no complete JSON element within {MAX_ELEMENT_BYTES} bytes", self.offset)
             if not self._more():
-                raise DamagedError("no JSON, or cut off", self.offset)
+                raise DamagedError("not JSON, or truncated", self.offset)
         data = self._buffer[self.position : end].encode("latin-1")
         self.position = end
         return data

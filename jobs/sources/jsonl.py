@@ -144,9 +144,9 @@ def _record(source: JsonlSource, place: str, line: bytes | None, max_bytes: int)
         said = json.loads(line)
         row = json_value(said)
     except (ValueError, RecursionError):
-        return Record(place, reason="not_json", detail="the line is no JSON")
+        return Record(place, reason="not_json", detail="the line is not JSON")
     if not isinstance(row, dict):
-        return Record(place, reason="not_json", detail="the line is no JSON object")
+        return Record(place, reason="not_json", detail="the line is not a JSON object")
     path = row.pop(source.image_key, None)
     # JSON can encode lone surrogates, which are not text; a key that has some is a different key.
     replaced = row.pop(source.caption_key, None) is not None and source.caption_key not in said
@@ -190,7 +190,7 @@ def _places(root: str, folder: str, path: str) -> Iterator[str]:
         tops = (root,) if storage.is_remote(root) else (root, os.path.realpath(root))
         top = next((top for top in tops if path.startswith(f"{top}/")), None)
         if top is None:
-            raise ValueError("an address, not a path" if "://" in path else "a path outside the source")
+            raise ValueError("a URL, not a path" if "://" in path else "a path outside the source")
         folder, path = root, path[len(top) + 1 :]
     plain = path.replace("\\", "/")
     for spelling in dict.fromkeys([path, plain, normalize("NFC", plain), normalize("NFD", plain)]):

@@ -158,7 +158,7 @@ def _columns(source: AnyTable, file: FileInfo) -> list[Column]:
     picture, caption = "jpg", "blip2_caption"
     if isinstance(source, ParquetSource):
         picture, caption = _picture_columns(source, file)
-    columns = [Column(picture, "picture bytes", holds_pictures), Column(caption, "text", holds_captions)]
+    columns = [Column(picture, "image bytes", holds_pictures), Column(caption, "text", holds_captions)]
     if isinstance(source, TripletParquetSource):
         columns.append(Column(source.reasoning_column, "text", _holds_strings))
     return columns
@@ -189,7 +189,7 @@ def _picture(
     picture, caption = (column.name for column in columns[:2])
     image, reason, detail = picture_bytes(row[picture]), None, None
     if image is None:
-        reason, detail = "no_image", "the row has no picture"
+        reason, detail = "no_image", "the row has no image"
     elif len(image) > max_bytes:
         reason, detail = "too_many_bytes", f"{len(image)} bytes, the limit is {max_bytes}"
         image = None

@@ -105,7 +105,7 @@ def _refuse_images_elsewhere(index: FileInfo, uri: str, known: Files) -> None:
         edited = "edited ones under the last part of their URL" if after in _URLS else after
         fix = f"Download them to {uri}, under the names in {before} and {edited}"
         raise UserError(
-            "none of its images are there, and those of edits are not fetched by URL", index.uri, fix
+            "none of its images were found, and images of edits are not fetched by URL", index.uri, fix
         )
 
 

@@ -257,7 +257,9 @@ class SceneTextsSource(_Generated):
 
 def _is_local(path: str) -> str:
     if not path or "://" in path:
-        raise ValueError("a block list is a local file or folder, so that changes are noticed. Download it")
+        raise ValueError(
+            "a block list must be a local file or folder, so that changes are noticed. Download it"
+        )
     return path
 
 

@@ -77,7 +77,7 @@ def _entry(element: Element, place: str, folder: str, subset: str) -> Entry:
         return replace(entry, reason="bad_record", detail=f"{type(record).__name__} instead of an object")
     inputs, output = record.get("input_image"), record.get("output_image")
     if not isinstance(inputs, list) or not inputs:
-        return replace(entry, reason="bad_record", detail="no list of pictures in input_image")
+        return replace(entry, reason="bad_record", detail="no list of images in input_image")
     return with_pictures(entry, folder, (*inputs, output), record.get("input_prompt"))
 
 
@@ -85,7 +85,7 @@ def _members(tar: FileInfo) -> Iterator[FileInfo]:
     """The files in a tar, with their offsets; if it is damaged, those before the damage."""
     with storage.open_input(tar.uri) as stream:
         if codec_of(stream):
-            raise UserError("the tar is compressed, but pictures need random access", tar.uri, "Unpack it")
+            raise UserError("the tar is compressed, but images need random access", tar.uri, "Unpack it")
     try:
         with storage.open_input(tar.uri) as stream, open_tar(stream, "r:") as archive:
             for header in filter(tarfile.TarInfo.isreg, iter_headers(archive)):

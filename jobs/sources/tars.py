@@ -42,7 +42,7 @@ class _Header(tarfile.TarInfo):
         try:
             header = super().frombuf(buf, encoding, errors)
         except tarfile.HeaderError as error:
-            raise tarfile.ReadError(str(error) if buf else "no end mark") from error
+            raise tarfile.ReadError(str(error) if buf else "no end-of-archive marker") from error
         if header.type in _NAME_TYPES and header.size > _NAME_BYTES:
             raise tarfile.ReadError(f"a name of {header.size} bytes")
         return header
@@ -64,7 +64,7 @@ def open_tar(stream: IO[bytes], mode: Literal["r:", "r|"]) -> Iterator[tarfile.T
     except (ValueError, *DAMAGE) as error:
         # Such as a sparse map without numbers, or an offset before the start of the file.
         why_damaged(error, "")
-        raise tarfile.ReadError(str(error) or "cut off") from error
+        raise tarfile.ReadError(str(error) or "truncated") from error
 
 
 def is_tar(uri: str) -> bool:
@@ -80,5 +80,5 @@ def iter_headers(tar: tarfile.TarFile) -> Iterator[tarfile.TarInfo]:
     """
     for header in tar:
         if tar.offset <= header.offset:
-            raise tarfile.ReadError("a size below nothing")
+            raise tarfile.ReadError("a negative member size")
         yield header

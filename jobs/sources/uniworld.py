@@ -122,7 +122,7 @@ def _without_index(source: UniWorldSource, known: Files) -> Listing:
             listing.notes.append(f"{path}: no data.txt; its images are in {folders[0]}")
         elif samples[path]:
             listing.ignored[known[path].uri] = (
-                "most of its images are in no folder; unpack them, or write a data.txt"
+                "most of its images were not found; unpack them, or write a data.txt"
             )
         else:
             listing.ignored[known[path].uri] = f"no edit among its first {SAMPLE_ENTRIES} records"
@@ -156,7 +156,7 @@ def _subsets(uri: str, index: FileInfo) -> dict[str, str]:
         except ValueError as error:
             raise UserError(str(error), where, "Use paths relative to the source's folder") from error
         if json in folders:
-            raise UserError(f"{json} is named a second time", where, "Name each JSON file once")
+            raise UserError(f"{json} is listed twice", where, "List each JSON file once")
         folders[json] = folder
     return folders
 
@@ -177,11 +177,11 @@ def _entry(element: Element, place: str, folder: str, subset: str, task: str | N
         images = images if isinstance(images, list) else [images]
         turns = [(turn["from"], turn["value"]) for turn in record["conversations"]]
         if not all(is_text(part) for turn in turns for part in turn):
-            raise ValueError("a turn is no text")
+            raise ValueError("a turn is not text")
         is_picture = bool(turns) and any(mark in turns[-1][1] for mark in _ANSWER)
         if len(images) < 2 or not is_picture or turns[-1][0] != "gpt":
-            answer = "a picture" if is_picture else "no picture"
-            detail = f"{len(images)} pictures, and the last answer is {answer}"
+            answer = "an image" if is_picture else "no image"
+            detail = f"{len(images)} images, and the last answer is {answer}"
             return replace(entry, reason="not_an_edit", detail=detail)
         instruction = next((text for speaker, text in reversed(turns) if speaker == "human"), "")
     except (ValueError, TypeError, KeyError, AttributeError) as error:

@@ -204,7 +204,7 @@ def _koala(row: _Row) -> VideoRecord:
     record = VideoRecord(row.place, caption=caption, caption_problem=problem, metadata=canonical(others))
     times = _times(row.cells["timestamp"])
     if times is None:
-        detail = f"not like [12.5, 19.0]: {row.cells['timestamp']!a:.100}"
+        detail = f"not of the form [12.5, 19.0]: {row.cells['timestamp']!a:.100}"
         return replace(record, reason="bad_times", detail=detail)
     return replace(record, start=times[0], end=times[1])
 

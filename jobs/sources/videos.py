@@ -52,7 +52,7 @@ def read(
 def _of_video(record: Record, video: bytes | str | None) -> VideoRecord:
     reason, detail = record.reason, record.detail if record.reason else None
     if reason == "no_image":
-        reason, detail = "no_file", (detail or "").replace("no picture", "no video")
+        reason, detail = "no_file", (detail or "").replace("no image", "no video")
     return VideoRecord(
         record.source,
         None if reason else video,

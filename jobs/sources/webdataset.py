@@ -154,13 +154,13 @@ def _pictures(group: list[_Member], repeated: bool, source: WebDatasetSource) ->
     """The records for the pictures of one key; extra pictures are a `duplicate_key`."""
     found = of_kind(_kind(source), group, _ending)
     if repeated:
-        detail = "this key came before in the tar; members of a key must stand together"
+        detail = "this key appeared earlier in the tar; members of a key must be adjacent"
         for member in found or group[:1]:
             yield Record(member.place, reason="duplicate_key", detail=detail)
         return
     if not found:
         endings = ", ".join(dict.fromkeys(member.ending for member in group))
-        yield Record(group[0].place, reason="no_image", detail=f"no picture of this key, only {endings}")
+        yield Record(group[0].place, reason="no_image", detail=f"no image for this key, only {endings}")
         return
     sample = next((member for member in found if member.name == member.key), None)
     versions = _versions(found, source)
@@ -291,7 +291,7 @@ def _load(
     is_caption = member.ending in _CAPTIONS
     file = links.target(header) if header.islnk() or header.issym() else header
     if file is None or not file.isreg():
-        return replace(member, reason="not_an_image", detail="a link to no file of this tar, or a device")
+        return replace(member, reason="not_an_image", detail="a broken link within the tar, or a device file")
     if not is_caption and (member.ending in DATA or (wanted is not None and member.place not in wanted)):
         return member
     if not is_caption and file.size > max_bytes:

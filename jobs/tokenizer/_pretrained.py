@@ -145,5 +145,5 @@ def _verified(folder: Path, spec: JobSpec[ImportSettings]) -> dict[str, int]:
 
 
 def _blamed() -> AbstractContextManager[None]:
-    fix = "Name builtin, an export, a folder of import-tokenizer, or a file of TokenFlow, VAR or Switti"
+    fix = "Use builtin, an export, a folder of import-tokenizer, or a file of TokenFlow, VAR or Switti"
     return blaming(_SETTING, fix)

@@ -108,16 +108,16 @@ class _Assessment:
     def measure(self) -> dict[str, Receipt]:
         """Run the units that earlier runs did not finish; return all receipts in order, by unit."""
         if not self._chosen:
-            raise UserError("no pictures are held out", "tokenizer evaluation", "Add pictures")
+            raise UserError("no images are held out", "tokenizer evaluation", "Add images")
         finished = self._output.receipts()
         units = {f"{level}-{stage}": (level, stage) for level in self._levels for stage in self.stages}
         total = len(units) * len(self._chosen)
         for number, (name, (level, stage)) in enumerate(units.items()):
             before = number * len(self._chosen)
-            self._report.progress(before, total, "pictures")
+            self._report.progress(before, total, "images")
             if name not in finished:
                 finished[name] = self._do(name, level, stage, before, total)
-        self._report.progress(total, total, "pictures")
+        self._report.progress(total, total, "images")
         return {name: finished[name] for name in units}
 
     def _do(self, name: str, level: str, stage: str, before: int, total: int) -> Receipt:
@@ -140,7 +140,7 @@ class _Assessment:
             if place < SHOWN:
                 png = encode_png(to_images(decoded_13HW)[0])
                 files.append(self._output.publish(f"data/{level}/{stage}/{place}.png", png))
-            self._report.progress(before + place + 1, total, "pictures")
+            self._report.progress(before + place + 1, total, "images")
         rows = [
             {"stage": stage, "level": level, "schedule": schedule} | dataclasses.asdict(figures)
             for schedule, figures in metrics.compute().items()

@@ -119,7 +119,7 @@ def _decode(ref: PictureRef, schedule: ScaleSchedule) -> npt.NDArray[np.uint8]:
         picture = decode(storage.read_range(ref.tar, ref.offset, ref.bytes), ref.width * ref.height)
     except DecodeError as error:
         raise UserError(
-            f"a curated picture cannot be decoded: {error.reason} ({error.detail})",
+            f"a curated image cannot be decoded: {error.reason} ({error.detail})",
             f"{ref.tar}#{ref.member}",
             "The file changed after curation: curate it again",
         ) from error

@@ -123,7 +123,7 @@ def run(spec: JobSpec[FaceSettings], report: Reporter) -> Manifest:
         report,
         Resources(workers=workers),
         arguments=(output, captioned),
-        noun="pictures",
+        noun="images",
     )
     if sheet := _sheet(captioned, spec.output, tars, receipts):
         report.picture("faces", output.picture("faces", sheet))

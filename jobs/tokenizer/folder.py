@@ -81,7 +81,7 @@ def find_files(folder: Path) -> list[Path]:
     uris = [file.uri for file in storage.list_files(str(folder))]
     files = [Path(uri) for uri in uris if split(uri)[1] not in DATA]
     if not files:
-        raise UserError("there are no pictures", str(folder), "Choose a folder with pictures")
+        raise UserError("there are no images", str(folder), "Choose a folder with images")
     return files
 
 
@@ -156,8 +156,8 @@ def measure_folder(
                     shown.append((cropped, to_images(decoded_13HW)[0]))
             progress(len(qualities) * len(files) + number, len(sizes) * len(files))
         if not shown:
-            fix = f"Choose a folder with readable pictures; these are {', '.join(sorted(unreadable))}"
-            raise UserError("none of the pictures can be decoded", str(files[0].parent), fix)
+            fix = f"Choose a folder with readable images; these are {', '.join(sorted(unreadable))}"
+            raise UserError("none of the images can be decoded", str(files[0].parent), fix)
         qualities[size] = FolderQuality(metrics.compute()[ALL], dict(unreadable), shown)
     return qualities
 

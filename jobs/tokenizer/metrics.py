@@ -92,7 +92,7 @@ class ReconstructionMetrics:
         """
         if original_BCHW.shape != decoded_BCHW.shape:
             raise ValueError(
-                f"pictures are {tuple(original_BCHW.shape)}, reconstructions {tuple(decoded_BCHW.shape)}"
+                f"images are {tuple(original_BCHW.shape)}, reconstructions {tuple(decoded_BCHW.shape)}"
             )
         original_BCHW, decoded_BCHW = to_8_bits(original_BCHW), to_8_bits(decoded_BCHW)
         counts_V = torch.bincount(indices_BN.flatten().cpu(), minlength=self._codebook_size)
@@ -116,7 +116,7 @@ class ReconstructionMetrics:
             ValueError: nothing was measured.
         """
         if not self._groups:
-            raise ValueError("no pictures were measured")
+            raise ValueError("no images were measured")
         rfid = None
         if self._fid is not None and int(self._fid.real_features_num_samples) >= 2:
             rfid = float(self._fid.compute())

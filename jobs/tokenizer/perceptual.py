@@ -67,7 +67,7 @@ class Lpips(nn.Module):
         shape, other = tuple(images_BCHW.shape), tuple(reconstructions_BCHW.shape)
         if shape != other or len(shape) != 4 or shape[1] != 3 or min(shape[2:]) < LEAST_SIDE:
             raise ValueError(
-                f"LPIPS compares pictures [batch, 3, height, width] of {LEAST_SIDE} pixels per side or more, "
+                f"LPIPS compares images [batch, 3, height, width] of {LEAST_SIDE} pixels per side or more, "
                 f"got {shape} and {other}"
             )
         distances_B111: Tensor = self._net(images_BCHW, reconstructions_BCHW)
@@ -84,6 +84,6 @@ def _fill(net: _NoTrainLpips, features: StateDict) -> None:
     wrong = [n for n, weight in wanted.items() if n not in features or features[n].shape != weight.shape]
     if wrong:
         shown = ", ".join(wrong[:3]) + (f" and {len(wrong) - 3} more" if len(wrong) > 3 else "")
-        raise ValueError(f"not VGG-16's weights: {shown} missing or of another shape")
+        raise ValueError(f"not VGG-16's weights: {shown} missing or of the wrong shape")
     for name, weight in wanted.items():
         weight.data.copy_(features[name])

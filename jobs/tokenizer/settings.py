@@ -180,7 +180,7 @@ class TokenizerShared(Section):
         for name, larger in zip(self.levels, times, strict=True):
             if self.batch_size % (larger * self.workers):
                 raise ValueError(
-                    f"batch_size {self.batch_size} is not a multiple of {larger * self.workers}: pictures of "
+                    f"batch_size {self.batch_size} is not a multiple of {larger * self.workers}: images of "
                     f"level {name!r} are {larger} times as large, and the workers share them equally"
                 )
         return [self.batch_size // larger for larger in times]

@@ -81,9 +81,9 @@ def run(spec: JobSpec[TokenizerSettings], report: Reporter) -> Manifest:
         found = sum(read_manifest(folder).counts.kept for folder in spec.inputs["t2i/captioned"])
         if found < _LEAST_PICTURES:
             raise UserError(
-                f"{found} curated pictures are too few to train and measure a tokenizer",
+                f"{found} curated images are too few to train and evaluate a tokenizer",
                 "tokenizer training",
-                "Add pictures, or check the catalogues to see why curation rejected them",
+                "Add images, or check the catalogues to see why curation rejected them",
             )
         _require_sizes(spec)
         shared = settings.tokenizer
@@ -108,8 +108,8 @@ def _require_sizes(spec: JobSpec[TokenizerSettings]) -> None:
     for name, level in zip(spec.settings.tokenizer.levels, spec.settings.levels, strict=True):
         side = nearest(level.schedules(), 1, 1).width
         if side > MAX_ENLARGEMENT * largest:
-            what = f"it draws {side}x{side} pixels, but no picture has more than {largest}x{largest}"
-            raise UserError(what, f"levels.{name}", "Use a smaller level, or larger pictures")
+            what = f"it trains at {side}x{side} pixels, but no image has more than {largest}x{largest}"
+            raise UserError(what, f"levels.{name}", "Use a smaller level, or larger images")
 
 
 def train(world: World, task: Task[TokenizerSettings]) -> Ending:

@@ -44,7 +44,7 @@ MIN_LIKENESS = 0.3
 """Of a transformer's code embeddings and its tokenizer's codebook, as whose copy they started. The builtin
 model has 0.84 after 20,000 steps; with another codebook, it is about 0."""
 
-_FIX = "Name an earlier stage, `builtin`, or a model of ours as a folder or by its name on Hugging Face"
+_FIX = "Use an earlier stage, `builtin`, or a nextscale model: a folder or a name on Hugging Face"
 
 
 @dataclass(frozen=True)
@@ -82,14 +82,16 @@ class Base:
         """
         text, config = load_text(model.text_tokenizer), self.config
         if not self._has_text(text):
-            what = f"{self.name} was trained with another text tokenizer"
+            what = f"{self.name} was trained with a different text tokenizer"
             raise UserError(what, self.setting, f"Set model.text_tokenizer to {self._source}")
         same_width = config.codebook_width == sizes.codebook_width or self.has_semantic_codes_unlike(sizes)
         same_sizes = config.codebook_size == sizes.codebook_size and same_width
         with blaming(self.setting, "Export or download the model again"):
             if not same_sizes or (tokenizer and not self._has_codes(tokenizer)):
                 raise UserError(
-                    f"{self.name} was trained with another image tokenizer", self.setting, self.tokenizer_fix
+                    f"{self.name} was trained with a different image tokenizer",
+                    self.setting,
+                    self.tokenizer_fix,
                 )
         require_match(self.name, config, text, sizes.codebook_size)
 

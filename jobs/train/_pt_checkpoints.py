@@ -216,7 +216,7 @@ def _from_shards(uris: Sequence[str], zero_stage: int, config: TransformerConfig
                 for name, weight in trained.items()
                 for suffix, spans in found.items()
             }
-    raise ValueError("its weights are those of another model")
+    raise ValueError("its weights belong to a different model")
 
 
 def _flat_groups(uri: str, zero_stage: int) -> dict[str, list[_Span]]:
@@ -288,5 +288,5 @@ def _explained(folder: str) -> Iterator[None]:
 
 
 def _unreadable(folder: str, why: str) -> UserError:
-    fix = "Restore it from a copy, or move this folder elsewhere to go on without it"
+    fix = "Restore it from a copy, or move this folder elsewhere to continue without it"
     return UserError(f"this checkpoint of release 0.1.0 cannot be read ({why})", folder, fix)

@@ -80,4 +80,4 @@ def _set(section: str, key: str, value: str | int) -> str:
 
 
 def _anew(setting: str, shortage: Shortage) -> str:
-    return f"{more_memory(shortage)}. Or lower `{setting}`, which trains anew"
+    return f"{more_memory(shortage)}. Or lower `{setting}`, which restarts training"

@@ -146,7 +146,7 @@ class Checkpoints:
             own = place.run == self._output
             if saved := _open(place, self._world, config):
                 if not own:
-                    self._world.log(f"continuing from step {place.step} of {place.run}, the same so far")
+                    self._world.log(f"continuing from step {place.step} of {place.run}, identical so far")
                 return saved
             if own and self._world.rank == 0 and _remove(place.folder):
                 self._say_removed(place.step)
@@ -185,7 +185,7 @@ class Checkpoints:
         try:
             yield
         except Exception as error:
-            self._world.log(f"{what} ({error}); training goes on")
+            self._world.log(f"{what} ({error}); training continues")
 
     def _publish(self, step: int, tensors: list[tuple[str, Tensor]], metrics: pa.Table) -> None:
         """Publish everything or, so that a disk does not stay full, nothing; the receipt comes last."""
@@ -296,11 +296,11 @@ def read_checkpoint(
     place = world.on_first(lambda: _find_step(run, step))
     if place is None:
         kept = ", ".join(map(str, finished_steps(run)))
-        fix = f"Those of steps {kept} are there" if kept else "None was kept"
+        fix = f"Checkpoints exist for steps {kept}" if kept else "None was kept"
         raise UserError(f"there is no checkpoint of step {step}", run, fix)
     saved = _open(place, world, config)
     if saved is None:
-        raise UserError("the checkpoint is damaged", place.folder, "Choose that of another step")
+        raise UserError("the checkpoint is damaged", place.folder, "Choose another step")
     return replace(saved, tensors=as_merged(saved.tensors, run, start))
 
 

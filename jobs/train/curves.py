@@ -54,7 +54,7 @@ def curves(output: str, log: Callable[[str], None]) -> Iterator[Callable[[int, F
 
     def without(kind: type[Board], error: Exception) -> None:
         reason = f"{type(error).__name__}: {' '.join(str(error).split())}"
-        log(f"{kind.__name__} gets no more curves ({reason}); training goes on")
+        log(f"logging to {kind.__name__} has stopped ({reason}); training continues")
 
     def add(step: int, figures: Figures) -> None:
         for board in boards.copy():

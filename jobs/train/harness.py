@@ -107,7 +107,7 @@ def run_loop(
     found = 0 if resources.gpus == 0 else _count_gpus()
     if 0 < found <= spare_gpus and resources.gpus is None:
         what = f"{spare_gpus} actors need a GPU each, which leaves none of the {found} to train on"
-        raise UserError(what, "rollout_actors", "Use fewer, or 0 to let the workers draw")
+        raise UserError(what, "rollout_actors", "Use fewer, or 0 to let the workers sample the rollouts")
     team = place_workers(workers, min_workers or workers, resources.gpus, max(0, found - spare_gpus))
     needed = (team.least + spare_gpus) * team.gpus
     if needed > found and "RAY_ADDRESS" not in os.environ:  # Ray would wait for more
@@ -230,7 +230,7 @@ def _run_on_ray(loop: Loop[T], task: T, team: Team, output: str, tell: Tell, log
             else:
                 if not isinstance(ending, Pause):
                     return ending
-                log("there is room for more workers; training continues with them")
+                log("resources for more workers are available; training continues with them")
     finally:
         queue.shutdown(force=True)
 
@@ -256,7 +256,7 @@ def find_room(team: Team, log: Log) -> ScalingConfig:
                 request_resources(bundles=[needs] * team.most)
             if polls == patience:
                 each = " and ".join(f"{number:g} {name}" for name, number in needs.items())
-                log(f"waiting for room for {team.least} workers, each with {each}; there is room for {room}")
+                log(f"waiting for resources for {team.least} workers, each with {each}; {room} would fit now")
             polls += 1
             time.sleep(_POLL_SECONDS)
     finally:
@@ -338,7 +338,7 @@ class _Relay:
 
         minutes = f"{SILENCE_SECONDS / 60:g} minutes"
         if not self._workers:
-            fix = "Run the same command again; if it happens again, look into Ray's logs"
+            fix = "Run the same command again; if it happens again, check Ray's logs"
             raise UserError(f"no worker started within {minutes}", "training", fix)
         self.standstill = f"the workers reported nothing for {minutes}"
         for worker in self._workers:
@@ -366,7 +366,7 @@ def _enter(config: dict[str, Any]) -> Ending:
     queue.put((ray.get_runtime_context().current_actor,))
     world = World(rank, context.get_world_size(), get_device(), put, put, has_room if needs else None)
     if not world.all(storage.is_there(config["output"])):
-        fix = "Use a home that they share"
+        fix = "Use a home on shared storage"
         return UserError("not all machines of the cluster see this folder", config["output"], fix)
     ending: Ending = config["loop"](world, config["task"])
     return ending
@@ -377,7 +377,7 @@ def _shortage(error: Exception, was_killed: bool) -> BaseException | None:
     for failure in getattr(error, "worker_failures", {}).values():
         died = getattr(failure, "health_check_failure", None)
         if died and (was_killed or is_out_of_memory(died) or _ENDED_BY_RAY in str(died)):
-            return MemoryError("a worker was ended for lack of memory")
+            return MemoryError("a worker ran out of memory and was killed")
         if is_out_of_memory(raised := getattr(failure, "_base_exc", failure)):
             return cast(BaseException, raised)
     return None

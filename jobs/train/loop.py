@@ -193,7 +193,7 @@ def _checked(world: World, row: Row, most_norm: float) -> Row:
         return row
     finite = {name: value for name, value in row.items() if math.isfinite(value)}
     why = f"{norm:.3g}, above {most_norm:.3g}" if math.isfinite(norm) else "not finite"
-    world.log(f"step {row['step']:.0f} changes nothing: its gradient norm is {why}")
+    world.log(f"step {row['step']:.0f} is skipped: its gradient norm is {why}")
     return finite | {"skipped": 1.0}
 
 

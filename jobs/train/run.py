@@ -283,7 +283,7 @@ class _Trainer:
         return UserError(
             f"{what} at step {step + 1}, packs {named}{others}",
             f"training of {self._task.settings.stage_name!r}",
-            f"Lower the rate from a checkpoint on: stages.{self._task.settings.stage_name}.changes: {change}",
+            f"Resume with a lower rate: stages.{self._task.settings.stage_name}.changes: {change}",
         )
 
     def publish(self, rows: list[Row]) -> None:

@@ -94,7 +94,7 @@ def start_model(
         model = built(partial(_new_model, task))
     world.on_first(lambda: _require_trainable(name, stage, own, model.config))
     if stage.dialogue and model.config.text_vocabulary < load_text(own.text_tokenizer).size:
-        what = "the model to start from has the vocabulary of release 0.1.0, without markers for dialogues"
+        what = "the model to start from has the vocabulary of release 0.1.0, without chat markers"
         fix = "Set it to false, or train the model again from new tokens"
         raise UserError(what, f"stages.{name}.dialogue", fix)
     had = model.config
@@ -107,7 +107,7 @@ def start_model(
     config = replace(model.config, context_mode=own.context_mode, read_again=own.read_again)
     if config != model.config and world.rank == 0:
         was = f"context_mode: {model.config.context_mode}, read_again: {str(model.config.read_again).lower()}"
-        world.log(f"the model to start from has `{was}`; it has to learn to read pictures as the recipe says")
+        world.log(f"the model to start from has `{was}`; it must learn the recipe's way of reading images")
     if world.rank == 0 and (warning := _dialogue_warning(name, stage, config.dialogue)):
         world.log(warning)
     model.config = replace(config, dialogue=stage.dialogue if stage.learning_rate else config.dialogue)
@@ -190,15 +190,15 @@ def _require_trainable(name: str, stage: Stage, model: Model, start: Transformer
     if stage.lora and "attention" not in stage.lora.targets and (model.experts or has_experts):
         raise UserError("LoRA does not apply to experts", f"stages.{name}.lora.targets", "Add attention")
     if start and start.prefix_rank and model.experts and not has_experts:
-        what = "a model that was reinforced cannot get experts"
-        raise UserError(what, "model.experts", "Set it to null, or start from the model before that")
+        what = "a model cannot be upcycled to experts after reinforcement learning"
+        raise UserError(what, "model.experts", "Set it to null, or start from the model before it")
 
 
 def _dialogue_warning(name: str, stage: Stage, had_dialogue: bool) -> str | None:
     """What to say if a stage makes a model forget its dialogue format only because that is the default."""
     if not had_dialogue or stage.dialogue or "dialogue" in stage.model_fields_set or not stage.learning_rate:
         return None
-    what = "the model to start from was trained on dialogues, but will get its prompts without their markers"
+    what = "the model to start from was trained on dialogues, but will get its prompts without chat markers"
     return f"stages.{name}.dialogue: {what}. Set it to true, or to false if you mean that"
 
 
@@ -231,7 +231,9 @@ def _read_together(output: str, world: World, keeps: bool) -> NextScaleTransform
     model = _without_weights(config)
     parameters = dict(model.named_parameters())
     if tensors.shapes() != {name: tuple(parameter.shape) for name, parameter in parameters.items()}:
-        raise UserError("the model cannot be read (its weights are of another version)", output, REBUILD)
+        raise UserError(
+            "the model cannot be read (its weights are from a different version)", output, REBUILD
+        )
     if keeps:
         allocate(model)
     parameters = dict(model.named_parameters())

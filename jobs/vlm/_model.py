@@ -26,7 +26,7 @@ from nextscale.jobs.vlm.settings import SUGGESTED_MODEL, TransformersModel
 from nextscale.model._hub import local_folder
 from nextscale.model.pretrained import load_published, quiet
 
-_FIX = f"Name an image-text-to-text model of transformers, such as {SUGGESTED_MODEL}"
+_FIX = f"Use an image-text-to-text model from transformers, such as {SUGGESTED_MODEL}"
 
 _TILING = ("do_image_splitting", "crop_to_patches", "do_pan_and_scan")
 """What image processors call the splitting of an image."""
@@ -48,7 +48,7 @@ def require_supported(name: str) -> None:
                 config = AutoConfig.from_pretrained(folder, trust_remote_code=False)
         except (OSError, ValueError, KeyError) as error:
             raise ValueError(
-                "transformers does not know its architecture, and no other code is run"
+                "transformers does not know its architecture, and remote code is never run"
             ) from error
         if type(config) not in AutoModelForImageTextToText._model_mapping:
             raise ValueError(f"a {config.model_type} model does not answer questions about images")
@@ -81,7 +81,7 @@ class Model:
             self._processor = _processor(local_folder(settings.model, weights=False), settings.split_images)
             self._model = load_published(AutoModelForImageTextToText, settings.model, dtype=self._dtype)
         with enough_memory(
-            "the model does not fit into the GPU", "vlm.device", "Set it to cpu, or free the GPU"
+            "the model does not fit in GPU memory", "vlm.device", "Set it to cpu, or free the GPU"
         ):
             self._model.to(self._device)
         tokenizer, theirs = self._processor.tokenizer, self._model.generation_config
@@ -142,7 +142,9 @@ class Model:
         question = request.question
         fields = question.answer.model_fields
         if other := [name for name, one in fields.items() if one.annotation is not str and not options(one)]:
-            what = f"{question.answer.__name__}.{other[0]} is no text, choice, flag or bounded whole number"
+            what = (
+                f"{question.answer.__name__}.{other[0]} is not a string, choice, boolean or bounded integer"
+            )
             raise UserError(what, "vlm.kind", "Use a server for such answers")
         text = self._special.sub(" ", request.text)  # a caption may say `<image>`
         if not self._processor.chat_template:
@@ -170,7 +172,7 @@ def _processor(folder: Path, split_images: bool) -> Any:
         tokenizer, images = processor.tokenizer, processor.image_processor
     except (OSError, ValueError, AttributeError, ImportError) as error:
         why = str(error).strip().partition("\n")[0]
-        raise ValueError(f"its processor of texts and images cannot be loaded ({why})") from error
+        raise ValueError(f"its processor cannot be loaded ({why})") from error
     tokenizer.padding_side = "left"  # an answer continues the last position of its row
     tokenizer.pad_token = tokenizer.pad_token or tokenizer.eos_token
     for name in _TILING:

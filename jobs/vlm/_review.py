@@ -23,7 +23,7 @@ def review(folder: str, manifest: Manifest, model: Asked) -> list[str]:
     asked, lost = said.asked, said.unreachable
     if asked - lost < model.min_answered * asked:
         share = f"{lost} of {asked} questions did not reach the model"
-        return [f"{share}, but {model.min_answered:.0%} must reach it: raise vlm.round to ask them again"]
+        return [f"{share}, but {model.min_answered:.0%} must reach it: raise vlm.round to retry them"]
     paths = [storage.join(folder, path) for path in manifest.paths(".parquet") if path.startswith(REPLIES)]
     columns = ["prompt", "answer", "problem", "detail", "topic"]
     replies = [row for path in paths for row in read_table(path, columns).to_pylist()]

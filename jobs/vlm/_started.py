@@ -125,7 +125,7 @@ class StartedVlm:
         if (code := self._process.poll()) is not None:
             self.close()
             fix = "Check that the command runs on every node, then run again: finished answers are kept"
-            raise UserError(f"the server ended with code {code}{self._last_words()}", "vlm.command", fix)
+            raise UserError(f"the server exited with code {code}{self._last_words()}", "vlm.command", fix)
 
     def _last_words(self) -> str:
         file = self._log.fileno()

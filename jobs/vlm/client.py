@@ -384,8 +384,8 @@ def _refuse_settings(error: APIStatusError, settings: OpenAiEndpoint, detail: st
     if error.status_code in (404, 405):
         fix = "Correct vlm.model, or vlm.base_url, which usually ends in /v1"
         if shutdown := shutdown_of(settings.model):
-            fix = f"{shutdown}; docs/judges.md names others. Else correct `base_url`"
-        raise UserError(f"no model {settings.model!r}, or a wrong address ({detail})", url, fix)
+            fix = f"{shutdown}; docs/judges.md lists others. Otherwise, correct `base_url`"
+        raise UserError(f"no model {settings.model!r}, or a wrong URL ({detail})", url, fix)
     if error.status_code == 402 or error.code == "insufficient_quota":
         raise UserError(f"the account has no credit left ({detail})", url, "Top it up, then run again")
 
@@ -403,6 +403,6 @@ def _retry_after(headers: Mapping[str, str], settings: OpenAiEndpoint) -> float 
     if math.isnan(seconds):
         return None
     if seconds > MAX_WAIT:
-        problem = f"the server says to wait {seconds:.0f} seconds"
+        problem = f"the server asks to wait {seconds:.0f} seconds"
         raise UserError(problem, settings.base_url, "Run again after that: finished answers are kept")
     return max(seconds, 0.0)

@@ -122,7 +122,9 @@ class OpenAiEndpoint(Asked):
     def _is_a_name(cls, value: str | None) -> str | None:
         # The message does not repeat the value: it may be a key that was pasted here.
         if value is not None and not re.fullmatch(r"[A-Z_][A-Z0-9_]*", value):
-            raise ValueError("name an environment variable, such as OPENAI_API_KEY, not the key itself")
+            raise ValueError(
+                "must name an environment variable, such as OPENAI_API_KEY, not hold the key itself"
+            )
         return value
 
 

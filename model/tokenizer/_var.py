@@ -73,7 +73,7 @@ def _infer_config(shapes: Mapping[str, Shape]) -> TokenizerConfig:
     codes, width = shape("quantize.embedding.weight", 2)
     _, latent, kernel, _ = shape("quant_conv.weight", 4)
     if kernel % 2 == 0:
-        raise ValueError(f"quant_conv.weight has a kernel of even side, {kernel}")
+        raise ValueError(f"quant_conv.weight has an even kernel size, {kernel}")
     return TokenizerConfig(
         codebook_size=codes,
         semantic_width=0,

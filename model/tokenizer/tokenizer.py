@@ -193,7 +193,7 @@ class ImageTokenizer(nn.Module):
                 f"{schedule.height}x{schedule.width} pixels, multiples of the stride {schedule.cell}"
             )
         if not torch.isfinite(images_BCHW).all():
-            raise ValueError(f"images {shape} hold values that are not finite")
+            raise ValueError(f"images {shape} contain NaN or infinite values")
 
     def _quantized_features(
         self, indices_BN: Tensor, schedule: ScaleSchedule, scales: int | None = None
@@ -244,7 +244,7 @@ class ImageTokenizer(nn.Module):
         # Finding the extremes is much faster than checking each value.
         extremes = {name: torch.stack(value.aminmax()) for name, value in tokenizer.state_dict().items()}
         if broken := [name for name, values_2 in extremes.items() if not values_2.isfinite().all()]:
-            raise ValueError(f"{path / WEIGHTS_FILE}: {broken[0]} holds values that are not finite")
+            raise ValueError(f"{path / WEIGHTS_FILE}: {broken[0]} contains NaN or infinite values")
         return tokenizer.eval()
 
 

@@ -33,7 +33,7 @@ def take_pixel_branch(joint: ImageTokenizer, pixel: ImageTokenizer) -> None:
     compared = (name for name in wanted if name not in {"seed", *semantic})
     differ = {name: (wanted[name], found[name]) for name in compared if wanted[name] != found[name]}
     if differ:
-        raise ValueError(f"the pixel branch has another configuration; (expected, found): {differ}")
+        raise ValueError(f"the pixel branch has a different configuration; (expected, found): {differ}")
     joint.pixel_encoder.load_state_dict(pixel.pixel_encoder.state_dict())
     joint.pixel_decoder.load_state_dict(pixel.pixel_decoder.state_dict())
     joint.quantizer.pixel_VP.copy_(pixel.quantizer.pixel_VP)

@@ -125,22 +125,24 @@ class TransformerConfig:
             if id_ is not None and not 0 <= id_ < self.text_vocabulary:
                 raise ValueError(f"{name} {id_} is not one of the {self.text_vocabulary} text ids")
         if not (self.rope_slowdown > 0 and 0 < self.rope_short_wave < self.rope_long_wave):
-            raise ValueError("RoPE scaling needs a positive factor, and short waves shorter than long ones")
+            raise ValueError(
+                "RoPE scaling needs a positive factor, and a short wavelength below the long one"
+            )
         for name, options in _OPTIONS.items():
             if getattr(self, name) not in options:
                 raise ValueError(f"{name} must be one of {options}, not {getattr(self, name)!r}")
         self._order_extra_inputs()
         if bool(self.prefix_scales) != bool(self.prefix_rank):
-            raise ValueError("prefix_scales and prefix_rank belong together: an adapter needs both")
+            raise ValueError("prefix_scales and prefix_rank must be set together: an adapter needs both")
         if self.read_again and self.context_mode == "shifted":
-            raise ValueError("read_again needs another context_mode than shifted, which shows nothing new")
+            raise ValueError("read_again needs a context_mode other than shifted, which adds no information")
         if self.experts or self.active_experts:
             self._check_experts()
 
     def _order_extra_inputs(self) -> None:
         """Make them a tuple in one order, without repeats; a file has a list."""
         if unknown := [name for name in self.extra_inputs if name not in get_args(ExtraInput)]:
-            raise ValueError(f"extra_inputs must be of {get_args(ExtraInput)}, not {unknown[0]!r}")
+            raise ValueError(f"extra_inputs must be among {get_args(ExtraInput)}, not {unknown[0]!r}")
         known = tuple(name for name in get_args(ExtraInput) if name in self.extra_inputs)
         object.__setattr__(self, "extra_inputs", known)
 

@@ -188,7 +188,7 @@ def _skipped_scales(request: Request, sampling: SamplingOptions) -> int:
     most = len(request.schedule.grids) - max(1, request.scored_scales)
     if sampling.skipped_scales > most:
         raise ValueError(
-            f"skipped_scales is {sampling.skipped_scales}, but at most {max(0, most)} can be left out"
+            f"skipped_scales is {sampling.skipped_scales}, but at most {max(0, most)} can be skipped"
         )
     return sampling.skipped_scales
 

@@ -229,7 +229,7 @@ class NextScaleTransformer(nn.Module):
             ValueError: it has experts or an adapter, or the numbers do not fit its widths.
         """
         if self.config.experts or self.config.prefix_rank:
-            raise ValueError("only a dense model without an adapter can get experts")
+            raise ValueError("only a dense model without an adapter can be upcycled to a mixture of experts")
         config = replace(self.config, experts=experts, active_experts=active_experts)
         weights = {name: weight for name, weight in self.state_dict().items() if ".mlp." not in name}
         generator = torch.Generator().manual_seed(seed)

@@ -44,7 +44,9 @@ def code_log_probabilities(
         ValueError: `sampling` excludes codes (`top_k`, `top_p`), whose probability would be 0.
     """
     if sampling.top_k or sampling.top_p < 1:
-        raise ValueError("log-probabilities need top_k 0 and top_p 1: other codes could not be drawn")
+        raise ValueError(
+            "log-probabilities need top_k 0 and top_p 1: otherwise some codes can never be sampled"
+        )
     total, scored = len(schedule.grids), scales or len(schedule.grids)
     lengths = torch.tensor(schedule.lengths[:scored])
     documents: list[Sequence[Part]] = []

@@ -51,7 +51,7 @@ class Request:
         if self.images < 0 or self.max_text < 0 or (self.images and self.schedule is None):
             raise ValueError("a request needs images >= 0, max_text >= 0 and a schedule for its images")
         if not self.images and not self.text_first:
-            raise ValueError("a request must write images, text, or both")
+            raise ValueError("a request must generate images, text, or both")
 
     @property
     def most_tokens(self) -> int:
@@ -88,7 +88,7 @@ class Request:
             written += self.images * position_count(image, config.context_mode)
         if read + written > config.max_positions:
             raise ValueError(
-                f"{read} positions to read and up to {written} to write exceed the model's "
+                f"{read} input positions and up to {written} generated ones exceed the model's "
                 f"{config.max_positions}; shorten the prompt, or ask for fewer or smaller images"
             )
         return read + written

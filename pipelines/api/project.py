@@ -30,7 +30,7 @@ Selection = str | Sequence[str]
 class Project:
     """A recipe and the home that stores its results. Creating one writes nothing.
 
-    Every call reads the recipe again, so an edit of its file counts at once. All raise `UserError` for what a
+    Every call reads the recipe again, so edits to its file apply at once. All raise `UserError` for what a
     caller can fix.
 
     Args:
@@ -81,7 +81,7 @@ class Project:
     def build(self, select: Selection | None = None, *, rebuild: Selection | None = None) -> RunResult:
         """`run` for a program that owns its process, as the command line does.
 
-        It neither protects the process's state nor ends Ray after an interrupt, and leaves lost records to
+        It neither protects the process's state nor stops Ray after an interrupt, and leaves lost records to
         the result's `require_whole`.
         """
         from nextscale.pipelines.api._build import build
@@ -116,7 +116,7 @@ class Project:
         ]
         if not files:
             raise UserError(
-                "this asset has no catalogue", key, "Ask for one that decides, such as t2i/filtered"
+                "this asset has no catalogue", key, "Use a curation stage that has one, such as t2i/filtered"
             )
         wanted = None if columns is None else [columns] if isinstance(columns, str) else list(columns)
         table = pa.concat_tables([read_table(file, wanted) for file in files], promote_options="permissive")
@@ -179,7 +179,7 @@ class Project:
     def _workspace(self) -> Workspace:
         """The recipe with the home's own fit."""
         if not was_begun(self.home):
-            raise UserError("nothing was run in this home yet", self.home, "Call `run` first")
+            raise UserError("nothing has been run in this home yet", self.home, "Call `run` first")
         return fitted(self.home, self._recipe, self._overrides)
 
 
@@ -233,14 +233,14 @@ def _finished(workspace: Workspace, key: str) -> list[str]:
 
     asset, *others = select(job_assets(workspace.recipe), key or ",", "asset")
     if others:
-        raise UserError("names several assets", key, f"Name one, such as {asset.key}")
+        raise UserError("names several assets", key, f"Choose one, such as {asset.key}")
     drops = workspace.drops()
     locator = Locator(workspace.project(), drops)
     partitions = partition_keys(asset.partitioning, asset.levels, drops[asset.family])
     places = [locator.find(asset.key, partition) for partition in partitions]
     folders = [place.folder for place in places if place and place.manifest]
     if not folders or len(folders) < len(places):
-        raise UserError("not finished for this recipe", asset.key, f"Make it with run({asset.key!r})")
+        raise UserError("not finished for this recipe", asset.key, f"Build it with run({asset.key!r})")
     return folders
 
 

@@ -96,9 +96,9 @@ def base_of(stored: StoredModel, given: str | None) -> str:
 
     name = given or _start(stored)
     if name is None or find_manifest(name):
-        fix = "Export the model that the LoRA was trained on, and name that folder with --base"
+        fix = "Export the model that the LoRA was trained on, and pass that folder as --base"
         raise UserError("the base of this LoRA is only in a home", "--lora", fix)
-    with blaming("--base", "Name an export or a language model"):
+    with blaming("--base", "Specify an export or a language model"):
         return _export_name(name) or name
 
 

@@ -42,7 +42,7 @@ class Memory:
         hardware = self.hardware
         card = f"{hardware.card}{', assumed; see --card' if hardware.is_assumed else ''}"
         here = min(hardware.gpus, hardware.gpus_per_host)
-        print(f"\nMemory, by arithmetic: {hardware.gpus:,} x {card}; {here} in a host")
+        print(f"\nMemory, estimated: {hardware.gpus:,} x {card}; {here} per host")
         table = start_table(
             ("asset", "chosen to fit"), ("GiB on\neach GPU", "of the\ncard", "GiB on\neach host")
         )

@@ -27,7 +27,7 @@ RFID_PICTURES = 5000
 
 def evaluate_tokenizer(
     pictures: Annotated[
-        Path, typer.Argument(help="Folder of images; subfolders are included.", metavar="PICTURES")
+        Path, typer.Argument(help="Folder of images; subfolders are included.", metavar="IMAGES")
     ],
     tokenizer: Annotated[
         Path | None,
@@ -90,7 +90,7 @@ def evaluate_tokenizer(
     if out is not None:
         require_writable(out, ".png")
     if not pictures.is_dir():
-        raise UserError("no such folder", str(pictures), "Give a folder of pictures")
+        raise UserError("no such folder", str(pictures), "Give a folder of images")
     found = tokenizer or _find_trained(home)
 
     import torch  # takes seconds, like most of the following
@@ -134,13 +134,13 @@ def evaluate_tokenizer(
     with make_view() as view:
         report = view.watch("evaluate-tokenizer", None)
         if inception_network is not None and len(files) < RFID_PICTURES:
-            report.log(f"rFID of {len(files)} pictures is biased upwards; published figures use 50,000")
+            report.log(f"rFID of {len(files)} images is biased upwards; published figures use 50,000")
         qualities = measure_folder(
             model,
             files,
             schedules,
             lambda: ReconstructionMetrics(model.config.codebook_size, perceptual, inception_network),
-            lambda done, total: report.progress(done, total, "pictures"),
+            lambda done, total: report.progress(done, total, "images"),
         )
     if out is not None:
         publish_bytes(str(out), encode_png(sheet(qualities)))
@@ -167,7 +167,7 @@ def _print(qualities: Mapping[int, FolderQuality], as_json: bool) -> None:
         found = {str(size): asdict(q.figures) | {"unreadable": q.unreadable} for size, q in qualities.items()}
         print(json.dumps({"sizes": found}))
         return
-    columns = ("size", "pictures", "PSNR dB", "SSIM", "LPIPS", "rFID", "codebook use", "perplexity")
+    columns = ("size", "images", "PSNR dB", "SSIM", "LPIPS", "rFID", "codebook use", "perplexity")
     table = start_table((), columns)
     for size, quality in qualities.items():
         figures = quality.figures

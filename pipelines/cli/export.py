@@ -47,7 +47,7 @@ def export(
     - `nextscale run --recipe finetune --set model.pretrained=./my-model --set sources.t2i.uri=./mine`
     """
     if base and not lora:
-        raise UserError("belongs to a LoRA alone", "--base", "Add --lora, or leave it out")
+        raise UserError("applies only with --lora", "--base", "Add --lora, or leave it out")
     require_new_folder(out)
     was_shipped = is_shipped_model(out.name)
     from nextscale.pipelines.workspace._choose_model import choose_model, home_of

@@ -157,13 +157,13 @@ def _figures(config: TransformerConfig, schedule: ScaleSchedule, prefix: int) ->
     book_ratio = f.textbook_flops(config, diffusion).layers / f.textbook_flops(config, passes).layers
     real_ratio = f.model_flops(config, diffusion).layers / f.model_flops(config, passes).layers
     return [
-        ("projections_h2", f"attention's matrices{here}", projections, position.projections / unit),
+        ("projections_h2", f"attention matrices{here}", projections, position.projections / unit),
         ("feed_forward_h2", f"feed-forward{here}", feed_forward, position.feed_forward / unit),
         ("matrices_h2", f"all matrices{here}", projections + feed_forward, position.layers / unit),
         ("head_token", "output head, FLOPs per token", None, position.head),
-        ("cache_bytes_token", "cache, bytes per token (bf16)", book_cache, cache),
-        ("matrices", "layers' matrices", book.matrices, real.matrices),
-        ("attention", "attention's pairs", book.attention, real.attention),
+        ("cache_bytes_token", "KV cache, bytes per token (bf16)", book_cache, cache),
+        ("matrices", "layer matrices", book.matrices, real.matrices),
+        ("attention", "attention pairs", book.attention, real.attention),
         ("head", "output head, whole vocabulary", None, real.head),
         ("generation", "generation, without guidance", book.total, real.total),
         ("generation_guided", "generation, with guidance", guided[0], guided[1]),

@@ -179,11 +179,11 @@ def _show(plan: RecordTrace, entries: Sequence[Forgotten], copies: Sequence[Copy
     for folder in sorted({folder for entry in entries for folder in entry.checkpoints}):
         print(f"seen by: {folder}")
     for folder in kept_in(plan):
-        print(f"stays in: {folder}")
+        print(f"remains in: {folder}")
     for copy in copies:
-        like = "same bytes" if copy.equal else "same look or meaning"
+        like = "same bytes" if copy.equal else "similar image"
         outcome = f"{copy.status} {copy.reason}" if copy.reason else copy.status
-        print(f"a copy stays: {copy.sample_id}  {copy.record}  {like}, {outcome}")
+        print(f"a copy remains: {copy.sample_id}  {copy.record}  {like}, {outcome}")
     if copies:
         ids = " ".join(dict.fromkeys(copy.sample_id for copy in copies))
         print(f"to forget {'them' if len(copies) > 1 else 'it'} too: nextscale forget {ids}")

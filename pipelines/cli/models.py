@@ -30,9 +30,9 @@ def models(home: HomeOption = None, as_json: JsonOption = False) -> None:
     from nextscale.pipelines.workspace._choose_model import stored_models
     from nextscale.pipelines.workspace.home import resume, was_begun
 
-    shipped = f"with nextscale come: {', '.join(shipped_models())}"
+    shipped = f"shipped with nextscale: {', '.join(shipped_models())}"
     if home is None and not as_json and not was_begun(home):
-        print(f"nothing was run in this home yet; {shipped}")
+        print(f"nothing has been run in this home yet; {shipped}")
         return
     workspace = resume(home)
     found = stored_models(workspace)

@@ -10,7 +10,7 @@ from nextscale.infra.errors import UserError
 UNFINISHED = ".unfinished"
 """Folder for what a command still writes into a new one. If it is there, the command was interrupted."""
 
-_FORMS = {".png": ("picture", "PNG"), ".md": ("document", "Markdown")}
+_FORMS = {".png": ("image", "PNG"), ".md": ("document", "Markdown")}
 
 
 class NothingWritten(BaseException):

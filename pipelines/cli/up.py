@@ -128,7 +128,7 @@ def share_token() -> str:
     """
     token = os.environ.get(TOKEN_VARIABLE) or secrets.token_urlsafe(24)
     if not re.fullmatch(r"[\w-]{16,}", token, re.ASCII):
-        raise UserError("is no good token", TOKEN_VARIABLE, "Use 16 or more letters, digits, - and _")
+        raise UserError("is not a valid token", TOKEN_VARIABLE, "Use 16 or more letters, digits, - and _")
     return token
 
 

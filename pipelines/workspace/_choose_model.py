@@ -75,11 +75,11 @@ def choose_model(
     if current := [one for one in models if one.stored.is_current]:
         return max(current, key=lambda one: recipe.trainings.index(one.stage))
     if models:
-        others = "`nextscale models` lists all"
+        others = "`nextscale models` lists all models"
         print(f"model: {models[-1].name}, which is stale; the recipe has none yet. {others}", file=sys.stderr)
         return models[-1]
     if not finished:
-        raise UserError("no training has a checkpoint yet", workspace.home, "Wait for the first one")
+        raise UserError("no training stage has a checkpoint yet", workspace.home, "Wait for the first one")
     choice = f" --select training/{stage}" if stage else ""
     fix = f"Train it with: nextscale run --home {shlex.quote(workspace.home)}{choice}"
     raise UserError("there is no trained model for its recipe", workspace.home, fix)
@@ -89,7 +89,7 @@ def _named(models: Sequence[StoredModel], name: str, home: str, finished: bool) 
     stage, digits = model_id(name) or ("", "")
     found = [one for one in models if one.stage == stage and one.place.fingerprint.startswith(digits)]
     if len(found) != 1:
-        what = f"{len(found)} models start like this" if found else "the home has no such model"
+        what = f"{len(found)} model names have this prefix" if found else "the home has no such model"
         raise UserError(what, name, f"List them with: nextscale models --home {shlex.quote(home)}")
     if finished and not found[0].place.manifest:
         raise UserError(

@@ -118,6 +118,8 @@ def _note(fit: Fit | None, yielded: Mapping[str, str]) -> str:
     if LEVEL in yielded:
         return f"fit: off, since you set {yielded[LEVEL]}: the recipe runs as it is written"
     if fit is None:
-        return "fit: off, as when this home began. With --fit auto, it trains a smaller model in minutes"
+        return (
+            "fit: off, as when this home was created. With --fit auto, it trains a smaller model in minutes"
+        )
     size = f"{fit.pixels} pixels" if fit.pixels else "off"
     return f"fit: {size}; {fit.reason}. To change it: --fit 32, 64, 128, 256, auto or off"

@@ -91,7 +91,7 @@ def choose(recipe: Recipe, asked: str, downloads: bool) -> Fit:
 def _size(recipe: Recipe) -> tuple[int, str]:
     """The largest size that the machine can bear and for which few images are too small, and why."""
     has_gpu = recipe.device == "cuda" or (recipe.device == "auto" and _has_gpu())
-    machine = "there is a GPU" if has_gpu else f"a CPU learns at most {_ON_A_CPU} pixels in minutes"
+    machine = "there is a GPU" if has_gpu else f"a CPU can train in minutes only up to {_ON_A_CPU} pixels"
     sizes = [size for size in SIZES if has_gpu or size <= _ON_A_CPU]
     if not (sides := _sides(recipe)):
         return sizes[-1], f"{machine}, and the sizes of the images are not known yet"

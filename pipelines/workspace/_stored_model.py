@@ -78,7 +78,7 @@ class StoredModel:
         there = [one.place.folder for one in self._finished(_JOINT) if one.place.folder in named]
         if not there:
             fix = f"Restore {named[0] if named else 'checkpoints/tokenizer/joint'}"
-            raise UserError("the image tokenizer that it was trained with is gone", self.name, fix)
+            raise UserError("the image tokenizer that it was trained with is missing", self.name, fix)
         return there[0] if len(there) == 1 else nearest_tokenizer(self.place, there)
 
     @cached_property

@@ -64,9 +64,11 @@ def nearest_tokenizer(training: Place, tokenizers: Sequence[str]) -> str:
     from nextscale.jobs.models.load import load_tokenizer, load_transformer
 
     if training.manifest is None:
-        fix = "Run the recipe that began it, which continues it"
+        fix = "Run the recipe that started it, to resume it"
         raise UserError(
-            "the home has several tokenizers, and this training does not name its own", training.folder, fix
+            "the home has several tokenizers, and this training does not record which one it used",
+            training.folder,
+            fix,
         )
     own_VC = load_transformer(training.folder).visual.codebook.weight.detach()
 

@@ -71,7 +71,7 @@ def with_checked_variants(
         outputs = _outputs(variant)
         if same := next((other for other, theirs in seen.items() if theirs == outputs), None):
             fix = "Remove it, or change a setting that affects a result"
-            raise UserError(f"variants.{name}: differs in no output from {same}", _place(path, name), fix)
+            raise UserError(f"variants.{name}: has the same outputs as {same}", _place(path, name), fix)
         seen[name] = outputs
         for key in changes:
             value = _at(variant, key)

@@ -379,7 +379,7 @@ def resume(home: str | None) -> Workspace:
     place = resolve_home(home)
     if not was_begun(home):
         fix = f"Run: nextscale demo --home {shlex.quote(place)}"
-        raise UserError("nothing was run in this home yet", place, fix)
+        raise UserError("nothing has been run in this home yet", place, fix)
     workspace = _stored(place)
     if storage.find_bytes(storage.join(place, LAY)) not in (None, place.encode()):
         with suppress(UserError):  # the home may be read-only

@@ -43,13 +43,13 @@ def find_trained(home: str | None, model: str | None, stage: str | None, step: s
     if model is not None and not (model_id(model) and is_stored_model(resolve_home(home), model)):
         if options:
             raise UserError(
-                "belongs to a home, not to an exported model",
+                "applies only to a home, not to an exported model",
                 options[0],
                 "Leave out --model, or give one that `nextscale models` lists",
             )
         return _exported(model)
     if model is None and not options and not _has_model(resolve_home(home)):
-        print(f"model: the one that comes with nextscale as the default, {DEFAULT_MODEL}", file=sys.stderr)
+        print(f"model: {DEFAULT_MODEL}, the default shipped model", file=sys.stderr)
         return replace(_exported(str(shipped_models()[DEFAULT_MODEL])), name=DEFAULT_MODEL)
     from nextscale.jobs.fingerprints._pins import pinned
     from nextscale.pipelines.workspace.home import resume  # loads every section of a recipe

@@ -165,7 +165,7 @@ STAGE = "stages.pretrain_256"
         ("{t2i: 1}", "{best: {family: t2i}}", "select names 'best', which has no weight in `mixture`"),
         ("{best: 1}", "{best: {min_aesthetic: 6}}", r"select\.best needs a family"),
         ("{t2i: 1}", "{t2i: {topics: [cats]}}", r"select\.t2i\.topics names 'cats'; topics are circles"),
-        ("{edit: 1}", "{edit: {topics: [stars]}}", "only pictures with captions have topics and scores"),
+        ("{edit: 1}", "{edit: {topics: [stars]}}", "only images with captions have topics and scores"),
         ("{t2i: 1}", "{t2i: {level: large}}", "names level 'large'; levels are"),
     ],
 )
@@ -284,7 +284,7 @@ def test_a_longer_last_training_changes_nothing_before_it(project: Project) -> N
 
 @pytest.mark.parametrize("start", ["pretrain_256", "pretrain_256@5", "alignmnet", "alignment@last"])
 def test_a_start_that_is_no_earlier_stage_and_no_folder_is_noticed_before_any_work(start: str) -> None:
-    with pytest.raises(UserError, match=rf"'{start}' is no earlier stage .* are \['alignment'\]"):
+    with pytest.raises(UserError, match=rf"'{start}' is neither an earlier stage .* are \['alignment'\]"):
         load_recipe(overrides=[f"stages.pretrain_256.start_from={start}"])
 
 

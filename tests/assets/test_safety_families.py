@@ -143,5 +143,5 @@ def test_a_changed_list_is_applied_and_a_malformed_one_ends_the_run(run, root):
     assert {key for key, one in results.items() if not one.reused} == {"t2i/score_blocked", "t2i/filtered"}
     assert by_name(results["t2i/filtered"])["face"]["reason"] == "blocked"
     (root / "hashes.txt").write_text("\n\nnothing")
-    with pytest.raises(UserError, match=r"hashes\.txt:3: 'nothing' is no MD5"):
+    with pytest.raises(UserError, match=r"hashes\.txt:3: 'nothing' is not an MD5"):
         run("+t2i/filtered")

@@ -78,8 +78,8 @@ def test_pools_can_be_shared(example):
 @pytest.mark.parametrize(
     ("arguments", "message"),
     [
-        ({"key_prefix": "my cats"}, "key_prefix: 'my cats' is no valid name"),
-        ({"key_prefix": "cats/"}, "key_prefix: '' is no valid name"),
+        ({"key_prefix": "my cats"}, "key_prefix: 'my cats' is not a valid name"),
+        ({"key_prefix": "cats/"}, "key_prefix: '' is not a valid name"),
         ({"pools": {"cpu": "mine"}}, "pools: there is no pool 'cpu'. Use cores or gpu"),
     ],
 )

@@ -159,7 +159,7 @@ def test_the_command_of_a_ray_job_publishes_and_reports_as_a_job_in_process(ray_
     InProcessLauncher().run(SCORE, here, SilentReporter())
     assert submit(there) == 0
     assert _content(there.output) == _content(here.output)
-    assert ("progress", 20, 20, "pictures") in report.calls
+    assert ("progress", 20, 20, "images") in report.calls
     assert any(call[0] == "picture" for call in report.calls)
     mistake = {"inputs": {"raw/t2i": [str(tmp_path / "gone")]}, "output": str(tmp_path / "out")}
     with pytest.raises(UserError, match=r"gone.*no such file"):
@@ -177,7 +177,7 @@ def test_a_ray_job_publishes_the_same_bytes_as_in_process(
     assert manifest.hash == expected.hash
     assert _content(there.output) == _content(here.output)
     done = [call for call in report.calls if call[0] == "progress"]
-    assert done[-1][1:] == (200, 200, "pictures")
+    assert done[-1][1:] == (200, 200, "images")
     assert any(call[0] == "picture" for call in report.calls)
 
 

@@ -111,7 +111,7 @@ def test_a_server_that_stays_away_is_one_line(cluster, tmp_path):
 
 def test_a_job_that_the_cluster_forgets_is_not_followed_for_ever(cluster, tmp_path):
     cluster.states = ["RUNNING", "PENDING"]
-    with pytest.raises(UserError, match="has forgotten job"):
+    with pytest.raises(UserError, match="no longer knows job"):
         launch(cluster, tmp_path, finished=False)
 
 

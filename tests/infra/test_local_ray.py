@@ -43,7 +43,7 @@ def test_a_ray_that_does_not_answer_is_one_line() -> None:
     environment = os.environ | {"RAY_ADDRESS": address}
     done = subprocess.run([sys.executable, "-c", code], env=environment, capture_output=True, text=True)
     message = done.stderr.splitlines()[-1]
-    assert message.endswith(f"RAY_ADDRESS={address}: no Ray answers. {MEND}")
+    assert message.endswith(f"RAY_ADDRESS={address}: no Ray cluster responds. {MEND}")
 
 
 @pytest.mark.chaos

@@ -60,7 +60,7 @@ def test_the_transport_follows_nccls_variables(root, monkeypatch, variables, nam
 
 def test_each_thing_that_a_container_may_lack_is_named(root, monkeypatch):
     monkeypatch.setattr(resource, "getrlimit", lambda _: (64 << 10,) * 2)
-    assert nccl_transport(root).problem == "it may lock only 64 KiB of memory"
+    assert nccl_transport(root).problem == "it is allowed to lock only 64 KiB of memory"
     (root / "proc/self/status").write_text("CapEff:\t4000\n")
     assert not nccl_transport(root).problem
     monkeypatch.setattr(_transport, "_loads", lambda _: False)

@@ -82,7 +82,7 @@ def test_a_shared_storage_that_would_mix_homes_is_refused(
 ) -> None:
     monkeypatch.setenv("NEXTSCALE_DAGSTER", str(tmp_path))
     (tmp_path / "dagster.yaml").write_text(storage)
-    with pytest.raises(UserError, match="homes cannot be kept apart in this storage"):
+    with pytest.raises(UserError, match="cannot keep several homes separate"):
         prepare_dagster_home("/one")
 
 

@@ -48,7 +48,7 @@ def test_folder_markers_are_no_files(stores, store):
 def test_a_key_that_is_no_path_is_left_out_with_a_reason(stores):
     stores.objects |= {"set/../up.jpg": b"x", "set//a.jpg": b"x"}
     files, left_out = storage.list_everything("s3://s3/set")
-    assert (len(files), list(left_out.values()).count("a key that is no path")) == (3, 2)
+    assert (len(files), list(left_out.values()).count("a key that is not a valid path")) == (3, 2)
 
 
 @pytest.mark.parametrize("revision", ["", "@v1"])

@@ -276,9 +276,9 @@ def aliases(levels, form="[{}]"):
 @pytest.mark.parametrize(
     ("text", "message"),
     [
-        ("a: b\nuri: {{ data_dir }}\n", r":2: \{\{ data_dir \}\} is a placeholder"),
-        ("a: b\nuri: {{ root }}/images\n", r":2: \{\{ root \}\} is a placeholder"),
-        ("a: b\n{% if gpu %}\n", r":2: \{% if gpu %\} is a placeholder"),
+        ("a: b\nuri: {{ data_dir }}\n", r":2: \{\{ data_dir \}\} is a template placeholder"),
+        ("a: b\nuri: {{ root }}/images\n", r":2: \{\{ root \}\} is a template placeholder"),
+        ("a: b\n{% if gpu %}\n", r":2: \{% if gpu %\} is a template placeholder"),
         ("a: b\n[c]: d\n", ":2: not valid YAML: a group or list as a key"),
         ("a: b\nname: \x1b[32ma\n", r":2: not valid YAML: control character U\+001B"),
         ("a: b\n\n# \0\n", r":3: not valid YAML: control character U\+0000"),

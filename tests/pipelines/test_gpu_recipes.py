@@ -143,7 +143,7 @@ def test_a_refusal_names_settings_that_fit(project_of, machine, name, cards, ove
 def test_what_no_setting_helps_is_refused_unless_the_check_is_off(project_of, machine, monkeypatch):
     machine(12)
     project = project_of("one-gpu", SEVEN)
-    with pytest.raises(UserError, match=r"training/alignment: .* use larger cards"):
+    with pytest.raises(UserError, match=r"training/alignment: .* use larger GPUs"):
         check(project)
     monkeypatch.setenv("NEXTSCALE_MEMORY_CHECK", "off")
     assert any(line.startswith("warning: training/alignment: needs") for line in check(project))
@@ -270,7 +270,7 @@ def test_cards_by_name_or_size(name, gib):
 
 @pytest.mark.parametrize("name", ["A100", "3080", "0", "-1", "nan", "", "H100\nH200"])
 def test_an_unknown_card_is_one_line_with_the_known_ones(name, tmp_path):
-    with pytest.raises(UserError, match=r"^--card: unknown card .* A100-40, A100-80"):
+    with pytest.raises(UserError, match=r"^--card: unknown GPU type .* A100-40, A100-80"):
         plan("one-gpu", None, str(tmp_path), card=name)
 
 

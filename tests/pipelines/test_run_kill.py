@@ -138,5 +138,5 @@ def test_two_runs_at_once_make_everything_once(undisturbed: dict[str, str], tmp_
     runs = [start(tmp_path), start(tmp_path)]
     told = [run.communicate()[1] for run in runs]
     assert [run.returncode for run in runs] == [0, 0], told
-    assert any("another process is making this output" in said for said in told)
+    assert any("another process is building this output" in said for said in told)
     assert published(tmp_path) == undisturbed

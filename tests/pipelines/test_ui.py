@@ -201,7 +201,7 @@ def test_another_site_is_refused(browser: webdriver.Chrome, server: str, path: s
     assert httpx.post(server + path, follow_redirects=True).is_success
     browser.get("data:text/html," + quote(f'<form method="post" action="{server}{path}"><button>Win'))
     click(browser, "Win")
-    sees(browser, ["other sites are refused"])
+    sees(browser, ["Cross-site requests are refused"])
 
 
 def test_the_shared_port_needs_the_token_and_only_reads(server: str) -> None:

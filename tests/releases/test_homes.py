@@ -198,7 +198,7 @@ def test_damage_beside_a_model_does_not_hide_it(open_project, caplog):
     for damaged in (whole[:50], whole.replace('"packs/pretrain/', '"../../')):
         record.write_text(damaged)
         assert [(one["step"], one["recipe"]) for one in old.models("pretrain")] == [(12, None)]
-    assert f"{area}/{'f' * 16} is left out" in caplog.text
+    assert f"{area}/{'f' * 16} is skipped" in caplog.text
     assert draws_as_then(old, "--stage", "pretrain")
 
 

@@ -216,7 +216,7 @@ def test_what_only_the_first_format_allows(override, path, value):
         (
             "name:",
             "newer_key: 1\nformat: 3\nname:",
-            ":3: format: 3 is of a newer release.* Upgrade nextscale$",
+            ":3: format: 3 is from a newer release.* Upgrade nextscale$",
         ),
         ("name:", "format: 0\nname:", ":2: format: "),
         ("name:", "format: [1]\nname:", ":2: format: "),

@@ -17,7 +17,7 @@ _MOST_CAUSES = 3
 _LONGEST_VALUE = 40
 _DEFAULT = object()
 
-_CORRECTED_IN_0_1_1 = {"training": ["the first token after an image that is only read is learnt, too"]}
+_CORRECTED_IN_0_1_1 = {"training": ["the loss now includes the first token after a conditioning image"]}
 """By group."""
 
 
@@ -48,7 +48,7 @@ def why_stale(locator: Locator, asset: JobAsset, partition: str | None, earlier:
         causes += _changed_inputs(project, then, origin_of(place, project.recipe, project.home))
     causes += older
     more = [f"and {len(causes) - _MOST_CAUSES} more"] if len(causes) > _MOST_CAUSES else []
-    return "; ".join(causes[:_MOST_CAUSES] + more) or "an input was made again"
+    return "; ".join(causes[:_MOST_CAUSES] + more) or "an input was rebuilt"
 
 
 def _older_code(asset: JobAsset, version: str) -> str:
@@ -85,6 +85,6 @@ def _changed_inputs(project: Project, then: Origin, now: Origin) -> Iterator[str
         elif len(before) != len(after):
             yield f"input {key} has {len(after)} partitions, not {len(before)}"
         elif raw_family(key) and then.version == _first_release.VERSION:
-            yield f"{key} was listed anew"  # in another form, whether its files changed or not
+            yield f"{key} was listed again"  # in another form, whether its files changed or not
         elif before != after:
             yield f"the files of {key} changed" if raw_family(key) else f"input {key} changed"

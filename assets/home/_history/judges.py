@@ -32,7 +32,7 @@ def describe_judges(project: Project, folder: str | None) -> Iterator[str]:
             key = f"reinforcement.rewards.{name}.version" if isinstance(reward, ServedReward) else "vlm.model"
             yield (
                 f"warning: training/rl keeps what it learnt from {' and '.join(then[name])}, since an "
-                f"address does not identify a judge. If {now[name]} is another judge, set {key} "
+                f"address does not identify a reward model. If {now[name]} is a new one, set {key} "
                 "to train again"
             )
 

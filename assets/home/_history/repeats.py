@@ -38,11 +38,11 @@ def refuse_repeat(project: Project, place: Place) -> None:
             why = f"nextscale {_first_release.VERSION} made it" if is_repeat else ""
         else:
             remade = (_newer_code(project, then, now) or set()) - {asset.key}
-            why = f"newer code made {', '.join(sorted(remade))} again" if remade else ""
+            why = f"newer code rebuilt {', '.join(sorted(remade))}" if remade else ""
         if why:
-            cost = "be trained" if asset.is_training else "ask its model"
+            cost = "be trained" if asset.is_training else "query its model"
             what = f"would {cost} again with the same settings, as {why}; {folder} stays usable"
-            fix = f"To go on, add --rebuild {asset.key}+"
+            fix = f"To proceed, add --rebuild {asset.key}+"
             raise UserError(what, describe(asset.key, place.partition), fix)
 
 

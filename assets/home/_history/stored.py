@@ -83,7 +83,7 @@ def _is_readable(project: Project, folder: str) -> bool:
     except UserError as error:
         if not error.what.startswith("the manifest is damaged"):
             raise
-        storage.warn_once(f"{folder} is left out: {error.what}")
+        storage.warn_once(f"{folder} is skipped: {error.what}")
         return False
     return True
 

@@ -42,7 +42,7 @@ _UNIT = 280
 _FIXES = {
     "too_small": "Lower `min_side`, or add larger images",
     "plain_background": "Raise `max_plain`, or add images of whole scenes",
-    "no_fitting_task": "Name more `categories`",
+    "no_fitting_task": "Add more `categories`",
 }
 
 
@@ -140,7 +140,7 @@ def _show(output: Output, report: Reporter, rows: Sequence[Row]) -> None:
 
 def _nothing_made(rows: Sequence[dict[str, Any]], settings: CanvasSamples) -> UserError:
     if not rows:
-        return UserError("has no files", settings.images, "Name a folder of images")
+        return UserError("has no files", settings.images, "Specify a folder of images")
     reasons = Counter(row["reason"] for row in rows).most_common()
     # Captions may outnumber their images, and explain nothing.
     cause = next((reason for reason, _ in reasons if reason in _FIXES), reasons[0][0])

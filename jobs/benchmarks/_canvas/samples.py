@@ -54,8 +54,8 @@ def read_samples(folder: str) -> Iterator[Sample]:
     """
     uri = storage.join(folder, INDEX)
     if not storage.exists(uri):
-        fix = "Name a folder of samples, or replace `dataset` with `make`: see docs/editcanvas.md"
-        raise UserError(f"has no {INDEX}: the benchmark is not made yet", folder, fix)
+        fix = "Specify a folder of samples, or replace `dataset` with `make`: see docs/editcanvas.md"
+        raise UserError(f"has no {INDEX}: the benchmark has not been built yet", folder, fix)
     for number, line in enumerate(split_lines(decode_file(storage.read_bytes(uri, MAX_BYTES))), start=1):
         try:
             if line.strip():

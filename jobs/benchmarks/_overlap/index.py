@@ -54,7 +54,7 @@ def run(spec: JobSpec[IndexSettings], report: Reporter) -> Manifest:
                 raise UserError(what, where, "Download it again") from error
             rows += [{"item": item} | look_of(one) for one in (image, ImageOps.mirror(image))]
     if not rows:
-        raise UserError("has no prompts and no images", where, "Name a dataset in Parquet or Arrow files")
+        raise UserError("has no prompts and no images", where, "Specify a dataset in Parquet or Arrow files")
     report.progress(items, items, "items")
     prompts = sum("prompt" in row for row in rows)
     file = Output(spec.output).publish_table(FILE, pa.Table.from_pylist(rows, _SCHEMA))
@@ -85,7 +85,7 @@ def _of_dataset(dataset: Dataset) -> Iterator[_Item]:
         raise UserError(what, dataset.path, fix) from error
     except (OSError, ValueError) as error:
         what = f"cannot be read ({type(error).__name__}: {one_line(error)})"
-        raise UserError(what, dataset.path, "Download the dataset, and name its folder") from error
+        raise UserError(what, dataset.path, "Download the dataset, and specify its folder") from error
     if dataset.images and number >= 0 and not has_images:
         fix = f"Use a copy with images as bytes, base64 or relative paths, or {_ONLY_PROMPTS}"
         raise UserError("no column has images", dataset.path, fix)

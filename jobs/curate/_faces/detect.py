@@ -49,7 +49,7 @@ def detector(settings: FaceBlur) -> Detector:
         raise UserError(error.what, where, error.fix) from error
     except cv2.error as error:
         raise UserError(
-            "OpenCV cannot run it as YuNet", where, "Name an ONNX file of YuNet, or null"
+            "OpenCV cannot run it as YuNet", where, "Set it to a YuNet ONNX file, or to null"
         ) from error
     return partial(_by_yunet, network)
 

@@ -15,7 +15,7 @@ def _known_region(code: str) -> str:
     from phonenumbers import SUPPORTED_REGIONS
 
     if code.upper() not in SUPPORTED_REGIONS:
-        raise ValueError(f"{code!r} is no country code. Use two letters of ISO 3166, such as GB")
+        raise ValueError(f"{code!r} is not a country code. Use a two-letter ISO 3166 code, such as GB")
     return code.upper()
 
 

@@ -118,7 +118,7 @@ def _score_pictures(pictures: list[bytes], limits: EditLimits) -> dict[str, Any]
         "sha256": [hashlib.sha256(data).hexdigest() for data in pictures],
     }
     if len(pictures) > limits.max_pictures:
-        detail = f"{len(pictures)} pictures, the limit is {limits.max_pictures}"
+        detail = f"{len(pictures)} images, the limit is {limits.max_pictures}"
         return row | {"reason": "too_many_pictures", "detail": detail}
     if largest > limits.max_bytes:
         detail = f"{largest} bytes, the limit is {limits.max_bytes}"
@@ -129,7 +129,7 @@ def _score_pictures(pictures: list[bytes], limits: EditLimits) -> dict[str, Any]
             picture = decode(data, limits.max_pixels)
             formats.append(picture_format(data))
         except DecodeError as error:
-            detail = f"picture {number} of {len(pictures)}: {error.detail}"
+            detail = f"image {number} of {len(pictures)}: {error.detail}"
             return row | {"reason": error.reason, "detail": detail}
         sizes.append(picture.size)
         copies.append(working_copy(picture))

@@ -143,7 +143,7 @@ class EditCuration(Section):
     def _check(self) -> Self:
         weights = self.target.values()
         if min(weights, default=0) < 0 or not any(weights):
-            raise ValueError("target needs weights that are not negative, one of them above 0")
+            raise ValueError("target needs non-negative weights, at least one of them above 0")
         return self
 
 

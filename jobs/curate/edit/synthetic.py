@@ -64,7 +64,7 @@ def run(spec: JobSpec[SyntheticSettings], report: Reporter) -> Manifest:
     output = Output(spec.output)
     folder = only_input(spec, "t2i/captioned")
     work = partial(make_unit, folder=folder, output=output, settings=spec.settings, seed=spec.seed)
-    receipts = run_units(output, tar_units(folder), work, report, spec.resources, noun="pictures")
+    receipts = run_units(output, tar_units(folder), work, report, spec.resources, noun="images")
     made = [file for receipt in receipts for file in receipt.files]
     catalogue = read_parts(spec.output, made, ROWS_SCHEMA).cast(ROWS_SCHEMA)  # Parquet renames list fields
     kept = kept_rows(catalogue)

@@ -81,7 +81,9 @@ class LaionScorer:
         wanted = self._predict.layers[0].in_features
         if embeddings_BD.shape[1] != wanted:
             what = f"this CLIP's embeddings have width {embeddings_BD.shape[1]}, the predictor needs {wanted}"
-            raise UserError(what, f"{_SETTING}.clip", "Name the CLIP it was trained on: OpenAI's ViT-L/14")
+            raise UserError(
+                what, f"{_SETTING}.clip", "Use the CLIP model that it was trained on: OpenAI's ViT-L/14"
+            )
         scores_B: Tensor = self._predict(embeddings_BD)
         return scores_B
 
@@ -113,5 +115,5 @@ def _read(weights: str) -> dict[str, Tensor]:
             return load_file(path)
         state = torch.load(path, map_location="cpu", weights_only=True)
     if not isinstance(state, dict):
-        raise ValueError(f"it contains a {type(state).__name__}, not tensors by name")
+        raise ValueError(f"it contains a {type(state).__name__}, not a state dict")
     return state

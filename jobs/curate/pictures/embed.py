@@ -74,7 +74,7 @@ def run(spec: JobSpec[EmbedSettings], report: Reporter) -> Manifest:
         report,
         spec.resources,
         arguments=arguments,
-        noun="pictures",
+        noun="images",
         worker_bytes=needed,
     )
     files = [file for receipt in receipts for file in receipt.files]

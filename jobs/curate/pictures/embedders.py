@@ -99,7 +99,7 @@ def _weights_of(embedding: Embedding, pretrained: str | None, trained: Sequence[
         return embedding.encoder.model, "curation, encoder.model"
     if (place := pretrained or next(iter(trained), None)) is None:
         what = "embeddings need a semantic encoder, and there is none"
-        raise UserError(what, "tokenizer.semantic", "Name one in tokenizer.semantic.pretrained")
+        raise UserError(what, "tokenizer.semantic", "Set one in tokenizer.semantic.pretrained")
     return place, SEMANTIC_SETTING if pretrained else "tokenizer.semantic"
 
 

@@ -41,5 +41,5 @@ def read_embeddings(folder: str, sources: Sequence[str]) -> Halves:
             if not vectors_ND.shape[1]:
                 vectors_ND = np.empty((len(sources), len(vector_D)), np.float16)
             vectors_ND[number] = vector_D
-    assert not numbers, f"{len(numbers)} pictures were never embedded"
+    assert not numbers, f"{len(numbers)} images were never embedded"
     return vectors_ND

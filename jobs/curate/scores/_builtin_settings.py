@@ -167,7 +167,7 @@ class Overlap(Builtin):
                     f"{what}. Add `datasets: {{{missing[0]}: {{path: ...}}}}`, or `skip: [{name}]`"
                 )
             if not some and name in self.datasets:
-                raise ValueError(f"datasets.{name} has the name of a benchmark. Choose another")
+                raise ValueError(f"datasets.{name} has the name of a benchmark. Choose another name")
         found = {name: None for name, some in used.items() if not some} | self.datasets
         if not found or not (self.prompts or self.images):
             raise ValueError(

@@ -37,7 +37,7 @@ class Classifier:
             folder, dtype=torch.float32, use_safetensors=True, output_loading_info=True
         )
         if info["missing_keys"]:  # they would be random, and so would the scores
-            raise _refused(model, f"its weights lack {min(info['missing_keys'])}", "Name a trained model")
+            raise _refused(model, f"its weights lack {min(info['missing_keys'])}", "Use a trained model")
         self._model.to(device).eval()
         self._processor = transformers.AutoImageProcessor.from_pretrained(folder)
         self._texts_LD = self._embedded(folder, [*forbidden, *allowed]) if allowed else None
@@ -91,7 +91,7 @@ def forbidden_positions(model: str, forbidden: Sequence[str], allowed: Sequence[
     try:
         config = transformers.AutoConfig.from_pretrained(_folder(model, False), trust_remote_code=False)
     except (OSError, ValueError) as error:
-        raise _refused(model, "transformers cannot read its config.json", "Name another model") from error
+        raise _refused(model, "transformers cannot read its config.json", "Use another model") from error
     is_classifier = config.model_type == "timm_wrapper" or any(
         "ForImageClassification" in name for name in config.architectures or ()
     )
@@ -101,7 +101,9 @@ def forbidden_positions(model: str, forbidden: Sequence[str], allowed: Sequence[
             raise _refused(model, "it is a classifier with labels of its own", "Remove `allowed`")
         return sorted({at for label in forbidden for at in _positions(model, label, config.id2label)})
     if not is_zero_shot:
-        raise _refused(model, "it is no image classifier and no image-text model", "Name another model")
+        raise _refused(
+            model, "it is neither an image classifier nor an image-text model", "Use another model"
+        )
     if not allowed:
         raise _refused(model, "it has no labels", "Describe images in both `forbidden` and `allowed`")
     return list(range(len(forbidden)))

@@ -37,7 +37,7 @@ def hashes_in(line: str) -> list[str]:
             return [_PERCEPTUAL + digits]
         if len(digits) in _ALGORITHMS and kind in ("", _ALGORITHMS[len(digits)]):
             return [digits]
-    raise ValueError("is no MD5, SHA-1 or SHA-256 in hex, nor `phash:` and 16 hex digits")
+    raise ValueError("is not an MD5, SHA-1 or SHA-256 in hex, nor `phash:` and 16 hex digits")
 
 
 def perceptual_hash(data: bytes) -> int:

@@ -91,7 +91,7 @@ class PerRecord(Plugin):
         if not isinstance(values, dict) or not (builtin := builtin_of(values.get("target"))):
             return super()._with_code(values, info)  # type: ignore[operator]
         if values.get("of") not in (None, builtin.of):
-            raise ValueError(f"{values['target']} is of: {builtin.of}. Remove `of`")
+            raise ValueError(f"{values['target']} always uses `of: {builtin.of}`. Remove `of`")
         limits = builtin.limits if issubclass(cls, Bounds) else {}
         return limits | values | {"of": builtin.of, "code": None}
 
@@ -101,7 +101,9 @@ class PerRecord(Plugin):
         if not (builtin := builtin_of(info.data.get("target"))):
             return handler(options)
         if isinstance(options, dict) and (unknown := sorted(set(options) - set(builtin.model_fields))):
-            raise ValueError(f"unknown option {unknown[0]!r}. Known ones: {', '.join(builtin.model_fields)}")
+            raise ValueError(
+                f"unknown option {unknown[0]!r}. Known options: {', '.join(builtin.model_fields)}"
+            )
         if not options and (needed := [k for k, one in builtin.model_fields.items() if one.is_required()]):
             raise ValueError(f"{needed[0]!r} is missing. Add it")
         return builtin.model_validate(options)

@@ -39,7 +39,7 @@ def run(spec: JobSpec[GroupSettings], report: Reporter) -> Manifest:
         "largest_group": max(sizes.values(), default=0),
         "pairs": sum(n * (n - 1) // 2 for n in sizes.values()),
     }
-    return publish_decided(spec, report, catalogue, folder, figures, "pictures")
+    return publish_decided(spec, report, catalogue, folder, figures, "images")
 
 
 def decide_groups(scores: pa.Table, settings: GroupSettings, seed: int) -> pa.Table:

@@ -25,7 +25,7 @@ SCHEMA = pictures.SCORES_SCHEMA.append(pa.field("group", pa.string()))
 
 def run(spec: JobSpec[ScoreSettings], report: Reporter) -> Manifest:
     """Score the drop's pictures and publish their catalogue."""
-    catalogue, files = measure(spec, report, measures(spec.settings), "pictures")
+    catalogue, files = measure(spec, report, measures(spec.settings), "images")
     return commit(spec, files, count_rows(catalogue), {})
 
 

@@ -62,7 +62,7 @@ def run(spec: JobSpec[BalanceSettings], report: Reporter) -> Manifest:
         },
     }
     figures |= _show_subtopics(Output(spec.output), report, kept_rows(catalogue), "Topics after balancing")
-    return publish_decided(spec, report, catalogue, folder, figures, "pictures")
+    return publish_decided(spec, report, catalogue, folder, figures, "images")
 
 
 def topic_quotas(available: Mapping[str, int], balance: Balance) -> dict[str, int]:

@@ -113,7 +113,7 @@ def run(spec: JobSpec[CaptionSettings], report: Reporter) -> Manifest:
     texts, reasons, details = ([verdict[part] for verdict in verdicts] for part in range(3))
     own = reject(set_column(catalogue, "text", texts, pa.string()), reasons, details)
     documents = partial(_documents, source=settings.source)
-    catalogue, entry, tars = write(spec, report, own, folder, documents, "pictures", with_offsets)
+    catalogue, entry, tars = write(spec, report, own, folder, documents, "images", with_offsets)
     show_captioned(output, report, catalogue, [tar.path for tar in tars])
     kept = kept_rows(own)
     lengths = pa.array([len(text) for text in kept["text"].to_pylist()], pa.int64())

@@ -78,7 +78,7 @@ def run(spec: JobSpec[DeduplicateSettings], report: Reporter) -> Manifest:
     captioned = with_usable_caption(catalogue, wanted.captions)
     useful = pa.array([usable and row not in found for row, usable in enumerate(captioned)], pa.bool_())
     files = (output.publish_table(LOOKS, looks.filter(useful), GROUP_ROWS), *more)
-    return publish_decided(spec, report, catalogue, folder, figures, "pictures", files)
+    return publish_decided(spec, report, catalogue, folder, figures, "images", files)
 
 
 def _without_copies(catalogue: pa.Table, found: Found, cosines: dict[int, float]) -> pa.Table:

@@ -32,4 +32,4 @@ def run(spec: JobSpec[FilterSettings], report: Reporter) -> Manifest:
         "with_caption": len(kept) - kept["caption"].null_count,
         "quantiles": score_quantiles(kept),
     }
-    return publish_decided(spec, report, catalogue, folder, figures, "pictures")
+    return publish_decided(spec, report, catalogue, folder, figures, "images")

@@ -30,7 +30,7 @@ def run(spec: JobSpec[SelectSettings], report: Reporter) -> Manifest:
     folder, embedded = only_input(spec, "t2i/filtered"), only_input(spec, "t2i/embedded")
     catalogue, rated = kept_rows(read_catalogue(folder)), read_catalogue(embedded)  # both sorted by source
     rated = rated.filter(pc.is_in(rated["source"], catalogue["source"].combine_chunks()))
-    assert rated["source"].equals(catalogue["source"]), "some filtered pictures have no embedding"
+    assert rated["source"].equals(catalogue["source"]), "some filtered images have no embedding"
     catalogue = catalogue.append_column("aesthetic", rated["aesthetic"])
     vectors_ND = read_embeddings(embedded, catalogue["source"].to_pylist())
     order = by_worth(catalogue, spec.settings.captions)
@@ -39,7 +39,7 @@ def run(spec: JobSpec[SelectSettings], report: Reporter) -> Manifest:
     scored = only_input(spec, "t2i/scored")
     show_decided(Output(spec.output), report, catalogue, scored, lambda row: f"{row['aesthetic']:.2f}")
     figures |= {"aesthetic": quantiles(kept_rows(catalogue)["aesthetic"])}
-    return publish_decided(spec, report, catalogue, folder, figures, "pictures")
+    return publish_decided(spec, report, catalogue, folder, figures, "images")
 
 
 def select(catalogue: pa.Table, vectors_ND: Halves, selection: Selection, order: list[int]) -> pa.Table:

@@ -41,11 +41,11 @@ class Balance(Section):
     def _check(self) -> Self:
         weights = self.target if isinstance(self.target, dict) else {"": 1.0}
         if min(weights.values(), default=0) < 0 or not sum(weights.values()) > 0:
-            raise ValueError("target needs weights that are not negative, at least one of them above 0")
+            raise ValueError("target needs non-negative weights, at least one of them above 0")
         if self.target is not None and self.max_share < 1:
-            raise ValueError("max_share and target exclude each other; remove one of them")
+            raise ValueError("max_share and target are mutually exclusive; remove one of them")
         if self.target is None and self.total is not None:
-            raise ValueError("total belongs to target, which is not set")
+            raise ValueError("total requires target, which is not set")
         return self
 
 
@@ -80,7 +80,7 @@ class T2ICuration(Section):
                 "similar_across_drops needs a threshold; add `selection: {min_similarity: auto}`"
             )
         if self.captioner and self.captions.by == "vlm":
-            raise ValueError("captioner and `captions.by: vlm` exclude each other; remove one of them")
+            raise ValueError("captioner and `captions.by: vlm` are mutually exclusive; remove one of them")
         target = self.balance.target
         topics = sorted({*self.topics.taxonomy, self.topics.other})
         if isinstance(target, dict) and (unknown := sorted(target.keys() - set(topics))):

@@ -50,7 +50,7 @@ def run(spec: JobSpec[TopicSettings], report: Reporter) -> Manifest:
     if topics:
         show(Output(spec.output), report, "topics", bar_chart(ranked(topics), "Topics", "images"))
     figures = {"topics": topics} | _show_subtopics(Output(spec.output), report, catalogue, "Topics")
-    noun = "pictures" if by_picture else "captions"
+    noun = "images" if by_picture else "captions"
     return publish_decided(spec, report, catalogue, folder, figures, noun)
 
 

@@ -65,7 +65,7 @@ class TextCuration(Section):
     def _check(self) -> Self:
         weights = self.weights.values()
         if min(weights, default=0) < 0 or (weights and not any(weights)):
-            raise ValueError("weights must not be negative, at least one of them above 0")
+            raise ValueError("weights must be non-negative, with at least one above 0")
         return self
 
 

@@ -92,11 +92,11 @@ def _problem(turns: Sequence[Turn], pictures: int) -> tuple[str | None, str | No
     roles = [turn.role for turn in turns]
     marks = sum(turn.text.count(IMAGE_MARK) for turn in turns)
     if roles[0] != "user" or roles[-1] != "assistant" or any(a == b for a, b in pairwise(roles)):
-        return "no_dialogue", "the turns do not alternate from a user's to an assistant's"
+        return "no_dialogue", "the turns do not alternate between user and assistant"
     if any(IMAGE_MARK in turn.text for turn in turns if turn.role == "assistant"):
-        return "no_dialogue", "the assistant shows a picture"
+        return "no_dialogue", "an assistant turn contains an image"
     if marks not in (0, pictures):
-        return "image_marks", f"{marks} marks for {pictures} pictures"
+        return "image_marks", f"{marks} image placeholders for {pictures} images"
     if any(not turn.text.replace(IMAGE_MARK, "").strip() for turn in turns if turn.role == "assistant"):
         return "no_dialogue", "an empty answer"
     return None, None

@@ -52,7 +52,7 @@ def run(spec: JobSpec[ReadTextSettings], report: Reporter) -> Manifest:
     units = tar_units(folder)
     resources = _resources(spec, report)
     arguments = (output, folder, resources.gpus != 0)
-    receipts = run_units(output, units, Reader, report, resources, arguments=arguments, noun="pictures")
+    receipts = run_units(output, units, Reader, report, resources, arguments=arguments, noun="images")
     files = [file for receipt in receipts for file in receipt.files]
     catalogue = read_parts(spec.output, files, _SCHEMA)
     with_text = sum(number > 0 for number in catalogue["characters"].to_pylist())
@@ -66,7 +66,7 @@ def _resources(spec: JobSpec[ReadTextSettings], report: Reporter) -> Resources:
     if inference.wants_gpu and _can_use_gpu():
         return Resources(workers=inference.workers, gpus=inference.gpus)
     if inference.wants_gpu:
-        report.log("OCR runs on CPUs, and reserves no GPU: for that, replace onnxruntime by onnxruntime-gpu")
+        report.log("OCR runs on CPUs and reserves no GPU; for GPUs, replace onnxruntime with onnxruntime-gpu")
     return spec.resources.model_copy(update={"workers": spec.resources.workers or inference.workers})
 
 
@@ -160,7 +160,7 @@ class Recogniser:
         """onnxruntime would go on without it, on one core, beside an idle GPU."""
         self(Image.new("RGB", (32, 32)))  # which loads the detector
         if _CUDA not in self._read.text_det.session.session.get_providers():
-            fix = "Install the onnxruntime-gpu for this version of CUDA, or onnxruntime to read on CPUs"
+            fix = "Install the onnxruntime-gpu for this version of CUDA, or onnxruntime to run OCR on CPUs"
             raise UserError("onnxruntime-gpu cannot start CUDA", "OCR", fix)
 
     def __call__(self, picture: Image.Image) -> FoundText:

@@ -90,7 +90,9 @@ def split(video: VideoRecord, crop_bars: bool = False) -> Iterator[VideoRecord]:
         for clip in (_clip(video, *pair) for pair in pairwise(times)):
             yield cropped(clip, _content(clip, usual)) if crop_bars else clip
     if not scenes:
-        yield replace(video, video=None, reason="no_frames", detail=damage or "the video ends before")
+        yield replace(
+            video, video=None, reason="no_frames", detail=damage or "the video ends before the clip starts"
+        )
     elif damage is not None:
         yield replace(video, source=f"{video.source} damaged", video=None, reason="damaged", detail=damage)
 

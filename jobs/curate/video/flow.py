@@ -77,7 +77,7 @@ class Raft:
             model.load_state_dict(_weights(method))
         except RuntimeError as error:
             where = f"{_SETTING}: {method.weights}"
-            fix = f"Use weights of torchvision's raft_{method.model}, or set `model` to what they are for"
+            fix = f"Use weights of torchvision's raft_{method.model}, or set `model` to match them"
             raise UserError("not the weights of this model", where, fix) from error
         self._device = method.device
         with self._runner.loading():
@@ -130,7 +130,7 @@ def _weights(method: RaftFlow) -> dict[str, Tensor]:
     from nextscale.jobs.models._state_dicts import load_weights
     from nextscale.model._lfs import naming_pointers
 
-    fix = f"Name a file with the weights of torchvision's raft_{method.model}, or use `kind: dis`"
+    fix = f"Specify a file with the weights of torchvision's raft_{method.model}, or use `kind: dis`"
     if method.weights is None or Path(method.weights).suffix != ".safetensors":
         # Not `DEFAULT`: another version of torchvision could mean others by it.
         small, large = optical_flow.Raft_Small_Weights.C_T_V2, optical_flow.Raft_Large_Weights.C_T_SKHT_V2

@@ -74,7 +74,7 @@ def run(spec: JobSpec[InterleaveSettings], report: Reporter) -> Manifest:
     files.insert(0, output.publish_table(CATALOGUE, catalogue))
     show_documents(output, report, catalogue, [file.path for file in files if file.path.endswith(".tar")])
     if not len(kept_rows(own)):
-        report.log(f"NO CLIP IS KEPT of {len(catalogue)}: the chart `funnel` and the catalogue say why")
+        report.log(f"none of {len(catalogue)} clips was kept: the chart `funnel` and the catalogue say why")
     replies = merge_usage(receipt.metadata for receipt in receipts)
     if spec.settings.vlm.kind == "source" and replies["no_answer"]:
         report.log(

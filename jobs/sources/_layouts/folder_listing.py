@@ -98,5 +98,9 @@ def _account(group: Group, listing: Listing) -> None:
         listing.ignored.pop(file.uri, None)
     for file in group.others if group.media else group.captions:
         if file.uri not in listing.companions:
-            why = "has the name of a file that is read" if group.media else "nothing of that name to caption"
+            why = (
+                "has the same name as a file that is read"
+                if group.media
+                else "a caption without a file of the same name"
+            )
             listing.ignored.setdefault(file.uri, why)

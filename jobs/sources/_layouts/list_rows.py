@@ -92,7 +92,7 @@ def iter_list(file: FileInfo) -> Iterator[Row | Broken]:
         with opener(file.uri) as stream:
             yield from _parquet(stream)
     elif head.startswith(_NO_TEXT):
-        yield Broken("not_csv", "a workbook or another binary file, not a table in text")
+        yield Broken("not_csv", "a workbook or another binary file, not a text table")
     else:
         for row in open_table(file.uri, KNOWN_NAMES, opener).rows():
             yield Broken(row.reason, row.problem or "") if row.reason else dict(row.cells)
@@ -155,13 +155,13 @@ def _json_row(text: bytes | None) -> Row | Broken:
     try:
         return _as_row(json.loads(text))
     except (ValueError, RecursionError):
-        return Broken("not_json", "the row is no JSON")
+        return Broken("not_json", "the row is not JSON")
 
 
 def _as_row(value: Any) -> Row | Broken:
     if isinstance(value, list):
         return {str(number): cell for number, cell in enumerate(value, 1)}
-    return value if isinstance(value, dict) else Broken("not_json", "the row is no JSON object")
+    return value if isinstance(value, dict) else Broken("not_json", "the row is not a JSON object")
 
 
 def _whole_json(uri: str, opener: Opener) -> Iterator[Row | Broken]:

@@ -104,7 +104,7 @@ class Lists:
             keys = {name: getattr(self._source, name) for name in ("image_key", "caption_key")}
             wanted = " and ".join(f"{name} {key!r}" for name, key in keys.items() if key is not None)
             fix = f"Correct the setting; columns found: {listed(dict.fromkeys(self._seen))}"
-            raise UserError(f"no list of files fits {wanted}", self._source.uri, fix)
+            raise UserError(f"no file list matches {wanted}", self._source.uri, fix)
         listing.notes += notes[:10] + ([f"and {len(notes) - 10} more lists"] if len(notes) > 10 else [])
         self.auxiliary -= self._said.keys()
         if notes and (unnamed := len(self._tree.files) - len(self._said) - len(self.auxiliary)):
@@ -213,7 +213,9 @@ class Lists:
         if self._has_caption_files and not self._is_told:
             named = {one.uri for one in _found(finder, rows, column)}
             if 2 * sum(uri in self._captioned for uri in named) > len(named):
-                raise _UnusedError("the files that it names have caption files; caption_key prefers the list")
+                raise _UnusedError(
+                    "the files that it names have caption files; set caption_key to prefer the list"
+                )
 
     def _take(
         self, file: FileInfo, number: int, row: Row | Broken, column: str, caption: str | None, finder: Finder

@@ -124,7 +124,7 @@ class Finder:
             raise PathError("bad_path", f"{written!a:.200} is not UTF-8")
         path = _plain(written)
         if "://" in path and not path.startswith(tuple(self._origins)):
-            raise PathError("bad_path", "an address, not a path")
+            raise PathError("bad_path", "a URL, not a path")
         if _ABSOLUTE.match(path):
             found, leaves = self._absolute(path), not path.startswith(tuple(self._origins))
         else:
@@ -133,7 +133,7 @@ class Finder:
         if found is not None:
             return found
         if leaves:
-            raise PathError("bad_path", f"{written!r:.200} leaves the source's folder")
+            raise PathError("bad_path", f"{written!r:.200} is outside the source's folder")
         raise PathError("missing_file", f"no file {path.removeprefix(f'{self._tree.root}/'):.200}")
 
     def _find_base(self, paths: Sequence[str]) -> str | None:

@@ -268,7 +268,7 @@ def _of_strings(type_: FileType, columns: Mapping[str, list[str]]) -> Contents:
         return PATHS
     text = next((name for key in _TEXTS for name in columns if column_key(name) == key), None)
     if any(file_type(columns[name][0]) is FileType.VIDEO for name in media):
-        return Contents("URLs of videos", fix="Download the videos, and name their folder in sources.video")
+        return Contents("URLs of videos", fix="Download the videos, and set their folder in sources.video")
     # Collections of texts name the pages that they come from.
     if media or any(text is None or re.search("im(age|g)|photo", name, re.IGNORECASE) for name in urls):
         return URLS
@@ -277,7 +277,7 @@ def _of_strings(type_: FileType, columns: Mapping[str, list[str]]) -> Contents:
     if text == "text" and type_ is FileType.PARQUET:
         return Contents("texts", "text", "megamath")
     if text:
-        return Contents("texts", fix="Convert them to JSON lines, and name their folder in sources.text")
+        return Contents("texts", fix="Convert them to JSON lines, and set their folder in sources.text")
     return UNKNOWN
 
 

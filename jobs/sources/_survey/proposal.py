@@ -94,8 +94,8 @@ def _family_of(kind: str) -> str:
 
 def _unrecognised(uri: str, family: str | None, finds: list[Find], tree: Tree) -> UserError:
     if finds and finds[0].contents.family:
-        fix = f"Use --family {finds[0].contents.family}, or name a --kind"
+        fix = f"Use --family {finds[0].contents.family}, or specify --kind"
         return UserError(f"nothing for {family} found, but {finds[0]}", uri, fix)
     if finds:
-        return UserError(f"no source reads what is there: {finds[0]}", uri, finds[0].contents.fix)
-    return UserError(f"no data recognised {tree.describe()}", uri, "Check the path, or name a --kind")
+        return UserError(f"no source kind can read what was found: {finds[0]}", uri, finds[0].contents.fix)
+    return UserError(f"no data recognised {tree.describe()}", uri, "Check the path, or specify --kind")

@@ -70,7 +70,7 @@ class Uses:
         if reason := self._listing.ignored.get(uri):
             return reason
         if split(uri)[0] in self._shared:
-            return "has the name of a file that is read"
+            return "has the same name as a file that is read"
         if self._setting.has_lists and type_ in MEDIA:
             return "no list names it"
         return f"not a file that kind {self._setting.kind} reads"

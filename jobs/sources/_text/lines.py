@@ -88,7 +88,7 @@ def require_text(head: bytes, uri: str) -> None:
         raise pointer_error(uri)
     for magic, (what, fix) in _NO_TEXT.items():
         if head.startswith(magic):
-            raise UserError(f"{what}, not the text that its name promises", uri, fix)
+            raise UserError(f"{what}, not a text file as its extension suggests", uri, fix)
 
 
 def packed_copies(files: Sequence[FileInfo]) -> dict[str, str]:

@@ -64,4 +64,4 @@ def check_prompts(own: Mapping[str, str]) -> None:
     for name in own:
         if name not in prompt_names():
             known = ", ".join(prompt_names())
-            raise UserError("no stage asks with this prompt", f"vlm.prompts.{name}", f"Prompts are {known}")
+            raise UserError("no stage uses this prompt", f"vlm.prompts.{name}", f"Prompts are {known}")

@@ -317,7 +317,10 @@ def test_an_ambiguous_name_lists_what_it_may_mean(built: Built, tmp_path: Path) 
     pq.write_table(pa.Table.from_pylist(rows, schema), tmp_path / "data/catalogue.parquet")
     elsewhere = replace(place, folder=str(tmp_path))
     elsewhere.__dict__["manifest"] = place.manifest
-    for text, message in (("abcdef", "2 samples start like"), ("same.png", "2 records have this name")):
+    for text, message in (
+        ("abcdef", "2 sample ids have this prefix"),
+        ("same.png", "2 records have this name"),
+    ):
         with pytest.raises(UserError, match=message):
             trace(Home([elsewhere]), project.recipe, text)
 

@@ -43,8 +43,8 @@ def test_each_bad_input_fails_alone_with_the_line(tmp_path):
         "1": 1.0,
         "1 / 0": "mine.py:4: ZeroDivisionError: division by zero",
         "sys.exit(3)": "mine.py:4: called sys.exit(3)",
-        "os._exit(7)": "mine.py:4: ended its process (exit status 7)",
-        "ctypes.string_at(0)": "mine.py:4: ended its process (Segmentation fault)",
+        "os._exit(7)": "mine.py:4: crashed its process (exit status 7)",
+        "ctypes.string_at(0)": "mine.py:4: crashed its process (Segmentation fault)",
         "float('nan')": "mine.py:2: returned nan, not a finite number",
         "None": "mine.py:2: returned None, not a number",
         "'0.5'": "mine.py:2: returned '0.5', not a number",
@@ -97,7 +97,10 @@ def test_an_edit_during_a_run_is_not_loaded_after_a_crash(tmp_path):
     text = "import os\ndef f(items):\n    return [x or os._exit(1) for x in items]"
     with Host(shipped(str(tmp_path / "home"), plugin(tmp_path, text))) as host:
         (tmp_path / "mine.py").write_text("def f(items):\n    return [9 for x in items]")
-        assert details(host.each([0, 1], check=number)) == ["mine.py:3: ended its process (exit status 1)", 1]
+        assert details(host.each([0, 1], check=number)) == [
+            "mine.py:3: crashed its process (exit status 1)",
+            1,
+        ]
 
 
 def test_the_wrong_number_of_values_is_the_fault_of_an_input_or_of_the_plugin(tmp_path):
@@ -113,7 +116,7 @@ def test_the_wrong_number_of_values_is_the_fault_of_an_input_or_of_the_plugin(tm
     [
         ("\nimport not_installed", r"mine\.py:2: cannot load mine\.py:f: ModuleNotFoundError"),
         ("\n\ndef f(:", r"mine\.py:3: .*SyntaxError"),
-        ("def ff(items): ...", r"mine\.py: .*has no 'f' \(but 'ff'\)"),
+        ("def ff(items): ...", r"mine\.py: .*has no 'f' \(did you mean 'ff'\?\)"),
         ("\ndef f(items, scale=1): ...", r"mine\.py:2: .*unexpected keyword argument 'k'"),
         (
             "class f:\n    def __init__(self, k):\n        raise OSError('no weights')",
@@ -150,7 +153,7 @@ def test_it_can_pass_its_own_functions_to_a_process_pool(tmp_path, way):
     text += f"    with mp.get_context({way!r}).Pool(1) as pool: found = pool.map(twice, items)\n"
     with Host(plugin(tmp_path, text + "    return found if all(found) else os._exit(1)")) as host:
         assert host.each([1, 2], check=number) == [2, 4]
-        assert host.each([0], check=number)[0].detail.startswith("mine.py:5: ended")
+        assert host.each([0], check=number)[0].detail.startswith("mine.py:5: crashed")
 
 
 def test_random_numbers_depend_on_the_inputs_alone(tmp_path):
@@ -175,7 +178,7 @@ def test_a_machine_without_the_files_runs_their_copy(tmp_path):
         found = host.each([1, 0], check=number)
     assert found[0] == 7
     assert found[1].where == f"{folder}/mine.py:3"
-    with pytest.raises(UserError, match="is not there"):
+    with pytest.raises(UserError, match="is missing"):
         Host(here)
 
 
@@ -219,4 +222,4 @@ def test_memory_that_runs_out_halves_the_lists_and_blames_no_record(tmp_path, mo
             with pytest.raises(UserError, match=rf"mine\.py:{line}: .* for one record\. Raise its `gpus`"):
                 host.each([record], check=number)
         # A kill that the kernel does not count is a crash like any other.
-        assert "ended its process" in host.each(["killed"], check=number)[0].detail
+        assert "crashed its process" in host.each(["killed"], check=number)[0].detail

@@ -138,7 +138,7 @@ def test_a_dataset_is_read_without_its_copies(tmp_path):
 @pytest.mark.parametrize(
     ("lines", "error"),
     [
-        (None, "not made yet"),
+        (None, "not been built yet"),
         ([], "no sample is left"),
         ([SAMPLE, SAMPLE | {"category": "lokal"}], "line 2: category"),
         ([SAMPLE | {"instruction": " "}], "line 1: instruction"),

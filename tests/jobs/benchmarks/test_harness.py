@@ -204,7 +204,7 @@ def test_a_missing_picture_is_named_and_alone_drawn_again(harness: Harness) -> N
         ("geneval", "repository/prompts/evaluation_metadata.jsonl", '{"vqa_list": []}', "KeyError: 'tag'"),
         ("gedit", "repository/GEdit-Bench/viescore/vie_prompts.py", "", "_context_no_delimit"),
         ("omnicontext", "dataset/train.parquet", "version https://git-lfs", "cannot be read as omnicontext"),
-        ("imgedit", "dataset/0.png", "", "a picture of 0 cannot be used"),
+        ("imgedit", "dataset/0.png", "", "an image of 0 cannot be used"),
         (
             "imgedit",
             "repository/Benchmark/Basic/basic_edit.json",

@@ -110,7 +110,7 @@ def test_an_edited_scorer_keeps_the_pictures(make):
     ("line", "words"),
     [
         (f"target: 'mine.py:one', {LISTED}", r"mine\.py:17: returned 1 values for 2 inputs"),
-        ("target: 'mine.py:Corners', options: {scale: 10}", "returned 10, beyond its `bounds`"),
+        ("target: 'mine.py:Corners', options: {scale: 10}", "returned 10, outside its `bounds`"),
         ("target: 'mine.py:one'", "has no method `prompts`"),
         ("target: 'mine.py:Corners', options: {rows: [{text: a}]}", r"mine\.py:6: .* a dict with a `prompt`"),
         ("target: 'mine.py:Corners', bounds: [1, 1]", "the lowest score, then the highest"),

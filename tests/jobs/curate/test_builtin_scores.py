@@ -109,7 +109,7 @@ def test_a_builtin_has_a_limit_a_named_model_and_needs_no_trust():
     ("override", "message"),
     [
         ("curation.t2i.scores.unsafe.target=builtin:nsfw", "is not one of builtin:unsafe"),
-        ("curation.t2i.scores.unsafe.options.labels=[a]", "unknown option 'labels'. Known ones: model"),
+        ("curation.t2i.scores.unsafe.options.labels=[a]", "unknown option 'labels'. Known options: model"),
         ("curation.t2i.scores.unsafe.options.forbidden=[]", "options.forbidden: List should have at least"),
         ("curation.t2i.scores.unsafe.of=text", "Remove `of`"),
         ("curation.t2i.scores.unsafe.target=builtin:hashes", "options: 'path' is missing"),
@@ -152,7 +152,7 @@ def test_an_edited_list_makes_the_score_stale_and_a_moved_one_does_not(tmp_path)
 @pytest.mark.parametrize("line", ["0" * 31, "0" * 16, "g" * 32, f"md5:{'0' * 64}", "md5,reason"])
 def test_a_malformed_hash_is_named(tmp_path, line):
     (tmp_path / "list").write_text(f"# a comment\n{line}\n")
-    with pytest.raises(UserError, match=r"list:2: .* is no MD5"):
+    with pytest.raises(UserError, match=r"list:2: .* is not an MD5"):
         BlockedHashes(str(tmp_path / "list"), 0)
 
 

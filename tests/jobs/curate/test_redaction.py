@@ -100,7 +100,7 @@ def test_settings():
     assert redact(text, None) == text
     assert redact(text, Redaction(email=None, regions=["in"], phone="#")) == "a@example.com, #, #"
     assert redact(text, Redaction(phone=None, regions=["IN"])) == "[email], 98765 43210, 098765 43210"
-    with pytest.raises(ValidationError, match="'UK' is no country code"):
+    with pytest.raises(ValidationError, match="'UK' is not a country code"):
         Redaction(regions=["UK"])
 
 

@@ -221,7 +221,9 @@ def test_a_saved_decoder_draws_the_same_also_from_half_precision(
 def test_weights_of_another_backbone_or_rank_are_refused(backbones: Backbones, tmp_path: Path) -> None:
     DiffusionDecoder(backbones["flux"], CONFIG).save(tmp_path)
     for other in (Small(), backbones["flux"].model_copy(update={"lora_rank": 4})):
-        with pytest.raises(UserError, match=r"missing or of another shape.*backbone that it was trained on"):
+        with pytest.raises(
+            UserError, match=r"missing or has the wrong shape.*backbone that it was trained on"
+        ):
             DiffusionDecoder.load(str(tmp_path), other)
     (tmp_path / "config.json").write_text("[]")
     with pytest.raises(UserError, match="cannot be read"):
@@ -351,7 +353,11 @@ def _other_noise(folder: Path) -> None:
 
 FAULTS: dict[str, tuple[str, Callable[[Path], object], str]] = {
     "no folder": ("unet", shutil.rmtree, "no readable model_index.json"),
-    "sdxl": ("unet", lambda f: _index(f, text_encoder_2=["transformers", "CLIP"]), "no model of kind unet"),
+    "sdxl": (
+        "unet",
+        lambda f: _index(f, text_encoder_2=["transformers", "CLIP"]),
+        "not a model of kind unet",
+    ),
     "sd3": ("flux", lambda f: _index(f, transformer=["diffusers", "SD3Transformer2DModel"]), "of kind flux"),
     "unlisted t5": ("flux", lambda f: _index(f, text_encoder_2=[None, None]), "no text_encoder_2 of class"),
     "deleted t5": ("flux", lambda f: shutil.rmtree(f / "text_encoder_2"), "no complete text_encoder_2/"),
@@ -366,7 +372,7 @@ FAULTS: dict[str, tuple[str, Callable[[Path], object], str]] = {
         "no complete unet",
     ),
     "missing shard": ("unet", _in_shards, "no complete unet/second.safetensors"),
-    "edm": ("unet", _other_noise, "another kind of noise: a EDMEulerScheduler"),
+    "edm": ("unet", _other_noise, "unsupported noise scheduler: EDMEulerScheduler"),
     "inpainting": ("unet", lambda f: change(f, {"unet": {"in_channels": 9}}), "in_channels is 9.* need 4"),
     "other text": ("unet", lambda f: change(f, {"unet": {"cross_attention_dim": 32}}), "is 32.* need 16"),
     "class labels": ("unet", lambda f: change(f, {"unet": {"num_class_embeds": 3}}), "num_class_embeds"),
@@ -405,7 +411,7 @@ def test_damaged_weights_are_never_made_up(
 
 
 def test_sizes_that_the_latents_cannot_have_are_refused(backbones: Backbones) -> None:
-    with pytest.raises(UserError, match="multiples of 16, so it cannot draw 24x24"):
+    with pytest.raises(UserError, match="multiples of 16, so it cannot generate 24x24"):
         outline(backbones["flux"], DecoderConfig(5, 8, 1)).latent_cells(square([1, 3], 8))
 
 
@@ -421,7 +427,7 @@ def test_a_schedule_that_ends_in_pure_noise_is_finite(backbones: Backbones, tmp_
 
 def test_a_picture_that_is_not_finite_is_an_error_and_not_black() -> None:
     decoder = DiffusionDecoder(Small(), CONFIG)
-    with pytest.raises(UserError, match="not finite"):
+    with pytest.raises(UserError, match="NaN or infinite"):
         decoder.draw(torch.full((1, 5, 2, 3), torch.inf), SCHEDULE, "", 0, Denoising(steps=1))
 
 

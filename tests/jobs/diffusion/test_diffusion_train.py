@@ -88,7 +88,7 @@ def test_every_picture_is_learnt_or_has_a_reason(make_spec: Any) -> None:
 
 
 def test_without_pictures_or_a_backbone_it_says_so(make_spec: Any, tmp_path: Path) -> None:
-    with pytest.raises(UserError, match=r"no pictures to train on.*too_small"):
+    with pytest.raises(UserError, match=r"no images to train on.*too_small"):
         run(make_spec("large", level=Level(schedule=[1, 5], cell=16)), QUIET)
     with pytest.raises(UserError, match=r"diffusion.backbone: .* no readable model_index.json"):
         run(make_spec("none", backbone=Unet(pretrained=str(tmp_path / "none"))), QUIET)

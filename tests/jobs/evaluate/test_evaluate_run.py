@@ -110,7 +110,7 @@ def test_a_recipe_can_stop_before_the_last_scales(models: Models, tmp_path: Path
         return Image.open(next(output.glob("data/**/0.png"))).tobytes()
 
     assert first_image(1) != first_image(0)
-    with pytest.raises(UserError, match=r"skipped_scales is 9, but at most \d can be left out"):
+    with pytest.raises(UserError, match=r"skipped_scales is 9, but at most \d can be skipped"):
         first_image(9)
 
 

@@ -137,7 +137,7 @@ def test_kills_and_a_judge_that_comes_later_give_the_same_bytes(home, tmp_path, 
     without = measure(spec)
     (missing,) = without["missing"]
     assert without[UNAVAILABLE] == ["metrics.text_encoder"]
-    assert "agreement with prompts. metrics.text_encoder: some/clip" in missing
+    assert "CLIP score and retrieval accuracy. metrics.text_encoder: some/clip" in missing
     assert missing in as_markdown(without)
     assert {"frechet_distance", "recall", "copy"} <= without["scores"]["held_out"].keys()
 
@@ -176,7 +176,7 @@ def test_a_model_that_copies_is_flagged_and_a_collapsed_one_recalls_nothing(home
         ({"share": 0}, "No image is held out", {"training", "chance"}),
         ({"share": 0.1}, "of held-out images. They need 8 images, not ", {"training", "chance"}),
         ({"samples": 1}, "They need 8 images. Raise metrics.samples", set()),
-        ({"share": 0.95}, "They need 8 images in the training, not ", set()),
+        ({"share": 0.95}, "They need 8 images in the training set, not ", set()),
     ],
 )
 def test_with_too_few_images_the_other_scores_still_come(

@@ -108,7 +108,7 @@ def test_a_dialogue_ends_with_the_marker_of_answers_if_documents_end_otherwise()
     made = as_dialogue(DocumentTokens(1, "t2i", (text("a cat", True), image(True))), Other())
     assert (made.segments[-1].ids.tolist(), made.segments[-1].loss) == ([9], True)
     Other.markers = None  # type: ignore[assignment]
-    with pytest.raises(ValueError, match="no markers"):
+    with pytest.raises(ValueError, match="no chat markers"):
         as_dialogue(made, Other())
 
 
@@ -223,5 +223,5 @@ def test_a_text_tokenizer_without_markers_is_one_clear_line(tmp_path: Path) -> N
         output=str(tmp_path / "packs"),
         settings=settings,
     )
-    with pytest.raises(UserError, match="does not say how to mark the turns of a dialogue"):
+    with pytest.raises(UserError, match="has no chat format for dialogues"):
         pack(spec, SilentReporter())

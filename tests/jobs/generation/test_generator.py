@@ -215,7 +215,7 @@ def test_an_interleaved_document_continues_after_its_last_picture(models: Models
 
 
 def test_what_cannot_be_asked_is_one_clear_line(models: Models) -> None:
-    with pytest.raises(UserError, match=r"more <image> marks \(2\) than pictures \(1\)"):
+    with pytest.raises(UserError, match=r"more <image> placeholders \(2\) than images \(1\)"):
         write(models, [Ask("<image> or <image>", (picture("red"),))])
     with pytest.raises(UserError, match=r"exceed the model's 32768"):
         write(models, [Ask("a star " * 40_000)])

@@ -116,12 +116,12 @@ def test_pixels_outside_a_mask_stay_exactly_with_their_alpha(model, kind):
         (lambda m: m.generate("a", negative_prompt="a", guidance=1), "has no effect without guidance"),
         (lambda m: m.generate(None), "prompt: expected text, got NoneType"),
         (lambda m: m.edit(np.zeros((8, 8, 3)), "a"), "image: expected an image, got ndarray"),
-        (lambda m: m.edit([], "a"), "image: there is none"),
-        (lambda m: m.edit("missing.png", "a"), "missing.png: cannot read the picture"),
+        (lambda m: m.edit([], "a"), "image: no image given"),
+        (lambda m: m.edit("missing.png", "a"), "missing.png: cannot read the image"),
         (lambda m: m.edit(PAIR, "a", mask=RIGHT, aspect="2:1"), "aspect: with a mask"),
         (lambda m: m.edit(PAIR, "a", prompt_kind="region"), "prompt_kind: applies only with a mask"),
         (lambda m: m.write("a", mask=RIGHT), "mask: there is no image to apply it to"),
-        (lambda m: m.describe(PAIR, top_k=1), "top_k: applies only to pictures"),
+        (lambda m: m.describe(PAIR, top_k=1), "top_k: applies only to images"),
         (lambda m: nextscale.load("builtin", device="abacus"), "device: 'abacus' cannot be used"),
     ],
 )
@@ -131,7 +131,7 @@ def test_what_cannot_be_done_says_why(model, call, message):
 
 
 def test_unknown_words_are_a_warning_at_the_caller_s_line(model):
-    with pytest.warns(Notice, match="never read 'dragon'") as caught:
+    with pytest.warns(Notice, match="not trained on 'dragon'") as caught:
         model.generate("a dragon", level="small")
     assert caught[0].filename == __file__
 
@@ -226,7 +226,7 @@ def test_a_folder_of_edits_does_not_change_its_frame(model, tmp_path):
 
 
 def test_a_folder_in_use_and_someone_else_s_metadata_are_refused(model, folder):
-    with show_life(folder / ".writing"), pytest.raises(UserError, match="another process writes to it"):
+    with show_life(folder / ".writing"), pytest.raises(UserError, match="another process is writing to it"):
         model.generate_to_folder(PROMPTS, folder, **QUICK)
     (folder / ".settings.json").unlink()
     with pytest.raises(UserError, match=r"has a metadata\.jsonl, but no"):

@@ -122,10 +122,12 @@ def test_it_moves_with_its_base_and_refuses_another(lora, base, export, tmp_path
         shutil.copytree(folder, tmp_path / "elsewhere" / folder.name)
     shutil.rmtree(base)
     assert start(tmp_path / "elsewhere/lora").config == CONFIG
-    with pytest.raises(UserError, match=r"adapter_config\.json: its base is missing .* Set base_model_name"):
+    with pytest.raises(
+        UserError, match=r"adapter_config\.json: its base model is missing .* Set base_model_name"
+    ):
         start(lora)
     export(NextScaleTransformer(CONFIG), "other").rename(base)
-    with pytest.raises(UserError, match="base has other weights than its base had"):
+    with pytest.raises(UserError, match="base has different weights from the LoRA's base model"):
         start(lora)
 
 
@@ -171,11 +173,11 @@ def test_the_base_may_be_a_language_model_and_peft_reads_the_files(export, tmp_p
     [
         (
             lambda t: {n: w for n, w in t.items() if "q_proj.lora_A" not in n},
-            "has no place for .*q_proj.lora_B",
+            "has no parameter for .*q_proj.lora_B",
         ),
         (
             lambda t: {n: w[:1] if "lora_B" in n else w for n, w in t.items()},
-            "the factors of .* do not fit it",
+            "the LoRA matrices of .* do not match",
         ),
         (None, "adapter_model.safetensors is incomplete"),
     ],

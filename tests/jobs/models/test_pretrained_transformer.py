@@ -95,7 +95,7 @@ def test_a_tokenizer_with_other_ids_is_refused_but_its_home_opens(recipe, llama,
     begin(str(tmp_path / "home"), recipe, [f"model.pretrained={llama}", "model.text_tokenizer=builtin"])
     stored = resume(str(tmp_path / "home")).recipe
     with pytest.raises(
-        UserError, match=r"^model\.text_tokenizer: 'builtin' has other ids .*--set model\.text"
+        UserError, match=r"^model\.text_tokenizer: 'builtin' has different token ids .*--set model\.text"
     ):
         check_transformer(stored)
     # Generating from one of its checkpoints needs the model that it started from.
@@ -106,7 +106,7 @@ def test_a_sibling_with_more_special_tokens_fits_if_they_have_rows(recipe, llama
     sibling = save_tokenizer(tmp_path / "instruct", swapped=True, added=["<turn>"])
     check(recipe, llama, f"model.text_tokenizer={sibling}")
     save_tokenizer(sibling, swapped=True, added=[f"<{n}>" for n in range(7)])
-    with pytest.raises(UserError, match=r"^model\.text_tokenizer: .* has other ids"):
+    with pytest.raises(UserError, match=r"^model\.text_tokenizer: .* has different token ids"):
         check(recipe, llama, f"model.text_tokenizer={sibling}")
 
 
@@ -115,7 +115,7 @@ def test_weights_without_a_tokenizer_need_one_of_their_size(recipe, tmp_path):
     with pytest.raises(UserError, match=r"^model\.text_tokenizer: cannot load the text tokenizer"):
         check(recipe, bare)
     check(recipe, bare, "model.text_tokenizer=builtin")
-    with pytest.raises(UserError, match="has other ids"):
+    with pytest.raises(UserError, match="has different token ids"):
         check(recipe, save_llama(bare, rows=2000), "model.text_tokenizer=builtin")
 
 
@@ -124,12 +124,12 @@ def test_the_check_needs_no_weights(recipe, llama):
     index = {"weight_map": {"lm_head.weight": "model-00001-of-00002.safetensors"}}
     (llama / "model.safetensors.index.json").write_text(json.dumps(index))
     check(recipe, llama)
-    with pytest.raises(UserError, match="has other ids"):
+    with pytest.raises(UserError, match="has different token ids"):
         check(recipe, llama, "model.text_tokenizer=builtin")
 
 
 def test_what_cannot_train_is_one_line(recipe, llama):
-    with pytest.raises(UserError, match="does not say how to mark the turns"):
+    with pytest.raises(UserError, match="has no chat format"):
         check(recipe, llama, "stages.first.dialogue=true")
     weights = load_file(llama / "model.safetensors")
     save_file({"score.weight": weights.pop("lm_head.weight"), **weights}, llama / "model.safetensors")
@@ -171,5 +171,5 @@ def test_an_export_brings_its_text_tokenizer(recipe, tmp_path):
     check(recipe, export, "stages.first.dialogue=false")
     text = load_text(Model(pretrained=str(export)).text_tokenizer)
     assert text.encode("b") == load_text(str(export / "text")).encode("b") != load_text("builtin").encode("b")
-    with pytest.raises(UserError, match="has other ids"):
+    with pytest.raises(UserError, match="has different token ids"):
         check(recipe, export, "model.text_tokenizer=builtin")

@@ -105,7 +105,7 @@ def test_the_ratio_is_1_unless_something_differs(monkeypatch: pytest.MonkeyPatch
     with closing(Actors(TASK, "cpu", torch.float32)) as actors:
         group = rolled_out(actors, generator)
         of_stale = actors.group(group.order, publish(stale, 2))
-        with pytest.raises(UserError, match=f"{ONE} of a rollout actor is not the trainer's"):
+        with pytest.raises(UserError, match=f"{ONE} differs between a rollout actor and the trainer"):
             actors.group(group.order, replace(publish(weights, 3), buckets=[]))  # a sync that binds nothing
     assert log_ratios(generator, group).max() < 1e-5
     assert log_ratios(generator, of_stale).max() > 1e-3

@@ -84,7 +84,7 @@ def test_a_function_teaches_what_a_server_with_its_scores_teaches(reinforce, jud
     assert line == f"reward bright: a server, known by the reward's name alone, at {judge.url}"
     _, warning = said(ServedReward(url=judge.url.replace("//", "//me:secret@") + "2"))
     assert f"learnt from {judge.url}, since" in warning
-    assert f"If {judge.url}2 is another judge, set reinforcement.rewards.bright.version" in warning
+    assert f"If {judge.url}2 is a new one, set reinforcement.rewards.bright.version" in warning
 
 
 def test_a_version_or_a_source_identifies_a_judge_and_an_address_does_not():
@@ -105,7 +105,7 @@ def test_a_bad_image_loses_only_its_own_score():
     assert all(math.isnan(one.value) for one in bad)
     assert [one.problem for one in bad] == [
         "mine.py:6: ValueError: too narrow",
-        "mine.py:7: ended its process (exit status 3)",
+        "mine.py:7: crashed its process (exit status 3)",
         "mine.py:8: no answer within 1 s",
         "mine.py:4: returned nan, not a finite number",
     ]

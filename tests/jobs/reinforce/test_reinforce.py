@@ -97,10 +97,10 @@ def test_a_judge_that_goes_away_ends_it_and_the_same_command_goes_on(
     there, report = judge.answer, Listener()
     judge.answer = lambda pictures: there(pictures) if judge.asked <= TRIED + 1 else b""
     section = {"steps": 7, "prompts_per_step": 1, "checkpoint_every": 100}
-    with pytest.raises(UserError, match=r"rewards\.bright: no picture got a score in 5 rounds"):
+    with pytest.raises(UserError, match=r"rewards\.bright: no image got a score in 5 rounds"):
         reinforce(report=report, **section)
-    assert "reward bright: no score for 4 pictures of 'a " in report.lines[-1]
-    with pytest.raises(UserError, match=r"rewards\.bright: no score for any picture"):
+    assert "reward bright: no score for 4 images of 'a " in report.lines[-1]
+    with pytest.raises(UserError, match=r"rewards\.bright: no score for any image"):
         reinforce(**section)
     judge.answer = there
     counts = reinforce(**section).counts
@@ -161,11 +161,11 @@ def test_prompts_that_no_judge_knows_are_named_and_left_out(
     file, report, rewards = tmp_path / "p.jsonl", Listener(), {"claims": {"kind": "scenes"}}
     file.write_text("\n".join(map(json.dumps, [*rows, {"prompt": "joy"}])))
     reinforce(report=report, prompts={"path": str(file)}, rewards=rewards, steps=1)
-    assert "reward claims: cannot judge 2 of 3 prompts, such as 'a zebra'" in report.lines
+    assert "reward claims: cannot score 2 of 3 prompts, such as 'a zebra'" in report.lines
     assert {read_table(str(one))["prompt"][0].as_py() for one in tmp_path.glob("out/rollouts/*")} == {
         "a star"
     }
-    with pytest.raises(UserError, match="cannot judge any of the prompts, such as 'a cat'"):
+    with pytest.raises(UserError, match="cannot score any of the prompts, such as 'a cat'"):
         reinforce("other", rewards=rewards)
 
 
@@ -173,7 +173,7 @@ def test_a_model_of_other_tokenizers_is_refused(
     reinforce: Callable[..., Manifest], models: tuple[str, str]
 ) -> None:
     for name in ("builtin/transformer", models[0]):  # other sizes; the same sizes, but other codes
-        with pytest.raises(UserError, match=r"does not match tokenizers|another image tokenizer"):
+        with pytest.raises(UserError, match=r"does not match tokenizers|a different image tokenizer"):
             reinforce(start_from=name)
 
 
@@ -226,7 +226,7 @@ def test_equal_rewards_change_nothing(
     judge.answer = lambda pictures: scores([0.1] * len(pictures))
     found = reinforce(report=(report := Listener()), adapter_rank=0, weight_decay=0.1)
     assert found.counts.rejected == {"no_advantage": 32}
-    assert "step 1 changes nothing: within each group, all rewards are equal" in report.lines
+    assert "step 1 updates no weights: within each group, all rewards are equal" in report.lines
     before, after = (load_transformer(name).state_dict() for name in (models[0], str(tmp_path / "out")))
     assert all(before[name].equal(after[name]) for name in before)
 

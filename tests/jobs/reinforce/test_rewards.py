@@ -67,7 +67,9 @@ def test_right_pictures_score_higher_than_wrong_ones(reward: Any) -> None:
 
 def test_a_judge_that_cannot_tell_them_apart_is_named(judge: Judge) -> None:
     judge.answer = lambda pictures: scores([0] * len(pictures))
-    assert "does not prefer the right" in try_judge(opened(ServedReward(url=judge.url)), "own", [CAT])[1][-1]
+    assert (
+        "does not prefer the matching" in try_judge(opened(ServedReward(url=judge.url)), "own", [CAT])[1][-1]
+    )
 
 
 def test_the_region_of_a_scene_is_where_its_shapes_are() -> None:
@@ -112,7 +114,7 @@ def test_a_server_that_fails_gives_no_score_and_a_reason(judge: Judge, answer: A
     judge.answer, url = answer, judge.url if answer else "http://127.0.0.1:1"
     served = opened(ServedReward(url=url, timeout=0.05 if problem == "Timeout" else 60))
     assert list(map(math.isnan, values(served))) == [True, True]
-    with pytest.raises(UserError, match=rf"rewards\.own: no score for any picture .*{problem}"):
+    with pytest.raises(UserError, match=rf"rewards\.own: no score for any image .*{problem}"):
         try_judge(served, "own", [CAT])
 
 
@@ -148,7 +150,7 @@ def test_a_model_is_asked_about_each_picture_and_sees_what_was_edited() -> None:
         judge = open_judge("taste", VlmReward(), server.settings())
         prompts = CAT, Prompt("a dog"), Prompt("paint it", images=(png_bytes(PICTURES[0]),))
         assert [values(judge, prompt) for prompt in prompts] == [[0.9] * 2, [0.2] * 2, [0.5] * 2]
-    with pytest.raises(UserError, match="no score for any picture"):
+    with pytest.raises(UserError, match="no score for any image"):
         try_judge(opened(VlmReward()), "own", [CAT])
 
 

@@ -84,7 +84,7 @@ def test_known_albums_never_change() -> None:
 
 @pytest.mark.parametrize("pictures", [1, MAX_PICTURES + 1])
 def test_other_lengths_are_refused(pictures: int) -> None:
-    with pytest.raises(ValueError, match="2 to 13 pictures"):
+    with pytest.raises(ValueError, match="2 to 13 images"):
         sample_album(0, 0, pictures)
 
 

@@ -116,7 +116,7 @@ def test_bad_requests_are_told_why(client: openai.OpenAI, circle: bytes) -> None
         (draw, {"prompt": " "}, 400, "is empty"),
         (draw, {"prompt": "x " * 50_000}, 400, "shorten the prompt"),
         (edit, {"prompt": "a", "image": bomb}, 400, "pixels"),
-        (edit, {"prompt": "a", "image": b"<svg/>"}, 400, "picture 1 cannot be used"),
+        (edit, {"prompt": "a", "image": b"<svg/>"}, 400, "image 1 cannot be used"),
         (edit, {"prompt": "a", "image": [circle] * 17}, 400, "at most 16"),
         (edit, {"prompt": "a", "image": circle, "mask": b"<svg/>"}, 400, "mask: cannot be used"),
         (edit, {"prompt": "a", "image": bytes(MAX_BODY_BYTES)}, 413, "fewer or smaller"),
@@ -128,7 +128,7 @@ def test_bad_requests_are_told_why(client: openai.OpenAI, circle: bytes) -> None
             400,
             "response_format",
         ),
-        (draw, {"prompt": "a", "extra_headers": {"origin": "http://evil.example"}}, 403, "other sites"),
+        (draw, {"prompt": "a", "extra_headers": {"origin": "http://evil.example"}}, 403, "Cross-site"),
     ]:
         with pytest.raises(openai.APIStatusError, match=words) as refused:
             call(**{"model": "builtin", **options})

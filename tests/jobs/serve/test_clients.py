@@ -203,7 +203,7 @@ def test_a_mask_keeps_every_pixel_outside(client, circle):
     changed = (first != np.asarray(image)).any(-1)
     assert changed[:40, :40].sum() == changed.sum() > 100
     for mask, words in [
-        (painted.resize((100, 50)), "another shape"),
+        (painted.resize((100, 50)), "a different shape"),
         (Image.new("L", (9, 9)), "selects nothing"),
     ]:
         with pytest.raises(openai.BadRequestError, match=words):

@@ -90,7 +90,7 @@ def test_scenes_need_no_files(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("kind", "what"),
     [
-        (FolderSource, "no pictures"),
+        (FolderSource, "no images"),
         (WebDatasetSource, "no .tar files"),
         (ParquetSource, "no .parquet files"),
     ],

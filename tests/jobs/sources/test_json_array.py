@@ -38,12 +38,12 @@ def test_elements_are_those_of_the_whole_file_whatever_the_blocks(
 @pytest.mark.parametrize(
     ("data", "good", "problem"),
     [
-        (b"", 0, "no JSON array"),
-        (b'{"a": 1}', 0, "no JSON array"),
-        (b'[{"a": 1}, {"a"', 1, "no JSON, or cut off"),
-        (b'[{"a": 1}, ', 1, "cut off"),
+        (b"", 0, "not a JSON array"),
+        (b'{"a": 1}', 0, "not a JSON array"),
+        (b'[{"a": 1}, {"a"', 1, "not JSON, or truncated"),
+        (b'[{"a": 1}, ', 1, "truncated"),
         (b'[{"a": 1} {"a": 2}]', 1, "no comma between elements"),
-        (b'[{"a": 1}, nonsense]', 1, "no JSON, or cut off"),
+        (b'[{"a": 1}, nonsense]', 1, "not JSON, or truncated"),
         (b'[1, "\xff"]', 1, "not UTF-8"),
         (b"[1, " + b"[" * 100_000 + b"]", 1, "nested too deeply"),
     ],
@@ -60,6 +60,6 @@ def test_an_element_beyond_the_limit_is_damage_and_not_held(monkeypatch: pytest.
     monkeypatch.setattr(json_array, "MAX_ELEMENT_BYTES", 5000)
     monkeypatch.setattr(json_array, "_BLOCK", 1000)
     stream = io.BytesIO(b'["' + b"x" * 1_000_000 + b'"]')
-    with pytest.raises(DamagedError, match="no JSON within 5000 bytes"):
+    with pytest.raises(DamagedError, match="no complete JSON element within 5000 bytes"):
         list(iter_elements(stream))
     assert stream.tell() < 10_000

@@ -76,7 +76,7 @@ def test_two_columns_of_one_name_are_an_error(tmp_path: Path) -> None:
 
 def test_a_column_of_another_type_is_an_error(tmp_path: Path) -> None:
     write(tmp_path, pa.array(["http://x/a.jpg"]), pa.array(["a"]))
-    with pytest.raises(UserError, match="not picture bytes"):
+    with pytest.raises(UserError, match="not image bytes"):
         records(tmp_path)
 
 

@@ -171,10 +171,10 @@ def test_a_cut_off_file_gives_its_good_records_and_one_damage(tmp_path: Path) ->
     ("index", "message"),
     [
         (f"{IMAGES},{JSON},true,1", "line 1: 4 columns instead of image_root,json,need_weight"),
-        (f"\n/data,{JSON},true", "line 2: '/data' leaves the source's folder"),
-        (f"{IMAGES},../x.json,true", "line 1: '../x.json' leaves the source's folder"),
+        (f"\n/data,{JSON},true", "line 2: '/data' is outside the source's folder"),
+        (f"{IMAGES},../x.json,true", "line 1: '../x.json' is outside the source's folder"),
         (f"{IMAGES},lost.json,true", "lost.json is not in the source's folder"),
-        (f"a,{JSON},true\nb,{JSON},false", "line 2: .* is named a second time"),
+        (f"a,{JSON},true\nb,{JSON},false", "line 2: .* is listed twice"),
         (f"{IMAGES},linked.json,true", "linked.json is not in the source's folder"),
     ],
 )

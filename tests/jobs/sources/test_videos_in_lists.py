@@ -118,7 +118,7 @@ def test_times(tmp_path: Path, times: str, expected: tuple[float, float] | None)
     assert (record.reason is None) == (expected is not None)
     assert expected is None or (record.start, record.end) == expected
     assert expected is not None or record.reason == "bad_times"
-    assert expected is not None or "not like [12.5, 19.0]: " in str(record.detail)
+    assert expected is not None or "not of the form [12.5, 19.0]: " in str(record.detail)
     assert other.reason is None
 
 

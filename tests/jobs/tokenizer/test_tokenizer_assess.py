@@ -150,7 +150,7 @@ def test_every_training_is_measured_at_every_level(make_spec: MakeSpec) -> None:
     assert report.shown == {"reconstructions-32", "reconstructions-64", "psnr"}
     done = [step[0] for step in report.steps]
     assert done == sorted(done)
-    assert report.steps[-1] == (30, 30, "pictures")
+    assert report.steps[-1] == (30, 30, "images")
 
 
 def test_it_measures_what_training_held_out(
@@ -219,7 +219,7 @@ def test_what_a_user_can_mend_is_one_line(make_spec: MakeSpec, write_drop: Calla
         UserError, match=r"stride of 16 pixels, but level 'fine' has cells of 8\. Choose levels"
     ):
         run(make_spec("a", {"fine": Level(schedule=[1, 2], cell=8)}), SilentReporter())
-    with pytest.raises(UserError, match="no pictures are held out"):
+    with pytest.raises(UserError, match="no images are held out"):
         run(make_spec("b", drops=[write_drop(range(1))]), SilentReporter())
     with pytest.raises(UserError, match=r"missing\.pth: no such file"):
         run(make_spec("c", rfid=True, inception="missing.pth"), SilentReporter())

@@ -124,9 +124,9 @@ def test_what_cannot_be_measured_is_none() -> None:
     small = picture(0, (8, 32))
     figures = measure([(small, noisy(small, 0.1))], inception=Sketch())
     assert (figures.ssim, figures.lpips, figures.rfid) == (None, None, None)
-    with pytest.raises(ValueError, match="no pictures"):
+    with pytest.raises(ValueError, match="no images"):
         ReconstructionMetrics(CODES).compute()
-    with pytest.raises(ValueError, match=r"pictures are \(1, 3, 24, 32\)"):
+    with pytest.raises(ValueError, match=r"images are \(1, 3, 24, 32\)"):
         measure([(picture(0), small)])
 
 

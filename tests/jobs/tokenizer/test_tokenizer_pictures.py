@@ -87,7 +87,7 @@ def test_processes_that_decode_ahead_give_the_same_pictures_and_the_same_error(w
     loaded = pictures.batches([*batches, Batch(SQUARE, [5, len(refs) - 1])], workers=2)
     for batch in batches:
         assert torch.equal(next(loaded), pictures.batch(batch))
-    with pytest.raises(UserError, match="a curated picture cannot be decoded: not_an_image") as error:
+    with pytest.raises(UserError, match="a curated image cannot be decoded: not_an_image") as error:
         next(loaded)
     assert error.value.where == f"{refs[-1].tar}#{refs[-1].member}"
 

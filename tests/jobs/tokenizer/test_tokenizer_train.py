@@ -230,13 +230,13 @@ def test_pictures_with_faces_are_shown_more_often(
 def test_a_level_that_no_picture_reaches_is_noticed_before_any_step(make_spec: Any, write_drop: Any) -> None:
     small = [write_drop(range(8), (20, 31)), write_drop(range(8, 16), (12, 12))]
     with pytest.raises(
-        UserError, match=r"levels\.larger: it draws 64x64 pixels, but no picture has more than 20x20"
+        UserError, match=r"levels\.larger: it trains at 64x64 pixels, but no image has more than 20x20"
     ):
         run(make_spec("run", folders=small, level=["test", "larger"]), SilentReporter())
 
 
 def test_no_pictures_is_one_line(make_spec: Any, write_drop: Any) -> None:
-    with pytest.raises(UserError, match="0 curated pictures are too few"):
+    with pytest.raises(UserError, match="0 curated images are too few"):
         run(make_spec("run", folders=[write_drop(range(0))]), SilentReporter())
 
 

@@ -94,7 +94,7 @@ def test_only_the_models_own_image_tokenizer_is_accepted(task, bare, way):
     for other in ["shuffled"] if way == "bare" else ["shuffled", "half"]:
         error = train(ALONE, task(other, **start))  # returned, so that no worker is restarted
         assert str(error).startswith(f"{setting}: ")
-        assert "was trained with another image tokenizer. Set tokenizer.pretrained to" in str(error)
+        assert "was trained with a different image tokenizer. Set tokenizer.pretrained to" in str(error)
 
 
 def test_a_model_goes_on_with_the_pixel_branch_of_its_own_tokenizer_only(task, tokenizers, tmp_path):
@@ -110,7 +110,7 @@ def test_a_model_goes_on_with_the_pixel_branch_of_its_own_tokenizer_only(task, t
     assert (found.config.extra_inputs, found.config.separate_heads) == (("source",), True)
     assert found.visual.codebook.weight.equal(whole.quantizer.pixel_VP)
     assert not found.visual.codebook.weight.requires_grad
-    with pytest.raises(UserError, match="another image tokenizer"):
+    with pytest.raises(UserError, match="a different image tokenizer"):
         start_model(task("other pixel", model, start_from="builtin/transformer"), None)
 
 
@@ -132,7 +132,7 @@ def test_another_text_tokenizer_of_the_same_size_is_refused(task, other_text, tm
         task(model=other, start_from=stored),
         task(model={"pretrained": "builtin", "text_tokenizer": other_text}),
     ):
-        with pytest.raises(UserError, match="was trained with another text tokenizer"):
+        with pytest.raises(UserError, match="was trained with a different text tokenizer"):
             start_model(start, None)
 
 
@@ -175,11 +175,11 @@ def test_misfits_are_found_before_anything_trains(tokenizers, other_text, tmp_pa
         f"{start}=builtin/joint": rf"^{start}: .*unknown keys",
         f"{start}={cut.parent}": "model.safetensors is incomplete",
         f"tokenizer.pretrained={tokenizers['shuffled']}": "Set tokenizer.pretrained to builtin$",
-        f"tokenizer.joint.start_from={tokenizers['shuffled']}": "another image tokenizer",
-        "tokenizer.preset=photo": "another image tokenizer",
-        f"model.text_tokenizer={other_text}": "another text tokenizer",
+        f"tokenizer.joint.start_from={tokenizers['shuffled']}": "a different image tokenizer",
+        "tokenizer.preset=photo": "a different image tokenizer",
+        f"model.text_tokenizer={other_text}": "a different text tokenizer",
         f"{start}={variant('residual', input_features='residual')}": r"^model.input_features: .*to residual$",
-        f"{start}={variant('rl', prefix_scales=2, prefix_rank=2)}": "^reinforcement: .* reinforced already",
+        f"{start}={variant('rl', prefix_scales=2, prefix_rank=2)}": "^reinforcement: .* has already had",
     }
     for override, message in refused.items():
         with pytest.raises(UserError, match=message):

@@ -165,7 +165,7 @@ def test_runs_with_the_same_history_share_checkpoints_and_others_do_not(root: st
     saved, said = load(f"{root}/run")
     assert saved is not None
     assert saved.metrics.num_rows == 4
-    assert said == [f"continuing from step 4 of {root}/same, the same so far"]
+    assert said == [f"continuing from step 4 of {root}/same, identical so far"]
     assert load(f"{root}/new", history="c")[0] is None
 
 
@@ -201,7 +201,7 @@ def test_whatever_fails_costs_the_checkpoint_and_not_the_run(
     with monkeypatch.context() as patched:
         patched.setattr(storage, "publish_bytes", fail)
         (line,) = save(output, 4)
-    assert line == f"the checkpoint of step 4 could not be written ({failure}); training goes on"
+    assert line == f"the checkpoint of step 4 could not be written ({failure}); training continues"
     saved, _ = load(output)
     assert saved is not None
     assert saved.metrics.num_rows == 2

@@ -58,8 +58,8 @@ def test_a_board_that_fails_is_given_up_with_one_line(tmp_path: Path) -> None:
     LOGGED.clear()
     write(str(tmp_path), range(1, 4))
     (line,) = LOGGED
-    assert line.startswith("TensorBoard gets no more curves (FileExistsError")
-    assert line.endswith("; training goes on")
+    assert line.startswith("logging to TensorBoard has stopped (FileExistsError")
+    assert line.endswith("; training continues")
 
 
 def test_settings_that_weights_and_biases_refuses_are_one_line(
@@ -71,7 +71,7 @@ def test_settings_that_weights_and_biases_refuses_are_one_line(
     write(str(tmp_path), range(1, 4))
     wandb.teardown()
     (line,) = LOGGED
-    assert "WeightsAndBiases gets no more curves (ValidationError: " in line
+    assert "logging to WeightsAndBiases has stopped (ValidationError: " in line
     assert "\n" not in line
 
 

@@ -44,8 +44,8 @@ def test_a_dense_recipe_keeps_the_names_of_its_outputs() -> None:
 @pytest.mark.parametrize(
     ("experts", "active", "said"),
     [
-        (8, None, "belong together"),
-        (None, 2, "belong together"),
+        (8, None, "must be set together"),
+        (None, 2, "must be set together"),
         (8, 1, "greater than or equal to 2"),
         (4, 4, "a larger multiple"),
         (9, 2, "a larger multiple"),

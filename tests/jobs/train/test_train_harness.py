@@ -225,7 +225,7 @@ def test_waiting_for_room_is_said(tmp_path: Path, monkeypatch: pytest.MonkeyPatc
 
     report = Leaving()
     run_loop(tells, str(tmp_path), 2, Resources(), str(tmp_path), report)
-    assert report.lines == ["waiting for room for 2 workers, each with 1 CPU; there is room for 1"]
+    assert report.lines == ["waiting for resources for 2 workers, each with 1 CPU; 1 would fit now"]
     assert report.figures_seen == [{"processes": 2}]
 
 

@@ -85,7 +85,7 @@ def test_shards_give_exactly_the_weights_and_moments_that_deepspeed_gathered(tmp
     for saved in (read_checkpoint(str(run), 2, config=config), newest(run, config)):
         assert equal(saved.tensors, expected)
         assert saved.metrics["step"].to_pylist() == [1, 2]
-    with pytest.raises(UserError, match="those of another model"):
+    with pytest.raises(UserError, match="belong to a different model"):
         newest(run, replace(config, codebook_size=9))
 
 
@@ -244,7 +244,7 @@ def test_a_new_model_for_packs_of_0_1_0_has_its_vocabulary_and_no_dialogues(tmp_
     require_match("old", old, text, old.codebook_size)
     with pytest.raises(UserError, match="does not match"):
         require_match("other", replace(old, text_vocabulary=1023), text, old.codebook_size)
-    with pytest.raises(UserError, match="without markers for dialogues"):
+    with pytest.raises(UserError, match="without chat markers"):
         start(packs, dialogue=True)
     old_run(tmp_path)
     (tmp_path / "packs/data/packs-00000.parquet").unlink()

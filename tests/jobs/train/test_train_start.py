@@ -77,7 +77,7 @@ def test_a_stage_starts_from_any_step_that_was_kept(make_spec: Any, before: Spec
     assert not equal(middle, end)
     saved = read_checkpoint(before.output, 2).tensors
     assert all(torch.equal(middle[name], saved[name]) for name in middle)
-    with pytest.raises(UserError, match=r"no checkpoint of step 3\. Those of steps 1, 2, 4 are there"):
+    with pytest.raises(UserError, match=r"no checkpoint of step 3\. Checkpoints exist for steps 1, 2, 4"):
         weights(make_spec, "before@3", before.output)
 
 
@@ -91,7 +91,7 @@ def test_a_stage_starts_from_the_mean_of_checkpoints(make_spec: Any, before: Spe
         np.testing.assert_allclose(weight.numpy(), mean, rtol=1e-6, atol=1e-7)
         assert abs(states[1][name] - mean).max() > 1e-5  # a control: none of them is the mean
     assert equal(found, load_file(f"{export(before, [1, 2, 4])}/model/model.safetensors"))
-    with pytest.raises(UserError, match=r"no checkpoint of step 3\. Those of steps 1, 2, 4 are there"):
+    with pytest.raises(UserError, match=r"no checkpoint of step 3\. Checkpoints exist for steps 1, 2, 4"):
         weights(make_spec, "before@2+3", before.output)
 
 

@@ -131,7 +131,7 @@ def test_too_many_unusual_gradients_end_the_run(make_spec: Any, monkeypatch: pyt
     assert isinstance(problem, UserError)
     assert "far too large at 11 of the last 12 steps at step 13, packs " in str(problem)
     # There are checkpoints of steps 10 and 12.
-    assert str(problem).endswith("from a checkpoint on: stages.first.changes: {10: {learning_rate: 0.0002}}")
+    assert str(problem).endswith("with a lower rate: stages.first.changes: {10: {learning_rate: 0.0002}}")
 
 
 def test_the_loss_of_held_out_documents_is_that_of_the_weights(make_spec: Any, tmp_path: Path) -> None:
@@ -189,7 +189,7 @@ def test_a_loss_that_is_not_finite_stops_with_step_and_packs(make_spec: Any) -> 
     problem = run_to(spec)
     assert isinstance(problem, UserError)
     # The third one in a row.
-    assert "the gradient is not finite at step 4, packs 0, 1, 2, 3, 4 and 2 others. Lower" in str(problem)
+    assert "the gradient is not finite at step 4, packs 0, 1, 2, 3, 4 and 2 others. Resume" in str(problem)
     assert not Output(spec.output).receipts()
 
 
@@ -200,7 +200,7 @@ def test_an_unfinished_checkpoint_does_not_count(make_spec: Any) -> None:
     folder = Path(spec.output) / "checkpoints"
     assert sorted(p.name for p in folder.iterdir()) == ["step-00000004", "step-00000006"]
     (folder / "step-00000006" / "rank-00000.json").unlink()
-    with pytest.raises(UserError, match=r"no checkpoint of step 6\. Those of steps 4 are there"):
+    with pytest.raises(UserError, match=r"no checkpoint of step 6\. Checkpoints exist for steps 4"):
         read_checkpoint(spec.output, 6)
 
 

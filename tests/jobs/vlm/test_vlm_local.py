@@ -163,7 +163,7 @@ def test_a_model_that_cannot_be_used_is_one_line(tiny, tmp_path):
     refuses("incomplete")
     remote = {"model_type": "own", "auto_map": {"AutoConfig": "own.Config"}}
     (tmp_path / "model/config.json").write_text(json.dumps(remote))
-    refuses("no other code is run")
+    refuses("remote code is never run")
 
 
 def written(processor, wish, answer=answers.Caption, max_tokens=40, one_sentence=False, start=""):

@@ -101,5 +101,5 @@ def test_a_recipe_cannot_ask_for_values_that_are_not_there() -> None:
 def test_a_recipe_cannot_replace_a_prompt_that_nobody_asks() -> None:
     with VlmServer(script(GOOD)) as server:
         settings = server.settings(prompts={"captoin": "What is it?"})
-        with pytest.raises(UserError, match=r"vlm.prompts.captoin: no stage asks with this prompt"):
+        with pytest.raises(UserError, match=r"vlm.prompts.captoin: no stage uses this prompt"):
             open_vlm(settings, None)

@@ -108,7 +108,7 @@ def test_values_that_are_not_finite_are_refused(
     tokenizer: ImageTokenizer, images: Tensor, schedule: ScaleSchedule, value: float
 ) -> None:
     images[1, 2, 3, 4] = value
-    with pytest.raises(ValueError, match=r"\(8, 3, 64, 64\) hold values that are not finite"):
+    with pytest.raises(ValueError, match=r"\(8, 3, 64, 64\) contain NaN or infinite values"):
         tokenizer.encode(images, schedule)
 
 
@@ -144,7 +144,7 @@ def test_weights_that_are_not_finite_are_refused(tokenizer: ImageTokenizer, tmp_
     with torch.no_grad():
         tokenizer.quantizer.pixel_VP[3, 4] = float("nan")
     tokenizer.save_pretrained(tmp_path)
-    with pytest.raises(ValueError, match=r"quantizer\.pixel_VP holds values that are not finite"):
+    with pytest.raises(ValueError, match=r"quantizer\.pixel_VP contains NaN or infinite values"):
         ImageTokenizer.from_pretrained(tmp_path)
 
 

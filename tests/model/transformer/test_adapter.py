@@ -149,7 +149,7 @@ def test_only_the_adapter_learns_and_it_is_saved_with_the_model(tmp_path: Path) 
 
 
 def test_an_adapter_needs_scales_and_a_rank_and_has_no_second_one() -> None:
-    with pytest.raises(ValueError, match="belong together"):
+    with pytest.raises(ValueError, match="must be set together"):
         make_model(prefix_scales=2)
     with pytest.raises(ValueError, match="already"):
         trained()[1].with_adapter(SCALES, 3, seed=0)

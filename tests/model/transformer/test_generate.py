@@ -347,7 +347,9 @@ def test_what_cannot_be_written_is_refused() -> None:
     model = make_model(max_positions=40)
     with pytest.raises(ValueError, match="2 prompts with 1 seeds"):
         generate_indices(model, PROMPTS[:2], SMALL, SamplingOptions(), [1])
-    with pytest.raises(ValueError, match=r"30 positions to read and up to 15 to write exceed the model's 40"):
+    with pytest.raises(
+        ValueError, match=r"30 input positions and up to 15 generated ones exceed the model's 40"
+    ):
         generate(model, [Request(seed=0, context=(text(30),), schedule=SMALL)])
     with pytest.raises(ValueError, match="nothing to continue"):
         generate(model, [Request(seed=0, images=0, text_first=True, max_text=3)])

@@ -148,7 +148,7 @@ def test_an_image_that_stops_early_has_the_first_codes_of_the_whole_one():
     assert whole.indices_BN[:, kept:].any()
     assert not draft.indices_BN[:, kept:].any()
     assert (whole.images_BCHW, draft.images_BCHW, told[-1]) == ((), (2,), (2, 2, "scales"))
-    with pytest.raises(ValueError, match="at most 3 can be left out"):
+    with pytest.raises(ValueError, match="at most 3 can be skipped"):
         images(4)
 
 
@@ -157,5 +157,5 @@ def test_images_stay_whole_where_the_document_may_go_on_or_their_scales_are_scor
     story = Request(seed=0, context=CONTEXTS[1], schedule=WIDE, until_end=True, max_text=1)
     (first, *_), (draft,) = generate(model, [story, replace(story, until_end=False)], sampling)
     assert (first.scales, draft.scales) == (None, 2)
-    with pytest.raises(ValueError, match="at most 1 can be left out"):
+    with pytest.raises(ValueError, match="at most 1 can be skipped"):
         generate(model, [Request(seed=0, schedule=WIDE, scored_scales=3)], sampling)

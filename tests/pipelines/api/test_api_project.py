@@ -38,13 +38,13 @@ def test_a_catalogue_has_the_records_of_all_drops(project):
 
 def test_what_is_not_there_says_why(project, tmp_path):
     changed = nextscale.Project(home=project.home, overrides={"curation.t2i.filters.min_side": np.int64(9)})
-    with pytest.raises(UserError, match=r"not finished for this recipe. Make it with run\('t2i/filtered'\)"):
+    with pytest.raises(UserError, match=r"not finished for this recipe. Build it with run\('t2i/filtered'\)"):
         changed.catalogue("t2i/filtered")
     with pytest.raises(UserError, match="Did you mean 't2i/filtered'"):
         project.catalogue("t2i/filterd")
     with pytest.raises(UserError, match="min_sid"):
         nextscale.Project("demo", tmp_path / "new", {"curation.t2i.filters.min_sid": 1})
-    with pytest.raises(UserError, match="nothing was run in this home yet"):
+    with pytest.raises(UserError, match="nothing has been run in this home yet"):
         nextscale.Project("demo", tmp_path / "new").status()
     assert not (tmp_path / "new").exists()
 

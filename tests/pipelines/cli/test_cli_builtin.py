@@ -23,15 +23,15 @@ Run = Callable[..., CompletedProcess[str]]
 def test_a_newcomer_gets_a_picture_and_hears_whose_it_is(nextscale: Run, tmp_path: Path) -> None:
     done = nextscale("generate", "a red dragon", "--n", "1", "-o", "out.png")
     assert (done.returncode, done.stdout) == (0, "out.png\n")
-    assert "model: the one that comes with nextscale" in done.stderr
-    assert "the model has never read 'dragon'" in done.stderr
+    assert "model: scenes, the default shipped model" in done.stderr
+    assert "the model was not trained on 'dragon'" in done.stderr
     assert Image.open(tmp_path / "out.png").size == (64, 64)
 
 
 def test_another_language_is_named_and_a_prompt_beyond_the_context_refused(nextscale: Run) -> None:
     done = nextscale("generate", "ein roter Kreis", "红色的圆")
     assert done.returncode == 0
-    assert "never read 'ein', 'roter', 'kreis', '红" in done.stderr
+    assert "not trained on 'ein', 'roter', 'kreis', '红" in done.stderr
     done = nextscale("generate", "a " * 40_000)
     assert done.returncode == 1
     assert "exceed the model's 32768; shorten the prompt" in done.stderr
@@ -42,14 +42,14 @@ def test_no_option_is_ignored_with_text(nextscale: Run) -> None:
         nextscale("generate", "--text", "a", "--max-text=8", "--temperature", t) for t in ("0.1", "50")
     )
     assert cold.stdout != hot.stdout
-    assert "--top-k: applies only to pictures" in nextscale("generate", "--text", "a", "--top-k=1").stderr
+    assert "--top-k: applies only to images" in nextscale("generate", "--text", "a", "--top-k=1").stderr
 
 
 def test_a_sheet_is_no_picture_to_edit(nextscale: Run) -> None:
     assert nextscale("generate", "a red circle", "--n", "2", "-o", "sheet.png").returncode == 0
     done = nextscale("generate", "make it blue", "--image", "sheet.png")
     assert done.returncode == 1
-    assert "sheet.png: a sheet of several pictures, not a picture. Generate it with --n 1" in done.stderr
+    assert "sheet.png: a grid of several images, not a single image. Generate it with --n 1" in done.stderr
 
 
 def test_every_scale_can_be_shown(nextscale: Run, tmp_path: Path) -> None:
@@ -69,7 +69,7 @@ def test_the_last_scale_is_the_picture(generator: Generator) -> None:
 def test_options_of_homes_do_not_go_with_an_exported_model(nextscale: Run) -> None:
     done = nextscale("generate", "a", "--model", "builtin", "--stage", "sft")
     assert done.returncode == 1
-    assert "--stage: belongs to a home, not to an exported model" in done.stderr
+    assert "--stage: applies only to a home, not to an exported model" in done.stderr
 
 
 @pytest.fixture(scope="module")

@@ -31,7 +31,7 @@ def run_folder(nextscale: Run, uri: str) -> CompletedProcess[str]:
 def test_an_empty_folder(nextscale: Run, tmp_path: Path) -> None:
     (tmp_path / "pictures").mkdir()
     message = line(run_folder(nextscale, "pictures"))
-    assert message.startswith(f"{tmp_path / 'pictures'}: no pictures found")
+    assert message.startswith(f"{tmp_path / 'pictures'}: no images found")
     assert "sources.t2i.uri" in message
 
 
@@ -93,13 +93,15 @@ def test_a_home_that_is_a_file(nextscale: Run, tmp_path: Path) -> None:
 @pytest.mark.parametrize("command", [["status"], ["generate", "a red circle", "--stage", "sft"], ["run"]])
 def test_a_home_without_anything(nextscale: Run, tmp_path: Path, command: list[str]) -> None:
     message = line(nextscale(*command))
-    assert message.startswith(f"{tmp_path / 'home'}: nothing was run in this home yet. Run: nextscale demo")
+    assert message.startswith(
+        f"{tmp_path / 'home'}: nothing has been run in this home yet. Run: nextscale demo"
+    )
     assert not (tmp_path / "home").exists()
 
 
 def test_generate_without_a_trained_model(nextscale: Run, tmp_path: Path) -> None:
     begin(str(tmp_path / "home"), "demo")
-    assert "the one that comes with nextscale" in nextscale("generate", "a red circle").stderr
+    assert "the default shipped model" in nextscale("generate", "a red circle").stderr
     message = line(nextscale("generate", "a red circle", "--home", "home"))
     assert message.startswith(f"{tmp_path / 'home'}: there is no trained model")
     assert f"nextscale run --home {tmp_path / 'home'}" in message
@@ -111,7 +113,7 @@ def test_generate_without_a_trained_model(nextscale: Run, tmp_path: Path) -> Non
         ([], "generate: no prompt given. "),
         (["--prompts", "nope.txt"], "nope.txt: cannot read the prompts"),
         (["a", "-o", "folder.png"], "folder.png: is a folder. "),
-        (["a", "-o", "out.jpg"], "out.jpg: the picture is written as PNG. "),
+        (["a", "-o", "out.jpg"], "out.jpg: the image is written as PNG. "),
         (["a", "-o", "nowhere/out.png"], "nowhere: no such folder. "),
         (["a", "-o", "/proc/out.png"], "/proc/out.png: cannot be written ("),
         (["a", "-o", f"{'a' * 250}.png"], ".png: cannot be written (File name too long). "),

@@ -85,7 +85,7 @@ def test_the_table_has_a_row_for_each_size(say: Say, pictures: Path, tokenizer: 
     code, table, errors = say(str(pictures), "--tokenizer", str(tokenizer), *sizes)
     assert code == 0, errors
     header, first, second, passed_over = table.splitlines()
-    assert header.split()[:4] == ["size", "pictures", "PSNR", "dB"]
+    assert header.split()[:4] == ["size", "images", "PSNR", "dB"]
     assert [line.split()[:2] for line in (first, second)] == [["64", "6"], ["32", "6"]]
     assert passed_over == "skipped: 1 corrupt"
 
@@ -102,11 +102,11 @@ def test_what_a_user_can_mend_is_one_line(say: Say, pictures: Path, tokenizer: P
     known = ("--tokenizer", str(tokenizer))
     cases = {
         "no such folder": ("nowhere", *known),
-        "there are no pictures": ("empty", *known),
+        "there are no images": ("empty", *known),
         "no tokenizer can be loaded": (str(pictures), "--tokenizer", "empty"),
         "--size: the tokenizer has no schedule of 40x40": (str(pictures), *known, "--size", "40"),
         "weights.pth: no such file": (str(pictures), *known, "--size", "32", "--vgg16", "weights.pth"),
-        "nothing was run in this home": (str(pictures),),
+        "nothing has been run in this home": (str(pictures),),
         "written as PNG": (str(pictures), *known, "-o", "sheet.jpg"),
     }
     for message, arguments in cases.items():

@@ -43,7 +43,7 @@ def test_the_tables(nextscale: Run) -> None:
     assert row(done.stdout, "all matrices, h^2 per token and layer") == ["12.00", "36.29"]
     assert row(done.stdout, "generation, without guidance")[-1] == "1.72e14"
     assert row(done.stdout, "generation, with guidance")[-1] == "3.42e14"
-    assert row(done.stdout, "cache, bytes per token (bf16)") == ["401,408", "57,344"]
+    assert row(done.stdout, "KV cache, bytes per token (bf16)") == ["401,408", "57,344"]
     assert "…" not in done.stdout
     assert max(map(len, done.stdout.splitlines())) <= 120
 

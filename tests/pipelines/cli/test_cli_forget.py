@@ -160,7 +160,7 @@ def test_looking_and_refusing_change_nothing(built: Path, say: Say) -> None:
     before, sample = tree(built), sample_of(built)
     code, out, _ = say(built, "forget", sample, "--dry-run")
     assert code == 0
-    assert "stays in: " in out
+    assert "remains in: " in out
     assert "seen by: " in out
     for arguments, message in (
         ((sample,), "cannot ask for confirmation"),
@@ -335,7 +335,7 @@ def test_a_stage_that_lost_everything_keeps_no_other_from_being_packed(
             "error: packs/first: could not be repacked",
         )
         assert "packs/first was not repacked: packing of stage 'first': no document can be packed: " in out
-        assert "All that fit in a pack are forgotten: remove the stage from the recipe, or add data" in out
+        assert "All documents that fit in a pack were forgotten: remove the stage, or add data" in out
         assert holders(home, set(read_forgotten(str(home)))) == {}
         assert {stage for stage, _ in packs(home)} == {"second"}
     change(home, stages={"second": stages(home)["second"]}, evaluation={"stages": []})

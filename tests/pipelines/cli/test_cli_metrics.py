@@ -21,7 +21,7 @@ SETTINGS = [
     "stages.pretrain_256.packing.held_out=0.2",
     "metrics={samples: 4, searched: 9, encoder: null, text_encoder: some/clip, threads: 1}",
 ]
-GAP = "Missing: agreement with prompts. metrics.text_encoder: some/clip"
+GAP = "Missing: CLIP score and retrieval accuracy. metrics.text_encoder: some/clip"
 
 
 @pytest.mark.chaos

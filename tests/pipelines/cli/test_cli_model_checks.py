@@ -101,7 +101,7 @@ def test_every_kind_of_setting_is_checked(hub, tmp_path, setting, where):
 
 def test_another_text_tokenizer_than_the_language_models(tmp_path):
     settings = f"model.pretrained={published(SMOLLM)}", "model.text_tokenizer=builtin"
-    assert "'builtin' has other ids than" in refusal(run, tmp_path / "home", *settings)
+    assert "'builtin' has different token ids from" in refusal(run, tmp_path / "home", *settings)
 
 
 @pytest.mark.usefixtures("ray_session")
@@ -117,7 +117,7 @@ def test_a_training_from_dagster_checks_the_later_steps_of_its_run(tmp_path):
 
 def test_a_detector_must_detect(hub, tmp_path):
     hub.push("we/encoder", CONFIG | {"model.safetensors": WEIGHTS})
-    assert "of type siglip detects no objects" in refusal(run, tmp_path / "home", DETECTED)
+    assert "of type siglip is not an object detector" in refusal(run, tmp_path / "home", DETECTED)
 
 
 def test_offline_one_line_says_what_to_download(hub, offline, tmp_path):

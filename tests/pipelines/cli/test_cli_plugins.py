@@ -192,7 +192,7 @@ def test_failures_name_the_line_and_lose_nothing(folder):
         "import os\ndef f(images, captions):\n    return [os.abort() if 'red' in c else 1 for c in captions]"
     )
     assert "t2i/scored" not in folder.run(*start)
-    assert re.search(r"4 of 12 records errored, first red_0.png: mine.py:3: ended its", folder.warnings[0])
+    assert re.search(r"4 of 12 records errored, first red_0.png: mine.py:3: crashed its", folder.warnings[0])
     outcomes = {(row["source"][0], row["status"], row["reason"]) for row in folder.rows("t2i/captioned")}
     assert outcomes == {("r", "errored", "plugin_failed"), ("g", "kept", None), ("b", "kept", None)}
 

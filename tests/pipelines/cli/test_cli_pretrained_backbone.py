@@ -60,7 +60,7 @@ def test_smollm2_keeps_its_text_through_alignment_and_is_exported(nextscale, tmp
     (tmp_path / "recipe.yaml").write_text(RECIPE)
     start = ("run", "--recipe", "recipe.yaml", "--set", f"model.pretrained={published(SMOLLM)}")
     refused = nextscale(*start, "--set", "model.text_tokenizer=builtin")
-    assert "'builtin' has other ids" in refused.stderr
+    assert "'builtin' has different token ids" in refused.stderr
     assert not (tmp_path / "home" / "checkpoints").exists()
     folders = {one["asset"]: one["folder"] for one in json.loads(told(*start, "--json"))["assets"]}
 

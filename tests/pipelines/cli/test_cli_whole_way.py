@@ -268,15 +268,18 @@ def test_other_trainings_continue_from_an_exported_model(first: CompletedProcess
     [
         (["a", "--level", "9"], "--level: no level '9'. Levels: tiny"),
         (["a", "--aspect", "wide"], "--aspect: no aspect ratio 'wide'. Write width:height, such as 16:9"),
-        (["a", "--image", "no.png"], "no.png: cannot read the picture (No such file or directory). Check "),
-        (["a", "--image", __file__], "test_cli_whole_way.py: not a usable picture: "),
-        (["a", "--step", "5"], "there is no checkpoint of step 5. Those of steps "),
+        (["a", "--image", "no.png"], "no.png: cannot read the image (No such file or directory). Check "),
+        (["a", "--image", __file__], "test_cli_whole_way.py: not a usable image: "),
+        (["a", "--step", "5"], "there is no checkpoint of step 5. Checkpoints exist for steps "),
         (["a", "--step", "12+"], "--step: no step '12+'. Write a number, or several: 400+500"),
         (
             ["a", "--model", "no-model"],
             "no-model: there is no such folder. Use a folder that",
         ),
-        (["a <image>"], "generate: more <image> marks (1) than pictures (0). Give one picture for each mark"),
+        (
+            ["a <image>"],
+            "generate: more <image> placeholders (1) than images (0). Give one image for each placeholder",
+        ),
     ],
 )
 def test_what_cannot_be_generated_is_one_line(

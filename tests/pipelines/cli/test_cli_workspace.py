@@ -186,7 +186,7 @@ def test_a_recipe_goes_before_a_file_of_its_name(tmp_path: Path, monkeypatch: py
 
 
 def test_a_home_without_a_recipe_says_how_to_begin(home: str) -> None:
-    with pytest.raises(UserError, match=r"nothing was run in this home yet\. Run: nextscale demo"):
+    with pytest.raises(UserError, match=r"nothing has been run in this home yet\. Run: nextscale demo"):
         resume(home)
 
 

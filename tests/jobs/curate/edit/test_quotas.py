@@ -37,7 +37,7 @@ def test_half_of_the_target_is_met_in_full_and_the_others_keep_all() -> None:
 
 @pytest.mark.parametrize("weight", [-1.0, float("nan"), float("inf"), 0.0])
 def test_weights_that_are_no_shares_are_refused(weight: float) -> None:
-    with pytest.raises(ValidationError, match=r"finite number|target needs weights"):
+    with pytest.raises(ValidationError, match=r"finite number|target needs non-negative weights"):
         EditCuration(target={"add": weight})
 
 

@@ -249,7 +249,7 @@ def test_a_picture_that_changed_since_it_was_scored_is_one_clear_line(
     curated: Folders, tmp_path: Path
 ) -> None:
     # The same places drawn by another seed: other pictures than were scored.
-    with pytest.raises(UserError, match="this picture changed"):
+    with pytest.raises(UserError, match="this image changed"):
         confirm_here(curated, tmp_path, 1, source=SOURCE.model_copy(update={"seed": 1}))
 
 

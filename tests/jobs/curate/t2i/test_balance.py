@@ -77,11 +77,11 @@ def test_an_even_target_is_as_flat_as_the_rarest_topic_allows() -> None:
 @pytest.mark.parametrize(
     ("wrong", "why"),
     [
-        ({"target": {}}, "needs weights"),
-        ({"target": {"a": 0.0}}, "needs weights"),
-        ({"target": {"a": -1.0, "b": 2.0}}, "needs weights"),
-        ({"target": "even", "max_share": 0.5}, "exclude each other"),
-        ({"total": 5}, "belongs to target"),
+        ({"target": {}}, "needs non-negative weights"),
+        ({"target": {"a": 0.0}}, "needs non-negative weights"),
+        ({"target": {"a": -1.0, "b": 2.0}}, "needs non-negative weights"),
+        ({"target": "even", "max_share": 0.5}, "mutually exclusive"),
+        ({"total": 5}, "requires target"),
         ({"target": "evn"}, "even"),
     ],
 )

@@ -54,12 +54,12 @@ def test_originals_come_with_their_rows(tmp_path: Path) -> None:
 def test_originals_that_changed_are_one_line(tmp_path: Path, content: bytes) -> None:
     source, part = listed(tmp_path)
     (tmp_path / "b.png").write_bytes(content)
-    with pytest.raises(UserError, match=r"b.png: this picture changed after it was measured"):
+    with pytest.raises(UserError, match=r"b.png: this image changed after it was measured"):
         list(read_originals(part, source))
 
 
 def test_originals_that_are_gone_are_one_line(tmp_path: Path) -> None:
     source, part = listed(tmp_path)
     missing = ShardRows(part.shard, (*part.rows, part.rows[0] | {"source": "c.png"}))
-    with pytest.raises(UserError, match=r"c.png: this picture changed"):
+    with pytest.raises(UserError, match=r"c.png: this image changed"):
         list(read_originals(missing, source))

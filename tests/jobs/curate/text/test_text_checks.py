@@ -171,7 +171,7 @@ def test_shares_are_held_to_the_recipe_and_not_to_what_the_job_says(tmp_path: Pa
     [{"web": -1, "maths": 1}, {"web": 0}, {"web": float("nan"), "maths": 1}, {"web": float("inf")}],
 )
 def test_weights_that_are_no_shares_are_refused(weights: dict[str, float]) -> None:
-    with pytest.raises(ValidationError, match=r"finite number|weights must not be negative"):
+    with pytest.raises(ValidationError, match=r"finite number|weights must be non-negative"):
         TextCuration(weights=weights)
 
 

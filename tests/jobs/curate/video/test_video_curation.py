@@ -140,7 +140,7 @@ def test_a_run_that_keeps_nothing_says_so(curate: Curate, tmp_path: Path) -> Non
     (tmp_path / "in" / "a.mp4").write_bytes(b"")
     log = Log()
     stages = curate(recipe_of(VideoFolderSource(uri=str(tmp_path / "in"))), tmp_path / "home", report=log)
-    assert [line for line in log.lines if line.startswith("NO CLIP IS KEPT of 1")]
+    assert [line for line in log.lines if line.startswith("none of 1 clips was kept")]
     assert stages["interleaved"].manifest.counts.total == 0
 
 
