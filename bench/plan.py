@@ -97,7 +97,7 @@ def measure_rates() -> None:
             if work.step.key != "training/two":
                 jobs[work.step.job].append((work, run[work.step.key]))
     rates = Rates(
-        machine="{processor}, {cores} cores, with drawn data".format(**hardware()),
+        machine="{processor}, {cores} cores, with synthetic data".format(**hardware()),
         workers_start=round(runs[0]["training/two"].seconds - runs[0]["training/one"].seconds, 1),
         jobs={job: fit(points) for job, points in sorted(jobs.items())},
     )

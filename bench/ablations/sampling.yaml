@@ -21,6 +21,6 @@ stages:
   unchanged: {steps: 1, workers: 1, learning_rate: 0}
 evaluation:
   stages: [unchanged]
-  prompts: 360
+  prompts: 120
   samples_per_prompt: 1
   sampling: {guidance: 1, temperature: 1, final_temperature: 1}
