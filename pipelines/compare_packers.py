@@ -79,7 +79,7 @@ def compare_packers(project: Project) -> dg.JobDefinition:
         pictures = {name: picture_markdown(name, uri) for name, uri in Output(folder).pictures().items()}
         context.add_output_metadata(
             {"table": _table(manifest.metadata["packers"]), "path": dg.MetadataValue.path(folder)}
-            | {f"image: {name}": picture for name, picture in pictures.items()}
+            | {f"picture: {name}": picture for name, picture in pictures.items()}
             | counts_metadata(manifest.counts)
         )
 

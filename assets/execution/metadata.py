@@ -36,8 +36,8 @@ def output_metadata(
     stored = Output(folder).pictures()
     pictures = {}
     if stored and has_pages:
-        pictures["current images"] = _linked_pictures(key, manifest.partition, list(stored))
-    pictures |= {f"image: {name}": picture_markdown(name, uri) for name, uri in stored.items()}
+        pictures["current pictures"] = _linked_pictures(key, manifest.partition, list(stored))
+    pictures |= {f"picture: {name}": picture_markdown(name, uri) for name, uri in stored.items()}
     if MARKDOWN in manifest.paths(".md"):
         pictures["card"] = dg.MetadataValue.md(storage.read_bytes(storage.join(folder, MARKDOWN)).decode())
     values = pictures | _manifest_metadata(folder, manifest) | (more or {}) | _columns(key, folder, manifest)

@@ -47,7 +47,7 @@ class DagsterReporter:
         """Record an observation with the picture embedded."""
         self._watch.picture(name, uri)
         with self._lock:
-            self._observe({f"image: {name}": picture_markdown(name, uri)})
+            self._observe({f"picture: {name}": picture_markdown(name, uri)})
 
     def log(self, message: str) -> None:
         """Log a line."""

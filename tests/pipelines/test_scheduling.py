@@ -238,7 +238,7 @@ def test_packers_are_compared_from_the_launchpad(served: Served) -> None:
     assert served.wait(run, *ENDS) == dg.DagsterRunStatus.SUCCESS
     logs = served.instance.all_logs(run, of_type=dg.DagsterEventType.STEP_OUTPUT)
     shown = [entry.dagster_event.step_output_data.metadata for entry in logs if entry.dagster_event]
-    assert {"table", "image: packers", "path"} <= shown[0].keys()
+    assert {"table", "picture: packers", "path"} <= shown[0].keys()
     table = str(shown[0]["table"].value)
     assert all(f"| {name} |" in table for name in ("balanced", "fixed budget", "fixed length"))
 

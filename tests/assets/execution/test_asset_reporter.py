@@ -70,7 +70,7 @@ def test_a_figure_that_is_seldom_there_is_observed() -> None:
 def test_a_picture_is_inside_its_observation(tmp_path: Path) -> None:
     uri = Output(str(tmp_path)).picture("sheet", encode_picture(Image.new("RGB", (16, 16))))
     (found,) = observed(lambda reporter: reporter.picture("sheet", uri), SilentReporter(), None)
-    assert "data:image/png;base64," in str(found.metadata["image: sheet"].value)
+    assert "data:image/png;base64," in str(found.metadata["picture: sheet"].value)
 
 
 @pytest.mark.parametrize(("side", "kind"), [(16, "png"), (400, "webp"), (1500, "webp")])

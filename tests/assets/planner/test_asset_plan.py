@@ -106,7 +106,7 @@ def test_a_page_shows_counts_reasons_columns_and_pictures(curated: Curated) -> N
     values = {name: value.value for name, value in event.metadata.items()}
     assert values["in"] == values["kept"] + values["rejected"] + values["errored"] == 60
     assert values["path"] == results[1].folder
-    pictures = [str(value) for name, value in values.items() if name.startswith("image: ")]
+    pictures = [str(value) for name, value in values.items() if name.startswith("picture: ")]
     assert pictures
     assert all("](data:image/" in text and len(text) < 150_000 for text in pictures)
     columns = {column.name for column in values["dagster/column_schema"].columns}
