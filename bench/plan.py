@@ -1,6 +1,6 @@
 """Measures the rates of `nextscale plan`, and then its plans against runs that it has not seen.
 
-    python bench/plan.py rates                   # three short runs on drawn data -> jobs/estimate/rates.json
+    python bench/plan.py rates    # three short runs on synthetic data -> jobs/estimate/rates.json
     python bench/plan.py demo [--home HOME]
     python bench/plan.py folder --pictures FOLDER [--home HOME] [--set KEY=VALUE]
 

@@ -18,6 +18,7 @@ class Facts(TypedDict, total=False):
     metadata: str | None
     reason: str
     detail: str
+    """Part of the listing's fingerprint: rewording one makes the drops that have it stale."""
     zip: list[Any]
     """For a member of a zip file: see `_layouts.zips`."""
 
