@@ -27,6 +27,7 @@ from nextscale.infra._notices import Notice
 from nextscale.infra._terminal import printable
 from nextscale.infra.errors import UserError, is_interrupt
 from nextscale.pipelines.cli import (
+    _export_dataset,
     _schema,
     compare,
     doctor,
@@ -71,6 +72,7 @@ Examples:
 - `nextscale run --recipe folder --set sources.t2i.uri=./holiday`: train on your own captioned images
 - `nextscale run --recipe demo --select t2i/captioned`: stop after curation; `--select` takes asset keys
   (`t2i/captioned`), patterns (`packs/*`) and groups (`group:curation_t2i`), separated by commas
+- `nextscale export-dataset -o my-dataset`: the curated images and their captions, for other tools
 - `nextscale import-tokenizer tokenflow_clipb_32k_enhanced.pt -o tokenflow`: convert published weights
 - `nextscale evaluate-tokenizer ./holiday --size 256`: how well a tokenizer reconstructs your images
 - `nextscale flops`: the FLOPs of an image, by the paper's count and for the real model
@@ -104,6 +106,7 @@ app.command()(forget.forget)
 app.command()(generate.generate)
 app.command()(serve.serve)
 app.command()(export.export)
+app.command()(_export_dataset.export_dataset)
 app.command()(import_tokenizer.import_tokenizer)
 app.command()(evaluate_tokenizer.evaluate_tokenizer)
 app.command()(flops.flops)

@@ -29,6 +29,7 @@ COMMANDS = (
     "compare",
     "import-tokenizer",
     "evaluate-tokenizer",
+    "export-dataset",
     "flops",
     "schema",
     "doctor",

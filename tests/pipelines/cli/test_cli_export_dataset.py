@@ -1,0 +1,90 @@
+"""`nextscale export-dataset`: exactly the kept images, in a layout that reads back."""
+
+import json
+import sys
+import tarfile
+
+import pytest
+import traced_home
+
+import nextscale
+from nextscale.assets.home.forgotten import Forgotten, add_forgotten
+from nextscale.jobs.sources.discover import list_shards
+from nextscale.jobs.sources.read import read_pictures
+from nextscale.jobs.sources.settings import FolderSource
+from nextscale.pipelines.cli.main import main
+
+
+@pytest.fixture(scope="module")
+def built(ray_session, tmp_path_factory):
+    return traced_home.build(tmp_path_factory)
+
+
+@pytest.fixture
+def export(monkeypatch, capsys, tmp_path):
+    """`export(home)` writes `dataset`; returns the exit code and the output."""
+
+    def run(home):
+        arguments = ["export-dataset", "--home", str(home), "-o", str(tmp_path / "dataset")]
+        monkeypatch.setattr(sys, "argv", ["nextscale", *arguments])
+        return main(), "".join(capsys.readouterr())
+
+    return run
+
+
+def rows_of(folder):
+    return [json.loads(line) for line in (folder / "metadata.jsonl").read_text().splitlines()]
+
+
+def test_kept_images_are_exported_and_read_back(built, export, tmp_path):
+    out = tmp_path / "dataset"
+    for left in ("images", ".unfinished/images"):  # by a killed export
+        (out / left).mkdir(parents=True)
+        (out / left / "old.png").touch()
+    catalogue = nextscale.Project(home=built).catalogue("t2i/captioned").to_pylist()
+    kept = {row["source"]: row["text"] for row in catalogue if row["status"] == "kept"}
+    assert 0 < len(kept) < len(catalogue)
+    assert export(built) == (0, f"{out}: {len(kept)} captioned images\n")
+    rows = rows_of(out)
+    assert {row["source"]: row["text"] for row in rows} == kept
+    assert set(out.rglob("*")) == {
+        out / "images",
+        out / "metadata.jsonl",
+        *(out / r["file_name"] for r in rows),
+    }
+    for row in rows:
+        assert (out / row["file_name"]).read_bytes() == (
+            built.parent / "pictures" / row["source"]
+        ).read_bytes()
+    source = FolderSource(uri=str(out))
+    records = [
+        record for shard in list_shards("t2i", source) for record in read_pictures(source, shard, 1 << 30)
+    ]
+    assert sorted(record.caption for record in records) == sorted(kept.values())
+    assert "already exists" in export(built)[1]
+
+
+def test_forgotten_images_are_left_out(built, export, tmp_path):
+    home = traced_home.copied(built, tmp_path)
+    catalogue = nextscale.Project(home=home).catalogue("t2i/captioned").to_pylist()
+    gone, *others = (row for row in catalogue if row["status"] == "kept")
+    name = f"{gone['sample_id']:016x}"
+    add_forgotten(str(home), [Forgotten(sample_id=name, family="t2i", records=(gone["source"],))])
+    assert "1 forgotten" in export(home)[1]
+    assert {row["source"] for row in rows_of(tmp_path / "dataset")} == {row["source"] for row in others}
+    assert not list(tmp_path.glob(f"dataset/images/{name}*"))
+
+
+def test_damaged_or_unfinished_curation_exports_nothing(built, export, tmp_path):
+    home = traced_home.copied(built, tmp_path)
+    path = min(home.glob("curated/t2i/captioned/*/*/data/*.tar"))
+    with tarfile.open(path) as tar:
+        second_image = tar.getmembers()[2]
+    for length, message in ((second_image.offset_data + 1, "is damaged"), (second_image.offset, "tars have")):
+        path.write_bytes(path.read_bytes()[:length])
+        code, said = export(home)
+        assert code == 1
+        assert message in said
+    (path.parents[1] / "manifest.parquet").unlink()
+    assert "nextscale run --select t2i/captioned" in export(home)[1]
+    assert not list(tmp_path.glob("dataset/*"))
