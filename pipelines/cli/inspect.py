@@ -75,6 +75,7 @@ def inspect(
     from nextscale.jobs.sources._survey.proposal import propose
     from nextscale.jobs.sources._survey.scan import scan, tree_of
     from nextscale.jobs.sources._survey.setting import flow_yaml, set_option
+    from nextscale.jobs.vlm.settings import SUGGESTED_MODEL
 
     if family is not None and family not in _CURATED:
         raise UserError(f"there is no family {family!r}", "--family", f"Use {', '.join(_CURATED)}")
@@ -86,6 +87,10 @@ def inspect(
     sections = {"sources": source} | _NEEDED.get(setting.family, {})
     recipe = "\n".join(f"{name}:\n  {setting.family}: {flow_yaml(own)}" for name, own in sections.items())
     options = " ".join(set_option(f"{name}.{setting.family}", own) for name, own in sections.items())
+    if setting.family == "t2i" and seen.sampled and not seen.captioned:  # `run` needs a model to write them
+        captioner = {"kind": "transformers", "model": SUGGESTED_MODEL}
+        recipe += f"\nvlm: {flow_yaml(captioner)}"
+        options += f" {set_option('vlm', captioner)}"
     command = f"nextscale run --recipe folder {options} --select {_CURATED[setting.family]}"
     if not as_json:
         print(*_lines(proposal, setting, listed.summary, seen), sep="\n")

@@ -166,6 +166,14 @@ def test_a_layout_is_recognised_and_the_printed_lines_read_it(inspect, tmp_path,
     ]
 
 
+@pytest.mark.parametrize("captioned", [False, True])
+def test_a_captioning_model_is_proposed_only_without_captions(inspect, tmp_path, captioned):
+    files = {name: data for name, data in PAIR.items() if captioned or not name.endswith(".txt")}
+    result = json.loads(inspect(write(tmp_path / "in", files), "--json")[1])
+    assert pasted(tmp_path, result["command"]).vlm.kind == ("source" if captioned else "transformers")
+    assert ("vlm" in yaml.safe_load(result["recipe"])) != captioned
+
+
 @pytest.mark.parametrize(
     "layout", ["img2dataset", "key", "catalog", "laion", "cc3m", "video tars", "texts", "spark"]
 )
