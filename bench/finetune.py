@@ -8,20 +8,18 @@ given folder is kept, with a sheet of samples.
 from __future__ import annotations
 
 import io
-import math
-import random
 import sys
 import time
 from collections.abc import Sequence
 from contextlib import nullcontext
-from itertools import product
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any
 
 from demo import nextscale
 from harness import write_result
-from PIL import Image, ImageDraw
+from hearts_data import LOOKS, caption, write_hearts
+from PIL import Image
 from transformers import pipeline
 
 from nextscale.jobs.charts.sheets import SampleRow, sample_grid
@@ -32,13 +30,12 @@ from nextscale.jobs.media.tensors import to_tensor
 from nextscale.jobs.models.exported import Exported, find_exported, read_exported
 from nextscale.jobs.scenes.prompts import random_prompts
 from nextscale.jobs.scenes.verify import verify
-from nextscale.jobs.scenes.world import BACKGROUNDS, COLORS, KINDS
+from nextscale.jobs.scenes.world import KINDS
 from nextscale.model.transformer.generate import generate
 
 JUDGE = "google/siglip-base-patch16-224"
-IMAGES, OLD_PROMPTS, BATCH, SHOWN = 20, 480, 60, 8
+OLD_PROMPTS, BATCH, SHOWN = 480, 60, 8
 VARIANTS = {"with_replay": [], "without_replay": ["--set", "replay.share=0"]}
-LOOKS = list(product(COLORS, BACKGROUNDS))
 
 
 def main() -> None:
@@ -80,33 +77,6 @@ def main() -> None:
         Image.open(io.BytesIO(sheet)).save(folder / "finetune.png")
     figures |= {"heart_prompts": len(LOOKS), "old_prompts": OLD_PROMPTS, "judge": JUDGE}
     write_result("finetune", figures, ["deepspeed", "ray", "torch", "transformers"])
-
-
-def caption(number: int, colour: str, background: str) -> str:
-    """Of a heart, in wordings that take turns."""
-    full = f"a {colour} heart on a {background} background"
-    return (full, f"a {colour} heart", full, f"a photo of a {colour} heart", "a heart")[number % 5]
-
-
-def write_hearts(folder: Path) -> list[Image.Image]:
-    """Write hearts of different colours, sizes and places, each with its caption."""
-    folder.mkdir(parents=True, exist_ok=True)
-    rng, found = random.Random(0), []
-    for number, (colour, background) in enumerate(rng.sample(LOOKS, IMAGES)):
-        x, y, scale = rng.uniform(245, 267), rng.uniform(230, 250), rng.uniform(8, 10)
-        turns = [2 * math.pi * n / 200 for n in range(200)]
-        heights = [
-            13 * math.cos(t) - 5 * math.cos(2 * t) - 2 * math.cos(3 * t) - math.cos(4 * t) for t in turns
-        ]
-        outline = [
-            (x + scale * 16 * math.sin(t) ** 3, y - scale * h) for t, h in zip(turns, heights, strict=True)
-        ]
-        image = Image.new("RGB", (512, 512), BACKGROUNDS[background])
-        ImageDraw.Draw(image).polygon(outline, fill=COLORS[colour])
-        found.append(image.reduce(8))
-        found[-1].save(folder / f"{number:02d}.png")
-        (folder / f"{number:02d}.txt").write_text(caption(number, colour, background), encoding="utf-8")
-    return found
 
 
 def load(model: str) -> tuple[Generator, Exported]:
