@@ -1,0 +1,30 @@
+"""Small screenshots for the docs."""
+
+import io
+import os
+
+from PIL import Image
+from tests.pipelines.browser import text_of, until
+
+WIDTH = 1280
+
+_SHORTEN = """
+    const texts = document.createTreeWalker(document.body, NodeFilter.SHOW_TEXT);
+    while (texts.nextNode()) texts.currentNode.data = texts.currentNode.data.replaceAll(arguments[0], '…');
+"""
+_LOADED = (
+    "return [...document.images].every(one => one.complete || one.getBoundingClientRect().top > innerHeight)"
+)
+
+
+def resize(browser, height):
+    size = {"width": WIDTH, "height": height, "deviceScaleFactor": 1, "mobile": False}
+    browser.execute_cdp_cmd("Emulation.setDeviceMetricsOverride", size)
+
+
+def screenshot(browser, path, hidden_folder):
+    """Save the window with 256 colours, which keeps the file small. Paths lose the given prefix."""
+    until(lambda: browser.execute_script(_LOADED), lambda: f"images do not load: {text_of(browser)[:3000]}")
+    browser.execute_script(_SHORTEN, os.fspath(hidden_folder))
+    image = Image.open(io.BytesIO(browser.get_screenshot_as_png())).convert("RGB")
+    image.quantize(method=Image.Quantize.FASTOCTREE).save(path, optimize=True)

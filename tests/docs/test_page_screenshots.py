@@ -1,0 +1,45 @@
+"""The screenshots of docs/pages.md, from the finished home of `nextscale demo` that `DEMO_HOME` names."""
+
+import os
+import shlex
+import sys
+from pathlib import Path
+
+import pytest
+from tests.docs.screenshots import resize, screenshot
+from tests.docs.tutorial import images_folder, serving
+from tests.pipelines.browser import needs_browser, open_browser, sees
+
+pytestmark = [
+    needs_browser,
+    pytest.mark.chaos,
+    pytest.mark.skipif("DEMO_HOME" not in os.environ, reason="needs DEMO_HOME"),
+]
+
+
+def test_pages_of_the_demo(tmp_path):
+    home = Path(os.environ["DEMO_HOME"]).resolve()
+    command = shlex.join([str(Path(sys.executable).with_name("nextscale")), "up", "--home", str(home)])
+    with serving(command, tmp_path) as address, open_browser(tmp_path) as browser:
+
+        def show(path, height):
+            resize(browser, height)
+            browser.get(address + path)
+
+        def save(name, *words):
+            sees(browser, list(words))
+            screenshot(browser, images_folder(tmp_path) / f"page-{name}.png", home.parent)
+
+        show("/", 800)
+        save("overview", "near duplicate")
+        show("/data/edit/audited", 660)
+        save("data", "600 records")
+        show("/thresholds/t2i/filtered", 1000)
+        field = browser.find_element("id", "min_sharpness")
+        field.clear()
+        field.send_keys("60")
+        save("thresholds", "min_sharpness: 60", "recounted")
+        show("/draw", 680)
+        browser.find_element("name", "seed").send_keys("1")
+        browser.find_element("name", "prompt").send_keys("a red circle left of a blue star\n")
+        save("draw", "Finished.")

@@ -1,0 +1,116 @@
+"""The tutorials, as their pages have them. `SCREENSHOTS=docs/pictures` keeps the images that they show."""
+
+import ast
+import json
+import re
+import shlex
+import shutil
+from statistics import mean
+
+import pytest
+import typer
+from tests.docs.tutorial import TUTORIALS, Reader, blocks_of, images_folder, unprinted
+from tests.published import SIGLIP, SMOLVLM, published
+from typer.exceptions import TyperException
+
+import nextscale
+from nextscale.jobs.recipe import read_recipe
+from nextscale.jobs.scenes.prompts import random_prompts
+from nextscale.jobs.scenes.verify import verify
+from nextscale.jobs.scenes.world import KINDS
+from nextscale.pipelines.cli.main import app
+from nextscale.pipelines.workspace.home import SHIPPED
+
+COMMANDS = typer.main.get_command(app).commands
+
+
+def check_commands(text):
+    """Parse a page's Python and commands, and validate the recipe of each; count the commands."""
+    recipe, settings, count = None, [], 0
+    for language, code in blocks_of(text):
+        assert language in ("sh", "python", "text")
+        if language == "python":
+            ast.parse(code)
+        for line in re.findall(r"^nextscale (.*)", code.replace("\\\n", ""), re.M) * (language == "sh"):
+            name, *arguments = shlex.split(line, comments=True)
+            options = COMMANDS[name].make_context(name, arguments).params
+            count += 1
+            if name in ("run", "up"):
+                recipe, settings = options["recipe"] or recipe, [*settings, *(options["settings"] or ())]
+                read_recipe(str(SHIPPED / f"{recipe}.yaml"), settings)
+    return count
+
+
+@pytest.mark.parametrize("page", sorted(TUTORIALS.glob("*.md")), ids=lambda page: page.stem)
+def test_commands_and_recipe_keys_exist(page):
+    assert check_commands(page.read_text(encoding="utf-8")) >= 2
+
+
+@pytest.mark.parametrize(
+    ("wrong", "error"),
+    [("--selection t2i/captioned", TyperException), ("--set vlm.knd=source", nextscale.UserError)],
+)
+def test_a_wrong_option_or_key_is_found(wrong, error):
+    with pytest.raises(error):
+        check_commands(f"```sh\nnextscale run --recipe folder \\\n    {wrong}\n```\n")
+
+
+def test_quoted_output_must_be_printed_in_order():
+    output = "start\nkept   10 (1.5 s)\ndone\n"
+    assert unprinted("kept 10 (...)\n...\ndone", output) is None
+    assert unprinted("kept 1", output) == "kept 1"
+    assert unprinted("done\nstart", output) == "start"
+
+
+@pytest.mark.chaos
+def test_curate_photos(tmp_path):
+    published(SMOLVLM)
+    reader = Reader("curate-photos.md", tmp_path)
+    for step in range(1, 5):
+        reader.follow(step)
+    home = reader.folder / ".nextscale"
+
+    def scores_and_captions():
+        files = [*home.glob("curated/t2i/scored/**/*.parquet"), *home.glob("cache/vlm/**/*.json")]
+        return {file: file.stat().st_mtime_ns for file in files}
+
+    before = scores_and_captions()
+    assert sum(file.suffix == ".json" for file in before) == 10
+    reader.follow(5)
+    assert scores_and_captions() == before
+    reader.follow(6)
+    assert reader.has_finished()
+    rows = list(map(json.loads, (reader.folder / "dataset/metadata.jsonl").read_text().splitlines()))
+    rejected = {photo.name for photo in (reader.folder / "photos").iterdir()} - {
+        row["source"] for row in rows
+    }
+    assert rejected == {"clock_motion.png", "coffee_copy.png", "half_a_rocket.jpg"}
+    assert len({row["text"] for row in rows}) == 9
+
+
+@pytest.mark.chaos
+def test_fine_tune(tmp_path):
+    from transformers import pipeline
+
+    judge = pipeline("zero-shot-image-classification", published(SIGLIP))
+    reader = Reader("fine-tune.md", tmp_path)
+    for step in range(1, 6):
+        reader.follow(step)
+    assert reader.has_finished()
+    for name in ("before", "after"):
+        shutil.copy(reader.folder / f"{name}.png", images_folder(tmp_path) / f"tutorial-{name}.png")
+
+    *new, _ = (reader.folder / "prompts.txt").read_text().splitlines()
+    old = random_prompts(1, 16)
+    hearts, accuracy = [], []
+    for model in map(nextscale.load, ("builtin", reader.folder / "heart-model")):
+        answers = judge(
+            model.generate(new, n=4), candidate_labels=["heart", *KINDS], hypothesis_template="a {} shape"
+        )
+        hearts.append(mean(answer[0]["label"] == "heart" for answer in answers))
+        images = model.generate([prompt.text for prompt in old])
+        accuracy.append(
+            mean(verify(image, prompt.truth).passed for image, prompt in zip(images, old, strict=True))
+        )
+    assert hearts[0] < 0.5 < hearts[1]
+    assert min(accuracy) > 0.75, "replay keeps the old shapes"

@@ -1,0 +1,98 @@
+"""Follow a tutorial by running the code blocks of its page.
+
+`sh` and `python` blocks are run. A `text` block quotes the output of the block before it: each of its lines
+must be printed, in that order, and `...` stands for anything.
+"""
+
+import os
+import re
+import signal
+import socket
+import subprocess
+import sys
+from contextlib import contextmanager
+from pathlib import Path
+
+ROOT = Path(__file__).parents[2]
+TUTORIALS = ROOT / "docs/tutorials"
+
+
+def images_folder(default):
+    """Where a test saves the images that its page shows."""
+    return Path(os.environ.get("SCREENSHOTS", default))
+
+
+def blocks_of(text):
+    """The language and the content of each code block."""
+    return re.findall(r"^```(\w*)\n(.*?)^```$", text, re.M | re.S)
+
+
+def unprinted(quoted, output):
+    """The first quoted line that the output lacks, or None. The width of spaces does not count."""
+    printed = (" ".join(line.split()) for line in output.splitlines())
+    for line in quoted.splitlines():
+        pattern = ".*".join(re.escape(" ".join(part.split())) for part in line.split("..."))
+        if line.strip() not in ("", "...") and not any(re.fullmatch(pattern, one) for one in printed):
+            return line
+    return None
+
+
+class Reader:
+    """A terminal in `root`, which stands in for a clone, and the numbered steps of a page."""
+
+    def __init__(self, name, root):
+        self.text = (TUTORIALS / name).read_text(encoding="utf-8")
+        sections = re.split(r"^## ", self.text, flags=re.M)
+        self.steps = {section.partition(".")[0]: blocks_of(section) for section in sections}
+        self.folder = root
+        (root / "bench").symlink_to(ROOT / "bench")
+        self._environment = {k: v for k, v in os.environ.items() if not k.startswith("NEXTSCALE_")}
+        self._environment["PATH"] = f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"
+        self._last_folder = root / "pwd"
+
+    def follow(self, step):
+        """Run the remaining blocks of a step; return all that they print."""
+        outputs = []
+        for language, code in self.steps.pop(str(step)):
+            if language == "text":
+                assert unprinted(code, outputs[-1]) is None, outputs[-1]
+            else:
+                outputs.append(self._run(language, code))
+        return "".join(outputs)
+
+    @contextmanager
+    def serve(self, step):
+        """Follow a step that ends with `nextscale up`, but on a free port; yield its address."""
+        _, command = self.steps[str(step)].pop()
+        self.follow(step)
+        with serving(command, self.folder, self._environment) as address:
+            yield address
+
+    def has_finished(self):
+        """Whether no block of the page is left."""
+        return not any(self.steps.values())
+
+    def _run(self, language, code):
+        shell = ["bash", "-ec", f'{code}pwd > "$0"', self._last_folder]
+        command = {"sh": shell, "python": [sys.executable, "-c", code]}[language]
+        pipe = {"stdout": subprocess.PIPE, "stderr": subprocess.STDOUT, "text": True}
+        done = subprocess.run(command, cwd=self.folder, env=self._environment, **pipe)
+        print(code, done.stdout, sep="\n")
+        assert done.returncode == 0
+        if language == "sh":
+            self.folder = Path(self._last_folder.read_text().strip())
+        return done.stdout
+
+
+@contextmanager
+def serving(command, folder, environment=None):
+    """Run a `nextscale up` command line on a free port; yield its address."""
+    with socket.create_server(("127.0.0.1", 0)) as free:
+        port = free.getsockname()[1]
+    shell = ["bash", "-c", f"exec {command.strip()} --port {port}"]
+    with subprocess.Popen(shell, cwd=folder, env=environment, stdout=subprocess.PIPE, text=True) as process:
+        try:
+            assert any(line.startswith("nextscale is at") for line in process.stdout)
+            yield f"http://127.0.0.1:{port}"
+        finally:
+            process.send_signal(signal.SIGINT)
