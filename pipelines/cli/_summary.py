@@ -156,6 +156,8 @@ def _next_steps(
         # By default, `generate` takes the last stage that is finished, which may not be this one.
         stage = [] if trained.stage == made.recipe.trainings[-1] else ["--stage", trained.stage]
         yield "generate", ["generate", trained.prompt(), *stage, "-o", "out.png"]
+    elif any(one.asset == "t2i/captioned" for one in made.outputs):
+        yield "export data", ["export-dataset", "-o", "dataset"]
     yield "web UI", ["up"]
     left = assets.keys() - {one.asset for one in made.outputs}
     # Even a whole run has no output of a partitioned asset whose source is empty.
