@@ -178,10 +178,12 @@ def test_a_shared_server_limits_its_queue_and_outlives_its_replica(tmp_path: Pat
         assert draw("wrong") == 401
         client = openai.OpenAI(base_url=f"{address}/v1", api_key=key, max_retries=0)
         (kept,) = client.images.generate(prompt=PROMPT, model="dall-e-2", response_format="url").data
+        client.images.generate(prompt=PROMPT, extra_body={"steps\x1b": 9})
         with pytest.raises(openai.BadRequestError):
-            client.images.generate(prompt=PROMPT, extra_body={"steps\x1b": 9})
+            client.images.generate(prompt=PROMPT, background="transparent")
         said = (tmp_path / "log").read_text
-        until(lambda: "answered 400 to /v1/images/generations: steps?: is not supported" in said(), said)
+        until(lambda: "answered 400 to /v1/images/generations: background:" in said(), said)
+        assert "adjusted steps?: is not supported" in said()
         assert "adjusted model: builtin answered in place of dall-e-2" in said()
         with ThreadPoolExecutor(24) as threads:
             assert set(threads.map(draw, [key] * 24)) == {200, 503}
