@@ -85,5 +85,5 @@ def test_a_job_may_use_what_the_recipe_says(settings: list[str], resources: Reso
 
 
 def test_a_family_without_documents_is_refused() -> None:
-    with pytest.raises(UserError, match=r"stages\.alignment\.mixture: no asset publishes documents of t2i"):
+    with pytest.raises(UserError, match=r"stages\.alignment\.mixture: no asset produces documents for t2i"):
         tokens_read(small_recipe(), "alignment", [])

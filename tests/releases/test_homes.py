@@ -242,7 +242,7 @@ def test_rebuilt_inputs_do_not_start_a_training_by_themselves(open_project, monk
 
     monkeypatch.setattr(pack_job, "run", corrected)
     assert old.run() == []
-    refusal = r"training/pretrain: would be trained again .* packs/pretrain .* --rebuild training/pretrain\+"
+    refusal = r"training/pretrain: would be trained again .* packs/pretrain; .* --rebuild training/pretrain\+"
     for options in (["--rebuild", "packs/pretrain"], []):
         with pytest.raises(UserError, match=refusal):
             old.run(*options)
@@ -265,7 +265,7 @@ def test_a_copied_source_and_newer_code_do_not_start_a_training(open_project, mo
 
     monkeypatch.setattr(score_job, "run", corrected)
     os.utime("images/03.png")
-    with pytest.raises(UserError, match=r"tokenizer/semantic: would be trained again .* t2i/scored again"):
+    with pytest.raises(UserError, match=r"tokenizer/semantic: would be trained again .* rebuilt t2i/scored"):
         old.run()
 
 

@@ -373,10 +373,14 @@ FAULTS: dict[str, tuple[str, Callable[[Path], object], str]] = {
     ),
     "missing shard": ("unet", _in_shards, "no complete unet/second.safetensors"),
     "edm": ("unet", _other_noise, "unsupported noise scheduler: EDMEulerScheduler"),
-    "inpainting": ("unet", lambda f: change(f, {"unet": {"in_channels": 9}}), "in_channels is 9.* need 4"),
-    "other text": ("unet", lambda f: change(f, {"unet": {"cross_attention_dim": 32}}), "is 32.* need 16"),
+    "inpainting": (
+        "unet",
+        lambda f: change(f, {"unet": {"in_channels": 9}}),
+        "in_channels is 9 instead of 4",
+    ),
+    "other text": ("unet", lambda f: change(f, {"unet": {"cross_attention_dim": 32}}), "is 32 instead of 16"),
     "class labels": ("unet", lambda f: change(f, {"unet": {"num_class_embeds": 3}}), "num_class_embeds"),
-    "control": ("flux", lambda f: change(f, {"transformer": {"in_channels": 32}}), "is 32.* need 16"),
+    "control": ("flux", lambda f: change(f, {"transformer": {"in_channels": 32}}), "is 32 instead of 16"),
     "cut config": ("flux", lambda f: (f / "vae/config.json").write_text("{"), "no readable vae/config.json"),
 }
 

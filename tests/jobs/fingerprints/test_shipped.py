@@ -63,7 +63,7 @@ def test_a_model_and_its_parts_load_by_name(package):
     assert load_transformer("icons/transformer").config.codebook_size == 256
     assert load_text("icons").size == load_text("builtin").size
     assert exported_with("icons/transformer") == read_exported(str(package / "icons"))
-    with pytest.raises(UserError, match="only a part"):
+    with pytest.raises(UserError, match="only part of one"):
         find_exported("icons/joint")
 
 

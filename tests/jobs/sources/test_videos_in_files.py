@@ -88,7 +88,7 @@ def test_clips_in_tars_with_their_metadata(tmp_path: Path) -> None:
         "0.tar#a.mp4", b"A", caption="an a", metadata='{"aesthetic_score":4.5,"duration":null}'
     )
     assert (b.video, b.caption, b.metadata) == (b"B", "a b", None)
-    assert (c.reason, c.detail) == ("no_file", "no video of this key, only json")
+    assert (c.reason, c.detail) == ("no_file", "no video for this key, only json")
     assert (d.video, d.caption_problem) == (b"D", "caption_invalid")
     assert (e.video, e.reason) == (None, "too_many_bytes")
     assert records(source, frozenset({"0.tar#b.mp4"})) == [b]

@@ -39,7 +39,7 @@ def test_each_advice_for_a_stage_is_new_and_can_help():
     keys, last = follow(Shortage("gpu", workers=8))
     assert keys == ["gradient_checkpointing", "zero_stage", "offload_optimizer"]
     assert set(keys) <= HOW_IT_RUNS
-    assert "lower `stages.first.packing.max_tokens`, which trains anew" in last
+    assert "lower `stages.first.packing.max_tokens`, which restarts training" in last
     assert follow(Shortage("gpu", workers=1))[0] == ["gradient_checkpointing", "offload_optimizer"]
     assert follow(Shortage("gpu", workers=8), optimizer="muon")[0] == ["gradient_checkpointing"]
     assert follow(Shortage("host", workers=8), offload_optimizer=True)[0] == ["offload_optimizer"]

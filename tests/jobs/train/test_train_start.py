@@ -189,7 +189,7 @@ def test_what_cannot_be_started_from_is_one_line(make_spec: Any, tmp_path: Path)
         "tiny", text_vocabulary=1026, codebook_size=99, codebook_width=40, end_id=0
     )
     NextScaleTransformer(other).save_pretrained(tmp_path / "other")
-    with pytest.raises(UserError, match=r"other was trained with another image tokenizer"):
+    with pytest.raises(UserError, match=r"other was trained with a different image tokenizer"):
         weights(make_spec, str(tmp_path / "other"))
 
 
