@@ -44,8 +44,8 @@ PICTURES = {"text": 0, "edit": 2, "subject": 2}
 """In a usual document of a family, if not one."""
 READ = {"understanding": 1, "edit": 1, "subject": 1}
 """How many of them are only read, which takes as many positions as `model.context_mode` says."""
-DRAWING = 2 * 2.1 / 3
-"""Drawing a picture over training on it: two forward passes for guidance, at 2.1 times the time of their
+DRAWING = 2 * 2.6 / 3
+"""Drawing a picture over training on it: two forward passes for guidance, at 2.6 times the time of their
 arithmetic (bench/results/generate-cpu.json), against one forward and one backward pass."""
 BYTES_PER_WEIGHT = 4 + 2 * 12
 """Of a training: the model, and two checkpoints with moments."""
