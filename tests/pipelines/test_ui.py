@@ -86,7 +86,7 @@ def test_the_whole_lineage_is_drawn(browser: webdriver.Chrome, server: str, proj
     assets = job_assets(project.recipe)
     groups = dict.fromkeys(["sources", *(asset.group for asset in assets)])
     expanded = ",".join(f"global@global:{group}" for group in groups)
-    browser.set_window_size(3600, 6000)  # what lies outside of the window is not drawn
+    browser.set_window_size(2800, 12000)  # what lies outside of the window is not drawn
     browser.get(f"{server}/dagster/asset-groups?expanded={quote(expanded)}")
     drawn = "return [...document.querySelectorAll('foreignObject')].map(node => node.textContent)"
     names = Counter(["t2i", *(asset.key.rsplit("/", 1)[-1] for asset in assets)])
