@@ -37,8 +37,11 @@ def require_new_folder(out: Path) -> None:
     """Check that a folder can be created there, with its parents, or that one was begun.
 
     Raises:
-        UserError: it already exists, or its parent is not writable.
+        UserError: it already exists, leads through a broken link, or its parent is not writable.
     """
+    for path in (out, *out.parents):
+        if path.is_symlink() and not path.exists():
+            raise UserError("is a broken link", str(path), "Create its target, or choose another --out")
     if out.is_file() or (out.is_dir() and any(out.iterdir()) and not (out / UNFINISHED).is_dir()):
         raise UserError("already exists", str(out), "Choose another --out")
     beginning = next(path for path in out.absolute().parents if path.exists())
