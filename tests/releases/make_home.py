@@ -1,9 +1,10 @@
 """Make the very small home of a release that `test_homes.py` opens.
 
-    python tests/releases/make_home.py 0.1.1 /path/to/that/release/.venv/bin/nextscale
+    PYTHONPATH=tests python tests/releases/make_home.py 0.2.0 /path/to/that/release/.venv/bin/nextscale
 
-The release runs `recipe.yaml`, generates an image, and exports its model if it can. The project is stored as
-`<version>.tar.xz` beside this file. Never make an existing archive again with newer code.
+The release runs `recipe.yaml`, generates an image, and exports its model if it can. Since 0.2.0, it also
+trains a LoRA on that export as a pinned hub model, and fits `folder` to the images, each in its own home. The
+project is stored as `<version>.tar.xz` beside this file. Never make an existing archive again with newer code.
 """
 
 import os
@@ -14,16 +15,19 @@ import sys
 import tarfile
 from fnmatch import fnmatch
 from pathlib import Path
+from tempfile import TemporaryDirectory
 
+import pytest
 import torch
+from old_homes import FITTED, HUB_NAME, PROMPT, TUNED
 from PIL import Image, ImageDraw
+from stand_in_hub import stand_in_hub
 from transformers import Qwen2Config, Qwen2ForCausalLM
 
 HERE = Path(__file__).parent
 PROJECT = Path("/var/tmp/project")
 """Homes store where they were made, so this is the same on every machine."""
 
-PROMPT = "a red circle"
 COLOURS = ("red", "green", "blue", "orange")
 MODIFIED = 1_700_000_000
 """Of all inputs, in whole seconds, which archives keep exactly."""
@@ -56,12 +60,25 @@ def main(version: str, nextscale: str) -> None:
     # Only 0.1.0 could generate with a language model that has far more ids than its text tokenizer.
     write_inputs(2176 if version == "0.1.0" else 1088)
 
-    def call(*arguments: str, check: bool = True) -> None:
-        subprocess.run([nextscale, *arguments, "--home", "home"], cwd=PROJECT, check=check)
+    def call(*arguments: str) -> None:
+        subprocess.run([nextscale, *arguments], cwd=PROJECT, check=True)
 
-    call("run", "--recipe", "recipe.yaml")
-    call("generate", PROMPT, "--n", "1", "-o", "generated.png")
-    call("export", "-o", "exported", check=False)  # 0.1.0 has no such command
+    call("run", "--recipe", "recipe.yaml", "--home", "home")
+    call("generate", PROMPT, "--n", "1", "-o", "generated.png", "--home", "home")
+    if version != "0.1.0":
+        call("export", "-o", "exported", "--home", "home")
+    if not version.startswith("0.1."):
+        with (
+            TemporaryDirectory() as cache,
+            pytest.MonkeyPatch.context() as patch,
+            stand_in_hub(patch, cache) as hub,
+        ):
+            patch.setenv("XDG_CACHE_HOME", cache)
+            hub.push(HUB_NAME, PROJECT / "exported")
+            call("run", *TUNED)
+            call("export", "--lora", "-o", "lora", "--home", "tuned")
+            call("generate", PROMPT, "--model", "lora", "-o", "lora.png")
+        call("run", *FITTED)
     store(version)
 
 

@@ -9,8 +9,27 @@ from pathlib import Path
 
 from nextscale.pipelines.cli.main import app
 
-RELEASES = ("0.1.0", "0.1.1")
+RELEASES = ("0.1.0", "0.1.1", "0.2.0")
 RECIPE = ("--recipe", "recipe.yaml")
+PROMPT = "a red circle"
+
+HUB_NAME = "someone/small"
+TUNED = (
+    "--home=tuned",
+    "--recipe=finetune",
+    f"--set=model.pretrained={HUB_NAME}",
+    "--set=sources.t2i.uri=./images",
+    "--set=replay=null",
+    "--set=stages.finetune={steps: 4, workers: 1, warmup_steps: 1, learning_rate: 1e-2, lora: {rank: 2}}",
+    "--select=training/finetune",
+)
+FITTED = (
+    "--home=fitted",
+    "--recipe=folder",
+    "--set=sources.t2i.uri=./images",
+    "--set=curation.t2i.filters={min_side: 32, min_entropy: 0.1, min_sharpness: 1, max_border: 1, max_frame: 1}",
+    "--select=t2i/captioned",
+)
 
 
 @cache

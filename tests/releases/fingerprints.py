@@ -1,0 +1,42 @@
+"""The fingerprints of the shipped recipes, for the drop `drop` and the hash `input`.
+
+Run this file at a release to record them. Never write an existing record again with newer code.
+"""
+
+import json
+from pathlib import Path
+
+from nextscale import __version__
+from nextscale.assets.graph import job_assets
+from nextscale.assets.partitions import partition_keys
+from nextscale.infra.manifest import digest
+from nextscale.jobs.fingerprints.places import as_compared
+from nextscale.pipelines.project import load_recipe
+from nextscale.pipelines.workspace.home import SHIPPED
+
+
+def record(release):
+    return Path(__file__).with_name(f"fingerprints-{release}.json")
+
+
+def of_sources(recipe):
+    return {f"raw/{name}": digest(as_compared(one))[:16] for name, one in recipe.sources.given().items()}
+
+
+def of_asset(asset, recipe):
+    """The fingerprint of each partition, then the code version that Dagster stores."""
+    inputs = {key: ["input"] for key in asset.inputs}
+    partitions = partition_keys(asset.partitioning, asset.levels, ["drop"])
+    return " ".join(
+        [*(asset.fingerprint(recipe, one, inputs) for one in partitions), asset.code_version(recipe)]
+    )
+
+
+if __name__ == "__main__":
+    recipes = {file.stem: load_recipe(str(file)) for file in sorted(SHIPPED.glob("*.yaml"))}
+    found = {
+        name: of_sources(recipe) | {asset.key: of_asset(asset, recipe) for asset in job_assets(recipe)}
+        for name, recipe in recipes.items()
+    }
+    with record(__version__).open("x", encoding="utf-8") as file:
+        file.write(json.dumps(found, indent=1) + "\n")
