@@ -107,16 +107,31 @@ def python_names(package: Path, also: Iterable[str] = ()) -> Interface:
         package: its folder.
         also: names that count even if their module only imports them, as it does after a move.
     """
-    extensions = griffe.load_extensions(_Unpack())
-    root = griffe.load(
-        package.name, search_paths=[package.parent], try_relative_path=False, extensions=extensions
-    )
+    root = _load(package)
     found = dict(_members(root, root.name))
     for name in sorted(also):
         if name not in found:
             with suppress(KeyError, griffe.AliasResolutionError):
                 found |= _members(root.modules_collection[_forwarded(name)], name)
     return found
+
+
+def offered_names(package: Path, recorded: Interface) -> Interface:
+    """What earlier releases offered, and what the API reference has: `__all__`, with its members.
+
+    Any other name is private, even without an underscore, and so is a new parameter of it.
+    """
+    root, offered = _load(package), dict(recorded)
+    for name in root.exports:
+        offered.update(_members(root[name], f"{root.name}.{name}"))
+    return offered
+
+
+def _load(package: Path) -> Any:
+    extensions = griffe.load_extensions(_Unpack())
+    return griffe.load(
+        package.name, search_paths=[package.parent], try_relative_path=False, extensions=extensions
+    )
 
 
 def _forwarded(name: str) -> str:
@@ -322,10 +337,8 @@ def write_record() -> None:
     """Record the interface of the imported `nextscale`, one name on each line."""
     with tempfile.TemporaryDirectory() as scratch:
         folder = Path(scratch)
-        # Forwards from earlier releases stay on record.
-        earlier = read_record()["python"] if RECORD.exists() else {}
         parts = {
-            "python": python_names(copy_source(folder), earlier),
+            "python": offered_names(copy_source(folder), read_record()["python"]),
             "commands": commands(),
             "recipe": recipe_keys(),
             "dagster": dagster_names(folder),

@@ -1,10 +1,8 @@
-"""Make the very small home of a release that `test_homes.py` opens.
-
-    PYTHONPATH=tests python tests/releases/make_home.py 0.2.0 /path/to/that/release/.venv/bin/nextscale
+"""Make the very small project of a release that `test_homes.py` opens: `make record-release` runs this.
 
 The release runs `recipe.yaml`, generates an image, and exports its model if it can. Since 0.2.0, it also
-trains a LoRA on that export as a pinned hub model, and fits `folder` to the images, each in its own home. The
-project is stored as `<version>.tar.xz` beside this file. Never make an existing archive again with newer code.
+trains a LoRA on that export as a pinned hub model, and fits `folder` to the images, each in its own home.
+The project is stored as `<version>.tar.xz` beside this file. Never make an archive again with newer code.
 """
 
 import os
@@ -24,7 +22,10 @@ from PIL import Image, ImageDraw
 from stand_in_hub import stand_in_hub
 from transformers import Qwen2Config, Qwen2ForCausalLM
 
+from nextscale import __version__
+
 HERE = Path(__file__).parent
+COMMAND = str(Path(sys.executable).with_name("nextscale"))
 PROJECT = Path("/var/tmp/project")
 """Homes store where they were made, so this is the same on every machine."""
 
@@ -56,7 +57,7 @@ def write_inputs(vocabulary: int) -> None:
         os.utime(path, (MODIFIED, MODIFIED))
 
 
-def main(version: str, nextscale: str) -> None:
+def main(version: str = __version__, nextscale: str = COMMAND) -> None:
     # Only 0.1.0 could generate with a language model that has far more ids than its text tokenizer.
     write_inputs(2176 if version == "0.1.0" else 1088)
 

@@ -27,7 +27,8 @@ FITTED = (
     "--home=fitted",
     "--recipe=folder",
     "--set=sources.t2i.uri=./images",
-    "--set=curation.t2i.filters={min_side: 32, min_entropy: 0.1, min_sharpness: 1, max_border: 1, max_frame: 1}",
+    "--set=curation.t2i.filters={min_side: 32, min_entropy: 0.1, min_sharpness: 1, "
+    "max_border: 1, max_frame: 1}",
     "--select=t2i/captioned",
 )
 

@@ -8,12 +8,14 @@ from pathlib import Path
 import pytest
 import yaml
 from pydantic import BaseModel, create_model
+from tests.releases.fingerprints import of_asset, of_sources, record
+from tests.releases.old_homes import RELEASES
 
 from nextscale.assets.graph import job_assets
 from nextscale.assets.home._first_release.fingerprints import BEFORE_IT, LATER_STAGE, OldHome
 from nextscale.assets.home._first_release.settings import settings_of, version_of
 from nextscale.assets.partitions import partition_keys
-from nextscale.infra.manifest import digest, fingerprint
+from nextscale.infra.manifest import fingerprint
 from nextscale.infra.section import Section
 from nextscale.jobs.fingerprints._new_settings import FINGERPRINTED
 from nextscale.jobs.fingerprints.places import as_compared
@@ -22,35 +24,28 @@ from nextscale.jobs.train.settings import Stage
 from nextscale.pipelines.workspace.home import SHIPPED, _as_begun, draft, resume
 
 HERE = Path(__file__).parent
-FIRST, LAST = (json.loads((HERE / f"fingerprints-{one}.json").read_text()) for one in ("0.1.0", "0.1.1"))
-
-
-def names(asset, recipe):
-    """The fingerprint of each partition, then the code version that Dagster stores."""
-    inputs = {key: ["input"] for key in asset.inputs}
-    partitions = partition_keys(asset.partitioning, asset.levels, ["drop"])
-    return " ".join(
-        [*(asset.fingerprint(recipe, one, inputs) for one in partitions), asset.code_version(recipe)]
-    )
+RECORDED = {release: json.loads(record(release).read_text()) for release in RELEASES}
+FIRST, SECOND = RECORDED.pop("0.1.0"), RECORDED["0.1.1"]
+KEPT = [(one, name) for one in RECORDED for name in RECORDED[one] if (one, name) != ("0.1.1", "paper-7b")]
 
 
 def changed(recipe, recorded):
     """The assets whose recorded fingerprints no version of their job gives."""
-    found = {f"raw/{name}": [digest(as_compared(one))[:16]] for name, one in recipe.sources.given().items()}
+    found = {key: [one] for key, one in of_sources(recipe).items()}
     for asset in job_assets(recipe):
         versions = [replace(asset, version=one) for one in (asset.version, *asset.earlier_versions)]
-        found[asset.key] = (names(one, recipe) for one in versions)
+        found[asset.key] = (of_asset(one, recipe) for one in versions)
     return [key for key, value in recorded.items() if value not in found.get(key, ())]
 
 
-@pytest.mark.parametrize("name", sorted(LAST.keys() - {"paper-7b"}))
-def test_shipped_recipes_keep_the_fingerprints_of_the_last_release(name):
-    assert changed(read_recipe(str(SHIPPED / f"{name}.yaml")), LAST[name]) == []
+@pytest.mark.parametrize(("release", "name"), KEPT)
+def test_shipped_recipes_keep_the_fingerprints_of_a_release(release, name):
+    assert changed(read_recipe(str(SHIPPED / f"{name}.yaml")), RECORDED[release][name]) == []
 
 
 def test_a_home_that_began_with_the_papers_recipe_keeps_its_fingerprints(tmp_path):
     """Only a new home searches for copies across drops, encodes only what it uses, and mixes every family."""
-    new = changed(draft(str(tmp_path), "paper-7b").recipe, LAST["paper-7b"])
+    new = changed(draft(str(tmp_path), "paper-7b").recipe, SECOND["paper-7b"])
     assert {"t2i/deduplicated", "raw/text", "packs/sft"} <= set(new)
     then = (
         "curation.t2i.across_drops=false",
@@ -62,7 +57,7 @@ def test_a_home_that_began_with_the_papers_recipe_keeps_its_fingerprints(tmp_pat
     before.keep_recipe()
     assert draft(str(tmp_path), "paper-7b").recipe == before.recipe
     overrides = _as_begun("paper-7b", resume(str(tmp_path)))
-    assert changed(read_recipe(old, overrides), LAST["paper-7b"]) == []
+    assert changed(read_recipe(old, overrides), SECOND["paper-7b"]) == []
 
 
 @pytest.mark.parametrize("own", ["across_drops=true", "selection.min_similarity=0.9"])
@@ -84,8 +79,8 @@ def test_a_new_setting_changes_no_fingerprint_until_it_is_set(monkeypatch):
         stages = {name: later(**dict(stage), z_loss=value) for name, stage in recipe.stages.items()}
         return recipe.model_copy(update={"stages": stages})
 
-    assert changed(with_z_loss(0.0), LAST["folder"]) == []
-    assert changed(with_z_loss(1e-4), LAST["folder"]) == ["training/alignment", "training/pretrain_256"]
+    assert changed(with_z_loss(0.0), SECOND["folder"]) == []
+    assert changed(with_z_loss(1e-4), SECOND["folder"]) == ["training/alignment", "training/pretrain_256"]
 
 
 def test_new_settings_are_left_out_at_any_depth():

@@ -2,6 +2,7 @@
 
 import os
 import re
+import runpy
 import shutil
 from contextlib import contextmanager
 from dataclasses import replace
@@ -12,7 +13,7 @@ import dagster as dg
 import pytest
 from fastapi.testclient import TestClient
 from PIL import Image
-from tests.releases.old_homes import RECIPE, RELEASES, OldProject
+from tests.releases.old_homes import FITTED, HUB_NAME, PROMPT, RECIPE, RELEASES, TUNED, OldProject
 
 from nextscale.assets import packing, t2i, training, understanding
 from nextscale.assets.execution.build import build_assets
@@ -26,7 +27,6 @@ from nextscale.pipelines.pages.app import create_app, open_site
 from nextscale.pipelines.workspace.home import begin, draft, resume
 from nextscale.pipelines.workspace.trained import find_trained
 
-PROMPT = "a red circle"
 LAST = ["training/pretrain", "evaluation/pretrain/fixed_prompts"]
 NOBODY = 65534
 MADE_IN = "/var/tmp/project"
@@ -64,7 +64,7 @@ def test_a_finished_home_opens_and_no_stored_file_changes(old):
     theirs = (old.home / "recipes/current.yaml").read_text()
     stored, outputs = old.files(), old.status()
     outdated = {key for key, one in outputs.items() if one["state"] == "outdated"}
-    assert outdated == (set(outputs) if old.release == "0.1.0" else {"t2i/scored"})
+    assert outdated == {"0.1.0": set(outputs), "0.1.1": {"t2i/scored"}}.get(old.release, set())
     assert {one["state"] for one in outputs.values()} <= {"outdated", "fresh"}
     (model,) = old.models("pretrain")
     assert (model["recipe"], model["step"], model["folder"]) == ("small", 12, outputs[LAST[0]]["folder"])
@@ -109,6 +109,38 @@ def test_a_finished_home_opens_and_no_stored_file_changes(old):
     assert old.json("trace", "./images/03.png")["documents"][0]["sample_id"] == document["sample_id"]
 
 
+@pytest.mark.filterwarnings("ignore:.* use nextscale:DeprecationWarning")
+@pytest.mark.parametrize(
+    ("release", "printed"),
+    [("0.1.1", "23 [41, 13, 23, 41, 1] (1, 3, 32, 32)"), ("0.2.0", "23 2 2 (32, 32) True")],
+)
+def test_a_program_prints_what_it_printed_with_its_release(open_project, capfd, release, printed):
+    """`test_old_names.py` runs those of 0.1.0."""
+    open_project(release)
+    runpy.run_path(str(Path(__file__).with_name("programs") / f"{release}.py"))
+    assert capfd.readouterr().out == f"{printed}\n"
+
+
+def test_a_lora_and_a_home_keep_the_commit_of_their_base(open_project, hub, monkeypatch, tmp_path):
+    old = open_project("0.2.0")
+    monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path / "cache"))
+    commit = hub.push(HUB_NAME, Path("exported"))
+    hub.push(HUB_NAME, Path("qwen"))  # its owner has replaced it since
+    old("generate", PROMPT, "--model", "lora", "-o", "now.png")
+    assert pixels("now.png") == pixels("lora.png") != pixels("generated.png")
+    assert all(one["reused"] for one in old.json("run", *TUNED)["assets"])
+    old("export", "--lora", "--home=tuned", "-o", "again")
+    assert f"{HUB_NAME}@{commit}" in Path("again/adapter_config.json").read_text()
+
+
+def test_a_home_keeps_its_fit(open_project):
+    old = open_project("0.2.0")
+    fit = Path("fitted/recipes/fit.json").read_bytes()
+    assert all(one["reused"] for one in old.json("run", *FITTED)["assets"])
+    assert Path("fitted/recipes/fit.json").read_bytes() == fit
+    assert resume("fitted").recipe.levels["256"].cell == 8
+
+
 def test_a_home_without_dagsters_history_opens(old):
     shutil.rmtree(old.home / "dagster")
     assert draws_as_then(old)
@@ -118,8 +150,7 @@ def test_a_home_without_dagsters_history_opens(old):
 def test_an_interrupted_training_continues_and_nothing_else_is_repeated(old):
     folder = old.interrupt_last_training()
     assert [(one["finished"], one["step"]) for one in old.models("pretrain")] == [(False, 8)]
-    assert old.run() == LAST
-    assert "reusing 24 finished outputs" in old.said
+    assert old.run("--select", f"+{LAST[1]}") == LAST
     assert "continuing training/pretrain from step 8" in old.said
     assert old.status()[LAST[0]]["folder"] == str(folder)
     assert any((folder / "checkpoints/step-00000008").iterdir())

@@ -23,7 +23,11 @@ def require_kept(part, now):
 
 
 def test_python_names_and_signatures(tmp_path):
-    require_kept("python", interface.python_names(interface.copy_source(tmp_path), RELEASE["python"]))
+    now = interface.python_names(interface.copy_source(tmp_path), RELEASE["python"])
+    require_kept("python", now)
+    del now["nextscale.Project.compare"]  # of 0.2.0
+    with pytest.raises(pytest.fail.Exception, match=r"nextscale\.Project\.compare was removed"):
+        require_kept("python", now)
 
 
 def test_commands_and_flags():
@@ -92,6 +96,19 @@ def test_changes_of_source_are_judged(tmp_path, before, after, expected):
     assert before in SOURCE
     (package / "__init__.py").write_text(SOURCE.replace(before, after))
     assert breaks(old, interface.python_names(package, old)) == expected
+
+
+def test_a_new_name_enters_the_record_only_if_the_api_reference_has_it(tmp_path):
+    package = tmp_path / "shop"
+    package.mkdir()
+    (package / "__init__.py").write_text("from shop.art import Options\n__all__ = ['Options']")
+    (package / "art.py").write_text(SOURCE)
+    recorded = interface.python_names(package)
+    (package / "brushes.py").write_text("def clean(): ...")
+    (package / "art.py").write_text(
+        SOURCE.replace("seed=0", "seed=0, device=None") + "    def reset(self): ..."
+    )
+    assert interface.offered_names(package, recorded) == recorded | {"shop.Options.reset": []}
 
 
 def with_status(change):
