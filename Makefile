@@ -6,15 +6,39 @@ STAMP := $(VENV)/.installed
 # A distribution's Python is built with optimisations, pyenv's is not. torch.compile needs its headers.
 SYSTEM_PYTHON := $(patsubst /usr/include/%/Python.h,/usr/bin/%,$(wildcard /usr/include/python3.1[123]/Python.h))
 PYTHON ?= $(or $(lastword $(wildcard $(SYSTEM_PYTHON))),>=3.11,<3.14)
+# Without TORCH, an environment keeps its build of torch: the one last asked for, else the one in torch's version.
+TORCH_TAG := $(patsubst %.dist-info,%,$(word 2,$(subst +, ,$(notdir $(wildcard $(VENV)/lib/*/site-packages/torch-*+*.dist-info)))))
+TORCH_HAD := $(or $(shell cat $(VENV)/.torch 2>/dev/null),$(TORCH_TAG),$(if $(wildcard $(STAMP)),pypi))
+TORCH_BUILD := $(or $(TORCH),$(TORCH_HAD),$(UV_TORCH_BACKEND),pypi)
+unexport UV_TORCH_BACKEND
+# The lock describes PyPI's build. Another has other files of the same versions, and its own CUDA libraries.
+TORCH_PACKAGES := ^(torch|torchvision|triton)==
+CUDA_PACKAGES := ^(cuda-(bindings|toolkit)|nvidia-(cu|nccl|nv))
+INSTALL := uv pip install --python $(BIN)/python --editable '.[dev]' \
+  $(if $(filter pypi,$(TORCH_BUILD)),--constraint requirements.lock,--constraint $(VENV)/constraints.txt --torch-backend $(TORCH_BUILD))
 
-setup: $(STAMP)  ## create a virtual environment with the versions pinned in requirements.lock; TORCH=cpu: without CUDA; PYTHON=path: with that interpreter
+setup: $(STAMP)  ## create a virtual environment with the versions pinned in requirements.lock; TORCH=cpu, cu126 or pypi: with that build of torch; PYTHON=path: with that interpreter
 
 $(STAMP): requirements.lock pyproject.toml
 	@command -v uv >/dev/null || python3 -m pip install --quiet uv
 	test -x $(BIN)/python || uv venv --quiet --allow-existing --python '$(PYTHON)' $(VENV)
-	uv pip install --compile-bytecode --python $(BIN)/python --constraint requirements.lock --editable '.[dev]' \
-	  $(if $(TORCH),--torch-backend $(TORCH))
+	@awk '/^[^ ]/ { skip = /$(CUDA_PACKAGES)/ } /$(TORCH_PACKAGES)/ { sub(/ *\\$$/, ""); print; skip = 1 } !skip' \
+	  requirements.lock > $(VENV)/constraints.txt
+ifneq ($(TORCH_BUILD),$(TORCH_HAD))
+	@$(INSTALL) --quiet --dry-run --reinstall || { echo "TORCH=$(TORCH_BUILD) cannot be installed, so nothing was changed." \
+	  "Check the network, or choose pypi, cpu, cu126, cu130 or cu132: see docs/getting-started.md" >&2; exit 1; }
+	@rm -f $(STAMP)
+	@# uv would keep any build of the right version, and the libraries of CUDA 12 and 13 overwrite each other's files.
+	@uv pip freeze --python $(BIN)/python | awk '/$(TORCH_PACKAGES)|$(CUDA_PACKAGES)/' \
+	  | uv pip uninstall --quiet --python $(BIN)/python --requirements /dev/stdin
+	@echo $(TORCH_BUILD) > $(VENV)/.torch
+endif
+	$(INSTALL) --compile-bytecode
 	@touch $(STAMP)
+
+ifneq ($(TORCH_BUILD),$(TORCH_HAD))
+.PHONY: $(STAMP)
+endif
 
 demo: setup  ## run the whole pipeline, from captioned pictures to a trained model and its samples
 	$(BIN)/nextscale demo --home $(HOME_DIR)
