@@ -6,10 +6,11 @@ that they neither import torch nor initialise CUDA.
 
 from __future__ import annotations
 
+import re
 import socket
 import subprocess
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import cache
 from typing import Any, TypeVar
 
@@ -18,6 +19,7 @@ from pydantic import BaseModel, TypeAdapter
 from nextscale.infra._gpus import may_have_gpu
 from nextscale.infra._transport import Transport, nccl_transport
 from nextscale.infra.errors import UserError
+from nextscale.infra.gpu_setup import Problem, compiler_problem, header_problem, install_advice, why_no_gpu
 
 T = TypeVar("T")
 
@@ -32,6 +34,8 @@ class Gpu(BaseModel, frozen=True):
     name: str
     gib: float
     capability: tuple[int, int]
+    has_kernels: bool = True
+    """Whether the installed torch was built for it. If not, torch lists it, and its first kernel fails."""
 
     @property
     def has_bf16(self) -> bool:
@@ -48,6 +52,10 @@ class Machine(BaseModel):
     gpus: list[Gpu] = []
     transport: Transport | None = None
     """None if it has no GPUs."""
+    gpu_problem: Problem | None = None
+    """Why torch cannot use a card that it has."""
+    compile_problems: list[Problem] = []
+    """What Triton lacks; empty if it has no card."""
 
 
 _GPUS = TypeAdapter(list[Gpu])
@@ -72,14 +80,30 @@ def local_gpus() -> list[Gpu]:
     return _GPUS.validate_json(done.stdout.splitlines()[-1])
 
 
+def gpu_problem(gpus: Sequence[Gpu]) -> Problem | None:
+    """Why torch cannot use a card of this machine, given the `local_gpus`."""
+    for gpu in gpus:
+        if not gpu.has_kernels:
+            what = "torch has no kernels for the {} (compute capability {}.{})"
+            return Problem(what=what.format(gpu.name, *gpu.capability), fix=install_advice(gpu.capability))
+    return None if gpus else why_no_gpu()
+
+
 def this_machine() -> Machine:
     """The machine of this process."""
     from ray._common.utils import get_system_memory
 
     gpus = local_gpus()
-    transport = nccl_transport() if gpus else None
+    problem = gpu_problem(gpus)
     return Machine(
-        address=socket.gethostname(), gib=get_system_memory() / _GIB, gpus=gpus, transport=transport
+        address=socket.gethostname(),
+        gib=get_system_memory() / _GIB,
+        gpus=gpus,
+        transport=nccl_transport() if gpus else None,
+        gpu_problem=problem,
+        compile_problems=list(filter(None, (compiler_problem(), header_problem())))
+        if gpus or problem
+        else [],
     )
 
 
@@ -91,6 +115,8 @@ def this_node() -> Machine:
     [offered] = (one["Resources"].get("GPU", 0) for one in ray.nodes() if one["NodeID"] == node)
     machine = this_machine()
     machine.address, machine.gpus = ray.util.get_node_ip_address(), machine.gpus[: int(offered)]
+    if not offered:
+        machine.gpu_problem, machine.compile_problems = None, []
     return machine
 
 
@@ -120,8 +146,23 @@ def _ask_torch() -> list[Gpu]:
     count = torch.cuda.device_count() if torch.cuda.is_available() else 0
     cards = map(torch.cuda.get_device_properties, range(count))
     return [
-        Gpu(name=one.name, gib=one.total_memory / _GIB, capability=(one.major, one.minor)) for one in cards
+        Gpu(
+            name=one.name,
+            gib=one.total_memory / _GIB,
+            capability=(one.major, one.minor),
+            has_kernels=_is_built_for(one.major, one.minor, torch.cuda.get_arch_list()),
+        )
+        for one in cards
     ]
+
+
+def _is_built_for(major: int, minor: int, architectures: Sequence[str]) -> bool:
+    """`sm_80` runs on later cards of its major version, `compute_80` on all later ones. AMD's always pass."""
+    built = re.findall(r"(sm|compute)_(\d+)(\d)", " ".join(architectures))
+    return not built or any(
+        (int(first), int(second)) <= (major, minor) and (kind == "compute" or int(first) == major)
+        for kind, first, second in built
+    )
 
 
 if __name__ == "__main__":

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import shutil
 from collections.abc import Sequence
 from typing import Any
 
@@ -28,8 +29,8 @@ def check_gpus_of(project: Project, assets: Sequence[JobAsset], but: JobAsset | 
         UserError: a job cannot fit, or a card cannot train.
     """
     assets = [asset for asset in assets if asset.resources.gpus != 0]
-    machines = _machines(project) if assets else []
-    hardware = hardware_of(project.recipe, machines, _is_cluster(project)) if assets else None
+    machines = machines_of(project) if assets else []
+    hardware = hardware_of(project.recipe, machines, is_cluster(project)) if assets else None
     if hardware is None:
         return []
     lines, warnings = [], []
@@ -54,7 +55,7 @@ def fitted_to_gpus(project: Project, asset: JobAsset, spec: JobSpec[Any], report
     """
     if not asset.is_training or asset.resources.gpus == 0:
         return spec
-    hardware = hardware_of(project.recipe, _machines(project), _is_cluster(project))
+    hardware = hardware_of(project.recipe, machines_of(project), is_cluster(project))
     if hardware is None:
         return spec
     settings, lines, _ = fit_job(pinned(project.home, project.recipe), asset.key, spec.settings, hardware)
@@ -63,10 +64,12 @@ def fitted_to_gpus(project: Project, asset: JobAsset, spec: JobSpec[Any], report
     return spec.model_copy(update={"settings": settings})
 
 
-def _machines(project: Project) -> list[Machine]:
-    """Asking takes seconds, which a run on this machine's CPUs should not spend."""
-    return project.launcher.machines(project.home) if _is_cluster(project) or may_have_gpu() else []
+def machines_of(project: Project) -> list[Machine]:
+    """Those that the jobs run on; none if that is one without a GPU, since asking takes seconds."""
+    is_worth_asking = is_cluster(project) or may_have_gpu() or shutil.which("nvidia-smi")
+    return project.launcher.machines(project.home) if is_worth_asking else []
 
 
-def _is_cluster(project: Project) -> bool:
+def is_cluster(project: Project) -> bool:
+    """Whether the jobs may run on other machines than this one."""
     return project.recipe.launcher != "in_process" or bool(os.environ.get("RAY_ADDRESS"))

@@ -18,6 +18,7 @@ from nextscale.assets.execution._models import check_models_of
 from nextscale.assets.execution._old_checks import old_check_results, old_check_specs
 from nextscale.assets.execution._plugins import check_plugins_of, require_named
 from nextscale.assets.execution.at_launch import form, with_given
+from nextscale.assets.execution.gpu_setup import check_gpu_setup_of
 from nextscale.assets.execution.metadata import output_metadata, page_description
 from nextscale.assets.execution.pools import pool_of
 from nextscale.assets.execution.reporter import DagsterReporter
@@ -192,6 +193,8 @@ def _run(place: Place, project: Project, context: dg.AssetExecutionContext) -> t
         keys = context.job_def.asset_layer.selected_asset_keys
         assets = list(dropwhile(lambda one: one.key != asset.key, job_assets(project.recipe)))
         later = [one for one in assets if project.namespace.key(one.key) in keys]
+        for line in check_gpu_setup_of(project, later):
+            report.log(line)
         check_models_of(project, later, runs=True)
         check_plugins_of(project, later)
         # Its own memory is checked below, with the settings that were given at launch.

@@ -79,7 +79,8 @@ class PictureEncoder:
     ) -> None:
         if device == "cuda":
             if not torch.cuda.is_available():
-                raise UserError("there is no CUDA device", "tokens.device", "Set it to cpu, or add a GPU")
+                fix = "Set it to cpu, or see `nextscale doctor` for the reason"
+                raise UserError("torch finds no CUDA device", "tokens.device", fix)
             torch.backends.cudnn.deterministic = True
             torch.backends.cudnn.benchmark = False
         self._runner = runner or Runner(device, section="tokens")

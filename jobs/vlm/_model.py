@@ -72,7 +72,8 @@ class Model:
     def __init__(self, settings: TransformersModel) -> None:
         self._settings = settings
         if settings.device == "cuda" and not torch.cuda.is_available():
-            raise UserError("there is no GPU", "vlm.device", "Set it to auto or cpu")
+            fix = "Set it to auto or cpu, or see `nextscale doctor` for the reason"
+            raise UserError("torch finds no GPU", "vlm.device", fix)
         self._device = "cuda" if settings.device != "cpu" and torch.cuda.is_available() else "cpu"
         self._dtype = torch.float32
         if self._device == "cuda":

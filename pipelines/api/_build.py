@@ -11,6 +11,7 @@ from itertools import chain
 from nextscale.assets.execution._memory import check_gpus_of
 from nextscale.assets.execution._models import check_models_of
 from nextscale.assets.execution._plugins import check_plugins_of
+from nextscale.assets.execution.gpu_setup import check_gpu_setup_of
 from nextscale.assets.execution.sources import report_drops
 from nextscale.assets.graph import families_read, job_assets
 from nextscale.assets.home.locate import Locator, all_places, current_drops
@@ -107,7 +108,9 @@ def _check_variants(workspace: Workspace, runs: Sequence[Run], select: str | Non
 
 
 def _check_needs(project: Project, assets: Sequence[JobAsset]) -> None:
-    """Refuse assets whose models cannot be had, or that do not fit the GPUs."""
+    """Refuse assets whose models cannot be had, or that cannot use the GPUs or do not fit them."""
+    for line in check_gpu_setup_of(project, assets):  # first, as models take minutes to download
+        print(line, file=sys.stderr, flush=True)
     for line in check_models_of(project, assets, runs=True):
         print(f"warning: {line}", file=sys.stderr, flush=True)
     for line in check_gpus_of(project, assets):

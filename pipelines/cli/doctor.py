@@ -7,7 +7,6 @@ import json
 import os
 import platform
 import shutil
-import subprocess
 import sys
 import tempfile
 from collections.abc import Iterator
@@ -52,7 +51,7 @@ def doctor(
     from nextscale.pipelines.api.console import make_console, start_table
     from nextscale.pipelines.cli.up import is_free, next_free
 
-    findings = [*_software(), *_machine(), *_home(home)]
+    findings = [*_software(), *_gpus(), *_machine(), *_home(home)]
     free = is_free(port)
     fix = "" if free else f"nextscale up --port {next_free(port)}"
     findings.append(Finding(f"port {port}", free, False, "free" if free else "in use", fix))
@@ -84,16 +83,31 @@ def _software() -> Iterator[Finding]:
         except importlib.metadata.PackageNotFoundError:
             version = ""
         yield _check(package, bool(version), True, version or "no", "make setup")
-    command = ["nvidia-smi", "--query-gpu=name,memory.total", "--format=csv,noheader"]
-    try:
-        answer = subprocess.run(command, capture_output=True, text=True, timeout=10, check=True).stdout
-    except (OSError, subprocess.SubprocessError):
-        answer = ""
-    cards, fix = answer.strip().splitlines(), "optional: everything also runs on CPUs, only slower"
-    yield _check("cuda", bool(cards), False, "; ".join(cards) or "no", fix)
     chromium = shutil.which("chromium") or shutil.which("chromium-browser") or shutil.which("google-chrome")
     fix = "apt install chromium chromium-driver (only for the browser test)"
     yield _check("chromium", bool(chromium), False, chromium or "no", fix)
+
+
+def _gpus() -> Iterator[Finding]:
+    from nextscale.infra._machines import gpu_problem, local_gpus
+    from nextscale.infra.errors import UserError
+    from nextscale.infra.gpu_setup import Problem, compiler_problem, header_problem
+
+    try:
+        gpus = local_gpus()
+        problem = gpu_problem(gpus)
+    except UserError as error:
+        gpus, problem = [], Problem(what=error.what, fix=error.fix)
+    if problem:
+        yield Finding("cuda", False, False, problem.what, problem.fix)
+    else:
+        cards = "; ".join(f"{gpu.name}, {gpu.gib * 1024:.0f} MiB" for gpu in gpus)
+        yield _check(
+            "cuda", bool(gpus), False, cards or "no", "optional: everything also runs on CPUs, only slower"
+        )
+    for name, lack in {"C compiler": compiler_problem(), "Python.h": header_problem()}.items():
+        fix = f"{lack.fix}; only for training on GPUs" if lack else ""
+        yield Finding(name, not lack, False, lack.what if lack else "yes", fix)
 
 
 def _machine() -> Iterator[Finding]:

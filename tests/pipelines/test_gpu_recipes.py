@@ -253,8 +253,8 @@ def test_a_cluster_without_running_gpus_gets_settings_for_an_h100(project_of, ma
 
 
 @pytest.mark.chaos
-def test_a_run_is_refused_before_anything_is_made(tmp_path, monkeypatch):
-    monkeypatch.setenv("NEXTSCALE_CARD", "12")
+def test_a_run_is_refused_before_anything_is_made(tmp_path, machine):
+    machine(12)
     with pytest.raises(UserError, match=r"training/\w+: needs about"):
         build(draft(str(tmp_path), "demo", ["device=cuda", "model={preset: 7b}"]))
     assert not {"curated", "checkpoints"} & {path.name for path in tmp_path.iterdir()}

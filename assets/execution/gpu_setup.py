@@ -1,0 +1,62 @@
+"""The check of drivers, torch's build and compilers on the machines that some assets will run on."""
+
+from __future__ import annotations
+
+import socket
+from collections.abc import Sequence
+
+from nextscale.assets.execution._memory import is_cluster, machines_of
+from nextscale.assets.home.project import Project
+from nextscale.assets.job_asset import JobAsset
+from nextscale.infra.errors import UserError
+from nextscale.infra.gpu_setup import Problem
+from nextscale.jobs.preflight._memory import refuse
+from nextscale.jobs.recipe import Recipe
+
+
+def check_gpu_setup_of(project: Project, assets: Sequence[JobAsset]) -> list[str]:
+    """Refuse machines on which a job would fail for how they are set up; return warnings about idle GPUs.
+
+    Raises:
+        UserError: names everything that the first such machine lacks.
+    """
+    assets = [asset for asset in assets if asset.resources.gpus != 0]
+    if not assets:
+        return []
+    # A job without workers falls back to the CPU.
+    insists = _names_cuda(project.recipe) and any(
+        asset.resources.gpus and not asset.resources.without_workers for asset in assets
+    )
+    compiles = any(asset.group == "training" for asset in assets)  # the transformer's attention
+    machines, warnings = machines_of(project), []
+    for machine in machines:
+        where = f"node {machine.address}" if is_cluster(project) else machine.address
+        problems = [machine.gpu_problem] if machine.gpu_problem else []
+        if machine.gpus or insists:
+            if problems := problems + (machine.compile_problems if compiles else []):
+                warnings += _refuse(problems, where)
+        elif problems:
+            warnings.append(f"warning: its GPUs stay idle: {_as_error(problems, where)}")
+    # A cluster may start GPUs later; its launcher knows.
+    if insists and not is_cluster(project) and not any(one.gpus or one.gpu_problem for one in machines):
+        fix = "Check NVIDIA's driver and CUDA_VISIBLE_DEVICES, or change each `device: cuda` to cpu"
+        problem = Problem(what="the recipe needs a GPU, but none is visible", fix=fix)
+        warnings += _refuse([problem], socket.gethostname())
+    return warnings
+
+
+def _names_cuda(recipe: Recipe) -> bool:
+    """Whether our own torch must have a GPU. Plug-ins and a VLM's server may bring another torch."""
+    flow = recipe.curation.video.flow
+    sections = (recipe, recipe.tokens, recipe.inference, recipe.vlm, flow)
+    return any(getattr(section, "device", None) == "cuda" for section in sections)
+
+
+def _refuse(problems: Sequence[Problem], where: str) -> list[str]:
+    """Raise them, or return a warning if the user has turned the check off."""
+    refuse(error := _as_error(problems, where))
+    return [f"warning: {error}"]
+
+
+def _as_error(problems: Sequence[Problem], where: str) -> UserError:
+    return UserError("; ".join(one.what for one in problems), where, ". ".join(one.fix for one in problems))

@@ -1,0 +1,122 @@
+"""Why torch cannot use this machine's GPUs, or Triton cannot compile for them. Imports no torch."""
+
+from __future__ import annotations
+
+import importlib.util
+import os
+import re
+import runpy
+import shutil
+import subprocess
+import sys
+import sysconfig
+import tempfile
+from pathlib import Path
+
+from pydantic import BaseModel
+
+LEAST_DRIVER = {12: 525, 13: 580}
+"""NVIDIA's driver for each major version of CUDA; it also runs the later minor versions."""
+
+_TIMEOUT_SECONDS = 60
+
+
+class Problem(BaseModel, frozen=True):
+    """Something that a machine lacks, and how to get it."""
+
+    what: str
+    fix: str
+
+
+def torch_cuda() -> str | None:
+    """The version of CUDA that the installed torch was built for, if any."""
+    spec = importlib.util.find_spec("torch")
+    found = runpy.run_path(str(Path(spec.origin).with_name("version.py"))) if spec and spec.origin else {}
+    return found.get("cuda")
+
+
+def why_no_gpu() -> Problem | None:
+    """Why torch has found no GPU; None if `nvidia-smi` knows none either, or the user hides them all.
+
+    Ask torch first: with NVIDIA's compatibility package, it works with a driver that is too old by number.
+    """
+    if not shutil.which("nvidia-smi") or os.environ.get("CUDA_VISIBLE_DEVICES") in ("", "-1"):
+        return None
+    is_listed, names = _ask_driver("name")
+    if not is_listed:
+        fix = "Reboot if the driver was updated, else reinstall it; start a container with --gpus all"
+        return Problem(what=f"nvidia-smi fails ({names})", fix=fix)
+    if not names:
+        return None
+    # One at a time, since an old driver refuses a whole query for a field that it does not know.
+    driver, capability = (_version(field) for field in ("driver_version", "compute_cap"))
+    cuda, fix = torch_cuda(), install_advice(capability, driver)
+    if cuda is None:
+        return Problem(what=f"torch was built without CUDA, so it cannot use the {names}", fix=fix)
+    if driver and driver[0] < (least := LEAST_DRIVER.get(int(cuda.partition(".")[0]), 0)):
+        what = f"NVIDIA driver {driver[0]} is too old for torch's CUDA {cuda}, which needs {least} or later"
+        return Problem(what=what, fix=fix)
+    fix = "Check CUDA_VISIBLE_DEVICES; `python -c 'import torch; torch.cuda.init()'` prints CUDA's reason"
+    return Problem(what=f"nvidia-smi lists the {names}, but torch finds no GPU", fix=fix)
+
+
+def install_advice(capability: tuple[int, int] | None, driver: tuple[int, int] | None = None) -> str:
+    """How to get a torch for a card and a driver. CUDA 12.6 is built for 5.0 to 9.0, and 13 from 7.5 on."""
+    if capability and capability < (5, 0):
+        return "No build of this torch supports it: exclude it with CUDA_VISIBLE_DEVICES"
+    has = driver[0] if driver else LEAST_DRIVER[13]
+    newer = {major: f"Update the driver to {least} or later" for major, least in LEAST_DRIVER.items()}
+    old_build, new_build = "`make setup TORCH=cu126`", "`make setup TORCH=pypi`"
+    if capability and capability < (7, 5):
+        return f"Run {old_build}" if has >= LEAST_DRIVER[12] else f"{newer[12]}, and run {old_build}"
+    if has >= LEAST_DRIVER[13]:
+        return f"Run {new_build}"
+    if has >= LEAST_DRIVER[12] and not (capability and capability >= (10, 0)):
+        return f"Run {old_build}, or update the driver to {LEAST_DRIVER[13]} or later for the default build"
+    is_default = (torch_cuda() or "").startswith("13.")
+    return newer[13] if is_default else f"{newer[13]}, and run {new_build}"
+
+
+def _ask_driver(field: str) -> tuple[bool, str]:
+    """Whether `nvidia-smi` succeeds, and its first line: the field of the first card, or its complaint."""
+    command = ["nvidia-smi", f"--query-gpu={field}", "--format=csv,noheader"]
+    try:
+        done = subprocess.run(command, capture_output=True, text=True, timeout=_TIMEOUT_SECONDS)
+    except (OSError, subprocess.TimeoutExpired):
+        return False, "no answer"
+    return done.returncode == 0, (done.stdout + done.stderr).strip().partition("\n")[0]
+
+
+def _version(field: str) -> tuple[int, int] | None:
+    found = re.search(r"(\d+)\.(\d+)", _ask_driver(field)[1])
+    return (int(found[1]), int(found[2])) if found else None
+
+
+def compiler_problem() -> Problem | None:
+    """What is wrong with the C compiler that Triton would take: `CC`, else gcc, else clang."""
+    named, install = os.environ.get("CC"), "Install gcc (apt install build-essential)"
+    compiler = shutil.which("gcc") or shutil.which("clang") if named is None else shutil.which(named)
+    if compiler is None and named is not None:
+        fix = "Unset CC, or set it to a C compiler, without arguments"
+        return Problem(what=f"Triton needs a C compiler, but CC={named!r} is no program", fix=fix)
+    if compiler is None:
+        return Problem(what="Triton needs a C compiler, but there is none", fix=f"{install}, or set CC")
+    with tempfile.TemporaryDirectory() as folder:
+        Path(folder, "probe.c").write_text("#include <stdlib.h>\nint probe;\n")
+        command = [os.path.abspath(compiler), "probe.c", "-shared", "-fPIC", "-o", "probe.so"]
+        try:
+            subprocess.run(command, cwd=folder, capture_output=True, timeout=_TIMEOUT_SECONDS, check=True)
+        except (OSError, subprocess.SubprocessError):
+            what = f"Triton needs a C compiler, but {compiler} cannot build a library"
+            return Problem(what=what, fix=f"{install}, or set CC to another")
+    return None
+
+
+def header_problem() -> Problem | None:
+    """Whether the headers of this Python are missing where Triton and the compiler look."""
+    own = sysconfig.get_path("include", "posix_prefix")
+    others = (one for name in ("CPATH", "C_INCLUDE_PATH") for one in os.environ.get(name, "").split(":"))
+    if any(folder and Path(folder, "Python.h").is_file() for folder in (own, *others)):
+        return None
+    fix = f"Install Python's headers (apt install python3.{sys.version_info.minor}-dev)"
+    return Problem(what=f"Triton needs Python.h, which is not in {own}", fix=fix)

@@ -1,0 +1,180 @@
+"""`doctor` and `run` say what keeps a GPU from working. `nvidia-smi` and torch's answers are stand-ins."""
+
+import json
+import os
+import shutil
+import sysconfig
+from types import SimpleNamespace
+
+import pytest
+import torch
+from typer.testing import CliRunner
+
+from nextscale.assets.execution.gpu_setup import check_gpu_setup_of
+from nextscale.assets.graph import job_assets
+from nextscale.assets.home.project import Project
+from nextscale.infra import _machines, gpu_setup
+from nextscale.infra._machines import Gpu, Machine
+from nextscale.infra.errors import UserError
+from nextscale.infra.launch import RayJobsLauncher
+from nextscale.pipelines.api._build import build
+from nextscale.pipelines.cli.main import app
+from nextscale.pipelines.workspace.home import draft
+
+CARD = Gpu(name="RTX 4090", gib=24, capability=(8, 9))
+PASCAL = Gpu(name="GTX 1080", gib=8, capability=(6, 1), has_kernels=False)
+AUTO = ("device=auto", "tokens.device=cpu")
+
+
+@pytest.fixture
+def machine(tmp_path, monkeypatch):
+    """`machine(...)` sets up this one; by default, everything works."""
+    (programs := tmp_path / "bin").mkdir()
+    (tmp_path / "Python.h").touch()
+    monkeypatch.setenv("PATH", str(programs))
+    for name in ("CC", "CPATH", "C_INCLUDE_PATH", "CUDA_VISIBLE_DEVICES", "RAY_ADDRESS"):
+        monkeypatch.delenv(name, raising=False)
+
+    def program(name, script):
+        (programs / name).write_text(f"#!/bin/sh\n{script}\n")
+        (programs / name).chmod(0o755)
+
+    def give(gpus=(CARD,), driver="580.65.06", cc="8.9", cuda="13.0", gcc="exit 0", headers=True, smi=""):
+        answers = f"*driver_version*) echo {driver};; *compute_cap*) echo {cc};; *) echo RTX 4090;;"
+        if driver:
+            program("nvidia-smi", smi or f'case "$1" in {answers} esac')
+        if gcc:
+            program("gcc", gcc)
+        paths = sysconfig.get_paths() | {"include": str(tmp_path if headers else programs)}
+        monkeypatch.setattr(sysconfig, "get_paths", lambda *_, **__: paths)
+        monkeypatch.setattr(_machines, "local_gpus", lambda: list(gpus))
+        monkeypatch.setattr(gpu_setup, "torch_cuda", lambda: cuda)
+
+    return give
+
+
+@pytest.fixture
+def check(tmp_path):
+    def run(*overrides, upto=""):
+        project = Project(draft(str(tmp_path), "one-gpu", list(overrides)).recipe, str(tmp_path))
+        return check_gpu_setup_of(project, [one for one in job_assets(project.recipe) if upto in one.key])
+
+    return run
+
+
+def doctor(home):
+    done = CliRunner().invoke(app, ["doctor", "--json", "--home", str(home)])
+    assert done.exit_code == 0  # everything runs on CPUs
+    rows = (row for row in json.loads(done.stdout) if row["name"] in ("cuda", "C compiler", "Python.h"))
+    return [f"{row['found']}. {row['fix']}" for row in rows if not row["ok"]]
+
+
+@pytest.mark.parametrize(
+    ("setup", "what", "fix"),
+    [
+        ({"gpus": [], "driver": "550.54.15"}, "driver 550 is too old for torch's CUDA 13.0", "TORCH=cu126"),
+        (
+            {"gpus": [], "driver": "470.82", "cc": "unknown"},
+            "driver 470 is too old",
+            "Update the driver to 580",
+        ),
+        ({"gpus": [], "driver": "570.86", "cc": "12.0"}, "driver 570 is too old", "Update the driver to 580"),
+        ({"gpus": [], "cuda": None}, "built without CUDA", "TORCH=pypi"),
+        ({"gpus": [], "cuda": None, "driver": "535.1"}, "built without CUDA", "TORCH=cu126"),
+        ({"gpus": [], "cuda": "12.6", "driver": "535.1"}, "torch finds no GPU", "torch.cuda.init()"),
+        ({"gpus": [], "smi": "echo Driver/library version mismatch; exit 18"}, "version mismatch", "Reboot"),
+        ({"gpus": [PASCAL]}, "no kernels for the GTX 1080", "TORCH=cu126"),
+        ({"gcc": None}, "C compiler, but there is none", "build-essential"),
+        ({"gcc": "exit 1"}, "cannot build a library", "build-essential"),
+        ({"headers": False}, "Python.h", "-dev"),
+    ],
+)
+def test_doctor_and_a_run_name_the_fault_and_its_fix(machine, check, tmp_path, setup, what, fix):
+    machine(**setup)
+    with pytest.raises(UserError) as refusal:
+        check()
+    [row] = doctor(tmp_path)
+    assert all(what in said and fix in said for said in (row, str(refusal.value)))
+
+
+@pytest.mark.parametrize("driver", ["580.65.06", "535.1"])  # the second with NVIDIA's compatibility package
+def test_a_machine_on_which_torch_works_passes(machine, check, tmp_path, driver):
+    machine(driver=driver)
+    assert check() == doctor(tmp_path) == []
+
+
+def test_a_run_names_all_faults_before_it_makes_anything(machine, tmp_path):
+    machine(gpus=[], driver="550.54.15", gcc=None, headers=False)
+    with pytest.raises(UserError, match=r"too old.*C compiler.*Python\.h"):
+        build(draft(str(tmp_path), "folder", ["device=cuda", "sources.t2i={kind: scenes, count: 4}"]))
+    assert not (tmp_path / "curated").exists()
+
+
+@pytest.mark.parametrize("named", ["/no/gcc", "gcc -O2", ""])
+def test_cc_goes_before_gcc_as_in_triton(machine, check, monkeypatch, named):
+    machine()
+    monkeypatch.setenv("CC", named)
+    with pytest.raises(UserError, match=f"CC='{named}' is no program"):
+        check()
+
+
+def test_only_what_would_fail_is_refused(machine, check, monkeypatch):
+    machine(gcc=None)
+    assert check(upto="tokens/") == []
+    with pytest.raises(UserError, match="C compiler"):
+        check(*AUTO)
+    machine(gpus=[], driver="550.1", gcc=None)
+    assert check("device=cpu", "tokens.device=cpu") == check(upto="t2i/") == []
+    for [warning] in (check(*AUTO), check(upto="fixed_prompts")):
+        assert "stay idle" in warning
+    monkeypatch.setenv("CUDA_VISIBLE_DEVICES", "")
+    assert check(*AUTO) == []
+    monkeypatch.setenv("NEXTSCALE_MEMORY_CHECK", "off")
+    assert "needs a GPU" in check()[0]
+
+
+def test_without_a_gpu_only_a_recipe_that_needs_one_is_refused(machine, check):
+    machine(gpus=[], driver=None, gcc=None)
+    assert check(*AUTO) == []
+    with pytest.raises(UserError, match="needs a GPU, but none is visible"):
+        check()
+
+
+def test_on_a_cluster_its_nodes_count_and_not_this_machine(machine, check, monkeypatch):
+    machine(gpus=[], driver="550.1", gcc=None)
+    nodes = [Machine(address="head", gib=8)]
+    monkeypatch.setattr(RayJobsLauncher, "machines", lambda *_: nodes)
+    assert check("launcher=ray_jobs") == []
+    nodes.append(Machine.model_validate_json(_machines.this_machine().model_dump_json()))
+    with pytest.raises(UserError, match=r"^node .*too old"):
+        check("launcher=ray_jobs")
+
+
+@pytest.mark.parametrize(
+    ("built", "runs", "fails"),
+    [
+        (["sm_75", "sm_80", "sm_100a"], [(7, 5), (8, 9), (10, 3)], [(6, 1), (7, 0), (9, 0), (12, 0)]),
+        (["sm_90", "compute_90"], [(12, 0)], [(8, 9)]),
+        (["gfx942"], [(9, 4)], []),
+    ],
+)
+def test_the_cards_that_a_build_has_kernels_for(monkeypatch, built, runs, fails):
+    cards = [SimpleNamespace(name="", total_memory=1, major=one, minor=other) for one, other in runs + fails]
+    for name, value in {"is_available": True, "device_count": len(cards), "get_arch_list": built}.items():
+        monkeypatch.setattr(torch.cuda, name, lambda value=value: value)
+    monkeypatch.setattr(torch.cuda, "get_device_properties", cards.__getitem__)
+    assert [gpu.capability for gpu in _machines._ask_torch() if gpu.has_kernels] == runs
+
+
+def test_the_build_is_that_of_the_real_torch():
+    assert gpu_setup.torch_cuda() == torch.version.cuda
+
+
+@pytest.mark.skipif(not shutil.which("gcc"), reason="needs gcc")
+def test_a_real_compiler_passes_unless_it_lacks_the_c_librarys_headers(tmp_path, monkeypatch):
+    monkeypatch.setenv("CC", shutil.which("gcc"))
+    assert gpu_setup.compiler_problem() is None
+    (tmp_path / "gcc").write_text(f'#!/bin/sh\nexec {os.environ["CC"]} -nostdinc "$@"\n')
+    (tmp_path / "gcc").chmod(0o755)
+    monkeypatch.setenv("CC", str(tmp_path / "gcc"))
+    assert "cannot build" in gpu_setup.compiler_problem().what
