@@ -33,7 +33,8 @@ _DENIED = (
 _CREDENTIALS = {
     "s3": "Check the credentials and the bucket's policy",
     "gs": "Run `gcloud auth application-default login`, or set GOOGLE_APPLICATION_CREDENTIALS",
-    "az": "Set AZURE_STORAGE_CONNECTION_STRING, or AZURE_STORAGE_ACCOUNT_NAME and run `az login`",
+    "az": "Set AZURE_STORAGE_CONNECTION_STRING, or AZURE_STORAGE_ACCOUNT_NAME and run `az login`; "
+    "for a public container, set AZURE_STORAGE_ANON=true",
     "hf": "Accept the dataset's terms on its page, and run `hf auth login` or set HF_TOKEN",
 }
 
@@ -59,7 +60,9 @@ def connect(uri: str, s3_attempts: int) -> tuple[Any, str]:
         # The class that `gcsfs` exports also asks a second, experimental service about each bucket.
         fs = _imported("gcsfs.core", "gcs", uri).GCSFileSystem(token=token)
     elif scheme == "az":
-        fs = _imported("adlfs", "azure", uri).AzureBlobFileSystem()
+        # Left to itself, adlfs 2025.8 is anonymous and ignores `az login`. Later versions read it like this.
+        anon = os.environ.get("AZURE_STORAGE_ANON", "").lower() not in ("", "0", "f", "false")
+        fs = _imported("adlfs", "azure", uri).AzureBlobFileSystem(anon=anon)
     else:
         fix = "Use a local path, s3://bucket/key, gs://bucket/key, az://container/key or hf://datasets/owner/name"
         raise UserError(f"storage {scheme!r} is not supported", uri, fix)

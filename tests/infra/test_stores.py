@@ -1,11 +1,13 @@
 """Each kind of object store, through its real client."""
 
 import sys
+from unittest.mock import Mock
 
 import pytest
 from tests.stand_in_stores import ROOTS, stand_in_stores
 
 from nextscale.infra import storage
+from nextscale.infra._stores import connect
 from nextscale.infra.errors import UserError
 from nextscale.infra.settings import resolve_home
 
@@ -82,6 +84,15 @@ def test_a_missing_package_names_the_extra(monkeypatch):
     monkeypatch.setitem(sys.modules, "adlfs", None)
     with pytest.raises(UserError, match=r"pip install '\.\[azure\]'"):
         storage.list_files("az://a/b")
+
+
+@pytest.mark.parametrize(("variable", "is_anonymous"), [("", False), ("False", False), ("true", True)])
+def test_azure_is_anonymous_only_on_request_whatever_adlfs_defaults_to(monkeypatch, variable, is_anonymous):
+    """No real client: Azure's credentials would ask the cloud's metadata service."""
+    monkeypatch.setitem(sys.modules, "adlfs", adlfs := Mock())
+    monkeypatch.setenv("AZURE_STORAGE_ANON", variable)
+    connect("az://a/b", 1)
+    adlfs.AzureBlobFileSystem.assert_called_once_with(anon=is_anonymous)
 
 
 def test_a_home_is_on_a_disk_or_on_s3():
