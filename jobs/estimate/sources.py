@@ -50,6 +50,8 @@ def survey(recipe: Recipe, family: Family) -> Records:
 
     if family in recipe.expected:
         return recipe.expected[family]
+    if family == "subject" and recipe.sources.subject == "t2i" and "t2i" in recipe.expected:
+        return recipe.expected["t2i"]
     source = recipe.sources.given()[family]
     if plugins := _plugins_of(source):
         fix = f"Say how many records to expect: --set expected.{family}.count=10000"

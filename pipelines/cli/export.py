@@ -4,13 +4,15 @@ from __future__ import annotations
 
 import shutil
 import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Annotated
 
 import typer
 
 from nextscale.infra.errors import UserError
-from nextscale.jobs.fingerprints._shipped import is_shipped_model
+from nextscale.jobs.fingerprints._shipped import is_shipped_model, shipped_models
 from nextscale.pipelines.cli.options import HomeOption
 from nextscale.pipelines.cli.output_file import UNFINISHED, require_new_folder
 
@@ -22,7 +24,10 @@ def export(
         str | None, typer.Option(help="Training stage whose model to export. Default: the last trained one.")
     ] = None,
     model: Annotated[
-        str | None, typer.Option(help="A model of the home as `nextscale models` names it, stale or not.")
+        str | None,
+        typer.Option(
+            help="A model of the home as `nextscale models` names it, stale or not; or a shipped one."
+        ),
     ] = None,
     lora: Annotated[
         bool, typer.Option("--lora", help="Write the LoRA alone, which needs its base. Default: merged.")
@@ -49,7 +54,14 @@ def export(
     if base and not lora:
         raise UserError("applies only with --lora", "--base", "Add --lora, or leave it out")
     require_new_folder(out)
-    was_shipped = is_shipped_model(out.name)
+    if model and is_shipped_model(model):
+        if stage or lora:
+            option = "--stage" if stage else "--lora"
+            raise UserError("applies only to a home, not to a shipped model", option, "Leave it out")
+        with _filling(out) as unfinished:
+            shutil.copytree(shipped_models()[model], unfinished, copy_function=shutil.copyfile)
+        print(out)
+        return
     from nextscale.pipelines.workspace._choose_model import choose_model, home_of
     from nextscale.pipelines.workspace.home import resume
 
@@ -58,7 +70,7 @@ def export(
     from nextscale.jobs._cards.markdown import as_markdown
     from nextscale.jobs.evaluate.model_card import model_card
     from nextscale.jobs.models._lora_export import reduce_to_lora  # loads torch, which takes seconds
-    from nextscale.jobs.models.exported import SETTINGS, write_exported
+    from nextscale.jobs.models.exported import write_exported
     from nextscale.pipelines.cli._export_contents import base_of, described_recipe, factors_of, settings_of
     from nextscale.pipelines.workspace._data_cards import cards_of
 
@@ -79,11 +91,7 @@ def export(
         stored.evaluation("metrics"),
         {path: one.recipe.stage for path, one in data.items()},
     )
-    # An empty folder that is there may be a link, mounted, or the current one, so it is filled, not replaced.
-    target = out.resolve()
-    unfinished = target / UNFINISHED
-    shutil.rmtree(unfinished, ignore_errors=True)
-    try:
+    with _filling(out) as unfinished:
         write_exported(unfinished, settings, card, parts)
         for name, one in data.items():
             (unfinished / name).parent.mkdir(exist_ok=True)
@@ -92,7 +100,22 @@ def export(
                 one.model_dump_json(indent=1), encoding="utf-8"
             )
         if base:
-            reduce_to_lora(unfinished, base, factors, target)
+            reduce_to_lora(unfinished, base, factors, unfinished.parent)
+    print(out)
+
+
+@contextmanager
+def _filling(out: Path) -> Iterator[Path]:
+    """A folder to write an export to, whose files then move into `out`."""
+    from nextscale.jobs.models.exported import SETTINGS
+
+    was_shipped = is_shipped_model(out.name)
+    # An empty folder that is there may be a link, mounted, or the current one, so it is filled, not replaced.
+    target = out.resolve()
+    unfinished = target / UNFINISHED
+    shutil.rmtree(unfinished, ignore_errors=True)
+    try:
+        yield unfinished
     except BaseException:
         shutil.rmtree(unfinished, ignore_errors=True)  # a full disk must not stay full
         raise
@@ -105,4 +128,3 @@ def export(
     unfinished.rmdir()
     if was_shipped and not is_shipped_model(out.name):
         print(f"in this folder, {out.name} now names this export, not the shipped model", file=sys.stderr)
-    print(out)

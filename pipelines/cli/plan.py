@@ -20,6 +20,7 @@ if TYPE_CHECKING:
     from nextscale.jobs.estimate.hours import Cluster, Estimate
     from nextscale.jobs.estimate.rates import Rates
     from nextscale.jobs.estimate.work import Work
+    from nextscale.jobs.recipe import Recipe
     from nextscale.pipelines.workspace.home import Workspace
 
 PAPER_TOKENS = {
@@ -34,6 +35,8 @@ PAPER_TOKENS = {
 PAPER_GPUS, PAPER_SPEED = 1024, 2517.4
 """Section 4, and Table 3: tokens per second and GPU in `pretrain_512`."""
 CORES_PER_GPU = 12
+ASSUMED_IMAGES = 100_000
+"""For a shipped recipe that is given no images."""
 SUMMED = ("cpu_hours", "gpu_hours", "bytes", "seconds", "money")
 _CURATED_BY = {
     **{family: f"curation.{family}" for family in ("understanding", "edit", "thinking")},
@@ -82,23 +85,23 @@ def plan(
 
     Checks the models, lists the sources, reads a few records and times the networks on this machine; nothing
     is built. Actual times from the home are shown beside the estimates. For data you do not have yet, use
-    the recipe's section `expected`. With `variants` or `seeds`, the table is of the first run, and a second
-    one adds what the others do not share with it.
+    the recipe's section `expected`; a shipped recipe without its folder assumes 100,000 images.
+    With `variants` or `seeds`, the table is of the first run, and a second one adds what the others do not
+    share with it.
 
     Examples:
 
     - `nextscale plan --recipe folder --set sources.t2i.uri=./holiday`
-    - `nextscale plan --recipe folder --set expected.t2i.count=1e6 --set sources.subject=null --cpus 64`
+    - `nextscale plan --recipe folder --set expected.t2i.count=1e6 --cpus 64`
     - `nextscale plan --recipe one-gpu --set sources.t2i.uri=./holiday --card RTX-4090`
     - `nextscale plan --recipe paper-7b --gpus 1024 --runs 200 --gpu-price 2 --storage-price 21`
     """
     from rich.console import Console
 
     from nextscale.jobs.estimate._cards import H100, card_named
-    from nextscale.pipelines.workspace._fit import fitted
 
     named = None if card is None else card_named(card, "--card")
-    workspace = fitted(home, recipe, settings, fit)
+    workspace, guesses = _with_images(home, recipe, settings or [], fit)
     with Console(stderr=True).status("listing the sources and timing the networks"):
         from nextscale.jobs.estimate.hours import ASSUMED_TFLOPS, Cluster, estimate
         from nextscale.jobs.estimate.rates import RATES, Rates
@@ -117,7 +120,7 @@ def plan(
         cluster = Cluster(cpus, gpus, tflops or assumed, cpu_price, gpu_price, runs)
         rows, took = [estimate(work, cluster, rates) for work in works], _took(workspace)
         by_run = _estimate_runs(workspace, rows, cluster, rates, memory.hardware if memory else None)
-        warnings = [*unchecked, *_warnings(workspace), *(memory.warnings if memory else ())]
+        warnings = [*unchecked, *_warnings(workspace), *(memory.warnings if memory else ()), *guesses]
     total = {name: sum(getattr(row, name) for row in rows) for name in SUMMED}
     if as_json:
         assets = [asdict(row) | {"took_seconds": took.get(row.asset)} for row in rows]
@@ -147,6 +150,36 @@ def plan(
         _print_paper(rows)
     for line in warnings:
         print(f"warning: {line}")
+
+
+def _with_images(
+    home: str | None, recipe: str | None, settings: list[str], fit: str | None
+) -> tuple[Workspace, list[str]]:
+    """What to plan; if a shipped recipe is given no images, with assumed ones and a warning that says so."""
+    from nextscale.pipelines.workspace._fit import fitted
+
+    workspace = fitted(home, recipe, settings, fit)
+    if not (folder := _missing_example_folder(recipe, workspace.recipe)):
+        return workspace, []
+    warning = (
+        f"there is no {folder}, so this is an estimate for {ASSUMED_IMAGES:,} images. "
+        "For yours: --set sources.t2i.uri=FOLDER, or --set expected.t2i.count=NUMBER"
+    )
+    return fitted(home, recipe, [*settings, f"expected.t2i.count={ASSUMED_IMAGES}"], fit), [warning]
+
+
+def _missing_example_folder(name: str | None, recipe: Recipe) -> str | None:
+    """The images' folder as a shipped recipe writes it, if it is missing. A user's own may be a typo."""
+    from nextscale.infra import storage
+    from nextscale.jobs.recipe import read_recipe
+    from nextscale.pipelines.workspace.home import SHIPPED, shipped_recipes
+
+    folder = getattr(recipe.sources.t2i, "uri", None)
+    if not (folder and name) or name not in shipped_recipes() or "t2i" in recipe.expected:
+        return None
+    example = getattr(read_recipe(str(SHIPPED / f"{name}.yaml")).sources.t2i, "uri", None)
+    is_example = example and os.path.abspath(example) == os.path.abspath(folder)
+    return example if is_example and not storage.is_there(folder) else None
 
 
 def _estimate_runs(

@@ -41,7 +41,8 @@ def find_trained(home: str | None, model: str | None, stage: str | None, step: s
     options = [option for option, value in chosen.items() if value is not None]
     home = home or home_of(model or "")
     if model is not None and not (model_id(model) and is_stored_model(resolve_home(home), model)):
-        if options:
+        # A home is only where names are looked up, so it is a mistake only with a name that it should know.
+        if options := [one for one in options if one != "--home" or model_id(model)]:
             raise UserError(
                 "applies only to a home, not to an exported model",
                 options[0],
