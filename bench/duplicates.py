@@ -1,8 +1,9 @@
 """How the search for copies in earlier drops grows with the data.
 
-    python bench/duplicates.py [hashes] [skewed] [embeddings] [brute-force]
+    python bench/duplicates.py [hashes] [spread] [skewed] [embeddings] [brute-force]
 
 hashes       1, 10 and 100 million random hashes of black images, in drops of 100,000 (12 GB of disk)
+spread       their ratios in three runs of each method: the sizes take turns, or run one after another
 skewed       copies of one image; flat images of many colours, with one hash; hashes that share 32 bits
 embeddings   0.1 and 1 million embeddings of width 768, clustered like SigLIP's, in drops of 10,000
 brute-force  the million hashes, each against all of earlier drops; needs `pip install faiss-cpu`
@@ -59,6 +60,7 @@ def main() -> None:
     os.environ.update(OMP_NUM_THREADS="1", OPENBLAS_NUM_THREADS="1")
     parts: dict[str, Callable[[], Figures]] = {
         "hashes": lambda: growth(with_planted, 10**6, 10**7, 10**8),
+        "spread": lambda: spread(10**6, 10**7, 10**8),
         "skewed": lambda: {
             "one image": growth(partial(skewed, one_image, 10_000), 10**5, 10**6),
             "flat images": growth(partial(skewed, flat_images, 500), 5_000, 50_000),
@@ -136,12 +138,23 @@ def _without(table: pa.Table, rows: list[int]) -> pa.Table:
     return table.filter(~np.isin(np.arange(len(table)), rows))
 
 
-def growth(search: Callable[[Home, int], Figures], *sizes: int) -> Figures:
+def spread(*sizes: int) -> Figures:
+    """`growth` for random hashes, three times with each method, alternating."""
+    runs: dict[str, list[Figures]] = {"taking turns": [], "one after another": []}
+    for _ in range(3):
+        for method, found in runs.items():
+            found.append(growth(with_planted, *sizes, in_turns=method == "taking turns"))
+            print(method, found[-1], flush=True)
+    return runs
+
+
+def growth(search: Callable[[Home, int], Figures], *sizes: int, in_turns: bool = True) -> Figures:
     """The figures of each size, and the ratio of its time to that of the size before."""
-    spawn = get_context("spawn")
-    with spawn.Manager() as shared, ProcessPoolExecutor(len(sizes), spawn, max_tasks_per_child=1) as pool:
-        turns = Turns(shared.Condition(), shared.dict(dict.fromkeys(sizes, 0)))
-        figures = dict(zip(map(str, sizes), pool.map(partial(_measure, search, turns), sizes), strict=True))
+    spawn, figures = get_context("spawn"), Figures()
+    for some in [sizes] if in_turns else [(size,) for size in sizes]:
+        with spawn.Manager() as shared, ProcessPoolExecutor(len(some), spawn, max_tasks_per_child=1) as pool:
+            turns = Turns(shared.Condition(), shared.dict(dict.fromkeys(some, 0)))
+            figures |= zip(map(str, some), pool.map(partial(_measure, search, turns), some), strict=True)
     for smaller, larger in pairwise(figures.values()):
         larger["ratio"] = round(larger["cpu_seconds"] / smaller["cpu_seconds"], 1)
     return figures

@@ -1,4 +1,4 @@
-"""Shared by all benchmarks: timing, and results with the hardware, the versions and the commit."""
+"""Shared by all benchmarks: timing, and results with the hardware, the versions, the commit and the command."""
 
 from __future__ import annotations
 
@@ -6,8 +6,10 @@ import json
 import os
 import platform
 import re
+import shlex
 import statistics
 import subprocess
+import sys
 import time
 from collections.abc import Callable, Mapping
 from importlib.metadata import version
@@ -27,6 +29,7 @@ def write_result(name: str, figures: dict[str, Any], packages: list[str], device
         "hardware": hardware(),
         "versions": {"python": platform.python_version()} | {p: version(p) for p in packages},
         "commit": _commit(),
+        "command": _command(),
         "figures": figures,
     }
     RESULTS.mkdir(exist_ok=True)
@@ -79,6 +82,12 @@ def _commit() -> str:
     commit = _git("rev-parse", "--short=12", "HEAD") or "unknown"
     changed = _git("status", "--porcelain", "--", ":/", ":!results")
     return f"{commit}-dirty" if changed else commit
+
+
+def _command() -> str:
+    """How the script was called, with PATH for paths, which would mean nothing on another machine."""
+    arguments = (re.sub(r"(^|=)\.{0,2}/.*", r"\1PATH", one) for one in sys.argv[1:])
+    return shlex.join(["python", f"bench/{Path(sys.argv[0]).name}", *arguments])
 
 
 def _git(*arguments: str) -> str:

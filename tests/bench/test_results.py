@@ -1,27 +1,63 @@
-"""Every recorded result can be reproduced from a commit, and some page uses it."""
+"""Every recorded result can be reproduced from a commit with a command, and some page uses it."""
 
 import json
 import re
+import shlex
+import subprocess
 from pathlib import Path
+
+import pytest
 
 ROOT = Path(__file__).parents[2]
 
 
-def faults(root):
-    pages = "".join(page.read_text() for page in (root / "docs").rglob("*.md"))
-    for path in sorted((root / "bench/results").glob("*.json")):
-        commit = json.loads(path.read_text())["commit"]
-        if not re.fullmatch("[0-9a-f]+", commit):
-            yield f"{path.name} is of {commit}: commit, then measure again"
-        if f"results/{path.name}" not in pages:
-            yield f"no page links to {path.name}"
+def git(*arguments):
+    return subprocess.run(["git", *arguments], cwd=ROOT, capture_output=True, text=True).stdout.split()
 
 
-def test_results_are_of_a_commit_and_linked():
-    assert list(faults(ROOT)) == []
+@pytest.fixture(scope="module")
+def history():
+    if git("rev-parse", "--is-shallow-repository") != ["false"]:
+        pytest.skip("needs a clone with its whole history")
+    return git("rev-list", "HEAD")
 
 
-def test_a_result_of_uncommitted_code_without_a_link_is_found(tmp_path):
-    (tmp_path / "bench/results").mkdir(parents=True)
-    (tmp_path / "bench/results/a-cpu.json").write_text('{"commit": "0123abcd-dirty"}')
-    assert len(list(faults(tmp_path))) == 2
+def faults(result, history):
+    """A script must have the options of its command, and the lower-case words before them."""
+    if not re.fullmatch("[0-9a-f]{7,}", commit := result["commit"]):
+        yield f"it is of {commit}: commit, then measure again"
+    elif not any(one.startswith(commit) for one in history):
+        yield f"{commit} is no ancestor of this commit"
+    _, script, *arguments = shlex.split(result["command"])
+    if not (ROOT / script).is_file():
+        yield f"there is no {script}"
+        return
+    source, options = (ROOT / script).read_text(), [one for one in arguments if one.startswith("--")]
+    words = arguments[: arguments.index(options[0])] if options else arguments
+    for word in (*filter(str.islower, words), *options):
+        if f'"{word.partition("=")[0]}"' not in source:
+            yield f"{script} does not take {word}"
+
+
+def test_results_name_an_ancestor_and_a_command_and_are_linked(history):
+    pages = "".join(page.read_text() for page in (ROOT / "docs").rglob("*.md"))
+    files = sorted((ROOT / "bench/results").glob("*.json"))
+    found = {path.name: list(faults(json.loads(path.read_text()), history)) for path in files}
+    assert {name: some for name, some in found.items() if some} == {}
+    assert [name for name in found if f"results/{name}" not in pages] == []
+
+
+@pytest.mark.parametrize(
+    ("change", "expected"),
+    [
+        ({}, []),
+        ({"commit": "1d52150-dirty"}, ["it is of 1d52150-dirty: commit, then measure again"]),
+        ({"commit": "0123abcd4567"}, ["0123abcd4567 is no ancestor of this commit"]),
+        ({"command": "python bench/gone.py"}, ["there is no bench/gone.py"]),
+        ({"command": "python bench/findings.py gone"}, ["bench/findings.py does not take gone"]),
+        ({"command": "python bench/findings.py --gone 1"}, ["bench/findings.py does not take --gone"]),
+    ],
+)
+def test_a_result_that_cannot_be_reproduced_is_found(history, change, expected):
+    result = {"commit": history[-1][:12], "command": "python bench/findings.py order --seeds 1"} | change
+    assert list(faults(result, history)) == expected
