@@ -1,4 +1,4 @@
-.PHONY: setup demo ui test chaos gpu-test cluster-test deploy-test image lint docs reference bench lock record-interface
+.PHONY: setup demo ui test chaos gpu-test cluster-test deploy-test image lint docs reference bench lock record-release
 VENV := .venv
 BIN := $(VENV)/bin
 HOME_DIR ?= $(CURDIR)/.nextscale
@@ -46,11 +46,14 @@ demo: setup  ## run the whole pipeline, from captioned pictures to a trained mod
 ui: setup  ## show data, thresholds, trainings and the asset graph in a browser, on localhost only
 	$(BIN)/nextscale up --home $(HOME_DIR)
 
-test: setup
-	PYTHONDONTWRITEBYTECODE= $(BIN)/python -m pytest -q --numprocesses 2 --dist loadfile --no-loadscope-reorder
+PYTEST := PYTHONDONTWRITEBYTECODE= $(BIN)/python -m pytest -q --numprocesses 2 --dist loadfile --no-loadscope-reorder \
+  $(if $(PART),--part $(PART))
 
-chaos: setup  ## test kills, faults and training on several workers; slower than `make test`
-	PYTHONDONTWRITEBYTECODE= $(BIN)/python -m pytest -q -m chaos
+test: setup  ## run the quick tests; PART=name: only that part, see CONTRIBUTING.md
+	$(PYTEST)
+
+chaos: setup  ## test kills, faults and training on several workers; PART=core: those that CI runs
+	$(PYTEST) -m chaos
 
 gpu-test: setup  ## compare your GPU with the CPU, and its speed and memory with the plan; see docs/gpus.md
 	$(BIN)/python bench/gpu_test.py
@@ -82,5 +85,7 @@ lock:  ## update requirements.lock after changing dependencies in pyproject.toml
 	uv pip compile --quiet pyproject.toml --all-extras --universal --python-version 3.11 \
 	  --generate-hashes --no-emit-index-url --no-annotate --no-header --output-file requirements.lock
 
-record-interface: setup  ## at a release: record what later versions must keep; see CONTRIBUTING.md
+record-release: setup  ## at a release: record what later versions must keep; see CONTRIBUTING.md
+	$(BIN)/python tests/releases/fingerprints.py
 	$(BIN)/python tests/releases/interface.py
+	PYTHONPATH=tests $(BIN)/python tests/releases/make_home.py

@@ -21,7 +21,7 @@ import pytest
 import typer
 from hypothesis import settings
 from tests.dagster_databases import close_connections, reuse_databases
-from tests.forked_workers import forked_workers
+from tests.forked_workers import VARIABLE, forked_workers
 from tests.remembered_charts import draft_charts, remember_charts
 from tests.stand_in_hub import Hub, stand_in_hub
 from xdist.scheduler import LoadScopeScheduling
@@ -29,6 +29,18 @@ from xdist.scheduler import LoadScopeScheduling
 TESTS = Path(__file__).parent
 MEMORY, ENOUGH = "/dev/shm", 10 << 30
 FORKS = pytest.StashKey[tuple[str, Callable[[], None]]]()
+
+PARTS = {
+    "tutorials": ("docs/", "examples/"),
+    "commands": ("pipelines/cli/", "pipelines/api/", "releases/"),
+    "workflows": ("pipelines/", "assets/"),
+    "training": ("jobs/train/", "jobs/reinforce/", "jobs/diffusion/", "jobs/estimate/"),
+    "tokens": ("jobs/tokenizer/", "jobs/semantic/", "jobs/extract/", "jobs/pack/", "jobs/test_"),
+    "model": ("model/", "bench/"),
+    "curation": ("jobs/curate/", "jobs/sources/", "jobs/fetch/", "jobs/vlm/"),
+    "rest": ("",),
+}
+"""A test belongs to the first part with a beginning of its path."""
 
 # Test processes share the cores, and too many threads would block each other. Read when torch is imported.
 os.environ.setdefault("OMP_NUM_THREADS", "1")
@@ -102,7 +114,7 @@ def pytest_configure_node(node: Any) -> None:
     if FORKS not in node.config.stash:
         node.config.add_cleanup((stack := ExitStack()).close)
         node.config.stash[FORKS] = stack.enter_context(forked_workers())
-    node.workerinput["ray_python"], _ = node.config.stash[FORKS]
+    node.workerinput["forked_python"], _ = node.config.stash[FORKS]
 
 
 @pytest.hookimpl(optionalhook=True)
@@ -128,16 +140,23 @@ def pytest_collection() -> Generator[None, object, object]:
         gc.enable()
 
 
-def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Run the slowest tests first, so that all test processes finish at about the same time."""
-    longest = ("pipelines", "assets", "releases", "jobs/train", "jobs/tokenizer", "infra", "jobs")
+def pytest_addoption(parser: pytest.Parser) -> None:
+    parser.addoption("--part", choices=["core", *PARTS], help="run only this part of the selected tests")
 
-    def place(item: pytest.Item) -> int:
-        path = item.path.relative_to(TESTS)
-        found = (number for number, name in enumerate(longest) if path.is_relative_to(name))
-        return next(found, len(longest))
 
-    items.sort(key=place)
+def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
+    """Select a part, and start with the slowest, so that all test processes finish at about the same time."""
+    if part := config.option.part:
+        items[:] = [
+            one for one in items if part in (_part(one.path), one.get_closest_marker("core") and "core")
+        ]
+    items.sort(key=lambda one: list(PARTS).index(_part(one.path)))
+
+
+@cache
+def _part(file: Path) -> str:
+    path = file.relative_to(TESTS).as_posix()
+    return next(part for part, beginnings in PARTS.items() if path.startswith(beginnings))
 
 
 @pytest.fixture(autouse=True)
@@ -173,26 +192,24 @@ def _databases_are_closed() -> Iterator[None]:
 
 
 @pytest.fixture(scope="session")
-def ray_python(pytestconfig: pytest.Config) -> Iterator[str]:
-    """The interpreter that Ray must find as `sys.executable`, so that its workers start at once."""
-    if shared := getattr(pytestconfig, "workerinput", {}).get("ray_python"):
-        yield shared
-        return
-    with forked_workers() as (python, wait):
-        wait()
+def forked_python(pytestconfig: pytest.Config) -> Iterator[str]:
+    """An interpreter that starts at once. From here on, the workers of every process do, too."""
+    with ExitStack() as stack:
+        if not (python := getattr(pytestconfig, "workerinput", {}).get("forked_python")):
+            python, wait = stack.enter_context(forked_workers())
+            wait()
+        stack.enter_context(pytest.MonkeyPatch.context()).setenv(VARIABLE, python)
         yield python
 
 
 @pytest.fixture(scope="session")
-def ray_session(ray_python: str) -> Iterator[None]:
+def ray_session(forked_python: str) -> Iterator[None]:
     """One local Ray with two cores for the whole test session."""
     import ray
 
     from nextscale.infra.local_ray import ensure_ray
 
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(sys, "executable", ray_python)
-        ensure_ray()
+    ensure_ray()
     yield
     ray.shutdown()
 

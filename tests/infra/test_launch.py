@@ -56,7 +56,7 @@ class Recorder(SilentReporter):
 
 
 @pytest.fixture(scope="module")
-def ray_jobs(tmp_path_factory: pytest.TempPathFactory, ray_python: str) -> Iterator[str]:
+def ray_jobs(tmp_path_factory: pytest.TempPathFactory, forked_python: str) -> Iterator[str]:
     """The address of the job server of a Ray head of its own, on free ports.
 
     Ray gives a node 30 s to start, which a busy machine may exceed, so it may try three times.
@@ -64,7 +64,7 @@ def ray_jobs(tmp_path_factory: pytest.TempPathFactory, ray_python: str) -> Itera
     for _ in range(3):
         dashboard, *others = _free_ports(5)
         folder = tmp_path_factory.mktemp("ray")
-        head = _start_head(ray_python, folder, dashboard, others)
+        head = _start_head(folder, dashboard, others)
         if _starts(head, folder / "log"):
             break
         _end(head)
@@ -80,9 +80,9 @@ def _ray_folder(dashboard: int) -> str:
     return f"/tmp/nextscale-ray-{dashboard}"
 
 
-def _start_head(python: str, folder: Path, dashboard: int, others: list[int]) -> subprocess.Popen[bytes]:
+def _start_head(folder: Path, dashboard: int, others: list[int]) -> subprocess.Popen[bytes]:
     gcs, agent, agent_grpc, client = others
-    ray = f"import sys; sys.executable = {python!r}; from ray.scripts.scripts import main; main()"
+    ray = "from ray.scripts.scripts import main; main()"
     command = [sys.executable, "-P", "-c", ray, "start", "--head", "--block", f"--port={gcs}"]
     command += [f"--ray-client-server-port={client}"]
     command += [f"--dashboard-port={dashboard}", "--dashboard-host=127.0.0.1", "--node-ip-address=127.0.0.1"]

@@ -9,6 +9,7 @@ import sys
 
 import psutil
 import pytest
+from tests.forked_workers import descendants
 
 MEND = "Start Ray there, or unset RAY_ADDRESS to use only this machine"
 
@@ -31,7 +32,7 @@ def test_it_listens_on_loopback_only(ray_session: None) -> None:
     started = [
         psutil.Process(process.pid) for _, process in ray._private.worker._global_node.live_processes()
     ]
-    owners = {os.getpid(), *(one.pid for process in started for one in (process, *process.children(True)))}
+    owners = {os.getpid(), *(one.pid for process in started for one in (process, *descendants(process.pid)))}
     listening = [one for one in psutil.net_connections() if one.status == "LISTEN" and one.pid in owners]
     assert {one.laddr.ip.removeprefix("::ffff:") for one in listening} == {"127.0.0.1"}, listening
 

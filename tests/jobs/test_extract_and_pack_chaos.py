@@ -9,7 +9,6 @@ import hashlib
 import os
 import random
 import subprocess
-import sys
 import time
 from collections import Counter
 from pathlib import Path
@@ -18,6 +17,7 @@ import psutil
 import pytest
 from s3fs import S3FileSystem
 from tests.flaky_s3 import flaky
+from tests.forked_workers import descendants, warm_python
 from tests.jobs.support import publish_captioned, publish_tokenizer
 
 from nextscale.infra import storage
@@ -32,7 +32,7 @@ pytestmark = pytest.mark.chaos
 
 
 def start(inputs: tuple[str, str], home: str, log: Path) -> subprocess.Popen[bytes]:
-    command = [sys.executable, str(DRIVER), *inputs, home]
+    command = [warm_python(), str(DRIVER), *inputs, home]
     # With PYTHONSAFEPATH, which our commands set, a script does not find its neighbours by itself.
     path = os.pathsep.join([str(DRIVER.parent), *filter(None, [os.environ.get("PYTHONPATH")])])
     with log.open("ab") as stream:
@@ -49,7 +49,7 @@ def victims(driver: subprocess.Popen[bytes]) -> dict[str, list[psutil.Process]]:
     """The living processes of a driver by what they are; raylets and workers leave its process group."""
     found: dict[str, list[psutil.Process]] = {"driver": [], "raylet": [], "worker": []}
     try:
-        family = [psutil.Process(driver.pid), *psutil.Process(driver.pid).children(recursive=True)]
+        family = [psutil.Process(driver.pid), *descendants(driver.pid)]
     except psutil.NoSuchProcess:
         return found
     for process in family:

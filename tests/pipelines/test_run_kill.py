@@ -8,15 +8,17 @@ import os
 import re
 import signal
 import subprocess
-import sys
 import time
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
+from tests.forked_workers import warm_python
 
 RECIPE = Path(__file__).parent / "cli" / "tiny.yaml"
 STEPS = 60
 LONGER = (
+    "sources.t2i.shard_records=10",
     "tokenizer.checkpoint_every=5",
     f"tokenizer.semantic.steps={STEPS}",
     "tokenizer.semantic.checkpoint_every=5",
@@ -24,6 +26,7 @@ LONGER = (
     f"tokenizer.joint.steps={STEPS}",
     f"tokenizer.decoder.steps={STEPS}",
     "stages.pretrain_256.workers=2",
+    "stages.pretrain_256.zero_stage=2",
     "stages.pretrain_256.packs_per_step=2",
     f"stages.pretrain_256.steps={STEPS}",
     "stages.pretrain_256.checkpoint_every=5",
@@ -31,14 +34,37 @@ LONGER = (
 """Trainings long enough to be killed between two checkpoints; the last one runs on two workers."""
 AREAS = ("curated", "tokens", "packs", "checkpoints", "evals")
 
-pytestmark = pytest.mark.chaos
+KILLED = {
+    "t2i/scored": "curated/t2i/scored",
+    "tokenizer/semantic": "checkpoints/tokenizer/semantic",
+    "tokenizer/pixel": "checkpoints/tokenizer/pixel",
+    "tokenizer/joint": "checkpoints/tokenizer/joint",
+    "tokenizer/decoder": "checkpoints/tokenizer/decoder",
+    "evaluation/tokenizer": "evals/tokenizer",
+    "tokens/t2i": "tokens/t2i",
+    "packs/alignment": "packs/alignment",
+    "training/pretrain_256": "checkpoints/pretrain_256",
+}
+"""The stages in which a run is killed, in their order, and their folders."""
+
+NEVER_FINISHING = """
+import sys, threading
+from nextscale.infra.manifest import Output
+from nextscale.pipelines.cli.main import main
+
+held, commit = sys.argv.pop(1), Output.commit
+Output.commit = lambda self, made: threading.Event().wait() if made.asset == held else commit(self, made)
+sys.exit(main())
+"""
+"""`nextscale`, but one stage waits before its manifest, so that a kill cannot come too late."""
+
+pytestmark = [pytest.mark.chaos, pytest.mark.usefixtures("forked_python")]
 
 
-def start(home: Path) -> subprocess.Popen[str]:
-    command = [Path(sys.executable).parent / "nextscale", "run", "--recipe", RECIPE, "--home", home]
-    settings = [part for setting in LONGER for part in ("--set", setting)]
+def start(home: Path, held: str = "") -> subprocess.Popen[str]:
+    command = [warm_python(), "-c", NEVER_FINISHING, held, "run", f"--recipe={RECIPE}", f"--home={home}"]
     return subprocess.Popen(
-        [*map(str, command), *settings],
+        [*command, *(f"--set={setting}" for setting in LONGER)],
         stdout=subprocess.DEVNULL,
         stderr=subprocess.PIPE,
         text=True,
@@ -54,17 +80,16 @@ def finish(home: Path) -> str:
     return told
 
 
-def kill_at(home: Path, line: str) -> None:
-    run = start(home)
-    assert run.stderr is not None
-    reached = any(said.startswith(line) for said in run.stderr)
-    kill(run)
-    assert reached, f"the run ended before {line!r}"
-
-
-def kill(run: subprocess.Popen[str]) -> None:
+def kill_in(home: Path, asset: str) -> str:
+    """Kill a run once a stage has a checkpoint or a finished unit; what was told on the way."""
+    run, folder = start(home, asset), home / KILLED[asset]
+    while not (finished_checkpoints(folder) or any(folder.rglob("units/*.json"))):
+        assert run.poll() is None, run.communicate()[1]
+        time.sleep(0.02)
     os.killpg(run.pid, signal.SIGKILL)
-    run.communicate()
+    _, told = run.communicate()
+    assert not any(folder.rglob("manifest.parquet"))
+    return told
 
 
 def published(home: Path) -> dict[str, str]:
@@ -83,54 +108,31 @@ def undisturbed(tmp_path_factory: pytest.TempPathFactory) -> dict[str, str]:
     return published(home)
 
 
-@pytest.mark.parametrize(
-    "line",
-    [
-        "t2i/scored [t2i-0000]: started",
-        "tokenizer/joint: started",
-        "evaluation/tokenizer: started",
-        "tokens/t2i [t2i-0000|tiny]: started",
-        "training/alignment: started",
-    ],
-)
-def test_a_killed_run_goes_on_to_the_same_bytes(
-    line: str, undisturbed: dict[str, str], tmp_path: Path
+@pytest.mark.core
+def test_a_run_that_is_killed_in_stage_after_stage_resumes_to_the_same_bytes(
+    undisturbed: dict[str, str], tmp_path: Path
 ) -> None:
-    kill_at(tmp_path, line)
-    finish(tmp_path)
+    told, steps, receipts = [], {}, {}
+    for asset, folder in KILLED.items():
+        told.append(kill_in(tmp_path, asset))
+        steps[asset] = max(finished_checkpoints(tmp_path / folder), default=0)
+        receipts |= {path: path.stat().st_mtime_ns for path in (tmp_path / folder).rglob("units/*.json")}
+    told.append(finish(tmp_path))
     assert published(tmp_path) == undisturbed
-
-
-@pytest.mark.parametrize(
-    ("asset", "folder"),
-    [
-        ("tokenizer/semantic", "tokenizer/semantic"),
-        ("tokenizer/pixel", "tokenizer/pixel"),
-        ("tokenizer/joint", "tokenizer/joint"),
-        ("tokenizer/decoder", "tokenizer/decoder"),
-        ("training/pretrain_256", "pretrain_256"),
-    ],
-)
-def test_a_killed_training_goes_on_from_its_last_checkpoint(
-    asset: str, folder: str, undisturbed: dict[str, str], tmp_path: Path
-) -> None:
-    run = start(tmp_path)
-    while not (steps := finished_checkpoints(tmp_path / "checkpoints" / folder)):
-        assert run.poll() is None, "the run ended before a checkpoint"
-        time.sleep(0.01)
-    kill(run)
-    told = finish(tmp_path)
-    seen = [int(step) for step in re.findall(rf"{asset}: (\d+)/{STEPS} steps", told)]
-    assert min(seen) > max(steps) > 0
-    assert published(tmp_path) == undisturbed
+    assert receipts == {path: path.stat().st_mtime_ns for path in receipts}, "a unit was repeated"
+    for (asset, step), afterwards in zip(steps.items(), told[1:], strict=True):
+        seen = [int(one) for one in re.findall(rf"{asset}: (\d+)/{STEPS} steps", afterwards)]
+        assert step in (0, STEPS) or min(seen) > step, f"{asset} did not go on from step {step}"
+    assert any(0 < step < STEPS for step in steps.values())
 
 
 def finished_checkpoints(training: Path) -> list[int]:
     """Steps that a training could go on from."""
     found = []
     for first in training.glob("*/checkpoints/step-*/rank-00000.json"):
-        if len(list(first.parent.glob("rank-*.json"))) == json.loads(first.read_bytes())["processes"]:
-            found.append(int(first.parent.name.removeprefix("step-")))
+        with suppress(FileNotFoundError):  # a newer one has just replaced it
+            if len(list(first.parent.glob("rank-*.json"))) == json.loads(first.read_bytes())["processes"]:
+                found.append(int(first.parent.name.removeprefix("step-")))
     return found
 
 

@@ -13,6 +13,7 @@ from typing import Any
 import dagster as dg
 import psutil
 import pytest
+from tests.forked_workers import descendants
 from tests.pipelines.browser import click, needs_browser, open_browser, sees, text_of, until, webdriver
 from tests.pipelines.test_scheduling import COMMAND, ENDS, REPOSITORY, Served, serve, start_home
 
@@ -115,6 +116,7 @@ def first_step(served: Served, run: str) -> int:
     return next(int(found[1]) for line in lines if (found := re.match(rf"(\d+) of {STEPS} steps", line)))
 
 
+@pytest.mark.core
 def test_a_cancelled_training_stops_and_goes_on_when_it_is_launched_again(
     project: Project, undisturbed: dict[str, bytes], tmp_path: Path
 ) -> None:
@@ -123,7 +125,7 @@ def test_a_cancelled_training_stops_and_goes_on_when_it_is_launched_again(
         run = launch(browser, served, often)
         folder = Path(project.home, "checkpoints/pretrain_256")
         until(lambda: list(folder.glob("*/checkpoints/step-*/rank-00001.json")), lambda: text_of(browser))
-        processes = psutil.Process(served.process_of(run)).children(recursive=True)
+        processes = descendants(served.process_of(run))
         assert any("RayTrainWorker" in " ".join(process.cmdline()) for process in processes)
         (output,) = folder.iterdir()
         running = read_standing(str(output))

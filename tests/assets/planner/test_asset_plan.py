@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import shutil
 import subprocess
-import sys
 import time
 from collections import Counter
 from dataclasses import replace
@@ -14,6 +13,7 @@ import dagster as dg
 import pyarrow.parquet as pq
 import pytest
 from small_project import small_recipe
+from tests.forked_workers import warm_python
 
 from nextscale.assets.execution.build import asset_key, build_assets
 from nextscale.assets.execution.sources import raw_key, report_drops
@@ -258,7 +258,7 @@ def test_a_killed_walk_ends_in_dagster_too_and_goes_on(ray_session: None, tmp_pa
     home = str(tmp_path)
     started = dg.RunsFilter(statuses=[dg.DagsterRunStatus.STARTED])
     with dg.DagsterInstance.from_config(prepare_dagster_home(home)) as instance:
-        command = [sys.executable, "-c", WALK, home, str(Path(__file__).parents[1])]
+        command = [warm_python(), "-c", WALK, home, str(Path(__file__).parents[1])]
         walk = subprocess.Popen(command, cwd=Path(__file__).parents[3])
         while not instance.get_runs(started):
             assert walk.poll() is None

@@ -19,6 +19,7 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
 from PIL import Image
+from tests.forked_workers import descendants
 from tests.jobs.benchmarks import official_files
 from tests.jobs.vlm.server import Body, Message, Reset, Seen, Stall, Status, VlmServer
 
@@ -233,7 +234,7 @@ def run_with_kills(job: str, spec: JobSpec[Any], watched: Path, pattern: str) ->
         while process.poll() is None and (kills == 3 or len(list(watched.glob(pattern))) < goal):
             time.sleep(0.01)
         if not (ended := process.poll() is not None):
-            for one in (process, *process.children(recursive=True)):
+            for one in (process, *descendants(process.pid)):
                 with suppress(psutil.NoSuchProcess):
                     one.kill()
         assert process.wait() == 0 or not ended

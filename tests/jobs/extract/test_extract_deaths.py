@@ -16,6 +16,7 @@ from typing import Any
 
 import pytest
 from ray import cloudpickle
+from tests.forked_workers import warm_python
 from tests.jobs.extract.curated import SETTINGS, document, extract, of_family, picture, publish
 from tests.jobs.support import publish_captioned, publish_tokenizer
 
@@ -193,7 +194,7 @@ def start(spec: JobSpec[Any], folder: Path) -> subprocess.Popen[bytes]:
     path = folder / "spec.json"
     path.write_text(spec.model_dump_json())
     command = [
-        sys.executable,
+        warm_python(),
         "-m",
         "nextscale.jobs.main",
         "--job",

@@ -5,11 +5,11 @@ from __future__ import annotations
 import os
 import signal
 import subprocess
-import sys
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
+from tests.forked_workers import warm_python
 
 from nextscale.infra import alive, storage
 from nextscale.infra.catalogue import Counts
@@ -123,7 +123,7 @@ def test_a_killed_process_blocks_nothing_and_its_whole_files_are_kept(s3_root, d
     (output, files), (other, _) = publish(s3_root, 0), publish(s3_root, 1)
 
     def kill(at):
-        done = subprocess.run([sys.executable, "-c", KILLED, output, at], check=False)
+        done = subprocess.run([warm_python(), "-c", KILLED, output, at], check=False)
         assert done.returncode == -signal.SIGKILL
 
     kill(at="2.safetensors")

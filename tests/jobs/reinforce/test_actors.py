@@ -14,6 +14,7 @@ import numpy as np
 import psutil
 import pytest
 import torch
+from tests.forked_workers import descendants
 from tests.jobs.reinforce.reward_server import Listener
 from tests.model.pretend_cuda import pretend_cuda
 
@@ -91,7 +92,7 @@ def log_ratios(generator: Generator, group: Group, **changes: Any) -> np.ndarray
 def processes(role: str) -> list[psutil.Process]:
     """This test's own processes with a role."""
     found = []
-    for process in psutil.Process().children(recursive=True):
+    for process in descendants():
         with suppress(psutil.Error):
             if " ".join(process.cmdline()).startswith(f"ray::{role}"):
                 found.append(process)

@@ -31,11 +31,10 @@ class RayWasAsked(Exception):  # noqa: N818
 
 
 @pytest.fixture(autouse=True)
-def _without_ray(monkeypatch, ray_python):
+def _without_ray(monkeypatch, forked_python):
     def refuse():
         raise RayWasAsked
 
-    monkeypatch.setattr(sys, "executable", ray_python)
     monkeypatch.setattr(ray, "is_initialized", lambda: False)
     monkeypatch.setattr(units, "ensure_ray", refuse)
     monkeypatch.setattr(units, "_IDLE", units._Idle())

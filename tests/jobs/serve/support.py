@@ -17,6 +17,7 @@ from typing import Any
 
 import psutil
 from PIL import Image
+from tests.forked_workers import descendants
 
 from nextscale.jobs.scenes.truth import Clause, Truth
 from nextscale.jobs.scenes.verify import verify
@@ -60,7 +61,7 @@ def served(*options: str, log: Any = None) -> Iterator[tuple[str, psutil.Process
             while "Ctrl-C" not in lines[-1]:
                 lines.append(next(process.stdout))
             yield f"http://127.0.0.1:{port}", psutil.Process(process.pid), lines
-            children = psutil.Process(process.pid).children(recursive=True)
+            children = descendants(process.pid)
         finally:
             process.send_signal(signal.SIGTERM)
         assert process.wait() == 130

@@ -19,6 +19,7 @@ import openai
 import psutil
 import pytest
 from PIL import Image
+from tests.forked_workers import descendants
 from tests.jobs.serve.support import PROMPT, SEED, Together, about, opened, served, shows
 from tests.pipelines.browser import until
 
@@ -188,7 +189,7 @@ def test_a_shared_server_limits_its_queue_and_outlives_its_replica(tmp_path: Pat
         with ThreadPoolExecutor(24) as threads:
             assert set(threads.map(draw, [key] * 24)) == {200, 503}
         killed = 0
-        for child in process.children(recursive=True):
+        for child in descendants(process.pid):
             with suppress(psutil.NoSuchProcess):
                 if "ServeReplica" in " ".join(child.cmdline()):
                     child.kill()

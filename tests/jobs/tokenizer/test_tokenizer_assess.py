@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import dataclasses
 import subprocess
-import sys
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
 import pytest
 from PIL import Image
+from tests.forked_workers import warm_python
 
 from nextscale.infra.catalogue import Counts
 from nextscale.infra.errors import UserError
@@ -193,7 +193,7 @@ def test_a_killed_run_ends_with_the_same_bytes(make_spec: MakeSpec, tmp_path: Pa
     levels = {"32": TRAIN_LEVEL}
     whole = run(make_spec("whole", levels, pictures=4), SilentReporter())
     spec = make_spec("killed", levels, pictures=4)
-    script = [sys.executable, "-c", SCRIPT, spec.model_dump_json(), "6"]
+    script = [warm_python(), "-c", SCRIPT, spec.model_dump_json(), "6"]
     assert subprocess.run(script).returncode == -9
     assert list(Output(spec.output).receipts()) == ["32-pixel"]
     report = Recorder()

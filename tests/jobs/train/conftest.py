@@ -16,6 +16,7 @@ import numpy as np
 import pyarrow as pa
 import pytest
 import torch
+from tests.forked_workers import warm_python
 
 from nextscale.infra.catalogue import Counts
 from nextscale.infra.job import JobSpec
@@ -184,7 +185,7 @@ def commit_training() -> Any:
 
 def run_two(program: str, folder: Path) -> list[Any]:
     """The last line that each of two processes prints, from JSON; they get their number and a folder."""
-    command, paths = [sys.executable, "-c", program], {"PYTHONPATH": os.pathsep.join(sys.path)}
+    command, paths = [warm_python(), "-c", program], {"PYTHONPATH": os.pathsep.join(sys.path)}
     processes = [
         subprocess.Popen([*command, str(rank), folder], stdout=subprocess.PIPE, env=os.environ | paths)
         for rank in range(2)

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import subprocess
-import sys
 import time
 from collections.abc import Iterator
 from pathlib import Path
@@ -16,9 +15,8 @@ from tests.jobs.train.conftest import job
 
 
 @pytest.fixture
-def cluster(ray_python: str, monkeypatch: pytest.MonkeyPatch) -> Iterator[Cluster]:
+def cluster(forked_python: str) -> Iterator[Cluster]:
     """Two nodes with a core each; a job runs on the first."""
-    monkeypatch.setattr(sys, "executable", ray_python)
     nodes = Cluster(initialize_head=True, head_node_args={"num_cpus": 1})
     nodes.add_node(num_cpus=1)
     yield nodes

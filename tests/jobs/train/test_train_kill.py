@@ -11,6 +11,7 @@ from typing import Any
 
 import psutil
 import pytest
+from tests.forked_workers import descendants
 from tests.infra.test_launch import Recorder, ray_jobs
 from tests.jobs.train.conftest import job
 
@@ -81,7 +82,7 @@ def test_a_cancelled_job_of_a_cluster_ends_its_workers_and_goes_on(
     command = [sys.executable, "-c", LAUNCH, ray_jobs, str(tmp_path / "spec.json")]
     with subprocess.Popen(command, stderr=subprocess.DEVNULL) as launcher:
         wait_for_checkpoint(launcher, cancelled, 10)
-        below = psutil.Process().children(recursive=True)  # the cluster, too
+        below = descendants()  # the cluster, too
         workers = [process for process in below if process.name().startswith("ray::RayTrainWo")]
         assert len(workers) == 2
         launcher.send_signal(signal.SIGINT)

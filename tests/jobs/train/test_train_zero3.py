@@ -9,7 +9,6 @@ from __future__ import annotations
 import json
 import re
 import subprocess
-import sys
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -18,6 +17,7 @@ import pytest
 import torch
 from safetensors.torch import load_file
 from support import commit
+from tests.forked_workers import warm_python
 from torch import Tensor
 
 from nextscale.infra.job import JobSpec
@@ -124,7 +124,7 @@ def make_spec(output: Path, packs: str, previous: str, model: Model = DENSE, **s
 def run_processes(folder: Path, plan: list[tuple[Spec, int | None]]) -> list[list[dict[str, Any]]]:
     """Train in processes of their own; what each of them noted."""
     (folder / "plan.json").write_text(json.dumps([(spec.model_dump(mode="json"), at) for spec, at in plan]))
-    program = [sys.executable, str(Path(__file__).with_name("process.py"))]
+    program = [warm_python(), str(Path(__file__).with_name("process.py"))]
     ranks = range(PROCESSES)
     processes = [subprocess.Popen([*program, str(rank), str(PROCESSES), str(folder)]) for rank in ranks]
     try:

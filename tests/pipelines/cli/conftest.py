@@ -16,14 +16,14 @@ COMMAND = str(Path(sys.executable).with_name("nextscale"))
 
 
 @pytest.fixture
-def nextscale(ray_python: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Run:
+def nextscale(forked_python: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Run:
     """Run `nextscale ARGUMENTS` with its home below the test's folder; return its output and exit code."""
     monkeypatch.setenv("NEXTSCALE_HOME", str(tmp_path / "home"))
     monkeypatch.setenv("OMP_NUM_THREADS", "1")
     monkeypatch.delenv("DAGSTER_HOME", raising=False)
 
     def run(*arguments: str, cwd: Path = tmp_path) -> subprocess.CompletedProcess[str]:
-        command = [ray_python, COMMAND, *arguments]
+        command = [forked_python, COMMAND, *arguments]
         return subprocess.run(command, cwd=cwd, env=dict(os.environ), capture_output=True, text=True)
 
     return run

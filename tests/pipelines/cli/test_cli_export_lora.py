@@ -27,12 +27,6 @@ GRPO = (
 )
 
 
-@pytest.fixture
-def ray_python():
-    """Not a fork of a process that has read Hugging Face's address already."""
-    return sys.executable
-
-
 def test_a_lora_is_exported_alone_and_fine_tuned_further(nextscale, hub, tmp_path, monkeypatch, capsys):
     monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path / "cache"))
     monkeypatch.chdir(tmp_path)

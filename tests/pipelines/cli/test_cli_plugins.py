@@ -197,7 +197,7 @@ def test_failures_name_the_line_and_lose_nothing(folder):
     assert outcomes == {("r", "errored", "plugin_failed"), ("g", "kept", None), ("b", "kept", None)}
 
 
-def test_a_kill_changes_no_byte(folder, ray_python, tmp_path):
+def test_a_kill_changes_no_byte(folder, forked_python, tmp_path):
     hold, reached = tmp_path / "hold", tmp_path / "reached"
     folder.write(
         "import os, random, time\ndef f(images, captions):\n"
@@ -208,7 +208,7 @@ def test_a_kill_changes_no_byte(folder, ray_python, tmp_path):
     start = ["--recipe", "finetune", "--select", "t2i/filtered", "--set", "sources.t2i.shard_records=4"]
     start += ["--set", f"{BLUE}={{target: 'mine.py:f', max: 0.5, batch_size: 3, workers: 1}}"]
     hold.touch()
-    command = [ray_python, str(Path(sys.executable).with_name("nextscale")), "run", *start]
+    command = [forked_python, str(Path(sys.executable).with_name("nextscale")), "run", *start]
     with subprocess.Popen(
         command, cwd=folder.path, stdout=subprocess.DEVNULL, start_new_session=True
     ) as first:

@@ -13,6 +13,7 @@ from pathlib import Path
 import httpx
 import psutil
 import pytest
+from tests.forked_workers import VARIABLE
 
 from nextscale.pipelines.cli.up import next_free
 
@@ -77,9 +78,9 @@ def watched(*command, **options):
 
 @pytest.fixture
 def command(tmp_path):
-    """Starts a command with Ray's defaults: other tests turn off its metrics, and with them a port."""
+    """Starts a command with Ray's defaults and no forks: other tests turn off its metrics and their port."""
     (tmp_path / "recipe.yaml").write_text(RECIPE)
-    ours = ("RAY_", "REPORTER_", "DAGSTER_HOME")
+    ours = ("RAY_", "REPORTER_", "DAGSTER_HOME", VARIABLE)
     environment = {name: value for name, value in os.environ.items() if not name.startswith(ours)}
     environment["NEXTSCALE_HOME"] = str(tmp_path / "home")
     return lambda *arguments: watched(COMMAND, *arguments, cwd=tmp_path, env=environment)

@@ -93,9 +93,9 @@ def call_in(home: Path, *arguments: str) -> CompletedProcess[str]:
 
 
 @pytest.fixture(scope="module")
-def run_in(ray_python: str) -> RunIn:
+def run_in(forked_python: str) -> RunIn:
     """The command in a process of its own, as people run it."""
-    return partial(_run_in, ray_python)
+    return partial(_run_in, forked_python)
 
 
 def _run_in(python: str, home: Path, *arguments: str) -> CompletedProcess[str]:

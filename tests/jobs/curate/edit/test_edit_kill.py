@@ -3,13 +3,13 @@
 import os
 import signal
 import subprocess
-import sys
 import time
 from collections.abc import Callable
 from pathlib import Path
 
 import pytest
 from curate.edit.conftest import publish_raw, stages
+from tests.forked_workers import warm_python
 
 from nextscale.infra.job import JobSpec
 from nextscale.infra.storage import list_files
@@ -35,7 +35,7 @@ def start(raw: str, output: Path) -> subprocess.Popen[bytes]:
         output=str(output),
         settings=stages(SOURCE, EditCuration())["scored"][2],
     )
-    return subprocess.Popen([sys.executable, "-c", SCRIPT, spec.model_dump_json()], start_new_session=True)
+    return subprocess.Popen([warm_python(), "-c", SCRIPT, spec.model_dump_json()], start_new_session=True)
 
 
 @pytest.mark.chaos

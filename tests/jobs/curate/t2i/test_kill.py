@@ -3,13 +3,13 @@
 import os
 import signal
 import subprocess
-import sys
 import time
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
 import pytest
+from tests.forked_workers import warm_python
 from vlm.server import Answer, Seen, VlmServer
 
 from nextscale.infra.job import JobSpec
@@ -34,7 +34,7 @@ ReadAll = Callable[[str], dict[str, bytes]]
 
 def start(job: str, spec: JobSpec[Any], output: Path) -> subprocess.Popen[bytes]:
     told = spec.model_copy(update={"output": str(output)}).model_dump_json()
-    return subprocess.Popen([sys.executable, "-c", SCRIPT, job, told], start_new_session=True)
+    return subprocess.Popen([warm_python(), "-c", SCRIPT, job, told], start_new_session=True)
 
 
 def kill_in_the_middle(job: str, spec: JobSpec[Any], output: Path, units: int) -> None:
