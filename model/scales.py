@@ -10,6 +10,7 @@ import math
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from fractions import Fraction
+from functools import cache
 from itertools import pairwise
 from typing import Literal
 
@@ -90,6 +91,7 @@ def _grid(final: Grid, step: int) -> Grid:
     return (round(Fraction(final[0] * step, last)), round(Fraction(final[1] * step, last)))
 
 
+@cache
 def table14(scales: int, cell: int = 16) -> tuple[ScaleSchedule, ...]:
     """The rows of Table 14, cut to their first `scales` scales (12: 256-level, 16: 512, 18: 1024).
 

@@ -57,6 +57,8 @@ CHEAPER = {
     # glibc would return the memory of freed tensors to the system, and fetch it again page by page.
     "MALLOC_MMAP_THRESHOLD_": str(32 << 20),
     "MALLOC_TRIM_THRESHOLD_": str(256 << 20),
+    # Page faults are slow in a virtual machine, and huge pages need far fewer.
+    "GLIBC_TUNABLES": "glibc.malloc.hugetlb=1",
     # Nobody reads Ray's metrics and reports here, and making them keeps an idle Ray busy.
     "RAY_enable_metrics_collection": "false",
     "RAY_event_stats": "false",

@@ -5,13 +5,13 @@ from __future__ import annotations
 import json
 import shutil
 import subprocess
+import sys
 import time
 from collections.abc import Iterator
 from pathlib import Path
 from tempfile import mkdtemp
 
 import pytest
-from tests.forked_workers import warm_python
 from tests.pipelines.cli.test_cli_read_only import only_reading
 
 from nextscale.infra import storage
@@ -61,7 +61,7 @@ def reaches(output: str, step: int) -> Standing:
 
 
 def test_a_killed_training_is_dead_at_once_and_stands_at_its_last_whole_checkpoint(output: str) -> None:
-    with subprocess.Popen([warm_python(), "-c", TRAIN, output]) as process:
+    with subprocess.Popen([sys.executable, "-c", TRAIN, output]) as process:
         assert reaches(output, 6) == Standing(True, 6, 10, None)
         with only_reading(Path(output)):
             assert read_standing(output) == Standing(True, 6, 10, None)
