@@ -109,7 +109,9 @@ def _check_variants(workspace: Workspace, runs: Sequence[Run], select: str | Non
 
 def _check_needs(project: Project, assets: Sequence[JobAsset]) -> None:
     """Refuse assets whose models cannot be had, or that cannot use the GPUs or do not fit them."""
-    for line in check_gpu_setup_of(project, assets):  # first, as models take minutes to download
+    if assets:  # or a cluster without GPUs would be advised on their memory before it is refused
+        project.launcher.require_ready(project.home, any(asset.resources.gpus for asset in assets))
+    for line in check_gpu_setup_of(project, assets):  # early, as models take minutes to download
         print(line, file=sys.stderr, flush=True)
     for line in check_models_of(project, assets, runs=True):
         print(f"warning: {line}", file=sys.stderr, flush=True)
