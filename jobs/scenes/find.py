@@ -28,6 +28,7 @@ from nextscale.jobs.scenes.draw import place
 from nextscale.jobs.scenes.world import BACKGROUNDS, COLORS, KINDS, SIZES, nearest_color
 
 Array = npt.NDArray[np.float32]
+Pixels = npt.NDArray[np.uint8]
 Mask = npt.NDArray[np.bool_]
 
 SIDE = 128
@@ -80,36 +81,53 @@ class Found:
 def find_shapes(image: Image.Image) -> Found:
     """Find the background and the shapes of a square picture of any size."""
     resized = image.convert("RGB").resize((SIDE, SIDE), Image.Resampling.BICUBIC)
-    pixels_HW3 = np.asarray(cv2.medianBlur(np.asarray(resized), 3), np.float32)  # without outlier pixels
-    background, ground_3 = _find_background(pixels_HW3)
-    distance_HW = np.sqrt(((pixels_HW3 - ground_3) ** 2) @ np.ones(3, np.float32))
+    pixels_HW3 = np.asarray(cv2.medianBlur(np.asarray(resized), 3), np.uint8)  # without outlier pixels
+    planes_3N = pixels_HW3.reshape(-1, 3).T.astype(np.float32, order="C")  # numpy is slow along short rows
+    background, ground_3 = _find_background(pixels_HW3, planes_3N)
+    away_3N = planes_3N - ground_3[:, None]
+    distance_HW = np.sqrt((away_3N * away_3N).sum(axis=0)).reshape(SIDE, SIDE)
     # A shape is a connected region that differs from the background, and differs clearly in some pixels.
     differs_HW = (distance_HW > _SOME_CONTRAST).astype(np.uint8)
     count, labels_HW = cv2.connectedComponents(differs_HW, connectivity=4)
     clear_pixels = np.bincount(labels_HW[distance_HW > _CLEAR_CONTRAST], minlength=count)
     shapes = [number for number in range(1, count) if clear_pixels[number] >= _MIN_AREA]
-    return Found(background, tuple(_look_at(pixels_HW3, ground_3, labels_HW == n) for n in shapes))
+    return Found(background, tuple(_look_at(pixels_HW3, away_3N, ground_3, labels_HW == n) for n in shapes))
 
 
-def _find_background(pixels_HW3: Array) -> tuple[str, Array]:
+def _find_background(pixels_HW3: Pixels, planes_3N: Array) -> tuple[str, Array]:
     """The background's name, and its actual colour in this picture."""
-    names = list(BACKGROUNDS)
     palette_P3 = np.array([*BACKGROUNDS.values(), *COLORS.values()], np.float32)
     # |pixel - color|^2 is smallest where pixel . color - |color|^2 / 2 is largest, which takes one product.
-    nearest_HW = (pixels_HW3 @ palette_P3.T - (palette_P3**2).sum(axis=1) / 2).argmax(axis=-1)
-    best = int(np.bincount(nearest_HW.ravel(), minlength=len(palette_P3))[: len(names)].argmax())
-    members_N3 = pixels_HW3[nearest_HW == best]
-    ground_3 = np.median(members_N3, axis=0) if len(members_N3) else palette_P3[best]
-    return names[best], ground_3.astype(np.float32)
+    nearness_PN = palette_P3 @ planes_3N
+    nearness_PN -= (palette_P3**2).sum(axis=1, keepdims=True) / 2
+    nearest_N = nearness_PN.max(axis=0)
+    members: dict[str, Mask] = {}
+    taken_N = np.zeros(len(nearest_N), np.bool_)  # a pixel between two backgrounds counts for the first
+    for name, nearness_N in zip(BACKGROUNDS, nearness_PN, strict=False):
+        members[name] = (nearness_N == nearest_N) & ~taken_N
+        taken_N |= members[name]
+    best = max(members, key=lambda name: np.count_nonzero(members[name]))
+    if not members[best].any():
+        return best, np.array(BACKGROUNDS[best], np.float32)
+    return best, _median(pixels_HW3, members[best].reshape(SIDE, SIDE))
 
 
-def _look_at(pixels_HW3: Array, ground_3: Array, mask_HW: Mask) -> Region:
-    """Name the colour, size and kind of one region."""
+def _median(pixels_HW3: Pixels, mask_HW: Mask) -> Array:
+    """The median of each channel over at least one pixel; counting is faster than sorting."""
+    chosen_HW, count = mask_HW.astype(np.uint8), np.count_nonzero(mask_HW)
+    counts = (cv2.calcHist([pixels_HW3], [channel], chosen_HW, [256], [0, 256]) for channel in range(3))
+    middles = [one.cumsum().searchsorted([(count - 1) // 2, count // 2], side="right") for one in counts]
+    return np.array([(low + high) / 2 for low, high in middles], np.float32)
+
+
+def _look_at(pixels_HW3: Pixels, away_3N: Array, ground_3: Array, mask_HW: Mask) -> Region:
+    """Name the colour, size and kind of one region; `away_3N` is each pixel minus the background."""
     # The colour is the median of the innermost quarter, away from the soft edge.
-    depth_HW = cv2.distanceTransform(np.pad(mask_HW.astype(np.uint8), 1), cv2.DIST_L2, 3)[1:-1, 1:-1]
+    padded_HW = cv2.copyMakeBorder(mask_HW.astype(np.uint8), 1, 1, 1, 1, cv2.BORDER_CONSTANT)
+    depth_HW = cv2.distanceTransform(padded_HW, cv2.DIST_L2, 3)[1:-1, 1:-1]
     deep_HW = depth_HW >= np.quantile(depth_HW[mask_HW], 0.75)
-    color_3 = np.asarray(np.median(pixels_HW3[deep_HW & mask_HW], axis=0), np.float32)
-    cover_HW = _cover(pixels_HW3, ground_3, color_3, mask_HW)
+    color_3 = _median(pixels_HW3, deep_HW & mask_HW)
+    cover_HW = _cover(away_3N, color_3 - ground_3, mask_HW)
     kinds, patches_OP, side_O = _outlines()
     likeness_O = patches_OP @ _patch(cover_HW)
     best = int(likeness_O.argmax())
@@ -129,13 +147,12 @@ def _look_at(pixels_HW3: Array, ground_3: Array, mask_HW: Mask) -> Region:
     )
 
 
-def _cover(pixels_HW3: Array, ground_3: Array, color_3: Array, mask_HW: Mask) -> Array:
+def _cover(away_3N: Array, towards_3: Array, mask_HW: Mask) -> Array:
     """The cover in and just around a region, from 0 on the background to 1 on the shape."""
-    towards_3 = color_3 - ground_3
     length_squared = towards_3 @ towards_3
     if length_squared < 1:  # specks scattered around the background's colour have no direction
         return mask_HW.astype(np.float32)
-    share_HW = (pixels_HW3 - ground_3) @ towards_3 / length_squared
+    share_HW = (towards_3 @ away_3N / length_squared).reshape(SIDE, SIDE)
     around_HW = cv2.dilate(mask_HW.astype(np.uint8), np.ones((9, 9), np.uint8))
     return np.asarray(share_HW.clip(0, 1) * around_HW, np.float32)
 

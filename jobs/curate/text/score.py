@@ -9,6 +9,7 @@ from __future__ import annotations
 import hashlib
 import json
 from collections import Counter
+from functools import cache
 from itertools import pairwise
 from typing import Any, Final
 
@@ -164,7 +165,13 @@ def measure_text(text: str) -> dict[str, Any]:
 def read_signature(data: bytes) -> MinHash:
     """Restore the MinHash of a signature."""
     values = np.frombuffer(data, "<u4").astype(np.uint32)
-    return MinHash(PERMUTATIONS, hashvalues=values, scheme=_SCHEME)
+    return MinHash(PERMUTATIONS, hashvalues=values, permutations=_permutations(), scheme=_SCHEME)
+
+
+@cache
+def _permutations() -> Any:
+    """Those that every MinHash would draw anew, which takes as long as hashing a short text."""
+    return MinHash(PERMUTATIONS, scheme=_SCHEME).permutations
 
 
 def _top_phrase(found: list[str], characters: int) -> float:
@@ -181,7 +188,7 @@ def _signature(found: list[str]) -> bytes:
     """The signature of the set of runs of SHINGLE_WORDS words, folded and without surrounding punctuation."""
     plain = [fold(word).strip(_PUNCTUATION) for word in found]
     runs = {" ".join(plain[n : n + SHINGLE_WORDS]) for n in range(max(1, len(plain) - SHINGLE_WORDS + 1))}
-    hashes = MinHash(PERMUTATIONS, scheme=_SCHEME)
+    hashes = MinHash(PERMUTATIONS, permutations=_permutations(), scheme=_SCHEME)
     hashes.update_batch([run.encode() for run in sorted(runs)])
     values: bytes = hashes.hashvalues.astype("<u4").tobytes()
     return values
