@@ -106,7 +106,8 @@ def test_even_noise_stays_small() -> None:
 
 def test_marks_say_which_samples_are_right() -> None:
     def colors(passed: bool | None) -> set[tuple[int, ...]]:
-        return {color for _, color in sample_sheet(_rows(0, passed)).getcolors(1 << 24)}
+        drawn = sample_sheet(_rows(0, passed))
+        return {color for _, color in drawn.getcolors(drawn.width * drawn.height)}
 
     green, red = (tuple(bytes.fromhex(color[1:])) for color in (GREEN, RED))
     assert green in colors(True) - colors(None)

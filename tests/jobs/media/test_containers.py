@@ -67,7 +67,7 @@ def test_a_png_with_odd_chunks(name: str) -> None:
 
 
 def test_a_text_that_would_fill_the_memory_is_not_inflated() -> None:
-    bomb = zlib.compress(bytes(200_000_000), 9)
+    bomb = zlib.compress(bytes(100_000_000), 9)
     data = PNG[:33] + chunk(b"zTXt", b"bomb\0\0" + bomb) + chunk(b"iCCP", b"bomb\0\0" + bomb) + PNG[33:]
     tracemalloc.start()
     assert_whole(data, PNG)

@@ -268,7 +268,8 @@ class Counted(io.BytesIO):
 @pytest.mark.parametrize("kind", [*(kind for kind in FORMATS if kind != "fragmented mp4"), "hevc"])
 def test_of_a_long_video_only_the_stretch_is_read(kind: str) -> None:
     """Otherwise, each of its clips would take as long as the whole video. Fragments are all looked at."""
-    how = FORMATS.get(kind, {"codec": "libx265", "options": {"x265-params": "log-level=none"}})
+    quick = {"x265-params": "log-level=none", "preset": "ultrafast"}
+    how = FORMATS.get(kind, {"codec": "libx265", "options": quick})
     noise = np.random.default_rng(0).integers(0, 256, (40, 64, 96, 3), np.uint8)
     data = make_video([*noise] * 10, **how)  # type: ignore[arg-type]
     for start in (10.0, 10.2, 10.4):

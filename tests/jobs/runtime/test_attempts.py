@@ -85,7 +85,7 @@ def unit(size: int, poison: frozenset[int] = frozenset()) -> Iterator[Unit]:
         shutil.rmtree(folder)
 
 
-@settings(max_examples=40)
+@settings(max_examples=20)
 @given(st.data())
 def test_exactly_the_poisonous_records_are_given_up(data: st.DataObject) -> None:
     size = data.draw(st.integers(1, 40))

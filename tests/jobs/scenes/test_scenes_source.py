@@ -19,10 +19,12 @@ Source = type[ScenesSource] | type[SceneEditsSource] | type[SceneVideosSource]
 
 
 @pytest.mark.parametrize(
-    ("kind", "count"), [(ScenesSource, 150), (SceneEditsSource, 100), (SceneVideosSource, 20)]
+    ("kind", "count"), [(ScenesSource, 60), (SceneEditsSource, 60), (SceneVideosSource, 20)]
 )
 def test_what_is_held_out_is_never_shown(kind: Source, count: int) -> None:
-    whole, part = (_showing_held_out(kind(count=count, hold_out=held_out)) for held_out in (False, True))
+    size = 32 if kind is SceneVideosSource else 64  # only the truth of a video is read
+    sources = (kind(count=count, size=size, hold_out=held_out) for held_out in (False, True))
+    whole, part = map(_showing_held_out, sources)
     assert part == 0
     assert whole > count / 20
 

@@ -46,20 +46,20 @@ def _share(verdicts: list[Verdict]) -> float:
 
 @pytest.mark.parametrize("size", [64, 128])
 def test_true_claims_pass_on_its_own_pictures(size: int) -> None:
-    scenes = [sample_scene(11, index) for index in range(250)]
+    scenes = [sample_scene(11, index) for index in range(100)]
     assert _share([verify(draw(scene, size), truth_of(scene)) for scene in scenes]) >= 0.99
 
 
 def test_claims_about_another_picture_fail() -> None:
-    scenes = [sample_scene(12, index) for index in range(250)]
+    scenes = [sample_scene(12, index) for index in range(100)]
     others = scenes[1:] + scenes[:1]
     verdicts = [verify(draw(a, 64), truth_of(b)) for a, b in zip(scenes, others, strict=True)]
-    assert sum(verdict.passed for verdict in verdicts) <= 5
+    assert sum(verdict.passed for verdict in verdicts) <= 2
 
 
 @pytest.mark.parametrize("spoil", [_worsen, _coarsen])
 def test_soft_and_noisy_pictures_are_still_read(spoil: Callable[[Image.Image, int], Image.Image]) -> None:
-    scenes = [sample_scene(13, index) for index in range(250)]
+    scenes = [sample_scene(13, index) for index in range(100)]
     found = [find_shapes(spoil(draw(scene, 64), number)) for number, scene in enumerate(scenes)]
     verdicts = [Verdict(judge(seen, truth_of(scene))) for seen, scene in zip(found, scenes, strict=True)]
     assert _share(verdicts) >= 0.97

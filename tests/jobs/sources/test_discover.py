@@ -7,6 +7,7 @@ from typing import Any
 import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
+from tests.forked_workers import warm_python
 
 from nextscale.infra import storage
 from nextscale.infra.errors import UserError
@@ -190,7 +191,7 @@ def test_a_file_that_was_not_readable_once_is_listed_whole_the_next_time(tmp_pat
         script = "import sys; from nextscale.jobs.recipe import Recipe\n"
         script += "from nextscale.jobs.sources.discover import discover\n"
         script += "discover(Recipe.model_validate_json(sys.argv[1]), sys.argv[2])"
-        subprocess.run([sys.executable, "-c", script, plan.model_dump_json(), home], check=True)
+        subprocess.run([warm_python(), "-c", script, plan.model_dump_json(), home], check=True)
         (shard,) = read_shards(raw_output(plan, home, "t2i", "t2i-0000"))
         records.append(shard.records)
     assert records == [1, 9]

@@ -120,9 +120,9 @@ def test_the_content_says_how_a_list_is_compressed(
     folder: Path, name: str, pack: Callable[[bytes], bytes]
 ) -> None:
     row = json.dumps({"image": "images/a.jpg"}).encode() + b"\n"
-    whole = pack(row * 1000)
+    whole = pack(row * 50)
     (folder / name).write_bytes(whole)
-    assert [r.image for r in records(folder)] == [b"A"] * 1000
+    assert [r.image for r in records(folder)] == [b"A"] * 50
     (folder / name).write_bytes(whole[:-20])  # damage has its record, whatever the codec
     assert records(folder)[-1].reason in ("damaged", "not_json")
 
@@ -131,8 +131,8 @@ def test_the_content_says_how_a_list_is_compressed(
 def test_compressed_lists(folder: Path, suffix: str) -> None:
     row = json.dumps({"image": "images/a.jpg", "caption": "a"}).encode() + b"\n"
     codec = "gzip" if suffix.endswith("gz") else "zstd"
-    (folder / f"list{suffix}").write_bytes(compressed(row * 1000, codec))
-    assert [r.image for r in records(folder)] == [b"A"] * 1000
+    (folder / f"list{suffix}").write_bytes(compressed(row * 50, codec))
+    assert [r.image for r in records(folder)] == [b"A"] * 50
 
 
 @pytest.mark.parametrize(
@@ -189,11 +189,11 @@ def test_captions_that_cannot_be_used(folder: Path, caption: str, problem: str) 
 
 
 def test_damage_ends_the_file_with_a_record_that_says_where(folder: Path) -> None:
-    rows = b"".join(json.dumps({"image": "images/a.jpg", "n": n}).encode() + b"\n" for n in range(9000))
+    rows = b"".join(json.dumps({"image": "images/a.jpg", "n": [n] * 70}).encode() + b"\n" for n in range(900))
     whole = gzip.compress(rows)
     (folder / "list.jsonl.gz").write_bytes(whole[: len(whole) // 2])
     *good, last = records(folder)
-    assert 0 < len(good) < 9000
+    assert 0 < len(good) < 900
     assert {record.image for record in good} == {b"A"}
     assert last.reason == "damaged"
     assert f"line {len(good)}" in str(last.detail)

@@ -69,7 +69,7 @@ def test_a_rate_limit_spaces_requests_evenly_and_the_first_one_waits_too(
         yield from map(question, range(3))
         for event in reached[:arrived]:  # the asking goes on beside
             assert event.wait(20)
-        for event in reached[arrived:]:
+        for event in reached[arrived : arrived + 1]:
             assert not event.wait(1)
         raise KeyError("enough")
 

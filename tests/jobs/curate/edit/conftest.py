@@ -30,7 +30,7 @@ from nextscale.jobs.vlm.settings import SourceText, VlmSettings
 Folders = dict[str, str]
 
 
-DRAWN = SceneEditsSource(count=240, wrong=0.25, shard_records=80)
+DRAWN = SceneEditsSource(count=120, wrong=0.25, shard_records=40)
 ANY_SHARE_OF_BAD = EditCuration(max_bad=1.0)
 
 

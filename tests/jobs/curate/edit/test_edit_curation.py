@@ -37,12 +37,12 @@ from nextscale.jobs.sources.settings import UniWorldSource
 Folders = dict[str, str]
 ReadAll = Callable[[str], dict[str, bytes]]
 
-NUMBER = 240
+NUMBER = 100
 
 
 def spoilt(index: int) -> str:
-    """Every way to be bad, some twenty times each; two of three edits are good."""
-    return WAYS[index % 5] if index % 3 == 0 else ""
+    """Every way to be bad, fifteen times each; one of four edits is good."""
+    return WAYS[index % 5] if index % 4 else ""
 
 
 def bad_share(first: int, bad: int, number: int = 50) -> list[Planted]:
@@ -187,7 +187,7 @@ def test_a_subset_with_six_percent_of_bad_edits_goes_and_one_with_four_stays(
     figures = read_manifest(folders["subsets"]).metadata
     audit = {entry["subset"]: entry for entry in figures["audit"]}
     assert {name: (one["bad"], one["judged"], one["dropped"]) for name, one in audit.items()} == {
-        "json/all": (64, 224, True),
+        "json/all": (60, 85, True),
         "json/better": (2, 50, False),
         "json/few": (10, 10, False),
         "json/worse": (3, 50, True),

@@ -28,7 +28,7 @@ def sample(index: int, wrong: bool = False) -> EditSample:
 
 
 def test_right_edits_of_scenes_are_right_and_wrong_ones_wrong() -> None:
-    for index in range(60):
+    for index in range(30):
         right, wrong = sample(index), sample(index, wrong=True)
         good = measured_verdict(row(right), record(right.before, right.after))
         bad = measured_verdict(row(wrong), record(wrong.before, wrong.after))

@@ -76,7 +76,7 @@ def ground_of(pixels: np.ndarray) -> tuple[int, ...]:
 
 
 @pytest.mark.parametrize("task", sorted(CUTOUT_TASKS))
-@FEW
+@settings(max_examples=2)
 @given(seed=SEEDS)
 def test_an_edit_is_a_pure_function_and_changes_something(
     task: EditTask, seed: int, mixed: list[Material]

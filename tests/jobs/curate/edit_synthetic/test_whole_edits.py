@@ -36,10 +36,10 @@ Edit = Callable[[Image.Image, random.Random], tuple[Image.Image, str]]
 
 def edit_with(edit: Edit, image: Image.Image, words: str) -> tuple[Image.Image, str]:
     """The first edit whose instruction has these words."""
+    small = image.resize((32, 32))  # most of the edits that are tried are not wanted
     for seed in range(1000):
-        after, text = edit(image, random.Random(seed))
-        if words in text:
-            return after, text
+        if words in edit(small, random.Random(seed))[1]:
+            return edit(image, random.Random(seed))
     raise AssertionError(f"no instruction says {words!r}")
 
 

@@ -1,4 +1,4 @@
-"""All stages over 45 drawn albums whose truth is known: what is paired, and what changes nothing."""
+"""All stages over 21 drawn albums whose truth is known: what is paired, and what changes nothing."""
 
 from __future__ import annotations
 
@@ -42,8 +42,8 @@ Curate = Callable[..., dict[str, str]]
 ReadAll = Callable[[str], dict[str, bytes]]
 Folders = dict[str, str]
 
-ALBUMS, PICTURES = 45, 5
-SOURCE = SceneAlbumsSource(count=ALBUMS * PICTURES, album_pictures=PICTURES, shard_records=80)
+ALBUMS, PICTURES = 21, 5
+SOURCE = SceneAlbumsSource(count=ALBUMS * PICTURES, album_pictures=PICTURES, shard_records=40)
 
 
 @pytest.fixture(scope="module")

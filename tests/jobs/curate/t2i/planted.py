@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
+from functools import cache
 
 import numpy as np
 from curate.t2i.clean import KINDS, Rng, clean, color, jpeg, night, pattern
@@ -151,21 +152,22 @@ def corpus(cleans: int, faults: int, copies: int) -> Iterator[Planted]:
 
     Names sort in this order, so that originals come first.
     """
+    drawn = cache(clean)
     for number in range(cleans):
-        yield Planted(f"a-clean-{number:04d}.jpg", jpeg(clean(number)))
+        yield Planted(f"a-clean-{number:04d}.jpg", jpeg(drawn(number)))
     for at, (name, change) in enumerate(COPIES.items()):
         for number in range(copies):
             rng = np.random.default_rng([at, number])
-            original = clean(_copied(at * copies + number, cleans))
+            original = drawn(_copied(at * copies + number, cleans))
             quality = 45 if name == "re-encoded" else 88
             yield Planted(f"b-{name}-{number}.jpg", jpeg(change(original, rng), quality), "near_duplicate")
     for number in range(copies):
-        yield Planted(f"c-same-{number}.jpg", jpeg(clean(number * 7 % cleans)), "exact_duplicate")
+        yield Planted(f"c-same-{number}.jpg", jpeg(drawn(number * 7 % cleans)), "exact_duplicate")
     for reason, changes in FAULTS.items():
         for number in range(faults):
             rng = np.random.default_rng([11, number])
             # Not the same pictures as the clean ones, so that the fault is the only thing to find.
-            image = changes[number % len(changes)](clean(5000 + number, COPIED), rng)
+            image = changes[number % len(changes)](drawn(5000 + number, COPIED), rng)
             yield Planted(f"d-{reason}-{number:03d}.jpg", jpeg(image), reason)
 
 

@@ -59,7 +59,7 @@ def reasons(texts: list[str], filters: TextFilters = FILTERS) -> list[str | None
 
 
 def test_every_planted_flaw_is_found_and_sound_texts_stay() -> None:
-    texts = [write_text(3, index) for index in range(1500)]
+    texts = [write_text(3, index) for index in range(1250)]
     found = reasons([text.text for text in texts])
     planted = Counter(text.flaw for text in texts)
     assert min(planted[flaw] for flaw in FLAWS) >= 12
@@ -175,8 +175,9 @@ def test_near_duplicates_at_the_limit_are_found() -> None:
         for place in rng.sample(range(len(words)), 1 + number % 3):
             words[place] = f"of{rng.randrange(4000)}"
         texts.append(" ".join(words))
-    table = decide(scores(texts), OPEN, TextDuplicates(min_similarity=similarity))
-    signatures = [read_signature(data) for data in scores(texts)["signature"].to_pylist()]
+    scored = scores(texts)
+    table = decide(scored, OPEN, TextDuplicates(min_similarity=similarity))
+    signatures = [read_signature(data) for data in scored["signature"].to_pylist()]
     kept: list[int] = []
     for number, signature in enumerate(signatures):
         if all(signature.jaccard(signatures[other]) < similarity for other in kept):

@@ -60,6 +60,7 @@ def test_every_record_of_every_drop_has_its_fate(tmp_path: Path) -> None:
     reasons = Counter(catalogue["reason"].to_pylist())
     assert reasons["not_json"] == 2
     assert reasons["no_text"] == 3
+    assert "over_quota" not in reasons, "without weights, everything is taken"
     kept = {r["sample_id"]: r for r in catalogue.to_pylist() if r["status"] == "kept"}
     documents = {document.sample_id: document for document, _ in iter_documents(str(folder))}
     assert documents.keys() == kept.keys()
@@ -78,8 +79,6 @@ def test_weights_give_shares_of_characters(tmp_path: Path) -> None:
     assert abs(share - 0.75) < 0.02, "a text is about a hundredth of a subset here"
     assert taken["web"] <= subsets["web"]["quota"]
     assert "over_quota" in read_manifest(str(folder)).counts.rejected
-    everything = read_manifest(str(Curation(tmp_path / "all", web_and_maths(tmp_path / "all")).run()))
-    assert "over_quota" not in everything.counts.rejected
 
 
 def test_a_weight_of_no_subset_is_one_clear_line(tmp_path: Path) -> None:

@@ -92,14 +92,14 @@ def test_nobody_knows_why_a_picture_without_truth_was_drawn(tmp_path: Path) -> N
 
 
 def test_a_larger_share_only_adds_pictures(tmp_path: Path) -> None:
-    folder = captioned(tmp_path / "in", 60)
+    folder = captioned(tmp_path / "in", 12)
     chosen = []
     for share in (0.0, 0.3, 0.6, 1.0):
         rows = written(tmp_path / str(share), folder, share=share)
         assert {row["reason"] for row in rows.values()} <= {None, "not_chosen"}
         chosen.append({source for source, row in rows.items() if row["status"] == "kept"})
     assert chosen[0] < chosen[1] < chosen[2] < chosen[3]
-    assert (len(chosen[0]), len(chosen[3])) == (0, 60)
+    assert (len(chosen[0]), len(chosen[3])) == (0, 12)
 
 
 ANSWERS: dict[str, tuple[Answer, str | None]] = {

@@ -60,7 +60,7 @@ def texts(document: Document) -> list[tuple[str, bool]]:
 
 
 def sign(words: str) -> Image.Image:
-    picture = Image.new("RGB", (420, 120), (250, 245, 230))
+    picture = Image.new("RGB", (300, 200), (250, 245, 230))
     ImageDraw.Draw(picture).text((20, 40), words, (30, 30, 120), font(30))
     return picture
 
@@ -145,21 +145,21 @@ def test_text_is_really_read() -> None:
     assert found.text.casefold().replace(" ", "") == "opendaily9-17"
     assert found.confidence > 0.9
     assert 0 < found.area < 1
-    assert recognise(Image.new("RGB", (300, 120), "white")).characters == 0
+    assert recognise(Image.new("RGB", (120, 120), "white")).characters == 0
 
 
 def test_what_was_read_becomes_the_answer(tmp_path: Path) -> None:
-    captioned = publish(tmp_path / "in", [*map(curated_scene, range(3)), a_sign("Fresh bread 24")])
+    captioned = publish(tmp_path / "in", [curated_scene(0), a_sign("Fresh bread 24")])
     inputs = {"t2i/captioned": [captioned]}
     found = run(read, "understanding/read", tmp_path / "read", ReadTextSettings(), inputs)
-    assert read_manifest(str(found)).counts.kept == 4
+    assert read_manifest(str(found)).counts.kept == 2
     settings = SETTINGS.model_copy(update={"text_rich": TextRich()})
     inputs["understanding/read"] = [str(found)]
     folder = run(write, "understanding/written", tmp_path / "out", settings, inputs)
     (row,) = [r for r in read_catalogue(str(folder)).to_pylist() if r["task"] == "text_rich"]
     assert "bread" in row["answer"].casefold()
     (picture,) = [media for d, media in iter_documents(str(folder)) if d.metadata["task"] == "text_rich"]
-    assert decode(next(iter(picture.values()))).size == (420, 120), "the original bytes"
+    assert decode(next(iter(picture.values()))).size == (300, 200), "the original bytes"
 
 
 def test_workers_change_nothing_and_finished_tars_are_not_asked_again(tmp_path: Path, captioned: str) -> None:
@@ -185,7 +185,7 @@ def with_truth(document: Document, place: int) -> Document:
 def a_sign(words: str) -> tuple[Document, Media]:
     data = png(sign(words))
     picture = ImageSegment(
-        member="00000000000000ff.0.png", width=420, height=120, sha256=hashlib.sha256(data).hexdigest()
+        member="00000000000000ff.0.png", width=300, height=200, sha256=hashlib.sha256(data).hexdigest()
     )
     document = Document(
         sample_id=255,
