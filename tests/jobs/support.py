@@ -13,7 +13,7 @@ from nextscale.infra.manifest import INPUTS, FileEntry, Manifest, Output, input_
 from nextscale.infra.reporter import SilentReporter
 from nextscale.jobs.formats.curated_tars import Media, iter_unit, tar_bytes
 from nextscale.jobs.models.load import load_text, transformer_config
-from nextscale.jobs.models.settings import Model
+from nextscale.jobs.models.settings import Model, ModelSizes
 from nextscale.jobs.scenes.sample import make_sample
 from nextscale.jobs.tokenizer.settings import Level
 from nextscale.model.tokenizer import ImageTokenizer, TokenizerConfig
@@ -38,6 +38,10 @@ class KillAt(SilentReporter):
 LEVEL = Level(schedule=[1, 2, 3, 4], cell=16)
 """Pictures of 64x64 pixels, in the cells of the `tiny` tokenizer."""
 
+TINY_MODEL = Model(preset="tiny")
+NARROW_MODEL = Model(preset="tiny", sizes=ModelSizes(hidden=48, layers=2, intermediate=64))
+"""Several times as fast, for tests in which the transformer's size does not matter."""
+
 
 def commit(folder: Path, asset: str, files: list[FileEntry], total: int = 0, **metadata: Any) -> str:
     """Publish a manifest for existing files; return the folder."""
@@ -61,11 +65,14 @@ def publish_tokenizer(folder: Path, seed: int = 0) -> str:
 
 
 def publish_transformer(
-    folder: Path, stage: str = "pretrain", inputs: Mapping[str, Sequence[str]] | None = None
+    folder: Path,
+    stage: str = "pretrain",
+    inputs: Mapping[str, Sequence[str]] | None = None,
+    model: Model = TINY_MODEL,
 ) -> str:
     """Publish an untrained `training/<stage>` that records the given inputs."""
     text = load_text("builtin")
-    config = transformer_config(Model(preset="tiny"), text, TokenizerConfig.preset("tiny"))
+    config = transformer_config(model, text, TokenizerConfig.preset("tiny"))
     NextScaleTransformer(config).save_pretrained(folder / "data")
     return commit(folder, f"training/{stage}", _entries(folder), **{INPUTS: input_hashes(inputs or {})})
 

@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import sys
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Any
 from unittest.mock import patch
@@ -23,7 +23,6 @@ from torch import Tensor
 from torch.nn.attention.flex_attention import BlockMask, create_mask
 from torch.nn.functional import scaled_dot_product_attention
 from torch.utils._python_dispatch import TorchDispatchMode, return_and_correct_aliasing
-from torch.utils._pytree import tree_leaves, tree_map_only
 
 aten = torch.ops.aten
 _COPY = {aten._to_copy.default, aten.copy_.default}
@@ -86,22 +85,42 @@ class _Gpu(TorchDispatchMode):
         _refuse(operation, args, kwargs, reads_gpu, on_gpu)
         if _waits(operation, args, kwargs, reads_gpu, on_gpu):
             self.waits[_line()] += 1
-        plain_args, plain_kwargs = tree_map_only(CudaTensor, lambda x: x.values, (args, kwargs))
+        plain_args, plain_kwargs = _mapped(
+            lambda x: x.values if isinstance(x, CudaTensor) else x, (args, kwargs)
+        )
         result = _compute(operation, plain_args, plain_kwargs)
         if not on_gpu:
             return result
-        result = tree_map_only(Tensor, CudaTensor, result)
+        result = _mapped(CudaTensor, result)
         return return_and_correct_aliasing(operation, args, kwargs, result) if reads_gpu else result
 
 
+def _tensors(value: Any) -> list[Tensor]:
+    """Those among nested arguments. Walking them as pytrees takes longer than most operations."""
+    if isinstance(value, (list, tuple)):
+        return [tensor for one in value for tensor in _tensors(one)]
+    if isinstance(value, dict):
+        return _tensors(list(value.values()))
+    return [value] if isinstance(value, Tensor) else []
+
+
+def _mapped(change: Callable[[Tensor], Tensor], value: Any) -> Any:
+    """Nested arguments, with every tensor changed."""
+    if isinstance(value, (list, tuple)):
+        return type(value)([_mapped(change, one) for one in value])
+    if isinstance(value, dict):
+        return {name: _mapped(change, one) for name, one in value.items()}
+    return change(value) if isinstance(value, Tensor) else value
+
+
 def _on_gpu(*values: Any) -> bool:
-    return any(isinstance(leaf, CudaTensor) for leaf in tree_leaves(values))
+    return any(isinstance(leaf, CudaTensor) for leaf in _tensors(values))
 
 
 def _refuse(operation: Any, args: Any, kwargs: Any, reads_gpu: bool, on_gpu: bool) -> None:
     """Raise an error for mixed devices. Only copies, indices and single numbers may come from the CPU."""
     together = () if operation in _COPY else (args[0], args[2:]) if operation in _INDEX else (args, kwargs)
-    on_cpu = [x for x in tree_leaves(together) if isinstance(x, Tensor) and x.ndim and not _on_gpu(x)]
+    on_cpu = [x for x in _tensors(together) if x.ndim and not isinstance(x, CudaTensor)]
     if reads_gpu and on_cpu:
         shapes = ", ".join(str(tuple(x.shape)) for x in on_cpu)
         raise RuntimeError(f"Expected all tensors to be on the same device: {operation}, {shapes} on the CPU")
@@ -116,7 +135,7 @@ def _waits(operation: Any, args: Any, kwargs: Any, reads_gpu: bool, on_gpu: bool
         unseen = on_gpu and (kwargs.get("non_blocking") or args[2:] == (True,))
         return _on_gpu(source) != on_gpu and not unseen
     if operation in _INDEX and reads_gpu:
-        return any(not _on_gpu(x) or x.dtype == torch.bool for x in tree_leaves(args[1]) if x is not None)
+        return any(not _on_gpu(x) or x.dtype == torch.bool for x in _tensors(args[1]))
     return reads_gpu and operation in _SIZED_BY_VALUES
 
 

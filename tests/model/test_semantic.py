@@ -109,7 +109,7 @@ def test_other_shapes_are_named(encoder: Siglip2Model, shape: tuple[int, ...]) -
         embed_images(encoder, torch.zeros(shape))
 
 
-@given(st.lists(st.text(st.characters(codec="utf-8"), max_size=300), max_size=4))
+@given(st.lists(st.text(st.characters(exclude_categories=["Cs"]), max_size=300), max_size=4))
 def test_the_position_that_is_pooled_holds_the_end_id(captions: list[str]) -> None:
     ids_BT = text_ids(TEXT, captions, context=16)
     assert ids_BT.shape == (len(captions), 16)

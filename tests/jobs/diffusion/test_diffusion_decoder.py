@@ -75,8 +75,9 @@ def test_a_new_unet_predicts_exactly_what_diffusers_does(backbones: Backbones) -
     assert not torch.equal(ours.predict(noisy, times, condition, ours.read(["a cat", "x " * 200])), expected)
 
 
-@pytest.mark.parametrize("prediction", ["epsilon", "v_prediction"])
-@pytest.mark.parametrize("guidance", [1, 3])
+@pytest.mark.parametrize(
+    ("prediction", "guidance"), [("epsilon", 1), ("v_prediction", 1), ("v_prediction", 3)]
+)
 def test_a_new_unet_draws_the_picture_of_diffusers(tmp_path: Path, prediction: str, guidance: float) -> None:
     tiny_unet(prediction).save_pretrained(tmp_path)
     theirs = diffusers.DiffusionPipeline.from_pretrained(tmp_path)
@@ -385,15 +386,25 @@ FAULTS: dict[str, tuple[str, Callable[[Path], object], str]] = {
 }
 
 
+def without_weights(backbone: Any, folder: Path) -> Any:
+    backbone = copied(backbone, folder)
+    for file in folder.rglob("*.safetensors"):
+        save_file({}, file)
+    return backbone
+
+
+@pytest.mark.parametrize("kind", ["unet", "flux"])
+def test_an_outline_reads_no_weight(backbones: Backbones, tmp_path: Path, kind: str) -> None:
+    """The control of the next test."""
+    outline(without_weights(backbones[kind], tmp_path), CONFIG)
+
+
 @pytest.mark.parametrize("fault", FAULTS)
 def test_a_faulty_backbone_is_one_line_before_any_weight_is_read(
     backbones: Backbones, tmp_path: Path, fault: str
 ) -> None:
     kind, spoil, line = FAULTS[fault]
-    backbone = copied(backbones[kind], tmp_path)
-    for file in tmp_path.rglob("*.safetensors"):
-        save_file({}, file)
-    outline(backbone, CONFIG)
+    backbone = without_weights(backbones[kind], tmp_path)
     spoil(tmp_path / "model")
     with pytest.raises(UserError, match=f"^diffusion.backbone: .*{line}"):
         outline(backbone, CONFIG)

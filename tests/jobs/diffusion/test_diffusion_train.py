@@ -49,9 +49,13 @@ def test_a_killed_training_ends_with_the_same_bytes(make_spec: Any, kind: str) -
 
 
 def test_how_much_is_in_memory_changes_only_the_rounding(make_spec: Any) -> None:
-    usual = weights(make_spec("usual", batch_size=3))
-    frugal = weights(make_spec("frugal", batch_size=3, pictures_at_once=2, gradient_checkpointing=True))
-    assert distance(usual, frugal) < 0.02 * distance(usual, weights(make_spec("other", batch_size=2)))
+    usual = weights(make_spec("usual", steps=2, batch_size=3))
+    frugal = weights(
+        make_spec("frugal", steps=2, batch_size=3, pictures_at_once=2, gradient_checkpointing=True)
+    )
+    assert distance(usual, frugal) < 0.02 * distance(
+        usual, weights(make_spec("other", steps=2, batch_size=2))
+    )
 
 
 @pytest.mark.chaos
@@ -64,7 +68,7 @@ def test_two_workers_learn_what_one_does(make_spec: Any, kind: str) -> None:
 
 
 def test_upsampling_starts_from_the_base_training(make_spec: Any) -> None:
-    base = make_spec("base", "flux")
+    base = make_spec("base", "flux", steps=2)
     before, after = weights(base), weights(make_spec("up", "flux", base.output, steps=1, learning_rate=1e-9))
     assert distance(before, after) < 1e-8
     assert {name.split(".")[0] for name in after.keys() - before.keys()} == {"expand"}

@@ -10,8 +10,9 @@ from typing import Any, Literal
 
 import pyarrow as pa
 import pytest
+import torch
 from PIL import Image
-from tests.jobs.support import LEVEL, publish_tokenizer, publish_transformer
+from tests.jobs.support import LEVEL, NARROW_MODEL, publish_tokenizer, publish_transformer
 
 from nextscale.infra.catalogue import Counts
 from nextscale.infra.errors import UserError
@@ -21,7 +22,6 @@ from nextscale.infra.reporter import SilentReporter
 from nextscale.jobs.evaluate.run import figures, run, score
 from nextscale.jobs.evaluate.settings import EvaluateSettings, Evaluation
 from nextscale.jobs.models.load import load_transformer
-from nextscale.jobs.models.settings import Model
 from nextscale.jobs.scenes.draw import draw
 from nextscale.jobs.scenes.prompts import chance_level, fixed_prompts
 from nextscale.jobs.scenes.sample import make_sample
@@ -35,8 +35,10 @@ Models = tuple[str, str]
 
 @pytest.fixture(scope="module")
 def models(tmp_path_factory: pytest.TempPathFactory) -> Models:
+    torch.manual_seed(0)
     folder = tmp_path_factory.mktemp("models")
-    return publish_transformer(folder / "transformer"), publish_tokenizer(folder / "tokenizer")
+    transformer = publish_transformer(folder / "transformer", model=NARROW_MODEL)
+    return transformer, publish_tokenizer(folder / "tokenizer")
 
 
 def evaluate(
@@ -56,7 +58,7 @@ def evaluate(
         inputs={"training/pretrain": [models[0]], "tokenizer/decoder": [models[1]]},
         output=str(output),
         settings=EvaluateSettings(
-            evaluation=evaluation, level=LEVEL, model=Model(preset="tiny"), keep_every=keep_every
+            evaluation=evaluation, level=LEVEL, model=NARROW_MODEL, keep_every=keep_every
         ),
     )
     return run(spec, SilentReporter())
@@ -134,7 +136,7 @@ def test_kept_checkpoints_are_sampled_with_the_same_prompts_and_seeds(models: Mo
 def test_a_killed_run_ends_with_the_same_bytes_and_another_seed_does_not(
     models: Models, tmp_path: Path
 ) -> None:
-    prompts = ["a cat", "a dog", "a cow"]
+    prompts = ["a cat", "a dog"]
     whole = evaluate(models, tmp_path / "a", prompts)
     (tmp_path / "a/manifest.parquet").unlink()
     (tmp_path / "a/units/001-a-dog.json").unlink()

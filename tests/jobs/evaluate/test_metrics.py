@@ -8,7 +8,14 @@ import pyarrow as pa
 import pytest
 import torch
 from PIL import Image
-from tests.jobs.support import KilledError, commit, curated_scene, publish_tokenizer, publish_transformer
+from tests.jobs.support import (
+    NARROW_MODEL,
+    KilledError,
+    commit,
+    curated_scene,
+    publish_tokenizer,
+    publish_transformer,
+)
 from tests.model.pretend_cuda import pretend_cuda
 from tiny_encoders import publish_encoder
 
@@ -24,7 +31,6 @@ from nextscale.jobs.evaluate._report import as_markdown
 from nextscale.jobs.evaluate.judges import load_judge
 from nextscale.jobs.evaluate.settings import Metrics, MetricsSettings, Sampling
 from nextscale.jobs.formats.curated_tars import tar_bytes
-from nextscale.jobs.models.settings import Model
 from nextscale.jobs.pack.inputs import _held_out
 from nextscale.jobs.tokenizer.settings import Level
 
@@ -41,7 +47,7 @@ def cheap(monkeypatch):
 @pytest.fixture(scope="module")
 def home(tmp_path_factory):
     folder = tmp_path_factory.mktemp("home")
-    publish_transformer(folder / "transformer")
+    publish_transformer(folder / "transformer", model=NARROW_MODEL)
     publish_tokenizer(folder / "tokenizer")
     for family in ("dinov2", "clip"):
         publish_encoder(folder / family, family)
@@ -84,7 +90,7 @@ def make_spec(home, output, share=0.3, **metrics):
             metrics=Metrics(**{"samples": LEAST, "threads": 1} | judges | metrics),
             sampling=Sampling(guidance=1),
             level=Level(schedule=[1, 2], cell=16),
-            model=Model(preset="tiny"),
+            model=NARROW_MODEL,
             trained_on=["sft"],
             held_out=share,
         ),

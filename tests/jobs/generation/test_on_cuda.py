@@ -9,7 +9,7 @@ import numpy as np
 import pytest
 import torch
 from PIL import Image
-from tests.jobs.support import LEVEL, publish_tokenizer, publish_transformer
+from tests.jobs.support import LEVEL, NARROW_MODEL, publish_tokenizer, publish_transformer
 from tests.model.pretend_cuda import pretend_cuda
 
 import nextscale
@@ -28,7 +28,8 @@ from nextscale.model.tokenizer import Correction, ImageTokenizer, TokenizerConfi
 @pytest.fixture(scope="module")
 def models(tmp_path_factory: pytest.TempPathFactory) -> tuple[str, str]:
     folder = tmp_path_factory.mktemp("models")
-    return publish_transformer(folder / "transformer"), publish_tokenizer(folder / "tokenizer")
+    transformer = publish_transformer(folder / "transformer", model=NARROW_MODEL)
+    return transformer, publish_tokenizer(folder / "tokenizer")
 
 
 def test_an_edit_is_written_as_on_the_cpu(models: tuple[str, str]) -> None:

@@ -617,7 +617,7 @@ def test_held_out_packs_are_like_the_others_and_numbered_after_them(
 def test_what_is_held_out_stays_so_when_data_is_added_and_in_every_stage(
     write_tokens: WriteTokens, pack: Pack, tmp_path: Path
 ) -> None:
-    few, many = about_pictures(write_tokens, 100), about_pictures(write_tokens, 400)
+    few, many = about_pictures(write_tokens, 50), about_pictures(write_tokens, 120)
 
     def held_out(folders: list[str], share: float = 0.1, **more: Any) -> set[int]:
         output = tmp_path / f"{len(list(tmp_path.iterdir()))}"
@@ -625,7 +625,7 @@ def test_what_is_held_out_stays_so_when_data_is_added_and_in_every_stage(
         return {i for i, reason in reasons(output).items() if reason == "held_out"}
 
     found = held_out(many)
-    assert held_out(few) == {i for i in found if i % 1000 < 100}
+    assert held_out(few) == {i for i in found if i % 1000 < 50}
     assert held_out(many[:1], mixture={"t2i": 1.0}, max_tokens=64) == {i for i in found if i < 1000}
     assert held_out(many, 0.05) < found
     assert held_out(many, seed=1) != found

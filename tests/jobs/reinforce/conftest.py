@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 import torch
 from tests.jobs.reinforce.reward_server import Judge
-from tests.jobs.support import LEVEL, publish_tokenizer, publish_transformer
+from tests.jobs.support import LEVEL, NARROW_MODEL, publish_tokenizer, publish_transformer
 
 from nextscale.infra.job import JobSpec, Resources
 from nextscale.infra.manifest import Manifest
@@ -32,10 +32,12 @@ def judge() -> Iterator[Judge]:
 
 
 @pytest.fixture(scope="module")
-def models(tmp_path_factory: pytest.TempPathFactory) -> tuple[str, str]:
+def models(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> tuple[str, str]:
+    """A transformer and a tokenizer; a test may give the transformer's settings as a parameter."""
     torch.manual_seed(0)
     folder = tmp_path_factory.mktemp("models")
-    return publish_transformer(folder / "transformer"), publish_tokenizer(folder / "tokenizer")
+    transformer = publish_transformer(folder / "transformer", model=getattr(request, "param", NARROW_MODEL))
+    return transformer, publish_tokenizer(folder / "tokenizer")
 
 
 @pytest.fixture

@@ -11,7 +11,7 @@ from typing import Any
 import numpy as np
 import pytest
 from tests.jobs.reinforce.reward_server import Judge, Listener, brightness, scores
-from tests.jobs.support import KillAt, KilledError
+from tests.jobs.support import TINY_MODEL, KillAt, KilledError
 
 from nextscale.infra.errors import UserError
 from nextscale.infra.manifest import Manifest, read_table
@@ -25,6 +25,7 @@ from nextscale.jobs.train.loop import SPIKE, largest_norm
 
 
 @pytest.mark.chaos
+@pytest.mark.parametrize("models", [TINY_MODEL], ids=["tiny"], indirect=True)
 def test_a_model_learns_what_a_server_rewards(reinforce: Callable[..., Manifest], tmp_path: Path) -> None:
     found = reinforce(
         steps=30,
@@ -47,7 +48,7 @@ def test_an_adapter_learns_alone(
     reinforce: Callable[..., Manifest], models: tuple[str, str], tmp_path: Path
 ) -> None:
     section = {"scales": 2, "adapter_rank": 4, "kl_weight": 0.01, "learning_rate": 1e-2}
-    found = reinforce("a/one", **section)
+    found = reinforce("a/one", steps=2, **section)
     kl = read_table(str(tmp_path / "a/one/data/metrics.parquet"))["kl"].to_pylist()
     assert abs(kl[0]) < 1e-7 < kl[-1]
     before, after = (load_transformer(name).state_dict() for name in (models[0], str(tmp_path / "a/one")))
@@ -80,8 +81,9 @@ def test_a_round_is_drawn_with_the_weights_of_a_fixed_lag(
     reinforce: Callable[..., Manifest], tmp_path: Path
 ) -> None:
     """The first two rounds are those of a model that learns nothing, the third is not."""
-    reinforce("a/lags", lag=1, steps=3, prompts_per_step=1)
-    reinforce("b/still", learning_rate=1e-30, steps=3, prompts_per_step=1)
+    section = {"steps": 3, "prompts": ["a cat"], "prompts_per_step": 1}
+    reinforce("a/lags", lag=1, **section)
+    reinforce("b/still", learning_rate=1e-30, **section)
     lags, still = (
         [read_table(str(file)) for file in sorted(tmp_path.glob(f"{name}/*/rollouts/*"))] for name in "ab"
     )
@@ -216,16 +218,16 @@ def test_missing_scores_leave_out_their_pictures_alone(
     reinforce: Callable[..., Manifest], judge: Judge
 ) -> None:
     judge.answer = lambda pictures: scores([*brightness(pictures)[:2], None, -1.8e308][: len(pictures)])
-    found = reinforce()
-    assert (found.counts.total, found.counts.kept, found.counts.errored) == (32, 16, 16)
+    found = reinforce(steps=2)
+    assert (found.counts.total, found.counts.kept, found.counts.errored) == (16, 8, 8)
 
 
 def test_equal_rewards_change_nothing(
     reinforce: Callable[..., Manifest], judge: Judge, models: tuple[str, str], tmp_path: Path
 ) -> None:
     judge.answer = lambda pictures: scores([0.1] * len(pictures))
-    found = reinforce(report=(report := Listener()), adapter_rank=0, weight_decay=0.1)
-    assert found.counts.rejected == {"no_advantage": 32}
+    found = reinforce(report=(report := Listener()), steps=2, adapter_rank=0, weight_decay=0.1)
+    assert found.counts.rejected == {"no_advantage": 16}
     assert "step 1 updates no weights: within each group, all rewards are equal" in report.lines
     before, after = (load_transformer(name).state_dict() for name in (models[0], str(tmp_path / "out")))
     assert all(before[name].equal(after[name]) for name in before)

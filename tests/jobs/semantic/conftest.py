@@ -70,6 +70,12 @@ def scenes(filter_source: FilterSource) -> Drop:
     return filter_source(ScenesSource(count=600, shard_records=300))
 
 
+@pytest.fixture(scope="session")
+def few_scenes(filter_source: FilterSource) -> Drop:
+    """A drop of 60 scenes, in two shards."""
+    return filter_source(ScenesSource(count=60, shard_records=30))
+
+
 def semantic_spec(output: Path | str, drops: list[Drop], **settings: int | float) -> Spec:
     """The spec of a short training over filtered drops."""
     defaults: dict[str, int | float] = {"steps": 6, "batch_size": 8, "warmup_steps": 2, "checkpoint_every": 2}
@@ -91,11 +97,11 @@ def semantic_spec(output: Path | str, drops: list[Drop], **settings: int | float
 
 
 @pytest.fixture
-def make_spec(tmp_path: Path, scenes: Drop) -> MakeSpec:
+def make_spec(tmp_path: Path, few_scenes: Drop) -> MakeSpec:
     """`make_spec(name, **settings)` -> a short training that writes to `name`."""
 
     def make(name: str, drops: list[Drop] | None = None, **settings: int | float) -> Spec:
-        return semantic_spec(tmp_path / name, [scenes] if drops is None else drops, **settings)
+        return semantic_spec(tmp_path / name, [few_scenes] if drops is None else drops, **settings)
 
     return make
 

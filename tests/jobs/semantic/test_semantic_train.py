@@ -100,8 +100,10 @@ def test_a_killed_run_ends_at_the_same_bytes(make_spec: Any) -> None:
     assert contents(killed, expected) == contents(whole, expected)
 
 
-def test_the_order_of_drops_changes_nothing(make_spec: Any, filter_source: FilterSource) -> None:
-    drops = [filter_source(ScenesSource(count=40, seed=seed)) for seed in (1, 2)]
+def test_the_order_of_drops_changes_nothing(
+    make_spec: Any, few_scenes: Drop, filter_source: FilterSource
+) -> None:
+    drops = [few_scenes, filter_source(ScenesSource(count=20, seed=1))]
     manifests = [
         run(make_spec(name, folders, steps=2), SilentReporter())
         for name, folders in (("a", drops), ("b", drops[::-1]))
@@ -109,12 +111,14 @@ def test_the_order_of_drops_changes_nothing(make_spec: Any, filter_source: Filte
     assert manifests[0] == manifests[1]
 
 
-def test_what_is_published_is_a_siglip2(trained: Spec, scenes: Drop) -> None:
+def test_what_is_published_is_a_siglip2(make_spec: Any, few_scenes: Drop) -> None:
+    trained = make_spec("run", steps=2, learning_rate=1e-2)
+    run(trained, SilentReporter())
     encoder = load_encoder(trained.output)
     with model_folder(trained.output) as folder:
         theirs = Siglip2Model.from_pretrained(folder, use_safetensors=True).eval()
     text = load_text_tokenizer()
-    pairs = read_pairs(find_captioned([scenes], 5).rows, 64, text)
+    pairs = read_pairs(find_captioned([few_scenes], 5).rows, 64, text)
     with torch.no_grad():
         assert torch.equal(
             embed_images(encoder.model, pairs.images([2])), embed_images(theirs, pairs.images([2]))

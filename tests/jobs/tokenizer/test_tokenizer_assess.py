@@ -154,10 +154,11 @@ def test_every_training_is_measured_at_every_level(make_spec: MakeSpec) -> None:
 
 
 def test_it_measures_what_training_held_out(
-    make_spec: MakeSpec, drop: str, tokenizers: dict[str, str]
+    make_spec: MakeSpec, write_drop: Callable[..., str], tokenizers: dict[str, str]
 ) -> None:
     """By hand, with the tokenizer itself."""
-    spec = make_spec("out", {"64": LARGER})
+    drop = write_drop(range(8))
+    spec = make_spec("out", {"64": LARGER}, [drop])
     run(spec, SilentReporter())
     pictures = Pictures(find_pictures([drop]))
     _, held_out = hold_out([ref.sample_id for ref in pictures.refs])
@@ -169,22 +170,22 @@ def test_it_measures_what_training_held_out(
         decibels += psnr(to_8_bits(original), to_8_bits(tokenizer.decode(indices, schedule)))
         used |= set(indices.flatten().tolist())
     (row,) = (row for row in quality(spec) if (row["stage"], row["schedule"]) == ("joint", "all"))
-    assert row["pictures"] == len(held_out) == 16
-    assert row["psnr"] == pytest.approx(sum(decibels) / 16)
+    assert row["pictures"] == len(held_out) == 4
+    assert row["psnr"] == pytest.approx(sum(decibels) / 4)
     assert row["codebook_use"] == len(used) / 64
 
 
 def test_the_pictures_of_a_level_of_many_shapes_have_a_row_for_each(
     make_spec: MakeSpec, write_drop: Callable[..., str]
 ) -> None:
-    drops = [write_drop(range(20)), write_drop(range(20, 40), (96, 24))]
+    drops = [write_drop(range(6)), write_drop(range(20, 26), (96, 24))]
     spec = make_spec("out", {"few": FEW}, drops)
     run(spec, SilentReporter())
     rows = [row for row in quality(spec) if row["stage"] == "pixel"]
     assert len(rows) == 3
     assert {row["schedule"] for row in rows[:-1]} < {schedule.name for schedule in table14(3)}
-    assert sum(row["pictures"] for row in rows[:-1]) == rows[-1]["pictures"] == 16
-    weighted = sum(row["pictures"] * row["psnr"] for row in rows[:-1]) / 16
+    assert sum(row["pictures"] for row in rows[:-1]) == rows[-1]["pictures"] == 6
+    weighted = sum(row["pictures"] * row["psnr"] for row in rows[:-1]) / 6
     assert rows[-1]["psnr"] == pytest.approx(weighted)
 
 

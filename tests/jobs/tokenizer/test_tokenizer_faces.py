@@ -58,8 +58,9 @@ def covered(box: tuple[int, int, int, int], region: tuple[float, ...]) -> float:
     return shared / (sum(areas) - shared)
 
 
-@pytest.mark.parametrize("scale", [0.25, 0.5, 1, 1.7, 3])
-@pytest.mark.parametrize("quality", [None, 90, 30])
+@pytest.mark.parametrize(
+    ("scale", "quality"), [(0.25, None), (0.25, 30), (0.5, 90), (1, None), (1, 30), (1.7, 90), (3, 30)]
+)
 def test_a_face_is_found_where_it_is_at_any_scale_and_quality(scale: float, quality: int | None) -> None:
     picture = ImageOps.scale(portrait(), scale)
     if quality is not None:

@@ -101,10 +101,10 @@ def test_what_a_dictionary_cannot_do_is_refused(options, where):
 
 
 @pytest.mark.parametrize("decoder", [None, STEPS])
-def test_a_training_that_is_left_out_is_a_copy_of_the_one_before(drop, tmp_path, decoder):
+def test_a_training_that_is_left_out_is_a_copy_of_the_one_before(write_drop, tmp_path, decoder):
     recipe = recipe_with(decoder=decoder)
     check_tokenizer(recipe)
-    specs = make_tokenizer(recipe, drop, tmp_path)
+    specs = make_tokenizer(recipe, write_drop(range(12)), tmp_path)
     pixel, joint, last = (
         Path(specs[f"tokenizer/{stage}"].output, "model/model.safetensors").read_bytes()
         for stage in ("pixel", "joint", "decoder")

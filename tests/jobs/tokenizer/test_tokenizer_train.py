@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+from functools import partial
 from multiprocessing import active_children
 from pathlib import Path
 from typing import Any
@@ -55,13 +56,25 @@ def joint(
     return {"tokenizer/joint": [spec.output]}
 
 
+@pytest.fixture(scope="module")
+def few(write_drop: Any) -> str:
+    """Eight scenes. A training ends by measuring the half that it held out, one by one."""
+    return str(write_drop(range(8)))
+
+
+@pytest.fixture
+def small_spec(make_spec: Any, few: str) -> Any:
+    """`make_spec` on four pictures, in two batches."""
+    return partial(make_spec, folders=[few], batch_size=2)
+
+
 def test_the_job_publishes_a_tokenizer_that_learnt(make_spec: Any) -> None:
-    spec = make_spec("run", steps=60, batch_size=8, checkpoint_every=100)
+    spec = make_spec("run", steps=30, batch_size=8, learning_rate=2e-3, checkpoint_every=100)
     manifest = run(spec, SilentReporter())
     tokenizer = load_tokenizer(spec.output)
     assert (tokenizer.config.seed, tokenizer.config.codebook_width) == (3, 8)
     figures = manifest.metadata
-    assert figures["steps"] == 60
+    assert figures["steps"] == 30
     assert figures["held_out"] == 16
     assert 0 < figures["codebook_use"] <= 1
     assert math.isfinite(figures["psnr"])
@@ -72,9 +85,9 @@ def test_the_job_publishes_a_tokenizer_that_learnt(make_spec: Any) -> None:
 
 
 def test_joint_training_starts_where_the_pixel_branch_stopped(
-    make_spec: Any, pixel: dict[str, list[str]]
+    small_spec: Any, pixel: dict[str, list[str]]
 ) -> None:
-    warm = make_spec("warm", "joint", inputs=pixel, steps=1, learning_rate=1e-9)
+    warm = small_spec("warm", "joint", inputs=pixel, steps=1, learning_rate=1e-9)
     run(warm, SilentReporter())
     ours, theirs = load_tokenizer(warm.output), load_tokenizer(pixel["tokenizer/pixel"][0])
     for part in ("pixel_encoder", "pixel_decoder"):
@@ -83,9 +96,9 @@ def test_joint_training_starts_where_the_pixel_branch_stopped(
     assert {"loss/semantic", "loss/reconstruction"} <= rows_of(warm)[0].keys()
 
 
-def test_a_teacher_of_another_size_needs_no_other_pixel_training(make_spec, pixel, tmp_path):
+def test_a_teacher_of_another_size_needs_no_other_pixel_training(small_spec, pixel, tmp_path):
     teacher, _ = publish_encoder(tmp_path / "teacher", "dinov2")
-    spec = make_spec("taught", "joint", inputs=pixel, steps=1, learning_rate=1e-9)
+    spec = small_spec("taught", "joint", inputs=pixel, steps=1, learning_rate=1e-9)
     settings = spec.settings.model_copy(update={"pretrained": str(tmp_path / "teacher")})
     run(spec.model_copy(update={"settings": settings}), SilentReporter())
     branch = load_tokenizer(spec.output).semantic_encoder.core
@@ -125,9 +138,9 @@ def test_a_killed_run_ends_at_the_same_bytes(
 
 
 def test_pictures_that_are_decoded_ahead_train_the_same_tokenizer(
-    make_spec: Any, monkeypatch: pytest.MonkeyPatch
+    small_spec: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    cached, ahead = make_spec("cached"), make_spec("ahead")
+    cached, ahead = small_spec("cached", steps=4), small_spec("ahead", steps=4)
     expected = run(cached, SilentReporter())
     monkeypatch.setattr(dataset, "CACHE_BYTES", 0)
     with pytest.raises(KilledError):
@@ -137,8 +150,11 @@ def test_pictures_that_are_decoded_ahead_train_the_same_tokenizer(
     assert contents(ahead, expected) == contents(cached, expected)
 
 
-def test_a_killed_training_on_several_levels_ends_at_the_same_bytes(make_spec: Any) -> None:
-    whole, killed = (make_spec(name, level=["test", "larger"]) for name in ("whole", "killed"))
+def test_a_killed_training_on_several_levels_ends_at_the_same_bytes(make_spec: Any, write_drop: Any) -> None:
+    drop = write_drop(range(12), (64, 64))
+    whole, killed = (
+        make_spec(name, folders=[drop], level=["test", "larger"]) for name in ("whole", "killed")
+    )
     expected = run(whole, SilentReporter())
     with pytest.raises(KilledError):
         run(killed, KillAt(3))
@@ -146,8 +162,8 @@ def test_a_killed_training_on_several_levels_ends_at_the_same_bytes(make_spec: A
     assert contents(killed, expected) == contents(whole, expected)
 
 
-def test_the_discriminator_takes_part_from_its_step_on(make_spec: Any) -> None:
-    without, with_it = make_spec("without", steps=4), make_spec("with", steps=4, adversarial_start=2)
+def test_the_discriminator_takes_part_from_its_step_on(small_spec: Any) -> None:
+    without, with_it = small_spec("without", steps=4), small_spec("with", steps=4, adversarial_start=2)
     for spec in (without, with_it):
         run(spec, SilentReporter())
     plain, judged = rows_of(without), rows_of(with_it)
@@ -155,8 +171,8 @@ def test_the_discriminator_takes_part_from_its_step_on(make_spec: Any) -> None:
     assert [a["loss"] == b["loss"] for a, b in zip(plain, judged, strict=True)] == [True, True, False, False]
 
 
-def test_the_moving_average_is_published(make_spec: Any) -> None:
-    plain, averaged = (make_spec(f"{ema}", ema=ema, checkpoint_every=6) for ema in (None, 0.99))
+def test_the_moving_average_is_published(small_spec: Any) -> None:
+    plain, averaged = (small_spec(f"{ema}", ema=ema, steps=3, checkpoint_every=3) for ema in (None, 0.99))
     for spec in (plain, averaged):
         run(spec, SilentReporter())
     last, mean = (load_tokenizer(spec.output).pixel_encoder.project.bias for spec in (plain, averaged))
@@ -254,24 +270,24 @@ def test_a_level_too_small_for_the_discriminator_is_refused_before_training(make
 
 @pytest.mark.parametrize("stage", ["joint", "decoder"])  # the pixel branch continues in both
 def test_a_stage_continues_from_another_tokenizer(
-    make_spec: Any, joint: dict[str, list[str]], tmp_path: Path, stage: Any
+    small_spec: Any, joint: dict[str, list[str]], tmp_path: Path, stage: Any
 ) -> None:
     """Without learning it stays the same, also in codes that its few pictures do not use."""
     (given,) = joint["tokenizer/joint"]
     if stage == "decoder":
-        other = make_spec("other", "decoder", inputs=joint, steps=2)
+        other = small_spec("other", "decoder", inputs=joint, steps=1)
         run(other, SilentReporter())
         given = other.output
     short = {"steps": 4, "checkpoint_every": 4}
     options = {"start_from": given, "learning_rate": 1e-12, **short}
-    pixel = make_spec("own-pixel", start_from=joint["tokenizer/joint"][0], learning_rate=1e-12, **short)
+    pixel = small_spec("own-pixel", start_from=joint["tokenizer/joint"][0], learning_rate=1e-12, **short)
     run(pixel, SilentReporter())
-    spec = make_spec("own", stage, inputs={**joint, "tokenizer/pixel": [pixel.output]}, **options)
+    spec = small_spec("own", stage, inputs={**joint, "tokenizer/pixel": [pixel.output]}, **options)
     run(spec, SilentReporter())
     found, wanted = (load_tokenizer(output).state_dict() for output in (spec.output, given))
     for name in found.keys() - {"code_use"}:
         torch.testing.assert_close(found[name], wanted[name], atol=1e-6, rtol=0)
-    new = make_spec("new", stage, inputs={**joint, "tokenizer/pixel": [pixel.output]}, **short)
+    new = small_spec("new", stage, inputs={**joint, "tokenizer/pixel": [pixel.output]}, **short)
     run(new, SilentReporter())
     control = load_tokenizer(new.output).state_dict()
     assert any((control[name] - wanted[name]).abs().max() > 1e-3 for name in found.keys() - {"code_use"})

@@ -17,6 +17,7 @@ import pyarrow as pa
 import pytest
 import torch
 from tests.forked_workers import warm_python
+from tests.jobs.support import NARROW_MODEL
 
 from nextscale.infra.catalogue import Counts
 from nextscale.infra.job import JobSpec
@@ -140,9 +141,11 @@ def _commit(output: Output, asset: str, files: list[FileEntry]) -> None:
 
 @pytest.fixture
 def make_spec(tmp_path: Path, packs_folder: str, tokenizer_folder: str) -> Any:
-    """`make_spec(name, previous=None, **stage)` -> the spec of a short stage that writes to `name`."""
+    """`make_spec(name, previous=None, model=..., **stage)` -> a short stage that writes to `name`."""
 
-    def make(name: str, previous: str | None = None, **stage: Any) -> JobSpec[TrainSettings]:
+    def make(
+        name: str, previous: str | None = None, model: Model = NARROW_MODEL, **stage: Any
+    ) -> JobSpec[TrainSettings]:
         defaults: dict[str, Any] = {
             "level": "test",
             "steps": 6,
@@ -153,9 +156,7 @@ def make_spec(tmp_path: Path, packs_folder: str, tokenizer_folder: str) -> Any:
             "checkpoint_every": 2,
             "packing": Packing(max_tokens=64),
         }
-        settings = TrainSettings(
-            stage_name="first", stage=Stage(**{**defaults, **stage}), model=Model(preset="tiny")
-        )
+        settings = TrainSettings(stage_name="first", stage=Stage(**{**defaults, **stage}), model=model)
         (tmp_path / name).mkdir(exist_ok=True)
         inputs = {"packs/first": [packs_folder], "tokenizer/joint": [tokenizer_folder]}
         if previous:

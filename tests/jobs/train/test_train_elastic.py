@@ -11,6 +11,7 @@ from typing import Any
 
 import pytest
 from ray.cluster_utils import Cluster
+from tests.jobs.support import TINY_MODEL
 from tests.jobs.train.conftest import job
 
 
@@ -25,7 +26,7 @@ def cluster(forked_python: str) -> Iterator[Cluster]:
 
 @pytest.mark.chaos
 def test_training_goes_on_without_a_lost_node_and_takes_it_back(make_spec: Any, cluster: Cluster) -> None:
-    spec = make_spec("run", steps=10**6, workers=2, min_workers=1, checkpoint_every=20)
+    spec = make_spec("run", model=TINY_MODEL, steps=10**6, workers=2, min_workers=1, checkpoint_every=20)
     with job(spec, RAY_ADDRESS=cluster.address) as process:
         wait_for_workers(spec.output, 2, process)
         (lost,) = cluster.worker_nodes

@@ -10,6 +10,7 @@ import torch
 from documents import CONFIG, make_model
 from pydantic import ValidationError
 from support import KillAt, KilledError, commit
+from tests.jobs.support import NARROW_MODEL
 from tests.jobs.train.conftest import CODES, SCHEDULES, run_two
 
 from nextscale.infra.errors import UserError
@@ -31,8 +32,9 @@ EXPERTS = Model(preset="tiny", experts=4, active_experts=2)
 
 
 def spec_of(make_spec: Any, **stage: Any) -> JobSpec[TrainSettings]:
-    spec: JobSpec[TrainSettings] = make_spec("run", **stage)
-    return spec.model_copy(update={"settings": spec.settings.model_copy(update={"model": EXPERTS})})
+    model = EXPERTS.model_copy(update={"sizes": NARROW_MODEL.sizes})
+    spec: JobSpec[TrainSettings] = make_spec("run", model=model, **stage)
+    return spec
 
 
 def test_a_dense_recipe_keeps_the_names_of_its_outputs() -> None:

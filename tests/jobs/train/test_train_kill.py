@@ -13,6 +13,7 @@ import psutil
 import pytest
 from tests.forked_workers import descendants
 from tests.infra.test_launch import Recorder, ray_jobs
+from tests.jobs.support import TINY_MODEL
 from tests.jobs.train.conftest import job
 
 from nextscale.infra.job import JobSpec
@@ -54,9 +55,9 @@ def test_sigkill_of_the_driver_and_the_same_command_give_the_same_bytes(
     make_spec: Any, start: str | None
 ) -> None:
     """Also where the stage started from the mean of two checkpoints."""
-    stage: dict[str, Any] = {"steps": 40, "workers": 2, "checkpoint_every": 10}
+    stage: dict[str, Any] = {"steps": 40, "workers": 2, "checkpoint_every": 10, "model": TINY_MODEL}
     if start:
-        before = make_spec("before", steps=4)
+        before = make_spec("before", model=TINY_MODEL, steps=4)
         finish(before)
         stage |= {"start_from": start, "previous": before.output}
     whole, killed = make_spec("whole", **stage), make_spec("killed", **stage)
@@ -75,7 +76,7 @@ def test_sigkill_of_the_driver_and_the_same_command_give_the_same_bytes(
 def test_a_cancelled_job_of_a_cluster_ends_its_workers_and_goes_on(
     make_spec: Any, ray_jobs: str, tmp_path: Path
 ) -> None:
-    stage = {"steps": 100, "workers": 2, "checkpoint_every": 10}
+    stage = {"steps": 100, "workers": 2, "checkpoint_every": 10, "model": TINY_MODEL}
     whole, cancelled = make_spec("whole", **stage), make_spec("cancelled", **stage)
     expected = finish(whole)
     (tmp_path / "spec.json").write_text(cancelled.model_dump_json())

@@ -117,7 +117,7 @@ def test_a_stage_may_last_a_number_of_epochs(make_spec: Any) -> None:
 
 
 def test_no_metadata_depends_on_the_clock(make_spec: Any) -> None:
-    a, b = (run(make_spec(name), SilentReporter()) for name in ("a", "b"))
+    a, b = (run(make_spec(name, steps=2), SilentReporter()) for name in ("a", "b"))
     assert a == b
 
 

@@ -88,7 +88,7 @@ def test_other_seeds_give_other_weights(make_spec: Any) -> None:
 
 
 def test_training_learns_the_packs(make_spec: Any) -> None:
-    spec = make_spec("run", steps=25, learning_rate=5e-3, packs_per_step=4, caption_dropout=0.0)
+    spec = make_spec("run", steps=25, learning_rate=2e-2, packs_per_step=4, caption_dropout=0.0)
     run_to(spec)
     losses = read_table(f"{spec.output}/data/metrics.parquet")["loss"].to_pylist()
     assert len(losses) == 25

@@ -45,9 +45,9 @@ def test_tokens_and_images_have_the_shapes_of_every_schedule(schedule: ScaleSche
 
 @cache
 def small_tokenizer() -> ImageTokenizer:
-    """The tiny preset with CNNs that start at a quarter of the resolution and one head, for a megapixel."""
+    """The tiny preset with CNNs that start at an eighth of the resolution and one head, for a megapixel."""
     heads = {"vision_heads": 1, "semantic_decoder_heads": 1}
-    config = replace(TokenizerConfig.preset("tiny"), stem=4, multipliers=(1, 1, 2), **heads)
+    config = replace(TokenizerConfig.preset("tiny"), stem=8, multipliers=(1, 2), **heads)
     return ImageTokenizer(config).eval()
 
 

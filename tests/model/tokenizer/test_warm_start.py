@@ -60,7 +60,7 @@ def test_warm_codes_choose_and_draw_what_the_pixel_branch_does(unit_codes: bool,
     """On a deep pyramid too, where what many scales explain adds up."""
     config = replace(TINY, unit_codes=unit_codes, pixel_distance_weight=16.0)
     schedule = square(range(1, sides + 1), cell=16)
-    images = random_images(schedule, 8, seed=1)
+    images = random_images(schedule, 8 if sides == 4 else 3, seed=1)
     pixel, warm = ImageTokenizer(config.pixel_branch()).eval(), ImageTokenizer(config).eval()
     initialize_codebook(pixel, images, schedule, seeded(0))
     start_joint(warm, pixel, images, schedule, seeded(1))
