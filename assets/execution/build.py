@@ -58,7 +58,12 @@ SECONDS = "seconds"
 
 def build_assets(project: Project) -> list[dg.AssetsDefinition | dg.AssetSpec]:
     """Every asset of a project's recipe, including the raw data."""
-    assets = {asset.key: asset for asset in job_assets(project.recipe)}
+    return _build_assets(project, job_assets(project.recipe))
+
+
+def _build_assets(project: Project, some: list[JobAsset]) -> list[dg.AssetsDefinition | dg.AssetSpec]:
+    """The raw data and some assets, among which must be all that they are made from."""
+    assets = {asset.key: asset for asset in some}
     raw = raw_assets(project.recipe, project.namespace, project.has_pages)
     return [*raw, *(_build_asset(asset, assets, project) for asset in assets.values())]
 

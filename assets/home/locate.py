@@ -333,10 +333,11 @@ def locate(project: Project, drops: Drops, key: str, partition: str | None = Non
 def all_places(project: Project, drops: Drops) -> list[Place]:
     """The places of every output whose inputs are finished, inputs first."""
     locator = Locator(project, drops)
-    locator.read_ahead(job_assets(project.recipe))
+    assets = locator._assets.values()
+    locator.read_ahead(assets)
     places = (
         locator.find(asset.key, partition)
-        for asset in job_assets(project.recipe)
+        for asset in assets
         for partition in partition_keys(asset.partitioning, asset.levels, drops[asset.family])
     )
     return [place for place in places if place is not None]

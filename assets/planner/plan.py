@@ -12,7 +12,7 @@ import dagster as dg
 
 from nextscale.assets.checks._captionless import require_captions
 from nextscale.assets.checks._kept import KEEPS_RECORDS, all_empty, is_derived, is_needed, why_empty
-from nextscale.assets.execution.build import REUSED, build_assets, run_checks
+from nextscale.assets.execution.build import REUSED, _build_assets, run_checks
 from nextscale.assets.execution.killed import end_killed_runs
 from nextscale.assets.execution.runs import execute
 from nextscale.assets.execution.sources import report_drops
@@ -67,7 +67,8 @@ def materialize_stale(
     """
     everything = job_assets(project.recipe)
     assets = select(everything, selection)
-    definitions = cache(lambda: dg.Definitions(build_assets(project)))  # if anything is stale
+    needed = select(everything, selection, upstream=True)
+    definitions = cache(lambda: dg.Definitions(_build_assets(project, needed)))  # if anything is stale
     records = InstanceRecords(project, instance)
     jobs = {asset.key: name for name, members in grouped(everything).items() for asset in members}
     end_killed_runs(instance)
