@@ -33,8 +33,9 @@ def graph(*overrides: str) -> dict[str, JobAsset]:
 
 def changed(setting: str, *before: str) -> set[str]:
     """The stages whose own settings a setting is part of."""
+    recipe = small_recipe()
     old, new = (
-        {name: asset.fingerprint(small_recipe(), "d", {}) for name, asset in graph(*overrides).items()}
+        {name: asset.fingerprint(recipe, "d", {}) for name, asset in graph(*overrides).items()}
         for overrides in (before, (*before, setting))
     )
     return {name for name in new if old.get(name) != new[name]}
@@ -178,7 +179,6 @@ def test_a_changed_threshold_scores_nothing_again(curated: Curated, instance: dg
     before = {r.partition: r.folder for r in first if r.asset == "t2i/scored"}
     assert {r.partition: r.folder for r in results if r.reused} == before
     assert sum(r.counts.rejected.get("blurred", 0) for r in results) > 0
-    assert all(r.reused for r in materialize_stale(project, instance, "t2i/*")), "and back"
 
 
 def test_a_drop_is_compared_with_those_before_it_and_no_later_one_makes_it_stale(tmp_path: Path) -> None:

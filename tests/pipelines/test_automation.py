@@ -316,8 +316,7 @@ def test_a_server_judges_what_runs_make_now(
     before = tick(server, instance)
     assert tick(server, instance) == before
     change(folder.home)
-    assert tick(server, instance) != before
-    assert tick(server, instance) == tick(build_definitions(project_from_environment), instance)
+    assert before != tick(server, instance) == tick(build_definitions(project_from_environment), instance)
 
 
 def test_a_server_finds_the_drops_of_the_recipe_of_now(

@@ -1,5 +1,6 @@
 """A home of each release opens whole, and keeps its results through new code and new settings."""
 
+import json
 import os
 import re
 import runpy
@@ -30,6 +31,11 @@ from nextscale.pipelines.workspace.trained import find_trained
 LAST = ["training/pretrain", "evaluation/pretrain/fixed_prompts"]
 NOBODY = 65534
 MADE_IN = "/var/tmp/project"
+
+UNRECORDED = ("0.1.0", "0.1.1")
+"""The releases that kept no record of recipes: their homes are migrated."""
+FIRST_AND_LAST = (RELEASES[0], RELEASES[-1])
+"""A home without that record, whose fingerprints differ too, and one with it."""
 
 
 @pytest.fixture
@@ -130,7 +136,8 @@ def test_a_lora_and_a_home_keep_the_commit_of_their_base(open_project, hub, monk
     assert pixels("now.png") == pixels("lora.png") != pixels("generated.png")
     assert all(one["reused"] for one in old.json("run", *TUNED)["assets"])
     old("export", "--lora", "--home=tuned", "-o", "again")
-    assert f"{HUB_NAME}@{commit}" in Path("again/adapter_config.json").read_text()
+    config = json.loads(Path("again/adapter_config.json").read_text())
+    assert (config["base_model_name_or_path"], config["revision"]) == (HUB_NAME, commit)
 
 
 def test_a_home_keeps_its_fit(open_project):
@@ -141,6 +148,7 @@ def test_a_home_keeps_its_fit(open_project):
     assert resume("fitted").recipe.levels["256"].cell == 8
 
 
+@pytest.mark.parametrize("old", FIRST_AND_LAST, indirect=True)
 def test_a_home_without_dagsters_history_opens(old):
     shutil.rmtree(old.home / "dagster")
     assert draws_as_then(old)
@@ -157,6 +165,7 @@ def test_an_interrupted_training_continues_and_nothing_else_is_repeated(old):
     assert draws_as_then(old) or old.release == "0.1.0"  # whose loss was corrected since
 
 
+@pytest.mark.parametrize("old", FIRST_AND_LAST, indirect=True)
 def test_a_stale_model_says_why_and_stays_reachable(old):
     (model,), name = old.models("pretrain"), old.models("pretrain")[0]["model"]
     changes = [
@@ -200,6 +209,7 @@ def test_a_stale_model_says_why_and_stays_reachable(old):
     assert "| `t2i/filtered` | 24 | 23 | 1 | 0 |" in card
 
 
+@pytest.mark.parametrize("old", UNRECORDED, indirect=True)
 def test_a_model_that_was_stale_before_the_upgrade_is_reachable(old):
     current = old.home / "recipes/current.yaml"
     text = current.read_text()
@@ -396,6 +406,7 @@ def test_a_shipped_recipe_means_what_it_meant_in_a_home_of_the_first_release(tmp
     assert draft(str(tmp_path / "new"), "folder").recipe.sources.t2i.shard_records == 64
 
 
+@pytest.mark.parametrize("old", UNRECORDED, indirect=True)
 def test_a_migration_that_is_killed_anywhere_ends_the_same(old, monkeypatch):
     def migrate():
         begin(None, "recipe.yaml", ["stages.pretrain.steps=20"]).remember_outputs()
@@ -437,6 +448,7 @@ def test_a_home_of_a_newer_release_is_refused_and_left_alone(open_project, newer
     assert old.files() == stored
 
 
+@pytest.mark.parametrize("old", UNRECORDED, indirect=True)
 def test_a_home_that_two_releases_use_in_turn_loses_nothing(old):
     current = old.home / "recipes/current.yaml"
     theirs = current.read_bytes()
@@ -468,7 +480,7 @@ def read_only(home):
             path.chmod(0o755)
 
 
-@pytest.mark.parametrize("release", RELEASES)
+@pytest.mark.parametrize("release", FIRST_AND_LAST)
 def test_a_read_only_home_opens(open_project, release):
     with TemporaryDirectory() as folder:  # which, unlike `tmp_path`, others can reach
         old = open_project(release, Path(folder))

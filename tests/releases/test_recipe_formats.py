@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 import yaml
+from tests.forked_workers import warm_python
 
 from nextscale.infra.errors import UserError
 from nextscale.infra.yaml_model import load_yaml_model
@@ -233,7 +234,7 @@ def test_errors_name_the_line_that_was_typed(old, new, message, tmp_path):
 
 
 def test_the_command_line_prints_a_warning_as_one_line(tmp_path):
-    command = [sys.executable, "-c", "from nextscale.pipelines.cli.main import main; main()"]
+    command = [warm_python(), "-c", "from nextscale.pipelines.cli.main import main; main()"]
     # With a file as its home, it ends right after reading the recipe.
     arguments = ["run", "--recipe", str(UNSTATED), "--home", written(tmp_path, "")]
     done = subprocess.run([*command, *arguments], capture_output=True, text=True, check=False)

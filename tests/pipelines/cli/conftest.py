@@ -1,4 +1,4 @@
-"""Run the real command in a process of its own."""
+"""Run the real command, in a process of its own or in this one."""
 
 from __future__ import annotations
 
@@ -9,6 +9,8 @@ from collections.abc import Callable
 from pathlib import Path
 
 import pytest
+
+from nextscale.pipelines.cli.main import main
 
 Run = Callable[..., "subprocess.CompletedProcess[str]"]
 
@@ -25,5 +27,20 @@ def nextscale(forked_python: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatc
     def run(*arguments: str, cwd: Path = tmp_path) -> subprocess.CompletedProcess[str]:
         command = [forked_python, COMMAND, *arguments]
         return subprocess.run(command, cwd=cwd, env=dict(os.environ), capture_output=True, text=True)
+
+    return run
+
+
+@pytest.fixture
+def in_process(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]) -> Run:
+    """Like `nextscale`, but in this process, which has imported the commands already."""
+    monkeypatch.setenv("NEXTSCALE_HOME", str(tmp_path / "home"))
+    monkeypatch.delenv("DAGSTER_HOME", raising=False)
+    monkeypatch.chdir(tmp_path)
+
+    def run(*arguments: str) -> subprocess.CompletedProcess[str]:
+        monkeypatch.setattr(sys, "argv", ["nextscale", *arguments])
+        capfd.readouterr()
+        return subprocess.CompletedProcess(arguments, main(), *capfd.readouterr())
 
     return run

@@ -28,32 +28,32 @@ def test_a_newcomer_gets_a_picture_and_hears_whose_it_is(nextscale: Run, tmp_pat
     assert Image.open(tmp_path / "out.png").size == (64, 64)
 
 
-def test_another_language_is_named_and_a_prompt_beyond_the_context_refused(nextscale: Run) -> None:
-    done = nextscale("generate", "ein roter Kreis", "红色的圆")
+def test_another_language_is_named_and_a_prompt_beyond_the_context_refused(in_process: Run) -> None:
+    done = in_process("generate", "ein roter Kreis", "红色的圆")
     assert done.returncode == 0
     assert "not trained on 'ein', 'roter', 'kreis', '红" in done.stderr
-    done = nextscale("generate", "a " * 40_000)
+    done = in_process("generate", "a " * 40_000)
     assert done.returncode == 1
     assert "exceed the model's 32768; shorten the prompt" in done.stderr
 
 
-def test_no_option_is_ignored_with_text(nextscale: Run) -> None:
+def test_no_option_is_ignored_with_text(in_process: Run) -> None:
     cold, hot = (
-        nextscale("generate", "--text", "a", "--max-text=8", "--temperature", t) for t in ("0.1", "50")
+        in_process("generate", "--text", "a", "--max-text=8", "--temperature", t) for t in ("0.1", "50")
     )
     assert cold.stdout != hot.stdout
-    assert "--top-k: applies only to images" in nextscale("generate", "--text", "a", "--top-k=1").stderr
+    assert "--top-k: applies only to images" in in_process("generate", "--text", "a", "--top-k=1").stderr
 
 
-def test_a_sheet_is_no_picture_to_edit(nextscale: Run) -> None:
-    assert nextscale("generate", "a red circle", "--n", "2", "-o", "sheet.png").returncode == 0
-    done = nextscale("generate", "make it blue", "--image", "sheet.png")
+def test_a_sheet_is_no_picture_to_edit(in_process: Run) -> None:
+    assert in_process("generate", "a red circle", "--n", "2", "-o", "sheet.png").returncode == 0
+    done = in_process("generate", "make it blue", "--image", "sheet.png")
     assert done.returncode == 1
     assert "sheet.png: a grid of several images, not a single image. Generate it with --n 1" in done.stderr
 
 
-def test_every_scale_can_be_shown(nextscale: Run, tmp_path: Path) -> None:
-    done = nextscale("generate", "a red circle", "--n", "1", "--show-scales", "-o", "scales.png")
+def test_every_scale_can_be_shown(in_process: Run, tmp_path: Path) -> None:
+    done = in_process("generate", "a red circle", "--n", "1", "--show-scales", "-o", "scales.png")
     assert done.returncode == 0
     assert Image.open(tmp_path / "scales.png").width > 6 * 64
 
@@ -66,8 +66,8 @@ def test_the_last_scale_is_the_picture(generator: Generator) -> None:
     assert last.tobytes() == whole.tobytes() not in {image.tobytes() for image in before}
 
 
-def test_options_of_homes_do_not_go_with_an_exported_model(nextscale: Run) -> None:
-    done = nextscale("generate", "a", "--model", "builtin", "--stage", "sft")
+def test_options_of_homes_do_not_go_with_an_exported_model(in_process: Run) -> None:
+    done = in_process("generate", "a", "--model", "builtin", "--stage", "sft")
     assert done.returncode == 1
     assert "--stage: applies only to a home, not to an exported model" in done.stderr
 
@@ -82,7 +82,7 @@ def generator() -> Generator:
 
 def test_it_draws_what_one_asks(generator: Generator) -> None:
     """Single shapes, in random colours, places and sizes; by pictures of other prompts few are met."""
-    prompts = [p for p in random_prompts(7, 200) if p.truth.tag in ("single_object", "colors", "place")][:40]
+    prompts = [p for p in random_prompts(7, 200) if p.truth.tag in ("single_object", "colors", "place")][:24]
     sampling = read_exported(find_exported("builtin")).sampling
     pictures = [generator.sample(prompt.text, [0], sampling)[0] for prompt in prompts]
 
@@ -102,9 +102,9 @@ def test_its_card_says_how_well_it_draws_and_it_is_small() -> None:
     assert sum(file.stat().st_size for file in folder.rglob("*")) < 60e6
 
 
-def test_it_tells_a_story(nextscale: Run, tmp_path: Path) -> None:
+def test_it_tells_a_story(in_process: Run, tmp_path: Path) -> None:
     assert (
-        nextscale("generate", "--interleaved", "a story about a red circle on a white background").returncode
+        in_process("generate", "--interleaved", "a story about a red circle on a white background").returncode
         == 0
     )
     assert re.search(

@@ -35,8 +35,8 @@ def test_an_empty_folder(nextscale: Run, tmp_path: Path) -> None:
     assert "sources.t2i.uri" in message
 
 
-def test_a_missing_folder(nextscale: Run, tmp_path: Path) -> None:
-    assert line(run_folder(nextscale, "nowhere")).startswith(f"{tmp_path / 'nowhere'}: no such folder")
+def test_a_missing_folder(in_process: Run, tmp_path: Path) -> None:
+    assert line(run_folder(in_process, "nowhere")).startswith(f"{tmp_path / 'nowhere'}: no such folder")
 
 
 def test_a_missing_bucket(nextscale: Run, s3_root: str) -> None:
@@ -53,56 +53,56 @@ def test_a_missing_bucket_as_home(nextscale: Run, s3_root: str) -> None:
     assert "bucket 'no-such-bucket-here' does not exist" in message
 
 
-def test_a_misspelt_key(nextscale: Run, tmp_path: Path) -> None:
+def test_a_misspelt_key(in_process: Run, tmp_path: Path) -> None:
     text = (SHIPPED / "demo.yaml").read_text().replace("batch_size: 8", "bach_size: 8", 1)
     (tmp_path / "mine.yaml").write_text(text)
     number = 1 + next(n for n, row in enumerate(text.splitlines()) if "bach_size" in row)
-    message = line(nextscale("run", "--recipe", "mine.yaml"))
+    message = line(in_process("run", "--recipe", "mine.yaml"))
     assert message == f"mine.yaml:{number}: unknown key 'tokenizer.bach_size'. Did you mean 'batch_size'?"
 
 
-def test_a_missing_recipe(nextscale: Run) -> None:
-    message = line(nextscale("run", "--recipe", "mine.yaml"))
+def test_a_missing_recipe(in_process: Run) -> None:
+    message = line(in_process("run", "--recipe", "mine.yaml"))
     assert message.startswith("mine.yaml: no such recipe. ")
     assert "demo, emoji, fashion-mnist, finetune, folder" in message
 
 
-def test_a_misspelt_setting(nextscale: Run) -> None:
-    message = line(nextscale("demo", "--set", "tokenizer.pixel.stpes=3"))
+def test_a_misspelt_setting(in_process: Run) -> None:
+    message = line(in_process("demo", "--set", "tokenizer.pixel.stpes=3"))
     assert message == "--set: unknown key 'tokenizer.pixel.stpes'. Did you mean 'steps'?"
 
 
-def test_an_unknown_selection(nextscale: Run) -> None:
-    message = line(nextscale("run", "--recipe", "demo", "--select", "t2i/captoined"))
+def test_an_unknown_selection(in_process: Run) -> None:
+    message = line(in_process("run", "--recipe", "demo", "--select", "t2i/captoined"))
     assert message == "--select: 't2i/captoined' selects nothing. Did you mean 't2i/captioned'?"
 
 
-def test_a_run_that_cannot_begin_leaves_the_home_its_recipe(nextscale: Run, tmp_path: Path) -> None:
+def test_a_run_that_cannot_begin_leaves_the_home_its_recipe(in_process: Run, tmp_path: Path) -> None:
     begun = begin(str(tmp_path / "home"), "demo")
-    message = line(nextscale("run", "--set", "sources.t2i={kind: folder, uri: nowhere}"))
+    message = line(in_process("run", "--set", "sources.t2i={kind: folder, uri: nowhere}"))
     assert str(tmp_path / "nowhere") in message
     assert resume(begun.home) == begun
 
 
-def test_a_home_that_is_a_file(nextscale: Run, tmp_path: Path) -> None:
+def test_a_home_that_is_a_file(in_process: Run, tmp_path: Path) -> None:
     (tmp_path / "occupied").write_text("")
-    message = line(nextscale("run", "--recipe", "demo", "--home", "occupied"))
+    message = line(in_process("run", "--recipe", "demo", "--home", "occupied"))
     assert str(tmp_path / "occupied") in message
 
 
 @pytest.mark.parametrize("command", [["status"], ["generate", "a red circle", "--stage", "sft"], ["run"]])
-def test_a_home_without_anything(nextscale: Run, tmp_path: Path, command: list[str]) -> None:
-    message = line(nextscale(*command))
+def test_a_home_without_anything(in_process: Run, tmp_path: Path, command: list[str]) -> None:
+    message = line(in_process(*command))
     assert message.startswith(
         f"{tmp_path / 'home'}: nothing has been run in this home yet. Run: nextscale demo"
     )
     assert not (tmp_path / "home").exists()
 
 
-def test_generate_without_a_trained_model(nextscale: Run, tmp_path: Path) -> None:
+def test_generate_without_a_trained_model(in_process: Run, tmp_path: Path) -> None:
     begin(str(tmp_path / "home"), "demo")
-    assert "the default shipped model" in nextscale("generate", "a red circle").stderr
-    message = line(nextscale("generate", "a red circle", "--home", "home"))
+    assert "the default shipped model" in in_process("generate", "a red circle").stderr
+    message = line(in_process("generate", "a red circle", "--home", "home"))
     assert message.startswith(f"{tmp_path / 'home'}: there is no trained model")
     assert f"nextscale run --home {tmp_path / 'home'}" in message
 
@@ -122,10 +122,10 @@ def test_generate_without_a_trained_model(nextscale: Run, tmp_path: Path) -> Non
     ],
 )
 def test_generate_says_what_is_wrong_before_any_work(
-    nextscale: Run, tmp_path: Path, arguments: list[str], message: str
+    in_process: Run, tmp_path: Path, arguments: list[str], message: str
 ) -> None:
     (tmp_path / "folder.png").mkdir()
-    assert message in line(nextscale("generate", *arguments))
+    assert message in line(in_process("generate", *arguments))
 
 
 def test_a_busy_port(nextscale: Run) -> None:

@@ -30,6 +30,8 @@ Say = Callable[..., tuple[int, str, str]]
 Forgot = tuple[Path, str, dict[str, Any]]
 """A home, the sample that it has forgotten, and what the command said."""
 
+BESIDE = ("packs/.DS_Store", "packs/first/.DS_Store", "packs/first/0123.spec.json")
+
 
 @pytest.fixture(scope="module")
 def built(ray_session: None, tmp_path_factory: pytest.TempPathFactory) -> Path:
@@ -85,10 +87,16 @@ def tree(home: Path) -> dict[str, bytes]:
     return {str(path.relative_to(home)): path.read_bytes() for path in files if path.is_file()}
 
 
+def put_files_beside_packs(home: Path) -> None:
+    for name in BESIDE:
+        (home / name).write_text("{}")
+
+
 @pytest.fixture(scope="module")
 def forgotten(built: Path, tmp_path_factory: pytest.TempPathFactory) -> Forgot:
     """A home that has forgotten a picture, and what the command said."""
     home = traced_home.copied(built, tmp_path_factory.mktemp("forgotten"))
+    put_files_beside_packs(home)
     with pytest.MonkeyPatch.context() as patch:
         patch.delenv("DAGSTER_HOME", raising=False)
         sample = sample_of(home)
@@ -147,6 +155,7 @@ def test_killed_after_the_list_was_written_the_same_command_ends_the_same(
     old = next((home / "packs/first").iterdir())
     shutil.rmtree(old / "data")  # and while old packs were being removed
     (old / "manifest.parquet").unlink()
+    put_files_beside_packs(home)
     assert say(home, "forget", forgotten[1], "--yes")[0] == 0
     wanted, found = tree(forgotten[0]), tree(home)
     wanted_list, found_list = wanted.pop(LIST), found.pop(LIST)
@@ -213,13 +222,9 @@ def test_the_beginning_of_an_id_is_long_enough_or_unknown(forgotten: Forgot, say
     assert say(home, "forget", sample[:6], "--yes")[0] == 0
 
 
-def test_files_beside_the_folders_of_packs_are_left_alone(built: Path, tmp_path: Path, say: Say) -> None:
-    home = traced_home.copied(built, tmp_path)
-    beside = [home / "packs" / name for name in (".DS_Store", "first/.DS_Store", "first/0123.spec.json")]
-    for path in beside:
-        path.write_text("{}")
-    assert say(home, "forget", sample_of(home), "--yes")[0] == 0
-    assert all(path.is_file() for path in beside)
+def test_files_beside_the_folders_of_packs_are_left_alone(forgotten: Forgot) -> None:
+    home, _, _ = forgotten
+    assert all((home / name).is_file() for name in BESIDE)
     assert holders(home, set(read_forgotten(str(home)))) == {}
 
 

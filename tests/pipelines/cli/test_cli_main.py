@@ -56,8 +56,8 @@ def test_help_teaches(nextscale: Run) -> None:
 
 
 @pytest.mark.parametrize("command", COMMANDS)
-def test_every_command_has_help_without_control_characters(nextscale: Run, command: str) -> None:
-    done = nextscale(command, "--help")
+def test_every_command_has_help_without_control_characters(in_process: Run, command: str) -> None:
+    done = in_process(command, "--help")
     assert done.returncode == 0
     assert not CONTROL.search(done.stdout)
 

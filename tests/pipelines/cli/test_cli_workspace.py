@@ -166,7 +166,7 @@ def test_whatever_is_kept_loads_again_as_it_was(
         sources[family] = data.draw(st.sampled_from([one, {"kind": "mix", "parts": {uri: one}}]))
     sources["subject"] = data.draw(st.sampled_from(["t2i", sources["subject"]]))
     changed = recipe.model_copy(update={"name": uri, "sources": Sources.model_validate(sources)})
-    workspace = Workspace(str(tmp_path_factory.getbasetemp() / "kept"), changed)
+    workspace = Workspace(str(tmp_path_factory.mktemp("kept")), changed)
     workspace.keep_recipe()
     assert resume(workspace.home) == workspace
 
