@@ -1,4 +1,4 @@
-"""Shared by all benchmarks: timing, and results with the hardware, the versions, the commit and the command."""
+"""Shared by all benchmarks: timing, and results that name their hardware, versions, commit and command."""
 
 from __future__ import annotations
 
