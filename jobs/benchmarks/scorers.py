@@ -241,7 +241,8 @@ def _ask_plugin(scorer: PluginScorer, queries: Sequence[Query], pending: Sequenc
 
 def own_environment() -> dict[str, str]:
     """Environment variables for another Python, which must not find our packages."""
-    ours = ("PYTHONPATH", "PYTHONHOME", "VIRTUAL_ENV")
+    # With LOCAL_RANK, which a training leaves behind, Accelerate would wait for the peers of a worker.
+    ours = ("PYTHONPATH", "PYTHONHOME", "VIRTUAL_ENV", "LOCAL_RANK")
     return {name: value for name, value in os.environ.items() if name not in ours}
 
 

@@ -350,6 +350,7 @@ def test_lmms_eval_drives_the_server(
         return read_summary(str(tmp_path / task))
 
     monkeypatch.setenv("HF_DATASETS_CACHE", str(tmp_path / "datasets"))
+    monkeypatch.setenv("LOCAL_RANK", "0")  # as after a training with DeepSpeed in the same process
     scores = measure("describe").scores
     assert scores["describe/right"].value > scores["describe/control"].interval[1]
     own_report = json.loads((tmp_path / "describe/lmms-eval/describe.json").read_text())
