@@ -193,6 +193,13 @@ def _databases_are_closed() -> Iterator[None]:
     close_connections()
 
 
+@pytest.fixture(autouse=True)
+def _scripts_find_their_neighbours() -> Iterator[None]:
+    """A command that ran in this process has set this for all later ones."""
+    yield
+    os.environ.pop("PYTHONSAFEPATH", None)
+
+
 @pytest.fixture(scope="session")
 def forked_python(pytestconfig: pytest.Config) -> Iterator[str]:
     """An interpreter that starts at once. From here on, the workers of every process do, too."""

@@ -23,12 +23,14 @@ import socket
 import subprocess
 import sys
 import tempfile
+import time
 import traceback
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from functools import cache
 from pathlib import Path
 from types import ModuleType
+from typing import Any
 
 import psutil
 
@@ -115,6 +117,19 @@ def descendants(process: int | None = None) -> list[psutil.Process]:
             found += children
             left += children
     return found
+
+
+def kill_group(process: subprocess.Popen[Any]) -> None:
+    """SIGKILL the group that a process leads, and wait. A launcher's fork leads a group of its own."""
+    leaders = [process.pid]
+    if (note := Path(warm_python()).with_name(str(process.pid))).exists():
+        leaders.insert(0, int(note.read_text()))
+    for leader in leaders:
+        with suppress(ProcessLookupError):
+            os.killpg(leader, signal.SIGKILL)
+    process.wait()
+    while psutil.pid_exists(leaders[0]):
+        time.sleep(0.01)
 
 
 def serve(address: str) -> socket.socket:

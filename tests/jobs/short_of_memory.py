@@ -33,7 +33,7 @@ def run_out_and_resume(train):
     first, second = Steps(), Steps()
 
     def allocate_too_much(*_):
-        if len(first.done) == AFTER:
+        if len(first.done) == AFTER and torch.is_grad_enabled():  # sampling halves its batches by itself
             torch.empty(2**60, dtype=torch.uint8)
 
     with (

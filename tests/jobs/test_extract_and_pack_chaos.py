@@ -6,7 +6,6 @@ Then the same command to its end: the bytes of an undisturbed run, nothing lost 
 from __future__ import annotations
 
 import hashlib
-import os
 import random
 import subprocess
 import time
@@ -33,16 +32,8 @@ pytestmark = pytest.mark.chaos
 
 def start(inputs: tuple[str, str], home: str, log: Path) -> subprocess.Popen[bytes]:
     command = [warm_python(), str(DRIVER), *inputs, home]
-    # With PYTHONSAFEPATH, which our commands set, a script does not find its neighbours by itself.
-    path = os.pathsep.join([str(DRIVER.parent), *filter(None, [os.environ.get("PYTHONPATH")])])
     with log.open("ab") as stream:
-        return subprocess.Popen(
-            command,
-            env=os.environ | {"PYTHONPATH": path},
-            stdout=stream,
-            stderr=stream,
-            start_new_session=True,
-        )
+        return subprocess.Popen(command, stdout=stream, stderr=stream, start_new_session=True)
 
 
 def victims(driver: subprocess.Popen[bytes]) -> dict[str, list[psutil.Process]]:

@@ -4,16 +4,14 @@ from __future__ import annotations
 
 import hashlib
 import json
-import os
 import re
-import signal
 import subprocess
 import time
 from contextlib import suppress
 from pathlib import Path
 
 import pytest
-from tests.forked_workers import warm_python
+from tests.forked_workers import kill_group, warm_python
 
 RECIPE = Path(__file__).parent / "cli" / "tiny.yaml"
 STEPS = 60
@@ -50,13 +48,15 @@ KILLED = {
 NEVER_FINISHING = """
 import sys, threading
 from nextscale.infra.manifest import Output
+from nextscale.pipelines.api import console
 from nextscale.pipelines.cli.main import main
 
+console.SECONDS_BETWEEN_LINES = 0
 held, commit = sys.argv.pop(1), Output.commit
 Output.commit = lambda self, made: threading.Event().wait() if made.asset == held else commit(self, made)
 sys.exit(main())
 """
-"""`nextscale`, but one stage waits before its manifest, so that a kill cannot come too late."""
+"""`nextscale`, but it tells every step, and one stage waits before its manifest: no kill comes too late."""
 
 pytestmark = [pytest.mark.chaos, pytest.mark.usefixtures("forked_python")]
 
@@ -86,7 +86,7 @@ def kill_in(home: Path, asset: str) -> str:
     while not (finished_checkpoints(folder) or any(folder.rglob("units/*.json"))):
         assert run.poll() is None, run.communicate()[1]
         time.sleep(0.02)
-    os.killpg(run.pid, signal.SIGKILL)
+    kill_group(run)
     _, told = run.communicate()
     assert not any(folder.rglob("manifest.parquet"))
     return told

@@ -13,7 +13,7 @@ import dagster as dg
 import pyarrow.parquet as pq
 import pytest
 from small_project import small_recipe
-from tests.forked_workers import warm_python
+from tests.forked_workers import kill_group, warm_python
 
 from nextscale.assets.execution.build import asset_key, build_assets
 from nextscale.assets.execution.sources import raw_key, report_drops
@@ -259,12 +259,11 @@ def test_a_killed_walk_ends_in_dagster_too_and_goes_on(ray_session: None, tmp_pa
     started = dg.RunsFilter(statuses=[dg.DagsterRunStatus.STARTED])
     with dg.DagsterInstance.from_config(prepare_dagster_home(home)) as instance:
         command = [warm_python(), "-c", WALK, home, str(Path(__file__).parents[1])]
-        walk = subprocess.Popen(command, cwd=Path(__file__).parents[3])
+        walk = subprocess.Popen(command, cwd=Path(__file__).parents[3], start_new_session=True)
         while not instance.get_runs(started):
             assert walk.poll() is None
             time.sleep(0.1)
-        walk.kill()
-        walk.wait()
+        kill_group(walk)
         (run,) = instance.get_runs(started)
         results = list(materialize_stale(Project(small_recipe(), home), instance, "t2i/scored"))
         assert [result.counts.total for result in results] == [60, 60]

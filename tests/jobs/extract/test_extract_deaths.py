@@ -9,14 +9,13 @@ import subprocess
 import sys
 import threading
 import time
-from collections import Counter
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 
 import pytest
 from ray import cloudpickle
-from tests.forked_workers import warm_python
+from tests.forked_workers import kill_group, warm_python
 from tests.jobs.extract.curated import SETTINGS, document, extract, of_family, picture, publish
 from tests.jobs.support import publish_captioned, publish_tokenizer
 
@@ -229,9 +228,9 @@ def test_whole_runs_killed_change_nothing(ray_session: None, tokenizer: str, tmp
         job = start(spec, tmp_path)
         while job.poll() is None and not list((tmp_path / "out").glob(moment)):
             time.sleep(0.02)
-        os.killpg(job.pid, signal.SIGKILL)
-        job.wait()
+        kill_group(job)
     assert not (tmp_path / "out/manifest.parquet").exists()
+    assert len({path.parent.name for path in (tmp_path / "out").glob("attempts/*/*/*.json")}) == 2, "sessions"
     job = start(spec, tmp_path)
     assert job.wait() == 0
     manifest = find_manifest(str(tmp_path / "out"))
@@ -241,8 +240,6 @@ def test_whole_runs_killed_change_nothing(ray_session: None, tokenizer: str, tmp
     assert (tmp_path / "out/manifest.parquet").read_bytes() == (
         tmp_path / "whole/manifest.parquet"
     ).read_bytes()
-    sessions = Counter(path.parent.name for path in (tmp_path / "out").glob("attempts/*/*/*.json"))
-    assert len(sessions) > 1
 
 
 @pytest.mark.parametrize(

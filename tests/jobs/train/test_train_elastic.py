@@ -3,37 +3,50 @@
 from __future__ import annotations
 
 import json
+import os
 import subprocess
 import time
-from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
 import pytest
-from ray.cluster_utils import Cluster
 from tests.jobs.support import TINY_MODEL
 from tests.jobs.train.conftest import job
 
+CLUSTER = """
+import sys
+from ray.cluster_utils import Cluster
 
-@pytest.fixture
-def cluster(forked_python: str) -> Iterator[Cluster]:
-    """Two nodes with a core each; a job runs on the first."""
-    nodes = Cluster(initialize_head=True, head_node_args={"num_cpus": 1})
-    nodes.add_node(num_cpus=1)
-    yield nodes
-    nodes.shutdown()
+nodes = Cluster(initialize_head=True, head_node_args={"num_cpus": 1})
+nodes.add_node(num_cpus=1)
+print(nodes.address, flush=True)
+for _ in sys.stdin:
+    if nodes.worker_nodes:
+        nodes.remove_node(*nodes.worker_nodes, allow_graceful=False)
+    else:
+        nodes.add_node(num_cpus=1)
+nodes.shutdown()
+"""
+"""Two nodes with a core each; every line of input takes the second away, or brings it back.
+
+In the tests' own process, it would disconnect them from their Ray.
+"""
+
+LOOPBACK = {"RAY_ENABLE_WINDOWS_OR_OSX_CLUSTER": "0"}
 
 
 @pytest.mark.chaos
-def test_training_goes_on_without_a_lost_node_and_takes_it_back(make_spec: Any, cluster: Cluster) -> None:
+def test_training_goes_on_without_a_lost_node_and_takes_it_back(make_spec: Any, forked_python: str) -> None:
     spec = make_spec("run", model=TINY_MODEL, steps=10**6, workers=2, min_workers=1, checkpoint_every=20)
-    with job(spec, RAY_ADDRESS=cluster.address) as process:
+    pipes: dict[str, Any] = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True}
+    with (
+        subprocess.Popen([forked_python, "-c", CLUSTER], env=os.environ | LOOPBACK, **pipes) as cluster,
+        job(spec, RAY_ADDRESS=cluster.stdout.readline().strip(), **LOOPBACK) as process,
+    ):
         wait_for_workers(spec.output, 2, process)
-        (lost,) = cluster.worker_nodes
-        cluster.remove_node(lost, allow_graceful=False)
-        wait_for_workers(spec.output, 1, process)
-        cluster.add_node(num_cpus=1)
-        wait_for_workers(spec.output, 2, process)
+        for workers in (1, 2):
+            print(file=cluster.stdin, flush=True)
+            wait_for_workers(spec.output, workers, process)
 
 
 def wait_for_workers(output: str, number: int, process: subprocess.Popen[bytes]) -> None:

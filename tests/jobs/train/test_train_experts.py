@@ -146,7 +146,8 @@ def learn(zero_stage, checkpointing=False, dtype=torch.float32, compiled=False):
     words[1], words[2] = 100 * words[3], -100 * words[3]  # the best expert for one is the worst for the other
     model.model.set_checkpointing(checkpointing)
     model.model.set_compilation(compiled)
-    own, world = packs[rank::2] if zero_stage else packs, World(rank, 2, torch.device("cpu"), print)
+    me, size = (rank, 2) if zero_stage else (0, 1)
+    own, world = packs[me::size], World(me, size, torch.device("cpu"), print)
     engine = engines.start_engine(model, world, zero_stage, 0.1, len(own), dtype)
     norms, used = [], set()
     for _ in range(3):

@@ -1,7 +1,10 @@
 """`nextscale.Project` with a home on S3, and through a cluster's job server."""
 
+import subprocess
+
 import pytest
 from tests.examples_installed import PACKAGE
+from tests.forked_workers import warm_python
 from tests.infra.test_launch import ray_jobs as ray_jobs
 from torch.utils.data import DataLoader
 
@@ -27,9 +30,11 @@ def test_a_run_through_a_job_server(ray_jobs, tmp_path):
 
 
 def test_packs_on_s3_reach_the_workers_of_a_loader(s3_root):
-    project = nextscale.Project(RECIPE, f"{s3_root}/home", SMALL)
-    project.run("packs/finetune")
-    packs = project.packs("finetune")
+    arguments = (str(RECIPE), f"{s3_root}/home", SMALL)
+    # In another process: the Ray of this one was started without the credentials.
+    program = f"import nextscale; nextscale.Project(*{arguments!r}).run('packs/finetune')"
+    subprocess.run([warm_python(), "-c", program], check=True)
+    packs = nextscale.Project(*arguments).packs("finetune")
     first = [document.sample_id for document in packs[0].documents]  # so this process has a connection
     loader = DataLoader(packs, batch_size=None, num_workers=1, timeout=120)
     assert [document.sample_id for document in next(iter(loader)).documents] == first

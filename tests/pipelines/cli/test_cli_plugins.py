@@ -7,7 +7,6 @@ import os
 import re
 import shlex
 import shutil
-import signal
 import subprocess
 import sys
 import threading
@@ -19,6 +18,7 @@ import pytest
 import uvicorn
 from PIL import Image
 from tests.examples_installed import PACKAGE, install
+from tests.forked_workers import kill_group
 from tests.infra.test_launch import ray_jobs as ray_jobs
 from tests.pipelines.browser import needs_browser, open_browser, sees, until
 from tests.pipelines.pages.test_pages import visit
@@ -213,7 +213,7 @@ def test_a_kill_changes_no_byte(folder, forked_python, tmp_path):
         command, cwd=folder.path, stdout=subprocess.DEVNULL, start_new_session=True
     ) as first:
         until(lambda: reached.exists() or first.poll() is not None, str)
-        os.killpg(first.pid, signal.SIGKILL)
+        kill_group(first)
     hold.unlink()
     assert len(list(folder.path.glob(".nextscale/curated/t2i/score_blue/*/*/units/*"))) == 2
     folder.run(*start)

@@ -1,7 +1,5 @@
 """A killed run and the same command again: the same files as a run that nobody killed."""
 
-import os
-import signal
 import subprocess
 import time
 from collections.abc import Callable
@@ -9,7 +7,7 @@ from pathlib import Path
 
 import pytest
 from curate.edit.conftest import publish_raw, stages
-from tests.forked_workers import warm_python
+from tests.forked_workers import kill_group, warm_python
 
 from nextscale.infra.job import JobSpec
 from nextscale.infra.storage import list_files
@@ -49,8 +47,7 @@ def test_a_killed_run_continues_to_the_same_bytes(
     while len(list_files(str(killed / "units"))) < 3:
         assert process.poll() is None, "it finished before it could be killed"
         time.sleep(0.02)
-    os.killpg(process.pid, signal.SIGKILL)
-    process.wait()
+    kill_group(process)
     assert not (killed / "manifest.parquet").exists()
     assert 3 <= len(list_files(str(killed / "units"))) < 24
     assert start(raw, killed).wait() == 0

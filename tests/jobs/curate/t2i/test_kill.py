@@ -1,7 +1,5 @@
 """A killed run and the same command again: the same files as a run that nobody killed."""
 
-import os
-import signal
 import subprocess
 import time
 from collections.abc import Callable
@@ -9,7 +7,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from tests.forked_workers import warm_python
+from tests.forked_workers import kill_group, warm_python
 from vlm.server import Answer, Seen, VlmServer
 
 from nextscale.infra.job import JobSpec
@@ -43,8 +41,7 @@ def kill_in_the_middle(job: str, spec: JobSpec[Any], output: Path, units: int) -
     while len(list_files(str(output / "units"))) < 3:
         assert process.poll() is None, "it finished before it could be killed"
         time.sleep(0.02)
-    os.killpg(process.pid, signal.SIGKILL)
-    process.wait()
+    kill_group(process)
     assert not (output / "manifest.parquet").exists()
     assert 3 <= len(list_files(str(output / "units"))) < units
 
