@@ -34,8 +34,6 @@ MADE_IN = "/var/tmp/project"
 
 UNRECORDED = ("0.1.0", "0.1.1")
 """The releases that kept no record of recipes: their homes are migrated."""
-FIRST_AND_LAST = (RELEASES[0], RELEASES[-1])
-"""A home without that record, whose fingerprints differ too, and one with it."""
 
 
 @pytest.fixture
@@ -148,7 +146,6 @@ def test_a_home_keeps_its_fit(open_project):
     assert resume("fitted").recipe.levels["256"].cell == 8
 
 
-@pytest.mark.parametrize("old", FIRST_AND_LAST, indirect=True)
 def test_a_home_without_dagsters_history_opens(old):
     shutil.rmtree(old.home / "dagster")
     assert draws_as_then(old)
@@ -165,7 +162,6 @@ def test_an_interrupted_training_continues_and_nothing_else_is_repeated(old):
     assert draws_as_then(old) or old.release == "0.1.0"  # whose loss was corrected since
 
 
-@pytest.mark.parametrize("old", FIRST_AND_LAST, indirect=True)
 def test_a_stale_model_says_why_and_stays_reachable(old):
     (model,), name = old.models("pretrain"), old.models("pretrain")[0]["model"]
     changes = [
@@ -480,7 +476,7 @@ def read_only(home):
             path.chmod(0o755)
 
 
-@pytest.mark.parametrize("release", FIRST_AND_LAST)
+@pytest.mark.parametrize("release", RELEASES)
 def test_a_read_only_home_opens(open_project, release):
     with TemporaryDirectory() as folder:  # which, unlike `tmp_path`, others can reach
         old = open_project(release, Path(folder))

@@ -6,7 +6,6 @@ import hashlib
 import json
 import re
 from contextlib import suppress
-from functools import lru_cache
 from typing import Any
 
 import yaml
@@ -53,13 +52,9 @@ def _leaves_other_keys_open(home: str, stored: Recipe, recipe: Recipe) -> bool:
 
 
 def _as_yaml(values: Any) -> str:
-    return _json_as_yaml(json.dumps(values, ensure_ascii=False))
-
-
-@lru_cache(maxsize=4)  # a recipe is stored as the current one, and again in the history
-def _json_as_yaml(text: str) -> str:
     # YAML reads Unicode's own line breaks as spaces, unless they are escaped.
-    return dump(json.loads(text), allow_unicode=not _LINE_BREAKS.search(text))
+    readable = not _LINE_BREAKS.search(json.dumps(values, ensure_ascii=False))
+    return dump(values, allow_unicode=readable)
 
 
 def replace_current(home: str, recipe: Recipe) -> None:
