@@ -224,13 +224,14 @@ def test_whole_runs_killed_change_nothing(ray_session: None, tokenizer: str, tmp
         settings=SETTINGS,
         resources=Resources(workers=2),
     )
-    for moment in ("attempts/*/*/*-load.json", "units/*.json"):
-        job = start(spec, tmp_path)
-        while job.poll() is None and not list((tmp_path / "out").glob(moment)):
+    for session, moment in enumerate(("attempts/*/*/*-load.json", "units/*.json"), 1):
+        job, found = start(spec, tmp_path), (tmp_path / "out").glob
+        # The workers of a killed run may still have finished a unit.
+        while len({path.name for path in found("attempts/*/*")}) < session or not any(found(moment)):
+            assert job.poll() is None, "it ended before it could be killed"
             time.sleep(0.02)
         kill_group(job)
     assert not (tmp_path / "out/manifest.parquet").exists()
-    assert len({path.parent.name for path in (tmp_path / "out").glob("attempts/*/*/*.json")}) == 2, "sessions"
     job = start(spec, tmp_path)
     assert job.wait() == 0
     manifest = find_manifest(str(tmp_path / "out"))
