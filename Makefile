@@ -14,14 +14,21 @@ unexport UV_TORCH_BACKEND
 # The lock describes PyPI's build. Another has other files of the same versions, and its own CUDA libraries.
 TORCH_PACKAGES := ^(torch|torchvision|triton)==
 CUDA_PACKAGES := ^(cuda-(bindings|toolkit)|nvidia-(cu|nccl|nv))
-INSTALL := uv pip install --python $(BIN)/python --editable '.[dev]' \
+UV := PATH="$(BIN):$$PATH" uv
+# Into a folder, because distributions let pip change neither the system's packages nor the user's (PEP 668).
+GET_UV := pip install --quiet --upgrade --target $(VENV)/uv uv==0.13.15
+INSTALL := $(UV) pip install --python $(BIN)/python --editable '.[dev]' \
   $(if $(filter pypi,$(TORCH_BUILD)),--constraint requirements.lock,--constraint $(VENV)/constraints.txt --torch-backend $(TORCH_BUILD))
 
 setup: $(STAMP)  ## create a virtual environment with the versions pinned in requirements.lock; TORCH=cpu, cu126 or pypi: with that build of torch; PYTHON=path: with that interpreter
 
 $(STAMP): requirements.lock pyproject.toml
-	@command -v uv >/dev/null || python3 -m pip install --quiet uv
-	test -x $(BIN)/python || uv venv --quiet --allow-existing --python '$(PYTHON)' $(VENV)
+	@# A uv that knows the newest build of torch is recent enough. Otherwise the environment gets its own.
+	@$(UV) pip install --help 2>/dev/null | grep -q cu132 \
+	  || { { $(UV) $(GET_UV) 2>/dev/null || python3 -m $(GET_UV); } && mkdir -p $(BIN) && ln -sf ../uv/bin/uv $(BIN); } \
+	  || { echo "A recent uv could not be installed. Check the network, and install pip (apt install python3-pip)" \
+	    "or uv itself: https://docs.astral.sh/uv" >&2; exit 1; }
+	test -x $(BIN)/python || $(UV) venv --quiet --allow-existing --python '$(PYTHON)' $(VENV)
 	@awk '/^[^ ]/ { skip = /$(CUDA_PACKAGES)/ } /$(TORCH_PACKAGES)/ { sub(/ *\\$$/, ""); print; skip = 1 } !skip' \
 	  requirements.lock > $(VENV)/constraints.txt
 ifneq ($(TORCH_BUILD),$(TORCH_HAD))
@@ -29,8 +36,8 @@ ifneq ($(TORCH_BUILD),$(TORCH_HAD))
 	  "Check the network, or choose pypi, cpu, cu126, cu130 or cu132: see docs/getting-started.md" >&2; exit 1; }
 	@rm -f $(STAMP)
 	@# uv would keep any build of the right version, and the libraries of CUDA 12 and 13 overwrite each other's files.
-	@uv pip freeze --python $(BIN)/python | awk '/$(TORCH_PACKAGES)|$(CUDA_PACKAGES)/' \
-	  | uv pip uninstall --quiet --python $(BIN)/python --requirements /dev/stdin
+	@$(UV) pip freeze --python $(BIN)/python | awk '/$(TORCH_PACKAGES)|$(CUDA_PACKAGES)/' \
+	  | $(UV) pip uninstall --quiet --python $(BIN)/python --requirements /dev/stdin
 	@echo $(TORCH_BUILD) > $(VENV)/.torch
 endif
 	$(INSTALL) --compile-bytecode
@@ -41,10 +48,10 @@ ifneq ($(TORCH_BUILD),$(TORCH_HAD))
 endif
 
 demo: setup  ## run the whole pipeline, from captioned pictures to a trained model and its samples
-	$(BIN)/nextscale demo --home $(HOME_DIR)
+	$(BIN)/nextscale demo --home "$(HOME_DIR)"
 
 ui: setup  ## show data, thresholds, trainings and the asset graph in a browser, on localhost only
-	$(BIN)/nextscale up --home $(HOME_DIR)
+	$(BIN)/nextscale up --home "$(HOME_DIR)"
 
 PYTEST := PYTHONDONTWRITEBYTECODE= $(BIN)/python -m pytest -q --numprocesses 2 --dist loadfile --no-loadscope-reorder \
   $(if $(PART),--part $(PART))
@@ -82,7 +89,7 @@ bench: setup  ## run every benchmark; one that needs arguments only prints its u
 	for script in $$(grep -l __main__ bench/*.py); do $(BIN)/python $$script || test $$? = 2 || exit 1; done
 
 lock:  ## update requirements.lock after changing dependencies in pyproject.toml
-	uv pip compile --quiet pyproject.toml --all-extras --universal --python-version 3.11 \
+	$(UV) pip compile --quiet pyproject.toml --all-extras --universal --python-version 3.11 \
 	  --generate-hashes --no-emit-index-url --no-annotate --no-header --output-file requirements.lock
 
 record-release: setup  ## at a release: record what later versions must keep; see CONTRIBUTING.md

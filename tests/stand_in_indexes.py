@@ -6,6 +6,7 @@ uv has PyTorch's address built in, so it is given this proxy, which answers itse
 import datetime
 import hashlib
 import io
+import os
 import re
 import ssl
 import threading
@@ -95,7 +96,7 @@ def _certify(file):
 
 @contextmanager
 def stand_in_indexes(indexes, folder):
-    """Serve wheels by index (`pypi`, `cpu`, ...) and file name; yield the variables that send uv there."""
+    """Serve wheels by index (`pypi`, `cpu`, ...) and file name; yield the variables for uv and pip."""
     with ThreadingHTTPServer(("127.0.0.1", 0), _Handler) as server:
         server.indexes, server.tls = indexes, _certify(folder / "authority.pem")
         server.handle_error = lambda *_: None  # uv hangs up without a word
@@ -105,6 +106,9 @@ def stand_in_indexes(indexes, folder):
                 "HTTPS_PROXY": f"http://127.0.0.1:{server.server_port}",
                 "SSL_CERT_FILE": str(folder / "authority.pem"),
                 "UV_DEFAULT_INDEX": "https://pypi.invalid/pypi",
+                "PIP_INDEX_URL": "https://pypi.invalid/pypi",
+                "PIP_CERT": str(folder / "authority.pem"),
+                "PIP_CONFIG_FILE": os.devnull,
                 "UV_CACHE_DIR": str(folder / "cache"),
                 "UV_NO_CONFIG": "1",
                 "UV_PYTHON_DOWNLOADS": "never",

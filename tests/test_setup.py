@@ -2,6 +2,7 @@
 
 import os
 import re
+import shlex
 import shutil
 import subprocess
 import sys
@@ -113,3 +114,45 @@ def test_a_wheel_that_is_not_the_locked_one_is_refused(checkout, torch, changed)
     done = checkout.make(f"TORCH={torch}")
     assert done.returncode
     assert f"Hash mismatch for `{changed}==" in done.stderr
+
+
+@pytest.fixture
+def programs(checkout):
+    """The only folder on the PATH, without uv or Python. The index has a uv that runs the real one."""
+    (folder := checkout.folder / "programs").mkdir()
+    for name in ("awk", "cat", "grep", "ln", "make", "mkdir", "rm", "touch"):
+        (folder / name).symlink_to(shutil.which(name))
+    checkout.variables["PATH"] = str(folder)
+    [version] = re.findall(r"uv==(\S+)", (ROOT / "Makefile").read_text())
+    files = {
+        "uv.py": f"import os, sys\ndef main(): os.execv('{folder_of_uv()}/uv', sys.argv)",
+        f"uv-{version}.dist-info/entry_points.txt": "[console_scripts]\nuv = uv:main",
+    }
+    checkout.indexes["pypi"].update([wheel("uv", version, files=files)])
+    checkout.variables["PYTHONPATH"] = str(checkout.folder / ".venv/uv")
+    return folder
+
+
+def test_without_uv_the_pip_of_a_distribution_fetches_it(checkout, programs):
+    assert "apt install python3-pip" in checkout.make("TORCH=cpu").stderr
+    if not Path("/usr/lib/python3/dist-packages/pip").exists():
+        pytest.skip("needs Debian's pip")
+    (programs / "python3").symlink_to("/usr/bin/python3")
+    assert checkout.after("TORCH=cpu") == installed("+cpu", {})
+
+
+def test_an_old_uv_fetches_a_recent_one(checkout, programs):
+    (programs / "python3").write_text(f'#!/bin/sh\n[ "$2" != pip ] && exec "{sys.executable}" "$@"')
+    old = f'case "$*" in *--help*|*--torch-backend*) exit 2;; esac\nexec "{folder_of_uv()}/uv" "$@"'
+    (programs / "uv").write_text(f"#!/bin/sh\n{old}")
+    for name in ("python3", "uv"):
+        (programs / name).chmod(0o755)
+    assert checkout.after("TORCH=cpu") == installed("+cpu", {})
+
+
+@pytest.mark.parametrize("target", ["demo", "ui"])
+def test_the_path_of_a_checkout_may_have_spaces(tmp_path, target):
+    (folder := tmp_path / "Ann's projects").mkdir()
+    command = ["make", "--dry-run", "--silent", "--old-file=setup", "--file", ROOT / "Makefile", target]
+    shown = subprocess.check_output(command, cwd=folder, env={"PATH": os.environ["PATH"]}, text=True)
+    assert shlex.split(shown)[-2:] == ["--home", f"{folder}/.nextscale"]
