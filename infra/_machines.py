@@ -19,7 +19,7 @@ from pydantic import BaseModel, TypeAdapter
 from nextscale.infra._gpus import may_have_gpu
 from nextscale.infra._transport import Transport, nccl_transport
 from nextscale.infra.errors import UserError
-from nextscale.infra.gpu_setup import Problem, compiler_problem, header_problem, install_advice, why_no_gpu
+from nextscale.infra.gpu_setup import Problem, install_advice, triton_problems, why_no_gpu
 
 T = TypeVar("T")
 
@@ -101,9 +101,7 @@ def this_machine() -> Machine:
         gpus=gpus,
         transport=nccl_transport() if gpus else None,
         gpu_problem=problem,
-        compile_problems=list(filter(None, (compiler_problem(), header_problem())))
-        if gpus or problem
-        else [],
+        compile_problems=list(filter(None, triton_problems().values())) if gpus or problem else [],
     )
 
 

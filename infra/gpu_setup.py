@@ -19,6 +19,8 @@ LEAST_DRIVER = {12: 525, 13: 580}
 """NVIDIA's driver for each major version of CUDA; it also runs the later minor versions."""
 
 _TIMEOUT_SECONDS = 60
+_WSL_SMI = "/usr/lib/wsl/lib/nvidia-smi"
+"""Not on the PATH under sudo, ssh or systemd."""
 
 
 class Problem(BaseModel, frozen=True):
@@ -40,7 +42,7 @@ def why_no_gpu() -> Problem | None:
 
     Ask torch first: with NVIDIA's compatibility package, it works with a driver that is too old by number.
     """
-    if not shutil.which("nvidia-smi") or os.environ.get("CUDA_VISIBLE_DEVICES") in ("", "-1"):
+    if not _smi() or os.environ.get("CUDA_VISIBLE_DEVICES") in ("", "-1"):
         return None
     is_listed, names = _ask_driver("name")
     if not is_listed:
@@ -77,11 +79,15 @@ def install_advice(capability: tuple[int, int] | None, driver: tuple[int, int] |
     return newer[13] if is_default else f"{newer[13]}, and run {new_build}"
 
 
+def _smi() -> str:
+    return shutil.which("nvidia-smi") or shutil.which(_WSL_SMI) or ""
+
+
 def _ask_driver(field: str) -> tuple[bool, str]:
     """Whether `nvidia-smi` succeeds, and its first line: the field of the first card, or its complaint."""
-    command = ["nvidia-smi", f"--query-gpu={field}", "--format=csv,noheader"]
+    command = [_smi(), f"--query-gpu={field}", "--format=csv,noheader"]
     try:
-        done = subprocess.run(command, capture_output=True, text=True, timeout=_TIMEOUT_SECONDS)
+        done = subprocess.run(command, capture_output=True, errors="replace", timeout=_TIMEOUT_SECONDS)
     except (OSError, subprocess.TimeoutExpired):
         return False, "no answer"
     return done.returncode == 0, (done.stdout + done.stderr).strip().partition("\n")[0]
@@ -90,6 +96,11 @@ def _ask_driver(field: str) -> tuple[bool, str]:
 def _version(field: str) -> tuple[int, int] | None:
     found = re.search(r"(\d+)\.(\d+)", _ask_driver(field)[1])
     return (int(found[1]), int(found[2])) if found else None
+
+
+def triton_problems() -> dict[str, Problem | None]:
+    """By the name of each thing that Triton needs, what is wrong with it."""
+    return {"C compiler": compiler_problem(), "Python.h": header_problem(), "kernel cache": cache_problem()}
 
 
 def compiler_problem() -> Problem | None:
@@ -120,3 +131,18 @@ def header_problem() -> Problem | None:
         return None
     fix = f"Install Python's headers (apt install python3.{sys.version_info.minor}-dev)"
     return Problem(what=f"Triton needs Python.h, which is not in {own}", fix=fix)
+
+
+def cache_problem() -> Problem | None:
+    """Whether Triton cannot write the libraries that it builds, or cannot load them from there."""
+    variable = "TRITON_CACHE_DIR" if os.environ.get("TRITON_CACHE_DIR") else "TORCHINDUCTOR_CACHE_DIR"
+    cache = Path(os.environ.get(variable) or tempfile.gettempdir()).absolute()
+    nearest = next(filter(os.path.exists, (cache, *cache.parents)))
+    if not (nearest.is_dir() and os.access(nearest, os.W_OK)):
+        why = "cannot be written"
+    elif os.statvfs(nearest).f_flag & getattr(os, "ST_NOEXEC", 0):  # only Linux has it
+        why = "is mounted with noexec"
+    else:
+        return None
+    what = f"Triton keeps its kernels in {cache}, which {why}"
+    return Problem(what=what, fix=f"Set {variable} to another folder")

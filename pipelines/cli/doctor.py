@@ -91,7 +91,7 @@ def _software() -> Iterator[Finding]:
 def _gpus() -> Iterator[Finding]:
     from nextscale.infra._machines import gpu_problem, local_gpus
     from nextscale.infra.errors import UserError
-    from nextscale.infra.gpu_setup import Problem, compiler_problem, header_problem
+    from nextscale.infra.gpu_setup import Problem, triton_problems
 
     try:
         gpus = local_gpus()
@@ -105,7 +105,7 @@ def _gpus() -> Iterator[Finding]:
         yield _check(
             "cuda", bool(gpus), False, cards or "no", "optional: everything also runs on CPUs, only slower"
         )
-    for name, lack in {"C compiler": compiler_problem(), "Python.h": header_problem()}.items():
+    for name, lack in triton_problems().items():
         fix = f"{lack.fix}; only for training on GPUs" if lack else ""
         yield Finding(name, not lack, False, lack.what if lack else "yes", fix)
 

@@ -3,6 +3,7 @@
 import json
 import os
 import shutil
+import subprocess
 import sysconfig
 from types import SimpleNamespace
 
@@ -32,6 +33,7 @@ def machine(tmp_path, monkeypatch):
     (programs := tmp_path / "bin").mkdir()
     (tmp_path / "Python.h").touch()
     monkeypatch.setenv("PATH", str(programs))
+    monkeypatch.setattr(gpu_setup, "_WSL_SMI", str(tmp_path / "nvidia-smi"))
     for name in ("CC", "CPATH", "C_INCLUDE_PATH", "CUDA_VISIBLE_DEVICES", "RAY_ADDRESS"):
         monkeypatch.delenv(name, raising=False)
 
@@ -65,7 +67,8 @@ def check(tmp_path):
 def doctor(home):
     done = CliRunner().invoke(app, ["doctor", "--json", "--home", str(home)])
     assert done.exit_code == 0  # everything runs on CPUs
-    rows = (row for row in json.loads(done.stdout) if row["name"] in ("cuda", "C compiler", "Python.h"))
+    names = ("cuda", "C compiler", "Python.h", "kernel cache")
+    rows = (row for row in json.loads(done.stdout) if row["name"] in names)
     return [f"{row['found']}. {row['fix']}" for row in rows if not row["ok"]]
 
 
@@ -83,6 +86,7 @@ def doctor(home):
         ({"gpus": [], "cuda": None, "driver": "535.1"}, "built without CUDA", "TORCH=cu126"),
         ({"gpus": [], "cuda": "12.6", "driver": "535.1"}, "torch finds no GPU", "torch.cuda.init()"),
         ({"gpus": [], "smi": "echo Driver/library version mismatch; exit 18"}, "version mismatch", "Reboot"),
+        ({"gpus": [], "smi": r"printf '\370 550.1'"}, "driver 550 is too old", "580"),
         ({"gpus": [PASCAL]}, "no kernels for the GTX 1080", "TORCH=cu126"),
         ({"gcc": None}, "C compiler, but there is none", "build-essential"),
         ({"gcc": "exit 1"}, "cannot build a library", "build-essential"),
@@ -116,6 +120,24 @@ def test_cc_goes_before_gcc_as_in_triton(machine, check, monkeypatch, named):
     monkeypatch.setenv("CC", named)
     with pytest.raises(UserError, match=f"CC='{named}' is no program"):
         check()
+
+
+def test_nvidia_smi_is_found_where_wsl_keeps_it(machine, tmp_path):
+    machine(gpus=[], driver="550.1")
+    (tmp_path / "bin/nvidia-smi").rename(tmp_path / "nvidia-smi")
+    assert "too old" in doctor(tmp_path)[0]
+
+
+@pytest.mark.parametrize("variable", ["TRITON_CACHE_DIR", "TORCHINDUCTOR_CACHE_DIR"])
+@pytest.mark.parametrize(("option", "why"), [("noexec", "noexec"), ("ro", "cannot be written")])
+def test_a_kernel_cache_that_cannot_be_used_is_found(full_disk, monkeypatch, variable, option, why):
+    monkeypatch.delenv("TRITON_CACHE_DIR", raising=False)
+    monkeypatch.setenv(variable, str(full_disk / "not/yet"))
+    assert gpu_setup.cache_problem() is None
+    subprocess.run(["mount", "-o", f"remount,{option}", full_disk], check=True)
+    problem = gpu_setup.triton_problems()["kernel cache"]
+    assert why in problem.what
+    assert variable in problem.fix
 
 
 def test_only_what_would_fail_is_refused(machine, check, monkeypatch):
