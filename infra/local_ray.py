@@ -5,10 +5,14 @@ from __future__ import annotations
 import os
 import socket
 import sys
+from collections.abc import Callable
 from functools import partial
+from traceback import walk_tb
 from typing import Literal
 
 from nextscale.infra.errors import UserError
+
+_ATTEMPTS = 3
 
 _STARTED: set[str] = set()
 """The sessions of every Ray that this process has started."""
@@ -51,15 +55,28 @@ def ensure_ray() -> None:
     ray_constants.ENABLE_RAY_CLUSTER = False
     os.environ[ray_constants.ENABLE_RAY_CLUSTERS_ENV_VAR] = "0"
     try:
-        start(address="local", include_dashboard=False)
-    except Exception as error:  # Ray has no class for this one, and no setting for how long it waits
-        if "timed out during startup" not in str(error):
-            raise
-        fix = "Run the command again when the machine is less busy; nothing is lost"
-        raise UserError("it did not start within 30 seconds", "Ray", fix) from error
+        _start_patiently(partial(start, address="local", include_dashboard=False))
     finally:
         del os.environ[ray_constants.ENABLE_RAY_CLUSTERS_ENV_VAR]  # its processes have inherited it
     _STARTED.add(ray.get_runtime_context().get_session_name())
+
+
+def _start_patiently(start: Callable[[], object]) -> None:
+    """A node gives up if its agent takes 15 s to import, as on a busy machine. Ray has no setting for it."""
+    for attempt in range(1, _ATTEMPTS + 1):
+        try:
+            start()
+            return
+        except Exception as error:  # Ray has no class for this one
+            if "timed out during startup" not in str(error):
+                raise
+            # The node's constructor has failed, so `ray.shutdown` does not know its processes.
+            *_, (constructor, _) = walk_tb(error.__traceback__)
+            constructor.f_locals["self"].kill_all_processes(check_alive=False, wait=True)
+            if attempt == _ATTEMPTS:
+                fix = "Run the command again when the machine is less busy; nothing is lost"
+                raise UserError(f"it did not start in {_ATTEMPTS} attempts", "Ray", fix) from error
+            print("Ray did not start in time; trying again", file=sys.stderr, flush=True)
 
 
 def own_ray() -> str | None:

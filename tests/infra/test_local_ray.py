@@ -47,11 +47,36 @@ def test_a_ray_that_does_not_answer_is_one_line() -> None:
     assert message.endswith(f"RAY_ADDRESS={address}: no Ray cluster responds. {MEND}")
 
 
+FAILING_STARTS = """
+import itertools, psutil, ray, shutil, sys
+from unittest.mock import patch
+from nextscale.infra.local_ray import ensure_ray
+
+real, attempts = ray.init, itertools.count()
+
+def init(**options):
+    if next(attempts) >= int(sys.argv[1]):
+        return real(**options)
+    with (
+        patch("ray._private.services.RAYLET_EXECUTABLE", shutil.which("true")),
+        patch("ray._private.services.get_node", side_effect=RuntimeError),  # as it would after 30 s
+        patch("ray._private.node.time", wraps=ray._private.node.time) as clock,
+    ):
+        clock.monotonic = itertools.count(step=60).__next__
+        return real(**options)
+
+ray.init = init
+try:
+    ensure_ray()
+    print(ray.get(ray.remote(lambda: "works").remote()))
+finally:
+    print([child.name() for child in psutil.Process().children()].count("gcs_server"))
+"""
+
+
 @pytest.mark.chaos
-def test_a_local_ray_that_does_not_start_in_time_is_one_line() -> None:
-    code = (
-        "import ray, shutil; ray._private.services.RAYLET_EXECUTABLE = shutil.which('true');"
-        "from nextscale.infra.local_ray import ensure_ray; ensure_ray()"
-    )
-    done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True)
-    assert "UserError: Ray: it did not start within 30 seconds. Run the command again" in done.stderr
+@pytest.mark.parametrize(("failures", "printed"), [("1", ["works", "1"]), ("3", ["0"])])
+def test_a_local_ray_that_does_not_start_is_removed_and_tried_again(failures, printed) -> None:
+    done = subprocess.run([sys.executable, "-c", FAILING_STARTS, failures], capture_output=True, text=True)
+    assert done.stdout.split() == printed, done.stderr
+    assert ("UserError: Ray: it did not start in 3 attempts. Run" in done.stderr) == (failures == "3")
