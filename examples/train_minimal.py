@@ -168,7 +168,7 @@ def train(
 ) -> Iterator[float]:
     """Yield the loss of each step. Muon updates the decoder's matrices, and AdamW the rest."""
     matrices = [p for p in model.model.layers.parameters() if p.ndim == 2]
-    undecayed = [p for p in model.parameters() if p.ndim < 2]
+    undecayed: list[Tensor] = [p for p in model.parameters() if p.ndim < 2]
     undecayed += [module.weight for module in model.modules() if isinstance(module, nn.Embedding)]
     others = [p for p in model.parameters() if p not in {*matrices, *undecayed}]
     groups = [{"params": others, "weight_decay": 0.05}, {"params": undecayed, "weight_decay": 0.0}]
