@@ -190,7 +190,8 @@ def _run_on_ray(loop: Loop[T], task: T, team: Team, output: str, tell: Tell, log
 
     # The queue stays on this node, for another may be lost.
     here = NodeAffinitySchedulingStrategy(ray.get_runtime_context().get_node_id(), soft=False)
-    queue = Queue(actor_options={"num_cpus": 0, "scheduling_strategy": here})
+    restarted = {"max_restarts": -1, "max_task_retries": -1}  # no restart of the workers would replace it
+    queue = Queue(actor_options={"num_cpus": 0, "scheduling_strategy": here, **restarted})
     # Ray Train's files go next to our checkpoints; it stores no checkpoints of its own.
     filesystem, place = fsspec.core.url_to_fs(storage.join(output, "checkpoints"))
     run_config = RunConfig(

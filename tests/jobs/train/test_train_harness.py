@@ -8,14 +8,16 @@ import os
 import signal
 import sys
 import time
-from contextlib import nullcontext
+from contextlib import nullcontext, suppress
 from pathlib import Path
 
+import psutil
 import pytest
 import ray
 import torch
 from ray import cloudpickle
 from ray.autoscaler import sdk
+from tests.forked_workers import descendants
 
 from nextscale.infra.errors import UserError
 from nextscale.infra.job import Resources
@@ -53,6 +55,14 @@ class Tenant:
 def tells(world: World, folder: str) -> UserError | None:
     world.tell(1, 1, {"processes": world.size})
     return None
+
+
+def tells_when_asked(world: World, folder: str) -> UserError | None:
+    world.barrier()
+    world.log("waiting")
+    while not Path(folder, "asked").exists():
+        time.sleep(0.1)
+    return tells(world, folder)
 
 
 def dies_once(world: World, folder: str) -> UserError | None:
@@ -209,6 +219,23 @@ def test_a_worker_that_died_is_replaced(tmp_path: Path) -> None:
     assert report.figures_seen == [{"processes": 2}]
     (line,) = report.lines  # the other worker may have noticed first
     assert line.endswith("; training continues from its last checkpoint")
+
+
+@pytest.mark.chaos
+@pytest.mark.usefixtures("ray_session")
+def test_the_queue_for_progress_is_replaced_if_it_dies(tmp_path: Path) -> None:
+    class Killing(Listener):
+        def log(self, line: str) -> None:
+            for process in descendants():
+                with suppress(psutil.NoSuchProcess):
+                    if process.name().startswith("ray::_Queue") and not self.lines:
+                        process.kill()
+                        super().log("killed")
+            (tmp_path / "asked").touch()
+
+    report = Killing()
+    run_loop(tells_when_asked, str(tmp_path), 2, Resources(), str(tmp_path), report)
+    assert (report.lines, report.figures_seen) == (["killed"], [{"processes": 2}])
 
 
 @pytest.mark.chaos
