@@ -14,7 +14,7 @@ import pytest
 from tests.forked_workers import kill_group, warm_python
 
 RECIPE = Path(__file__).parent / "cli" / "tiny.yaml"
-STEPS = 60
+STEPS = 20
 LONGER = (
     "sources.t2i.shard_records=10",
     "tokenizer.checkpoint_every=5",

@@ -37,7 +37,7 @@ LOOPBACK = {"RAY_ENABLE_WINDOWS_OR_OSX_CLUSTER": "0"}
 
 @pytest.mark.chaos
 def test_training_goes_on_without_a_lost_node_and_takes_it_back(make_spec: Any, forked_python: str) -> None:
-    spec = make_spec("run", model=TINY_MODEL, steps=10**6, workers=2, min_workers=1, checkpoint_every=20)
+    spec = make_spec("run", model=TINY_MODEL, steps=10**6, workers=2, min_workers=1, checkpoint_every=5)
     pipes: dict[str, Any] = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True}
     with (
         subprocess.Popen([forked_python, "-c", CLUSTER], env=os.environ | LOOPBACK, **pipes) as cluster,

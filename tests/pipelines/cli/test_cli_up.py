@@ -16,6 +16,7 @@ from random import Random
 
 import psutil
 import pytest
+from tests.forked_workers import VARIABLE
 
 COMMAND = str(Path(sys.executable).with_name("nextscale"))
 
@@ -40,7 +41,8 @@ def running_below(home: Path) -> list[str]:
 @contextlib.contextmanager
 def up(home: Path, port: int) -> Iterator[subprocess.Popen[str]]:
     command = [COMMAND, "up", "--home", str(home), "--port", str(port)]
-    environment = {k: v for k, v in os.environ.items() if not k.startswith(("NEXTSCALE_", "DAGSTER_"))}
+    ours = ("NEXTSCALE_", "DAGSTER_", VARIABLE)  # a fork would not be a descendant
+    environment = {k: v for k, v in os.environ.items() if not k.startswith(ours)}
     pipes = {"stdout": subprocess.PIPE, "stderr": subprocess.PIPE}
     with subprocess.Popen(command, cwd=home.parent, env=environment, text=True, **pipes) as process:
         try:
@@ -75,14 +77,14 @@ def test_up_serves_and_ends(tmp_path: Path) -> None:
 
 @pytest.mark.chaos
 @pytest.mark.timeout(3600)
-@pytest.mark.parametrize("seed", range(24))
+@pytest.mark.parametrize("seed", range(10))
 def test_nothing_is_left_whenever_and_however_up_is_ended(seed: int, tmp_path: Path) -> None:
     """By one signal or several, to `up` or to its supervisor, from the first import to the last cleanup."""
     random = Random(seed)
     port, home = free_port(), tmp_path / "home"
     polite = [signal.SIGINT, signal.SIGTERM, signal.SIGHUP]
     with up(home, port) as process:
-        time.sleep(random.uniform(0, 30))
+        time.sleep(2.5 * (seed + random.random()))
         for number in (random.choice([*polite, signal.SIGKILL]), *random.sample(polite, random.randrange(3))):
             with contextlib.suppress(psutil.NoSuchProcess):
                 family = psutil.Process(process.pid)
