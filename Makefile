@@ -53,14 +53,15 @@ demo: setup  ## run the whole pipeline, from captioned pictures to a trained mod
 ui: setup  ## show data, thresholds, trainings and the asset graph in a browser, on localhost only
 	$(BIN)/nextscale up --home "$(HOME_DIR)"
 
-PYTEST := PYTHONDONTWRITEBYTECODE= $(BIN)/python -m pytest -q --numprocesses 2 --dist loadfile --no-loadscope-reorder \
+PYTEST := PYTHONDONTWRITEBYTECODE= $(BIN)/python -m pytest -q --dist loadfile --no-loadscope-reorder \
   $(if $(PART),--part $(PART))
 
 test: setup  ## run the quick tests; PART=name: only that part, see CONTRIBUTING.md
-	$(PYTEST)
+	$(PYTEST) --numprocesses 2
 
 chaos: setup  ## test kills, faults and training on several workers; PART=core: those that CI runs
-	$(PYTEST) -m chaos
+	@# These tests often wait, so a third process keeps two cores busy.
+	$(PYTEST) --numprocesses 3 -m chaos
 
 gpu-test: setup  ## compare your GPU with the CPU, and its speed and memory with the plan; see docs/gpus.md
 	$(BIN)/python bench/gpu_test.py

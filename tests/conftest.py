@@ -64,6 +64,8 @@ CHEAPER = {
     "RAY_event_stats": "false",
     "RAY_raylet_report_resources_period_milliseconds": "500",
     "REPORTER_UPDATE_INTERVAL_MS": "3600000",
+    # Otherwise its agents keep asking whether the raylet is their parent, which it is not for a fork.
+    "RAY_enable_pipe_based_agent_to_parent_health_check": "true",
 }
 for name, value in CHEAPER.items():
     os.environ.setdefault(name, value)
@@ -73,6 +75,9 @@ runpy.run_path(str(TESTS / "startup" / "sitecustomize.py"))
 os.environ["PYTHONPATH"] = os.pathsep.join(
     filter(None, [os.environ.get("PYTHONPATH"), str(TESTS / "startup")])
 )
+
+# Where the machine has no uv, `make setup` puts one here.
+os.environ["PATH"] += f"{os.pathsep}{Path(sys.executable).parent}"
 
 # In the background, and under nohup, every process that a test starts would ignore these.
 signal.signal(signal.SIGINT, signal.default_int_handler)

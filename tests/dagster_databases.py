@@ -25,6 +25,7 @@ from dagster._core.storage.event_log import sql_event_log
 from dagster._core.storage.event_log.sqlite import sqlite_event_log
 from dagster._core.storage.runs.sqlite import sqlite_run_storage
 from dagster._core.storage.schedules.sqlite import sqlite_schedule_storage
+from dagster._daemon import controller
 
 _idle: dict[str, list[_Connection]] = defaultdict(list)
 
@@ -117,5 +118,6 @@ def prepare_for_forks() -> None:
     """Apply the shortcuts for good, and load now what a fork would for its first instance."""
     reuse_databases(pytest.MonkeyPatch())
     atexit.register(close_connections)
+    controller.DEFAULT_DAEMON_INTERVAL_SECONDS = 5  # a backfill would wait 30 s between its steps
     with TemporaryDirectory() as folder, DagsterInstance.local_temp(folder) as instance:
         instance.get_runs()

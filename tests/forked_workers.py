@@ -1,10 +1,10 @@
 """Fork processes from one that has already imported torch and the like, saving eight seconds for each.
 
 A launcher takes the arguments of `python`. It makes this process fork, passes on signals, and ends with the
-fork, which is killed if the launcher is. The fork has the launcher's environment, folder and streams.
+fork, which is killed if the launcher is. The fork has the launcher's environment, folder and open files.
 
-Tests start the launcher as `warm_python()` or the fixture `forked_python`. Wherever a worker or a job is
-started, `startup/sitecustomize.py` turns it into a launcher too.
+Tests start the launcher as `warm_python()` or the fixture `forked_python`. Wherever a worker, a job or a
+helper of Ray or Dagster is started, `startup/sitecustomize.py` turns it into a launcher too.
 """
 
 from __future__ import annotations
@@ -25,11 +25,12 @@ import sys
 import tempfile
 import time
 import traceback
+import weakref
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from functools import cache
 from pathlib import Path
-from types import ModuleType
+from types import ModuleType, SimpleNamespace
 from typing import Any
 
 import psutil
@@ -40,32 +41,51 @@ IMPORTED = (
     "nextscale.model.semantic",
     "nextscale.assets.planner.plan",
     "nextscale.pipelines.project",
+    "nextscale.jobs.scenes.videos",
     "boto3",
     "cv2",
     "dagster",
     "datasketch",
+    "fastapi",
+    "grpc",
     "imagehash",
     "pandas",
     "pyarrow.dataset",
+    "pydantic.v1",
     "s3fs",
+    "torch._inductor.compile_fx",
     "torchmetrics.functional.image",
     "typer.rich_utils",
     "webdataset",
 )
-"""None of these may import Ray or the command line, which read their environment on import."""
+"""None of these may import Ray, DeepSpeed or the command line, which read their environment on import."""
+
+WITH_RAY = ("ray.dag", "ray.train.torch", "nextscale.jobs.train.run")
+RAY_SERVICES = (
+    "ray.dashboard.dashboard",
+    "ray.dashboard.http_server_agent",
+    "ray.dashboard.modules.aggregator.aggregator_agent",
+    "ray.dashboard.modules.reporter.reporter_agent",
+)
+OF_WORKER = ("RAY_JOB_ID", "RAY_RAYLET_PID")
 
 VARIABLE = "TESTS_LAUNCHER"
-READ_ON_IMPORT = ("HF_", "OMP_NUM_THREADS")
+READ_ON_IMPORT = ("HF_", "OMP_NUM_THREADS", "REPORTER_", "TORCH_", "TRITON_")
+LOW_FILES = 250
+"""File descriptors below this number are the launcher's."""
 
 LAUNCHER = """#!{python} -SE
 import json, os, signal, socket, sys
 
 if {{name: value for name, value in os.environ.items() if name.startswith({names!r})}} != {settings!r}:
     os.execv({python!r}, [{python!r}, "-Xunforked", *sys.argv[1:]])
+files = [number for number in range({low}) if os.path.lexists(f"/proc/self/fd/{{number}}")]
 with socket.socket(socket.AF_UNIX) as forks:
     forks.connect({address!r})
-    wanted = json.dumps([os.getpid(), sys.argv[1:], os.getcwd(), dict(os.environ)]).encode()
-    socket.send_fds(forks, [len(wanted).to_bytes(4, "big")], [0, 1, 2])
+    worker = list(map(os.environ.get, {worker!r}))
+    forks.send(" ".join(worker if all(worker) else ()).encode().ljust(32))
+    wanted = json.dumps([os.getpid(), sys.argv[1:], os.getcwd(), dict(os.environ), files]).encode()
+    socket.send_fds(forks, [len(wanted).to_bytes(4, "big")], files)
     forks.sendall(wanted)
     fork = int.from_bytes(forks.recv(4), "big")
     for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
@@ -85,8 +105,9 @@ def forked_workers() -> Iterator[tuple[str, Callable[[], None]]]:
     with tempfile.TemporaryDirectory() as folder:
         launcher, address = Path(folder, "python"), f"{folder}/forks"
         settings = {name: value for name, value in os.environ.items() if name.startswith(READ_ON_IMPORT)}
+        constants = {"names": READ_ON_IMPORT, "worker": OF_WORKER, "low": LOW_FILES}
         launcher.write_text(
-            LAUNCHER.format(python=sys.executable, address=address, names=READ_ON_IMPORT, settings=settings)
+            LAUNCHER.format(python=sys.executable, address=address, settings=settings, **constants)
         )
         launcher.chmod(0o700)
         pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
@@ -132,39 +153,84 @@ def kill_group(process: subprocess.Popen[Any]) -> None:
         time.sleep(0.01)
 
 
-def serve(address: str) -> socket.socket:
-    """Fork a process for every requested worker, until standard input ends.
+def branch(address: str) -> socket.socket:
+    """Hand each launcher to a fork of this process that has imported Ray, until standard input ends.
+
+    Ray reads a worker's job and raylet on import, so each pair has its own branch, and so have all other
+    processes together. Returns only in the branches: the socket on which their launchers arrive.
+    """
+    server = socket.create_server(address, family=socket.AF_UNIX)
+    branches: dict[tuple[str, ...], socket.socket] = {}
+    print(flush=True)
+    while sys.stdin not in select.select([sys.stdin, server], [], [])[0]:
+        with server.accept()[0] as launcher:
+            for ended in [one for one in branches if one and not psutil.pid_exists(int(one[1]))]:
+                branches.pop(ended).close()
+            if (worker := tuple(launcher.recv(32).decode().split())) not in branches:
+                branches[worker], arrivals = socket.socketpair()
+                if os.fork() == 0:
+                    for one in (server, *branches.values()):
+                        one.close()
+                    import_ray(worker)
+                    return arrivals
+                arrivals.close()
+            socket.send_fds(branches[worker], [b"."], [launcher.fileno()])
+    os._exit(0)
+
+
+def import_ray(worker: tuple[str, ...]) -> None:
+    """Import Ray and the modules that need it, for workers with these values of `OF_WORKER` or for others."""
+    os.environ.update(zip(OF_WORKER, worker, strict=False))
+    import ray
+
+    if ray.JobID.nil().hex() in worker:  # only the first few have no job
+        return
+    # The first random id would seed Ray's generator, and all forks would then make the same ids.
+    kind = ray.actor.ActorClassID
+    ray.actor.ActorClassID = SimpleNamespace(from_random=lambda: kind(os.urandom(kind.size())))
+    for module in WITH_RAY if worker else WITH_RAY + RAY_SERVICES:
+        importlib.import_module(module)
+    ray.actor.ActorClassID = kind
+
+
+def serve(address: str, arrivals: socket.socket) -> None:
+    """Fork a process for every launcher that arrives.
 
     Returns only in the forks, which are set up like their launcher, and send it their exit code.
     """
-    server = socket.socket(socket.AF_UNIX)
-    server.bind(address)
-    server.listen()
-    print(flush=True)
-    while sys.stdin not in select.select([sys.stdin, server], [], [])[0]:
-        launcher, _ = server.accept()
-        size, streams, _, _ = socket.recv_fds(launcher, 4, 3)
+    while arrived := socket.recv_fds(arrivals, 1, 1)[1]:
+        launcher = socket.socket(fileno=arrived[0])
+        size, files, _, _ = socket.recv_fds(launcher, 4, LOW_FILES)
         with launcher.makefile("rb") as reader:
-            process, *wanted = json.loads(reader.read(int.from_bytes(size, "big")))
-        if os.fork() == 0:
-            server.close()
+            request = reader.read(int.from_bytes(size, "big"))
+        if request.endswith(b"]]") and os.fork() == 0:  # a launcher may be killed before it has asked
+            arrivals.close()
+            process, *wanted, numbers = json.loads(request)
             (note := Path(f"{address}-{process}")).write_text(str(os.getpid()))
             note.rename(note.with_name(str(process)))
-            become(*wanted, streams)
+            launcher = socket.socket(fileno=moved_up(launcher.detach()))
+            for number, file in dict(zip(numbers, map(moved_up, files), strict=True)).items():
+                os.dup2(file, number)
+                os.close(file)
+            become(*wanted)
             die_with(launcher)
-            return launcher
-        for descriptor in (launcher.detach(), *streams):
+            return
+        for descriptor in (launcher.detach(), *files):
             os.close(descriptor)
-    sys.exit()
+    os._exit(0)
 
 
-def become(arguments: list[str], folder: str, environment: dict[str, str], streams: list[int]) -> None:
+def moved_up(descriptor: int) -> int:
+    """Give an open file a number that launchers do not use. It stays open if the fork calls `exec`."""
+    moved = fcntl.fcntl(descriptor, fcntl.F_DUPFD, LOW_FILES)
+    os.close(descriptor)
+    return moved
+
+
+def become(arguments: list[str], folder: str, environment: dict[str, str]) -> None:
     """Take over the arguments, folder, environment and streams of the launcher."""
     os.setpgrp()  # Ray kills a worker together with its process group
     signal.signal(signal.SIGCHLD, signal.SIG_DFL)
-    for number, stream in enumerate(streams):
-        os.dup2(stream, number)
-        os.close(stream)
     out, err = (io.BufferedWriter(io.FileIO(number, "w", closefd=False)) for number in (1, 2))
     sys.stdout, sys.stderr = io.TextIOWrapper(out), io.TextIOWrapper(err, line_buffering=True)
     os.chdir(folder)
@@ -173,15 +239,27 @@ def become(arguments: list[str], folder: str, environment: dict[str, str], strea
     tempfile.tempdir = None
     sys.argv = arguments
     sys.path[:1] = filter(None, environment.get("PYTHONPATH", "").split(os.pathsep))
+    # What Ray has read on import, and differs between processes.
+    ray = sys.modules["ray"]
+    ray._config.initialize("")
+    constants = ray._private.ray_constants
+    constants.ENABLE_RAY_CLUSTER = constants.env_bool(constants.ENABLE_RAY_CLUSTERS_ENV_VAR, True)
 
 
 def die_with(launcher: socket.socket) -> None:
-    """Tell the launcher this process's id, and have the kernel kill this process when the socket closes."""
+    """Tell the launcher this process's id and exit code. The kernel kills it when the socket closes."""
     fcntl.fcntl(launcher, fcntl.F_SETOWN, os.getpid())
     fcntl.fcntl(launcher, fcntl.F_SETSIG, signal.SIGKILL)
     fcntl.fcntl(launcher, fcntl.F_SETFL, os.O_ASYNC)
     launcher.send(os.getpid().to_bytes(4, "big"))
     os.register_at_fork(after_in_child=launcher.close)
+
+    def tell_and_exit(code: int, end: Callable[[int], None] = os._exit) -> None:
+        with suppress(OSError):  # in a child, the socket is closed
+            launcher.send(bytes([code % 256]))
+        end(code)
+
+    os._exit = tell_and_exit
 
 
 def run() -> None:
@@ -214,13 +292,20 @@ def freeze_imports() -> None:
 
 if __name__ == "__main__":
     gc.disable()  # imports leave little garbage
+    reserved = [os.dup(0) for _ in range(LOW_FILES)]  # some imports keep files open
     for module in IMPORTED:
         importlib.import_module(module)
     runpy.run_path(str(Path(__file__).with_name("dagster_databases.py")))["prepare_for_forks"]()
+    for descriptor in reserved:
+        os.close(descriptor)
+    signal.signal(signal.SIGCHLD, signal.SIG_IGN)  # nobody waits for the forks
+    for finalizer in list(weakref.finalize._registry):  # or each fork would unregister torch's operators
+        finalizer.atexit = False
+    arrivals = branch(sys.argv[1])
     freeze_imports()
     gc.enable()
-    signal.signal(signal.SIGCHLD, signal.SIG_IGN)  # nobody waits for the forks
-    launcher, code = serve(sys.argv[1]), 1
+    serve(sys.argv[1], arrivals)
+    code = 1
     try:
         run()
         code = 0
@@ -230,5 +315,4 @@ if __name__ == "__main__":
         traceback.print_exc()
     atexit._run_exitfuncs()
     sys.stdout.flush()
-    launcher.send(bytes([code]))
     os._exit(code)  # freeing what was imported would take longer than most commands

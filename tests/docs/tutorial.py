@@ -13,6 +13,8 @@ import sys
 from contextlib import contextmanager
 from pathlib import Path
 
+from tests.forked_workers import warm_python
+
 ROOT = Path(__file__).parents[2]
 TUTORIALS = ROOT / "docs/tutorials"
 
@@ -73,8 +75,9 @@ class Reader:
         return not any(self.steps.values())
 
     def _run(self, language, code):
-        shell = ["bash", "-ec", f'{code}pwd > "$0"', self._last_folder]
-        command = {"sh": shell, "python": [sys.executable, "-c", code]}[language]
+        forked = f'nextscale() {{ "{warm_python()}" "$(type -P nextscale)" "$@"; }}'
+        shell = ["bash", "-ec", f'{forked}\n{code}pwd > "$0"', self._last_folder]
+        command = {"sh": shell, "python": [warm_python(), "-c", code]}[language]
         pipe = {"stdout": subprocess.PIPE, "stderr": subprocess.STDOUT, "text": True}
         done = subprocess.run(command, cwd=self.folder, env=self._environment, **pipe)
         print(code, done.stdout, sep="\n")

@@ -18,6 +18,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from tests.forked_workers import warm_python
 
 from nextscale.assets.graph import job_assets
 from nextscale.infra import storage
@@ -229,7 +230,7 @@ print(RayJobsLauncher(sys.argv[1]).run("nextscale.jobs.curate.t2i.score:run", sp
 def test_a_killed_launcher_finds_its_job_again(ray_jobs: str, tmp_path: Path) -> None:
     spec = _spec(tmp_path, "out", count=1500)
     (tmp_path / "spec.json").write_text(spec.model_dump_json())
-    command = [sys.executable, "-c", LAUNCH, ray_jobs, str(tmp_path / "spec.json")]
+    command = [warm_python(), "-c", LAUNCH, ray_jobs, str(tmp_path / "spec.json")]
     first = subprocess.Popen(command, cwd=ROOT)
     name = submission_id(spec)
     while not _jobs_named(ray_jobs, name):
@@ -253,7 +254,7 @@ def test_a_killed_launcher_finds_its_job_again(ray_jobs: str, tmp_path: Path) ->
 def test_a_cancelled_run_stops_its_job(ray_jobs: str, tmp_path: Path) -> None:
     spec = _spec(tmp_path, "out", count=3000)
     (tmp_path / "spec.json").write_text(spec.model_dump_json())
-    command = [sys.executable, "-c", LAUNCH, ray_jobs, str(tmp_path / "spec.json")]
+    command = [warm_python(), "-c", LAUNCH, ray_jobs, str(tmp_path / "spec.json")]
     launcher = subprocess.Popen(command, cwd=ROOT, stderr=subprocess.DEVNULL)
     name = submission_id(spec)
     while not any(job.status == "RUNNING" for job in _jobs_named(ray_jobs, name)):

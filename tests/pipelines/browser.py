@@ -35,6 +35,13 @@ FLAGS = [
 ]
 PATIENCE_S = 1200
 
+NO_ANIMATIONS = """{
+    const sheet = new CSSStyleSheet();
+    sheet.replaceSync('*, ::before, ::after { animation-iteration-count: 1 !important }');
+    document.adoptedStyleSheets = [sheet];
+}"""
+"""Without a GPU, Dagster's spinners keep a core busy for as long as a test waits."""
+
 
 @contextmanager
 def open_browser(folder: Path) -> Iterator[webdriver.Chrome]:
@@ -45,6 +52,7 @@ def open_browser(folder: Path) -> Iterator[webdriver.Chrome]:
         options.add_argument(flag)
     chrome = webdriver.Chrome(options, webdriver.ChromeService(DRIVER))
     try:
+        chrome.execute_cdp_cmd("Page.addScriptToEvaluateOnNewDocument", {"source": NO_ANIMATIONS})
         yield chrome
     finally:
         chrome.quit()

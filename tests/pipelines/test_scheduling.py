@@ -14,15 +14,17 @@ import sys
 import time
 import urllib.request
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from itertools import pairwise
 from pathlib import Path
 from typing import Any
 
 import dagster as dg
+import psutil
 import pytest
 import yaml
+from tests.forked_workers import descendants, warm_python
 
 from nextscale.assets.execution.build import asset_key
 from nextscale.assets.execution.pools import CORES, GPU
@@ -141,7 +143,7 @@ def serve(home: Path) -> Iterator[Served]:
     with socket.create_server(("127.0.0.1", 0)) as free:
         port = free.getsockname()[1]
     environment = {k: v for k, v in os.environ.items() if not k.startswith(("NEXTSCALE_", "DAGSTER_"))}
-    command = [COMMAND, "up", "--home", str(home), "--port", str(port)]
+    command = [warm_python(), COMMAND, "up", "--home", str(home), "--port", str(port)]
     with (
         subprocess.Popen(command, env=environment, stdout=subprocess.PIPE, text=True) as process,
         dg.DagsterInstance.from_config(prepare_dagster_home(str(home))) as instance,
@@ -161,7 +163,7 @@ def serve(home: Path) -> Iterator[Served]:
 def start_home(home: Path, *overrides: str) -> Project:
     """A home whose current recipe is the tiny one."""
     recipe = load_recipe(TINY, [*TWO_DROPS_TWO_LEVELS, *overrides])
-    (home / "recipes").mkdir()
+    (home / "recipes").mkdir(exist_ok=True)
     text = yaml.safe_dump(recipe.model_dump(mode="json"), sort_keys=False)
     (home / "recipes" / "current.yaml").write_text(text)
     return Project(recipe, str(home))
@@ -276,8 +278,10 @@ def test_runs_of_a_server_that_was_killed_hold_nothing_after_the_next_start(unto
     with serve(untouched) as served:
         lost = served.launch("bring_up_to_date", UPDATE)
         served.wait(lost, dg.DagsterRunStatus.STARTED)
-        for process in {served.process_of(lost), *children(served.process.pid)}:
-            os.kill(process, signal.SIGKILL)
+        for process in (processes := descendants(served.process.pid)):
+            with suppress(psutil.NoSuchProcess):
+                process.kill()
+        psutil.wait_procs(processes)
         assert served.status(lost) == dg.DagsterRunStatus.STARTED
     with serve(untouched) as served:
         run = served.launch("bring_up_to_date", UPDATE)
@@ -289,9 +293,3 @@ def made_by_a_walk(served: Served) -> str | None:
     """A run that a walk has begun."""
     started = dg.RunsFilter(job_name="curate_t2i", statuses=[dg.DagsterRunStatus.STARTED])
     return next((run.run_id for run in served.instance.get_runs(started)), None)
-
-
-def children(process: int) -> list[int]:
-    """All processes below one."""
-    found = Path(f"/proc/{process}/task/{process}/children").read_text().split()
-    return [one for child in map(int, found) for one in (child, *children(child))]

@@ -13,7 +13,7 @@ from typing import Any
 import dagster as dg
 import psutil
 import pytest
-from tests.forked_workers import descendants
+from tests.forked_workers import descendants, warm_python
 from tests.pipelines.browser import click, needs_browser, open_browser, sees, text_of, until, webdriver
 from tests.pipelines.test_scheduling import COMMAND, ENDS, REPOSITORY, Served, serve, start_home
 
@@ -103,7 +103,7 @@ def runs(served: Served, job: str) -> set[str]:
 
 def standing(project: Project) -> dict[str, Any] | None:
     """What `nextscale status` tells about the stage's training."""
-    command = [COMMAND, "status", "--json", "--home", project.home]
+    command = [warm_python(), COMMAND, "status", "--json", "--home", project.home]
     done = subprocess.run(command, capture_output=True, text=True, check=True, env=dict(os.environ))
     rows = {row["asset"]: row["training"] for row in json.loads(done.stdout)["assets"]}
     found: dict[str, Any] | None = rows["training/pretrain_256"]
@@ -141,17 +141,15 @@ def test_a_cancelled_training_stops_and_goes_on_when_it_is_launched_again(
         assert not interrupted["running"]
         assert 0 < interrupted["step"] < STEPS
         again = launch(browser, served, often)
+        browser.get("about:blank")  # the page of a running run keeps the browser busy
         assert served.wait(again, *ENDS) == dg.DagsterRunStatus.SUCCESS
         assert first_step(served, again) > interrupted["step"]
     assert published(Path(project.home)) == undisturbed
 
 
-def test_reinforcement_is_launched_with_actors_and_draws_its_curves(
-    ray_session: None, tmp_path: Path
-) -> None:
+def test_reinforcement_is_launched_with_actors_and_draws_its_curves(project: Project, tmp_path: Path) -> None:
     section = "reinforcement={level: tiny, prompts: 40, steps: 3, prompts_per_step: 2, learning_rate: 1e-4}"
-    (tmp_path / "home").mkdir()
-    project = start_home(tmp_path / "home", section)
+    project = start_home(shutil.copytree(project.home, tmp_path / "home"), section)
     make(project, "+tokenizer/decoder,+training/pretrain_256")
     with serve(Path(project.home)) as served, open_browser(tmp_path) as browser:
         run = launch(browser, served, ("rollout_actors: 0", "rollout_actors: 1"), "train_rl")

@@ -7,10 +7,27 @@ import sys
 # With the default of 700 new objects, a fifth of the time of large imports goes into looking for garbage.
 gc.set_threshold(50_000)
 
-launcher, arguments = os.environ.get("TESTS_LAUNCHER"), sys.orig_argv[1:]
-if launcher and arguments:
-    first, second, *_ = map(os.path.basename, [*arguments, ""])
-    if first in ("default_worker.py", "_lone_worker.py") or (first, second) == ("-m", "nextscale.jobs.main"):
-        os.execv(launcher, [launcher, *arguments])  # see ../forked_workers.py
-    if first == "-u" and second in ("monitor.py", "log_monitor.py"):
-        os._exit(0)  # Ray's autoscaler has no nodes to start, and nobody asked for the logs of workers
+FORKED = (
+    "/_lone_worker.py ",
+    "-m nextscale.jobs.main ",
+    "/ray/_private/workers/",
+    "/ray/_private/runtime_env/agent/main.py ",
+    "/ray/dashboard/agent.py ",
+    "/ray/dashboard/dashboard.py ",
+    "-m dagster._daemon ",
+    "-c from multiprocessing.spawn ",  # Dagster's runs
+    "-c from multiprocessing.forkserver ",
+)
+"""Parts of the commands that `../forked_workers.py` runs."""
+
+UNUSED = ("/ray/autoscaler/_private/monitor.py ", "/ray/autoscaler/v2/monitor.py ", "/log_monitor.py ")
+"""Ray's autoscaler has no nodes to start, and nobody asked for the logs of workers."""
+
+if (launcher := os.environ.get("TESTS_LAUNCHER")) and "unforked" not in sys._xoptions:
+    # Without the interpreter's own options, such as -u.
+    arguments = sys.orig_argv[-len(sys.argv) - (sys.argv[0] in ("-m", "-c")) :]
+    program = " ".join(arguments[:2]) + " "
+    if any(part in program for part in FORKED):
+        os.execv(launcher, [launcher, *arguments])
+    if any(part in program for part in UNUSED):
+        os._exit(0)

@@ -11,6 +11,7 @@ from operator import methodcaller
 import psutil
 import pytest
 import torch
+from tests.forked_workers import VARIABLE
 
 from nextscale.jobs.runtime.prefetch import load_ahead, spare_cores
 
@@ -49,7 +50,8 @@ def test_trainings_on_one_machine_share_its_cores(monkeypatch: pytest.MonkeyPatc
 
 @pytest.mark.chaos
 @pytest.mark.parametrize("when", ["starting", "working"])
-def test_workers_end_with_a_parent_that_is_killed(when: str) -> None:
+def test_workers_end_with_a_parent_that_is_killed(when: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.delenv(VARIABLE, raising=False)  # a fork would not be a descendant
     parent = subprocess.Popen([sys.executable, "-c", PARENT], stdin=subprocess.PIPE, stdout=subprocess.PIPE)
     assert parent.stdout is not None
     if when == "working":

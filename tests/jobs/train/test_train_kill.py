@@ -4,14 +4,13 @@ from __future__ import annotations
 
 import signal
 import subprocess
-import sys
 import time
 from pathlib import Path
 from typing import Any
 
 import psutil
 import pytest
-from tests.forked_workers import descendants
+from tests.forked_workers import descendants, warm_python
 from tests.infra.test_launch import Recorder, ray_jobs
 from tests.jobs.support import TINY_MODEL
 from tests.jobs.train.conftest import job
@@ -80,7 +79,7 @@ def test_a_cancelled_job_of_a_cluster_ends_its_workers_and_goes_on(
     whole, cancelled = make_spec("whole", **stage), make_spec("cancelled", **stage)
     expected = finish(whole)
     (tmp_path / "spec.json").write_text(cancelled.model_dump_json())
-    command = [sys.executable, "-c", LAUNCH, ray_jobs, str(tmp_path / "spec.json")]
+    command = [warm_python(), "-c", LAUNCH, ray_jobs, str(tmp_path / "spec.json")]
     with subprocess.Popen(command, stderr=subprocess.DEVNULL) as launcher:
         wait_for_checkpoint(launcher, cancelled, 10)
         below = descendants()  # the cluster, too

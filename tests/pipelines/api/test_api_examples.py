@@ -10,6 +10,7 @@ import time
 from pathlib import Path
 
 import pytest
+from tests.forked_workers import warm_python
 
 ROOT = Path(__file__).parents[3]
 EXAMPLE = ROOT / "examples" / "notebook"
@@ -69,7 +70,7 @@ def test_the_code_of_the_manual_runs_as_a_script_without_a_guard(tmp_path):
 @pytest.mark.chaos
 def test_a_folder_has_the_same_bytes_after_kills(tmp_path):
     (tmp_path / "prompts.txt").write_text("a red circle\ntwo stars\n" * 15)
-    command = [COMMAND, "generate", "--model", "builtin", "--prompts", "prompts.txt", "--n", "2", "-o"]
+    command = [warm_python(), COMMAND, "generate", "--model=builtin", "--prompts=prompts.txt", "--n=2", "-o"]
     subprocess.run([*command, "whole"], cwd=tmp_path, check=True)
     for number, images in ((signal.SIGKILL, 5), (signal.SIGINT, 20)):
         process = subprocess.Popen([*command, "killed"], cwd=tmp_path, stderr=subprocess.PIPE, text=True)
@@ -87,7 +88,7 @@ def test_a_folder_has_the_same_bytes_after_kills(tmp_path):
 
 @pytest.mark.chaos
 def test_an_interrupted_sheet_does_not_promise_to_continue(tmp_path):
-    command = [COMMAND, "generate", "--model", "builtin", *(f"{n} stars" for n in range(500))]
+    command = [warm_python(), COMMAND, "generate", "--model", "builtin", *(f"{n} stars" for n in range(500))]
     with subprocess.Popen(command, cwd=tmp_path, stderr=subprocess.PIPE, text=True) as process:
         assert process.stderr.readline().endswith("started\n")
         process.send_signal(signal.SIGINT)
