@@ -20,6 +20,7 @@ from torch.utils.flop_counter import FlopCounterMode
 
 from nextscale.jobs.diffusion.settings import BackboneSettings
 from nextscale.jobs.estimate._shapes import shapes_of as shapes_of
+from nextscale.jobs.estimate.known_shapes import KnownShapes
 from nextscale.jobs.media.tensors import computing_on
 from nextscale.jobs.models.load import load_text, preset_config
 from nextscale.jobs.recipe import Recipe
@@ -215,7 +216,7 @@ def counted(build: Build, untimed_flops: float = 0) -> Pass:
     """A pass whose FLOPs torch counts."""
     with torch.device("meta"):
         network, forward = build()
-    with FlopCounterMode(display=False) as counter:
+    with KnownShapes(), FlopCounterMode(display=False) as counter:
         _run(forward)
     return Pass(counter.get_total_flops() + untimed_flops, _weights(network), build, untimed_flops)
 
