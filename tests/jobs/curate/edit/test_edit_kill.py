@@ -1,5 +1,6 @@
 """A killed run and the same command again: the same files as a run that nobody killed."""
 
+import shutil
 import subprocess
 import time
 from collections.abc import Callable
@@ -51,4 +52,5 @@ def test_a_killed_run_continues_to_the_same_bytes(
     assert not (killed / "manifest.parquet").exists()
     assert 3 <= len(list_files(str(killed / "units"))) < 24
     assert start(raw, killed).wait() == 0
+    shutil.rmtree(killed / "attempts", ignore_errors=True)  # the log of retries, which is not published
     assert read_all(str(killed)) == read_all(str(whole))
