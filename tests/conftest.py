@@ -35,9 +35,9 @@ PARTS = {
     "commands": ("pipelines/cli/", "pipelines/api/", "releases/"),
     "workflows": ("pipelines/", "assets/"),
     "training": ("jobs/train/", "jobs/reinforce/", "jobs/diffusion/", "jobs/estimate/"),
+    "curation": ("jobs/curate/", "jobs/sources/", "jobs/fetch/", "jobs/vlm/"),
     "tokens": ("jobs/tokenizer/", "jobs/semantic/", "jobs/extract/", "jobs/pack/", "jobs/test_"),
     "model": ("model/", "bench/"),
-    "curation": ("jobs/curate/", "jobs/sources/", "jobs/fetch/", "jobs/vlm/"),
     "rest": ("",),
 }
 """A test belongs to the first part with a beginning of its path."""
@@ -64,6 +64,7 @@ CHEAPER = {
     "RAY_event_stats": "false",
     "RAY_raylet_report_resources_period_milliseconds": "500",
     "REPORTER_UPDATE_INTERVAL_MS": "3600000",
+    "METRICS_RECORD_INTERVAL_S": "3600",
     # Otherwise its agents keep asking whether the raylet is their parent, which it is not for a fork.
     "RAY_enable_pipe_based_agent_to_parent_health_check": "true",
 }

@@ -126,18 +126,18 @@ def warm_python() -> str:
     return os.environ.get(VARIABLE, sys.executable)
 
 
-def descendants(process: int | None = None) -> list[psutil.Process]:
-    """Of a process, by default this one. A launcher's fork counts as its child."""
-    found, left = [], [psutil.Process(process)]
-    while left:
-        with suppress(psutil.NoSuchProcess):
-            children = (parent := left.pop()).children()
-            note = Path(warm_python()).with_name(str(parent.pid))
-            if note.exists() and str(note.parent) in " ".join(parent.cmdline()):  # ids are reused
-                children.append(psutil.Process(int(note.read_text())))
-            found += children
-            left += children
-    return found
+def descendants(process: int | None = None, named: str = "") -> list[psutil.Process]:
+    """Of a process, by default this one, if their command starts so. A launcher's fork is its child."""
+    psutil.process_iter.cache_clear()
+    everyone = {one.pid: one for one in psutil.process_iter(["ppid", "cmdline"])}
+    commands = {pid: " ".join(one.info["cmdline"] or ()) for pid, one in everyone.items()}
+    family = [process or os.getpid()]
+    for parent in family:  # which grows
+        family += [pid for pid, one in everyone.items() if one.info["ppid"] == parent]
+        note = Path(warm_python()).with_name(str(parent))
+        if warm_python() in commands.get(parent, "") and note.exists():  # ids are reused
+            family += {int(note.read_text())} & everyone.keys() - set(family)
+    return [everyone[pid] for pid in family[1:] if commands[pid].startswith(named)]
 
 
 def kill_group(process: subprocess.Popen[Any]) -> None:
@@ -149,8 +149,10 @@ def kill_group(process: subprocess.Popen[Any]) -> None:
         with suppress(ProcessLookupError):
             os.killpg(leader, signal.SIGKILL)
     process.wait()
-    while psutil.pid_exists(leaders[0]):
-        time.sleep(0.01)
+    for one in psutil.process_iter():  # a child that has not reached `exec` holds its parent's locks
+        with suppress(psutil.NoSuchProcess, ProcessLookupError):
+            while os.getpgid(one.pid) in leaders and (one.pid in leaders or one.status() != "zombie"):
+                time.sleep(0.01)
 
 
 def branch(address: str) -> socket.socket:

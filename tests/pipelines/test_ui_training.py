@@ -126,8 +126,7 @@ def test_a_cancelled_training_stops_and_goes_on_when_it_is_launched_again(
         folder = Path(project.home, "checkpoints/pretrain_256")
         until(lambda: list(folder.glob("*/checkpoints/step-*/rank-00001.json")), lambda: text_of(browser))
         processes = descendants(served.process_of(run))
-        commands = [one.info["cmdline"] or [] for one in psutil.process_iter(["cmdline"]) if one in processes]
-        assert any("RayTrainWorker" in " ".join(command) for command in commands)
+        assert descendants(served.process_of(run), named="ray::RayTrainWorker")
         (output,) = folder.iterdir()
         running = read_standing(str(output))
         click(browser, "Terminate")

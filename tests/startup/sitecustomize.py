@@ -10,6 +10,7 @@ gc.set_threshold(50_000)
 FORKED = (
     "/_lone_worker.py ",
     "-m nextscale.jobs.main ",
+    "-m nextscale.jobs.what_if.recount ",
     "/ray/_private/workers/",
     "/ray/_private/runtime_env/agent/main.py ",
     "/ray/dashboard/agent.py ",

@@ -8,10 +8,9 @@ import os
 import signal
 import sys
 import time
-from contextlib import nullcontext, suppress
+from contextlib import nullcontext
 from pathlib import Path
 
-import psutil
 import pytest
 import ray
 import torch
@@ -226,11 +225,9 @@ def test_a_worker_that_died_is_replaced(tmp_path: Path) -> None:
 def test_the_queue_for_progress_is_replaced_if_it_dies(tmp_path: Path) -> None:
     class Killing(Listener):
         def log(self, line: str) -> None:
-            for process in descendants():
-                with suppress(psutil.NoSuchProcess):
-                    if process.name().startswith("ray::_Queue") and not self.lines:
-                        process.kill()
-                        super().log("killed")
+            for process in descendants(named="ray::_QueueActor"):
+                process.kill()
+                super().log("killed")
             (tmp_path / "asked").touch()
 
     report = Killing()

@@ -82,8 +82,7 @@ def test_a_cancelled_job_of_a_cluster_ends_its_workers_and_goes_on(
     command = [warm_python(), "-c", LAUNCH, ray_jobs, str(tmp_path / "spec.json")]
     with subprocess.Popen(command, stderr=subprocess.DEVNULL) as launcher:
         wait_for_checkpoint(launcher, cancelled, 10)
-        below = descendants()  # the cluster, too
-        workers = [process for process in below if process.name().startswith("ray::RayTrainWo")]
+        workers = descendants(named="ray::RayTrainWorker")  # of the cluster, too
         assert len(workers) == 2
         launcher.send_signal(signal.SIGINT)
     psutil.wait_procs(workers)
