@@ -1,5 +1,6 @@
 """A store that fails from any request on, in any way, under any reader, loses no record."""
 
+import asyncio
 import gzip
 import io
 import json
@@ -9,6 +10,7 @@ import tarfile
 import zipfile
 from dataclasses import replace
 from itertools import count, cycle
+from types import SimpleNamespace
 
 import numpy as np
 import pyarrow as pa
@@ -147,6 +149,8 @@ def stores():
         patch.setattr(storage, "S3_ATTEMPTS", 0)
         patch.setattr(storage, "_BLOCK_BYTES", BLOCK)
         patch.setattr(S3FileSystem, "retries", 1)
+        hasty = SimpleNamespace(**vars(asyncio) | {"sleep": lambda _: asyncio.sleep(0)})
+        patch.setattr("s3fs.core.asyncio", hasty)  # it pauses even after its last attempt
         yield server
 
 
