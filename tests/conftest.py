@@ -59,6 +59,8 @@ CHEAPER = {
     "MALLOC_TRIM_THRESHOLD_": str(256 << 20),
     # Page faults are slow in a virtual machine, and huge pages need far fewer.
     "GLIBC_TUNABLES": "glibc.malloc.hugetlb=1",
+    # torch's compiler would start a pool of processes, for which no core is free.
+    "TORCHINDUCTOR_COMPILE_THREADS": "1",
     # Nobody reads Ray's metrics and reports here, and making them keeps an idle Ray busy.
     "RAY_enable_metrics_collection": "false",
     "RAY_event_stats": "false",
