@@ -241,6 +241,7 @@ _STEPS = {
 _TOKENIZER = _STEPS | {
     "loss": "Weighted sum of the tokenizer's losses.",
     "loss/reconstruction": "Mean squared error of the pixels, which range from -1 to 1.",
+    "loss/l1": "Mean absolute error of the pixels.",
     "loss/perceptual": "Perceptual distance (LPIPS) between images and reconstructions.",
     "loss/adversarial": "The generator's adversarial loss; low if reconstructions fool the discriminator.",
     "loss/discriminator": "The discriminator's hinge loss; low if it recognizes reconstructions.",

@@ -70,6 +70,8 @@ class TokenizerLosses(Section):
 
     reconstruction: float = Field(default=1.0, ge=0)
     """Mean squared error of pixels in [-1, 1]."""
+    l1: float = Field(default=0.0, ge=0, exclude_if=not_)
+    """Mean absolute error of pixels. Try 0.3 if you train without the perceptual loss."""
     perceptual: float = Field(default=1.0, ge=0)
     """Perceptual loss (LPIPS). With 0, no VGG-16 weights are needed."""
     adversarial: float = Field(default=0.5, ge=0)

@@ -36,6 +36,8 @@ class LossWeights:
     semantic: float = 1.0
     clamp: bool = False
     """Whether values beyond [-1, 1] count as exact where the image is at that limit."""
+    l1: float = 0.0
+    """Of the pixels' mean absolute error; `reconstruction` is their mean squared error."""
 
 
 class TokenizerLoss(nn.Module):
@@ -89,6 +91,8 @@ class TokenizerLoss(nn.Module):
         parts = {} if self._decoder_alone else self._code_losses(images_BCHW, quantized)
         reconstructions_BCHW = self._decode(images_BCHW, quantized, schedule)
         parts["reconstruction"] = functional.mse_loss(reconstructions_BCHW, images_BCHW)
+        if self._weights.l1:
+            parts["l1"] = functional.l1_loss(reconstructions_BCHW, images_BCHW)
         perceptual = self._frozen[1]
         if perceptual is not None:
             parts["perceptual"] = perceptual(images_BCHW, reconstructions_BCHW).float().mean()

@@ -34,7 +34,7 @@ def with_teacher(tokenizer: ImageTokenizer, weights: LossWeights | None = None) 
 
 
 def test_the_loss_is_the_weighted_sum_of_its_parts(images: Tensor, schedule: ScaleSchedule) -> None:
-    weights = LossWeights(perceptual=3.0, adversarial=0.1, codebook=2.0, commitment=0.25, semantic=0.5)
+    weights = LossWeights(perceptual=3.0, adversarial=0.1, codebook=2.0, semantic=0.5, l1=0.3)
     tokenizer = ImageTokenizer(TINY)
     assert tokenizer.semantic_encoder is not None
     teacher = frozen_teacher(tokenizer.semantic_encoder, None)
@@ -42,10 +42,11 @@ def test_the_loss_is_the_weighted_sum_of_its_parts(images: Tensor, schedule: Sca
     parts, reconstruction = loss(images, schedule, seeded(0), PatchDiscriminator())
     total = parts.pop("loss")
     assert parts.keys() == {
-        "reconstruction", "perceptual", "adversarial", "codebook", "commitment", "semantic",
+        "reconstruction", "l1", "perceptual", "adversarial", "codebook", "commitment", "semantic",
     }  # fmt: skip
     assert torch.allclose(total, sum(getattr(weights, name) * part for name, part in parts.items()))
     assert torch.allclose(parts["reconstruction"], (reconstruction - images).square().mean())
+    assert torch.allclose(parts["l1"], (reconstruction - images).abs().mean())
     assert torch.allclose(parts["perceptual"], (reconstruction - images).abs().mean())
 
 
