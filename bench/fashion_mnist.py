@@ -21,7 +21,7 @@ from fashion_data import CLASSES, SIDE, read, write_source
 from fashion_figures import save_curves, save_sheet
 from fashion_judges import Judges, labels_for
 from fashion_pipeline import TOKENIZER, TOKENS, TRANSFORMER, Pipeline, Transformer
-from harness import write_result
+from harness import kept, write_result
 from peers import unet, var
 from peers.timed_training import train
 from safetensors.torch import load_file
@@ -83,7 +83,7 @@ class Study:
         self._options, self._folder = options, options.work_folder.resolve()
         write_source(options.idx_folder, self._folder / "source")
         budget = {"scale": options.scale, "minutes": options.minutes}
-        if (begun := self._kept("budget", lambda: budget)) != budget:
+        if (begun := kept(self._folder, "budget", lambda: budget)) != budget:
             raise SystemExit(f"{self._folder} was begun with {begun}. Use those values, or another folder.")
         self.pipeline = Pipeline(self._folder, options.scale)
         self.judges = Judges(options.idx_folder, self._folder)
@@ -111,7 +111,7 @@ class Study:
 
     def score(self, key: str, images: Callable[[], Tensor], reference: str) -> dict[str, float]:
         """The scores of some images, which are made only if their scores are not kept yet."""
-        scores = self._kept(f"scores/{key}", lambda: self.judges.score(images(), reference))
+        scores = kept(self._folder, f"scores/{key}", lambda: self.judges.score(images(), reference))
         print(key, scores, flush=True)
         return {name: round(value, 3) for name, value in scores.items()}
 
@@ -131,7 +131,7 @@ class Study:
         if name == "nextscale":
             points = self.pipeline.points(SHARES)
         else:
-            points = self._kept(f"{name}/points", partial(self._train_peer, name, before))
+            points = kept(self._folder, f"{name}/points", partial(self._train_peer, name, before))
         return [point | {"cpu_seconds": before + point["cpu_seconds"]} for point in points]
 
     def _train_peer(self, name: str, spent: int) -> list[dict[str, Any]]:
@@ -154,16 +154,6 @@ class Study:
         return var.Var(
             self._options.var_checkout, self.pipeline.tokenizer, self.pipeline.schedule, len(CLASSES)
         )
-
-    def _kept(self, key: str, compute: Callable[[], Any]) -> Any:
-        """A result that is computed once, and then read from its JSON file."""
-        path = self._folder / f"{key}.json"
-        if not path.exists():
-            text = json.dumps(compute())
-            path.parent.mkdir(exist_ok=True)
-            path.with_suffix(".partial").write_text(text, encoding="utf-8")
-            path.with_suffix(".partial").replace(path)
-        return json.loads(path.read_bytes())
 
 
 if __name__ == "__main__":

@@ -38,6 +38,17 @@ def write_result(name: str, figures: dict[str, Any], packages: list[str], device
     print(f"RESULT {json.dumps(result, sort_keys=True)}")
 
 
+def kept(folder: Path, key: str, compute: Callable[[], Any]) -> Any:
+    """A result that is computed once, and then read from its JSON file."""
+    path = folder / f"{key}.json"
+    if not path.exists():
+        text = json.dumps(compute())
+        path.parent.mkdir(exist_ok=True)
+        path.with_suffix(".partial").write_text(text, encoding="utf-8")
+        path.with_suffix(".partial").replace(path)
+    return json.loads(path.read_bytes())
+
+
 def seconds_in_turn(calls: Mapping[str, Call], rounds: int, device: str) -> dict[str, float]:
     """Median seconds of each call; calls alternate in every round. Warm them up first."""
     found: dict[str, list[float]] = {name: [] for name in calls}

@@ -36,10 +36,13 @@ from nextscale.model.transformer.model import NextScaleTransformer
 
 DEVICE = "cuda" if torch.cuda.is_available() else "cpu"
 TEXT = load_text_tokenizer()
+SUFFIXES = (".jpg", ".jpeg", ".png", ".webp", ".avif", ".heic", ".bmp", ".tif", ".tiff")
 TOKENIZER = replace(
-    TokenizerConfig.preset("scenes").pixel_branch(), codebook_size=512, multipliers=(1,), latent_channels=32
-)
-SAMPLING = {"guidance": 1.5, "temperature": 1.0, "final_temperature": 0.3}
+    TokenizerConfig.preset("scenes").pixel_branch(), codebook_size=512, pixel_width=16,
+    multipliers=(1,), latent_channels=32, encoder_channels=16, decoder_blocks=0,
+)  # fmt: skip
+LOSSES = LossWeights(l1=0.3, clamp=True)
+SAMPLING = {"guidance": 1.5, "temperature": 1.3, "final_temperature": 0.1}
 
 parser = argparse.ArgumentParser(
     description=__doc__.splitlines()[0], formatter_class=argparse.ArgumentDefaultsHelpFormatter
@@ -49,10 +52,10 @@ parser.add_argument("out", type=Path, help="new folder for the model and samples
 parser.add_argument("--limit", type=int, default=20_000, help="use at most so many images")
 parser.add_argument("--scales", type=int, nargs="+", default=[1, 2, 4, 7], help="grids; a cell has 4 pixels")
 parser.add_argument("--tokenizer", type=Path, help="an earlier run's folder, to reuse its tokenizer")
-parser.add_argument("--tokenizer-steps", type=int, default=400, help="of 32 images each")
+parser.add_argument("--tokenizer-steps", type=int, default=800, help="of 16 images each")
 parser.add_argument("--steps", type=int, default=1200, help="of the transformer")
 parser.add_argument("--batch", type=int, default=16, help="images per step")
-parser.add_argument("--learning-rate", type=float, default=5e-3, help="at its peak")
+parser.add_argument("--learning-rate", type=float, default=2e-2, help="at its peak")
 parser.add_argument("--layers", type=int, default=2, help="of the transformer")
 parser.add_argument("--heads", type=int, default=2, help="each adds 48 to its width")
 parser.add_argument("--seed", type=int, default=0, help="of the weights and the batches")
@@ -67,17 +70,7 @@ def find_images(folder: Path) -> Iterator[tuple[Path | bytes, str]]:
         if path.suffix == ".parquet":
             for row in pq.read_table(path, columns=["image", "caption"]).to_pylist():
                 yield row["image"], row["caption"]
-        elif path.suffix.lower() in (
-            ".jpg",
-            ".jpeg",
-            ".png",
-            ".webp",
-            ".avif",
-            ".heic",
-            ".bmp",
-            ".tif",
-            ".tiff",
-        ):
+        elif path.suffix.lower() in SUFFIXES:
             text = path.with_suffix(".txt")
             yield path, text.read_text("utf-8-sig").strip() if text.exists() else path.parent.name
 
@@ -94,23 +87,22 @@ def read_image(file: Path | bytes, side: int) -> Image.Image:
 # 2. The tokenizer turns an image into codes, coarse to fine (paper 2.1)
 
 
-def train_tokenizer(images_ICHW: Tensor, schedule: ScaleSchedule, steps: int, seed: int) -> ImageTokenizer:
-    """A multi-scale VQ autoencoder: the paper's pixel branch, without perceptual and adversarial losses."""
-    tokenizer, rng = (
-        ImageTokenizer(replace(TOKENIZER, seed=seed)).to(DEVICE),
-        torch.Generator().manual_seed(seed),
-    )
+def train_tokenizer(
+    losses: TokenizerLoss, images_ICHW: Tensor, schedule: ScaleSchedule, steps: int, rate: float = 4e-3
+) -> ImageTokenizer:
+    """A multi-scale VQ autoencoder: the paper's pixel branch, without a discriminator."""
+    tokenizer = losses.tokenizer.to(DEVICE)
+    rng = torch.Generator().manual_seed(tokenizer.config.seed)
 
     def draw(count: int) -> Tensor:
         return images_ICHW[torch.randint(len(images_ICHW), (count,), generator=rng)].to(DEVICE)
 
     initialize_codebook(tokenizer, draw(256), schedule, rng, damped=True)
-    losses = TokenizerLoss(tokenizer, LossWeights(clamp=True))
-    optimizer = torch.optim.Adam(tokenizer.parameters(), 2e-3, betas=(0.9, 0.95))
+    optimizer = torch.optim.Adam(tokenizer.parameters(), betas=(0.9, 0.95), fused=True)
     for step in range(steps):
-        found, _ = losses(draw(32), schedule, rng)
-        update(tokenizer, found["loss"], [optimizer], 2e-3 * rate_share(step, steps))
-        if (step + 1) % 50 == 0:
+        found, _ = losses(draw(16), schedule, rng)
+        update(tokenizer, found["loss"], [optimizer], rate * rate_share(step, steps))
+        if (step + 1) % 100 == 0:
             log(f"tokenizer {step + 1}/{steps}: squared error {found['reconstruction'].item():.4f}")
             if step < 0.75 * steps:
                 revive_dead_codes(tokenizer, draw(256), schedule, rng)
@@ -233,7 +225,8 @@ def main(args: argparse.Namespace) -> None:
     if args.tokenizer:
         tokenizer = ImageTokenizer.from_pretrained(args.tokenizer / "joint", DEVICE)
     else:
-        tokenizer = train_tokenizer(images_ICHW[held_out:], schedule, args.tokenizer_steps, args.seed)
+        losses = TokenizerLoss(ImageTokenizer(replace(TOKENIZER, seed=args.seed)), LOSSES)
+        tokenizer = train_tokenizer(losses, images_ICHW[held_out:], schedule, args.tokenizer_steps)
     codes_IN = torch.cat(
         [tokenizer.encode(some.to(DEVICE), schedule) for some in torch.split(images_ICHW, 64)]
     )
