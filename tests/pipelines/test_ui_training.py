@@ -123,13 +123,17 @@ def test_a_cancelled_training_stops_and_goes_on_when_it_is_launched_again(
     often = (f"checkpoint_every: {STEPS}", f"checkpoint_every: {OFTEN}")
     with serve(Path(project.home)) as served, open_browser(tmp_path) as browser:
         run = launch(browser, served, often)
+        # A page that still shows the run as starting would offer only to force its end.
+        assert served.wait(run, dg.DagsterRunStatus.STARTED, *ENDS) == dg.DagsterRunStatus.STARTED
+        browser.get(f"http://127.0.0.1:{served.port}/dagster/runs/{run}")
+        click(browser, "Terminate")
+        sees(browser, ["Terminate 1 run"])
         folder = Path(project.home, "checkpoints/pretrain_256")
         until(lambda: list(folder.glob("*/checkpoints/step-*/rank-00001.json")), lambda: text_of(browser))
         processes = descendants(served.process_of(run))
         assert descendants(served.process_of(run), named="ray::RayTrainWorker")
         (output,) = folder.iterdir()
         running = read_standing(str(output))
-        click(browser, "Terminate")
         click(browser, "Terminate 1 run")
         assert served.wait(run, *ENDS) == dg.DagsterRunStatus.CANCELED
         psutil.wait_procs(processes)
