@@ -54,7 +54,7 @@ ui: setup  ## show data, thresholds, trainings and the asset graph in a browser,
 	$(BIN)/nextscale up --home "$(HOME_DIR)"
 
 PYTEST := PYTHONDONTWRITEBYTECODE= $(BIN)/python -m pytest -q --dist loadfile --no-loadscope-reorder \
-  $(if $(PART),--part $(PART))
+  $(if $(PART),--part=$(PART))
 
 test: setup  ## run the quick tests; PART=name: only that part, see CONTRIBUTING.md
 	$(PYTEST) --numprocesses 2
