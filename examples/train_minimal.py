@@ -88,7 +88,7 @@ def read_image(file: Path | bytes, side: int) -> Image.Image:
 
 
 def train_tokenizer(
-    losses: TokenizerLoss, images_ICHW: Tensor, schedule: ScaleSchedule, steps: int, rate: float = 4e-3
+    losses: TokenizerLoss, images_ICHW: Tensor, schedule: ScaleSchedule, steps: int, rate: float = 1e-2
 ) -> ImageTokenizer:
     """A multi-scale VQ autoencoder: the paper's pixel branch, without a discriminator."""
     tokenizer = losses.tokenizer.to(DEVICE)
