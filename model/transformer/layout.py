@@ -15,6 +15,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
+from functools import lru_cache
 from itertools import pairwise
 from typing import Any
 
@@ -194,9 +195,8 @@ def pack(
         raise ValueError(f"documents with {used} positions in total do not fit a pack of {length}")
 
     def padded(arrays: Sequence[npt.NDArray[Any]], fill: float) -> Tensor:
-        values = np.concatenate(arrays)
-        widths = [(0, length - used)] + [(0, 0)] * (values.ndim - 1)
-        return torch.from_numpy(np.pad(values, widths, constant_values=fill))
+        padding = np.full((length - used, *arrays[0].shape[1:]), fill, arrays[0].dtype)
+        return torch.from_numpy(np.concatenate([*arrays, padding]))
 
     numbers = [np.full(len(r.tokens), n, np.int64) for n, r in enumerate(rows)]
     return PackedBatch(
@@ -279,6 +279,25 @@ def _image_row(part: ImagePart, config: TransformerConfig, step: int, time: int,
     targets = np.asarray(part.targets, np.int64)
     _require_below(targets, config.codebook_size, "target code")
     _require_below(np.asarray(part.inputs), config.codebook_size, "input code")
+    row = _image_layout(part.schedule, part.loss, part.scales, config, time, alpha)
+    predicted = row.targets.copy()
+    if part.loss:
+        predicted[:-1] = targets[: len(predicted) - 1] + config.text_vocabulary
+    return replace(row, announced=row.announced.copy(), step=step + row.step, targets=predicted)
+
+
+@lru_cache(maxsize=64)
+def _image_layout(
+    schedule: ScaleSchedule,
+    loss: bool,
+    scales: int | None,
+    config: TransformerConfig,
+    time: int,
+    alpha: float,
+) -> _Row:
+    """All of an image's row but its codes, from step 0. Images share its arrays, so they must not change."""
+    no_codes = np.zeros(schedule.tokens, np.int64)
+    part = ImagePart(schedule, no_codes, no_codes, loss, scales)
     lengths = step_lengths(part, config.context_mode)
     count = sum(lengths)
     tokens = np.full(count, BLOCK_INPUT, np.int64)
@@ -286,20 +305,19 @@ def _image_row(part: ImagePart, config: TransformerConfig, step: int, time: int,
     none = np.zeros(count, np.int64)
     announced = none + IGNORED
     announced[0] = config.boi if part.loss else IGNORED
-    scale, predicted, weights = none, none + IGNORED, np.zeros(count, np.float32)
+    scale, weights = none, np.zeros(count, np.float32)
     weights[-1] = 1  # `<eoi>` predicts what follows, also after an image that is only read
     if part.loss:
         sizes = part.schedule.lengths[: part.scales]
         scale = np.append(np.repeat(np.arange(1, len(sizes) + 1), sizes), 0)
-        predicted = np.append(targets[: sum(sizes)] + config.text_vocabulary, IGNORED)
         weights = np.append(np.repeat(scale_weights(part.schedule, alpha)[: len(sizes)], sizes), 1.0)
     return _Row(
         tokens=tokens,
         announced=announced,
-        step=step + np.repeat(np.arange(len(lengths)), lengths),
+        step=np.repeat(np.arange(len(lengths)), lengths),
         positions=_image_positions(part, config, time),
         scale=scale,
-        targets=predicted,
+        targets=none + IGNORED,
         weights=weights.astype(np.float32),
     )
 

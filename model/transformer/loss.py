@@ -160,8 +160,12 @@ def _logits(hidden_PE: Tensor, heads_VE: Sequence[Tensor]) -> Iterator[tuple[sli
     buffer_pV = hidden_PE.new_empty(size, vocabulary, dtype=torch.float32)
     for at in range(0, len(hidden_PE), size):
         piece = slice(at, at + size)
-        products = [_product(hidden_PE[piece], head_VE.T) for head_VE in heads_VE]
-        yield piece, torch.cat(products, dim=1, out=buffer_pV[: len(products[0])])
+        hidden_pE = hidden_PE[piece]
+        logits_pV = buffer_pV[: len(hidden_pE)]
+        if len(heads_VE) == 1 and hidden_pE.dtype == torch.float32:
+            yield piece, torch.mm(hidden_pE, heads_VE[0].T, out=logits_pV)
+        else:
+            yield piece, torch.cat([_product(hidden_pE, head_VE.T) for head_VE in heads_VE], 1, out=logits_pV)
 
 
 def _differentiate(logits_pV: Tensor, targets_p: Tensor, weights_p: Tensor) -> Tensor:
