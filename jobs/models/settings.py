@@ -53,12 +53,13 @@ class Model(Section):
     """Feed a generated image again, in `context_mode`, if its document continues, as stories and videos do.
     Otherwise later tokens cannot attend to its finest codes, 41% of those at 1024x1024. Such documents become
     about twice as long."""
-    extra_inputs: list[Literal["position", "neighbours", "source"]] | None = Field(
+    extra_inputs: list[Literal["position", "neighbours", "source", "prompt"]] | None = Field(
         default=None, exclude_if=is_none
     )
     """What a cell's input holds besides its own features, unlike in the paper: its position in the image, its
-    eight neighbours, and the same place in the image that is edited. Short trainings learn more with them. A
-    model to start from keeps its own, and gets the others so that it computes the same at first."""
+    eight neighbours, the same place in the image that is edited, and the prompt's mean embedding. Short
+    trainings learn more with them. A model to start from keeps its own, and gets the others so that it
+    computes the same at first."""
     separate_heads: bool | None = Field(default=None, exclude_if=is_none)
     """Whether text and codes each have their own output head and softmax in training (Figure 9), as they
     always do in generation; that saves compute. null: as the model to start from, or else no (paper 2.2)."""

@@ -3,7 +3,7 @@
 A large model learns to collect all this by attention. A small one spends most of a short training on that.
 
 Shapes: I images, C width of a code's row, H x W cells of a grid, M = H * W, P cells of several images,
-F features of a cell, E hidden width.
+F features of a cell, E hidden width, T positions of a pack.
 """
 
 from __future__ import annotations
@@ -13,9 +13,10 @@ from collections.abc import Sequence
 
 import torch
 from torch import Tensor, nn
-from torch.nn.functional import interpolate, pad, unfold
+from torch.nn.functional import embedding, interpolate, pad, unfold
 
 from nextscale.model.transformer.config import TransformerConfig
+from nextscale.model.transformer.layout import PackedBatch
 
 _WAVES = 16
 """Of a position along each axis; enough to tell the cells of a side of 16 apart by a linear map."""
@@ -30,10 +31,13 @@ class ExtraInputs(nn.ModuleDict):
         super().__init__()
         codes, hidden = config.codebook_width, config.hidden
         widths = {"position": 4 * _WAVES, "neighbours": _AROUND * codes, "source": (_AROUND + 1) * codes}
-        self.widths = [widths[name] for name in config.extra_inputs]
-        for name, width in zip(config.extra_inputs, self.widths, strict=True):
-            deeper = [] if name == "position" else [nn.GELU(), nn.Linear(hidden, hidden, bias=False)]
-            self[name] = nn.Sequential(nn.Linear(width, hidden, bias=False), *deeper)
+        self._of_cells = [name for name in config.extra_inputs if name in widths]
+        self.widths = [widths[name] for name in self._of_cells]
+        for name in config.extra_inputs:
+            deeper = (
+                [] if name in ("position", "prompt") else [nn.GELU(), nn.Linear(hidden, hidden, bias=False)]
+            )
+            self[name] = nn.Sequential(nn.Linear(widths.get(name, hidden), hidden, bias=False), *deeper)
 
     def reset_parameters(self, is_trained: bool) -> None:
         """Initialise the networks; for a transformer that `is_trained`, so that they add nothing at first."""
@@ -48,7 +52,7 @@ class ExtraInputs(nn.ModuleDict):
         """What each network reads, [I, M, F], given the cells' features and any `source_features`."""
         images, _, height, width = own_ICHW.shape
         found = []
-        for name, size in zip(self, self.widths, strict=True):
+        for name, size in zip(self._of_cells, self.widths, strict=True):
             if name == "position":
                 found.append(_waves(height, width, own_ICHW.device).expand(images, -1, -1))
             elif name == "neighbours":
@@ -61,8 +65,19 @@ class ExtraInputs(nn.ModuleDict):
 
     def forward(self, features: Tensor) -> Tensor:
         """The concatenated `features` [..., F] to what they add to the inputs, [..., E]."""
-        parts = torch.split(features, self.widths, dim=-1)
-        return torch.stack([network(part) for network, part in zip(self.values(), parts, strict=True)]).sum(0)
+        parts = zip(self._of_cells, torch.split(features, self.widths, dim=-1), strict=True)
+        return torch.stack([self[name](part) for name, part in parts]).sum(0)
+
+    def prompts(self, batch: PackedBatch, texts_TE: Tensor, is_text_T: Tensor, boi: int) -> Tensor:
+        """What `prompt` adds to the inputs of a pack, given its text embeddings: [T, E]."""
+        places_T = torch.arange(len(is_text_T), device=is_text_T.device)
+        # Position 0 stands for no image. Nothing comes before it, so it adds nothing.
+        starts_I = torch.cat([places_T[:1], *(group.places_IM[:, 0] for group in batch.images)]).sort().values
+        is_own_IT = batch.document_T == batch.document_T[starts_I, None]
+        before_IT = (is_own_IT & is_text_T & (places_T < starts_I[:, None])).float()
+        means_IE = (before_IT / before_IT.sum(1, keepdim=True).clamp(min=1)).to(texts_TE.dtype) @ texts_TE
+        image_T = (batch.tokens_T == boi).cumsum(0) * (batch.scale_T > 0)
+        return embedding(image_T, self["prompt"](means_IE))
 
 
 def source_features(source_ICHW: Tensor, so_far_ICHW: Tensor) -> Tensor:

@@ -18,7 +18,7 @@ PositionOffset = Literal["scale", "none", "all"]
 InputFeatures = Literal["residual", "accumulated"]
 ContextMode = Literal["shifted", "native", "final"]
 AttentionBias = Literal["qkv", "none", "all"]
-ExtraInput = Literal["position", "neighbours", "source"]
+ExtraInput = Literal["position", "neighbours", "source", "prompt"]
 
 _OPTIONS = {
     "rope_axes": get_args(RopeAxes),
@@ -106,7 +106,8 @@ class TransformerConfig:
     """Of the image tokenizer, as in VAR's: they are part of every sum of scales."""
     extra_inputs: tuple[ExtraInput, ...] = ()
     """What a cell's input holds besides its own features: its `position` in the image, its `neighbours`, and
-    if it is predicted, the same place in the document's previous image, its `source`."""
+    if it is predicted, the same place in the document's previous image, its `source`, and the mean embedding
+    of the text before the image, its `prompt`."""
     separate_heads: bool = False
     """Whether training leaves text ids out of the softmax where codes are predicted, as generation does."""
 

@@ -151,7 +151,10 @@ class NextScaleTransformer(nn.Module):
         images_PE = self.visual(batch.images)
         places = [group.places_IM.flatten() for group in batch.images]
         places_P = torch.cat([batch.tokens_T[:0], *places])
-        return x_TE.index_copy(0, places_P, images_PE.to(x_TE.dtype))
+        inputs_TE, extra = x_TE.index_copy(0, places_P, images_PE.to(x_TE.dtype)), self.visual.extra
+        if extra and "prompt" in extra:
+            return inputs_TE + extra.prompts(batch, x_TE, is_text, self.config.boi)
+        return inputs_TE
 
     def logits(self, hidden: Tensor) -> Tensor:
         """Logits over the unified vocabulary: [..., E] -> [..., text + V + 2]."""

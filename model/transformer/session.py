@@ -37,6 +37,7 @@ class Session:
         self._cache = KeyValueCache(model.config, rows, capacity, weight)
         self._times = [0] * rows
         self._sources: dict[int, Tensor] = {}
+        self._texts: list[list[int]] = [[] for _ in range(rows)]
 
     def read(self, rows: Sequence[int], contexts: Sequence[Sequence[Part]]) -> Tensor:
         """Start rows with non-empty contexts; return their last hidden states [B, E].
@@ -49,7 +50,11 @@ class Session:
         for row, parts in zip(rows, contexts, strict=True):
             if images := [part for part in parts if isinstance(part, ImagePart)]:
                 self.set_source(row, images[-1])
-            self._times[row] = sum(duration(part) for part in with_begin(parts, config))
+            whole = with_begin(parts, config)
+            self._times[row] = sum(map(duration, whole))
+            self._texts[row] = [
+                int(one) for part in whole if not isinstance(part, ImagePart) for one in part.ids
+            ]
             longest = max(longest, length := position_count(parts, config.context_mode))
             sharing.setdefault(tuple(map(id, parts)) if length >= _SHARED_FROM else row, []).append(row)
         groups, context_of = list(sharing.values()), dict(zip(rows, contexts, strict=True))
@@ -81,6 +86,7 @@ class Session:
         for row in rows:
             self._cache.lengths[row] = self._times[row] = 0
             self._sources.pop(row, None)
+            self._texts[row].clear()
 
     def set_source(self, row: int, image: ImagePart) -> None:
         """Tell a row its latest image, which a model with the extra input `source` sees in the next."""
@@ -92,6 +98,8 @@ class Session:
 
     def append_text(self, rows: Sequence[int], ids: Sequence[int]) -> Tensor:
         """Append one text id to each row; return hidden states [B, E]."""
+        for row, one in zip(rows, ids, strict=True):
+            self._texts[row].append(one)
         ids_BQ = torch.tensor(ids)[:, None].to(self.device, non_blocking=True)
         return self._append_token(rows, self.model.model.embed_tokens(ids_BQ))
 
@@ -117,7 +125,17 @@ class Session:
             positions = [text_positions(self._times[row], 1) for row in rows]
         else:
             positions = self._cells(rows, schedule, scale)
+        if (extra := self.model.visual.extra) and "prompt" in extra:
+            inputs_BQE = inputs_BQE + extra["prompt"](self._mean_texts(rows))[:, None]
         return self._extend(rows, inputs_BQE, positions)
+
+    def _mean_texts(self, rows: Sequence[int]) -> Tensor:
+        """The mean embedding of each row's text so far, or zeros: [B, E]."""
+        texts = [self._texts[row] for row in rows]
+        ids_T = torch.tensor([one for text in texts for one in text], dtype=torch.int64)
+        embedded_TE = self.model.model.embed_tokens(ids_T.to(self.device, non_blocking=True))
+        pieces = torch.split(embedded_TE, list(map(len, texts)))
+        return torch.stack([piece.sum(0) / max(1, len(piece)) for piece in pieces])
 
     def read_images(self, rows: Sequence[int], codes_BN: Tensor, schedule: ScaleSchedule) -> Tensor:
         """Append images that are only read, as in a context; return the last hidden states [B, E]."""

@@ -174,7 +174,7 @@ class VisualEmbedding(nn.Module):
         """The features of `_cells` to inputs [..., E]."""
         features, width = features.to(self.codebook.weight.dtype), self.codebook.embedding_dim
         inputs: Tensor = self.connect(gelu(self.widen(features[..., :width])))
-        return inputs + self.extra(features[..., width:]) if self.extra else inputs
+        return inputs + self.extra(features[..., width:]) if self.extra and self.extra.widths else inputs
 
     def _cells(self, features_ICHW: Tensor, source_IMF: Tensor | None = None) -> Tensor:
         """The cells of a grid, row by row, [I, H * W, C], followed by the features of any extra inputs."""

@@ -7,10 +7,10 @@ import torch
 from documents import CODES, CONFIG, SMALL, TEXTS, WIDE, image, make_model, text
 from torch.nn.functional import cross_entropy
 
-from nextscale.model.transformer.layout import IGNORED, pack
+from nextscale.model.transformer.layout import IGNORED, TextPart, pack
 from nextscale.model.transformer.model import NextScaleTransformer
 
-ALL = ("position", "neighbours", "source")
+ALL = ("position", "neighbours", "source", "prompt")
 EDIT = [image(WIDE, 1, loss=False), text(3, loss=False), image(SMALL, 2)]
 DOCUMENTS = [EDIT, [text(4), image(WIDE, 3), text(2), image(WIDE, 4)], [image(SMALL, 5, loss=False), text(5)]]
 
@@ -45,6 +45,19 @@ def test_only_position_tells_the_cells_of_a_flat_image_apart(names):
     assert torch.allclose(inputs, inputs[:1], atol=1e-5) == ("position" not in names)
 
 
+@pytest.mark.parametrize("names", [ALL[:3], ("prompt",)], ids=str)
+def test_only_prompt_shows_a_cell_the_text_before(names):
+    model = make_model(extra_inputs=names)
+    first, second = (last_block(model, [TextPart(ids), image(SMALL)]) for ids in ([1, 2], [1, 3]))
+    assert torch.equal(first, second) == ("prompt" not in names)
+
+
+def test_the_prompt_has_no_later_text_and_none_of_another_document():
+    model, own = make_model(extra_inputs=("prompt",)), [text(3), image(SMALL)]
+    packed = model.embed(pack([*DOCUMENTS, [*own, text(2)]], model.config))[-12:-3]
+    torch.testing.assert_close(packed, last_block(model, own))
+
+
 def test_no_input_gives_away_the_codes_that_it_predicts():
     model, changed = make_model(extra_inputs=ALL, input_features="accumulated"), image(SMALL, 2)
     changed.inputs[-9:] = (changed.inputs[-9:] + 1) % CODES
@@ -55,7 +68,7 @@ def test_no_input_gives_away_the_codes_that_it_predicts():
 
 def test_a_model_that_gets_extra_inputs_computes_the_same_and_can_learn_them(tmp_path):
     model = make_model(extra_inputs=("neighbours",))
-    more = model.with_extra_inputs(["source", "position"], seed=0)
+    more = model.with_extra_inputs(["prompt", "source", "position"], seed=0)
     assert more.config.extra_inputs == ALL
     report = more(pack(DOCUMENTS, more.config))
     torch.testing.assert_close(report.losses_P, model(pack(DOCUMENTS, model.config)).losses_P)

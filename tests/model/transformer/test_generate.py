@@ -31,7 +31,7 @@ READINGS = [
     {"context_mode": "shifted", "input_features": "accumulated"},
     {"read_again": True},
     {"begin_id": 5},
-    {"extra_inputs": ("position", "neighbours", "source"), "seed": 1},
+    {"extra_inputs": ("position", "neighbours", "source", "prompt"), "seed": 1},
 ]
 OTHER_DECODER = {"head_channels": 12, "qk_norm": True, "attention_bias": "none", "rope_slowdown": 8.0}
 
