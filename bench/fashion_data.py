@@ -66,22 +66,24 @@ def _read_idx(plain: Path, item: tuple[int, ...]) -> Bytes:
     return values.reshape(shape).copy()
 
 
-def write_source(folder: Path, output: Path) -> None:
-    """Write the training split as Parquet files, each of which is a unit of work for the pipeline."""
-    images_NHW, labels_N = read(folder, "train")
+def write_parquet(
+    images: Bytes, labels_N: Bytes, classes: tuple[str, ...], output: Path, limit: int | None
+) -> None:
+    """Write images [N, H, W] or [N, H, W, 3] as files, each of which is a unit of work for the pipeline."""
+    images, labels_N = images[:limit], labels_N[:limit]
     output.mkdir(parents=True, exist_ok=True)
     for number, start in enumerate(range(0, len(labels_N), FILE_ROWS)):
         path, rows = output / f"train-{number:02d}.parquet", slice(start, start + FILE_ROWS)
         if not path.exists():
-            captions = [CLASSES[label] for label in labels_N[rows]]
-            table = pa.table({"image": list(map(_png, images_NHW[rows])), "caption": captions})
+            captions = [classes[label] for label in labels_N[rows]]
+            table = pa.table({"image": list(map(_png, images[rows])), "caption": captions})
             pq.write_table(table, path.with_suffix(".partial"))
             path.with_suffix(".partial").replace(path)
 
 
-def _png(image_HW: Bytes) -> bytes:
+def _png(image: Bytes) -> bytes:
     file = io.BytesIO()
-    Image.fromarray(image_HW).save(file, "PNG")
+    Image.fromarray(image).save(file, "PNG")
     return file.getvalue()
 
 
@@ -89,5 +91,6 @@ if __name__ == "__main__":
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("idx_folder", type=Path)
     parser.add_argument("output_folder", type=Path)
+    parser.add_argument("--images", type=int, help="write only the first so many")
     arguments = parser.parse_args()
-    write_source(arguments.idx_folder, arguments.output_folder)
+    write_parquet(*read(arguments.idx_folder, "train"), CLASSES, arguments.output_folder, arguments.images)

@@ -18,10 +18,11 @@ from pathlib import Path
 from typing import Any
 
 import torch
-from fashion_data import CLASSES, read
-from fashion_judges import PER_CLASS, SEARCH_REFERENCE, Judges
+from fashion_data import CLASSES
 from harness import kept, write_result
 from huggingface_hub import hf_hub_download
+from race_data import load, to_bytes, to_rgb
+from race_judges import PER_CLASS, SEARCH_REFERENCE, Judges
 from safetensors.torch import load_file
 from torch import Tensor, nn
 from torchvision.models import resnet18
@@ -87,10 +88,9 @@ class Trials:
     """Trainings and their scores. Transformers learn the codes of the tokenizer `defaults`."""
 
     def __init__(self, idx_folder: Path, folder: Path) -> None:
-        folder.mkdir(parents=True, exist_ok=True)
-        self._folder, self._judges = folder, Judges(idx_folder, folder)
-        images_IHW, self._labels_I = map(torch.from_numpy, read(idx_folder, "train"))
-        self._images_ICHW = (images_IHW[:, None] / 127.5 - 1).expand(-1, 3, -1, -1)
+        data = load("fashion-mnist", idx_folder, folder)
+        self._folder, self._judges = folder, Judges(folder, **data)
+        self._images_ICHW, self._labels_I = to_rgb(data["train"][0]), data["train"][1]
         unseen_I = torch.arange(SEARCH_REFERENCE, UNSEEN)
         by_class = (unseen_I[self._labels_I[unseen_I] == label] for label in range(len(CLASSES)))
         self._scored_I = torch.cat([some[:PER_CLASS] for some in by_class])
@@ -117,7 +117,7 @@ class Trials:
         real_ICHW = self._images_ICHW[self._scored_I]
         decoded_IHW = tokenizer.decode(tokenizer.encode(real_ICHW, SCHEDULE), SCHEDULE).mean(dim=1)
         figures["psnr"] = -10 * ((decoded_IHW - real_ICHW[:, 0]) / 2).square().mean().log10().item()
-        figures |= self._judges.score((127.5 * (decoded_IHW + 1)).round().byte(), "search")
+        figures |= self._judges.score(to_bytes(decoded_IHW[:, None], 1), "search")
         return {key: round(value, 3) for key, value in figures.items()}
 
     def transformer(

@@ -43,7 +43,7 @@ def kept(folder: Path, key: str, compute: Callable[[], Any]) -> Any:
     path = folder / f"{key}.json"
     if not path.exists():
         text = json.dumps(compute())
-        path.parent.mkdir(exist_ok=True)
+        path.parent.mkdir(parents=True, exist_ok=True)
         path.with_suffix(".partial").write_text(text, encoding="utf-8")
         path.with_suffix(".partial").replace(path)
     return json.loads(path.read_bytes())

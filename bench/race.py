@@ -1,9 +1,9 @@
-"""Compare the recipe `fashion-mnist` with VAR's transformer and a diffusers UNet, at equal CPU time.
+"""Compare our recipes with VAR's transformer and a diffusers UNet, at equal CPU time.
 
 Everything is kept in WORK_FOLDER: the same command continues where it stopped, and only an interrupted
-training starts again. Use one folder per budget. docs/fashion-mnist.md describes the method.
+training starts again. Use a new folder after you change a recipe. docs/baselines.md describes the method.
 
-Shapes: N images, H W 28 pixels.
+Shapes: N images, C channels, H W pixels.
 """
 
 from __future__ import annotations
@@ -15,145 +15,191 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-import fashion_judges
+import race_data
+import race_judges
 import torch
-from fashion_data import CLASSES, SIDE, read, write_source
-from fashion_figures import save_curves, save_sheet
-from fashion_judges import Judges, labels_for
-from fashion_pipeline import TOKENIZER, TOKENS, TRANSFORMER, Pipeline, Transformer
 from harness import kept, write_result
-from peers import unet, var
-from peers.timed_training import train
+from peers import minimal, unet, var
+from peers.timed_training import held_out_loss, train
+from race_figures import save_curves, save_sheet, save_sizes
+from race_judges import Judges, labels_for, save
+from race_pipeline import QUARTERS, Pipeline, Transformer
+from race_rules import RACES, SIZE_SECONDS, best_sampling, samplings
+from race_search import HELD_OUT, Settings, search
 from safetensors.torch import load_file
 from torch import Tensor
 
-PICTURES = Path(__file__).parents[1] / "docs" / "pictures"
-MODELS = ("nextscale", "var", "unet")
-SHARES = (0.25, 0.5, 1.0)
-"""Of the training of a transformer or the UNet, after which it is scored."""
-SAMPLES, SEARCH_SAMPLES, BATCH = fashion_judges.PER_CLASS * len(CLASSES), 200, 50
-SEEDS, SEARCH_SEED = (1, 2, 3), 0
+from nextscale.jobs.train._allocator import keep_freed_memory
 
-GUIDANCES = (1.0, 1.5, 2.5)
-_OF_CODES = [{"temperature": 1.0}, {"temperature": 0.7}]
-_OF_NOISE = [{"algorithm": "dpmsolver++"}, {"algorithm": "sde-dpmsolver++"}]
-SEARCHED: dict[str, list[dict[str, Any]]] = {"nextscale": _OF_CODES, "var": _OF_CODES, "unet": _OF_NOISE}
-"""The sampling settings that are tried with each guidance."""
-ENOUGH_ACCURACY = 0.85
-"""Of the settings that reach it, that with the lowest DINOv2 distance is chosen; else the most accurate."""
+PICTURES = Path(__file__).parents[1] / "docs" / "pictures"
+SAMPLES, BATCH = {"search": 200, "test": 500}, 50
+"""Images behind a score, by reference; and those generated together."""
 
 
 def main() -> None:
     """Train and score the models; write the figures and the pictures once all are done."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
-    parser.add_argument("idx_folder", type=Path, help="the four idx files of Fashion-MNIST")
+    parser.add_argument("dataset", choices=RACES)
+    parser.add_argument("data", type=Path, help="what fashion_data.py or cifar_data.py reads")
     parser.add_argument("var_checkout", type=Path, help="a checkout of FoundationVision/VAR")
     parser.add_argument("work_folder", type=Path)
-    parser.add_argument("--scale", type=float, default=1.0, help="a factor on the steps of the recipe")
-    parser.add_argument("--minutes", type=float, help="CPU time of each peer; default: what ours took")
-    parser.add_argument("--only", choices=MODELS, help="train and score one model, and write no results")
+    parser.add_argument("--only", metavar="MODEL", help="train and score one model, and write no results")
     options = parser.parse_args()
+    race = RACES[options.dataset]
+    names = [*race.recipes, "var", "unet"]
+    if options.only not in (None, *names):
+        parser.error(f"--only takes one of {', '.join(names)}")
+    if not (options.var_checkout / "models" / "var.py").is_file():
+        parser.error(f"{options.var_checkout} has no models/var.py. Name a checkout of FoundationVision/VAR.")
     torch.set_num_threads(1)
-    study = Study(options)
+    torch.set_flush_denormal(True)
+    keep_freed_memory()  # as our trainings do
+    study = Study(options.dataset, options.data, options.var_checkout, options.work_folder.resolve())
     if options.only:
         print(json.dumps(study.measure(options.only), indent=2))
         return
-    models = {name: study.measure(name) for name in MODELS}
-    real_NHW = study.judges.real_NHW
-    shown = {"real": real_NHW, "reconstructions": study.pipeline.reconstruct(real_NHW)}
+    models, shown = {name: study.measure(name) for name in names}, study.ceilings()
     figures = {
         "models": models,
         "ceilings": {name: study.score(name, images.clone, "test") for name, images in shown.items()},
-        "pipeline_cpu_seconds": study.pipeline.run(),
-        "curation": study.pipeline.outputs["t2i/filtered"]["counts"],
+        "sizes": list(map(study.loss_curve, race.sizes)),
         "samples": SAMPLES,
-        "encoder": f"{fashion_judges.ENCODER} at {fashion_judges.ENCODER_SIZE} pixels",
+        "encoder": f"{race_judges.ENCODER} at {race_judges.ENCODER_SIZE} pixels",
     }
+    shown.pop("paper reconstructions", None)
     for name, model in models.items():
-        shown[name] = study.sample(name, model["points"][-1]["checkpoint"], model["sampling"], SEEDS[0], 100)
-    save_curves(figures, PICTURES / "fashion-mnist-curves.png")
-    save_sheet(shown, PICTURES / "fashion-mnist-samples.png")
-    write_result("fashion-mnist", figures, ["deepspeed", "diffusers", "torch", "transformers"])
+        shown[name] = study.sample(name, 0, model["runs"][0][-1]["checkpoint"], model["sampling"], "test")
+    save_sheet(shown, study.classes, PICTURES / f"{options.dataset}-samples.png")
+    if race.sizes:
+        save_sizes(figures["sizes"], PICTURES / f"{options.dataset}-sizes.png")
+    else:
+        save_curves(figures, PICTURES / f"{options.dataset}-curves.png")
+    write_result(options.dataset, figures, ["diffusers", "torch", "transformers"])
 
 
 class Study:
     """The trainings and scores in a work folder."""
 
-    def __init__(self, options: argparse.Namespace) -> None:
-        self._options, self._folder = options, options.work_folder.resolve()
-        write_source(options.idx_folder, self._folder / "source")
-        budget = {"scale": options.scale, "minutes": options.minutes}
-        if (begun := kept(self._folder, "budget", lambda: budget)) != budget:
-            raise SystemExit(f"{self._folder} was begun with {begun}. Use those values, or another folder.")
-        self.pipeline = Pipeline(self._folder, options.scale)
-        self.judges = Judges(options.idx_folder, self._folder)
+    def __init__(self, dataset: str, data: Path, var_checkout: Path, folder: Path) -> None:
+        self._race, self._checkout, self._folder = RACES[dataset], var_checkout, folder
+        self._data, self.classes = race_data.load(dataset, data, folder), race_data.CLASSES[dataset]
+        self._judges = Judges(folder, **self._data)
+        self._channels, self._side = self._judges.real_NCHW.shape[1:3]
+        self._pipelines = {
+            (name, seed): Pipeline(recipe, seed, folder / "source", folder / name / str(seed), self.classes)
+            for name, recipe in self._race.recipes.items()
+            for seed in self._race.seeds
+        }
 
     def measure(self, name: str) -> dict[str, Any]:
-        """Train a model, choose its sampling settings, and score its checkpoints with them."""
-        points = self._train(name)
+        """Train a model with each seed, choose its sampling with the first, and score it on the test set."""
+        race = self._race
+        runs = [self.train(name, seed) for seed in race.seeds]
 
-        def score(point: dict[str, Any], sampling: dict[str, Any], seed: int) -> dict[str, float]:
-            count, reference = (SEARCH_SAMPLES, "search") if seed == SEARCH_SEED else (SAMPLES, "test")
-            key = "-".join(map(str, (name, point["checkpoint"], *sampling.values(), seed)))
-            return self.score(
-                key, partial(self.sample, name, point["checkpoint"], sampling, seed, count), reference
-            )
+        def score(seed: int, point: dict[str, Any], sampling: Settings, reference: str) -> dict[str, float]:
+            which = name, seed, point["checkpoint"], sampling, reference
+            return self.score(_key(*which), partial(self.sample, *which), reference)
 
-        grid = [{"guidance": guidance, **other} for guidance in GUIDANCES for other in SEARCHED[name]]
-        search: list[dict[str, Any]] = [
-            {"sampling": one, **score(points[-1], one, SEARCH_SEED)} for one in grid
-        ]
-        best = min(search, key=lambda one: (-min(one["accuracy"], ENOUGH_ACCURACY), one["frechet_dinov2"]))
-        for point in points:
-            seeds = SEEDS if point is points[-1] else SEEDS[:1]
-            point["seeds"] = [score(point, best["sampling"], seed) for seed in seeds]
-        return {"points": points, "sampling": best["sampling"], "search": search}
+        tried = [{"sampling": one, **score(0, runs[0][-1], one, "search")} for one in samplings(race, name)]
+        sampling = best_sampling(race, name, tried)
+        for seed, points in zip(race.seeds, runs, strict=True):
+            for point in points[-1:] if seed or race.sizes else points:
+                point["scores"] = score(seed, point, sampling, "test")
+        found: dict[str, Any] = {"runs": runs, "sampling": sampling, "sampling_trials": tried}
+        if name in race.recipes:
+            found["clocks"] = [self._pipelines[name, seed].clock for seed in race.seeds]
+        return found | self._settings(name)
+
+    def train(self, name: str, seed: int) -> list[dict[str, Any]]:
+        """The checkpoints of a model with their CPU seconds, which include tokenizer and extraction."""
+        if name in self._race.recipes:
+            return self._pipelines[name, seed].points()
+        return list(kept(self._folder, f"{name}/{seed}/points", partial(self._train_peer, name, seed)))
+
+    def ceilings(self) -> dict[str, Tensor]:
+        """Real images [N, C, H, W], and what each recipe's tokenizer makes of them."""
+        found = {"real": self._judges.real_NCHW}
+        for name in self._race.recipes:
+            decoded_NCHW = self._pipelines[name, 0].reconstruct(race_data.to_rgb(found["real"]))
+            found[f"{name} reconstructions"] = race_data.to_bytes(decoded_NCHW, self._channels)
+        return found
+
+    def loss_curve(self, settings: Settings) -> Any:
+        """The held-out loss of our transformer, in a training of its own."""
+
+        def curve() -> dict[str, Any]:
+            model, (codes, labels_N) = self._new("nextscale", 0, **settings), self._inputs("nextscale", 0)
+            data, rate, batch = (codes[HELD_OUT:], labels_N[HELD_OUT:]), settings["rate"], settings["batch"]
+            stops = train(model, *data, SIZE_SECONDS, rate, batch)
+            losses = [held_out_loss(model, codes[: HELD_OUT // 4], labels_N[: HELD_OUT // 4]) for _ in stops]
+            return settings | {"cpu_seconds": SIZE_SECONDS, "nats_per_code": losses}
+
+        return kept(self._folder, f"sizes/{_key(settings)}", curve)
 
     def score(self, key: str, images: Callable[[], Tensor], reference: str) -> dict[str, float]:
         """The scores of some images, which are made only if their scores are not kept yet."""
-        scores = kept(self._folder, f"scores/{key}", lambda: self.judges.score(images(), reference))
+        exact = kept(self._folder, f"scores/{key}", lambda: self._judges.score(images(), reference))
+        scores = {name: round(value, 3) for name, value in exact.items()}
         print(key, scores, flush=True)
-        return {name: round(value, 3) for name, value in scores.items()}
+        return scores
 
-    def sample(self, name: str, checkpoint: Any, sampling: dict[str, Any], seed: int, count: int) -> Tensor:
-        """Images [N, H, W] of a checkpoint, class by class."""
-        if name == "nextscale":
-            model: Transformer | var.Var | unet.Unet = Transformer(self.pipeline, checkpoint)
-        else:
-            model = peer = self._peer(name).eval()
-            peer.load_state_dict(load_file(self._folder / name / checkpoint))
-        batches = enumerate(torch.split(labels_for(count), BATCH), start=seed * count)
-        return torch.cat([model.sample(labels_B, own_seed, **sampling) for own_seed, labels_B in batches])
+    def sample(self, name: str, seed: int, checkpoint: int, sampling: Settings, reference: str) -> Tensor:
+        """Images [N, C, H, W] in bytes, class by class. Those of the search have other random numbers."""
+        file = self._folder / "samples" / f"{_key(name, seed, checkpoint, sampling, reference)}.safetensors"
+        if not file.exists():
+            if name in self._race.recipes:
+                model: Any = Transformer(self._pipelines[name, seed], checkpoint)
+            else:
+                model = self._new(name, seed, **self._settings(name)["chosen"]).eval()
+                model.load_state_dict(load_file(self._folder / f"{name}/{seed}/{checkpoint}.safetensors"))
+            count = SAMPLES[reference]
+            batches = enumerate(torch.split(labels_for(count), BATCH), start=(1 + seed) * count)
+            images_NCHW = torch.cat([model.sample(labels_B, own, **sampling) for own, labels_B in batches])
+            save({"images": race_data.to_bytes(images_NCHW, self._channels)}, file)
+        return load_file(file)["images"]
 
-    def _train(self, name: str) -> list[dict[str, Any]]:
-        """The checkpoints of a model with their CPU seconds, which include those of a tokenizer."""
-        before = 0 if name == "unet" else self.pipeline.run(until=TOKENS)[TOKENIZER]
-        if name == "nextscale":
-            points = self.pipeline.points(SHARES)
-        else:
-            points = kept(self._folder, f"{name}/points", partial(self._train_peer, name, before))
-        return [point | {"cpu_seconds": before + point["cpu_seconds"]} for point in points]
+    def _settings(self, name: str) -> dict[str, Any]:
+        """The `chosen` settings of a model, and any `trials` behind them."""
+        if self._race.peers:
+            return {"chosen": self._race.peers.get(name) or self._race.recipes[name]}
+        module = {"nextscale": minimal, "var": var, "unet": unet}[name]
+        build, data = partial(self._new, name, 0), self._inputs(name, 0)
+        return search(build, data, module.START, module.CHANGES, self._folder / name)
 
-    def _train_peer(self, name: str, spent: int) -> list[dict[str, Any]]:
-        minutes = self._options.minutes
-        seconds = (
-            60 * minutes if minutes else sum(self.pipeline.run()[one] for one in (TOKENIZER, TRANSFORMER))
+    def _train_peer(self, name: str, seed: int) -> list[dict[str, Any]]:
+        spent = 0 if name == "unet" else self._pipelines["nextscale", seed].clock["extraction"]
+        if (left := 60 * self._race.minutes - spent) <= 0:
+            raise SystemExit(
+                f"Tokenizer and extraction alone took {spent} s. Raise `minutes` in race_rules.py."
+            )
+        settings, stops = (
+            self._settings(name)["chosen"],
+            [left * (n + 1) // QUARTERS for n in range(QUARTERS)],
         )
-        if seconds <= spent:
-            raise SystemExit(f"The tokenizer alone took {spent} s. Raise --minutes, in another folder.")
-        if name == "var":
-            inputs, labels_N = self.pipeline.codes()
-        else:
-            inputs, labels_N = map(torch.from_numpy, read(self._options.idx_folder, "train"))
-        torch.manual_seed(0)
-        return train(self._peer(name), inputs, labels_N.long(), seconds - spent, SHARES, self._folder / name)
+        model, points = self._new(name, seed, **settings), []
+        training = train(model, *self._inputs(name, seed), stops, settings["rate"], settings["batch"])
+        for stop, seen in zip(stops, training, strict=True):
+            save(model.state_dict(), self._folder / f"{name}/{seed}/{stop}.safetensors")
+            points.append({"checkpoint": stop, "cpu_seconds": spent + stop, "images_seen": seen})
+            print(name, points[-1], flush=True)
+        return points
 
-    def _peer(self, name: str) -> var.Var | unet.Unet:
+    def _inputs(self, name: str, seed: int) -> tuple[Tensor, Tensor]:
+        return self._data["train"] if name == "unet" else self._pipelines["nextscale", seed].codes
+
+    def _new(self, name: str, seed: int, **settings: Any) -> minimal.Minimal | var.Var | unet.Unet:
+        size = {key: value for key, value in settings.items() if key not in ("rate", "batch")}
+        torch.manual_seed(seed)
         if name == "unet":
-            return unet.Unet(SIDE, len(CLASSES))
-        return var.Var(
-            self._options.var_checkout, self.pipeline.tokenizer, self.pipeline.schedule, len(CLASSES)
-        )
+            return unet.Unet(self._channels, self._side, len(self.classes), **size)
+        pipeline = self._pipelines["nextscale", seed]
+        if name == "var":
+            return var.Var(self._checkout, pipeline.tokenizer, pipeline.schedule, len(self.classes), **size)
+        return minimal.Minimal(pipeline.tokenizer, pipeline.schedule, self.classes, **size)
+
+
+def _key(*parts: object) -> str:
+    return "-".join(_key(*part.values()) if isinstance(part, dict) else str(part) for part in parts)
 
 
 if __name__ == "__main__":

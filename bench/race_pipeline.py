@@ -1,6 +1,6 @@
-"""Run the recipe `fashion-mnist` under a CPU clock, and read its codes and models.
+"""Run a recipe under a CPU clock, and read its codes and models.
 
-Shapes: B batch, D documents, N tokens of an image, H W 28 pixels.
+Shapes: B batch, D documents, N tokens of an image, C channels, H W pixels.
 """
 
 from __future__ import annotations
@@ -10,6 +10,7 @@ import shutil
 import subprocess
 import sys
 import time
+from collections.abc import Sequence
 from contextlib import suppress
 from functools import cached_property
 from pathlib import Path
@@ -19,7 +20,7 @@ import numpy as np
 import psutil
 import torch
 from demo import nextscale, status
-from fashion_data import CLASSES
+from harness import kept
 from torch import Tensor
 
 from nextscale.jobs.evaluate.settings import Sampling
@@ -33,50 +34,53 @@ from nextscale.model.tokenizer import ImageTokenizer
 from nextscale.model.transformer.generate import generate
 from nextscale.model.transformer.layout import ImagePart
 
-RECIPE = Path(__file__).parents[1] / "pipelines" / "recipes" / "fashion-mnist.yaml"
-TOKENIZER, TOKENS, TRANSFORMER = "tokenizer/pixel", "tokens/t2i", "training/pretrain"
-TIMED = {
-    TOKENIZER: "checkpoints/tokenizer",
-    TOKENS: "tokens",
-    "packs/pretrain": "packs",
-    TRANSFORMER: "checkpoints/pretrain",
-}
-"""The assets whose CPU time is measured, in order, with their folders in a home."""
+RECIPES = Path(__file__).parents[1] / "pipelines" / "recipes"
+TOKENIZER, TOKENS, TRANSFORMER = "tokenizer/joint", "tokens/t2i", "training/pretrain"
+PHASES = {"tokenizer": "tokens", "extraction": "packs", "packing": "checkpoints/pretrain"}
+"""What comes before the transformer's training. Each ends when the next one's folder appears in the home."""
 QUARTERS = 4
 """The transformer's checkpoints are kept after each quarter of its steps."""
 
 
 class Pipeline:
-    """The recipe, with `scale` times its steps, on `folder/source` and in `folder/home`."""
+    """A shipped recipe with a seed, on the Parquet files in `source`, and in `folder/home`."""
 
-    def __init__(self, folder: Path, scale: float) -> None:
-        self._home, self._times = folder / "home", folder / "cpu-seconds.json"
-        shipped = read_recipe(str(RECIPE))
-        assert shipped.tokenizer.pixel is not None
-        quarter = round(scale * shipped.stages["pretrain"].steps / QUARTERS)
-        overrides = [
-            f"sources.t2i.uri={folder / 'source'}",
-            f"tokenizer.pixel.steps={round(scale * shipped.tokenizer.pixel.steps)}",
-            f"stages.pretrain.steps={QUARTERS * quarter}",
-            f"stages.pretrain.keep_every={quarter}",
-        ]
-        self.recipe = read_recipe(str(RECIPE), overrides)
-        (self.schedule,) = self.recipe.levels["28"].schedules()
-        settings = (word for override in overrides for word in ("--set", override))
-        self._run = ["run", "--recipe", str(RECIPE), "--home", str(self._home), *settings]
+    def __init__(self, name: str, seed: int, source: Path, folder: Path, classes: Sequence[str]) -> None:
+        self._folder, self._home, self.classes = folder, folder / "home", classes
+        file = str(RECIPES / f"{name}.yaml")
+        self._quarter = read_recipe(file).stages["pretrain"].steps // QUARTERS
+        changes = [f"sources.t2i.uri={source}", f"seed={seed}", f"stages.pretrain.keep_every={self._quarter}"]
+        self.recipe = read_recipe(file, changes)
+        (self.level,) = self.recipe.levels.values()
+        (self.schedule,) = self.level.schedules()
+        settings = (word for change in changes for word in ("--set", change))
+        self._run = ["run", "--recipe", file, "--home", str(self._home), *settings]
 
-    def run(self, until: str = TRANSFORMER) -> dict[str, int]:
-        """Build what is missing; return the CPU seconds of each timed asset's whole command."""
-        seconds: dict[str, int] = json.loads(self._times.read_bytes()) if self._times.exists() else {}
-        if not seconds:
-            nextscale(*self._run, "--select", "t2i/captioned")
-        for asset in list(TIMED)[: list(TIMED).index(until) + 1]:
-            if asset not in seconds:
-                # An interrupted step would continue, and the time that it took before would be lost.
-                shutil.rmtree(self._home / TIMED[asset], ignore_errors=True)
-                seconds[asset] = _cpu_seconds([*self._run, "--select", asset])
-                self._times.write_text(json.dumps(seconds), encoding="utf-8")
-        return seconds
+    @cached_property
+    def clock(self) -> dict[str, int]:
+        """CPU seconds at the end of each of the `PHASES` and of `training`. Trains, if it has not yet."""
+        return dict(kept(self._folder, "clock", self._train))
+
+    def _train(self) -> dict[str, int]:
+        # An interrupted run would continue, and the time that it took before would be lost.
+        for folder in ("checkpoints", "tokens", "packs"):
+            shutil.rmtree(self._home / folder, ignore_errors=True)
+        nextscale(*self._run, "--select", "t2i/captioned")
+        program = Path(sys.executable).parent / "nextscale"
+        command = psutil.Popen([program, *self._run, "--select", TRANSFORMER])
+        seconds: dict[int, float] = {}
+        clock: dict[str, int] = {}
+        # Ray's processes are not waited for, so the system does not add their time to their parent's.
+        while command.poll() is None:
+            with suppress(psutil.NoSuchProcess):
+                for process in (command, *command.children(recursive=True)):
+                    seconds[process.pid] = sum(process.cpu_times()[:2])
+            running = [phase for phase, folder in PHASES.items() if not (self._home / folder).exists()]
+            clock |= dict.fromkeys([*running, "training"], round(sum(seconds.values())))
+            time.sleep(0.5)
+        if command.returncode:
+            raise subprocess.CalledProcessError(command.returncode, command.args)
+        return clock
 
     @cached_property
     def outputs(self) -> dict[str, dict[str, Any]]:
@@ -88,33 +92,26 @@ class Pipeline:
         """The trained image tokenizer."""
         return load_tokenizer(self.outputs[TOKENIZER]["folder"])
 
-    def points(self, shares: tuple[float, ...]) -> list[dict[str, int]]:
-        """The checkpoints after these shares of the transformer's steps, in the form of the peers'."""
-        stage, seconds = self.recipe.stages["pretrain"], self.run()
+    def points(self) -> list[dict[str, int]]:
+        """The transformer's checkpoints, in the form of the peers'. Steps are taken to last equally long."""
+        start, end = self.clock["packing"], self.clock["training"]
         return [
-            {
-                "checkpoint": round(share * stage.steps),
-                "cpu_seconds": round(share * seconds[TRANSFORMER]),
-            }
-            for share in shares
+            {"checkpoint": done * self._quarter, "cpu_seconds": start + (end - start) * done // QUARTERS}
+            for done in range(1, QUARTERS + 1)
         ]
 
+    @cached_property
     def codes(self) -> tuple[Tensor, Tensor]:
         """The extracted codes [D, N] and their labels [D]."""
         text = load_text(self.recipe.model.text_tokenizer)
         documents = [one.segments for _, one in read_on(DocumentReader([self.outputs[TOKENS]["folder"]]))]
-        labels = [CLASSES.index(text.decode(caption.ids.tolist())) for caption, _ in documents]
+        labels = [self.classes.index(text.decode(caption.ids.tolist())) for caption, _ in documents]
         codes_DN = np.stack([image.targets for _, image in documents]).astype(np.int64)
         return torch.from_numpy(codes_DN), torch.tensor(labels)
 
-    def reconstruct(self, images_BHW: Tensor) -> Tensor:
-        """Images in bytes after encoding and decoding."""
-        images_B3HW = (images_BHW[:, None] / 127.5 - 1).expand(-1, 3, -1, -1)
-        return self.decode(self.tokenizer.encode(images_B3HW, self.schedule))
-
-    def decode(self, codes_BN: Tensor) -> Tensor:
-        """Grey images [B, H, W] in bytes."""
-        return (127.5 * (self.tokenizer.decode(codes_BN, self.schedule).mean(dim=1) + 1)).round().byte()
+    def reconstruct(self, images_BCHW: Tensor) -> Tensor:
+        """Images in [-1, 1] after encoding and decoding."""
+        return self.tokenizer.decode(self.tokenizer.encode(images_BCHW, self.schedule), self.schedule)
 
 
 class Transformer:
@@ -122,32 +119,16 @@ class Transformer:
 
     def __init__(self, pipeline: Pipeline, step: int) -> None:
         folder, tokenizer = (pipeline.outputs[asset]["folder"] for asset in (TRANSFORMER, TOKENIZER))
-        level, text = pipeline.recipe.levels["28"], pipeline.recipe.model.text_tokenizer
-        self._generator, self._decode = Generator.load(folder, tokenizer, level, text), pipeline.decode
+        text = pipeline.recipe.model.text_tokenizer
+        self._generator, self._pipeline = Generator.load(folder, tokenizer, pipeline.level, text), pipeline
         with torch.no_grad():
             overwrite(self._generator.transformer, read_checkpoint(folder, step))
 
-    def sample(self, labels_B: Tensor, seed: int, guidance: float, temperature: float) -> Tensor:
-        """Grey images [B, H, W] in bytes, prompted by the names of their classes."""
-        generator, seeds = self._generator, sample_seeds(seed, "", len(labels_B))
-        contexts = (generator.context(Ask(CLASSES[label])) for label in labels_B)
+    def sample(self, labels_B: Tensor, seed: int, **sampling: Any) -> Tensor:
+        """Images [B, C, H, W] in [-1, 1], prompted by the names of their classes."""
+        generator, pipeline, seeds = self._generator, self._pipeline, sample_seeds(seed, "", len(labels_B))
+        contexts = (generator.context(Ask(pipeline.classes[label])) for label in labels_B)
         requests = [generator.request(*pair, "picture", 0, 1) for pair in zip(contexts, seeds, strict=True)]
-        options = of_images(Sampling(guidance=guidance, temperature=temperature))
-        documents = generate(generator.transformer, requests, options)
+        documents = generate(generator.transformer, requests, of_images(Sampling(**sampling)))
         codes = [part.targets for parts in documents for part in parts if isinstance(part, ImagePart)]
-        return self._decode(torch.from_numpy(np.stack(codes)).long())
-
-
-def _cpu_seconds(arguments: list[str]) -> int:
-    """Run `nextscale`; return the CPU seconds of all its processes, start-up included."""
-    command = psutil.Popen([Path(sys.executable).parent / "nextscale", *arguments])
-    seconds: dict[int, float] = {}
-    # Ray's processes are not waited for, so the system does not add their time to their parent's.
-    while command.poll() is None:
-        with suppress(psutil.NoSuchProcess):
-            for process in (command, *command.children(recursive=True)):
-                seconds[process.pid] = sum(process.cpu_times()[:2])
-        time.sleep(0.5)
-    if command.returncode:
-        raise subprocess.CalledProcessError(command.returncode, command.args)
-    return round(sum(seconds.values()))
+        return pipeline.tokenizer.decode(torch.from_numpy(np.stack(codes)).long(), pipeline.schedule)

@@ -130,10 +130,13 @@ def rate_share(step: int, steps: int, warmup: int = 20) -> float:
 # 3. The transformer predicts text token by token, and codes scale by scale (paper 2.2)
 
 
-def new_transformer(tokenizer: ImageTokenizer, layers: int, heads: int) -> NextScaleTransformer:
+def new_transformer(
+    tokenizer: ImageTokenizer, layers: int, heads: int, width: int = 0
+) -> NextScaleTransformer:
     """Random weights, with the tokenizer's codebook as the embeddings of codes."""
+    width = width or 48 * heads
     config = TransformerConfig(
-        hidden=48 * heads, intermediate=128 * heads, layers=layers, heads=heads, kv_heads=heads,
+        hidden=width, intermediate=width // 6 * 16, layers=layers, heads=heads, kv_heads=heads,
         text_vocabulary=TEXT.size, end_id=TEXT.end_id, rope_theta=100.0,
         codebook_size=tokenizer.config.codebook_size, codebook_width=tokenizer.config.codebook_width,
         # These three help a small model. Without them, it is the paper's transformer.
@@ -155,21 +158,26 @@ def packs(documents: list[list[Part]], config: TransformerConfig, batch: int) ->
             yield pack(epoch[at : at + batch], config, alpha=0.5)  # eq. 2: coarse scales weigh more
 
 
-def train(
-    model: NextScaleTransformer, data: Iterable[PackedBatch], steps: int, rate: float
-) -> Iterator[float]:
-    """Yield the loss of each step. Muon updates the decoder's matrices, and AdamW the rest."""
+def new_optimizers(model: NextScaleTransformer) -> list[torch.optim.Optimizer]:
+    """Muon updates the decoder's matrices, and AdamW the rest."""
     matrices = [p for p in model.model.layers.parameters() if p.ndim == 2]
     undecayed: list[Tensor] = [p for p in model.parameters() if p.ndim < 2]
     undecayed += [module.weight for module in model.modules() if isinstance(module, nn.Embedding)]
     others = [p for p in model.parameters() if p not in {*matrices, *undecayed}]
     groups = [{"params": others, "weight_decay": 0.05}, {"params": undecayed, "weight_decay": 0.0}]
     adamw = torch.optim.AdamW(groups, betas=(0.9, 0.95), fused=True)
-    muon = Muon(matrices, momentum=0.9, weight_decay=0.05)
+    return [adamw, Muon(matrices, momentum=0.9, weight_decay=0.05)]
+
+
+def train(
+    model: NextScaleTransformer, data: Iterable[PackedBatch], steps: int, rate: float
+) -> Iterator[float]:
+    """Yield the loss of each step."""
+    optimizers = new_optimizers(model)
     for step, batch in zip(range(steps), data, strict=False):
         report = model(batch.to(DEVICE))
         loss = report.loss_sum / report.weight_sum
-        update(model, loss, [adamw, muon], rate * rate_share(step, steps))
+        update(model, loss, optimizers, rate * rate_share(step, steps))
         yield loss.item()
 
 

@@ -1,14 +1,11 @@
-"""Train a peer for a given CPU time, with AdamW and a rate that falls to zero as the time runs out."""
+"""Train a model for a given CPU time, with a rate that falls to zero as the time runs out."""
 
 from __future__ import annotations
 
 import time
 from collections.abc import Iterator, Sequence
-from pathlib import Path
-from typing import Any
 
 import torch
-from safetensors.torch import save_file
 from torch import Tensor, nn
 
 WARMUP, DECAY = 0.03, 0.6
@@ -16,42 +13,48 @@ WARMUP, DECAY = 0.03, 0.6
 
 
 class Peer(nn.Module):
-    """A class-conditional model with the settings of its training."""
-
-    batch_size: int
-    learning_rate: float
+    """A class-conditional model."""
 
     def loss(self, inputs: Tensor, labels_B: Tensor, /) -> Tensor:
         """The loss of a batch of images or codes."""
         raise NotImplementedError
 
+    def optimizers(self) -> list[torch.optim.Optimizer]:
+        """AdamW, with VAR's betas and weight decay."""
+        matrices = [weight for weight in self.parameters() if weight.ndim > 1]
+        others = [weight for weight in self.parameters() if weight.ndim <= 1]
+        groups = [{"params": matrices, "weight_decay": 0.05}, {"params": others, "weight_decay": 0.0}]
+        return [torch.optim.AdamW(groups, betas=(0.9, 0.95), fused=True)]
+
 
 def train(
-    model: Peer, inputs: Tensor, labels_N: Tensor, seconds: float, shares: Sequence[float], folder: Path
-) -> list[dict[str, Any]]:
-    """Train, and save the weights after each share of the time; return a description of each checkpoint."""
-    matrices = [weight for weight in model.parameters() if weight.ndim > 1]
-    others = [weight for weight in model.parameters() if weight.ndim <= 1]
-    groups = [{"params": matrices, "weight_decay": 0.05}, {"params": others, "weight_decay": 0.0}]
-    optimizer = torch.optim.AdamW(groups, betas=(0.9, 0.95), fused=True)
-    folder.mkdir(parents=True, exist_ok=True)
-    batches, points, seen, start = _batches(len(labels_N), model.batch_size), [], 0, time.process_time()
-    model.train()
-    for share in shares:
-        while (done := (time.process_time() - start) / seconds) < share:
-            for group in optimizer.param_groups:
-                group["lr"] = model.learning_rate * min(done / WARMUP, 1, (1 - done) / DECAY)
-            optimizer.zero_grad()
-            rows = next(batches)
-            model.loss(inputs[rows], labels_N[rows]).backward()  # type: ignore[no-untyped-call]
+    model: Peer, inputs: Tensor, labels_N: Tensor, stops: Sequence[float], rate: float, batch: int
+) -> Iterator[int]:
+    """Yield the number of images seen after each of `stops`, in CPU seconds. The clock stands meanwhile."""
+    optimizers, batches, seen, seconds = model.optimizers(), _batches(len(labels_N), batch), 0, 0.0
+    for stop in stops:
+        model.train()
+        start = time.process_time() - seconds
+        while (seconds := time.process_time() - start) < stop:
+            rows, done = next(batches), seconds / stops[-1]
+            torch.autograd.backward(model.loss(inputs[rows], labels_N[rows]))
             nn.utils.clip_grad_norm_(model.parameters(), 2.0)
-            optimizer.step()
+            for optimizer in optimizers:
+                for group in optimizer.param_groups:
+                    group["lr"] = rate * min(done / WARMUP, 1, (1 - done) / DECAY)
+                optimizer.step()
+                optimizer.zero_grad()
             seen += len(rows)
-        name = f"{share}.safetensors"
-        save_file({key: value.contiguous() for key, value in model.state_dict().items()}, folder / name)
-        points.append({"checkpoint": name, "cpu_seconds": round(done * seconds), "images_seen": seen})
-        print(points[-1], flush=True)
-    return points
+        yield seen
+
+
+@torch.no_grad()
+def held_out_loss(model: Peer, inputs: Tensor, labels_N: Tensor) -> float:
+    """The mean loss, with the same noise for every model."""
+    with torch.random.fork_rng(devices=[]):
+        torch.manual_seed(0)
+        losses = map(model.eval().loss, torch.split(inputs, 50), torch.split(labels_N, 50))
+        return round(torch.stack(list(losses)).mean().item(), 5)
 
 
 def _batches(images: int, batch_size: int) -> Iterator[Tensor]:

@@ -1,11 +1,12 @@
-"""A small class-conditional diffusion model of diffusers, for grey images.
+"""A small class-conditional diffusion model of diffusers.
 
-Shapes: B batch, H W pixels, P = 4 pixels of a patch, h w patches.
+Shapes: B batch, C channels, H W pixels, P numbers of a patch, h w patches.
 """
 
 from __future__ import annotations
 
 from importlib import import_module
+from typing import Any
 
 import torch
 from torch import Tensor
@@ -15,38 +16,58 @@ from peers.timed_training import Peer
 
 diffusers = import_module("diffusers")  # its annotations describe placeholders, not its classes
 
-PATCH = 2
-"""Pixels per side that are folded into channels, which makes a step cheaper."""
 LABEL_DROPOUT = 0.1
-SAMPLING_STEPS = 12
+START = {"width": 32, "layers": 1, "patch": 2, "growth": 2, "attention": True, "rate": 2e-3, "batch": 32}
+CHANGES: list[tuple[str, list[Any]]] = [
+    ("rate", [4e-3, 8e-3, 1.6e-2]),
+    ("batch", [8, 16, 64]),
+    ("width", [16, 48, 64]),
+    ("growth", [1, 3]),
+    ("patch", [1]),
+    ("layers", [2]),
+    ("attention", [False]),
+    ("rate", [3e-3, 6e-3, 1.2e-2]),
+    ("batch", [12, 24]),
+]
+"""What the search tries, in order."""
 NOISE = {"beta_schedule": "squaredcos_cap_v2", "prediction_type": "v_prediction"}
 
 
 class Unet(Peer):
     """`UNet2DModel` with a cosine schedule and v-prediction; the label `classes` stands for no class."""
 
-    batch_size, learning_rate = 32, 2e-3
-
-    def __init__(self, side: int, classes: int) -> None:
+    def __init__(
+        self,
+        channels: int,
+        side: int,
+        classes: int,
+        width: int,
+        layers: int,
+        patch: int,
+        growth: int,
+        attention: bool,
+    ) -> None:
+        """`patch` pixels a side are folded into channels. The coarser level is `growth` times as wide."""
         super().__init__()
-        self.side, self.classes = side, classes
+        self.side, self.classes, self.patch = side, classes, patch
         self.noise = diffusers.DDPMScheduler(**NOISE)
         self.network = diffusers.UNet2DModel(
-            in_channels=PATCH**2,
-            out_channels=PATCH**2,
-            block_out_channels=(32, 64),
+            in_channels=channels * patch**2,
+            out_channels=channels * patch**2,
+            block_out_channels=(width, growth * width),
             down_block_types=("DownBlock2D", "DownBlock2D"),
             up_block_types=("UpBlock2D", "UpBlock2D"),
-            layers_per_block=1,
+            layers_per_block=layers,
             norm_num_groups=8,
-            attention_head_dim=32,
+            attention_head_dim=width,
+            add_attention=attention,
             num_class_embeds=classes + 1,
         ).to(memory_format=torch.channels_last)
 
-    def loss(self, images_BHW: Tensor, labels_B: Tensor) -> Tensor:
+    def loss(self, images_BCHW: Tensor, labels_B: Tensor) -> Tensor:
         """The denoising loss of images in bytes."""
-        clean_BPhw = functional.pixel_unshuffle(images_BHW[:, None] / 127.5 - 1, PATCH)
-        noise_BPhw = torch.randn_like(clean_BPhw)
+        clean_BPhw = functional.pixel_unshuffle(images_BCHW / 127.5 - 1, self.patch)
+        noise_BPhw = functional.pixel_unshuffle(torch.randn(images_BCHW.shape), self.patch)
         times_B = torch.randint(len(self.noise), labels_B.shape)
         labels_B = labels_B.masked_fill(torch.rand(len(labels_B)) < LABEL_DROPOUT, self.classes)
         predicted_BPhw = self.network(
@@ -56,19 +77,22 @@ class Unet(Peer):
         return functional.mse_loss(predicted_BPhw.sample, wanted_BPhw)
 
     @torch.no_grad()
-    def sample(self, labels_B: Tensor, seed: int, guidance: float, algorithm: str) -> Tensor:
-        """Images [B, H, W] in bytes, by an algorithm of DPM-Solver++; a guidance of 1 is none."""
+    def sample(
+        self, labels_B: Tensor, seed: int, guidance: float, algorithm: str, steps: int, guided: float = 1
+    ) -> Tensor:
+        """Images [B, C, H, W] in [-1, 1], by DPM-Solver++. `guided`: the first share of the steps."""
         solver = diffusers.DPMSolverMultistepScheduler(
             **NOISE, algorithm_type=algorithm, thresholding=True, timestep_spacing="trailing"
         )
-        solver.set_timesteps(SAMPLING_STEPS)
-        generator, patches = torch.Generator().manual_seed(seed), self.side // PATCH
-        noisy_BPhw = torch.randn(len(labels_B), PATCH**2, patches, patches, generator=generator)
-        for time in solver.timesteps:
+        solver.set_timesteps(steps)
+        generator, patches = torch.Generator().manual_seed(seed), self.side // self.patch
+        noisy_BPhw = torch.randn(
+            len(labels_B), self.network.config.in_channels, patches, patches, generator=generator
+        )
+        for step, time in enumerate(solver.timesteps):
             predicted_BPhw = self.network(noisy_BPhw, time, labels_B).sample
-            if guidance != 1:
+            if guidance != 1 and step < guided * steps:
                 free_BPhw = self.network(noisy_BPhw, time, torch.full_like(labels_B, self.classes)).sample
                 predicted_BPhw = free_BPhw.lerp(predicted_BPhw, guidance)
             noisy_BPhw = solver.step(predicted_BPhw, time, noisy_BPhw, generator=generator).prev_sample
-        images_BHW = functional.pixel_shuffle(noisy_BPhw, PATCH)[:, 0]
-        return ((images_BHW + 1) * 127.5).round().clamp(0, 255).byte()
+        return functional.pixel_shuffle(noisy_BPhw, self.patch)

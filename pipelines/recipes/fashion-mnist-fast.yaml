@@ -1,0 +1,77 @@
+# yaml-language-server: $schema=recipe.schema.json
+# Fashion-MNIST (Zalando Research, MIT licence) in ten minutes of one core: grey product photographs of 28x28 pixels.
+#
+#     python bench/fashion_data.py /usr/share/datasets/fashion-mnist ./fashion-mnist --images 20000
+#     nextscale run --recipe fashion-mnist-fast
+#     nextscale generate "ankle boot" -o boot.png
+#
+# docs/baselines.md has the results; demo.yaml explains each section.
+
+format: 2
+name: fashion-mnist-fast
+seed: 0
+
+sources:                # a third of the images: encoding the others would take time from training
+  t2i: {kind: parquet, uri: ./fashion-mnist}
+
+curation:
+  t2i:
+    filters:
+      min_side: 28
+      min_entropy: 0.5  # a few images are nearly all black
+      max_border: 1     # the black around a product is neither a border
+      max_frame: 1      # nor a letterbox
+
+levels:
+  "28":
+    schedule: [1, 2, 4, 7]   # 70 tokens
+    cell: 4
+
+tokenizer:              # the pixel branch alone
+  preset: scenes
+  sizes: {codebook_size: 512, pixel_width: 16, multipliers: [1], latent_channels: 32, encoder_channels: 16, decoder_blocks: 0}
+  level: "28"
+  workers: 1
+  checkpoint_every: 1000
+  losses:
+    l1: 0.3
+    perceptual: 0       # needs VGG-16's weights
+    clamp: true         # keeps the background black
+  codebook_fit: damped
+  pixel: {steps: 2000, learning_rate: 1e-2, warmup_steps: 20}
+
+tokens:
+  batch_size: 64        # one such image alone is nearly all overhead
+  workers: 1
+  prefetch: 0
+  self_correction: {probability: 0}
+
+model:
+  preset: tiny
+  sizes: {hidden: 96, layers: 2, heads: 2, kv_heads: 2, intermediate: 256}
+  input_features: accumulated
+  extra_inputs: [position, neighbours, prompt]
+  separate_heads: true
+
+stages:
+  pretrain:
+    level: "28"
+    steps: 2500
+    packs_per_step: 1
+    workers: 1
+    optimizer: muon
+    learning_rate: 2e-2
+    decay: 0.6          # more steps continue from before the decay
+    final_learning_rate: 0.02
+    checkpoint_every: 1000
+    packing: {max_tokens: 1216, fill: 1.0, held_out: 0.01}
+
+evaluation:
+  stages: [pretrain]
+  prompts: [t-shirt, trouser, pullover, dress, coat, sandal, shirt, sneaker, bag, ankle boot]
+  samples_per_prompt: 8
+  sampling: {guidance: 1.5, temperature: 1.3, final_temperature: 0.1}
+
+metrics:
+  encoder_size: 56
+  text_encoder: null    # the benchmark's classifier judges the classes
