@@ -122,7 +122,7 @@ class TokenizerShared(Section):
 
     preset: str
     """The architecture: `nextflow` (the paper's), `tokenflow-clipb`, `tokenflow-siglip`, or for CPUs `photo`,
-    `scenes`, `scenes-128` and `tiny`. Required without `pretrained`."""
+    `thumbnails`, `scenes`, `scenes-128` and `tiny`. Required without `pretrained`."""
     sizes: TokenizerSizes | None = Field(default=None, exclude_if=is_none)
     """Overrides of the preset's sizes."""
     level: str | Annotated[list[str], Field(min_length=1)]

@@ -124,7 +124,7 @@ class TokenizerConfig:
 
         `nextflow` is the paper's; `tokenflow-clipb` and `tokenflow-siglip` match TokenFlow's two files;
         `tiny` is for tests, `scenes` for drawn scenes of 64x64 pixels, `photo` for 256x256 on CPUs.
-        `scenes-128` is `scenes` with half as many codes.
+        `scenes-128` is `scenes` with half as many codes; `thumbnails` is for photos of 32x32 pixels.
 
         Raises:
             ValueError: the preset is unknown.
@@ -260,3 +260,12 @@ _PRESETS: dict[str, dict[str, Any]] = {
     },
 }
 _PRESETS["scenes-128"] = _PRESETS["scenes"] | {"codebook_size": 128}
+_PRESETS["thumbnails"] = _PRESETS["scenes"] | {
+    "codebook_size": 1024,
+    "pixel_width": 16,
+    "multipliers": (1,),
+    "latent_channels": 32,
+    "encoder_channels": 16,
+    "decoder_channels": 48,
+    "decoder_blocks": 0,
+}

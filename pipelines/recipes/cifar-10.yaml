@@ -1,0 +1,66 @@
+# yaml-language-server: $schema=recipe.schema.json
+# CIFAR-10 (Alex Krizhevsky, 2009) in half an hour of one core: colour photographs of 32x32 pixels, in ten classes.
+#
+#     curl -O https://www.cs.toronto.edu/~kriz/cifar-10-binary.tar.gz
+#     python bench/cifar_data.py cifar-10-binary.tar.gz ./cifar-10 --images 30000
+#     nextscale run --recipe cifar-10
+#     nextscale generate ship -o ship.png
+#
+# docs/baselines.md has the results; demo.yaml explains each section.
+
+format: 2
+name: cifar-10
+seed: 0
+
+sources:
+  t2i: {kind: parquet, uri: ./cifar-10}
+
+curation:
+  t2i:
+    filters: {min_side: 32, min_sharpness: 0, max_border: 1, max_frame: 1}
+
+levels:
+  "32": {schedule: [1, 2, 4, 8], cell: 4}   # 85 tokens
+
+tokenizer:
+  preset: thumbnails
+  level: "32"
+  workers: 1
+  checkpoint_every: 1000
+  losses: {l1: 0.3, perceptual: 0}
+  codebook_fit: damped
+  pixel: {steps: 3000, learning_rate: 1e-2, warmup_steps: 20}
+
+tokens:
+  batch_size: 64
+  workers: 1
+  prefetch: 0
+  self_correction: {probability: 0}
+
+model:
+  preset: tiny
+  sizes: {hidden: 128, layers: 2, heads: 2, kv_heads: 2, intermediate: 336}
+  input_features: accumulated
+  extra_inputs: [position, neighbours, prompt]
+  separate_heads: true
+
+stages:
+  pretrain:
+    level: "32"
+    steps: 5600
+    packs_per_step: 1
+    workers: 1
+    optimizer: muon
+    learning_rate: 2e-2
+    decay: 0.6
+    final_learning_rate: 0.02
+    checkpoint_every: 1000
+    packing: {max_tokens: 1456, fill: 1.0, held_out: 0.01}
+
+evaluation:
+  stages: [pretrain]
+  prompts: [airplane, automobile, bird, cat, deer, dog, frog, horse, ship, truck]
+  samples_per_prompt: 8
+  sampling: {guidance: 3, final_temperature: 0.6}
+
+metrics: {encoder_size: 56, text_encoder: null}
