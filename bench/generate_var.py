@@ -37,7 +37,7 @@ from nextscale.model.transformer.sampling import SamplingOptions
 
 CODE_WIDTH, HEAD_WIDTH, GUIDANCE = 32, 64, 2.5
 SAMPLERS = {"plain": (0, 1.0), "truncated": (900, 0.95)}
-PRODUCTS = ("mm", "addmm", "bmm", "_scaled_dot_product_flash_attention_for_cpu")
+PRODUCTS = ("linear", "scaled_dot_product_attention")
 
 
 @dataclass(frozen=True)

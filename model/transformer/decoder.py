@@ -84,7 +84,9 @@ class FeedForward(nn.Module):
 
     def forward(self, x_TE: Tensor) -> Routed:
         """[T, E] -> [T, E], without a router."""
-        return self.down_proj(silu(self.gate_proj(x_TE)) * self.up_proj(x_TE)), None
+        gates, values = self.gate_proj(x_TE), self.up_proj(x_TE)
+        gated = silu(gates) * values if torch.is_grad_enabled() else silu(gates, inplace=True).mul_(values)
+        return self.down_proj(gated), None
 
 
 class DecoderLayer(nn.Module):

@@ -211,6 +211,8 @@ def _branches(requests: Sequence[Request], sampling: SamplingOptions) -> list[Br
     return [branch for branch in _BRANCHES if branch in found]
 
 
+# Steps run in inference mode, in which small operations cost less. The callbacks between them do not.
+@torch.inference_mode()
 def _read_contexts(session: Session, writers: Sequence[Writer]) -> None:
     """Fill the rows that see everything, and those that see the images of a context."""
     contexts = [
@@ -230,6 +232,7 @@ def _read_contexts(session: Session, writers: Sequence[Writer]) -> None:
         raise ValueError("there is nothing to continue: give a prompt or an image")
 
 
+@torch.inference_mode()
 def _write_token(session: Session, writers: Sequence[Writer], text: TextSampling) -> None:
     """Draw the next text id or `<boi>` of documents, and feed it to the model."""
     config = session.model.config
@@ -260,6 +263,7 @@ def _write_token(session: Session, writers: Sequence[Writer], text: TextSampling
             writer.hidden_E = hidden_E
 
 
+@torch.inference_mode()
 def _write_scale(
     session: Session,
     coarse: Session | None,
