@@ -9,7 +9,8 @@ compute the loss over the codes, its gradient, the clipping and a fused AdamW up
 documents, which have two more positions each. They run in turn in one process, so with the same allocator, on
 one thread; the figures are medians of CPU time.
 
-`shares` divides the time that each side spends in torch's operators by their kind.
+`shares` divides the time that each side spends in torch's operators by their kind. `compiled` is ours with
+a stage's `compile: true`; VAR is not compiled.
 """
 
 from __future__ import annotations
@@ -28,7 +29,7 @@ from typing import Any
 
 import torch
 from generate_var import CODE_WIDTH, HEAD_WIDTH, Case, cpu_seconds
-from harness import write_result
+from harness import timed, write_result
 from torch import Tensor, nn
 from torch.utils._python_dispatch import TorchDispatchMode
 
@@ -70,11 +71,14 @@ def main() -> None:
 def compare(case: Case) -> dict[str, Any]:
     """The seconds of both sides, their ratio, and where the time goes."""
     codes_BN = torch.randint(case.codes, (case.images, sum(side**2 for side in case.sides)))
-    steps = {"ours": ours(case, codes_BN), "var": var(case, codes_BN)}
-    for step in steps.values():  # to warm up
-        step()
+    steps = {"ours": ours(case, codes_BN), "compiled": ours(case, codes_BN, True), "var": var(case, codes_BN)}
+    first = {name: timed(step, "cpu") for name, step in steps.items()}  # to warm up and compile
     rounds = [{name: cpu_seconds(step) for name, step in steps.items()} for _ in range(case.rounds)]
-    figures: dict[str, Any] = {"ours_over_var": round(median(one["ours"] / one["var"] for one in rounds), 3)}
+    figures: dict[str, Any] = {
+        f"{name}_over_var": round(median(one[name] / one["var"] for one in rounds), 3)
+        for name in ("ours", "compiled")
+    } | {"seconds_to_compile": round(first["compiled"])}
+    del steps["compiled"]  # its operators cannot be timed one by one
     for name, step in steps.items():
         figures[name] = {"seconds": round(median(one[name] for one in rounds), 3), "shares": shares(step)}
     return figures
@@ -105,7 +109,7 @@ def kind_of(operator: str) -> str:
     return "attention" if is_attention else "other"
 
 
-def ours(case: Case, codes_BN: Tensor) -> Callable[[], object]:
+def ours(case: Case, codes_BN: Tensor, compiled: bool = False) -> Callable[[], object]:
     """Our step, by the engine that trains on a CPU."""
     config = TransformerConfig(
         hidden=case.width,
@@ -124,6 +128,7 @@ def ours(case: Case, codes_BN: Tensor) -> Callable[[], object]:
     model, schedule = NextScaleTransformer(config).train(), square(case.sides, 16)
     for name, parameter in model.visual.named_parameters():
         parameter.requires_grad_(not name.startswith(("codebook", "filters")))
+    model.model.set_compilation(compiled)
     engine = start_engine(model, ALONE, None, DECAY, batches=1)
     documents: list[list[Part]] = [
         [TextPart([label], loss=False), ImagePart(schedule, codes_N, codes_N)]

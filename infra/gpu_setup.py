@@ -1,4 +1,4 @@
-"""Why torch cannot use this machine's GPUs, or Triton cannot compile for them. Imports no torch."""
+"""Why torch cannot use this machine's GPUs, or cannot compile kernels. Imports no torch."""
 
 from __future__ import annotations
 
@@ -123,14 +123,23 @@ def compiler_problem() -> Problem | None:
     return None
 
 
-def header_problem() -> Problem | None:
+def cpu_compiler_problem() -> Problem | None:
+    """What `torch.compile` lacks for a CPU."""
+    compiler = os.environ.get("CXX", "clang++" if sys.platform == "darwin" else "g++")
+    if not shutil.which(compiler):
+        what = f"torch.compile needs a C++ compiler, but {compiler!r} is no program"
+        return Problem(what=what, fix="Install g++ (apt install build-essential), name another in CXX")
+    return header_problem("torch.compile")
+
+
+def header_problem(user: str = "Triton") -> Problem | None:
     """Whether the headers of this Python are missing where Triton and the compiler look."""
     own = sysconfig.get_path("include", "posix_prefix")
     others = (one for name in ("CPATH", "C_INCLUDE_PATH") for one in os.environ.get(name, "").split(":"))
     if any(folder and Path(folder, "Python.h").is_file() for folder in (own, *others)):
         return None
     fix = f"Install Python's headers (apt install python3.{sys.version_info.minor}-dev)"
-    return Problem(what=f"Triton needs Python.h, which is not in {own}", fix=fix)
+    return Problem(what=f"{user} needs Python.h, which is not in {own}", fix=fix)
 
 
 def cache_problem() -> Problem | None:

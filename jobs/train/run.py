@@ -14,6 +14,7 @@ from torch import Tensor
 from nextscale.infra import storage
 from nextscale.infra.catalogue import Counts
 from nextscale.infra.errors import UserError
+from nextscale.infra.gpu_setup import cpu_compiler_problem
 from nextscale.infra.job import JobSpec
 from nextscale.infra.manifest import INPUTS, Manifest, Output, input_hashes, read_manifest, read_table
 from nextscale.infra.reporter import Reporter
@@ -80,7 +81,7 @@ def run(spec: JobSpec[TrainSettings], report: Reporter) -> Manifest:
     """Train a stage. A killed run resumes from its last checkpoint and ends with the same weights.
 
     Raises:
-        UserError: there are no packs, memory runs out, or the loss is no longer finite.
+        UserError: packs or a compiler are missing, memory runs out, or the loss is no longer finite.
     """
     name, model = spec.settings.stage_name, spec.settings.model
     if not is_trained(Output(spec.output)):
@@ -89,6 +90,8 @@ def run(spec: JobSpec[TrainSettings], report: Reporter) -> Manifest:
         if not packs:
             fix = "Add data, or raise packing.max_tokens"
             raise UserError("there are no packs to train on", f"training of {name!r}", fix)
+        if spec.settings.stage.compile and not spec.resources.gpus and (problem := cpu_compiler_problem()):
+            raise UserError(problem.what, f"stages.{name}.compile", f"{problem.fix}, or set it to false")
         stage = spec.settings.stage.on(packs, read_manifest(folders[0]).metadata["tokens"])
         settings = spec.settings.model_copy(update={"stage": stage})
         shaping = as_compared(spec.settings, {"stage": HOW_IT_RUNS | IN_PACKS | SCHEDULE, "needed": True})
@@ -151,7 +154,7 @@ class _Trainer:
             # With the same factors at their start, successive stages would learn in the same subspace.
             seed = zlib.crc32(f"{task.seed}/{task.settings.stage_name}".encode())
             self.model.add_lora(lora.rank, lora.alpha or lora.rank, lora.targets, seed)
-        self.model.model.set_compilation(world.device.type == "cuda")
+        self.model.model.set_compilation(stage.compile or world.device.type == "cuda")
         moments = {f"{name}/exp_avg" for name, p in self.model.named_parameters() if p.requires_grad}
         self._first = first if first and moments <= first.tensors.keys() else None
         reader = PackReader(task.inputs[f"packs/{task.settings.stage_name}"])

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Collection
+from operator import not_
 from typing import Annotated, Literal, Self, get_args
 
 from pydantic import ConfigDict, Field, model_validator
@@ -116,6 +117,9 @@ class Stage(Section):
     gradient_checkpointing: bool = False
     """Recompute activations in the backward pass: far less memory for a third more compute. If omitted, it is
     on if the GPUs need it."""
+    compile: bool = Field(default=False, exclude_if=not_)
+    """Compile the layers on CPUs too, as always on GPUs. It needs a C++ compiler, and pays from about ten
+    minutes of training. Rounding depends on it, so it is never chosen for you."""
     checkpoint_every: int = Field(default=200, ge=1)
     """Steps between checkpoints. The two newest are kept, and the one with the lowest validation loss."""
     keep_every: int | None = Field(default=None, ge=1)
@@ -209,6 +213,7 @@ HOW_IT_RUNS = frozenset(
         "zero_stage",
         "offload_optimizer",
         "gradient_checkpointing",
+        "compile",
         "checkpoint_every",
         "keep_every",
     }

@@ -17,7 +17,8 @@ from tests.jobs.train.conftest import job
 
 from nextscale.infra.job import JobSpec
 from nextscale.infra.launch import RayJobsLauncher
-from nextscale.infra.manifest import Manifest, read_manifest
+from nextscale.infra.manifest import Manifest, read_manifest, read_table
+from nextscale.jobs.train.publish import METRICS
 from nextscale.jobs.train.settings import TrainSettings
 
 Spec = JobSpec[TrainSettings]
@@ -42,7 +43,8 @@ def finish(spec: Spec) -> Manifest:
 
 
 def wait_for_checkpoint(process: subprocess.Popen[bytes], spec: Spec, step: int) -> None:
-    marker = Path(spec.output) / "checkpoints" / f"step-{step:08d}" / "rank-00001.json"
+    last = spec.settings.stage.workers - 1
+    marker = Path(spec.output) / "checkpoints" / f"step-{step:08d}" / f"rank-{last:05d}.json"
     while not marker.exists():
         assert process.poll() is None, "the job ended before it could be ended"
         time.sleep(0.02)
@@ -69,6 +71,24 @@ def test_sigkill_of_the_driver_and_the_same_command_give_the_same_bytes(
     for file in expected.files:
         contents = [(Path(spec.output) / file.path).read_bytes() for spec in (whole, killed)]
         assert contents[0] == contents[1], file.path
+
+
+@pytest.mark.chaos
+def test_a_compiled_training_resumes_to_the_same_bytes(make_spec: Any) -> None:
+    """Although it compiles again, from a pack of another length."""
+    model = TINY_MODEL | {"extra_inputs": ["prompt"]}
+    stage: dict[str, Any] = {"steps": 100, "workers": 1, "checkpoint_every": 7, "model": model}
+    whole, killed = (make_spec(name, compile=True, **stage) for name in ("whole", "killed"))
+    expected = finish(whole)
+    with job(killed) as process:
+        wait_for_checkpoint(process, killed, 7)
+        process.send_signal(signal.SIGKILL)
+    assert not (Path(killed.output) / "manifest.parquet").exists()
+    assert finish(killed) == expected
+    finish(plain := make_spec("plain", **stage))
+    compiled, eager = (read_table(f"{one.output}/{METRICS}")["loss"].to_pylist() for one in (whole, plain))
+    assert compiled != eager
+    assert compiled[:10] == pytest.approx(eager[:10], rel=1e-4)
 
 
 @pytest.mark.chaos

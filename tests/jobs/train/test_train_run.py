@@ -151,3 +151,9 @@ def test_a_training_on_one_machine_needs_no_network(make_spec: Any, workers: int
     with job(spec, GLOO_SOCKET_IFNAME="ib7") as process:
         assert process.wait() == 0
     assert find_manifest(spec.output) is not None
+
+
+def test_compile_without_a_compiler_says_what_to_install(make_spec, monkeypatch):
+    monkeypatch.setenv("CXX", "no-such-compiler")
+    with pytest.raises(UserError, match=r"compile: .*'no-such-compiler' is no program.*build-essential"):
+        run(make_spec("compiled", compile=True), SilentReporter())
