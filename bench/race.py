@@ -39,7 +39,7 @@ SAMPLES, BATCH = {"search": 200, "test": 500}, 50
 def main() -> None:
     """Train and score the models; write the figures and the pictures once all are done."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
-    parser.add_argument("dataset", choices=RACES)
+    parser.add_argument("dataset", choices=["fashion-mnist", "cifar-10"])
     parser.add_argument("data", type=Path, help="what fashion_data.py or cifar_data.py reads")
     parser.add_argument("var_checkout", type=Path, help="a checkout of FoundationVision/VAR")
     parser.add_argument("work_folder", type=Path)
@@ -167,15 +167,12 @@ class Study:
         return search(build, data, module.START, module.CHANGES, self._folder / name)
 
     def _train_peer(self, name: str, seed: int) -> list[dict[str, Any]]:
-        spent = 0 if name == "unet" else self._pipelines["nextscale", seed].clock["extraction"]
-        if (left := 60 * self._race.minutes - spent) <= 0:
-            raise SystemExit(
-                f"Tokenizer and extraction alone took {spent} s. Raise `minutes` in race_rules.py."
-            )
-        settings, stops = (
-            self._settings(name)["chosen"],
-            [left * (n + 1) // QUARTERS for n in range(QUARTERS)],
-        )
+        clock = self._pipelines["nextscale", seed].clock
+        spent = 0 if name == "unet" else clock["extraction"]
+        # A recipe has fixed steps, so it may overrun on a slow machine.
+        left = max(60 * self._race.minutes, clock["training"]) - spent
+        settings = self._settings(name)["chosen"]
+        stops = [left * done // QUARTERS for done in range(1, QUARTERS + 1)]
         model, points = self._new(name, seed, **settings), []
         training = train(model, *self._inputs(name, seed), stops, settings["rate"], settings["batch"])
         for stop, seen in zip(stops, training, strict=True):

@@ -36,8 +36,13 @@ from nextscale.model.transformer.layout import ImagePart
 
 RECIPES = Path(__file__).parents[1] / "pipelines" / "recipes"
 TOKENIZER, TOKENS, TRANSFORMER = "tokenizer/joint", "tokens/t2i", "training/pretrain"
-PHASES = {"tokenizer": "tokens", "extraction": "packs", "packing": "checkpoints/pretrain"}
-"""What comes before the transformer's training. Each ends when the next one's folder appears in the home."""
+PHASES = {
+    "tokenizer": "checkpoints",
+    "extraction": "tokens",
+    "packing": "packs",
+    "training": "checkpoints/pretrain",
+}
+"""What is timed, with its folder in a home."""
 QUARTERS = 4
 """The transformer's checkpoints are kept after each quarter of its steps."""
 
@@ -58,16 +63,27 @@ class Pipeline:
 
     @cached_property
     def clock(self) -> dict[str, int]:
-        """CPU seconds at the end of each of the `PHASES` and of `training`. Trains, if it has not yet."""
-        return dict(kept(self._folder, "clock", self._train))
+        """CPU seconds at the end of each of the `PHASES`. Trains, if it has not yet."""
+        before = self._prepare()
+        training = kept(self._folder, "training", lambda: self._timed(TRANSFORMER, ["training"]))["training"]
+        return before | {"training": before["packing"] + training}
 
-    def _train(self) -> dict[str, int]:
-        # An interrupted run would continue, and the time that it took before would be lost.
-        for folder in ("checkpoints", "tokens", "packs"):
-            shutil.rmtree(self._home / folder, ignore_errors=True)
-        nextscale(*self._run, "--select", "t2i/captioned")
+    def _prepare(self) -> dict[str, int]:
+        """Curate, and build the packs; return the CPU seconds at the end of each phase after curation."""
+
+        def build() -> dict[str, int]:
+            nextscale(*self._run, "--select", "t2i/captioned")
+            return self._timed("packs/pretrain", ["tokenizer", "extraction", "packing"])
+
+        return dict(kept(self._folder, "packs", build))
+
+    def _timed(self, asset: str, phases: list[str]) -> dict[str, int]:
+        """Build an asset in one command. A phase ends when the next one's folder appears."""
+        folders = [self._home / PHASES[phase] for phase in phases]
+        for folder in folders:  # an interrupted run would continue, and its time so far would be lost
+            shutil.rmtree(folder, ignore_errors=True)
         program = Path(sys.executable).parent / "nextscale"
-        command = psutil.Popen([program, *self._run, "--select", TRANSFORMER])
+        command = psutil.Popen([program, *self._run, "--select", asset])
         seconds: dict[int, float] = {}
         clock: dict[str, int] = {}
         # Ray's processes are not waited for, so the system does not add their time to their parent's.
@@ -75,8 +91,10 @@ class Pipeline:
             with suppress(psutil.NoSuchProcess):
                 for process in (command, *command.children(recursive=True)):
                     seconds[process.pid] = sum(process.cpu_times()[:2])
-            running = [phase for phase, folder in PHASES.items() if not (self._home / folder).exists()]
-            clock |= dict.fromkeys([*running, "training"], round(sum(seconds.values())))
+            running = [
+                phase for phase, folder in zip(phases, folders[1:], strict=False) if not folder.exists()
+            ]
+            clock |= dict.fromkeys([*running, phases[-1]], round(sum(seconds.values())))
             time.sleep(0.5)
         if command.returncode:
             raise subprocess.CalledProcessError(command.returncode, command.args)

@@ -38,7 +38,7 @@ RACES = {
         minutes=30,
         seeds=(0,),
         recipes={"nextscale": "cifar-10", "paper": "cifar-10-paper"},
-        guidances=(1.6, 3.0),
+        guidances=(2.2,),
         peers={  # what they chose for Fashion-MNIST, with the next width
             "var": {"width": 96, "layers": 2, "heads": 2, "rate": 1.6e-2, "batch": 16},
             "unet": unet.START | {"width": 48, "patch": 1, "growth": 1, "batch": 8},

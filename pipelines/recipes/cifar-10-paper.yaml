@@ -45,7 +45,7 @@ model:
 stages:
   pretrain:
     level: "32"
-    steps: 4400
+    steps: 3400
     packs_per_step: 1
     workers: 1
     optimizer: muon

@@ -47,7 +47,7 @@ model:
 stages:
   pretrain:
     level: "32"
-    steps: 5600
+    steps: 5000
     packs_per_step: 1
     workers: 1
     optimizer: muon

@@ -56,7 +56,7 @@ model:
 stages:
   pretrain:
     level: "28"
-    steps: 2500
+    steps: 1840
     packs_per_step: 1
     workers: 1
     optimizer: muon
