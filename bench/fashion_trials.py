@@ -31,7 +31,10 @@ from nextscale.jobs.train._allocator import keep_freed_memory
 from nextscale.model.scales import square
 from nextscale.model.tokenizer import ImageTokenizer
 from nextscale.model.tokenizer.losses import TokenizerLoss
+from nextscale.model.transformer.config import ExtraInput
+from nextscale.model.transformer.generate import generate_images
 from nextscale.model.transformer.layout import ImagePart, Part, TextPart
+from nextscale.model.transformer.sampling import SamplingOptions
 
 sys.path.append(str(Path(__file__).parents[1] / "examples"))
 import train_minimal as minimal
@@ -59,6 +62,7 @@ TRANSFORMERS: dict[str, dict[str, Any]] = {
     "2 layers of 48": {"heads": 1, "steps": 780},
     "3 layers of 144": {"layers": 3, "heads": 3, "steps": 170},
 }
+CONDITIONING: dict[str, list[ExtraInput]] = {"attention": [], "prompt": ["prompt"]}
 
 
 def main() -> None:
@@ -80,6 +84,10 @@ def main() -> None:
             name: changes | kept(folder, f"transformer/{name}", partial(trials.transformer, **changes))
             for name, changes in TRANSFORMERS.items()
         },
+    }
+    figures["conditioning"] = {
+        name: [kept(folder, f"{name}/{seed}", partial(trials.conditioning, seed, *extra)) for seed in (0, 1)]
+        for name, extra in CONDITIONING.items()
     }
     write_result("fashion-trials", figures, ["torch", "transformers"])
 
@@ -138,6 +146,20 @@ class Trials:
         seconds, loss = time.process_time() - start, minimal.code_loss(model, held_out)
         minimal.log(f"transformer: held out {loss:.3f} nats per code")
         return {"steps": steps, "cpu_seconds": round(seconds, 3), "nats_per_code": round(loss, 3)}
+
+    def conditioning(self, seed: int, *extra: ExtraInput) -> dict[str, float]:
+        """Train the transformer `defaults` with more inputs; return the scores of its samples."""
+        tokenizer, _, training = self._encoded
+        random.seed(seed)
+        torch.manual_seed(seed)
+        model = minimal.new_transformer(tokenizer, 2, 2).with_extra_inputs(extra, seed)
+        model.visual.codebook.requires_grad_(False)
+        list(minimal.train(model, minimal.packs(training, model.config, 16), 400, 2e-2))
+        prompts = [minimal.TEXT.encode(name) for name in CLASSES for _ in range(PER_CLASS)]
+        sampling = SamplingOptions(guidance=1.5, temperature=1.3, final_temperature=0.1)
+        found = generate_images(model, tokenizer.decode, prompts, SCHEDULE, sampling, range(len(prompts)))
+        scores = self._judges.score(to_bytes(found.images_BCHW, 1), "search")
+        return {key: round(value, 3) for key, value in scores.items()}
 
     @cached_property
     def _encoded(self) -> tuple[ImageTokenizer, list[list[Part]], list[list[Part]]]:

@@ -49,7 +49,7 @@ RACES = {
         ],
     ),
 }
-SIZE_SECONDS = [5, 10, 20, 40, 70, 100, 130]
+SIZE_SECONDS = [5, 10, 20, 40, 60, 80]
 
 _OF_CODES = [
     {"temperature": first, "final_temperature": last} for first, last in ((1, 0.1), (1.3, 0.1), (1, 0.6))

@@ -162,7 +162,9 @@ class _Trainer:
             losses.tokenizer,
         )
         self._parameters = [p for p in self._tokenizer.parameters() if p.requires_grad]
-        self._optimizer = torch.optim.Adam(self._parameters, self._stage.learning_rate, BETAS, fused=True)
+        # On GPUs the default is fast, and the fused kernel can refuse gradients of 1x1 convolutions.
+        fused = True if world.device.type == "cpu" else None
+        self._optimizer = torch.optim.Adam(self._parameters, self._stage.learning_rate, BETAS, fused=fused)
         self._learning = nn.ModuleDict({"tokenizer": self._tokenizer})  # everything that training changes
         self._optimizers: list[torch.optim.Optimizer] = [self._optimizer]
         self._judge: _Judge | None = None

@@ -31,7 +31,7 @@ READINGS = [
     {"context_mode": "shifted", "input_features": "accumulated"},
     {"read_again": True},
     {"begin_id": 5},
-    {"extra_inputs": ("position", "neighbours", "source", "prompt"), "seed": 1},
+    {"extra_inputs": ("position", "neighbours", "source", "prompt"), "seed": 2},
 ]
 OTHER_DECODER = {"head_channels": 12, "qk_norm": True, "attention_bias": "none", "rope_slowdown": 8.0}
 
@@ -376,3 +376,14 @@ def test_a_cold_last_scale_takes_the_likeliest_codes_and_leaves_the_first_scale_
     assert torch.equal(cold[0, start:], likeliest[start:])
     assert torch.equal(cold[:, :1], warm[:, :1])
     assert not torch.equal(cold, warm)
+
+
+def test_a_model_and_a_watcher_can_learn_from_what_was_generated() -> None:
+    """Tensors of inference mode cannot be saved for a backward pass, so none may get out."""
+    model, modes = make_model(**READINGS[-1]), []
+    request = Request(seed=0, context=EDIT, schedule=WIDE)
+    (parts,) = generate(model, [request], watch=lambda _: modes.append(torch.is_inference_mode_enabled()))
+    assert set(modes) == {False}
+    model(pack([[*EDIT, *parts]], model.config)).loss_sum.backward()
+    assert model.visual_head.weight.grad.any()
+    assert not generate_indices(model, [[1]], SMALL, SamplingOptions(), [0]).is_inference()
