@@ -59,7 +59,7 @@ def main() -> None:
         print(json.dumps(study.measure(options.only), indent=2))
         return
     models, shown = {name: study.measure(name) for name in names}, study.ceilings()
-    figures = {
+    figures: dict[str, Any] = {
         "models": models,
         "ceilings": {name: study.score(name, images.clone, "test") for name, images in shown.items()},
         "sizes": list(map(study.loss_curve, race.sizes)),
