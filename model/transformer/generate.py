@@ -163,17 +163,22 @@ def _write_all(
         )
     most_tokens = sum(writer.request.most_tokens for writer in writers)
     most_scales = sum(writer.request.most_scales - writer.skipped_scales for writer in writers)
-    _read_contexts(session, writers)
+    # Small operations cost less in inference mode. Callbacks stay outside; on GPUs it is untested.
+    mode = torch.inference_mode if session.device.type == "cpu" else torch.no_grad
+    with mode():
+        _read_contexts(session, writers)
     while pending := [writer for writer in writers if not writer.finished]:
         steps: dict[tuple[object, ...], list[Writer]] = {}
         for writer in pending:
             steps.setdefault(writer.kind, []).append(writer)
         for together in steps.values():
             if together[0].image is None:
-                _write_token(session, together, text)
+                with mode():
+                    _write_token(session, together, text)
                 done = (sum(writer.tokens_done for writer in writers), most_tokens, "tokens")
             else:
-                _write_scale(session, coarse, together, sampling, text)
+                with mode():
+                    _write_scale(session, coarse, together, sampling, text)
                 done = (sum(writer.scales_done for writer in writers), most_scales, "scales")
             if progress:
                 progress(*done)
@@ -211,8 +216,6 @@ def _branches(requests: Sequence[Request], sampling: SamplingOptions) -> list[Br
     return [branch for branch in _BRANCHES if branch in found]
 
 
-# Steps run in inference mode, in which small operations cost less. The callbacks between them do not.
-@torch.inference_mode()
 def _read_contexts(session: Session, writers: Sequence[Writer]) -> None:
     """Fill the rows that see everything, and those that see the images of a context."""
     contexts = [
@@ -232,7 +235,6 @@ def _read_contexts(session: Session, writers: Sequence[Writer]) -> None:
         raise ValueError("there is nothing to continue: give a prompt or an image")
 
 
-@torch.inference_mode()
 def _write_token(session: Session, writers: Sequence[Writer], text: TextSampling) -> None:
     """Draw the next text id or `<boi>` of documents, and feed it to the model."""
     config = session.model.config
@@ -263,7 +265,6 @@ def _write_token(session: Session, writers: Sequence[Writer], text: TextSampling
             writer.hidden_E = hidden_E
 
 
-@torch.inference_mode()
 def _write_scale(
     session: Session,
     coarse: Session | None,

@@ -76,7 +76,7 @@ def test_sigkill_of_the_driver_and_the_same_command_give_the_same_bytes(
 @pytest.mark.chaos
 def test_a_compiled_training_resumes_to_the_same_bytes(make_spec: Any) -> None:
     """Although it compiles again, from a pack of another length."""
-    model = TINY_MODEL | {"extra_inputs": ["prompt"]}
+    model = TINY_MODEL.model_copy(update={"extra_inputs": ["prompt"]})
     stage: dict[str, Any] = {"steps": 100, "workers": 1, "checkpoint_every": 7, "model": model}
     whole, killed = (make_spec(name, compile=True, **stage) for name in ("whole", "killed"))
     expected = finish(whole)
