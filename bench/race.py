@@ -66,6 +66,7 @@ def main() -> None:
         "samples": SAMPLES,
         "encoder": f"{race_judges.ENCODER} at {race_judges.ENCODER_SIZE} pixels",
     }
+    write_result(options.dataset, figures, ["diffusers", "torch", "transformers"])
     shown.pop("paper reconstructions", None)
     for name, model in models.items():
         shown[name] = study.sample(name, 0, model["runs"][0][-1]["checkpoint"], model["sampling"], "test")
@@ -74,7 +75,6 @@ def main() -> None:
         save_sizes(figures["sizes"], PICTURES / f"{options.dataset}-sizes.png")
     else:
         save_curves(figures, PICTURES / f"{options.dataset}-curves.png")
-    write_result(options.dataset, figures, ["diffusers", "torch", "transformers"])
 
 
 class Study:
