@@ -30,9 +30,8 @@ def test_the_form_has_the_recipes_values_and_says_what_they_mean(training: JobAs
     fields = schema.config_type.fields
     assert fields.keys() == HOW_IT_RUNS
     stage = RECIPE.stages["pretrain_256"]
-    assert {name: field.default_value for name, field in fields.items()} == stage.model_dump(
-        include=HOW_IT_RUNS
-    )
+    for name, field in fields.items():
+        assert field.default_value == getattr(stage, name), name
     assert all(field.description for field in fields.values())
 
 

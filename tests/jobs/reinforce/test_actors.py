@@ -112,6 +112,7 @@ def test_the_ratio_is_1_unless_something_differs(monkeypatch: pytest.MonkeyPatch
     assert log_ratios(generator, of_stale).max() > 1e-3
     assert log_ratios(generator, group, guidance=1.0).max() > 1e-3
     positions = layout.grid_positions
+    monkeypatch.setattr(layout, "_image_layout", layout._image_layout.__wrapped__)  # without its cache
     monkeypatch.setattr(layout, "grid_positions", lambda *given: positions(*given) + np.float32([1, 0, 0]))
     assert log_ratios(generator, group).max() > 1e-3
 
