@@ -242,6 +242,7 @@ _TOKENIZER = _STEPS | {
     "loss": "Weighted sum of the tokenizer's losses.",
     "loss/reconstruction": "Mean squared error of the pixels, which range from -1 to 1.",
     "loss/l1": "Mean absolute error of the pixels.",
+    "loss/margin": "Hinge loss of pure black and white pixels; 0 once they are safely beyond the range.",
     "loss/perceptual": "Perceptual distance (LPIPS) between images and reconstructions.",
     "loss/adversarial": "The generator's adversarial loss; low if reconstructions fool the discriminator.",
     "loss/discriminator": "The discriminator's hinge loss; low if it recognizes reconstructions.",

@@ -41,7 +41,7 @@ TOKENIZER = replace(
     TokenizerConfig.preset("scenes").pixel_branch(), codebook_size=512, pixel_width=16,
     multipliers=(1,), latent_channels=32, encoder_channels=16, decoder_blocks=0,
 )  # fmt: skip
-LOSSES = LossWeights(l1=0.3, clamp=True)
+LOSSES = LossWeights(l1=0.3, margin=0.3)
 SAMPLING = {"guidance": 1.5, "temperature": 1.3, "final_temperature": 0.1}
 
 parser = argparse.ArgumentParser(

@@ -85,6 +85,9 @@ class TokenizerLosses(Section):
     clamp: bool = Field(default=False, exclude_if=not_)
     """Whether reconstructions may overshoot pure black and white at no cost, since decoding clamps them.
     Plain backgrounds then come out clean after a short training, instead of speckled."""
+    margin: float = Field(default=0.0, ge=0, exclude_if=not_)
+    """Hinge loss that pushes pure black and white beyond the pixel range, so that they decode exactly.
+    Implies `clamp`. Try 0.3 for images on such a background."""
 
 
 class TokenizerSizes(Section):

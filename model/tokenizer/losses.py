@@ -19,6 +19,8 @@ from nextscale.model.tokenizer.tokenizer import ImageTokenizer
 
 _LEAST_SIDE = 32
 """Sides of the smallest images that the discriminator has a patch for."""
+_MARGIN = 0.3
+"""How far beyond [-1, 1] the margin loss wants pure black and white."""
 
 Perceptual = Callable[[Tensor, Tensor], Tensor]
 """(images, reconstructions), both [B, 3, H, W] in [-1, 1] -> distances [B], such as LPIPS."""
@@ -38,6 +40,8 @@ class LossWeights:
     """Whether values beyond [-1, 1] count as exact where the image is at that limit."""
     l1: float = 0.0
     """Of the pixels' mean absolute error; `reconstruction` is their mean squared error."""
+    margin: float = 0.0
+    """Of a hinge loss that pushes pure black and white beyond [-1, 1]; implies `clamp`."""
 
 
 class TokenizerLoss(nn.Module):
@@ -89,8 +93,10 @@ class TokenizerLoss(nn.Module):
         tokenizer.check(images_BCHW, schedule)
         quantized = self._quantize(images_BCHW, schedule, generator)
         parts = {} if self._decoder_alone else self._code_losses(images_BCHW, quantized)
-        reconstructions_BCHW = self._decode(images_BCHW, quantized, schedule)
+        decoded_BCHW, reconstructions_BCHW = self._decode(images_BCHW, quantized, schedule)
         parts["reconstruction"] = functional.mse_loss(reconstructions_BCHW, images_BCHW)
+        if self._weights.margin:
+            parts["margin"] = _margin_loss(decoded_BCHW, images_BCHW)
         if self._weights.l1:
             parts["l1"] = functional.l1_loss(reconstructions_BCHW, images_BCHW)
         perceptual = self._frozen[1]
@@ -104,7 +110,7 @@ class TokenizerLoss(nn.Module):
     @torch.no_grad()
     def reconstruct(self, images_BCHW: Tensor, schedule: ScaleSchedule, generator: torch.Generator) -> Tensor:
         """The reconstructions that `forward` returns for a generator in the same state; counts no codes."""
-        return self._decode(images_BCHW, self._quantize(images_BCHW, schedule, generator), schedule)
+        return self._decode(images_BCHW, self._quantize(images_BCHW, schedule, generator), schedule)[1]
 
     def _quantize(
         self, images_BCHW: Tensor, schedule: ScaleSchedule, generator: torch.Generator
@@ -117,9 +123,13 @@ class TokenizerLoss(nn.Module):
             quantized: Quantized = tokenizer.quantizer(tokenizer.features(images_BCHW), grids)
         return quantized
 
-    def _decode(self, images_BCHW: Tensor, quantized: Quantized, schedule: ScaleSchedule) -> Tensor:
+    def _decode(
+        self, images_BCHW: Tensor, quantized: Quantized, schedule: ScaleSchedule
+    ) -> tuple[Tensor, Tensor]:
+        """The decoder's output, and the reconstructions that are compared with the images."""
         decoded_BCHW = self.tokenizer.reconstruct(quantized.features, schedule).float()
-        return _without_overshoot(decoded_BCHW, images_BCHW) if self._weights.clamp else decoded_BCHW
+        clamp = self._weights.clamp or self._weights.margin
+        return decoded_BCHW, _without_overshoot(decoded_BCHW, images_BCHW) if clamp else decoded_BCHW
 
     def _code_losses(self, images_BCHW: Tensor, quantized: Quantized) -> dict[str, Tensor]:
         """The losses of encoders, codes and semantic decoder; also counts the use of codes."""
@@ -149,6 +159,12 @@ def _without_overshoot(reconstructions_BCHW: Tensor, images_BCHW: Tensor) -> Ten
     """Clamp only where that gives the image's value: elsewhere a clamp would cut off a needed gradient."""
     saturated_BCHW = (images_BCHW.abs() == 1) & (reconstructions_BCHW * images_BCHW > 1)
     return torch.where(saturated_BCHW, images_BCHW, reconstructions_BCHW)
+
+
+def _margin_loss(decoded_BCHW: Tensor, images_BCHW: Tensor) -> Tensor:
+    """Mean shortfall of black and white pixels. With a margin, small errors vanish when decoding clamps."""
+    shortfall_BCHW = functional.relu(1 + _MARGIN - decoded_BCHW * images_BCHW)
+    return (shortfall_BCHW * (images_BCHW.abs() == 1)).mean()
 
 
 def _distance(moved: Sequence[Tensor], fixed: Sequence[Tensor]) -> Tensor:

@@ -36,7 +36,7 @@ tokenizer:              # the pixel branch alone
   losses:
     l1: 0.3
     perceptual: 0       # needs VGG-16's weights
-    clamp: true         # keeps the background black
+    margin: 0.3         # keeps the background black
   codebook_fit: damped
   pixel: {steps: 2000, learning_rate: 1e-2, warmup_steps: 20}
 
@@ -56,7 +56,7 @@ model:
 stages:
   pretrain:
     level: "28"
-    steps: 1840
+    steps: 1680
     packs_per_step: 1
     workers: 1
     optimizer: muon

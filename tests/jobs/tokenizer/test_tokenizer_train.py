@@ -87,14 +87,14 @@ def test_the_job_publishes_a_tokenizer_that_learnt(make_spec: Any) -> None:
 def test_joint_training_starts_where_the_pixel_branch_stopped(
     small_spec: Any, pixel: dict[str, list[str]]
 ) -> None:
-    losses = {"perceptual": 0, "l1": 0.3}
+    losses = {"perceptual": 0, "l1": 0.3, "margin": 0.3}
     warm = small_spec("warm", "joint", inputs=pixel, steps=1, learning_rate=1e-9, losses=losses)
     run(warm, SilentReporter())
     ours, theirs = load_tokenizer(warm.output), load_tokenizer(pixel["tokenizer/pixel"][0])
     for part in ("pixel_encoder", "pixel_decoder"):
         for name, value in getattr(theirs, part).state_dict().items():
             assert torch.allclose(getattr(ours, part).state_dict()[name], value, atol=1e-6), name
-    assert {"loss/semantic", "loss/reconstruction", "loss/l1"} <= rows_of(warm)[0].keys()
+    assert {"loss/semantic", "loss/reconstruction", "loss/l1", "loss/margin"} <= rows_of(warm)[0].keys()
 
 
 def test_a_teacher_of_another_size_needs_no_other_pixel_training(small_spec, pixel, tmp_path):
@@ -117,7 +117,7 @@ def test_the_decoder_stage_draws_the_same_indices_with_a_larger_decoder(
         if not name.startswith("pixel_decoder.") and name != "code_use":
             assert torch.equal(after.state_dict()[name], value), name
     rows = rows_of(spec)
-    assert not {"loss/codebook", "loss/l1"} & rows[0].keys()
+    assert not {"loss/codebook", "loss/l1", "loss/margin"} & rows[0].keys()
     assert rows[-1]["loss/reconstruction"] < rows[0]["loss/reconstruction"]
 
 

@@ -77,6 +77,25 @@ def test_with_clamp_only_overshooting_pure_black_and_white_is_free(
     assert bool(bias.grad.any()) == bool(error)
 
 
+@pytest.mark.parametrize(
+    ("shown", "decoded", "shortfall"), [(-1, -1, 0.3), (1, 1.1, 0.2), (-1, -3, 0), (1, -1, 2.3), (0, 0, 0)]
+)
+def test_the_margin_pushes_only_pure_black_and_white_beyond_the_range(
+    images, schedule, shown, decoded, shortfall
+):
+    tokenizer = ImageTokenizer(TINY.pixel_branch())
+    for parameter in tokenizer.pixel_decoder.parameters():
+        parameter.data.zero_()
+    bias = tokenizer.pixel_decoder.linear.bias
+    bias.data.fill_(decoded)
+    loss = TokenizerLoss(tokenizer, LossWeights(margin=0.5))
+    parts, _ = loss(torch.full_like(images[:1], shown), schedule, seeded(0))
+    parts["margin"].backward()
+    assert parts["margin"].item() == pytest.approx(shortfall, abs=1e-5)
+    assert bias.grad.sum().item() == pytest.approx(-shown * bool(shortfall), abs=1e-4)
+    assert (parts["reconstruction"] == 0) == (decoded * shown >= 0)  # overshooting is free, as with `clamp`
+
+
 def test_every_parameter_learns_but_the_teachers(images: Tensor, schedule: ScaleSchedule) -> None:
     tokenizer = ImageTokenizer(TINY)
     loss = with_teacher(tokenizer)
