@@ -30,7 +30,7 @@ from torchvision.models import resnet18
 from nextscale.jobs.train._allocator import keep_freed_memory
 from nextscale.model.scales import square
 from nextscale.model.tokenizer import ImageTokenizer
-from nextscale.model.tokenizer.losses import TokenizerLoss
+from nextscale.model.tokenizer.losses import LossWeights, TokenizerLoss
 from nextscale.model.transformer.config import ExtraInput
 from nextscale.model.transformer.generate import generate_images
 from nextscale.model.transformer.layout import ImagePart, Part, TextPart
@@ -47,8 +47,9 @@ TOKENIZERS: dict[str, dict[str, Any]] = {
     "defaults": {},
     "another seed": {"seed": 1},
     "no L1 loss": {"l1": 0},
+    "no margin loss": {"margin": 0},
     "codes of width 8": {"pixel_width": 8},
-    "rate 1e-2": {"rate": 1e-2},
+    "rate 4e-3": {"rate": 4e-3},
     "larger networks": {"encoder_channels": 32, "decoder_channels": 48, "decoder_blocks": 1, "steps": 360},
     "perceptual loss": {"perceptual": 0.3, "steps": 300},
 }
@@ -107,15 +108,16 @@ class Trials:
         self,
         name: str,
         steps: int = 600,
-        rate: float = 4e-3,
+        rate: float = 1e-2,
         l1: float = 0.3,
+        margin: float = 0.3,
         perceptual: float = 0,
         **config: Any,
     ) -> dict[str, float]:
         """Train and save a tokenizer; return the scores of its reconstructions."""
         losses = TokenizerLoss(
             ImageTokenizer(replace(minimal.TOKENIZER, **config)),
-            replace(minimal.LOSSES, l1=l1, perceptual=perceptual),
+            LossWeights(l1=l1, margin=margin, perceptual=perceptual, clamp=True),
             perceptual=ResNetDistance() if perceptual else None,
         )
         start = time.process_time()
