@@ -66,13 +66,17 @@ parser.add_argument("--seed", type=int, default=0, help="of the weights and the 
 
 def find_images(folder: Path) -> Iterator[tuple[Path | bytes, str]]:
     """Each image with its caption: a Parquet column, the `.txt` beside it, or else its folder's name."""
-    for path in sorted(folder.resolve().rglob("[!.]*")):
-        if path.suffix == ".parquet":
-            for row in pq.read_table(path, columns=["image", "caption"]).to_pylist():
-                yield row["image"], row["caption"]
-        elif path.suffix.lower() in SUFFIXES:
-            text = path.with_suffix(".txt")
-            yield path, text.read_text("utf-8-sig").strip() if text.exists() else path.parent.name
+    for path in sorted(filter(Path.is_file, folder.resolve().rglob("[!.]*"))):
+        try:
+            if path.suffix == ".parquet":
+                for row in pq.read_table(path).flatten().to_pylist():
+                    yield row.get("image.bytes") or row["image"], row["caption"]
+            elif path.suffix.lower() in SUFFIXES:
+                text = path.with_suffix(".txt")
+                yield path, text.read_text("utf-8-sig").strip() if text.exists() else path.parent.name
+        except (KeyError, ValueError) as error:
+            fix = "Captions must be UTF-8, and Parquet needs the columns `image` and `caption`"
+            raise SystemExit(f"error: {path}: {type(error).__name__}: {error}. {fix}") from error
 
 
 def read_image(file: Path | bytes, side: int) -> Image.Image:
@@ -112,7 +116,8 @@ def train_tokenizer(
 def update(model: nn.Module, loss: Tensor, optimizers: list[torch.optim.Optimizer], rate: float) -> None:
     """One step down the clipped gradient."""
     torch.autograd.backward(loss)
-    nn.utils.clip_grad_norm_(model.parameters(), 1.0)
+    if not nn.utils.clip_grad_norm_(model.parameters(), 1.0).isfinite():
+        raise SystemExit("error: the gradient is not finite. Lower the learning rate")
     for optimizer in optimizers:
         for group in optimizer.param_groups:
             group["lr"] = rate

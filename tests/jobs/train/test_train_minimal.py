@@ -81,9 +81,13 @@ def test_a_reused_tokenizer_gives_the_same_model(images, tmp_path):
         assert len({one.read_bytes() for one in tmp_path.glob(f"*/{part}/*.safetensors")}) == different
 
 
-def test_it_reads_parquet(images, tmp_path):
-    table = pa.table({"image": [(images / "red/0.PNG").read_bytes()], "caption": ["a red one"]})
-    (tmp_path / "tables").mkdir()
+@pytest.mark.parametrize("as_datasets", [False, True])
+def test_it_reads_parquet(images, tmp_path, as_datasets):
+    data = (images / "red/0.PNG").read_bytes()
+    table = pa.table(
+        {"image": [{"bytes": data, "path": "0"} if as_datasets else data], "caption": ["a red one"]}
+    )
+    (tmp_path / "tables/folder.png").mkdir(parents=True)
     pq.write_table(table, tmp_path / "tables/0.parquet")
     [(file, caption)] = minimal.find_images(tmp_path / "tables")
     assert (caption, minimal.read_image(file, 1).getpixel((0, 0))) == ("a red one", (255, 0, 0))
@@ -94,8 +98,16 @@ def test_bad_input_is_named(images, tmp_path):
         run(tmp_path / "missing", tmp_path / "out")
     with pytest.raises(SystemExit, match="images has no tokenizer"):
         run(images, tmp_path / "out", "--tokenizer", images)
+    with pytest.raises(SystemExit, match="Lower the learning rate"):
+        run(images, tmp_path / "out", "--learning-rate=1e9")
     (images / "cut.png").write_bytes((images / "red/0.PNG").read_bytes()[:45])
     with pytest.raises(SystemExit, match=r"cut\.png"):
+        run(images, tmp_path / "out")
+    (images / "cut.txt").write_text("café", "latin-1")
+    with pytest.raises(SystemExit, match=r"cut\.png: .* must be UTF-8"):
+        run(images, tmp_path / "out")
+    pq.write_table(pa.table({"image": [b"1"], "label": [0]}), images / "0.parquet")
+    with pytest.raises(SystemExit, match=r"0\.parquet: KeyError: 'caption'"):
         run(images, tmp_path / "out")
 
 
