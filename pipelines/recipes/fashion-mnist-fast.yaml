@@ -56,7 +56,7 @@ model:
 stages:
   pretrain:
     level: "28"
-    steps: 1680
+    steps: 2360
     packs_per_step: 1
     workers: 1
     optimizer: muon
