@@ -61,6 +61,6 @@ evaluation:
   stages: [pretrain]
   prompts: [airplane, automobile, bird, cat, deer, dog, frog, horse, ship, truck]
   samples_per_prompt: 8
-  sampling: {guidance: 3, final_temperature: 0.6}
+  sampling: {guidance: 2.2, final_temperature: 0.6}
 
 metrics: {encoder_size: 56, text_encoder: null}

@@ -70,7 +70,7 @@ evaluation:
   stages: [pretrain]
   prompts: [t-shirt, trouser, pullover, dress, coat, sandal, shirt, sneaker, bag, ankle boot]
   samples_per_prompt: 8
-  sampling: {guidance: 1.6, final_temperature: 0.6}
+  sampling: {guidance: 1.6, temperature: 1.3, final_temperature: 0.1}
 
 metrics:
   encoder_size: 56
