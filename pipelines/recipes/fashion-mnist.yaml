@@ -6,7 +6,7 @@
 #     nextscale generate "ankle boot" -o boot.png
 #
 # The two trainings are sized for about nine minutes of one core. To train longer, multiply `tokenizer.pixel.steps` and
-# `stages.pretrain.steps`. docs/fashion-mnist.md has the results; demo.yaml explains each section.
+# `stages.pretrain.steps`. fashion-mnist-fast.yaml learns faster; demo.yaml explains each section.
 
 format: 2
 name: fashion-mnist
