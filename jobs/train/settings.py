@@ -118,8 +118,8 @@ class Stage(Section):
     """Recompute activations in the backward pass: far less memory for a third more compute. If omitted, it is
     on if the GPUs need it."""
     compile: bool = Field(default=False, exclude_if=not_)
-    """Compile the layers on CPUs too, as always on GPUs. It needs a C++ compiler, and pays from about ten
-    minutes of training. Rounding depends on it, so it is never chosen for you."""
+    """Compile the layers on CPUs too, as always on GPUs. It needs a C++ compiler, and saves a few per cent
+    of a long training. Rounding depends on it, so it is never chosen for you."""
     checkpoint_every: int = Field(default=200, ge=1)
     """Steps between checkpoints. The two newest are kept, and the one with the lowest validation loss."""
     keep_every: int | None = Field(default=None, ge=1)
