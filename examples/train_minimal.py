@@ -226,6 +226,8 @@ def main(args: argparse.Namespace) -> None:
     found = random.Random(0).sample(found, len(found))[: args.limit]  # every seed holds out the same images
     if len(found) < 10:
         raise SystemExit(f"error: {args.images} has {len(found)} images. Name a folder with ten or more")
+    if args.batch < 1 or args.scales[0] != 1 or args.scales != sorted(args.scales):
+        raise SystemExit("error: --batch must be 1 or more, and --scales must grow from 1, such as 1 2 4 7")
     if (args.out / "generate.json").exists():
         raise SystemExit(f"error: {args.out} has a model already. Name another folder")
     if args.tokenizer and not (args.tokenizer / "joint").is_dir():
