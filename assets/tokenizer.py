@@ -1,4 +1,4 @@
-"""Group `tokenizer`: the image tokenizer, imported, or trained on the curated pictures (paper 3.1)."""
+"""Group `tokenizer`: the image tokenizer: imported, fitted, or trained on the curated images (paper 3.1)."""
 
 from __future__ import annotations
 
@@ -11,11 +11,12 @@ from nextscale.assets.checks import Check, Published, Verdict, no_problems
 from nextscale.assets.job_asset import JobAsset
 from nextscale.assets.training import GPUS, RESUMABLE
 from nextscale.infra.job import Resources
-from nextscale.infra.manifest import read_manifest
+from nextscale.infra.manifest import Output, read_manifest
 from nextscale.jobs.recipe import Recipe
 from nextscale.jobs.semantic.settings import SemanticSettings
 from nextscale.jobs.tokenizer._sources import brings_semantic_encoder
 from nextscale.jobs.tokenizer.settings import (
+    CodebookSettings,
     FaceSettings,
     Level,
     TokenizerEvaluationSettings,
@@ -74,10 +75,13 @@ def semantic_assets(recipe: Recipe) -> list[JobAsset]:
 
 
 def assets(recipe: Recipe) -> list[JobAsset]:
-    """Imports, or face detection and the trainings; then the evaluation of their reconstructions."""
+    """Imports, a codebook, or face detection and the trainings; then the evaluation of reconstructions."""
     if name := recipe.tokenizer.pretrained:
         imports = [imported(name, "joint"), imported(name, "decoder")]
         return [*imports, _evaluation(recipe, imports)]
+    if recipe.tokenizer.autoencoder:
+        decoder = copied("decoder", "tokenizer/joint")
+        return [_codebook(recipe), decoder, _evaluation(recipe, [decoder])]
     faces: list[JobAsset] = []
     if recipe.tokenizer.face_oversampling > 1:
         faces = [
@@ -121,8 +125,27 @@ def assets(recipe: Recipe) -> list[JobAsset]:
     return [*faces, *stages, _evaluation(recipe, [one for one in stages if one.is_training])]
 
 
+def _codebook(recipe: Recipe) -> JobAsset:
+    return JobAsset(
+        key="tokenizer/joint",
+        group="tokenizer",
+        job="nextscale.jobs.tokenizer.fit:run",
+        area="checkpoints/tokenizer/joint",
+        inputs=("t2i/captioned",),
+        drops=recipe.tokenizer.drops,
+        settings=lambda recipe, _: CodebookSettings(
+            autoencoder=str(recipe.tokenizer.autoencoder),
+            codebook_size=recipe.tokenizer.codebook_size,
+            level=recipe.levels[recipe.tokenizer_levels[0]],
+        ),
+        description="A published autoencoder, frozen, with a multi-scale codebook fitted to its latents.",
+        resources=Resources(gpus=GPUS[recipe.device], without_workers=True),
+        is_import=True,
+    )
+
+
 def _evaluation(recipe: Recipe, measured: list[JobAsset]) -> JobAsset:
-    is_pretrained = recipe.tokenizer.pretrained is not None
+    is_pretrained = recipe.tokenizer.is_frozen
     regression = (NO_REGRESSION,) if recipe.tokenizer.decoder else ()
     return JobAsset(
         key="evaluation/tokenizer",
@@ -211,8 +234,17 @@ def _no_regression(output: Published) -> Verdict:
 
 
 def _suits_data(output: Published) -> Verdict:
-    floor = output.settings.min_psnr
-    psnr = {level: float(row["psnr"]) for level, row in output.manifest.metadata["decoder"].items()}
+    floor, rows = output.settings.min_psnr, output.manifest.metadata["decoder"]
+    psnr = {level: float(row["psnr"]) for level, row in rows.items()}
+    sheets = Output(output.folder).pictures()
+    garbled = [
+        f"level {level}: the tokenizer cannot reconstruct {row['garbled']} of {row['pictures']} images, "
+        "so the model cannot learn to generate them. "
+        f"See {sheets.get(f'reconstructions-{level}', output.folder)}. "
+        "For photographs, use --recipe finetune --set model.pretrained=flowers, or --recipe photos"
+        for level, row in rows.items()
+        if 2 * row.get("garbled", 0) > row["pictures"]
+    ]
     problems = [
         f"level {level}: {value:.1f} dB is below tokenizer.min_psnr, {floor:g}; this tokenizer may not suit "
         "these images"
@@ -220,12 +252,10 @@ def _suits_data(output: Published) -> Verdict:
         if not value >= floor
     ]
     figures = {f"psnr {level}": f"{value:.2f}" for level, value in psnr.items()}
-    return no_problems(problems, ", ".join(f"{k} {v}" for k, v in figures.items()), **figures)
+    return no_problems([*garbled, *problems], ", ".join(f"{k} {v}" for k, v in figures.items()), **figures)
 
 
-_SUITS_DATA = Check(
-    "psnr_floor", "Reconstructions of your images reach the minimum PSNR.", _suits_data, blocks=False
-)
+_SUITS_DATA = Check("psnr_floor", "The tokenizer can reconstruct your images.", _suits_data, blocks=False)
 PSNR = Check(
     "psnr_floor", "Reconstructions of held-out images reach the minimum PSNR.", partial(_at_least, "psnr")
 )

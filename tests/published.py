@@ -7,13 +7,14 @@ from functools import cache
 
 import pytest
 
-from nextscale.model._hub import UnavailableError, local_folder
+from nextscale.model._hub import UnavailableError, local_file, local_folder
 
 SIGLIP = "google/siglip-base-patch16-224"
 SMOLVLM = "HuggingFaceTB/SmolVLM-256M-Instruct"
 SMOLLM = "HuggingFaceTB/SmolLM2-135M-Instruct"
 DINOV2 = "facebook/dinov2-small"
 DETR = "facebook/detr-resnet-50"
+SD_VAE = "stabilityai/sd-vae-ft-mse"
 
 
 def published(name):
@@ -23,13 +24,21 @@ def published(name):
     return name
 
 
+def _download(name):
+    if name == SD_VAE:
+        for file in ("config.json", "diffusion_pytorch_model.safetensors"):
+            local_file(f"{name}/{file}")
+    else:
+        local_folder(name)
+
+
 @cache
 def _why_missing(name):
     try:
-        local_folder(name)
+        _download(name)
     except UnavailableError:
         online = os.environ | {"HF_HUB_OFFLINE": os.environ["NEXTSCALE_TESTS_OFFLINE"]}
-        code = f"from nextscale.model._hub import local_folder; local_folder({name!r})"
+        code = f"import runpy; runpy.run_path({__file__!r})['_download']({name!r})"
         for _ in range(3):  # a download can break off
             done = subprocess.run([sys.executable, "-c", code], env=online, capture_output=True, text=True)
             if not done.returncode:

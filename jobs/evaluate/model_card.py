@@ -49,6 +49,10 @@ Trained with nextscale {{ version }}, recipe `{{ recipe }}`. Data sources: {{ so
 {%- if start %} The first stage was initialised from {{ start }}.{% endif %}
 
 {{ inputs }}
+{%- if autoencoder %}
+
+Its tokenizer is a codebook on the frozen autoencoder `{{ autoencoder }}`, whose licence also applies.
+{%- endif %}
 {%- if base %}
 
 This folder contains only a LoRA adapter. It needs the base model {{ base }}, named in `adapter_config.json`.
@@ -92,7 +96,8 @@ Accuracy is the share of generated images that match their prompt exactly, verif
 
 - It is limited to the content of its training images, at about {{ side }}x{{ side }} pixels.
 {%- if words %}
-- It has seen no photographs, and only {{ words }} distinct English words, which `generate.json` lists.
+- It has seen {{ "" if autoencoder else "no photographs, and " }}only {{ words }} distinct English words, \
+which `generate.json` lists.
 {%- endif %}
 {%- if refines %}
 - `--refine` decodes with its diffusion decoder, which this card does not evaluate.
@@ -117,6 +122,7 @@ def model_card(
     base: str | None = None,
     metrics: str | None = None,
     data_cards: Mapping[str, str] = {},
+    autoencoder: str | None = None,
 ) -> str:
     """The text of a card, in Markdown with metadata for Hugging Face.
 
@@ -125,6 +131,7 @@ def model_card(
         base: the model that it needs, if the export is a LoRA alone.
         metrics: the folder of `evaluation/<stage>/metrics`, if there is one.
         data_cards: their stages, by their paths in the export.
+        autoencoder: the revision of the published one that its tokenizer names.
     """
     judged = read_manifest(metrics).metadata if metrics else {}
     figures = read_manifest(evaluation).metadata if evaluation else {}
@@ -145,6 +152,7 @@ def model_card(
         sources=sorted({f"`{source.kind}`" for source in recipe.sources.given().values()}),
         start=_named(_start(recipe)),
         base=_named(base),
+        autoencoder=autoencoder,
         inputs=_INPUTS[recipe.model.input_features],
         prompt=shlex.quote(prompts[0]) if isinstance(prompts, list) and prompts else '"a red circle"',
         # An older recipe may have a benchmark of that name.

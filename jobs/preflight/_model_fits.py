@@ -8,6 +8,7 @@ from functools import partial
 from pydantic import BaseModel
 
 from nextscale.infra._notices import Notice, warn
+from nextscale.infra.errors import UserError
 from nextscale.jobs.curate.pictures.settings import EmbedSettings
 from nextscale.jobs.curate.t2i.settings import TopicSettings
 from nextscale.jobs.diffusion.settings import DiffusionSettings, Small
@@ -16,8 +17,9 @@ from nextscale.jobs.recipe import Recipe
 from nextscale.jobs.reinforce.settings import ObjectsReward
 from nextscale.jobs.replay.settings import ReplaySettings
 from nextscale.jobs.tokenizer._sources import ImportSettings
-from nextscale.jobs.tokenizer.settings import TokenizerSettings
+from nextscale.jobs.tokenizer.settings import CodebookSettings, TokenizerSettings
 from nextscale.jobs.vlm.settings import TransformersModel
+from nextscale.model.scales import nearest
 
 Check = Callable[[], object]
 
@@ -32,6 +34,8 @@ def fit_checks(
         was_trained: see `check_transformer`.
     """
     yield from _of_recipe(recipe, jobs, was_trained)
+    if runs_here and any(key.startswith(("tokenizer/", "tokens/", "evaluation/")) for key in jobs):
+        yield partial(_fetch_autoencoder, recipe)
     for settings in jobs.values():
         yield from _of_job(recipe, settings, runs_here)
     yield from filter_checks(recipe, jobs, runs_here)
@@ -62,6 +66,8 @@ def _of_job(recipe: Recipe, settings: BaseModel, runs_here: bool) -> Iterator[Ch
         from nextscale.jobs.tokenizer._pretrained import require_part
 
         yield partial(require_part, settings)
+    if isinstance(settings, CodebookSettings):
+        yield partial(_codebook, recipe, settings)
     if isinstance(settings, EmbedSettings | TopicSettings) and _is_published(settings):
         from nextscale.jobs.semantic._check import check_encoder
 
@@ -86,6 +92,26 @@ def _is_published(settings: EmbedSettings | TopicSettings) -> bool:
     return bool(
         settings.pretrained or (settings.embedding and settings.embedding.encoder.kind == "transformers")
     )
+
+
+def _fetch_autoencoder(recipe: Recipe) -> None:
+    section = recipe.tokenizer
+    if section.is_frozen:
+        from nextscale.jobs.tokenizer._pretrained import fetch_autoencoder
+
+        fetch_autoencoder(section)
+
+
+def _codebook(recipe: Recipe, settings: CodebookSettings) -> None:
+    from nextscale.jobs.estimate.sources import survey
+    from nextscale.jobs.tokenizer.fit import autoencoder_config, require_images
+
+    config = autoencoder_config(settings.autoencoder, settings.codebook_size)
+    try:
+        images = survey(recipe, "t2i").count
+    except UserError:  # its size is not known before it is read
+        return
+    require_images(round(images), config, nearest(settings.level.schedules(), 1, 1))
 
 
 def _diffusion_backbone(recipe: Recipe, settings: DiffusionSettings) -> None:

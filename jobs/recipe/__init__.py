@@ -298,7 +298,7 @@ class Recipe(Section):
 
     @model_validator(mode="after")
     def _batches_can_be_shared(self) -> Self:
-        if not self.tokenizer.pretrained:
+        if not self.tokenizer.is_frozen:
             self.tokenizer.batch_sizes([self.levels[name] for name in self.tokenizer.levels])
         return self
 
@@ -354,6 +354,19 @@ class Recipe(Section):
         """The trainings after which a benchmark is measured, in order; the last, if nothing names any."""
         wanted = self.benchmarks[name].stages or self.evaluation.stages or self.trainings[-1:]
         return [stage for stage in self.trainings if stage in wanted]
+
+    def families_up_to(self, stage: str) -> list[str] | None:
+        """The families that a training's model has learnt; None if it starts from weights made elsewhere."""
+        stages = [
+            self.stages[name]
+            for name in self.trainings[: self.trainings.index(stage) + 1]
+            if name in self.stages
+        ]
+        if self.model.pretrained or any(
+            one.start_from and not one.starts_from(self.stages) for one in stages
+        ):
+            return None
+        return sorted({str(portion.family) for one in stages for portion in one.portions.values()}) or None
 
     def levels_of(self, family: Family) -> tuple[str, ...]:
         """Levels at which any stage trains on a family, in order of first use."""

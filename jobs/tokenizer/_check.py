@@ -31,7 +31,7 @@ def check_tokenizer(recipe: Recipe) -> None:
             _warn_of_other_schedules(level, recipe.levels[level])
     if recipe.image_levels:
         require_codebook(config, recipe.tokens.self_correction.top_k)
-    if recipe.tokenizer.codebook_fit == "dictionary" and not recipe.tokenizer.pretrained:
+    if recipe.tokenizer.codebook_fit == "dictionary" and not recipe.tokenizer.is_frozen:
         _require_dictionary(recipe, config)
 
 
@@ -44,6 +44,9 @@ def require_level(config: TokenizerConfig, name: str, level: Level) -> None:
     if level.cell != config.stride:
         what = f"{level.cell} pixels, but the tokenizer has a stride of {config.stride}"
         raise UserError(what, f"levels.{name}.cell", "Set it to the tokenizer's stride")
+    if level.margin and config.autoencoder:
+        what = f"it makes sides that the autoencoder's stride of {config.stride} pixels does not divide"
+        raise UserError(what, f"levels.{name}.margin", "Set it to 0")
     try:
         level.schedules()
     except ValueError as error:

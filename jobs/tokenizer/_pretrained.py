@@ -23,6 +23,7 @@ from nextscale.jobs.models._own import LORA_CONFIG, merged_if_lora
 from nextscale.jobs.models.load import load_tokenizer, model_folder, published_folder
 from nextscale.jobs.tokenizer._sizes import sized_preset
 from nextscale.jobs.tokenizer._sources import EXPORT, ImportSettings, is_file, located
+from nextscale.jobs.tokenizer.fit import autoencoder_config, blamed
 from nextscale.jobs.tokenizer.settings import Tokenizer
 from nextscale.model._encoder_config import read_encoder_config
 from nextscale.model._format import read_config
@@ -31,8 +32,9 @@ from nextscale.model.tokenizer import ImageTokenizer, TokenizerConfig
 from nextscale.model.tokenizer._conversion import read_checkpoint
 from nextscale.model.tokenizer._published import convert
 from nextscale.model.tokenizer._teacher_size import sized_for
+from nextscale.model.tokenizer.autoencoder import weights_file
 from nextscale.model.tokenizer.config import CONFIG_FILE
-from nextscale.model.transformer.checkpoint import WEIGHTS_FILE
+from nextscale.model.transformer.checkpoint import WEIGHTS_FILE, list_tensors
 
 _SETTING = "tokenizer.pretrained"
 _NAME_AN_ENCODER = "Set tokenizer.semantic.pretrained"
@@ -60,6 +62,8 @@ def config_of(tokenizer: Tokenizer, part: Literal["joint", "decoder"] = "joint")
     Raises:
         UserError: the preset is unknown, or the pretrained tokenizer is unavailable or unsupported.
     """
+    if tokenizer.pretrained is None and tokenizer.autoencoder:
+        return autoencoder_config(tokenizer.autoencoder, tokenizer.codebook_size)
     if tokenizer.pretrained is None:
         config = sized_preset(tokenizer)
         if tokenizer.joint is None:
@@ -73,6 +77,20 @@ def config_of(tokenizer: Tokenizer, part: Literal["joint", "decoder"] = "joint")
         if path.is_dir():
             return TokenizerConfig.load(path)
         return convert({name: tensor.to("meta") for name, tensor in read_checkpoint(path).items()}).config
+
+
+def fetch_autoencoder(tokenizer: Tokenizer) -> None:
+    """Download the weights of the published autoencoder that a recipe's tokenizer has, if any.
+
+    Raises:
+        UserError: they cannot be had, or are damaged.
+    """
+    if tokenizer.pretrained and is_file(tokenizer.pretrained):
+        return
+    own = None if tokenizer.pretrained else tokenizer.autoencoder
+    if name := config_of(tokenizer).autoencoder_weights or own:
+        with blamed() if own else _blamed():
+            list_tensors([weights_file(name)])
 
 
 def require_part(settings: ImportSettings) -> None:

@@ -31,6 +31,7 @@ from nextscale.jobs.media.tensors import to_images
 from nextscale.jobs.models.load import load_tokenizer
 from nextscale.jobs.runtime._runner import Runner
 from nextscale.jobs.tokenizer.dataset import Pictures, find_pictures, hold_out
+from nextscale.jobs.tokenizer.garbling import is_garbled
 from nextscale.jobs.tokenizer.metrics import ALL, ReconstructionMetrics, load_judges, reconstruct
 from nextscale.jobs.tokenizer.perceptual import Lpips
 from nextscale.jobs.tokenizer.settings import TokenizerEvaluationSettings
@@ -82,6 +83,9 @@ def run(spec: JobSpec[TokenizerEvaluationSettings], report: Reporter) -> Manifes
     figures: dict[str, dict[str, Row]] = {stage: {} for stage in assessment.stages}
     for row in overall:
         figures[row["stage"]][row["level"]] = {name: row[name] for name in QUALITY_SCHEMA.names[3:]}
+        if spec.settings.min_psnr is not None:
+            garbled = receipts[f"{row['level']}-{row['stage']}"].metadata.get("garbled", 0)
+            figures[row["stage"]][row["level"]]["garbled"] = garbled
     files = (quality, *(file for receipt in receipts.values() for file in receipt.files))
     return commit(spec, files, assessment.counts, figures)
 
@@ -133,10 +137,11 @@ class _Assessment:
             )
         tokenizer.to(self._device)
         metrics = ReconstructionMetrics(tokenizer.config.codebook_size, *self._judges)
-        files = []
+        files, garbled = [], 0
         for place, number in enumerate(self._chosen):
             original_13HW, schedule = self._pictures.one(number, self._levels[level])
             decoded_13HW = reconstruct(tokenizer, original_13HW, schedule, metrics)
+            garbled += is_garbled(original_13HW, decoded_13HW)
             if place < SHOWN:
                 png = encode_png(to_images(decoded_13HW)[0])
                 files.append(self._output.publish(f"data/{level}/{stage}/{place}.png", png))
@@ -146,7 +151,9 @@ class _Assessment:
             for schedule, figures in metrics.compute().items()
         ]
         counts = Counts(total=len(self._chosen), kept=len(self._chosen))
-        receipt = Receipt(unit=name, files=tuple(files), counts=counts, metadata={"rows": rows})
+        receipt = Receipt(
+            unit=name, files=tuple(files), counts=counts, metadata={"rows": rows, "garbled": garbled}
+        )
         return self._output.finish_unit(receipt)
 
     @cached_property

@@ -199,12 +199,18 @@ class TokenizerShared(Section):
 
 
 class Tokenizer(TokenizerShared):
-    """The image tokenizer: a pretrained one, or up to three training stages."""
+    """The image tokenizer: a pretrained one, a published autoencoder, or up to three training stages."""
 
     pretrained: Annotated[str | None, Weights()] = Field(default=None, min_length=1, exclude_if=is_none)
     """A pretrained tokenizer, used frozen: `builtin`, an exported model (folder or hub name), a folder of
     `import-tokenizer`, or a file of TokenFlow, VAR or Switti (`owner/name/file` on the hub). Then no other
     key is needed, and those of the three stages are ignored."""
+    autoencoder: Annotated[str | None, Weights("pipeline")] = Field(
+        default=None, min_length=1, exclude_if=is_none
+    )
+    """An `AutoencoderKL` or `AutoencoderTiny` of diffusers, used frozen, such as `stabilityai/sd-vae-ft-mse`
+    or a pipeline's `owner/name/vae`. Only a codebook is fitted, with `sizes.codebook_size` codes (1,024), at
+    `level` (the first one in use). The three stages are ignored, and `pretrained` goes first."""
     preset: str | None = None  # type: ignore[assignment]
     level: str | Annotated[list[str], Field(min_length=1)] | None = None  # type: ignore[assignment]
     drops: list[str] | None = Field(default=None, min_length=1)
@@ -224,25 +230,35 @@ class Tokenizer(TokenizerShared):
 
     @model_validator(mode="after")
     def _can_be_trained(self) -> Self:
-        if self.pretrained:
+        if self.is_frozen:
             return self
         for name in ("preset", "level", "pixel"):
             if getattr(self, name) is None:
-                raise ValueError(f"{name!r} is missing. Add it, or name a finished tokenizer in `pretrained`")
+                raise ValueError(f"{name!r} is missing. Add it, or set `pretrained` or `autoencoder`")
         if self.joint and self.pixel and self.joint.start_from and not self.pixel.start_from:
             raise ValueError("joint.start_from needs pixel.start_from, too: the branches share their index")
         return self
 
     @property
+    def is_frozen(self) -> bool:
+        """Whether its networks were trained elsewhere."""
+        return bool(self.pretrained or self.autoencoder)
+
+    @property
     def levels(self) -> list[str]:
-        """Names of all levels that the tokenizer trains on; none if it is pretrained."""
-        return [] if self.pretrained else super().levels
+        """Names of all levels that the tokenizer trains on, or that the recipe names for its codebook."""
+        return [] if self.pretrained or self.level is None else super().levels
+
+    @property
+    def codebook_size(self) -> int | None:
+        """The number of codes, if the recipe sets it."""
+        return self.sizes.codebook_size if self.sizes else None
 
     @property
     def trainings(self) -> list[str]:
-        """The training stages that it has, in order; none if it is pretrained."""
+        """The training stages that it has, in order; none if it is frozen."""
         stages = ("pixel", "joint", "decoder")
-        return [] if self.pretrained else [name for name in stages if getattr(self, name)]
+        return [] if self.is_frozen else [name for name in stages if getattr(self, name)]
 
     @property
     def semantic_preset(self) -> str:
@@ -267,6 +283,14 @@ class TokenizerEvaluation(Section):
 
 class FaceSettings(Section):
     """tokenizer/faces, input t2i/captioned (one drop): which images show a face."""
+
+
+class CodebookSettings(Section):
+    """tokenizer/joint of a published autoencoder, input t2i/captioned (all drops)."""
+
+    autoencoder: Annotated[str, Weights("pipeline")]
+    codebook_size: int | None
+    level: Level
 
 
 class TokenizerSettings(Section):

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import dataclasses
 import json
+import re
 import warnings
 from dataclasses import dataclass
 from pathlib import Path
@@ -12,6 +13,8 @@ from typing import Any, Literal, Self
 from nextscale.model._format import read_config
 
 CONFIG_FILE = "config.json"
+
+_REVISION = re.compile(r"\w[\w.+-]*(/\w[\w.+-]*)*@[0-9a-f]{40}")
 
 
 @dataclass(frozen=True)
@@ -87,6 +90,10 @@ class TokenizerConfig:
     vision_mean: tuple[float, ...] | None = None
     """With `vision_std`, the normalisation of its input, by channel; null: images stay in [-1, 1]."""
     vision_std: tuple[float, ...] | None = None
+    autoencoder: dict[str, Any] | None = dataclasses.field(default=None, hash=False)
+    """diffusers' configuration of a published autoencoder, which replaces both CNNs."""
+    autoencoder_weights: str | None = None
+    """Where its weights are on Hugging Face, as `owner/name@commit`; null: beside the codebook."""
 
     def __post_init__(self) -> None:
         if self.codebook_size < 2 or not self.multipliers:
@@ -97,6 +104,8 @@ class TokenizerConfig:
             raise ValueError(f"scale_dropout {self.scale_dropout} is not a probability")
         if self.pixel_width < 1 or self.semantic_width < 0:
             raise ValueError(f"invalid code widths: semantic {self.semantic_width}, pixel {self.pixel_width}")
+        if self.autoencoder_weights and not _REVISION.fullmatch(self.autoencoder_weights):
+            raise ValueError(f"autoencoder_weights {self.autoencoder_weights!r} is not owner/name@commit")
 
     @property
     def cnn_stride(self) -> int:

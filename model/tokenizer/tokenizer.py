@@ -16,8 +16,9 @@ from safetensors.torch import save_model
 from torch import Tensor, nn
 from torch.nn import functional
 
-from nextscale.model._unallocated import unallocated
+from nextscale.model._unallocated import allocate, unallocated
 from nextscale.model.scales import ScaleSchedule
+from nextscale.model.tokenizer.autoencoder import build_networks, load_networks
 from nextscale.model.tokenizer.branches import PixelDecoder, PixelEncoder, SemanticDecoder
 from nextscale.model.tokenizer.config import TokenizerConfig
 from nextscale.model.tokenizer.quantizer import SharedQuantizer
@@ -74,14 +75,19 @@ class ImageTokenizer(nn.Module):
     """
 
     code_use: Tensor
+    pixel_encoder: PixelEncoder
+    pixel_decoder: PixelDecoder
+    """Or the halves of a published autoencoder, which can be called alike, but are never trained."""
 
     def __init__(self, config: TokenizerConfig) -> None:
         super().__init__()
         self.config = config
         with torch.random.fork_rng(devices=[]):
             torch.manual_seed(config.seed)
-            self.pixel_encoder = PixelEncoder(config)
-            self.pixel_decoder = PixelDecoder(config)
+            if config.autoencoder:
+                self.pixel_encoder, self.pixel_decoder = build_networks(config.autoencoder)  # type: ignore[assignment]
+            else:
+                self.pixel_encoder, self.pixel_decoder = PixelEncoder(config), PixelDecoder(config)
             self.semantic_encoder: VisionTower | None = None
             self.semantic_projection: nn.Sequential | None = None
             self.semantic_decoder: SemanticDecoder | None = None
@@ -223,7 +229,11 @@ class ImageTokenizer(nn.Module):
         path = Path(folder)
         path.mkdir(parents=True, exist_ok=True)
         self.config.save(path)
-        save_model(self, str(path / WEIGHTS_FILE))
+        save_model(self._stored(), str(path / WEIGHTS_FILE))
+
+    def _stored(self) -> nn.Module:
+        """The parts whose weights its own file has: not those of an autoencoder on the hub."""
+        return nn.ModuleDict({"quantizer": self.quantizer}) if self.config.autoencoder_weights else self
 
     @classmethod
     def from_pretrained(
@@ -231,7 +241,8 @@ class ImageTokenizer(nn.Module):
     ) -> Self:
         """Load a tokenizer written by `save_pretrained`, ready to encode (in evaluation mode).
 
-        `dtype` is that of the networks. The quantiser, and all images and features, stay in fp32.
+        `dtype` is that of the networks. The quantiser, and all images and features, stay in fp32. A published
+        autoencoder that it names is downloaded, unless it is cached.
 
         Raises:
             ValueError: the files are damaged or not a tokenizer's, or weights are missing, unknown, of the
@@ -240,7 +251,11 @@ class ImageTokenizer(nn.Module):
         path = Path(folder)
         with unallocated():
             tokenizer = cls(TokenizerConfig.load(path))
-        load_weights(tokenizer, path, device, dtype, exact=[tokenizer.quantizer])
+        load_weights(tokenizer._stored(), path, device, dtype, exact=[tokenizer.quantizer])
+        if name := tokenizer.config.autoencoder_weights:
+            load_networks(tokenizer, name, device, dtype)
+            allocate(tokenizer, device)
+            tokenizer.code_use.zero_()
         # Finding the extremes is much faster than checking each value.
         extremes = {name: torch.stack(value.aminmax()) for name, value in tokenizer.state_dict().items()}
         if broken := [name for name, values_2 in extremes.items() if not values_2.isfinite().all()]:

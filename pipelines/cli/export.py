@@ -71,6 +71,7 @@ def export(
     from nextscale.jobs.evaluate.model_card import model_card
     from nextscale.jobs.models._lora_export import reduce_to_lora  # loads torch, which takes seconds
     from nextscale.jobs.models.exported import write_exported
+    from nextscale.jobs.models.load import tokenizer_config
     from nextscale.pipelines.cli._export_contents import base_of, described_recipe, factors_of, settings_of
     from nextscale.pipelines.workspace._data_cards import cards_of
 
@@ -90,6 +91,7 @@ def export(
         base,
         stored.evaluation("metrics"),
         {path: one.recipe.stage for path, one in data.items()},
+        tokenizer_config(stored.joint).autoencoder_weights,
     )
     with _filling(out) as unfinished:
         write_exported(unfinished, settings, card, parts)

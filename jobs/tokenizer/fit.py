@@ -1,0 +1,106 @@
+"""The job behind `tokenizer.autoencoder`: fits a multi-scale codebook to a frozen autoencoder's latents.
+
+Shapes: B batch, H W pixels, h w cells of the finest grid, P latent channels.
+"""
+
+from __future__ import annotations
+
+import math
+from contextlib import AbstractContextManager
+from pathlib import Path
+
+import torch
+
+from nextscale.infra import storage
+from nextscale.infra.catalogue import Counts
+from nextscale.infra.errors import UserError
+from nextscale.infra.job import JobSpec, commit
+from nextscale.infra.manifest import Manifest, Output
+from nextscale.infra.reporter import Reporter
+from nextscale.jobs.media.tensors import computing_on
+from nextscale.jobs.models._errors import blaming
+from nextscale.jobs.runtime._runner import Runner
+from nextscale.jobs.tokenizer.dataset import Batch, Pictures, find_pictures, hold_out
+from nextscale.jobs.tokenizer.latents import cache_latents
+from nextscale.jobs.tokenizer.settings import CodebookSettings
+from nextscale.model.scales import ScaleSchedule, nearest
+from nextscale.model.tokenizer import ImageTokenizer, TokenizerConfig
+from nextscale.model.tokenizer.autoencoder import CODES, config_for, load_networks
+from nextscale.model.tokenizer.codebook import _fit_damped
+
+LEAST_VECTORS, ENOUGH_VECTORS = 3, 40
+"""For each code. Every token of an image gives k-means one vector."""
+_LEAST_SAMPLE = 64
+"""Images, if there are so many: with fewer, coarse scales would lack colours."""
+
+
+def run(spec: JobSpec[CodebookSettings], report: Reporter) -> Manifest:
+    """Publish the tokenizer under `model/`. It names an autoencoder on the hub, and copies a local one.
+
+    Raises:
+        UserError: the autoencoder cannot be loaded, or there are too few images for the codebook.
+    """
+    settings, runner = spec.settings, Runner.of(spec)
+    config = autoencoder_config(settings.autoencoder, settings.codebook_size)
+    schedule = nearest(settings.level.schedules(), 1, 1)
+    pictures = Pictures(find_pictures(spec.inputs["t2i/captioned"]), runner.device)
+    require_images(len(pictures.refs), config, schedule)
+    training, _ = hold_out([ref.sample_id for ref in pictures.refs])
+    sample = training[: sample_size(config, schedule)]  # ids are hashes, so the first are a fair sample
+    with blamed(), runner.loading():
+        tokenizer = ImageTokenizer(config).eval()
+        load_networks(tokenizer, config.autoencoder_weights or settings.autoencoder)
+        encoder = tokenizer.to(runner.device).pixel_encoder
+    cache_latents(tokenizer, spec.cache)
+    latents = []
+    with torch.no_grad(), computing_on(threads=1), runner.one_at_a_time():
+        for done, number in enumerate(sample, 1):
+            latents.append(tokenizer.features(pictures.batch(Batch(schedule, [number]))))
+            report.progress(done, len(sample), "images")
+        if not (latents_BPhw := torch.cat(latents)).isfinite().all():
+            raise UserError("its latents are not finite", "tokenizer.autoencoder", "Use another")
+        _fit_damped(tokenizer.quantizer, latents_BPhw, schedule, torch.Generator().manual_seed(spec.seed))
+    tokenizer.pixel_encoder = encoder  # without the cache, whose weights have other names
+    output = Output(spec.output)
+    with storage.temporary_folder(spec.output) as folder:
+        tokenizer.cpu().save_pretrained(folder)
+        files = [
+            output.publish(f"model/{path.name}", path.read_bytes()) for path in sorted(Path(folder).iterdir())
+        ]
+    figures = {"codebook_size": config.codebook_size, "stride": config.stride, "images": len(sample)}
+    return commit(spec, files, Counts(), figures)
+
+
+def autoencoder_config(name: str, codebook_size: int | None) -> TokenizerConfig:
+    """The configuration that the job will publish. Reads no weights.
+
+    Raises:
+        UserError: the autoencoder is unavailable or unsupported.
+    """
+    with blamed():
+        return config_for(name, codebook_size or CODES)
+
+
+def sample_size(config: TokenizerConfig, schedule: ScaleSchedule) -> int:
+    """How many images a codebook is fitted to, if there are so many."""
+    return max(_LEAST_SAMPLE, math.ceil(ENOUGH_VECTORS * config.codebook_size / schedule.tokens))
+
+
+def require_images(images: int, config: TokenizerConfig, schedule: ScaleSchedule) -> None:
+    """Refuse a codebook that so many images cannot fill; up to half of them are held out.
+
+    Raises:
+        UserError: says how many it takes.
+    """
+    least = 2 * math.ceil(LEAST_VECTORS * config.codebook_size / schedule.tokens)
+    if images < least:
+        what = f"{config.codebook_size:,} codes need at least {least:,} images, but there are {images:,}"
+        fix = (
+            "Add images, lower tokenizer.sizes.codebook_size, or use --recipe finetune with the model flowers"
+        )
+        raise UserError(what, "tokenizer.autoencoder", fix)
+
+
+def blamed() -> AbstractContextManager[None]:
+    """Report problems with the autoencoder's files as those of its setting."""
+    return blaming("tokenizer.autoencoder", "Download or copy it again")
