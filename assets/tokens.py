@@ -197,6 +197,7 @@ def _codebook_size(tokenizer: str) -> int:
 def _lengths(output: Published) -> Verdict:
     problems: list[str] = []
     images = texts = 0
+    views = output.settings.tokens.views
     for row, lengths in _rows(output):
         segments = [s for s in row["segments"] if s["kind"] == "image"]
         text_ids = sum(s["length"] for s in row["segments"] if s["kind"] == "text")
@@ -206,7 +207,8 @@ def _lengths(output: Published) -> Verdict:
         found = len(row["targets"]) // 2
         changed = int(np.unpackbits(np.frombuffer(row["changed"], np.uint8)).sum())
         name = f"{row['sample_id']:016x}"
-        if any(s["length"] != lengths[s["schedule"]] for s in segments) or found != expected:
+        is_whole = found == expected or (views and found == views.count * expected)
+        if any(s["length"] != lengths[s["schedule"]] for s in segments) or not is_whole:
             problems.append(f"{name}: {found} image tokens, its schedules say {expected}")
         if changed * 2 != len(row["changed_values"]):
             problems.append(f"{name}: {changed} changed positions, {len(row['changed_values']) // 2} values")

@@ -30,10 +30,12 @@ from nextscale.jobs.estimate.sources import merged
 from nextscale.jobs.evaluate.settings import CAPTIONS, ENCODER, FID, LEAST_IMAGES, TEXT_ENCODER
 from nextscale.jobs.extract._used import share_for
 from nextscale.jobs.extract.settings import StageUse
+from nextscale.jobs.extract.views import canvas
 from nextscale.jobs.pack.mixture import wanted_tokens
 from nextscale.jobs.recipe import Recipe
 from nextscale.jobs.scenes.prompts import fixed_prompts
 from nextscale.jobs.sources.discover import raw_asset
+from nextscale.jobs.tokenizer.fit import sample_size
 from nextscale.jobs.train.settings import Stage
 from nextscale.jobs.vlm.settings import Asked
 from nextscale.model.scales import ScaleSchedule, nearest
@@ -114,6 +116,7 @@ def work_of(
         "tokenizer.train": flow.tokenizer,
         "tokenizer._pretrained": Work,
         "tokenizer._copy": Work,
+        "tokenizer.fit": flow.codebook,
         "tokenizer.assess": flow.assess,
         "diffusion.train": flow.diffusion,
         "diffusion.assess": flow.assess_diffusion,
@@ -206,10 +209,17 @@ class _Flow:
         ]
         return _training(step, steps * sum(sizes), passes, shared.workers, shared.threads)
 
+    def codebook(self, step: Step) -> Work:
+        level = self._recipe.tokenizer_levels[0]
+        images = min(
+            sample_size(self._tokenizer("joint"), self._schedule(level)), self._kept[step.inputs[0]].count
+        )
+        return Work(step, records=images, passes=((images, self._encode(level)),))
+
     def assess(self, step: Step) -> Work:
         pictures = min(step.settings.evaluation.pictures, 0.02 * self._kept[step.inputs[0]].count)
         both = [one for level in step.settings.levels for one in (self._encode(level), self._decode(level))]
-        stages = len(self._recipe.tokenizer.trainings) or 2
+        stages = len(self._recipe.tokenizer.trainings) or (2 if self._recipe.tokenizer.pretrained else 1)
         return Work(step, records=pictures, passes=tuple((stages * pictures, one) for one in both))
 
     def diffusion(self, step: Step) -> Work:
@@ -258,11 +268,22 @@ class _Flow:
             records=found.count * len(levels),
             tokens=tokens,
             bytes=self._stored(tokens),
-            passes=tuple(
-                (counts[one] * self._pictures(family, one), self._encode(one)) for one in step.levels
-            ),
+            passes=tuple(self._encoding(step, family, one, counts[one]) for one in step.levels),
             jobs=len(levels) * drops,
             workers=min(max(1, found.shards / drops), self._recipe.tokens.workers or math.inf),
+        )
+
+    def _encoding(self, step: Step, family: str, level: str, documents: float) -> tuple[float, Pass]:
+        images, tokens, config = self._pictures(family, level), self._recipe.tokens, self._tokenizer("joint")
+        views = tokens.views if images == 1 else None
+        passes = documents * images * (2 if views and views.flip else 1)
+        # Its images are those of t2i, whose latents a CPU has cached.
+        is_cached = (
+            config.autoencoder and tokens.device == "cpu" and step.inputs[0] == "understanding/written"
+        )
+        is_cached = is_cached and level in self._recipe.levels_of("t2i")
+        return 0 if is_cached else passes, tokenizer_pass(
+            config, canvas(self._schedule(level), views), "encode"
         )
 
     def _used(self, family: str, level: str, found: Records) -> float:
@@ -434,8 +455,8 @@ class _Flow:
 
     def _stored(self, tokens: float) -> float:
         """Bytes of targets and of the inputs that differ from them."""
-        correction = self._recipe.tokens.self_correction
-        return 2 * tokens * (1 + correction.probability * correction.share)
+        correction, views = self._recipe.tokens.self_correction, self._recipe.tokens.views
+        return 2 * tokens * (views.count if views else 1) * (1 + correction.probability * correction.share)
 
 
 def _copy_search(step: Step, drop: float, has_earlier_drops: bool) -> tuple[float, float]:

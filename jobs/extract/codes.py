@@ -5,7 +5,7 @@ another code. By default a CPU encodes each picture alone, on one thread. Otherw
 are encoded together, always the same number; the last batch is filled up with repeats. Rows do not mix.
 On a GPU the encoders multiply in bfloat16; the quantiser always works in float32.
 
-Shapes: B batch, H W pixels, N tokens of a picture.
+Shapes: B batch, V views, H W pixels, N tokens of a picture.
 """
 
 from __future__ import annotations
@@ -22,7 +22,8 @@ from torch import Tensor
 
 from nextscale.infra.errors import UserError
 from nextscale.jobs.extract.prepare import Picture
-from nextscale.jobs.extract.settings import Device
+from nextscale.jobs.extract.settings import Device, Views
+from nextscale.jobs.extract.views import encode_views
 from nextscale.jobs.runtime._runner import Network, Runner
 from nextscale.jobs.runtime.attempts import die
 from nextscale.model.scales import ScaleSchedule
@@ -40,7 +41,7 @@ P = TypeVar("P", bound=Picture)
 
 @dataclass(frozen=True)
 class Codes:
-    """The codes of a picture: those to predict and, after self-correction, those to read."""
+    """The codes [N] of a picture, or [V, N] of its views: those to predict, and those to read."""
 
     targets: npt.NDArray[np.uint16]
     inputs: npt.NDArray[np.uint16]
@@ -52,10 +53,10 @@ def batch_size(device: Device) -> BatchSize:
 
 
 def bucketed(pictures: Iterable[P], size: BatchSize) -> Iterator[list[P]]:
-    """Batches of pictures with one schedule, all predicted or none, each once it is full; the rest last."""
-    buckets: dict[tuple[ScaleSchedule, bool], list[P]] = {}
+    """Batches of pictures that are encoded alike, each once it is full; the rest last."""
+    buckets: dict[tuple[ScaleSchedule, bool, Views | None], list[P]] = {}
     for picture in pictures:
-        key = (picture.schedule, picture.predicted)
+        key = (picture.schedule, picture.predicted, picture.views)
         bucket = buckets.setdefault(key, [])
         bucket.append(picture)
         if len(bucket) >= size(picture.schedule):
@@ -98,7 +99,7 @@ class PictureEncoder:
         """The codes of each picture, or the error, and how often it was tried.
 
         Args:
-            pictures: at most `size` for their schedule; all predicted, or none.
+            pictures: at most `size` for their schedule, as `bucketed` groups them.
             seeds: for sampling, one for each picture.
 
         Raises:
@@ -144,6 +145,10 @@ class PictureEncoder:
         pixels_B3HW = to_pixels([picture.pixels_HW3 for picture, _ in batch], self._device)
         generators = [torch.Generator().manual_seed(seed) for _, seed in batch]
         correction = self._correction if first.predicted else AS_IT_IS
+        if first.views:
+            return encode_views(
+                self._tokenizer, pixels_B3HW, first.schedule, first.views, correction, generators
+            )
         return self._tokenizer.encode_corrected(pixels_B3HW, first.schedule, correction, generators)
 
 

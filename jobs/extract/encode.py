@@ -18,6 +18,7 @@ import pyarrow as pa
 from nextscale.infra.document import Document, TextSegment, parse_id
 from nextscale.jobs.extract.codes import Codes, PictureEncoder, bucketed
 from nextscale.jobs.extract.prepare import Picture, Prepared, Refusal, load, prepare
+from nextscale.jobs.extract.settings import Views
 from nextscale.jobs.formats.curated_tars import Media
 from nextscale.jobs.formats.schemas import TOKENS_SCHEMA, DocumentTokens, SegmentTokens, to_row
 from nextscale.jobs.formats.sequences import LINE_BREAK, as_dialogue, to_parts
@@ -92,6 +93,7 @@ class Encoder:
     seed: int = 0
     read_again: bool = False
     """Whether pictures to draw are also read where their document goes on."""
+    views: Views | None = None
 
     def encode(self, documents: Iterable[tuple[Document, Media]], prefetch: int = 0) -> Piece:
         """Rows of TOKENS_SCHEMA, and why other documents have none; both sorted by sample id.
@@ -104,7 +106,7 @@ class Encoder:
         threads = decoding_threads(self.pictures is not None and self.pictures.on_gpu)
         prepared = ahead(
             documents,
-            lambda pair: prepare(*pair, self.schedules),
+            lambda pair: prepare(*pair, self.schedules, self.views),
             lambda pair: load(*pair),
             prefetch,
             threads,
@@ -160,13 +162,8 @@ class Encoder:
                 segments.append(self._text(segment.text, segment.loss))
             else:
                 number, picture = next(pictures)
-                image = SegmentTokens(
-                    "image",
-                    segment.loss,
-                    schedule=picture.schedule.name,
-                    targets=codes[number].targets,
-                    inputs=codes[number].inputs,
-                )
+                found = np.atleast_2d(codes[number].targets, codes[number].inputs)
+                image = SegmentTokens.of_views(segment.loss, picture.schedule.name, *found)
                 segments.append(image)
                 if self.read_again and image.loss and segment is not last:
                     segments.append(replace(image, loss=False))

@@ -38,6 +38,7 @@ class Plan:
     inference: Inference = Inference()  # noqa: RUF009  (frozen)
     shares: tuple[Share, ...] | None = None
     """Those of the documents that are encoded; None: all."""
+    cache: str | None = None
 
     def schedules(self) -> tuple[ScaleSchedule, ...]:
         """The schedules of the level."""
@@ -69,7 +70,7 @@ class Plan:
             "context_mode": self.settings.context_mode,
             "read_again": self.settings.read_again,
             "seed": self.seed,
-        }
+        } | ({"views": tokens.views.model_dump()} if tokens.views else {})
 
 
 @dataclass(frozen=True)

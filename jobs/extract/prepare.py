@@ -7,13 +7,15 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any, Literal
 
 import numpy as np
 import numpy.typing as npt
 
 from nextscale.infra.document import Document, ImageSegment, format_id
+from nextscale.jobs.extract.settings import Views
+from nextscale.jobs.extract.views import canvas, views_of
 from nextscale.jobs.formats.curated_tars import Media
 from nextscale.jobs.media.images import DecodeError, decode, fit_to, require_size
 from nextscale.jobs.runtime.ahead import Load
@@ -47,11 +49,12 @@ class Refusal:
 
 @dataclass(frozen=True)
 class Picture:
-    """A picture in the size of its schedule. One that is only read needs no self-correction."""
+    """A picture in the size of its schedule, or of its views' canvas. Only predicted ones are corrected."""
 
     schedule: ScaleSchedule
     pixels_HW3: npt.NDArray[np.uint8]
     predicted: bool
+    views: Views | None = field(default=None, kw_only=True)
 
 
 @dataclass(frozen=True)
@@ -62,11 +65,14 @@ class Prepared:
     pictures: tuple[Picture, ...]
 
 
-def prepare(document: Document, media: Media, schedules: Sequence[ScaleSchedule]) -> Prepared | Refusal:
+def prepare(
+    document: Document, media: Media, schedules: Sequence[ScaleSchedule], views: Views | None = None
+) -> Prepared | Refusal:
     """Decode the pictures of a document; any failure is returned as a refusal."""
     images = [segment for segment in document.segments if isinstance(segment, ImageSegment)]
+    views = views_of(document, views)
     try:
-        pictures = tuple(_picture(image, media[image.member], schedules) for image in images)
+        pictures = tuple(_picture(image, media[image.member], schedules, views) for image in images)
         return Prepared(document, pictures)
     except MemoryError:
         die()
@@ -81,7 +87,9 @@ def load(document: Document, media: Media) -> Load:
     return Load(max(1, len(images)), pixels + sum(map(len, media.values())))
 
 
-def _picture(image: ImageSegment, data: bytes, schedules: Sequence[ScaleSchedule]) -> Picture:
+def _picture(
+    image: ImageSegment, data: bytes, schedules: Sequence[ScaleSchedule], views: Views | None
+) -> Picture:
     if hashlib.sha256(data).hexdigest() != image.sha256:
         raise DecodeError("checksum", f"{image.member} is not the image that curation stored")
     # Curation has already accepted this size, so it is the limit here.
@@ -89,4 +97,4 @@ def _picture(image: ImageSegment, data: bytes, schedules: Sequence[ScaleSchedule
     schedule = nearest(schedules, *picture.size)
     if image.loss:
         require_size(picture, schedule.width, schedule.height)
-    return Picture(schedule, np.asarray(fit_to(picture, schedule)), image.loss)
+    return Picture(schedule, np.asarray(fit_to(picture, canvas(schedule, views))), image.loss, views=views)

@@ -43,8 +43,9 @@ def run(spec: JobSpec[TokensSettings], report: Reporter) -> Manifest:
     output = Output(spec.output)
     (tokenizer,) = spec.inputs.get(TOKENIZER, [None])
     hash_ = None if tokenizer is None else read_manifest(tokenizer).hash
+    session, shares = new_session(), _shares(spec)
     plan = Plan(
-        output, tokenizer, hash_, spec.settings, spec.seed, new_session(), spec.inference, _shares(spec)
+        output, tokenizer, hash_, spec.settings, spec.seed, session, spec.inference, shares, spec.cache
     )
     sizes = _check(plan)
     keys = [key for key in sorted(spec.inputs) if key != TOKENIZER and not key.startswith(_USED)]

@@ -28,6 +28,19 @@ class SelfCorrection(Section):
     """A sampled token is one of the k nearest codes, chosen uniformly."""
 
 
+class Views(Section):
+    """Data augmentation: several crops and flips of an image, of which training reads one in each epoch. They
+    apply to documents with a single image, and multiply the size of their tokens and packs."""
+
+    count: int = Field(default=16, ge=2, le=64)
+    """Views of an image. Each has its own self-correction."""
+    crop: float = Field(default=0.875, ge=0.5, le=1)
+    """Share of each side that a view shows. Crops lie whole cells apart."""
+    flip: bool = True
+    """Also mirror images, unless their text says "left" or "right". It doubles the time of encoding. Turn it
+    off for images with writing."""
+
+
 class FrameLevel(Level):
     """A resolution level: the multi-scale schedules (aspect ratio buckets) that images are fitted to."""
 
@@ -43,6 +56,8 @@ class Tokens(Section):
     """Offline tokenisation (extraction) of the curated documents."""
 
     self_correction: SelfCorrection = SelfCorrection()
+    views: Views | None = Field(default=None, exclude_if=is_none)
+    """Crops and flips of each image, such as `{count: 16}`; null: the whole image alone."""
     device: Device = "cpu"
     """The device that encodes images. GPUs round floats differently, so some codes differ."""
     batch_size: int | None = Field(default=None, ge=1, le=4096, exclude_if=is_none)

@@ -18,6 +18,7 @@ from nextscale.infra.manifest import Receipt
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.charts.sheets import reconstruction_grid
 from nextscale.jobs.extract.plan import Plan, Tar
+from nextscale.jobs.extract.views import canvas, first_view
 from nextscale.jobs.formats.schemas import SegmentTokens, from_row
 from nextscale.jobs.media.images import decode, fit_to
 from nextscale.jobs.media.tensors import computing_on, to_images
@@ -49,7 +50,8 @@ def decoded_back(
     with computing_on(threads=1):
         for original, segment in samples:
             schedule = schedules[segment.schedule]
-            originals.append(fit_to(original, schedule))
+            views = plan.settings.tokens.views if segment.other_views else None
+            originals.append(first_view(fit_to(original, canvas(schedule, views)), schedule))
             codes_1N = torch.from_numpy(segment.inputs.astype(np.int64))[None]
             decoded.append(to_images(tokenizer.decode(codes_1N, schedule))[0])
     rows = {"from tokens": decoded}

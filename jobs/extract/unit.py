@@ -22,6 +22,7 @@ from nextscale.jobs.models.load import load_text, load_tokenizer
 from nextscale.jobs.runtime._runner import Runner
 from nextscale.jobs.runtime.attempts import DEATHS_OF_ONE, WORKER_DIED, Attempts, Parts, Span, check_deaths
 from nextscale.jobs.runtime.units import Unit
+from nextscale.jobs.tokenizer.latents import cache_latents
 from nextscale.model.tokenizer import Correction
 
 GROUP_DOCUMENTS = 256
@@ -45,6 +46,7 @@ def load_encoder(plan: Plan) -> Encoder:
     with runner.loading():
         tokenizer = load_tokenizer(plan.tokenizer)
     del tokenizer.pixel_decoder, tokenizer.semantic_decoder  # they would only take memory
+    cache_latents(tokenizer, plan.cache)
     pictures = PictureEncoder(tokenizer, correction, settings.tokens.device, size, runner)
     return Encoder(
         text,
@@ -54,6 +56,7 @@ def load_encoder(plan: Plan) -> Encoder:
         settings.level_name,
         plan.seed,
         settings.read_again,
+        settings.tokens.views,
     )
 
 

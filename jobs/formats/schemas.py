@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterable, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Any, Literal
 
 import numpy as np
@@ -33,6 +33,9 @@ FORMAT_KEY = b"nextscale.format"
 FORMAT = 4
 """The version that this software writes. Since 4, tokens say what mixtures select by."""
 
+FORMAT_WITH_VIEWS = 5
+"""That of files with several views of an image. Earlier releases can still read all others."""
+
 OLDEST_FORMAT = 2
 """That of release 0.1.0."""
 
@@ -52,7 +55,7 @@ DOCUMENT_SCHEMA = pa.schema(
         ("origins", pa.list_(pa.uint64())),  # of its content: documents with a common one share some
         ("segments", pa.list_(SEGMENT)),
         ("text_ids", pa.binary()),  # uint32, all text segments in order
-        ("targets", pa.binary()),  # uint16, all images in order, coarse scales first, row-major
+        ("targets", pa.binary()),  # uint16, all images in order, coarse scales first, row-major; view by view
         ("changed", pa.binary()),  # one bit per target, little bit order: the input differs
         ("changed_values", pa.binary()),  # uint16, the inputs at changed positions
         ("tokens", pa.int32()),  # positions in a packed sequence
@@ -103,6 +106,16 @@ class SegmentTokens:
     schedule: str = ""
     targets: npt.NDArray[np.uint16] = field(default_factory=lambda: _NO_CODES)
     inputs: npt.NDArray[np.uint16] = field(default_factory=lambda: _NO_CODES)
+    other_views: tuple[tuple[npt.NDArray[np.uint16], npt.NDArray[np.uint16]], ...] = ()
+    """The targets and inputs of further crops and flips of the image."""
+
+    @classmethod
+    def of_views(
+        cls, loss: bool, schedule: str, targets_VN: npt.NDArray[np.uint16], inputs_VN: npt.NDArray[np.uint16]
+    ) -> SegmentTokens:
+        """An image with V views of N codes."""
+        first, *others = zip(targets_VN, inputs_VN, strict=True)
+        return cls("image", loss, _NO_IDS, schedule, *first, tuple(others))
 
 
 @dataclass(frozen=True)
@@ -115,11 +128,28 @@ class DocumentTokens:
     repeat: int = 0
     """Number of earlier copies of the document in the packing."""
 
+    @property
+    def views(self) -> int:
+        """How many each of its images has."""
+        return 1 + max((len(one.other_views) for one in self.segments), default=0)
+
+    def view(self, number: int) -> DocumentTokens:
+        """The document with one view of its images; after the last comes the first again."""
+        if self.views == 1:
+            return self
+
+        def chosen(image: SegmentTokens) -> SegmentTokens:
+            targets, inputs = ((image.targets, image.inputs), *image.other_views)[number % self.views]
+            return replace(image, targets=targets, inputs=inputs, other_views=())
+
+        return replace(self, segments=tuple(chosen(one) if one.other_views else one for one in self.segments))
+
 
 def to_row(document: DocumentTokens, tokens: int, pairs: int, origins: Sequence[int] = ()) -> dict[str, Any]:
     """A document as a row of DOCUMENT_SCHEMA. Without origins, it shares content with no other."""
     texts = [s for s in document.segments if s.kind == "text"]
-    images = [s for s in document.segments if s.kind == "image"]
+    views = map(document.view, range(document.views))
+    images = [s for view in views for s in view.segments if s.kind == "image"]
     targets = np.concatenate([_NO_CODES, *(s.targets for s in images)]).astype("<u2")
     inputs = np.concatenate([_NO_CODES, *(s.inputs for s in images)]).astype("<u2")
     changed = targets != inputs
@@ -159,6 +189,9 @@ def from_row(row: dict[str, Any]) -> DocumentTokens:
         raise ValueError(f"{len(bits)} mask bytes and {len(new)} changes do not fit {len(targets)} codes")
     inputs = targets.copy()
     inputs[np.flatnonzero(changed)] = new
+    codes = sum(s["length"] for s in row["segments"] if s["kind"] == "image")
+    views = len(targets) // codes if codes and targets.size and not len(targets) % codes else 1
+    targets_VN, inputs_VN = (one.reshape(views, len(one) // views) for one in (targets, inputs))
     segments = []
     id_at = code_at = 0
     for s in row["segments"]:
@@ -168,10 +201,10 @@ def from_row(row: dict[str, Any]) -> DocumentTokens:
         else:
             place = slice(code_at, code_at + s["length"])
             segments.append(
-                SegmentTokens("image", s["loss"], _NO_IDS, s["schedule"], targets[place], inputs[place])
+                SegmentTokens.of_views(s["loss"], s["schedule"], targets_VN[:, place], inputs_VN[:, place])
             )
             code_at += s["length"]
-    if (id_at, code_at) != (len(ids), len(targets)):
+    if (id_at, views * code_at) != (len(ids), len(targets)):
         raise ValueError(
             f"segments cover {id_at} text ids and {code_at} codes, not {len(ids)} and {len(targets)}"
         )
@@ -185,7 +218,7 @@ def with_metadata(
     grids = {s.name: {"cell": s.cell, "grids": s.grids} for s in schedules}
     return schema.with_metadata(
         {
-            FORMAT_KEY: str(FORMAT).encode(),
+            FORMAT_KEY: str(FORMAT_WITH_VIEWS if "views" in provenance else FORMAT).encode(),
             SCHEDULES_KEY: json.dumps(grids, sort_keys=True).encode(),
             PROVENANCE_KEY: json.dumps(provenance, sort_keys=True).encode(),
         }
@@ -200,7 +233,7 @@ def check_format(schema: pa.Schema, uri: str) -> None:
         ValueError: the format is not a number.
     """
     found = read_format(schema)
-    require_format(found, FORMAT, "this file of tokens or packs", uri)
+    require_format(found, FORMAT_WITH_VIEWS, "this file of tokens or packs", uri)
     if found < OLDEST_FORMAT:
         what = f"tokens and packs in format {found}, which is older than the first release"
         raise UserError(what, uri, "Run `nextscale run`: they are rebuilt from the curated documents")

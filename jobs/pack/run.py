@@ -23,7 +23,7 @@ from nextscale.infra.manifest import Manifest, Output, Receipt
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.curate.scores.settings import score_name
 from nextscale.jobs.fingerprints.places import as_compared
-from nextscale.jobs.formats.schemas import PACKS_SCHEMA, SCHEDULES_KEY, with_metadata
+from nextscale.jobs.formats.schemas import PACKS_SCHEMA, SCHEDULES_KEY, read_provenance, with_metadata
 from nextscale.jobs.models.load import load_text, require_markers, tokenizer_config, transformer_config
 from nextscale.jobs.pack._forgotten import with_composed
 from nextscale.jobs.pack.exchange import WORK
@@ -119,7 +119,7 @@ def _pack(spec: JobSpec[PackSettings], output: Output, report: Reporter) -> Rece
         raise UserError(f"no document can be packed: {reasons}", request.place, fix)
     # Move the rows of the token files to their packs.
     steps, context = Steps(output, report, spec.resources), plan.context
-    size = bucket_packs(plan.limits.tokens)
+    size = bucket_packs(plan.limits.tokens * read_provenance(schema).get("views", {}).get("count", 1))
     buckets = -(-(plan.packs + plan.held_out_packs) // size)
     moving = partial(split, context=context, bucket_packs=size, buckets=buckets)
     steps.do("split", list(enumerate(plan.groups)), moving)
@@ -155,6 +155,8 @@ def _schema(plan: Plan, spec: JobSpec[PackSettings]) -> pa.Schema:
         "tokenizer": next(iter(tokenizers), None),
         "text_tokenizer": as_compared(spec.settings.model)["text_tokenizer"],
     }
+    if views := [one.metadata["views"] for one in plan.scattered if "views" in one.metadata]:
+        provenance["views"] = views[0]
     schema = with_metadata(PACKS_SCHEMA, [], provenance)
     named = json.dumps(schedules, sort_keys=True).encode()
     return schema.with_metadata(schema.metadata | {SCHEDULES_KEY: named})

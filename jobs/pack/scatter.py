@@ -28,11 +28,13 @@ def scatter(unit: Unit[tuple[TokenFile, ...]], context: Context, choice: Choice)
     publish_chunks(context.output, unit.name, to_chunks(documents, owner, context.windows))
     schedules = {schema.metadata[SCHEDULES_KEY].decode() for _, schema in found}
     tokenizers = {read_provenance(schema).get("tokenizer") for _, schema in found} - {None}
+    views = [one for _, schema in found if (one := read_provenance(schema).get("views"))]
     return receipt(
         unit.name,
         portions=_sums(documents, context),
         schedules=sorted(schedules),
         tokenizers=sorted(tokenizers),
+        **({"views": views[0]} if views else {}),
     )
 
 

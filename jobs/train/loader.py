@@ -90,7 +90,7 @@ class Batch:
 
 @dataclass(frozen=True)
 class PackLoader:
-    """Packs as batches, with some captions left out at random: a pure function of the pack and the epoch."""
+    """Packs as batches, with one view of each image and some captions left out: decided by pack and epoch."""
 
     reader: PackReader
     seed: int
@@ -108,7 +108,8 @@ class PackLoader:
         schedules, documents, families = self.reader.schedules(slot.pack), [], []
         for document in self.reader[slot.pack]:
             chance = drop_chance(self.seed, slot.epoch, document.sample_id, document.repeat)
-            parts = to_parts(document, schedules, drop=chance < self.caption_dropout)
+            view = document.view(document.sample_id + document.repeat + slot.epoch)
+            parts = to_parts(view, schedules, drop=chance < self.caption_dropout)
             if position_count(parts, self.config.context_mode):
                 documents.append(list(with_begin(parts, self.config)))
                 families.append(document.family)

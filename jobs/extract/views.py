@@ -1,0 +1,87 @@
+"""Several views of an image, for data augmentation: crops and flips.
+
+Crops are cut from the features of one larger image, so they cost only their quantisation. Flips cannot be
+made there: mirrored latents of Stable Diffusion's autoencoder decode to smears. So they cost a second pass.
+
+Shapes: B batch, V views, C codebook width, H W pixels, h w cells, N tokens of an image.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Sequence
+from dataclasses import replace
+from itertools import product
+
+import torch
+from PIL import Image
+from torch import Tensor
+
+from nextscale.infra.document import Document, ImageSegment, TextSegment
+from nextscale.jobs.extract.settings import Views
+from nextscale.model.scales import ScaleSchedule
+from nextscale.model.tokenizer import Correction, ImageTokenizer
+from nextscale.model.tokenizer.tokenizer import draw_ranks
+
+_SIDES = re.compile(r"\b(left|right)", re.IGNORECASE)
+
+
+def views_of(document: Document, views: Views | None) -> Views | None:
+    """The views that suit a document: none with several images, no flips if its text names a side."""
+    if views is None or sum(isinstance(one, ImageSegment) for one in document.segments) != 1:
+        return None
+    if any(_SIDES.search(one.text) for one in document.segments if isinstance(one, TextSegment)):
+        return views.model_copy(update={"flip": False})
+    return views
+
+
+def canvas(schedule: ScaleSchedule, views: Views | None) -> ScaleSchedule:
+    """A schedule of the size that an image is encoded in, so that its crops have the given one's."""
+    if views is None:
+        return schedule
+    rows, columns = (round(cells / views.crop) for cells in schedule.grids[-1])
+    return replace(schedule, grids=(*schedule.grids, (rows, columns)))
+
+
+def first_view(image: Image.Image, schedule: ScaleSchedule) -> Image.Image:
+    """What the first view shows of an image in the size of its `canvas`: the centre."""
+    left, top = (
+        (side - wanted) // schedule.cell // 2 * schedule.cell
+        for side, wanted in zip(image.size, (schedule.width, schedule.height), strict=True)
+    )
+    return image.crop((left, top, left + schedule.width, top + schedule.height))
+
+
+def encode_views(
+    tokenizer: ImageTokenizer,
+    images_BCHW: Tensor,
+    schedule: ScaleSchedule,
+    views: Views,
+    correction: Correction,
+    generators: Sequence[torch.Generator],
+) -> tuple[Tensor, Tensor]:
+    """Targets and inputs [B, V, N] of images in the size of their `canvas`; see `encode_corrected`.
+
+    After the centre come the other crops and flips in random order, over and over if they are fewer than the
+    views. Each view has its own self-correction.
+    """
+    flips = [images_BCHW, images_BCHW.flip(-1)] if views.flip else [images_BCHW]
+    features = [tokenizer.features(one_BCHW) for one_BCHW in flips]
+    rows, columns = schedule.grids[-1]
+    spare_rows, spare_columns = features[0].shape[2] - rows, features[0].shape[3] - columns
+    centre = (0, spare_rows // 2, spare_columns // 2)
+    others = [
+        one for one in product(*map(range, (len(flips), spare_rows + 1, spare_columns + 1))) if one != centre
+    ]
+    targets, inputs = [], []
+    for image, generator in enumerate(generators):
+        places = [centre, *(others[one] for one in torch.randperm(len(others), generator=generator).tolist())]
+        chosen = (places[view % len(places)] for view in range(views.count))
+        crops_VChw = torch.stack(
+            [features[flip][image, :, top : top + rows, left : left + columns] for flip, top, left in chosen]
+        )
+        ranks_VN = draw_ranks(schedule, correction, [generator] * views.count)
+        quantized = tokenizer.quantizer(crops_VChw, schedule.grids, ranks_VN)
+        targets.append(torch.cat(quantized.nearest, dim=1))
+        inputs.append(torch.cat(quantized.chosen, dim=1))
+    return torch.stack(targets), torch.stack(inputs)
