@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import io
 import math
+from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
@@ -21,16 +22,15 @@ from PIL import Image
 from scipy.stats import binomtest
 
 from nextscale.infra import storage
-from nextscale.infra.catalogue import Counts
+from nextscale.infra.catalogue import CATALOGUE, Counts
 from nextscale.infra.job import JobSpec, commit
-from nextscale.infra.manifest import FileEntry, Manifest, Output, Receipt
+from nextscale.infra.manifest import FileEntry, Manifest, Output, Receipt, read_table
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.charts.bars import bar_chart
 from nextscale.jobs.charts.sheets import SampleRow, contact_sheet, sample_grid
-from nextscale.jobs.curate.documents import caption_of
+from nextscale.jobs.curate.catalogue import kept_rows
 from nextscale.jobs.diffusion.settings import Refiner
 from nextscale.jobs.evaluate.settings import CAPTIONS, EvaluateSettings
-from nextscale.jobs.formats.curated_tars import captioned_units, iter_unit
 from nextscale.jobs.generation._device import device_of
 from nextscale.jobs.generation.generator import Generator, sample_seeds
 from nextscale.jobs.generation.output_files import png_bytes
@@ -113,10 +113,11 @@ def run(spec: JobSpec[EvaluateSettings], report: Reporter) -> Manifest:
 
 
 def _captions(folders: Sequence[str]) -> list[str]:
-    """Different captions of the first curated images; a tar has them in the random order of their ids."""
-    tars = ((folder, tar) for folder in folders for tar in captioned_units(folder))
-    documents = islice((document for one in tars for document, _ in iter_unit(*one)), 32 * CAPTIONS)
-    return list(dict.fromkeys(map(caption_of, documents)))[:CAPTIONS]
+    """The most frequent captions of some drops, otherwise random ones: a source is often sorted by topic."""
+    spread = folders[:: math.ceil(len(folders) / CAPTIONS)]
+    tables = (read_table(storage.join(one, CATALOGUE), ["sample_id", "status", "text"]) for one in spread)
+    texts = kept_rows(pa.concat_tables(tables)).sort_by("sample_id")["text"].to_pylist()
+    return [text for text, _ in Counter(texts).most_common(CAPTIONS)]
 
 
 def _sample(

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import math
 import os
-import textwrap
 from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import replace
@@ -17,15 +16,13 @@ from PIL import Image
 
 from nextscale.infra._notices import Notice, warn
 from nextscale.infra.errors import UserError
-from nextscale.jobs.fingerprints._shipped import is_shipped_model
-from nextscale.jobs.generation import output_files
+from nextscale.jobs.generation import cautions, output_files
 from nextscale.jobs.generation._folder import OutputFolder
 from nextscale.jobs.generation._inputs import ImageInput, normalised, read_images, read_mask
 from nextscale.jobs.generation.generator import Ask, Generator, _Whole, refined_by, sample_seeds
 from nextscale.jobs.generation.options import Options, checked
 from nextscale.jobs.generation.output_files import IMAGE_MARK, Generation, Mode, Written, with_pictures
 from nextscale.jobs.generation.task import Task
-from nextscale.jobs.models.exported import unknown_words
 from nextscale.jobs.models.load import model_hash
 from nextscale.jobs.serve.settings import Trained
 from nextscale.jobs.tokenizer.settings import Level
@@ -132,7 +129,7 @@ class Model:
         """
         options, prompts, inputs = checked(options, mode == "text"), normalised(prompt), read_images(images)
         mask, count = _mask_of(mask, inputs), options.get("n") or 1
-        self._warn(prompts, options)
+        self._warn(prompts, inputs, mode, mask is not None, options)
         batches = len(prompts) * math.ceil(count / _BATCH)
         whole = _Whole(progress, batches) if (progress := options.get("progress")) else None
         written, seeds, made_by = [], dict[str, list[int]](), dict[str, Any]()
@@ -168,7 +165,7 @@ class Model:
         if not texts:
             raise UserError("no prompt given", "prompts", "Give at least one")
         mask, count, seed = _mask_of(mask, inputs), options.get("n") or 1, options.get("seed") or 0
-        self._warn(texts, options)
+        self._warn(texts, inputs, "picture", mask is not None, options)
 
         def task_of(text: str) -> Task:
             return self.prepare(
@@ -234,18 +231,20 @@ class Model:
     def _refined_by(self) -> dict[str, str]:
         return refined_by(self.trained.refiner)
 
-    def _warn(self, prompts: Sequence[str], options: Options) -> None:
-        """Name words that the model has never read, and an aspect ratio that it lacks."""
+    def _warn(
+        self,
+        prompts: Sequence[str],
+        images: Sequence[Image.Image],
+        mode: Mode,
+        inpaints: bool,
+        options: Options,
+    ) -> None:
+        """Say what the model does not know, and name an aspect ratio that it lacks."""
         said = " ".join([*prompts, options.get("negative_prompt") or ""]).replace(IMAGE_MARK, " ")
-        if found := unknown_words(said, self.trained.words):
-            is_scenes = self.trained.name in ("builtin", "scenes") and is_shipped_model(self.trained.name)
-            known = (
-                "It knows coloured shapes, in English"
-                if is_scenes
-                else "See its model card for what it knows"
-            )
-            named = textwrap.shorten(", ".join(repr(one[:30]) for one in found), 200, placeholder=" and more")
-            warn(Notice(f"the model was not trained on {named}. {known}"))
+        generator = replace(self._generator, schedules=self._level(options).schedules())
+        of_images = cautions.of_images(self.trained, generator, images, mode, inpaints)
+        for notice in (*of_images, *cautions.of_words(self.trained, said)):
+            warn(notice)
         if isinstance(aspect := options.get("aspect"), tuple):
             (width, height), size = aspect, nearest(self._level(options).schedules(), *aspect)
             if width * size.height != height * size.width:

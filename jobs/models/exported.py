@@ -87,6 +87,8 @@ class Exported(Section):
     """Of its diffusion decoder, if it has one."""
     credits: list[str] = Field(default=[], exclude_if=not_)
     """For its data, with those of the model that it started from."""
+    families: list[str] | None = Field(default=None, exclude_if=is_none)
+    """The families (task types) that it was trained on; null: unknown."""
 
     @model_validator(mode="after")
     def _check(self) -> Self:

@@ -103,7 +103,7 @@ async def chat(request: Request, body: Chat) -> Response:
     accepted, events = await _place(request, body, order)
     head = {"id": f"chatcmpl-{uuid.uuid4().hex}", "created": int(time.time()), "model": accepted.model}
     head |= {"system_fingerprint": accepted.made_by["model"], "seed": body.seed}
-    head |= {"adjustments": accepted.adjustments}
+    head |= {"adjustments": accepted.adjustments, "warnings": accepted.warnings}
     chunks = _chat_chunks(body, accepted, events)
     if body.stream:
         head["object"] = "chat.completion.chunk"
@@ -174,7 +174,7 @@ async def _draw(request: Request, body: Drawing, order: Order, kind: str) -> Res
     data = [{name: chunk[name] for name in (body.response_format, "revised_prompt")} for chunk in finished]
     usage = _image_usage(accepted, sum(chunk["usage"]["output_tokens"] for chunk in finished))
     names = ("size", "output_format", "background", "model", "seed", "unknown_words", "adjustments")
-    common = {name: finished[0][name] for name in names}
+    common = {name: finished[0][name] for name in (*names, "warnings", "reconstruction")}
     return JSONResponse({"created": int(time.time()), "data": data, "usage": usage, **common})
 
 
@@ -193,7 +193,9 @@ async def _image_chunks(
     """OpenAI's events for unfinished and finished pictures."""
     common: Json = {"background": "opaque", "quality": "auto", "output_format": body.output_format}
     common |= {"created_at": int(time.time()), "seed": body.seed, "unknown_words": accepted.unknown_words}
-    common |= {"model": accepted.model, "adjustments": accepted.adjustments}
+    common |= {"model": accepted.model, "adjustments": accepted.adjustments, "warnings": accepted.warnings}
+    garbled = accepted.reconstruction
+    common["reconstruction"] = garbled and base64.b64encode(await to_thread(png_bytes, garbled, {})).decode()
     file = body.output_format, _QUALITY if body.output_compression is None else body.output_compression
     thoughts: dict[int, str] = defaultdict(str)
     previews: dict[int, int] = defaultdict(int)

@@ -13,6 +13,7 @@ from PIL import Image
 
 from nextscale.infra._out_of_memory import OutOfMemoryError
 from nextscale.infra.errors import UserError
+from nextscale.jobs.generation import cautions
 from nextscale.jobs.generation._within_memory import within_memory
 from nextscale.jobs.generation.generator import sample_seeds
 from nextscale.jobs.generation.model import Model
@@ -138,10 +139,14 @@ class Engine:
         context, positions = requests[0].context, requests[0].capacity(config)
         read = sum(len(part.ids) for part in context if isinstance(part, TextPart))
         seen = sum(part.schedule.tokens for part in context if isinstance(part, ImagePart))
-        unknown = unknown_words(f"{words} {order.negative_prompt}", self.trained.words)
+        unknown = unknown_words(said := f"{words} {order.negative_prompt}", self.trained.words)
+        given, inpaints = images(turns[-1]), order.mask is not None
+        notices = list(cautions.of_images(self.trained, task.generator, given, order.mode, inpaints))
+        warnings = [*map(str, notices), *(cautions.other_models(said, unknown) if unknown else ())]
+        picture = next((one.picture for one in notices if isinstance(one, cautions.GarbledImage)), None)
         kind = task.sampling, replace(task.text_sampling, **order.text_sampling)
         made_by = task.made_by | {"prompt": prompt, "seed": order.seed}
-        order.tell(Accepted(self.trained.name, read, seen, unknown, made_by, notes))
+        order.tell(Accepted(self.trained.name, read, seen, unknown, made_by, notes, warnings, picture))
         return kind, [_Sample(order, task, number, one, positions) for number, one in enumerate(requests)]
 
     def _prepare(self, order: Order, turns: Sequence[Written]) -> Task:

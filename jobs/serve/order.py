@@ -31,6 +31,10 @@ class Accepted:
     """All that is needed to draw the same again."""
     adjustments: Sequence[str] = ()
     """A line for everything that is done otherwise than the order says."""
+    warnings: Sequence[str] = ()
+    """Why the result may be nonsense."""
+    reconstruction: Image.Image | None = None
+    """An input image that the tokenizer garbles, beside what the model sees of it."""
 
 
 @dataclass(frozen=True)

@@ -24,6 +24,8 @@ class Trained:
     """Those that it was trained on, if they are few."""
     refiner: Refiner | None = None
     """Its diffusion decoder, if it has one."""
+    families: list[str] | None = None
+    """The families (task types) that it was trained on, if they are known."""
 
 
 @dataclass(frozen=True)

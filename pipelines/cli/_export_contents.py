@@ -46,6 +46,7 @@ def settings_of(stored: StoredModel) -> Exported:
         sampling=earlier.sampling if earlier and sampling == Evaluation().sampling else sampling,
         refinement=with_commits(stored, refiner.refinement) if refiner else None,
         words=_words(recipe, stored.documents(), earlier),
+        families=recipe.families_up_to(stored.stage),
         credits=list(
             dict.fromkeys(credit for one in (earlier, recipe.card) if one for credit in one.credits)
         ),

@@ -19,7 +19,12 @@ if TYPE_CHECKING:
     from nextscale.pipelines.api._build import RunResult
 
 _FIXED = "fixed_prompts"
-_MAIN_METRICS = ("fid", "frechet_distance", "cosine", "copy")
+_MAIN_METRICS = {
+    "fid": "lower is nearer to the training images",
+    "frechet_distance": "lower is nearer to the training images",
+    "cosine": "higher matches the prompt better",
+    "copy": "the share that repeats a training image",
+}
 _SHOWN_SCORES = 3
 _LONGEST_PROMPT = 100
 _ANY_PROMPT = "describe an image here"
@@ -50,7 +55,7 @@ class Trained:
             else:
                 text = {_FIXED: _accuracy, "metrics": _metrics}.get(kind, lambda _: "")(figures)
             if text:
-                yield f"{kind}{'' if stage == self.stage else f' after {stage}'}: {text}"
+                yield from f"{kind}{'' if stage == self.stage else f' after {stage}'}: {text}".splitlines()
 
     def samples(self) -> str | None:
         """The URI of one grid of generated images."""
@@ -115,16 +120,21 @@ def _accuracy(figures: Mapping[str, Any]) -> str:
 
 
 def _metrics(figures: Mapping[str, Any]) -> str:
-    """Those of the held-out captions; a small data set may have none."""
-    from nextscale.jobs.evaluate._report import _ROWS, HELD_OUT, OWN, TRAINING
+    """Those of the held-out captions, a line each with its meaning; a small data set may have none."""
+    from nextscale.jobs.evaluate._report import _ROWS, CHANCE, HELD_OUT, OWN, REAL, TRAINING
+
+    def explained(score: str, value: float) -> str:
+        title, form = _ROWS[score]
+        others = {"real images": figures["scores"].get(REAL), "chance": figures["scores"].get(CHANCE)}
+        known = [f"{name} {one[score]:{form}}" for name, one in others.items() if one and score in one]
+        beside = f" ({', '.join(known)})" if known else ""
+        return f"  {title} {value:{form}}{beside}: {_MAIN_METRICS[score]}"
 
     sets = {HELD_OUT: "held-out captions", TRAINING: "training captions", OWN: "your prompts"}
     for name, prompts in sets.items():
         scores = figures["scores"].get(name) or {}
-        if shown := [
-            f"{_ROWS[one][0]} {scores[one]:{_ROWS[one][1]}}" for one in _MAIN_METRICS if one in scores
-        ]:
-            return f"{', '.join(shown)} (on {prompts})"
+        if shown := [explained(one, scores[one]) for one in _MAIN_METRICS if one in scores]:
+            return "\n".join([f"on {prompts}", *shown])
     return ""
 
 

@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import re
 import sys
+import tempfile
+import warnings
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, replace
 from enum import StrEnum
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 import nextscale
 from nextscale.infra._notices import Notice, warn
@@ -105,7 +107,7 @@ def generate(
     texts, out = read_prompts(prompts or [], prompt_file, needed=not images), _output(out, mode)
     is_folder = mode in _ONE_IMAGE and _is_folder(out)
     try:
-        with _options_as_flags():
+        with _options_as_flags(), _showing_garbled_images(None if mode is Mode.text else out):
             # Before the model, which may take minutes to load.
             call = _Call(texts, read_images(images or []), mask, mode, checked(options, mode is Mode.text))
             loaded = nextscale.load(model, home=home, stage=stage, step=step, device=device, dtype=dtype)
@@ -176,6 +178,27 @@ def _is_folder(out: Path) -> bool:
     if out.suffix.lower() == ".png":
         return False
     return out.is_dir() or not re.fullmatch(r"\.[a-zA-Z]{2,5}", out.suffix)
+
+
+@contextmanager
+def _showing_garbled_images(out: Path | None) -> Iterator[None]:
+    """Save the picture of a warning beside the output, or else in a temporary folder, and name it."""
+    show = warnings.showwarning
+
+    def with_picture(message: Warning | str, *more: Any) -> None:
+        if picture := getattr(message, "picture", None):
+            beside = out.absolute() if out else Path(tempfile.mkdtemp(), "image")
+            path = beside.with_name(f"{beside.stem}-reconstruction.png")
+            with suppress(OSError):  # the warning matters more than its picture
+                picture.save(path)
+                message = Notice(f"{message}. Your image and what the model sees of it: {path}")
+        show(message, *more)
+
+    warnings.showwarning = with_picture  # type: ignore[assignment]
+    try:
+        yield
+    finally:
+        warnings.showwarning = show
 
 
 @contextmanager

@@ -92,6 +92,7 @@ def _exported(name: str) -> Trained:
         text_tokenizer=found.text_tokenizer,
         sampling=found.sampling,
         words=found.words,
+        families=found.families,
         refiner=Refiner(f"{folder}/diffusion", found.refinement) if found.refinement else None,
     )
 
@@ -106,6 +107,7 @@ def of_stage(recipe: Recipe, stage: str, transformer: str, tokenizer: str) -> Tr
         levels=recipe.levels,
         text_tokenizer=recipe.model.text_tokenizer,
         sampling=recipe.evaluation.sampling,
+        families=recipe.families_up_to(stage),
     )
 
 

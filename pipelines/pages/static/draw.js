@@ -48,14 +48,26 @@ async function* events(response) {
   }
 }
 
+function png(base64, name) {
+  const bytes = Uint8Array.from(atob(base64), (character) => character.charCodeAt(0));
+  return new File([bytes], `${name}.png`, { type: "image/png" });
+}
+
+function warn(place, { warnings, reconstruction }) {
+  place.hidden = !warnings.length;
+  $("p", place).textContent = warnings.map((line) => `${line[0].toUpperCase()}${line.slice(1)}.`).join(" ");
+  $("figure", place).hidden = !reconstruction;
+  if (reconstruction) $("img", place).src = URL.createObjectURL(png(reconstruction, "reconstruction"));
+}
+
 function show(drawing, event, { prompt, model }) {
-  const bytes = Uint8Array.from(atob(event.b64_json), (character) => character.charCodeAt(0));
-  const file = new File([bytes], `${prompt.slice(0, 60)}-${event.seed}.png`, { type: "image/png" });
+  const file = png(event.b64_json, `${prompt.slice(0, 60)}-${event.seed}`);
   const scale = picture(file, `After scale ${$(".scales", drawing).children.length + 1}`);
   const unknown = event.unknown_words.length && `Words that are not in the model's training data: ${event.unknown_words.join(", ")}.`;
   const adjusted = event.adjustments.map((line) => `${line}.`);
   const about = [`${model}, seed ${event.seed}, ${event.size}.`, ...adjusted, unknown, event.revised_prompt];
   $(".scales", drawing).append(scale);
+  warn($(".warnings", drawing), event);
   $("h2", drawing).textContent = prompt;
   $(".about", drawing).textContent = about.filter(Boolean).join(" ");
   Object.assign($(".result", drawing), { src: scale.src, alt: prompt });

@@ -1,0 +1,103 @@
+"""What to tell a user before a model answers with nonsense: words, tasks and images that it does not know."""
+
+from __future__ import annotations
+
+import textwrap
+from collections.abc import Iterator, Sequence
+from functools import cache, partial
+
+from PIL import Image
+from torch import Tensor
+
+from nextscale.infra._notices import Notice
+from nextscale.jobs.fingerprints._shipped import find_shipped, is_shipped_model, shipped_models
+from nextscale.jobs.generation._frame import Frame
+from nextscale.jobs.generation._within_memory import within_memory
+from nextscale.jobs.generation.generator import Generator
+from nextscale.jobs.generation.output_files import Mode
+from nextscale.jobs.media.tensors import to_images, to_tensor
+from nextscale.jobs.models.exported import read_exported, unknown_words, words_in
+from nextscale.jobs.serve.settings import Trained
+from nextscale.jobs.tokenizer.garbling import FOR_PHOTOS, is_garbled
+from nextscale.model.scales import ScaleSchedule, nearest
+from nextscale.model.tokenizer import ImageTokenizer
+
+_EDITING = {"edit", "subject", "in_context", "video"}
+"""The families that teach a model to generate an image after reading one."""
+
+
+class GarbledImage(Notice):
+    """The tokenizer cannot reconstruct an input image."""
+
+    def __init__(self, message: str, picture: Image.Image | None = None) -> None:
+        super().__init__(message)
+        self.picture = picture
+        """The image beside what the model sees of it."""
+
+
+def of_words(trained: Trained, prompt: str) -> Iterator[Notice]:
+    """Name the words that the model has never read, and a shipped model that has."""
+    if unknown := unknown_words(prompt, trained.words):
+        is_scenes = trained.name in ("builtin", "scenes") and is_shipped_model(trained.name)
+        known = (
+            "It knows coloured shapes, in English" if is_scenes else "See its model card for what it knows"
+        )
+        named = textwrap.shorten(", ".join(repr(one[:30]) for one in unknown), 200, placeholder=" and more")
+        yield Notice(
+            ". ".join([f"the model was not trained on {named}", known, *other_models(prompt, unknown)])
+        )
+
+
+def other_models(prompt: str, unknown: Sequence[str]) -> list[str]:
+    """A sentence that names the shipped models that know most of a prompt, of which one lacks `unknown`."""
+    lacking = {
+        name: unknown_words(prompt, _words_of(name)) for name in shipped_models() if find_shipped(name)
+    }
+    fewest = min(map(len, lacking.values()))
+    # Every model knows words such as "a" and "of", which say nothing about a prompt's subject.
+    if 2 * fewest > len(unknown) or 2 * fewest >= len(words_in([prompt])):
+        return []
+    names = " or ".join(name for name, words in lacking.items() if len(words) == fewest)
+    return [f"Try the shipped model {names}, which knows {'more of ' * bool(fewest)}these words"]
+
+
+def of_images(
+    trained: Trained, generator: Generator, images: Sequence[Image.Image], mode: Mode, inpaints: bool
+) -> Iterator[Notice]:
+    """Say if the model was not trained to answer images, and show the first that its tokenizer garbles."""
+    if not images:
+        return
+    families = set(trained.families or ())
+    if families and mode == "text" and "understanding" not in families:
+        yield Notice(f"the model was not trained to describe images. For photographs, try {FOR_PHOTOS}")
+    if families and mode != "text" and not inpaints and not families & _EDITING:
+        yield Notice(
+            "the model was not trained to edit, and will ignore the image. With a mask, it can inpaint"
+        )
+    if generator.tokenizer.config.autoencoder:  # it knows all kinds of image, and a CPU takes seconds for one
+        return
+    for image in images:
+        schedule = nearest(generator.schedules, *image.size)
+        original_1CHW = to_tensor([Frame(image, schedule).padded()]).to(generator.tokenizer.code_use.device)
+        work = partial(_reconstruct, generator.tokenizer, original_1CHW, schedule)
+        decoded_1CHW = within_memory(work, "encode an image", original_1CHW.device)
+        if is_garbled(original_1CHW, decoded_1CHW):
+            both = Image.new("RGB", (2 * schedule.width, schedule.height))
+            for place, one_1CHW in enumerate((original_1CHW, decoded_1CHW)):
+                both.paste(to_images(one_1CHW)[0], (place * schedule.width, 0))
+            what = (
+                "the model's tokenizer cannot reconstruct the input image, so the result will not resemble it"
+            )
+            yield GarbledImage(
+                f"{what}. The shipped model {FOR_PHOTOS} can describe and inpaint photographs", both
+            )
+            return
+
+
+def _reconstruct(tokenizer: ImageTokenizer, image_1CHW: Tensor, schedule: ScaleSchedule) -> Tensor:
+    return tokenizer.decode(tokenizer.encode(image_1CHW, schedule), schedule)
+
+
+@cache
+def _words_of(shipped: str) -> frozenset[str]:
+    return frozenset(read_exported(str(shipped_models()[shipped])).words or ())
