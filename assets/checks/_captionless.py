@@ -17,7 +17,7 @@ def require_captions(recipe: Recipe, home: str) -> None:
         UserError: there are images, but no caption, and no model writes any.
     """
     model = recipe.vlm
-    if recipe.curation.t2i.captioner:
+    if recipe.curation.t2i.captioner or recipe.curation.t2i.captions.fallback:
         return
     if isinstance(model, Asked) and (model.fill_captions or recipe.curation.t2i.captions.by == "vlm"):
         return

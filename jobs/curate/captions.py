@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import unicodedata
+from pathlib import PurePosixPath
 
 from nextscale.jobs.curate.pictures.settings import Captions
 from nextscale.jobs.media.words import letters
@@ -29,6 +30,12 @@ def judge_caption(caption: str | None, problem: str | None, settings: Captions) 
     if len(text) > settings.max_characters:
         return None, "caption_long", f"{len(text)} characters, the limit is {settings.max_characters}"
     return text, None, None
+
+
+def fallback_caption(source: str, settings: Captions) -> Verdict:
+    """`judge_caption` of what a record with this name gets if it has no caption."""
+    folder = PurePosixPath(source.partition("#")[0]).parent.name.replace("_", " ")
+    return judge_caption((settings.fallback or "").replace("{folder}", folder), None, settings)
 
 
 def normalise(text: str) -> str:

@@ -23,6 +23,8 @@ _SETTINGS = "generate.json"
 _WHERE = "model.pretrained"
 _LAYOUT = {"input_features": "residual", "context_mode": "native", "read_again": False}
 """Keys of the section `model` and of a transformer's configuration, with the latter's defaults."""
+_SHAPES = frozenset(("circle", "square"))
+"""Words by which a model knows prompts about generated scenes."""
 _TEXT_ROOM = 1024
 """Tokens for texts in a pack, beside two images."""
 
@@ -103,8 +105,7 @@ def _read(name: str, folder: Path, values: Values) -> Values:
         },
         "evaluation": {"sampling": export["sampling"]},
     }
-    # An export lists its words only if it was trained on nothing but generated scenes.
-    if values.get("replay") is not None and export.get("words"):
+    if values.get("replay") is not None and _SHAPES.issubset(export.get("words") or ()):
         offered["replay"] = {"prompts": "scenes"}
     return offered
 

@@ -1,4 +1,4 @@
-"""For the recipe `folder`: make its samples before all that they do not need, and say when they will come."""
+"""For the fitted recipes: make samples before all that they do not need, and say when they will come."""
 
 from __future__ import annotations
 
@@ -11,15 +11,16 @@ from nextscale.assets.planner.plan import StageResult
 from nextscale.infra.errors import UserError
 from nextscale.infra.manifest import Output
 from nextscale.pipelines.api._commands import command, shortened
-from nextscale.pipelines.workspace._fit import FOLDER
+from nextscale.pipelines.workspace._fit import FITTED
 from nextscale.pipelines.workspace._fit_choice import cores
+from nextscale.pipelines.workspace._fit_photos import PHOTOS, what_it_can_learn
 from nextscale.pipelines.workspace.home import Workspace
 
 
 def first_samples(workspace: Workspace, chosen: Sequence[JobAsset], left: Collection[str]) -> str | None:
-    """The key of the first asset with samples, if a run has to make it and the recipe is `folder`."""
+    """The key of the first asset with samples, if a run has to make it and the recipe is a fitted one."""
     key = next((asset.key for asset in chosen if asset.key.endswith("/fixed_prompts")), None)
-    return key if workspace.recipe.name == FOLDER and key in left else None
+    return key if workspace.recipe.name in FITTED and key in left else None
 
 
 def in_turn(chosen: list[JobAsset], key: str) -> list[str]:
@@ -43,6 +44,8 @@ def print_forecast(workspace: Workspace, chosen: list[JobAsset], left: Collectio
     from nextscale.jobs.fingerprints._pins import pinned
     from nextscale.pipelines.workspace._work import recipe_work
 
+    if workspace.recipe.name == PHOTOS and (line := what_it_can_learn(workspace.recipe)):
+        print(line, file=sys.stderr, flush=True)
     if workspace.recipe.launcher != "in_process":  # the cluster's size is not known here
         return
     rates = Rates.model_validate_json(RATES.read_text())

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any
 from nextscale.infra import storage
 from nextscale.infra.errors import UserError
 from nextscale.infra.settings import resolve_home
-from nextscale.pipelines.workspace._fit import FOLDER, fitted
+from nextscale.pipelines.workspace._fit import FITTED, fitted
 from nextscale.pipelines.workspace.home import Workspace, draft, shipped_recipes, was_begun
 
 if TYPE_CHECKING:
@@ -37,7 +37,7 @@ class Project:
         recipe: a YAML file, or the name of a shipped recipe. Default: the one that the home ran last.
         home: a folder or `s3://bucket/prefix`. Default: `$NEXTSCALE_HOME`, else `./.nextscale`.
         overrides: settings by their dotted keys, `{"stages.sft.steps": 20}`; or a list as for `--set`.
-        fit: for the recipe `folder`, as `--fit`: a size in pixels, `auto` or `off`.
+        fit: for the recipes `folder` and `photos`, as `--fit`: a size in pixels, `auto` or `off`.
     """
 
     def __init__(
@@ -54,7 +54,7 @@ class Project:
         self._found = self._named and _anchored(self._named)
         self._overrides = _as_lines(overrides or ())
         self._fit = None if fit is None else str(fit)
-        if self._recipe not in (None, FOLDER):  # whose overrides may depend on a fit, which takes time
+        if self._recipe not in (None, *FITTED):  # whose overrides may depend on a fit, which takes time
             draft(self.home, self._recipe, self._overrides)
 
     def __repr__(self) -> str:

@@ -40,8 +40,9 @@ FitOption = Annotated[
     str | None,
     typer.Option(
         "--fit",
-        help="For the recipe `folder`: train at `32`, `64`, `128` or `256` pixels, choose again (`auto`), or "
-        "run it as it is written (`off`). Default: the home's earlier choice; in a new home, `auto`.",
+        help="For the recipes `folder` and `photos`: train at `32`, `64`, `128` or `256` pixels, choose "
+        "again (`auto`), or run it as it is written (`off`). Default: the home's earlier choice; in a new "
+        "home, `auto`.",
         metavar="SIZE",
     ),
 ]

@@ -8,6 +8,8 @@
 # Subfolders are included. Common formats work: JPEG, PNG, WebP, TIFF, BMP. Transparent areas become white,
 # EXIF rotation is applied, and the original bytes are kept. demo.yaml explains each section.
 #
+# For photographs, photos.yaml gives far better images.
+#
 # As written, this is the paper's pipeline at 256 pixels, which is slow on a CPU. In a new home, `--recipe folder`
 # fits it to the images and the machine, on a CPU to 64 pixels and minutes: see docs/folder.md. It runs as written
 # with `--fit off`, from a copy of this file, and if you set `levels` or the tokenizer's preset, as below.

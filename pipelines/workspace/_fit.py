@@ -1,4 +1,4 @@
-"""Fit the shipped recipe `folder` to a home's images and machine, once.
+"""Fit the shipped recipes `folder` and `photos` to a home's images and machine, once.
 
 The file stays what every release has run. A fit is a list of overrides that go before the user's own. It is
 stored in the home, so neither new images, another machine nor a later release change it; a home that began
@@ -19,10 +19,12 @@ from nextscale.infra.errors import UserError
 from nextscale.infra.settings import resolve_home
 from nextscale.infra.yaml_model import _split, _value
 from nextscale.jobs.recipe import Recipe, read_recipe
-from nextscale.pipelines.workspace._fit_choice import LEVEL, YIELDS_TO, choose
+from nextscale.pipelines.workspace import _fit_photos
+from nextscale.pipelines.workspace._fit_choice import LEVEL, YIELDS_TO, choose, unfitted
 from nextscale.pipelines.workspace.home import SHIPPED, Workspace, _find_stored, _shipped, draft
 
 FOLDER = "folder"
+FITTED = (FOLDER, _fit_photos.PHOTOS)
 
 
 def fitted(
@@ -32,7 +34,7 @@ def fitted(
     asked: str | None = None,
     downloads: bool = False,
 ) -> Workspace:
-    """`draft`, with the home's fit if the recipe is `folder`; in a new home, one is chosen.
+    """`draft`, with the home's fit if the recipe is one of `FITTED`; in a new home, one is chosen.
 
     Args:
         asked: the value of `--fit`, which replaces the home's.
@@ -43,32 +45,42 @@ def fitted(
     """
     place, own = resolve_home(home), list(overrides or ())
     stored = _find_stored(place)
-    resumed = stored.recipe if recipe is None and stored and stored.recipe.name == FOLDER else None
-    if recipe != FOLDER and resumed is None:
+    resumed = stored.recipe if recipe is None and stored and stored.recipe.name in FITTED else None
+    name = resumed.name if resumed else str(recipe)
+    if name not in FITTED:
         if asked:
-            raise UserError("only the recipe `folder` can be fitted", "--fit", "Add --recipe folder")
+            raise UserError(
+                "only the recipes `folder` and `photos` can be fitted", "--fit", "Add --recipe folder"
+            )
         return draft(home, recipe, own)
-    fit, yielded = find_fit(place), _yielded([*(_own_models(resumed) if resumed and asked else ()), *own])
+    fit = find_fit(place, name)
+    yielded = _yielded([*(_own_models(resumed) if resumed and asked else ()), *own])
     if LEVEL in yielded and asked not in (None, "off"):
         raise UserError(f"cannot be combined with {yielded[LEVEL]}", "--fit", "Leave one of them out")
 
     before: list[str] = []
     if fit and resumed:  # whose values hold the fit already
-        written = read_recipe(str(_shipped(FOLDER, stored)))
+        written = read_recipe(str(_shipped(name, stored)))
         before = _undone(fit.settings_of(fit.parts if asked else yielded), resumed, written)
-    is_new = fit is None and LEVEL not in yielded and not began_unfitted(place, FOLDER)
+    is_new = fit is None and LEVEL not in yielded and not began_unfitted(place, name)
     if asked or is_new:
-        fit = choose(draft(home, recipe, [*before, *own]).recipe, asked or "auto", downloads)
+        fit = _choose(name, draft(home, recipe, [*before, *own]).recipe, asked or "auto", downloads)
     if fit and (asked or not resumed):
         before += _as_overrides(fit.settings_of(part for part in fit.parts if part not in yielded))
     # The stored recipe may have left its fit long ago, so a run that only resumes it says nothing.
-    note = _note(fit, yielded) if asked or before or not resumed else ""
-    return replace(draft(home, recipe, [*before, *own]), fit=fit, fit_note=note)
+    note = _note(name, fit, yielded) if asked or before or not resumed else ""
+    return replace(draft(home, recipe, [*before, *own]), fit=fit, fit_note=note, fitted_recipe=name)
+
+
+def _choose(name: str, recipe: Recipe, asked: str, downloads: bool) -> Fit:
+    if fit := unfitted(recipe, asked):
+        return fit
+    return choose(recipe, asked, downloads) if name == FOLDER else _fit_photos.choose(recipe, asked)
 
 
 def _own_models(stored: Recipe) -> list[str]:
     """Overrides for the models that a home was given earlier, which a new fit must yield to as well."""
-    written = read_recipe(str(SHIPPED / f"{FOLDER}.yaml"))
+    written = read_recipe(str(SHIPPED / f"{stored.name}.yaml"))
     keys = [f"{section}.{key}" for section in ("model", "tokenizer") for key in ("preset", "pretrained")]
     return _as_overrides({key: _at(stored, key) for key in keys if _at(stored, key) != _at(written, key)})
 
@@ -114,7 +126,7 @@ def _as_overrides(settings: Mapping[str, Any]) -> list[str]:
     return [f"{key}={json.dumps(value)}" for key, value in settings.items()]
 
 
-def _note(fit: Fit | None, yielded: Mapping[str, str]) -> str:
+def _note(name: str, fit: Fit | None, yielded: Mapping[str, str]) -> str:
     if LEVEL in yielded:
         return f"fit: off, since you set {yielded[LEVEL]}: the recipe runs as it is written"
     if fit is None:
@@ -122,4 +134,7 @@ def _note(fit: Fit | None, yielded: Mapping[str, str]) -> str:
             "fit: off, as when this home was created. With --fit auto, it trains a smaller model in minutes"
         )
     size = f"{fit.pixels} pixels" if fit.pixels else "off"
-    return f"fit: {size}; {fit.reason}. To change it: --fit 32, 64, 128, 256, auto or off"
+    note = (
+        f"fit: {size}; {fit.reason}. To change it: --fit {'32, 64, ' * (name == FOLDER)}128, 256, auto or off"
+    )
+    return note + "\nfor photographs, --recipe photos gives far better images" * (name == FOLDER)

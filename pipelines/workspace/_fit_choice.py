@@ -54,13 +54,8 @@ _MOST_THREADS = 4
 _ENCODER = "facebook/dinov2-small"
 
 
-def choose(recipe: Recipe, asked: str, downloads: bool) -> Fit:
-    """The fit for a value of `--fit`.
-
-    Args:
-        recipe: names the images and the device.
-        asked: `auto`, `off` or a size.
-        downloads: whether the published encoder may be downloaded to see if it can be had.
+def unfitted(recipe: Recipe, asked: str) -> Fit | None:
+    """The fit that changes nothing, if a value of `--fit` means that.
 
     Raises:
         UserError: there is no such value.
@@ -71,12 +66,23 @@ def choose(recipe: Recipe, asked: str, downloads: bool) -> Fit:
         return Fit(pixels=None, reason="you asked for the recipe as it is written")
     if asked == "auto" and recipe.launcher != "in_process":
         return Fit(pixels=None, reason="the machines of a cluster are not known here")
-    pixels, reason = _size(recipe) if asked == "auto" else (int(asked), "you asked for it")
+    return None
+
+
+def choose(recipe: Recipe, asked: str, downloads: bool) -> Fit:
+    """The fit for a value of `--fit` that is not `unfitted`.
+
+    Args:
+        recipe: names the images and the device.
+        asked: `auto` or a size.
+        downloads: whether the published encoder may be downloaded to see if it can be had.
+    """
+    pixels, reason = _size(recipe, SIZES, _ON_A_CPU) if asked == "auto" else (int(asked), "you asked for it")
     parts = {
         LEVEL: _level(pixels, pixels == SIZES[-1] and _count(recipe) >= _IMAGES_FOR_ASPECT_RATIOS),
         "decoder": {"tokenizer.decoder": None},
         "transformer": _transformer(pixels),
-        "workers": _one_worker() if pixels <= _ON_A_CPU else {},
+        "workers": _one_worker("pretrain_256") if pixels <= _ON_A_CPU else {},
         # Distances between generated and real images need a few dozen that were not trained on.
         "held_out": dict.fromkeys(_HELD_OUT, 0.12),
     }
@@ -88,11 +94,11 @@ def choose(recipe: Recipe, asked: str, downloads: bool) -> Fit:
     return Fit(pixels=pixels, reason=reason, parts=parts)
 
 
-def _size(recipe: Recipe) -> tuple[int, str]:
+def _size(recipe: Recipe, known: Sequence[int], on_a_cpu: int) -> tuple[int, str]:
     """The largest size that the machine can bear and for which few images are too small, and why."""
-    has_gpu = recipe.device == "cuda" or (recipe.device == "auto" and _has_gpu())
-    machine = "there is a GPU" if has_gpu else f"a CPU can train in minutes only up to {_ON_A_CPU} pixels"
-    sizes = [size for size in SIZES if has_gpu or size <= _ON_A_CPU]
+    has_gpu = uses_gpu(recipe)
+    machine = "there is a GPU" if has_gpu else f"a CPU is fast enough only up to {on_a_cpu} pixels"
+    sizes = [size for size in known if has_gpu or size <= on_a_cpu]
     if not (sides := _sides(recipe)):
         return sizes[-1], f"{machine}, and the sizes of the images are not known yet"
     lost = {size: sum(side < _least_side(size) for side in sides) for size in sizes}
@@ -100,6 +106,11 @@ def _size(recipe: Recipe) -> tuple[int, str]:
     images = f"{lost[size]} of {len(sides)} sampled images are too small for this size"
     larger = f" ({lost[2 * size]} for {2 * size})" if 2 * size in lost else ""
     return size, f"{machine}, and {images}{larger}"
+
+
+def uses_gpu(recipe: Recipe) -> bool:
+    """Whether its trainings will run on a GPU of this machine."""
+    return recipe.device == "cuda" or (recipe.device == "auto" and _has_gpu())
 
 
 def _has_gpu() -> bool:
@@ -200,10 +211,10 @@ def _transformer(pixels: int) -> dict[str, Any]:
     }
 
 
-def _one_worker() -> dict[str, Any]:
+def _one_worker(stage: str) -> dict[str, Any]:
     """Steps of a few small images are too short to share between processes."""
     settings = {"workers": 1, "packs_per_step": 1, "threads": _threads()}
-    return {f"stages.pretrain_256.{key}": value for key, value in settings.items()}
+    return {f"stages.{stage}.{key}": value for key, value in settings.items()}
 
 
 def _threads() -> int:

@@ -69,6 +69,8 @@ class Workspace:
     """What was chosen for the recipe `folder`; it is stored with the recipe."""
     fit_note: str = ""
     """For that recipe: a line that says whether it is fitted, and why."""
+    fitted_recipe: str = "folder"
+    """The shipped recipe that the fit is of; an override may give the recipe another name."""
 
     def stored(self, areas: Sequence[str] | None = None) -> list[Stored]:
         """Every output in the home, or in some of its folders, whatever its recipe; inputs first."""
@@ -191,11 +193,11 @@ class Workspace:
         self._trust_what_was_added()
         # A first fit goes before the recipe, or a kill would leave a home that began without one. A later fit
         # goes after it: until then, the old one must say what to undo.
-        if self.fit and find_fit(self.home) is None:
-            store_fit(self.home, self.fit)
+        if self.fit and find_fit(self.home, self.fitted_recipe) is None:
+            store_fit(self.home, self.fit, self.fitted_recipe)
         self._store_recipe()
         if self.fit:
-            store_fit(self.home, self.fit)
+            store_fit(self.home, self.fit, self.fitted_recipe)
 
     def _trust_what_was_added(self) -> None:
         """Plug-ins are the user's own, unless they came with the home: no override vouches for those."""

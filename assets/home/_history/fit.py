@@ -1,4 +1,4 @@
-"""The settings that were chosen for a home's images and machine, as `recipes/fit.json`."""
+"""The settings that were chosen for a home's images and machine, as `recipes/fit*.json`."""
 
 from __future__ import annotations
 
@@ -13,7 +13,6 @@ from nextscale.infra.errors import UserError
 from nextscale.infra.formats import require_json_format
 
 FORMAT = 1
-_FILE = "recipes/fit.json"
 
 
 class Fit(BaseModel):
@@ -31,13 +30,13 @@ class Fit(BaseModel):
         return {key: value for part in parts for key, value in self.parts.get(part, {}).items()}
 
 
-def find_fit(home: str) -> Fit | None:
-    """The fit of a home, if it has one.
+def find_fit(home: str, recipe: str = "folder") -> Fit | None:
+    """A home's fit of a shipped recipe, if it has one.
 
     Raises:
         UserError: the file is damaged, or a newer release wrote it.
     """
-    uri = storage.join(home, _FILE)
+    uri = _uri(home, recipe)
     if (data := storage.find_bytes(uri)) is None:
         return None
     try:
@@ -46,9 +45,9 @@ def find_fit(home: str) -> Fit | None:
         raise UserError("the file is damaged", uri, "Remove it, and run once with --fit auto") from error
 
 
-def store_fit(home: str, fit: Fit) -> None:
+def store_fit(home: str, fit: Fit, recipe: str = "folder") -> None:
     """Make a fit the home's own."""
-    uri, data = storage.join(home, _FILE), fit.model_dump_json(indent=1).encode()
+    uri, data = _uri(home, recipe), fit.model_dump_json(indent=1).encode()
     if storage.find_bytes(uri) != data:
         storage.publish_bytes(uri, data)
 
@@ -57,4 +56,8 @@ def began_unfitted(home: str, name: str) -> bool:
     """Whether a home without a fit has run the shipped recipe of this name, perhaps before another one."""
     # Before 0.2.0, a home kept only its last recipe. Tokens at the level of `folder` show an earlier one.
     tokens = storage.list_folders(storage.join(home, "tokens/t2i"))
-    return name in recipe_names(home) or any(partition.endswith("--256") for partition in tokens)
+    return name in recipe_names(home) or (name == "folder" and any(one.endswith("--256") for one in tokens))
+
+
+def _uri(home: str, recipe: str) -> str:
+    return storage.join(home, "recipes/fit.json" if recipe == "folder" else f"recipes/fit-{recipe}.json")

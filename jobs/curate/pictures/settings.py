@@ -6,7 +6,7 @@ from typing import Annotated, Final, Literal, Self
 
 from pydantic import Field, model_validator
 
-from nextscale.infra.section import Section, Weights
+from nextscale.infra.section import Section, Weights, is_none
 from nextscale.jobs.sources.settings import Source
 
 AUTO: Final = "auto"
@@ -160,6 +160,9 @@ class Captions(Section):
     three."""
     max_characters: int = Field(default=2000, ge=1)
     """Maximum caption length in characters."""
+    fallback: str | None = Field(default=None, min_length=1, exclude_if=is_none)
+    """The caption of images that have none and get none from a model, such as `a photo of Rex`. `{folder}`
+    stands for the name of an image's subfolder. Null: they are rejected."""
 
 
 class ScoreSettings(Section):

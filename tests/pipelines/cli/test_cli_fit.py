@@ -86,7 +86,7 @@ def test_files_that_are_no_images_do_not_count(home, images, tmp_path):
     (tmp_path / "images/1.png").write_bytes(b"")
     (tmp_path / "images/2.png").write_bytes(b"\x89PNG cut off")
     assert (
-        "64 pixels; a CPU can train in minutes only up to 64 pixels, and 0 of 1 "
+        "64 pixels; a CPU is fast enough only up to 64 pixels, and 0 of 1 "
         in fitted(home, "folder", [source]).fit_note
     )
 

@@ -1,0 +1,178 @@
+"""The recipe `photos`, with a small autoencoder on a stand-in hub."""
+
+import json
+
+import numpy as np
+import pyarrow.parquet as pq
+import pytest
+import torch
+from PIL import Image
+from tests.autoencoders import save_autoencoder
+
+import nextscale
+from nextscale.infra._notices import Notice
+from nextscale.jobs.formats.schemas import read_format
+from nextscale.pipelines.workspace._fit import fitted
+from nextscale.pipelines.workspace.home import Workspace
+
+SMALL = [
+    "sources.t2i.uri=photos",
+    "levels.photo.schedule=[1, 2, 4]",
+    "tokenizer.autoencoder=we/vae",
+    "tokenizer.sizes.codebook_size=32",
+    "tokens={views: {count: 4, crop: 0.8}, min_psnr: 0, self_correction: {top_k: 4}}",
+    "model.sizes={hidden: 16, layers: 1, heads: 1, kv_heads: 1, intermediate: 16}",
+    "stages.pretrain.steps=2",
+    "stages.pretrain.packing.max_tokens=512",
+    "stages.pretrain.packing.held_out=0.25",
+    "metrics=null",
+]
+
+
+def sets(*more):
+    return [part for setting in (*SMALL, *more) for part in ("--set", setting)]
+
+
+@pytest.fixture
+def photos(tmp_path):
+    rng = np.random.default_rng(0)
+    for number in range(16):
+        path = tmp_path / "photos" / ("red_roses" if number % 2 else "") / f"{number}.png"
+        path.parent.mkdir(parents=True, exist_ok=True)
+        Image.fromarray(rng.integers(256, size=(16, 20, 3), dtype=np.uint8)).resize((80, 64)).save(path)
+    (tmp_path / "photos/0.txt").write_text("its own caption")
+    return tmp_path / "photos"
+
+
+@pytest.fixture
+def commit(hub, tmp_path):
+    save_autoencoder(tmp_path / "vae")
+    return hub.push("we/vae", tmp_path / "vae")
+
+
+def test_from_a_folder_without_captions_to_an_export(in_process, photos, commit, tmp_path):
+    done = in_process("run", "--recipe", "photos", *sets())
+    assert done.returncode == 0, done.stderr
+    start = done.stderr.partition("started")[0]
+    assert "data: about 16 images; the model will memorise them" in start
+    assert "estimate: first samples in about" in start
+    (scores,) = (tmp_path / "home/evals/pretrain").rglob("scores.parquet")
+    assert set(pq.read_table(scores)["prompt"].to_pylist()) == {"red roses photo", "photo", "its own caption"}
+
+    # A record is one document, whose views are all trained on, held out or forgotten.
+    project = nextscale.Project()
+    packs, held_out = project.packs("pretrain"), project.packs("pretrain", held_out=True)
+    trained, unseen = (
+        {d.sample_id: d for pack in some for d in pack.documents} for some in (packs, held_out)
+    )
+    assert {one.views for one in (trained | unseen).values()} == {4}
+    assert sum(one.family == "t2i" for one in (trained | unseen).values()) == len(trained | unseen) / 2 == 16
+    assert unseen
+    assert not trained.keys() & unseen.keys()
+    assert {
+        read_format(pq.read_schema(file)) for file in (tmp_path / "home/packs").rglob("packs-*.parquet")
+    } == {5}
+    seen = []
+    for packs.epoch in range(5):
+        seen.append(tuple(packs[0].batch.targets_T.tolist()))
+    assert len(set(seen)) == 4
+    assert seen[4] == seen[0]
+    gone = next(id_ for id_, one in trained.items() if one.family == "t2i")
+    assert "packs/pretrain" in in_process("trace", f"{gone:016x}").stdout
+
+    assert in_process("export", "-o", "mine").returncode == 0
+    assert (
+        json.loads((tmp_path / "mine/joint/config.json").read_text())["autoencoder_weights"]
+        == f"we/vae@{commit}"
+    )
+    assert (tmp_path / "mine/joint/model.safetensors").stat().st_size < 1000
+    assert f"we/vae@{commit}" in (tmp_path / "mine/README.md").read_text()
+    model = nextscale.load(tmp_path / "mine")
+    (image,) = model.generate("photo", seed=0)
+    assert image.size == (32, 32)
+    with pytest.warns(Notice, match="not trained to edit"):
+        model.edit(image, "Make it blue.")
+
+    assert in_process("forget", f"{gone:016x}", "--yes").returncode == 0
+    assert in_process("run", "--select", "packs/pretrain").returncode == 0
+    left = {one.sample_id for pack in nextscale.Project().packs("pretrain") for one in pack.documents}
+    assert gone not in left
+    assert len(left) == len(trained) - 2  # with the document that describes it
+
+
+@pytest.mark.parametrize(
+    ("setting", "message"),
+    [
+        ("tokenizer.autoencoder=we/bert", "tokenizer.autoencoder: it is no model of diffusers"),
+        ("tokenizer.autoencoder=we/unet", "it is a UNet2DModel"),
+        ("tokenizer.autoencoder=we/pipeline", "that of a pipeline is in NAME/vae"),
+        ("tokenizer.autoencoder=we/pickled", "has no diffusion_pytorch_model.safetensors"),
+        ("tokenizer.autoencoder=we/cut", "not readable as safetensors"),
+        ("tokenizer.autoencoder=we/nothing", "neither a path nor a model"),
+        ("levels.photo.cell=7", "levels.photo.cell: 7 pixels, but the tokenizer has a stride of 8"),
+        ("levels.photo.margin=3", "stride of 8 pixels does not divide"),
+        ("tokenizer.sizes.codebook_size=1024", "1,024 codes need at least 294 images, but there are 16"),
+        ("seed=0", "Hugging Face cannot be reached"),
+    ],
+)
+def test_bad_input_is_one_line_before_any_work(in_process, photos, commit, hub, tmp_path, setting, message):
+    files = hub.commits[commit]
+    hub.push("we/bert", {"config.json": b'{"model_type": "bert"}'})
+    hub.push("we/unet", {"config.json": b'{"_class_name": "UNet2DModel"}'})
+    hub.push("we/pipeline", {f"vae/{name}": data for name, data in files.items()})
+    hub.push("we/pickled", {"config.json": files["config.json"], "diffusion_pytorch_model.bin": b"pickle"})
+    hub.push("we/cut", {name: data[:2000] for name, data in files.items()})
+    if "reached" in message:
+        hub.shutdown()
+        hub.server_close()
+    done = in_process("run", "--recipe", "photos", *sets(setting))
+    assert done.returncode != 0
+    assert done.stderr.splitlines()[-1].startswith("error: ")
+    assert message in done.stderr.splitlines()[-1]
+    assert not (tmp_path / "home/curated").exists()
+
+
+@pytest.mark.parametrize(
+    ("has_gpu", "side", "pixels"), [(False, 400, 128), (True, 400, 256), (True, 100, 128)]
+)
+def test_the_size_follows_the_machine_and_the_photos(monkeypatch, tmp_path, has_gpu, side, pixels):
+    monkeypatch.setattr(torch.cuda, "is_available", lambda: has_gpu)
+    monkeypatch.setattr(Workspace, "remember_outputs", lambda self: None)
+    (tmp_path / "photos").mkdir()
+    Image.new("RGB", (side, side)).save(tmp_path / "photos/0.png")
+    home, source = str(tmp_path / "home"), [f"sources.t2i.uri={tmp_path / 'photos'}"]
+    workspace = fitted(home, "photos", source)
+    workspace.keep_recipe()
+    assert workspace.recipe.levels["photo"].pixels == pixels**2
+    assert workspace.recipe.tokens.device == ("cuda" if has_gpu else "cpu")
+    # The fit of `folder` is another one, and leaves this one alone.
+    other = fitted(home, "folder", source, "32")
+    other.keep_recipe()
+    assert "--recipe photos" in other.fit_note
+    monkeypatch.setattr(torch.cuda, "is_available", lambda: not has_gpu)
+    assert fitted(home, "photos", source).recipe == workspace.recipe
+    assert fitted(home, "photos", source, "256").recipe.levels["photo"].pixels == 256**2
+
+
+def test_generate_saves_what_the_model_sees_of_a_photo(in_process, photos, tmp_path):
+    done = in_process(
+        "generate", "Make it blue.", "-i", "photos/0.png", "-o", "blue.png", "--model", "scenes"
+    )
+    assert done.returncode == 0
+    (line,) = (line for line in done.stderr.splitlines() if "cannot reconstruct the input image" in line)
+    assert line.endswith(str(tmp_path / "blue-reconstruction.png"))
+    assert Image.open(tmp_path / "blue-reconstruction.png").size == (128, 64)
+
+
+def test_fine_tuning_says_before_it_trains_that_the_tokenizer_garbles_the_photos(in_process, photos):
+    settings = ["sources.t2i.uri=photos", "curation.t2i.captions.fallback=noise", "replay=null"]
+    settings += ["stages.finetune.steps=1", "stages.finetune.workers=1"]
+    arguments = [part for setting in settings for part in ("--set", setting)]
+    done = in_process(
+        "run", "--recipe", "finetune", *arguments, "--set", "metrics=null", "--set", "evaluation.stages=[]"
+    )
+    before, started, _ = done.stderr.partition("training/finetune: started")
+    assert started, done.stderr
+    assert "the tokenizer cannot reconstruct 8 of 8 images" in before
+    assert "reconstructions-demo.webp" in before
+    assert "model.pretrained=flowers" in before
