@@ -6,7 +6,7 @@
 The photos are from Flickr, under CC BY 2.0. A photo's kind is its folder. Whether it is a close-up, its
 colour and its setting are model-labelled, by SigLIP. That takes half an hour of one x86 core, and resumes.
 
-Shapes: N photos, D width of an embedding.
+Shapes: N photos, M some of them, D width of an embedding.
 """
 
 from __future__ import annotations
@@ -18,6 +18,7 @@ import re
 import shutil
 from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
+from typing import Any
 
 import torch
 from PIL import Image
@@ -65,7 +66,7 @@ FAR = (
 CLOSE_UPS = 250
 """Of each kind, so many photos that are most like `CLOSE` and least like `FAR` count as close-ups."""
 _ADDRESS = re.compile(r"(?: - )?(https://\S+/photos/([^/\s]+)\S*)(?: - )?")
-_CHUNK = 100
+_CHUNK, _NEIGHBOURS = 100, 30
 
 
 def read_credits(photos: Path) -> dict[str, dict[str, str]]:
@@ -110,20 +111,32 @@ def colours_of(encoder: PublishedEncoder, images_ND: Tensor, kind: str) -> list[
     return choose(encoder, images_ND, {one: f"a photo of a {one} {kind} flower" for one in COLOURS[kind]})
 
 
-def captions_of(encoder: PublishedEncoder, images_ND: Tensor, kind: str) -> list[str]:
-    """The captions of the photos of one kind."""
+def labels_of(encoder: PublishedEncoder, images_ND: Tensor, kind: str) -> list[dict[str, Any]]:
+    """The `text` and `typicality` of each photo of one kind.
+
+    A close-up's typicality is the share of those of its colour that lie in sparser regions than it does.
+    """
     close_N, far_N = (
         similarity(encoder, images_ND, (text.format(kind=kind) for text in texts)) for texts in (CLOSE, FAR)
     )
-    close_ups = set((close_N - far_N).argsort(descending=True)[:CLOSE_UPS].tolist())
-    settings = {name: f"a photo of a {kind} flower {text}" for name, text in SETTINGS.items()}
-    labels = zip(colours_of(encoder, images_ND, kind), choose(encoder, images_ND, settings), strict=True)
-    return [
-        f"{'an' if colour == 'orange' else 'a'} {colour} {kind} {setting}"
-        if number in close_ups
-        else f"a scene with {kind} flowers"
-        for number, (colour, setting) in enumerate(labels)
-    ]
+    close_ups = (close_N - far_N).argsort(descending=True)[:CLOSE_UPS].tolist()
+    density_N = (images_ND @ images_ND[close_ups].T).topk(_NEIGHBOURS).values.mean(dim=1)
+    colours = colours_of(encoder, images_ND, kind)
+    settings = choose(encoder, images_ND, {k: f"a photo of a {kind} flower {v}" for k, v in SETTINGS.items()})
+    labels = [{"text": f"a scene with {kind} flowers", "typicality": 0.0} for _ in colours]
+    for number in close_ups:
+        colour = colours[number]
+        others_M = density_N[[one for one in close_ups if colours[one] == colour]]
+        labels[number] = {
+            "text": f"{'an' if colour == 'orange' else 'a'} {colour} {kind} {settings[number]}",
+            "typicality": round(float((others_M < density_N[number]).float().mean()), 3),
+        }
+    return labels
+
+
+def typicality(rows: list[dict[str, Any]]) -> list[float]:
+    """The plug-in by which the recipe's curation reads that column."""
+    return [row["typicality"] for row in rows]
 
 
 def main(photos: Path, out: Path) -> None:
@@ -135,13 +148,13 @@ def main(photos: Path, out: Path) -> None:
     rows: dict[str, list[str]] = {"train": [], "held-out": []}
     for folder, kind in KINDS.items():
         numbers = [number for number, file in enumerate(files) if file.parent.name == folder]
-        for number, caption in zip(numbers, captions_of(encoder, images_ND[numbers], kind), strict=True):
+        for number, labels in zip(numbers, labels_of(encoder, images_ND[numbers], kind), strict=True):
             name = f"{folder}/{files[number].name}"
             credit = credits[name]
             split = "train" if hashlib.sha256(credit["account"].encode()).digest()[0] % 10 else "held-out"
             (out / split / folder).mkdir(parents=True, exist_ok=True)
             shutil.copyfile(files[number], out / split / name)
-            row = {"file_name": name, "text": caption, "license": "cc-by-2.0", **credit}
+            row = {"file_name": name, **labels, "license": "cc-by-2.0", **credit}
             rows[split].append(json.dumps(row, ensure_ascii=False) + "\n")
     for split, lines in rows.items():
         (out / split / "metadata.jsonl").write_text("".join(lines), "utf-8")

@@ -21,6 +21,7 @@ from functools import cache, partial
 from pathlib import Path
 from typing import Any
 
+import flowers_data
 import torch
 from flowers_data import KINDS, SIGLIP, choose, colours_of
 from harness import kept, write_result
@@ -51,11 +52,10 @@ NO_FLOWERS = (
 FLOWERS = {kind: f"a photo of a {kind}" for kind in KINDS.values()}
 CHOICES = FLOWERS | {text: text for text in NO_FLOWERS}
 
-CLOSE_UPS = [
-    f"curation.t2i.topics.taxonomy={json.dumps({topic: [topic] for topic in ('scene', *FLOWERS)})}",
-    f"curation.t2i.balance={json.dumps({'target': dict.fromkeys(FLOWERS, 1), 'total': 1250})}",
-]
-"""The curation of `flowers`: a photo's topic is the first of these in its caption; scenes get no quota."""
+LEAST_TYPICAL = 0.55
+_SCORE = {"target": f"{flowers_data.__file__}:typicality", "of": "metadata", "min": LEAST_TYPICAL}
+CURATION = f"curation.t2i.scores.unusual={json.dumps(_SCORE)}"
+"""How the training photos of `flowers` are chosen."""
 
 
 @dataclass(frozen=True)
@@ -71,9 +71,10 @@ class Photo:
         return fit(decode(self.path.read_bytes()), side, side)
 
 
-def close_ups(folder: Path) -> list[Photo]:
+def close_ups(folder: Path, least_typical: float = 0) -> list[Photo]:
     """Those of a split in random order, one of each kind in turn."""
-    rows = map(json.loads, (folder / "metadata.jsonl").read_text("utf-8").splitlines())
+    lines = (folder / "metadata.jsonl").read_text("utf-8").splitlines()
+    rows = (row for row in map(json.loads, lines) if row["typicality"] >= least_typical)
     photos = [Photo(folder / r["file_name"], r["text"], KINDS[r["file_name"].split("/")[0]]) for r in rows]
     photos = [one for one in random.Random(0).sample(photos, len(photos)) if "scene" not in one.caption]
     seen = Counter[str]()
@@ -172,7 +173,7 @@ def generated(model: nextscale.Model, prompts: Sequence[str], work: Path) -> lis
 
 def judged(images: Sequence[Image.Image], photos: Sequence[Photo], data: Path) -> dict[str, Any]:
     """The scores of images that should show what the photos' captions say."""
-    kinds, training = [one.name for one in photos], close_ups(data / "train")
+    kinds, training = [one.name for one in photos], close_ups(data / "train", LEAST_TYPICAL)
     images_ND, features_ND, (trained_MD, thumbnails_MD) = (
         encoder().images(images),
         dinov2(images),
@@ -202,7 +203,7 @@ def judged(images: Sequence[Image.Image], photos: Sequence[Photo], data: Path) -
 
 @cache
 def _seen(data: Path) -> tuple[Tensor, Tensor]:
-    images = [one.load() for one in close_ups(data / "train")]
+    images = [one.load() for one in close_ups(data / "train", LEAST_TYPICAL)]
     return dinov2(images), _Thumbnails().images(images)
 
 
@@ -211,7 +212,7 @@ def measure_baselines(args: argparse.Namespace) -> dict[str, Any]:
     real, prompts = close_ups(args.data / "held-out")[:COMPARED], prompts_of(args.data)[:COMPARED]
     originals, decoded = reconstructed(nextscale.load(args.model), real, args.work / "autoencoder-flowers")
     project = nextscale.Project(
-        "folder", args.work / "folder", [f"sources.t2i.uri={args.data / 'train'}", *CLOSE_UPS]
+        "folder", args.work / "folder", [f"sources.t2i.uri={args.data / 'train'}", CURATION]
     )
     project.build("training/pretrain_256,tokenizer/decoder")
     samples = generated(

@@ -25,7 +25,7 @@ curation:
 # vlm: {kind: transformers, model: HuggingFaceTB/SmolVLM-256M-Instruct}
 
 levels:
-  photo: {schedule: [1, 2, 4, 8, 16], cell: 8}   # 341 tokens
+  photo: {schedule: [1, 2, 3, 4, 6, 8, 16], cell: 8}   # 386 tokens
 
 tokenizer:
   autoencoder: stabilityai/sd-vae-ft-mse   # MIT licence, 335 MB
@@ -49,7 +49,7 @@ stages:
   pretrain:
     level: photo
     mixture: {t2i: 0.87, understanding: 0.13}
-    steps: 5000
+    steps: 4000
     packs_per_step: 1
     workers: 1
     optimizer: muon
@@ -58,12 +58,12 @@ stages:
     final_learning_rate: 0.02
     scale_reweight: 0.5
     checkpoint_every: 250
-    packing: {max_tokens: 4352, fill: 1.0, held_out: 0.04, repeat_scarce: true, min_balance: 0}
+    packing: {max_tokens: 3264, fill: 1.0, held_out: 0.04, repeat_scarce: true, min_balance: 0}
 
 evaluation:
   stages: [pretrain]
   prompts: captions
   samples_per_prompt: 3
-  sampling: {guidance: 1.5, final_guidance: 3, temperature: 1, final_temperature: 0.5, text_temperature: 0.1}
+  sampling: {guidance: 1, final_guidance: 3, temperature: 1, final_temperature: 0.6, text_temperature: 0.1}
 
 metrics: {samples: 32, searched: 1000}
