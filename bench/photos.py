@@ -15,15 +15,15 @@ import json
 import random
 import time
 from collections import Counter
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import cache, partial
 from pathlib import Path
 from typing import Any
 
-import flowers_data
 import torch
 from flowers_data import KINDS, SIGLIP, choose, colours_of
+from flowers_train import CURATION, LEAST_TYPICAL
 from harness import kept, write_result
 from PIL import Image
 from torch import Tensor
@@ -36,7 +36,7 @@ from nextscale.jobs.evaluate._embed import _Thumbnails
 from nextscale.jobs.evaluate.scores import find_copies, frechet_distance, nearest_neighbours, precision_recall
 from nextscale.jobs.media.images import decode, fit, fit_to
 from nextscale.jobs.media.tensors import to_images, to_tensor
-from nextscale.jobs.tokenizer.garbling import thumbnail_psnr
+from nextscale.jobs.tokenizer.garbling import LEAST_PSNR, thumbnail_psnr
 from nextscale.model.scales import square
 
 SAMPLES, COMPARED, THINGS, LARGE, SUBJECT_PHOTOS = 200, 100, 60, 20, 20
@@ -51,11 +51,6 @@ NO_FLOWERS = (
 )
 FLOWERS = {kind: f"a photo of a {kind}" for kind in KINDS.values()}
 CHOICES = FLOWERS | {text: text for text in NO_FLOWERS}
-
-LEAST_TYPICAL = 0.55
-_SCORE = {"target": f"{flowers_data.__file__}:typicality", "of": "metadata", "min": LEAST_TYPICAL}
-CURATION = f"curation.t2i.scores.unusual={json.dumps(_SCORE)}"
-"""How the training photos of `flowers` are chosen."""
 
 
 @dataclass(frozen=True)
@@ -133,26 +128,30 @@ def reconstructed(model: nextscale.Model, photos: Sequence[Photo], work: Path, d
 def measure_tokenizer(args: argparse.Namespace) -> dict[str, Any]:
     """How often SigLIP names reconstructions and their originals; and what tells a garbled image."""
     flowers, things = close_ups(args.data / "held-out")[:COMPARED], things_in(args.things, THINGS)
-    sets = {"flowers": flowers, "things": things}
-    large = {f"{name}-256": some[: LARGE // 2] for name, some in sets.items()}
-    figures: dict[str, Any] = {}
-    for title, name, chosen in (("autoencoder", args.model, sets | large), ("builtin", "builtin", sets)):
-        model = nextscale.load(name)
-        for key, photos in chosen.items():
-            pair = reconstructed(model, photos, args.work / f"{title}-{key}", key in large)
-            labels = CHOICES if key.startswith("flowers") else {one.name: one.name for one in things}
-            psnr_N = thumbnail_psnr(*map(to_tensor, pair))
-            found = figures.setdefault(title, {})[key] = dict[str, Any](images=len(photos))
-            found["thumbnail_psnr"] = [round(float(psnr_N.quantile(at)), 1) for at in (0, 0.05, 0.5, 0.95, 1)]
-            for row, images in (
-                zip(("originals", "reconstructions"), pair, strict=True) if title != name else ()
-            ):
-                found[row] = share(
-                    choose(encoder(), encoder().images(images), labels), (one.name for one in photos)
-                )
-            sheet = reconstruction_sheet(pair[0][:10], {"from tokens": pair[1][:10]})
-            sheet.save(args.work / f"{title}-{key}.png")
-    return figures
+    names = {one.name: one.name for one in things}
+
+    def row(model: str, key: str, photos: Sequence[Photo], labels: Mapping[str, str]) -> dict[str, Any]:
+        pair = reconstructed(nextscale.load(model), photos, args.work / key, doubled=key.endswith("256"))
+        reconstruction_sheet(pair[0][:10], {"from tokens": pair[1][:10]}).save(args.work / f"{key}.png")
+        psnr_N, wanted = thumbnail_psnr(*map(to_tensor, pair)), [one.name for one in photos]
+        named = (share(choose(encoder(), encoder().images(images), labels), wanted) for images in pair)
+        return {
+            "images": len(photos),
+            **dict(zip(("originals", "reconstructions"), named, strict=True)),
+            "garbled": round(float((psnr_N < LEAST_PSNR).float().mean()), 3),
+            "thumbnail_psnr": [round(float(psnr_N.quantile(at)), 1) for at in (0, 0.5, 1)],
+        }
+
+    rows = {
+        "flowers": (args.model, flowers, CHOICES),
+        "things": (args.model, things, names),
+        "flowers-256": (args.model, flowers[: LARGE // 2], CHOICES),
+        "things-256": (args.model, things[: LARGE // 2], names),
+        "builtin-flowers": ("builtin", flowers[: LARGE * 2], CHOICES),
+    }
+    return {
+        key: kept(args.work, key, partial(row, model, key, *more)) for key, (model, *more) in rows.items()
+    }
 
 
 def prompts_of(data: Path) -> list[Photo]:
@@ -191,6 +190,7 @@ def judged(images: Sequence[Image.Image], photos: Sequence[Photo], data: Path) -
     return {
         "images": len(images),
         "kind": share(named, kinds),
+        "kind_among_flowers": share(choose(encoder(), images_ND, FLOWERS), kinds),
         "by_kind": {kind: sum(a == b == kind for a, b in zip(named, kinds, strict=True)) for kind in FLOWERS},
         "picked": dict(Counter(named)),
         "colour": share(colours, (one.caption.split()[1] for one in photos)),
@@ -210,7 +210,7 @@ def _seen(data: Path) -> tuple[Tensor, Tensor]:
 def measure_baselines(args: argparse.Namespace) -> dict[str, Any]:
     """The scores of real photos, their reconstructions, and `--recipe folder` on the same photos."""
     real, prompts = close_ups(args.data / "held-out")[:COMPARED], prompts_of(args.data)[:COMPARED]
-    originals, decoded = reconstructed(nextscale.load(args.model), real, args.work / "autoencoder-flowers")
+    originals, decoded = reconstructed(nextscale.load(args.model), real, args.work / "flowers")
     project = nextscale.Project(
         "folder", args.work / "folder", [f"sources.t2i.uri={args.data / 'train'}", CURATION]
     )
@@ -219,7 +219,7 @@ def measure_baselines(args: argparse.Namespace) -> dict[str, Any]:
         nextscale.load(home=project.home), [one.caption for one in prompts], args.work / "of-folder"
     )
     rows = {"real": (originals, real), "reconstructions": (decoded, real), "folder": (samples, prompts)}
-    return {name: judged(*row, args.data) for name, row in rows.items()}
+    return {name: kept(args.work, name, partial(judged, *row, args.data)) for name, row in rows.items()}
 
 
 def measure_samples(args: argparse.Namespace) -> dict[str, Any]:
@@ -240,7 +240,10 @@ def measure_samples(args: argparse.Namespace) -> dict[str, Any]:
         name: share(*zip(*((a[at], b[at]) for a, b in words), strict=True))
         for name, at in (("colour", 1), ("kind", 2))
     }
-    return {"samples": judged(samples, prompts, args.data), "descriptions": {"photos": len(said), **right}}
+    return {
+        "samples": kept(args.work, "samples", partial(judged, samples, prompts, args.data)),
+        "descriptions": {"photos": len(said), **right},
+    }
 
 
 def measure_finetune(args: argparse.Namespace) -> dict[str, Any]:

@@ -20,9 +20,10 @@ from nextscale.jobs.estimate._loads import Load, Need, Setup, largest
 from nextscale.jobs.evaluate.settings import EvaluateSettings, InContextSettings, MetricsSettings, Sampling
 from nextscale.jobs.extract.codes import batch_size
 from nextscale.jobs.extract.settings import Tokens, TokensSettings
+from nextscale.jobs.extract.views import canvas
 from nextscale.jobs.models.load import preset_config
 from nextscale.jobs.replay.settings import ReplaySettings
-from nextscale.jobs.tokenizer.settings import Level, TokenizerEvaluationSettings
+from nextscale.jobs.tokenizer.settings import CodebookSettings, Level, TokenizerEvaluationSettings
 from nextscale.model._encoder_config import read_encoder_config
 from nextscale.model._memory import GIB
 from nextscale.model.scales import ScaleSchedule
@@ -73,8 +74,8 @@ def inference_loads(setup: Setup, key: str, settings: BaseModel) -> Iterator[Loa
             yield _generation(setup, level, images, recipe.evaluation.sampling, None, None)
         case TokenizerEvaluationSettings():
             yield _reconstruction(setup, largest(*settings.levels.values()), None)
-        case DiffusionEvaluationSettings():
-            yield _reconstruction(setup, largest(settings.level), settings.refinement)
+        case DiffusionEvaluationSettings() | CodebookSettings():
+            yield _reconstruction(setup, largest(settings.level), getattr(settings, "refinement", None))
 
 
 def generating(setup: Setup, schedule: ScaleSchedule, sampling: Sampling, images: int) -> float:
@@ -125,7 +126,7 @@ def _extraction(setup: Setup) -> Load:
     def at_level(tokens: Tokens, schedule: ScaleSchedule) -> Need:
         size = tokens.batch_size or batch_size("cuda")(schedule)
         return setup.of_batches(
-            partial(tokenizer.encoding, setup.encoder, schedule),
+            partial(tokenizer.encoding, setup.encoder, canvas(schedule, tokens.views)),
             min(size, recipe.inference.batch_size or size),
             tokens.workers or recipe.inference.workers,
             tokens.gpus_per_worker,

@@ -53,12 +53,11 @@ def run(spec: JobSpec[CodebookSettings], report: Reporter) -> Manifest:
         encoder = tokenizer.to(runner.device).pixel_encoder
     cache_latents(tokenizer, spec.cache)
     latents = []
-    with torch.no_grad(), computing_on(threads=1), runner.one_at_a_time():
+    with blamed(), torch.no_grad(), computing_on(threads=1), runner.one_at_a_time():
         for done, number in enumerate(sample, 1):
             latents.append(tokenizer.features(pictures.batch(Batch(schedule, [number]))))
             report.progress(done, len(sample), "images")
-        if not (latents_BPhw := torch.cat(latents)).isfinite().all():
-            raise UserError("its latents are not finite", "tokenizer.autoencoder", "Use another")
+        latents_BPhw = torch.cat(latents)
         _fit_damped(tokenizer.quantizer, latents_BPhw, schedule, torch.Generator().manual_seed(spec.seed))
     tokenizer.pixel_encoder = encoder  # without the cache, whose weights have other names
     output = Output(spec.output)

@@ -43,8 +43,14 @@ class LatentEncoder(nn.Module):
         self._channels, (self._shift, self._factor) = published.config.latent_channels, _scaling(published)
 
     def forward(self, images_BCHW: Tensor) -> Tensor:
-        """Latents [B, P, h, w]; of a variational autoencoder, the means."""
+        """Latents [B, P, h, w]; of a variational autoencoder, the means.
+
+        Raises:
+            ValueError: they are not finite, which the search for codes would not notice.
+        """
         latents_BPhw: Tensor = self.quant_conv(self.encoder(images_BCHW))[:, : self._channels]
+        if not (latents_BPhw.is_meta or latents_BPhw.isfinite().all()):
+            raise ValueError("the autoencoder's latents are not finite")
         return (latents_BPhw - self._shift) * self._factor
 
 

@@ -49,7 +49,7 @@ stages:
   pretrain:
     level: photo
     mixture: {t2i: 0.87, understanding: 0.13}
-    steps: 4000
+    steps: 3000
     packs_per_step: 1
     workers: 1
     optimizer: muon

@@ -115,6 +115,14 @@ def test_weights_that_are_missing_from_the_file_are_refused(tmp_path):
         tokenizer_of(tmp_path)
 
 
+def test_latents_that_overflow_do_not_become_codes(tmp_path):
+    save_autoencoder(tmp_path)
+    tokenizer = tokenizer_of(tmp_path)
+    tokenizer.pixel_encoder.encoder.conv_in.weight.data.fill_(3e38)
+    with pytest.raises(ValueError, match="not finite"):
+        tokenizer.encode(images(), SCHEDULE)
+
+
 def test_the_model_layer_needs_diffusers_only_for_an_autoencoder():
     code = (
         "import sys; sys.modules['diffusers'] = None\n"

@@ -1,0 +1,61 @@
+"""Train the shipped model `flowers` with the recipe `photos`, and export it with its photographers' names.
+
+    python bench/flowers_train.py ./flower-photos ./flowers-home ./my-flowers
+
+The first folder is what `flowers_data.py` wrote. An interrupted run resumes.
+"""
+
+from __future__ import annotations
+
+import argparse
+import json
+import re
+from pathlib import Path
+
+import flowers_data
+
+import nextscale
+from nextscale.pipelines.cli.export import export
+
+LEAST_TYPICAL = 0.55
+_SCORE = {"target": f"{flowers_data.__file__}:typicality", "of": "metadata", "min": LEAST_TYPICAL}
+CURATION = f"curation.t2i.scores.unusual={json.dumps(_SCORE)}"
+"""Keeps the close-ups that are most like others, since a small model learns little from varied photos."""
+
+LIMITS = [
+    "It knows close-ups of five kinds of flower, in prompts like its captions: `a white daisy among green "
+    "leaves`, `a red tulip`, `a yellow sunflower against a blue sky`. Its images look painted.",
+    "Colours and settings in its captions are model-labelled, by SigLIP, which also chose its photos.",
+    "It describes every photo as one of these flowers. It was not trained to edit.",
+]
+
+
+def credit(photos: Path) -> str:
+    """A sentence in Markdown with the photographers of all photos that curation may keep."""
+    rows = map(json.loads, (photos / "metadata.jsonl").read_text("utf-8").splitlines())
+    authors = {row["account"]: row["author"] for row in rows if row["typicality"] >= LEAST_TYPICAL}
+    names = {account: re.sub(r"([][<>*_`|\\])", r"\\\1", name) for account, name in sorted(authors.items())}
+    links = ", ".join(f"[{name}](https://www.flickr.com/photos/{account})" for account, name in names.items())
+    licence = "[CC BY 2.0](https://creativecommons.org/licenses/by/2.0/)"
+    return f"Photos from TensorFlow's `flower_photos`, scaled down and cropped, under {licence}, by {links}."
+
+
+def main(data: Path, home: Path, out: Path) -> None:
+    """Build the transformer and what it needs, then export it."""
+    card = {
+        "license": "apache-2.0",
+        "credits": [credit(data / "train")],
+        "limits": LIMITS,
+        "list_words": True,
+    }
+    settings = [f"sources.t2i.uri={data / 'train'}", CURATION, f"card={json.dumps(card, ensure_ascii=False)}"]
+    nextscale.Project("photos", home, settings, fit=128).build("training/pretrain,tokenizer/decoder")
+    export(out, str(home))
+
+
+if __name__ == "__main__":
+    parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
+    parser.add_argument("data", type=Path, help="what flowers_data.py wrote")
+    parser.add_argument("home", type=Path, help="the project's home")
+    parser.add_argument("out", type=Path, help="a new folder for the export")
+    main(**vars(parser.parse_args()))
