@@ -49,6 +49,7 @@ def main(data: Path, home: Path, out: Path) -> None:
         "list_words": True,
     }
     settings = [f"sources.t2i.uri={data / 'train'}", CURATION, f"card={json.dumps(card, ensure_ascii=False)}"]
+    settings.append("evaluation.prompts=[a white daisy among green leaves, a yellow sunflower, a red rose]")
     nextscale.Project("photos", home, settings, fit=128).build("training/pretrain,tokenizer/decoder")
     export(out, str(home))
 

@@ -138,6 +138,7 @@ def model_card(
     accuracy: dict[str, float] = figures.get("accuracy", {})
     data = ModelCardData(library_name="nextscale", pipeline_tag="text-to-image", tags=["next-scale"])
     stated, prompts = recipe.card or Card(), recipe.evaluation.prompts
+    example = "a caption like those of its images" if prompts == "captions" else "a red circle"
     data.license = stated.license
     start = base or _start(recipe)
     if start and "/" in start and not find_shipped(start) and is_hub_name(start):
@@ -154,7 +155,7 @@ def model_card(
         base=_named(base),
         autoencoder=autoencoder,
         inputs=_INPUTS[recipe.model.input_features],
-        prompt=shlex.quote(prompts[0]) if isinstance(prompts, list) and prompts else '"a red circle"',
+        prompt=shlex.quote(prompts[0]) if isinstance(prompts, list) and prompts else f'"{example}"',
         # An older recipe may have a benchmark of that name.
         scores=as_markdown(judged) if {"scores", "missing"} <= judged.keys() else "",
         credits=settings.credits,

@@ -10,14 +10,11 @@ from statistics import mean
 import pytest
 import typer
 from tests.docs.tutorial import TUTORIALS, Reader, blocks_of, images_folder, unprinted
-from tests.published import SIGLIP, SMOLVLM, published
+from tests.published import SD_VAE, SIGLIP, SMOLVLM, published
 from typer.exceptions import TyperException
 
 import nextscale
 from nextscale.jobs.recipe import read_recipe
-from nextscale.jobs.scenes.prompts import random_prompts
-from nextscale.jobs.scenes.verify import verify
-from nextscale.jobs.scenes.world import KINDS
 from nextscale.pipelines.cli.main import app
 from nextscale.pipelines.workspace.home import SHIPPED
 
@@ -93,6 +90,7 @@ def test_fine_tune(tmp_path):
     from transformers import pipeline
 
     judge = pipeline("zero-shot-image-classification", published(SIGLIP))
+    published(SD_VAE)
     reader = Reader("fine-tune.md", tmp_path)
     for step in range(1, 6):
         reader.follow(step)
@@ -100,17 +98,10 @@ def test_fine_tune(tmp_path):
     for name in ("before", "after"):
         shutil.copy(reader.folder / f"{name}.png", images_folder(tmp_path) / f"tutorial-{name}.png")
 
-    *new, _ = (reader.folder / "prompts.txt").read_text().splitlines()
-    old = random_prompts(1, 16)
-    hearts, accuracy = [], []
-    for model in map(nextscale.load, ("builtin", reader.folder / "heart-model")):
+    cats = []
+    for model in map(nextscale.load, ("flowers", reader.folder / "cat-model")):
         answers = judge(
-            model.generate(new, n=4), candidate_labels=["heart", *KINDS], hypothesis_template="a {} shape"
+            model.generate("a cat", n=4, seed=1), candidate_labels=["cat", "flower", "blurry pattern"]
         )
-        hearts.append(mean(answer[0]["label"] == "heart" for answer in answers))
-        images = model.generate([prompt.text for prompt in old])
-        accuracy.append(
-            mean(verify(image, prompt.truth).passed for image, prompt in zip(images, old, strict=True))
-        )
-    assert hearts[0] < 0.5 < hearts[1]
-    assert min(accuracy) > 0.75, "replay keeps the old shapes"
+        cats.append(mean(answer[0]["label"] == "cat" for answer in answers))
+    assert cats[0] < 0.5 < cats[1]

@@ -23,6 +23,7 @@ from nextscale.assets.execution.build import asset_key
 from nextscale.assets.graph import job_assets
 from nextscale.assets.home.project import Project
 from nextscale.assets.planner.plan import materialize_stale
+from nextscale.jobs.encoders._int8 import probe_images
 from nextscale.jobs.scenes.sample import make_sample
 from nextscale.pipelines.cli.up import next_free
 from nextscale.pipelines.workspace.home import begin, resume
@@ -166,7 +167,7 @@ def test_a_rejected_picture_is_found_and_kept_by_moving_a_slider(
     assert {"exact_duplicate", "over_quota"} <= {reason for _, reason, _ in real}
 
 
-def test_a_picture_is_drawn_and_edited(browser: webdriver.Chrome, server: str) -> None:
+def test_a_picture_is_drawn_and_edited(browser: webdriver.Chrome, server: str, tmp_path: Path) -> None:
     corner = """
         const image = document.querySelector('.result');
         const canvas = new OffscreenCanvas(64, 64).getContext('2d');
@@ -183,6 +184,12 @@ def test_a_picture_is_drawn_and_edited(browser: webdriver.Chrome, server: str) -
     browser.switch_to.active_element.send_keys("Change the background to black.\n")
     sees(browser, ["Change the background", "Finished."])
     assert browser.execute_script(corner) < 60
+    assert not browser.find_element("css selector", ".warnings").is_displayed()
+    probe_images()[0].save(tmp_path / "photo.png")
+    browser.find_element("id", "files").send_keys(str(tmp_path / "photo.png"))
+    browser.switch_to.active_element.send_keys("a daisy\n")
+    sees(browser, ["cannot reconstruct the input image", "Try the shipped model flowers", "Finished."])
+    assert browser.find_element("css selector", ".warnings img").get_property("naturalWidth") == 128
 
 
 def test_pages_fit_a_phone_and_load_nothing_from_elsewhere(browser: webdriver.Chrome, server: str) -> None:

@@ -14,6 +14,7 @@ from nextscale.infra._notices import Notice
 from nextscale.jobs.formats.schemas import read_format
 from nextscale.pipelines.workspace._fit import fitted
 from nextscale.pipelines.workspace.home import Workspace
+from nextscale.pipelines.workspace.trained import find_trained
 
 SMALL = [
     "sources.t2i.uri=photos",
@@ -152,6 +153,22 @@ def test_the_size_follows_the_machine_and_the_photos(monkeypatch, tmp_path, has_
     monkeypatch.setattr(torch.cuda, "is_available", lambda: not has_gpu)
     assert fitted(home, "photos", source).recipe == workspace.recipe
     assert fitted(home, "photos", source, "256").recipe.levels["photo"].pixels == 256**2
+
+
+def test_flowers_is_fine_tuned_with_settings_of_its_own_which_yield_to_the_users(tmp_path):
+    def recipe(*settings):
+        return nextscale.Project("finetune", tmp_path / "home", settings).recipe
+
+    own, plain = recipe("model.pretrained=flowers"), recipe()
+    assert (own.stages["finetune"].optimizer, own.tokens.views.count, own.replay) == ("muon", 64, None)
+    assert (
+        own.levels["photo"].schedules()
+        == find_trained(None, "flowers", None, None).levels["photo"].schedules()
+    )
+    assert (plain.stages["finetune"].optimizer, plain.tokens.views) == ("adamw", None)
+    changed = recipe("model.pretrained=flowers", "stages.finetune.steps=5", "stages.finetune.lora={rank: 2}")
+    assert (changed.stages["finetune"].steps, changed.stages["finetune"].optimizer) == (5, "adamw")
+    assert recipe("model.pretrained=flowers", "replay.prompts=[a rose]").replay.is_on
 
 
 def test_generate_saves_what_the_model_sees_of_a_photo(in_process, photos, tmp_path):
