@@ -232,6 +232,12 @@ def measure_samples(args: argparse.Namespace) -> dict[str, Any]:
     samples = generated(model, [one.caption for one in prompts], args.work / "samples")
     rows = {kind: samples[number :: len(FLOWERS)][:12] for number, kind in enumerate(FLOWERS)}
     reconstruction_sheet([one.load() for one in real[:12]], rows).save(args.work / "samples.png")
+    growing = model.generate(prompts[0].caption, seed=0, show_scales=True)
+    side, columns = growing[0].width, len(growing)
+    first = Image.new("RGB", (columns * side, 3 * side))
+    for place, image in enumerate([*samples[: 2 * columns], *growing]):
+        first.paste(image, (place % columns * side, place // columns * side))
+    first.save(args.work / "first-samples.jpg", quality=90)
     said = kept(args.work, "descriptions", lambda: [model.describe(one.load()) for one in real[:COMPARED]])
     words = [
         (one.caption.split(), [*text.split(), "", "", ""]) for one, text in zip(real, said, strict=False)

@@ -6,8 +6,10 @@ import sys
 from functools import cache
 
 import pytest
+from huggingface_hub import hf_hub_download
+from huggingface_hub.errors import LocalEntryNotFoundError
 
-from nextscale.model._hub import UnavailableError, local_file, local_folder
+from nextscale.model._hub import UnavailableError, local_folder
 
 SIGLIP = "google/siglip-base-patch16-224"
 SMOLVLM = "HuggingFaceTB/SmolVLM-256M-Instruct"
@@ -27,7 +29,7 @@ def published(name):
 def _download(name):
     if name == SD_VAE:
         for file in ("config.json", "diffusion_pytorch_model.safetensors"):
-            local_file(f"{name}/{file}")
+            hf_hub_download(name, file)
     else:
         local_folder(name)
 
@@ -36,7 +38,7 @@ def _download(name):
 def _why_missing(name):
     try:
         _download(name)
-    except UnavailableError:
+    except (UnavailableError, LocalEntryNotFoundError):
         online = os.environ | {"HF_HUB_OFFLINE": os.environ["NEXTSCALE_TESTS_OFFLINE"]}
         code = f"import runpy; runpy.run_path({__file__!r})['_download']({name!r})"
         for _ in range(3):  # a download can break off

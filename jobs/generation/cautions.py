@@ -79,8 +79,7 @@ def of_images(
     for image in images:
         schedule = nearest(generator.schedules, *image.size)
         original_1CHW = to_tensor([Frame(image, schedule).padded()]).to(generator.tokenizer.code_use.device)
-        work = partial(_reconstruct, generator.tokenizer, original_1CHW, schedule)
-        decoded_1CHW = within_memory(work, "encode an image", original_1CHW.device)
+        decoded_1CHW = _reconstruct(generator.tokenizer, original_1CHW, schedule)
         if is_garbled(original_1CHW, decoded_1CHW):
             both = Image.new("RGB", (2 * schedule.width, schedule.height))
             for place, one_1CHW in enumerate((original_1CHW, decoded_1CHW)):
@@ -95,7 +94,9 @@ def of_images(
 
 
 def _reconstruct(tokenizer: ImageTokenizer, image_1CHW: Tensor, schedule: ScaleSchedule) -> Tensor:
-    return tokenizer.decode(tokenizer.encode(image_1CHW, schedule), schedule)
+    device = image_1CHW.device
+    codes_1N = within_memory(partial(tokenizer.encode, image_1CHW, schedule), "encode an image", device)
+    return within_memory(partial(tokenizer.decode, codes_1N, schedule), "decode an image", device)
 
 
 @cache

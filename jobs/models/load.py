@@ -182,6 +182,8 @@ def _damage_named(output: str) -> Iterator[None]:
     """Report files that changed after they were published as a `UserError`."""
     try:
         yield
+    except UnavailableError as error:  # of an autoencoder that it names
+        raise UserError(error.what, output, error.fix) from error
     except (OSError, ValueError) as error:
         fix = REBUILD if find_manifest(output) else "Export or download the model again"
         raise UserError(f"the model cannot be read ({error})", output, fix) from error

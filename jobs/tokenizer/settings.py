@@ -234,7 +234,8 @@ class Tokenizer(TokenizerShared):
             return self
         for name in ("preset", "level", "pixel"):
             if getattr(self, name) is None:
-                raise ValueError(f"{name!r} is missing. Add it, or set `pretrained` or `autoencoder`")
+                fix = "Add it, or name a finished tokenizer in `pretrained`, or an `autoencoder`"
+                raise ValueError(f"{name!r} is missing. {fix}")
         if self.joint and self.pixel and self.joint.start_from and not self.pixel.start_from:
             raise ValueError("joint.start_from needs pixel.start_from, too: the branches share their index")
         return self

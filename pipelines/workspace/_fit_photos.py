@@ -39,6 +39,7 @@ _FROM_FLOWERS: dict[str, Any] = {
     # From inputs that are this wrong, it learns to find its way back to one.
     "tokens.views": {"count": 64, "crop": 1, "flip": False},
     "tokens.self_correction": {"share": 0.25, "top_k": 256},
+    "curation.t2i.captions.fallback": "{folder} photo",
     "replay": None,
     "stages.finetune.steps": 700,
     "stages.finetune.caption_dropout": 0,

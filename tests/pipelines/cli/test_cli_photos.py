@@ -1,4 +1,4 @@
-"""The recipe `photos`, with a small autoencoder on a stand-in hub."""
+"""The recipe `photos` at a small size, and what is said about photographs that a model cannot use."""
 
 import json
 
@@ -8,10 +8,12 @@ import pytest
 import torch
 from PIL import Image
 from tests.autoencoders import save_autoencoder
+from tests.published import SD_VAE, published
 
 import nextscale
 from nextscale.infra._notices import Notice
 from nextscale.jobs.formats.schemas import read_format
+from nextscale.model._hub import commit_of
 from nextscale.pipelines.workspace._fit import fitted
 from nextscale.pipelines.workspace.home import Workspace
 from nextscale.pipelines.workspace.trained import find_trained
@@ -27,6 +29,8 @@ SMALL = [
     "stages.pretrain.packing.max_tokens=512",
     "stages.pretrain.packing.held_out=0.25",
     "metrics=null",
+    "evaluation.samples_per_prompt=1",
+    "tokenizer_evaluation.pictures=2",
 ]
 
 
@@ -51,8 +55,9 @@ def commit(hub, tmp_path):
     return hub.push("we/vae", tmp_path / "vae")
 
 
-def test_from_a_folder_without_captions_to_an_export(in_process, photos, commit, tmp_path):
-    done = in_process("run", "--recipe", "photos", *sets())
+def test_from_a_folder_without_captions_to_an_export(in_process, photos, tmp_path):
+    revision = f"{published(SD_VAE)}@{commit_of(SD_VAE)}"
+    done = in_process("run", "--recipe", "photos", *sets(f"tokenizer.autoencoder={SD_VAE}"))
     assert done.returncode == 0, done.stderr
     start = done.stderr.partition("started")[0]
     assert "data: about 16 images; the model will memorise them" in start
@@ -82,12 +87,9 @@ def test_from_a_folder_without_captions_to_an_export(in_process, photos, commit,
     assert "packs/pretrain" in in_process("trace", f"{gone:016x}").stdout
 
     assert in_process("export", "-o", "mine").returncode == 0
-    assert (
-        json.loads((tmp_path / "mine/joint/config.json").read_text())["autoencoder_weights"]
-        == f"we/vae@{commit}"
-    )
+    assert json.loads((tmp_path / "mine/joint/config.json").read_text())["autoencoder_weights"] == revision
     assert (tmp_path / "mine/joint/model.safetensors").stat().st_size < 1000
-    assert f"we/vae@{commit}" in (tmp_path / "mine/README.md").read_text()
+    assert revision in (tmp_path / "mine/README.md").read_text()
     model = nextscale.load(tmp_path / "mine")
     (image,) = model.generate("photo", seed=0)
     assert image.size == (32, 32)
@@ -157,7 +159,7 @@ def test_the_size_follows_the_machine_and_the_photos(monkeypatch, tmp_path, has_
 
 def test_flowers_is_fine_tuned_with_settings_of_its_own_which_yield_to_the_users(tmp_path):
     def recipe(*settings):
-        return nextscale.Project("finetune", tmp_path / "home", settings).recipe
+        return fitted(str(tmp_path / "home"), "finetune", settings).recipe
 
     own, plain = recipe("model.pretrained=flowers"), recipe()
     assert (own.stages["finetune"].optimizer, own.tokens.views.count, own.replay) == ("muon", 64, None)
@@ -169,6 +171,14 @@ def test_flowers_is_fine_tuned_with_settings_of_its_own_which_yield_to_the_users
     changed = recipe("model.pretrained=flowers", "stages.finetune.steps=5", "stages.finetune.lora={rank: 2}")
     assert (changed.stages["finetune"].steps, changed.stages["finetune"].optimizer) == (5, "adamw")
     assert recipe("model.pretrained=flowers", "replay.prompts=[a rose]").replay.is_on
+
+
+def test_flowers_without_its_autoencoder_says_how_to_download_it(in_process, hub, monkeypatch):
+    monkeypatch.setattr("huggingface_hub.constants.HF_HUB_OFFLINE", True)
+    done = in_process("generate", "a rose", "--model", "flowers")
+    assert done.returncode == 1
+    assert done.stderr.strip().endswith("with network access")
+    assert "Run `hf download stabilityai/sd-vae-ft-mse --revision " in done.stderr
 
 
 def test_generate_saves_what_the_model_sees_of_a_photo(in_process, photos, tmp_path):
