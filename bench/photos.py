@@ -130,7 +130,7 @@ def measure_tokenizer(args: argparse.Namespace) -> dict[str, Any]:
     flowers, things = close_ups(args.data / "held-out")[:COMPARED], things_in(args.things, THINGS)
     names = {one.name: one.name for one in things}
 
-    def row(model: str, key: str, photos: Sequence[Photo], labels: Mapping[str, str]) -> dict[str, Any]:
+    def row(key: str, model: str, photos: Sequence[Photo], labels: Mapping[str, str]) -> dict[str, Any]:
         pair = reconstructed(nextscale.load(model), photos, args.work / key, doubled=key.endswith("256"))
         reconstruction_sheet(pair[0][:10], {"from tokens": pair[1][:10]}).save(args.work / f"{key}.png")
         psnr_N, wanted = thumbnail_psnr(*map(to_tensor, pair)), [one.name for one in photos]
@@ -149,9 +149,7 @@ def measure_tokenizer(args: argparse.Namespace) -> dict[str, Any]:
         "things-256": (args.model, things[: LARGE // 2], names),
         "builtin-flowers": ("builtin", flowers[: LARGE * 2], CHOICES),
     }
-    return {
-        key: kept(args.work, key, partial(row, model, key, *more)) for key, (model, *more) in rows.items()
-    }
+    return {key: kept(args.work, key, partial(row, key, *rest)) for key, rest in rows.items()}
 
 
 def prompts_of(data: Path) -> list[Photo]:

@@ -52,9 +52,9 @@ def fitted(
             raise UserError(
                 "only the recipes `folder` and `photos` can be fitted", "--fit", "Add --recipe folder"
             )
-        written = draft(home, recipe, own)
-        suited = _fit_photos.for_finetuning(written.recipe) if recipe == "finetune" else {}
-        return draft(home, recipe, [*_as_overrides(suited), *own]) if suited else written
+        plain = draft(home, recipe, own)
+        suited = _fit_photos.for_finetuning(plain.recipe) if recipe == "finetune" else {}
+        return draft(home, recipe, [*_as_overrides(suited), *own]) if suited else plain
     fit = find_fit(place, name)
     yielded = _yielded([*(_own_models(resumed) if resumed and asked else ()), *own])
     if LEVEL in yielded and asked not in (None, "off"):
