@@ -40,7 +40,6 @@ _FROM_FLOWERS: dict[str, Any] = {
     "tokens.views": {"count": 64, "crop": 1, "flip": False},
     "tokens.self_correction": {"share": 0.25, "top_k": 256},
     "curation.t2i.captions.fallback": "{folder} photo",
-    "replay": None,
     "stages.finetune.steps": 700,
     "stages.finetune.caption_dropout": 0,
     "evaluation.sampling": {"guidance": 1, "temperature": 0.6, "final_temperature": 0.1},

@@ -162,7 +162,7 @@ def test_flowers_is_fine_tuned_with_settings_of_its_own_which_yield_to_the_users
         return fitted(str(tmp_path / "home"), "finetune", settings).recipe
 
     own, plain = recipe("model.pretrained=flowers"), recipe()
-    assert (own.stages["finetune"].optimizer, own.tokens.views.count, own.replay) == ("muon", 64, None)
+    assert (own.stages["finetune"].optimizer, own.tokens.views.count, own.replay.is_on) == ("muon", 64, False)
     assert (
         own.levels["photo"].schedules()
         == find_trained(None, "flowers", None, None).levels["photo"].schedules()
