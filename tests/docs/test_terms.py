@@ -39,8 +39,11 @@ STORED = {
 }
 """How single strings start that are keys, column names, parts of prompts, or hashed with a catalogue."""
 
+PHOTOGRAPHERS = r"\[(?:\\.|[^]\n])*\]\(https://www\.flickr\.com/[^)]*\)"
+"""Their names are what they are, such as Drew."""
+
 NOT_PROSE = {
-    ".md": r'(?s)```.*?```|`[^`]*`|\]\([^)]*\)|"[^"\n]*"',
+    ".md": rf'(?s){PHOTOGRAPHERS}|```.*?```|`[^`]*`|\]\([^)]*\)|"[^"\n]*"',
     ".html": r'(?s)\{\{.*?\}\}|\{%.*?%\}|\{#.*?#\}|\b(?!title|alt|aria-label|placeholder)[\w-]+="[^"]*"',
     ".yaml": r"(?m)^[^#\n]*|`[^`]*`",
 }
