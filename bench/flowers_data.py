@@ -111,15 +111,20 @@ def colours_of(encoder: PublishedEncoder, images_ND: Tensor, kind: str) -> list[
     return choose(encoder, images_ND, {one: f"a photo of a {one} {kind} flower" for one in COLOURS[kind]})
 
 
+def closeness(encoder: PublishedEncoder, images_ND: Tensor, kind: str) -> Tensor:
+    """How much more each image is like `CLOSE` than like `FAR`: [N]."""
+    close_N, far_N = (
+        similarity(encoder, images_ND, (text.format(kind=kind) for text in texts)) for texts in (CLOSE, FAR)
+    )
+    return close_N - far_N
+
+
 def labels_of(encoder: PublishedEncoder, images_ND: Tensor, kind: str) -> list[dict[str, Any]]:
     """The `text` and `typicality` of each photo of one kind.
 
     A close-up's typicality is the share of those of its colour that lie in sparser regions than it does.
     """
-    close_N, far_N = (
-        similarity(encoder, images_ND, (text.format(kind=kind) for text in texts)) for texts in (CLOSE, FAR)
-    )
-    close_ups = (close_N - far_N).argsort(descending=True)[:CLOSE_UPS].tolist()
+    close_ups = closeness(encoder, images_ND, kind).argsort(descending=True)[:CLOSE_UPS].tolist()
     density_N = (images_ND @ images_ND[close_ups].T).topk(_NEIGHBOURS).values.mean(dim=1)
     colours = colours_of(encoder, images_ND, kind)
     settings = choose(encoder, images_ND, {k: f"a photo of a {kind} flower {v}" for k, v in SETTINGS.items()})

@@ -2,7 +2,7 @@
 
     python bench/flowers_train.py ./flower-photos ./flowers-home ./my-flowers
 
-The first folder is what `flowers_data.py` wrote. An interrupted run resumes.
+The first folder is what `flowers_data.py` and `flowers_crops.py` wrote. An interrupted run resumes.
 """
 
 from __future__ import annotations
@@ -17,10 +17,10 @@ import flowers_data
 import nextscale
 from nextscale.pipelines.cli.export import export
 
-LEAST_TYPICAL = 0.55
+LEAST_TYPICAL = 0.6
 _SCORE = {"target": f"{flowers_data.__file__}:typicality", "of": "metadata", "min": LEAST_TYPICAL}
 CURATION = f"curation.t2i.scores.unusual={json.dumps(_SCORE)}"
-"""Keeps the close-ups that are most like others, since a small model learns little from varied photos."""
+"""Keeps the crops that are most like others, since a small model learns little from varied photos."""
 
 LIMITS = [
     "It knows close-ups of five kinds of flower, in prompts like its captions: `a white daisy among green "
@@ -44,11 +44,11 @@ def main(data: Path, home: Path, out: Path) -> None:
     """Build the transformer and what it needs, then export it."""
     card = {
         "license": "apache-2.0",
-        "credits": [credit(data / "train")],
+        "credits": [credit(data / "crops")],
         "limits": LIMITS,
         "list_words": True,
     }
-    settings = [f"sources.t2i.uri={data / 'train'}", CURATION, f"card={json.dumps(card, ensure_ascii=False)}"]
+    settings = [f"sources.t2i.uri={data / 'crops'}", CURATION, f"card={json.dumps(card, ensure_ascii=False)}"]
     settings.append("evaluation.prompts=[a white daisy among green leaves, a yellow sunflower, a red rose]")
     nextscale.Project("photos", home, settings, fit=128).build("training/pretrain,tokenizer/decoder")
     export(out, str(home))
@@ -56,7 +56,7 @@ def main(data: Path, home: Path, out: Path) -> None:
 
 if __name__ == "__main__":
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
-    parser.add_argument("data", type=Path, help="what flowers_data.py wrote")
+    parser.add_argument("data", type=Path, help="the folder that has crops/")
     parser.add_argument("home", type=Path, help="the project's home")
     parser.add_argument("out", type=Path, help="a new folder for the export")
     main(**vars(parser.parse_args()))
