@@ -15,7 +15,7 @@ from nextscale.assets.job_asset import JobAsset
 from nextscale.infra import storage
 from nextscale.infra.job import Resources
 from nextscale.jobs.recipe import Device, Recipe
-from nextscale.jobs.train.settings import HOW_IT_RUNS, IN_PACKS, TrainSettings
+from nextscale.jobs.train.settings import BEST, HOW_IT_RUNS, IN_PACKS, TrainSettings
 
 METRICS = "data/metrics.parquet"
 COARSE_SCALES = 3
@@ -75,7 +75,7 @@ def _if_level_grows(recipe: Recipe, stage: str, before: Sequence[str]) -> tuple[
 def _needed(recipe: Recipe, stage: str) -> tuple[int, ...]:
     """Steps of a stage that others start from."""
     starts = (other.starts_from([stage]) for other in recipe.stages.values())
-    return tuple(sorted({step for start in starts if start for step in start[1]}))
+    return tuple(sorted({step for start in starts if start for step in start[1]} - {BEST}))
 
 
 def _finite(output: Published) -> Verdict:

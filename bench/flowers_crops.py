@@ -49,7 +49,8 @@ def contrasts(thumbnail: Image.Image) -> Tensor:
     middle_hw, edge_hw = conv2d(petals_HW[None], masks_21HW)
     colours_HW = (pixels_3HW // 64 * torch.tensor([16, 4, 1])[:, None, None]).sum(dim=0)
     histograms_K2hw = conv2d(one_hot(colours_HW, 64).permute(2, 0, 1)[:, None].float(), masks_21HW)
-    return (1 - histograms_K2hw.amin(dim=1).sum(dim=0)) * (middle_hw - edge_hw)
+    contrasts_hw: Tensor = (1 - histograms_K2hw.amin(dim=1).sum(dim=0)) * (middle_hw - edge_hw)
+    return contrasts_hw
 
 
 def best_square(photo: Image.Image) -> tuple[float, Box]:

@@ -37,7 +37,7 @@ def load_yaml_model(
         path: a local YAML file.
         overrides: `dotted.key=value` settings, with values in YAML; they override the file.
         context: for the model's validators. They also get `path`, as `written` the file's own values, and
-            as `overridden` the dotted keys of `overrides`.
+            as `overridden` the dotted keys of `overrides`, in order.
 
     Raises:
         UserError: unreadable file, bad YAML, unknown key (with a suggestion), or invalid value. Its
@@ -46,7 +46,7 @@ def load_yaml_model(
     node, written = _parse(_read(path), path)
     data = deepcopy(written)
     typed = dict(_split(override) for override in overrides or [])
-    context = {"path": path, "written": deepcopy(written), "overridden": set(typed), **(context or {})}
+    context = {"path": path, "written": deepcopy(written), "overridden": typed.keys(), **(context or {})}
     for key, text in typed.items():
         _set(data, key, _value(text))
     return _validated(model, path, node, data, typed, context)
@@ -165,7 +165,7 @@ def _set(data: dict[str, Any], key: str, value: Any) -> None:
     *parents, last = key.split(".")
     target = data
     for parent in parents:
-        child = target.get(parent, {})
+        child = {} if target.get(parent) is None else target[parent]
         if not isinstance(child, dict):
             raise UserError(f"{parent!r} in {key!r} is not a group of settings", "--set")
         # A copy, because an anchor may reuse the group elsewhere.

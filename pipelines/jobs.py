@@ -11,7 +11,7 @@ from nextscale.assets.execution.killed import living_executor
 from nextscale.assets.graph import job_assets
 from nextscale.assets.home.project import Project
 from nextscale.assets.job_asset import JobAsset
-from nextscale.assets.planner.grouping import grouped, stage_of
+from nextscale.assets.planner.grouping import grouped, narrowed, stage_of
 from nextscale.infra._notices import OldSpelling, warn
 
 _ALL_STAGES = "train_and_evaluate"
@@ -29,9 +29,8 @@ _WORDS = {
 }
 
 _STAGE = (
-    "Pack, train, check and evaluate stage {}. Runtime settings are in the launchpad; hyperparameters "
-    "(steps, learning rate, mixture) are in the recipe. If you relaunch a cancelled or killed run, it "
-    "resumes from its last checkpoint."
+    "Pack, train, check and evaluate stage {}. To change its settings, open the launchpad. If you relaunch "
+    "a cancelled or killed run, it resumes from its last checkpoint."
 )
 
 
@@ -39,6 +38,10 @@ def asset_jobs(project: Project) -> list[dg.UnresolvedAssetJobDefinition]:
     """Dagster jobs for the curation and tokens of one drop, to combine all drops, and for the trainings."""
     groups, names = grouped(job_assets(project.recipe)), project.namespace
     jobs = [_job(names, name, assets, _describe(name, assets)) for name, assets in groups.items()]
+    for name, assets in groups.items():
+        if packing := [asset for asset in assets if asset.group in ("packing", "cards")]:
+            about = f"Pack the data of stage {stage_of(packing[0])}, without training."
+            jobs.append(_job(names, narrowed(name, packing), packing, about))
     # Release 0.1.0 had no prefixes, so nobody relies on its job under one.
     if _ALL_STAGES in groups or not project.recipe.stages or names.prefix:
         return jobs

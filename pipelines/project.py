@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import os
+from collections.abc import Mapping
 from pathlib import Path
+from typing import Any
 
 from nextscale.assets.home._history.recipes import CURRENT
 from nextscale.assets.home.project import Project
@@ -37,4 +39,14 @@ def _is_stored(path: str) -> bool:
 
 def project_from_environment() -> Project:
     """Load the project of NEXTSCALE_HOME and NEXTSCALE_RECIPE."""
-    return Project(load_recipe(), resolve_home())
+    is_own = _is_stored(os.environ.get(RECIPE_VARIABLE, ""))
+    return Project(load_recipe(), resolve_home(), change_stage=_change_stage if is_own else None)
+
+
+def _change_stage(stage: str, given: Mapping[str, Any]) -> Recipe:
+    from nextscale.pipelines.workspace._again import overrides_of
+    from nextscale.pipelines.workspace._fit import fitted
+
+    workspace = fitted(None, None, overrides_of(load_recipe(), stage, given))
+    workspace.keep_recipe()
+    return workspace.recipe

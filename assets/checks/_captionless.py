@@ -16,8 +16,12 @@ def require_captions(recipe: Recipe, home: str) -> None:
     Raises:
         UserError: there are images, but no caption, and no model writes any.
     """
-    model = recipe.vlm
-    if recipe.curation.t2i.captioner or recipe.curation.t2i.captions.fallback:
+    model, captions = recipe.vlm, recipe.curation.t2i.captions
+    if (
+        recipe.curation.t2i.captioner
+        or captions.fallback
+        or "{caption}" not in (captions.template or "{caption}")
+    ):
         return
     if isinstance(model, Asked) and (model.fill_captions or recipe.curation.t2i.captions.by == "vlm"):
         return

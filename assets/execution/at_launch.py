@@ -1,17 +1,20 @@
-"""The form for launching a training: settings that say how it runs, with the recipe's values.
+"""The form for launching a training.
 
-They are part of no output's name, so what is launched is always what the recipe describes.
+Settings that say how it runs are part of no output's name, and apply to one run. Hyperparameters change the
+home's recipe. So what is launched is always what the recipe describes.
 """
 
 from __future__ import annotations
 
 from collections.abc import Mapping
+from dataclasses import replace
 from types import NoneType
 from typing import Any, get_args
 
 import dagster as dg
 from pydantic import ValidationError
 
+from nextscale.assets.home.project import Project
 from nextscale.assets.job_asset import JobAsset
 from nextscale.infra.errors import UserError
 from nextscale.infra.job import JobSpec
@@ -21,9 +24,21 @@ HELP = (
     "Runtime settings for this run only. Hyperparameters, such as steps and learning rate, are set in the "
     "recipe."
 )
+_WITH_HYPERPARAMETERS = (
+    "Runtime settings apply to this run only. Hyperparameters that you add, such as `learning_rate`, are "
+    "stored in the home's recipe; the model of the earlier ones stays."
+)
+_HYPERPARAMETERS: dict[str, tuple[Any, str]] = {
+    "learning_rate": (float, "Peak learning rate."),
+    "steps": (int, "Optimizer steps."),
+    "mixture": ({str: float}, "The relative share of tokens of each family."),
+    "lora_rank": (int, "Train a LoRA of this rank; 0: all weights."),
+    "start_from": (str, "A model or checkpoint, such as `finetune/4f0c2a19@best`; empty: the default."),
+}
+"""They have no default, which would overwrite a recipe that has changed since Dagster loaded it."""
 
 
-def form(asset: JobAsset, recipe: Recipe) -> dg.Field | None:
+def form(asset: JobAsset, recipe: Recipe, hyperparameters: bool = False) -> dg.Field | None:
     """Dagster's schema for an asset's settings that may be given at launch; None if there are none."""
     if asset.at_launch is None:
         return None
@@ -36,7 +51,27 @@ def form(asset: JobAsset, recipe: Recipe) -> dg.Field | None:
         for key, field in type(section).model_fields.items()
         if key in shown
     }
-    return dg.Field(fields, description=HELP)
+    if not hyperparameters or name != "stage":
+        return dg.Field(fields, description=HELP)
+    for key, (kind, about) in _HYPERPARAMETERS.items():
+        fields[key] = dg.Field(kind, is_required=False, description=about)
+    return dg.Field(fields, description=_WITH_HYPERPARAMETERS)
+
+
+def as_launched(project: Project, run_config: Mapping[str, Any]) -> Project:
+    """The project with the hyperparameters that a run was given for its stages; each of its steps needs them.
+
+    Raises:
+        UserError: a value is not allowed.
+    """
+    for stage in project.recipe.stages:
+        step = project.namespace.key(f"training/{stage}").to_python_identifier()
+        config = run_config.get("ops", {}).get(step, {}).get("config", {})
+        if project.change_stage and (
+            given := {key: config[key] for key in _HYPERPARAMETERS if key in config}
+        ):
+            project = replace(project, recipe=project.change_stage(stage, given))
+    return project
 
 
 def _type(annotation: Any) -> Any:
@@ -53,7 +88,8 @@ def with_given(asset: JobAsset, spec: JobSpec[Any], given: Mapping[str, Any] | N
     """
     if asset.at_launch is None or not given:
         return spec
-    name, _ = asset.at_launch
+    name, shown = asset.at_launch
+    given = {key: value for key, value in given.items() if key in shown}
     section = getattr(spec.settings, name)
     try:
         valid = type(section).model_validate(section.model_dump() | dict(given))

@@ -5,6 +5,7 @@ No postponed annotations here: Dagster reads the type of a step's `context` when
 
 import time
 from collections.abc import Iterator, Mapping
+from dataclasses import replace
 from itertools import dropwhile
 from pathlib import Path
 from typing import Any
@@ -17,7 +18,8 @@ from nextscale.assets.execution._memory import check_gpus_of, fitted_to_gpus
 from nextscale.assets.execution._models import check_models_of
 from nextscale.assets.execution._old_checks import old_check_results, old_check_specs
 from nextscale.assets.execution._plugins import check_plugins_of, require_named
-from nextscale.assets.execution.at_launch import form, with_given
+from nextscale.assets.execution.at_launch import as_launched, form, with_given
+from nextscale.assets.execution.before_training import WATCHED, describe_data, some_captioned, with_previews
 from nextscale.assets.execution.gpu_setup import check_gpu_setup_of
 from nextscale.assets.execution.metadata import output_metadata, page_description
 from nextscale.assets.execution.pools import pool_of
@@ -33,7 +35,7 @@ from nextscale.assets.home._history.repeats import refuse_repeat
 from nextscale.assets.home._published import published
 from nextscale.assets.home._records import CHECKS_TAG as CHECKS_TAG
 from nextscale.assets.home._records import InstanceRecords
-from nextscale.assets.home.locate import Locator, Place, describe, input_partitioning
+from nextscale.assets.home.locate import Locator, Place, current_drops, describe, input_partitioning
 from nextscale.assets.home.project import Project
 from nextscale.assets.job_asset import JobAsset
 from nextscale.assets.partitions import dagster_mapping, partitions_of
@@ -48,12 +50,16 @@ from nextscale.infra.plugins.settings import plugins_in
 from nextscale.infra.reporter import Reporter, SilentReporter
 from nextscale.infra.settings import dagster_home
 from nextscale.jobs.fingerprints._pins import pin, pinned, revisions
+from nextscale.jobs.train.settings import TrainSettings
 
 REUSED = "reused"
 """Metadata of a materialization: whether the output was already finished, so that nothing ran."""
 
 SECONDS = "seconds"
 """Metadata of a materialization that was not reused: how long this attempt took, with its checks."""
+
+_KINDS = {"packing": ["packs"], "cards": ["data-card"], "training": ["model"]}
+"""By group. Dagster's graph shows only the last part of a key, which these three have in common."""
 
 
 def build_assets(project: Project) -> list[dg.AssetsDefinition | dg.AssetSpec]:
@@ -71,7 +77,8 @@ def _build_assets(project: Project, some: list[JobAsset]) -> list[dg.AssetsDefin
 def _build_asset(asset: JobAsset, assets: Mapping[str, JobAsset], project: Project) -> dg.AssetsDefinition:
     """One asset. Its step runs the job through the recipe's launcher."""
     names, deps = project.namespace, []
-    for key in asset.inputs:
+    # A card reads all that its packs were made from, and an edge from each would hide the rest of the graph.
+    for key in asset.inputs[:1] if asset.group == "cards" else asset.inputs:
         partitioning, family = input_partitioning(key, assets)
         own = asset.partitioning if family == asset.family else "none"
         deps.append(dg.AssetDep(names.key(key), partition_mapping=dagster_mapping(own, partitioning)))
@@ -92,15 +99,18 @@ def _build_asset(asset: JobAsset, assets: Mapping[str, JobAsset], project: Proje
         ]
         + old_check_specs(asset.key, names.key(asset.key)),
         code_version=asset.code_version(project.recipe),
-        config_schema=form(asset, project.recipe),
+        config_schema=form(asset, project.recipe, project.change_stage is not None),
         metadata={"job": asset.job, "recipe": project.recipe.name},
-        kinds={"ray"},
+        kinds={"ray", *_KINDS.get(asset.group, ())},
         pool=names.pool(pool_of(asset)),
     )
     def compute(context: dg.AssetExecutionContext) -> Iterator[dg.MaterializeResult[None]]:
         try:
             with project.around_step():
-                result = _materialize(asset, project, context)
+                launched, own = as_launched(project, context.run.run_config), asset
+                if launched is not project:
+                    own = next(one for one in job_assets(launched.recipe) if one.key == asset.key)
+                result = _materialize(replace(own, checks=asset.checks), launched, context)
             yield result
         except UserError as error:
             raise dg.Failure(str(error), allow_retries=False) from error
@@ -208,7 +218,15 @@ def _run(place: Place, project: Project, context: dg.AssetExecutionContext) -> t
     settings = asset.settings(project.recipe, place.partition)
     pin(project.home, settings)
     spec = with_given(asset, spec_of(place, project), context.op_execution_context.op_config)
-    spec = fitted_to_gpus(project, asset, spec, report)
+    spec, job = fitted_to_gpus(project, asset, spec, report), asset.job
+    if isinstance(settings, TrainSettings):
+        drops = current_drops(context.instance, project.namespace)
+        locator = Locator(project, drops, recall=True)
+        captioned = some_captioned(locator, drops)
+        for line in describe_data(place, locator, captioned):
+            report.log(line)
+        spec = with_previews(spec, locator, captioned)
+        job = WATCHED if spec.settings.previews else job
     require_named(project, settings)
     spec = shipped(project.home, spec)
     record(project, place, revisions(project.home, settings))
@@ -223,6 +241,6 @@ def _run(place: Place, project: Project, context: dg.AssetExecutionContext) -> t
             lambda: report.log("another process is building this output; waiting for it to finish"),
         ):
             made = find_manifest(place.folder)
-            return made or project.launcher.run(asset.job, spec, report), made is not None
+            return made or project.launcher.run(job, spec, report), made is not None
     finally:
         report.close()

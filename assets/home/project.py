@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass, field
 from functools import cached_property
+from typing import Any
 
 from nextscale.assets._namespace import UNPREFIXED, Namespace
 from nextscale.assets.home._first_release.fingerprints import OldHome, find_old_home
@@ -43,6 +44,9 @@ class Project:
     """Whether the Dagster that shows it runs beside the pages of `nextscale up`, and can link to them."""
     around_step: Callable[[], AbstractContextManager[object]] = nullcontext
     """Entered by every step, for a project whose home and process no command of ours has set up."""
+    change_stage: Callable[[str, Mapping[str, Any]], Recipe] | None = None
+    """Stores other hyperparameters of a stage in the home's recipe, and returns that; None if the recipe is a
+    file of the user's."""
     _manifests: dict[str, Manifest] = field(default_factory=dict, init=False, repr=False, compare=False)
 
     def __post_init__(self) -> None:

@@ -8,13 +8,14 @@ from dataclasses import replace
 from nextscale.assets.home._history.origins import find_origin
 from nextscale.assets.home._history.stored import Stored
 from nextscale.assets.home.project import Project
-from nextscale.assets.lineage.home import Home, finished, input_folders
+from nextscale.assets.lineage.home import Home, input_folders
 
 
 def whole_home(stored: Sequence[Stored], project: Project) -> Home:
-    """The published outputs of all recipes and releases."""
-    return replace(
-        finished([one.place for one in stored], project.recipe),
+    """The published outputs of all recipes and releases, and unfinished trainings with a checkpoint."""
+    return Home(
+        [one.place for one in stored if one.place.manifest or one.place.asset.group == "training"],
+        project.recipe.sources.given(),
         stale={one.place.folder: one.recipe for one in stored if not one.is_current},
         old_sources=project.old_home.recipe.sources.given() if project.old_home else {},
         models=lambda folder: origin.models if (origin := find_origin(project, folder)) else {},

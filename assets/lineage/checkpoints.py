@@ -9,6 +9,7 @@ from typing import Literal
 from nextscale.assets.home.locate import Place
 from nextscale.assets.lineage.home import Home, input_folders
 from nextscale.jobs.recipe import Recipe
+from nextscale.jobs.train._checkpoint_files import files_by_step
 
 TRAINING = "training/"
 
@@ -34,6 +35,7 @@ class Checkpoint:
     link: Literal["packs", "start"] = "packs"
     stale: bool = False
     """Whether it belongs to an earlier recipe, or to earlier data."""
+    finished: bool = True
 
 
 def checkpoints_of(home: Home, recipe: Recipe, packs: Collection[str]) -> list[Checkpoint]:
@@ -63,21 +65,29 @@ def checkpoint(
         asset=place.asset.key,
         folder=place.folder,
         packs=packs,
-        epochs=_epochs(home.stale.get(place.folder, recipe), place),
+        epochs=_epochs(home, home.stale.get(place.folder, recipe), place),
         before=tuple(before),
         evaluations=tuple((one.asset.key, one.folder) for one in home.reading("evaluation", [place.folder])),
         link=link,
         stale=place.folder in home.stale,
+        finished=place.manifest is not None,
     )
 
 
-def _epochs(recipe: Recipe | None, place: Place) -> float:
+def _epochs(home: Home, recipe: Recipe | None, place: Place) -> float:
     """From the manifest, which counts packs: they may have been removed. Without a recipe, at most 1."""
-    assert place.manifest is not None
+    stage = recipe.stages.get(place.asset.key.removeprefix(TRAINING)) if recipe else None
+    if place.manifest is None:  # up to its newest checkpoint
+        packs = [one.manifest for one in home.made("packing") if one.folder in _packs_folders(place)]
+        total: int = packs[0].metadata["packs"] if packs and packs[0] else 0
+        return (
+            max(files_by_step(place.folder), default=0) * stage.packs_per_step / total
+            if stage and total
+            else 0.0
+        )
     counts = place.manifest.counts
     if not counts.total or not _packs_folders(place):
         return 0.0
-    stage = recipe.stages.get(place.asset.key.removeprefix(TRAINING)) if recipe else None
     read: int = place.manifest.metadata["steps"] * stage.packs_per_step if stage else counts.kept
     return read / counts.total
 

@@ -36,6 +36,12 @@ def grouped(assets: Sequence[JobAsset]) -> dict[str, list[JobAsset]]:
     return found
 
 
+def narrowed(job: str, assets: Sequence[JobAsset]) -> str:
+    """The Dagster job that a run of some of a job's assets belongs to: one that only packs trains nothing."""
+    only_packs = all(asset.group in ("packing", "cards") for asset in assets)
+    return job.replace("train_", "pack_", 1) if only_packs else job
+
+
 def stage_of(asset: JobAsset) -> str | None:
     """The stage of the recipe that an asset belongs to, the second part of its key."""
     is_of_stage = asset.group in ("packing", "cards", "training") or asset.key.count("/") == 2

@@ -28,7 +28,7 @@ from nextscale.assets.partitions import Drops, partition_keys
 from nextscale.assets.planner._status import StageStatus as StageStatus
 from nextscale.assets.planner._status import State as State
 from nextscale.assets.planner._status import all_statuses, status_of
-from nextscale.assets.planner.grouping import grouped
+from nextscale.assets.planner.grouping import grouped, narrowed
 from nextscale.assets.selection import select
 from nextscale.infra.catalogue import Counts
 from nextscale.infra.errors import UserError
@@ -135,7 +135,10 @@ def _materialize(
 ) -> Iterator[StageResult]:
     """One Dagster run. If it fails, the outputs it made are yielded before the failure is raised."""
     run_id = str(uuid.uuid4())
-    name, keys = project.namespace.name(job), [project.namespace.key(asset.key) for asset in assets]
+    name, keys = (
+        project.namespace.name(narrowed(job, assets)),
+        [project.namespace.key(asset.key) for asset in assets],
+    )
     failure: BaseException | None = None
     try:
         execute(definitions.resolve_asset_graph(), name, keys, partition, instance, run_id, parent)

@@ -38,6 +38,14 @@ def fallback_caption(source: str, settings: Captions) -> Verdict:
     return judge_caption((settings.fallback or "").replace("{folder}", folder), None, settings)
 
 
+def templated(verdict: Verdict, settings: Captions) -> Verdict:
+    """A verdict after `captions.template`. One without `{caption}` also replaces those that failed."""
+    template = settings.template
+    if template is None or (verdict[0] is None and "{caption}" in template):
+        return verdict
+    return judge_caption(template.replace("{caption}", verdict[0] or ""), None, settings)
+
+
 def normalise(text: str) -> str:
     """Apply Unicode NFC, remove control characters, and collapse each run of whitespace to one space."""
     composed = unicodedata.normalize("NFC", text).replace("\ufeff", "")

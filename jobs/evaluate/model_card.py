@@ -13,8 +13,7 @@ import pyarrow.compute as pc
 from huggingface_hub import ModelCard, ModelCardData
 
 from nextscale import __version__
-from nextscale.infra import storage
-from nextscale.infra.manifest import read_manifest, read_table
+from nextscale.infra.manifest import read_manifest
 from nextscale.jobs.evaluate._report import as_markdown
 from nextscale.jobs.fingerprints._shipped import find_shipped
 from nextscale.jobs.models._card_settings import Card
@@ -22,7 +21,7 @@ from nextscale.jobs.models.exported import Exported, Training
 from nextscale.jobs.recipe import Recipe
 from nextscale.jobs.train.checkpoints import continued_runs
 from nextscale.jobs.train.progress import read_progress
-from nextscale.jobs.train.publish import METRICS
+from nextscale.jobs.train.so_far import measurements
 from nextscale.model._hub import is_hub_name, split_name
 
 PICTURES = ("tokens/scale_1", "pictures")
@@ -190,20 +189,24 @@ def _named(name: str | None) -> str:
     )
 
 
-def read_training(folder: str) -> Training:
-    """What a finished `training/<stage>` tells of itself."""
-    found = read_manifest(folder)
-    metrics = read_table(storage.join(folder, METRICS))
+def read_training(folder: str, step: int | None = None) -> Training:
+    """What a `training/<stage>` tells of itself: up to a checkpoint's step, or else to its end."""
+    whole = measurements(folder)
+    assert whole is not None
+    metrics = whole[:step]
+    held_out = (
+        metrics["loss/held_out"].drop_null().to_pylist() if "loss/held_out" in metrics.column_names else []
+    )
     progress = read_progress(folder)
     seconds = sum(one.spent for one in map(read_progress, continued_runs(folder)) if one)
     return Training(
-        stage=found.asset.removeprefix("training/"),
-        steps=found.metadata["steps"],
+        stage=folder.rstrip("/").split("/")[-2],
+        steps=len(metrics),
         pictures=sum(pc.sum(metrics[name]).as_py() for name in PICTURES if name in metrics.column_names),
-        tokens=found.metadata.get("tokens_seen", 0),
-        hours=round(seconds / 3600, 3) if seconds else None,
+        tokens=int(pc.sum(metrics["tokens"]).as_py()) if "tokens" in metrics.column_names else 0,
+        hours=round(seconds / 3600 * len(metrics) / len(whole), 3) if seconds else None,
         commit=progress.commit if progress else None,
-        loss=found.metadata["last"].get("loss/held_out"),
+        loss=held_out[-1] if held_out else None,
     )
 
 

@@ -30,7 +30,7 @@ from nextscale.jobs.charts.bars import bar_chart
 from nextscale.jobs.charts.sheets import SampleRow, contact_sheet, sample_grid
 from nextscale.jobs.curate.catalogue import kept_rows
 from nextscale.jobs.diffusion.settings import Refiner
-from nextscale.jobs.evaluate.settings import CAPTIONS, EvaluateSettings
+from nextscale.jobs.evaluate.settings import CAPTIONS, EvaluateSettings, Prompts
 from nextscale.jobs.generation._device import device_of
 from nextscale.jobs.generation.generator import Generator, sample_seeds
 from nextscale.jobs.generation.output_files import png_bytes
@@ -86,12 +86,8 @@ def run(spec: JobSpec[EvaluateSettings], report: Reporter) -> Manifest:
     Raises:
         UserError: an input holds no model, or the model has diverged.
     """
-    output, prompts = Output(spec.output), spec.settings.evaluation.prompts
-    if isinstance(prompts, list) or prompts == "captions":
-        texts = prompts if isinstance(prompts, list) else _captions(spec.inputs["t2i/captioned"])
-        cases = [Case(n, text, None) for n, text in enumerate(texts)]
-    else:  # only the embedded world has a ground truth
-        cases = [Case(n, p.text, p.truth) for n, p in enumerate(evaluated_prompts(spec.seed, prompts))]
+    output = Output(spec.output)
+    cases = cases_of(spec.settings.evaluation.prompts, spec.seed, spec.inputs.get("t2i/captioned", ()))
     followed = cases[:: math.ceil(len(cases) / FOLLOWED)]
     earlier = _sample_earlier(spec, output, followed, report)
     receipts = _sample(spec, output, cases, report)
@@ -110,6 +106,15 @@ def run(spec: JobSpec[EvaluateSettings], report: Reporter) -> Manifest:
     receipts = [*earlier, *receipts]
     files = (scores, *(file for receipt in receipts for file in receipt.files))
     return commit(spec, files, sum((receipt.counts for receipt in receipts), Counts()), summary)
+
+
+def cases_of(prompts: Prompts, seed: int, captioned: Sequence[str]) -> list[Case]:
+    """What `evaluation.prompts` stands for, given the folders of `t2i/captioned`."""
+    if isinstance(prompts, list) or prompts == "captions":
+        texts = prompts if isinstance(prompts, list) else _captions(captioned)
+        return [Case(n, text, None) for n, text in enumerate(texts)]
+    # Only the embedded world has a ground truth.
+    return [Case(n, p.text, p.truth) for n, p in enumerate(evaluated_prompts(seed, prompts))]
 
 
 def _captions(folders: Sequence[str]) -> list[str]:

@@ -48,13 +48,17 @@ def is_inception(name: str) -> bool:
     return name == INCEPTION or bool(re.search(r"\.pth(@[^/]*)?$", name))
 
 
+Prompts = Literal["scenes", "captions"] | Annotated[int, Field(ge=1, le=2000)] | list[str]
+
+
 class Evaluation(Section):
     """Fixed prompts that are sampled after a stage; those about synthetic scenes are scored from the
     pixels."""
 
     stages: list[str] = Field(default_factory=list)
-    """The stages after which the prompts are sampled; `rl` is the GRPO training."""
-    prompts: Literal["scenes", "captions"] | Annotated[int, Field(ge=1, le=2000)] | list[str] = "scenes"
+    """The stages after which the prompts are sampled; `rl` is the GRPO training. The others also sample four
+    of them at every checkpoint."""
+    prompts: Prompts = "scenes"
     """`scenes`: fixed prompts about synthetic scenes, with ground truth; a number: that many random ones.
     Your own texts, or `captions` for some captions of the curated images, are scored by `metrics`."""
     samples_per_prompt: int = Field(default=4, ge=1)

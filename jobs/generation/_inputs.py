@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 from collections.abc import Iterable, Sequence
 from pathlib import Path
+from typing import Any, Protocol, runtime_checkable
 
 import numpy as np
 from PIL import Image
@@ -16,9 +17,16 @@ from nextscale.jobs.generation.options import MAX_IMAGE_BYTES
 from nextscale.jobs.generation.output_files import is_sheet
 from nextscale.jobs.media.images import DecodeError, decode_rgba, to_upright_rgba
 
-ImageInput = Image.Image | str | os.PathLike[str] | bytes
-"""An image, the path of its file, or that file's content."""
 
+@runtime_checkable
+class _Array(Protocol):
+    def __array__(self) -> Any: ...
+
+
+ImageInput = Image.Image | str | os.PathLike[str] | bytes | _Array
+"""An image, the path of its file, that file's content, or its pixels as a numpy array or a tensor."""
+
+_CHANNELS = (1, 3, 4)
 _HALF = 128
 _GREY = 16
 """How far, of 255, the channels of a grey pixel may differ."""
@@ -59,8 +67,10 @@ def read_image(image: object, name: str = "image") -> Image.Image:
         if isinstance(image, bytes) and is_sheet(image):
             fix = "Generate it with --n 1 and a single prompt"
             raise UserError("a grid of several images, not a single image", name, fix)
+        if isinstance(image, _Array) and not isinstance(image, Image.Image):
+            image = _from_array(image, name)
         if not isinstance(image, bytes | Image.Image):
-            fix = "Give a PIL image or the path of a file"
+            fix = "Give a PIL image, an array or the path of a file"
             raise UserError(f"expected an image, got {type(image).__name__}", name, fix)
         found = decode_rgba(image) if isinstance(image, bytes) else to_upright_rgba(image)
     except DecodeError as error:
@@ -68,6 +78,33 @@ def read_image(image: object, name: str = "image") -> Image.Image:
     if 0 in found.size:
         raise UserError(f"has {found.width}x{found.height} pixels", name, "Give a larger one")
     return found.convert("RGB") if found.getchannel("A").getextrema()[0] == 255 else found
+
+
+def _from_array(given: Any, name: str) -> Image.Image:
+    """[H, W], [H, W, C] or [C, H, W], also in a batch of one: 0 to 255 if whole, else 0 or -1 to 1."""
+    if is_tensor := hasattr(given, "detach"):
+        given = given.detach().cpu()
+        given = given.float() if given.is_floating_point() else given
+    pixels = np.asarray(given)
+    pixels = pixels[0] if pixels.ndim == 4 and len(pixels) == 1 else pixels
+    if pixels.ndim == 3 and len(pixels) in _CHANNELS and (is_tensor or pixels.shape[2] not in _CHANNELS):
+        pixels = np.moveaxis(pixels, 0, 2)
+    pixels = pixels[..., None] if pixels.ndim == 2 else pixels
+    if (
+        pixels.ndim != 3
+        or pixels.shape[2] not in _CHANNELS
+        or not pixels.size
+        or pixels.dtype.kind not in "buif"
+    ):
+        what = f"an array of {pixels.dtype} with shape {tuple(given.shape)} is no image"
+        raise UserError(what, name, "Give [height, width, 3] or [3, height, width]; for several, a list")
+    low, high = float(pixels.min()), float(pixels.max())
+    least, most = (0, 255) if pixels.dtype.kind in "ui" else (-1 if low < 0 else 0, 1)
+    if not (least <= low and high <= most):
+        fix = "Give whole numbers from 0 to 255, or floats from 0 or -1 to 1"
+        raise UserError(f"its values are from {low:g} to {high:g}", name, fix)
+    scaled = np.rint((pixels.astype(np.float32) - least) * (255 / (most - least))).astype(np.uint8)
+    return Image.fromarray(scaled[..., 0] if scaled.shape[2] == 1 else scaled)
 
 
 def _read_file(path: Path, name: str) -> bytes:

@@ -41,8 +41,8 @@ class Model:
     """A transformer with its tokenizers, as `nextscale.load` returns it.
 
     Every method takes the keyword arguments of `Options`, and raises `UserError` for what a caller can fix.
-    Input images are PIL images, paths or the bytes of files. They are padded to the model's nearest aspect
-    ratio, never cropped.
+    Input images are PIL images, paths, the bytes of files, numpy arrays or tensors. They are padded to the
+    model's nearest aspect ratio, never cropped.
     """
 
     def __init__(
@@ -91,6 +91,7 @@ class Model:
         *,
         mask: ImageInput | None = None,
         think: bool = False,
+        mask_image: ImageInput | None = None,
         **options: Unpack[Options],
     ) -> list[Image.Image]:
         """Edit or inpaint: `n` results per prompt, at the model's resolution, framed like the last image.
@@ -101,7 +102,9 @@ class Model:
             mask: for inpainting: white is regenerated. Results then have the image's size, and its exact
                 pixels elsewhere. The prompt may also be a description: see `prompt_kind`.
             think: generate a chain of thought before each image.
+            mask_image: diffusers' name for `mask`.
         """
+        mask = mask_image if mask is None else mask
         if isinstance(image, list | tuple) and not image:
             raise UserError("no image given", "image", "Give the image to edit")
         mode: Mode = "think" if think else "picture"
@@ -109,7 +112,7 @@ class Model:
 
     def describe(self, image: Images, question: str = "", **options: Unpack[Options]) -> str:
         """Caption an image, or answer a question about it (VQA)."""
-        if options.get("n") not in (None, 1):
+        if checked(options, True).get("n") not in (None, 1):
             raise UserError("`describe` returns one text", "n", 'Use `write` with mode="text" for several')
         return " ".join(output_files.texts(self.write(question, image, mode="text", **options).written[0][0]))
 

@@ -66,8 +66,32 @@ class Options(TypedDict, total=False):
     `region`. Default: guessed from its words."""
     progress: Callable[[int, int, str], None] | None
     """Called with the number done, the maximum, and the unit: `scales`, `tokens` or `refined`."""
+    guidance_scale: float | None
+    """diffusers' name for `guidance`."""
+    image_guidance_scale: float | None
+    """diffusers' name for `image_guidance`."""
+    num_images_per_prompt: int | None
+    """diffusers' name for `n`."""
+    generator: Any
+    """A `torch.Generator`, whose initial seed becomes `seed`. Its state is neither used nor changed."""
+    width: int | None
+    """With `height`, as in diffusers. It gives `aspect`; the size is the level's."""
+    height: int | None
+    """See `width`."""
 
 
+_OF_DIFFUSERS = {
+    "guidance_scale": "guidance",
+    "image_guidance_scale": "image_guidance",
+    "num_images_per_prompt": "n",
+    "generator": "seed",
+    "width": "aspect",
+}
+_WITHOUT_COUNTERPART = {
+    "num_inference_steps": "The model takes one step per scale; `skipped_scales` leaves out the last ones",
+    "strength": "An edit follows its instruction; `image_guidance` keeps it nearer to the image",
+    "output_type": "The results are PIL images",
+}
 _LEAST_WHOLE = {"n": 1, "max_text": 1, "max_images": 1}
 _LEAST_WHOLE |= dict.fromkeys(("seed", "top_k", "unguided_scales", "skipped_scales"), 0)
 _WEIGHTS = ("guidance", "final_guidance", "image_guidance")
@@ -92,7 +116,9 @@ def checked(options: Mapping[str, Any], only_text: bool = False) -> Options:
             is the option's name.
     """
     given = {}
-    for name, value in options.items():
+    for name, value in _with_own_names(options).items():
+        if name in _WITHOUT_COUNTERPART:
+            raise UserError("no such option", name, _WITHOUT_COUNTERPART[name])
         if name not in Options.__annotations__:
             close = difflib.get_close_matches(name, Options.__annotations__, n=1)
             known = f"Options: {', '.join(Options.__annotations__)}"
@@ -105,6 +131,24 @@ def checked(options: Mapping[str, Any], only_text: bool = False) -> Options:
     if only_text and "temperature" in given:
         given["text_temperature"] = given.pop("temperature")
     return cast(Options, given)
+
+
+def _with_own_names(options: Mapping[str, Any]) -> dict[str, Any]:
+    found = dict(options)
+    if (height := found.pop("height", None)) is not None or found.get("width") is not None:
+        found["width"] = (found.get("width") or height, height or found["width"])
+    if (generator := found.get("generator")) is not None:
+        if not hasattr(generator, "initial_seed"):
+            raise UserError(
+                f"cannot be a {type(generator).__name__}", "generator", "Give one torch.Generator"
+            )
+        found["generator"] = generator.initial_seed()
+    for theirs, ours in _OF_DIFFUSERS.items():
+        if (value := found.pop(theirs, None)) is not None:
+            if found.get(ours) is not None:
+                raise UserError(f"means the same as `{ours}`", theirs, "Give only one of them")
+            found[ours] = value
+    return found
 
 
 def _value(name: str, value: Any) -> Any:

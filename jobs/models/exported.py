@@ -89,6 +89,8 @@ class Exported(Section):
     """For its data, with those of the model that it started from."""
     families: list[str] | None = Field(default=None, exclude_if=is_none)
     """The families (task types) that it was trained on; null: unknown."""
+    prompts: list[str] | None = Field(default=None, exclude_if=is_none)
+    """Its most frequent captions, if they are public. Fine-tuning replays them."""
 
     @model_validator(mode="after")
     def _check(self) -> Self:

@@ -43,7 +43,7 @@ from nextscale.jobs.reinforce.settings import Reinforcement
 from nextscale.jobs.replay.settings import Replay
 from nextscale.jobs.sources.settings import Mix, Sources
 from nextscale.jobs.tokenizer.settings import Tokenizer, TokenizerEvaluation
-from nextscale.jobs.train.settings import Stage
+from nextscale.jobs.train.settings import BEST, Stage, with_one_length
 from nextscale.jobs.vlm.settings import SourceText, VlmSettings
 
 Device = Literal["auto", "cpu", "cuda"]
@@ -261,7 +261,7 @@ class Recipe(Section):
             start, earlier = stage.start_from, list(self.stages)[:number]
             if found := stage.starts_from(earlier):
                 steps = self.stages[found[0]].steps
-                if steps and not all(1 <= step <= steps for step in found[1]):
+                if steps and not all(1 <= step <= steps or step == BEST for step in found[1]):
                     raise ValueError(f"stages.{name}.start_from: {found[0]} has steps 1 to {steps}")
                 continue
             if start is None or "/" in start or os.path.exists(start):
@@ -311,7 +311,11 @@ class Recipe(Section):
         if not isinstance(values, dict):
             return handler(values)
         context = info.context or {}
-        values, notices = upgrade(inherit(values, context.get("written", {}), context.get("home")), context)
+        overridden = context.get("overridden", ())
+        values = inherit(
+            with_one_length(values, overridden), context.get("written", {}), context.get("home"), overridden
+        )
+        values, notices = upgrade(values, context)
         recipe = handler(values)
         for notice in notices:
             warn(notice)

@@ -6,7 +6,8 @@ This happens when the recipe is read. A home stores the result, and so opens wit
 from __future__ import annotations
 
 import json
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
@@ -23,21 +24,24 @@ _SETTINGS = "generate.json"
 _WHERE = "model.pretrained"
 _LAYOUT = {"input_features": "residual", "context_mode": "native", "read_again": False}
 """Keys of the section `model` and of a transformer's configuration, with the latter's defaults."""
-_SHAPES = frozenset(("circle", "square"))
-"""Words by which a model knows prompts about generated scenes."""
+_SHAPES = frozenset(("circle", "square", "circles", "squares", "triangles"))
+"""Words by which a model knows prompts about generated scenes. Emoji have the singulars too."""
 _TEXT_ROOM = 1024
 """Tokens for texts in a pack, beside two images."""
 
 Values = dict[str, Any]
 
 
-def inherit(values: Values, written: Mapping[str, Any], home: str | None) -> Values:
+def inherit(
+    values: Values, written: Mapping[str, Any], home: str | None, overridden: Collection[str] = ()
+) -> Values:
     """A recipe's values, completed from `model.pretrained` if that is one of our own models.
 
     Args:
         values: are not changed.
         written: those of the file, before any `--set`. What they took from another model is replaced.
         home: whose recorded commit of the model counts, if it has one.
+        overridden: the keys of `--set`.
 
     Raises:
         UserError: the recipe needs such a model, and there is none.
@@ -49,13 +53,40 @@ def inherit(values: Values, written: Mapping[str, Any], home: str | None) -> Val
     is_needed = not {"tokenizer", "levels"} <= values.keys()
     if before not in (None, name) and _group(written.get("tokenizer")).get("pretrained") == before:
         try:
-            values, is_needed = _without(values, _offered(str(before), values, True, home)), True
+            taken = _offered(str(before), dict(written), True, home)
+            values, is_needed = _without(values, _unless_set(taken, overridden)), True
         except UserError as error:
             what = f"the recipe has settings of {before}, which cannot be read"
             raise UserError(
                 what, _WHERE, "Start from the recipe's file, such as --recipe finetune"
             ) from error
+    elif before == name:
+        values = _with_rates_for_lora(values, written, overridden, home)
     return _with(values, _offered(name, values, is_needed, home))
+
+
+def _with_rates_for_lora(
+    values: Values, written: Mapping[str, Any], overridden: Collection[str], home: str | None
+) -> Values:
+    """If a stage gains or loses its LoRA, a learning rate that it had inherited changes with it."""
+    stages, before = dict(_group(values.get("stages"))), _group(written.get("stages"))
+    for key, stage in stages.items():
+        was, is_set = (
+            _group(before.get(key)),
+            {f"stages.{key}", f"stages.{key}.learning_rate"} & {*overridden},
+        )
+        if (
+            (was.get("lora") is None) != (_group(stage).get("lora") is None)
+            and "learning_rate" in was
+            and not is_set
+        ):
+            with suppress(UserError, KeyError):  # the model is gone, or not one of ours
+                old, new = (
+                    _offered(str(_pretrained(values)), one, True, home)["stages"][key]["learning_rate"]
+                    for one in (dict(written), values)
+                )
+                stages[key] = stage | {"learning_rate": new} if _is_same(was["learning_rate"], old) else stage
+    return values | {"stages": stages} if stages else values
 
 
 def _pretrained(values: Mapping[str, Any]) -> str | None:
@@ -105,8 +136,9 @@ def _read(name: str, folder: Path, values: Values) -> Values:
         },
         "evaluation": {"sampling": export["sampling"]},
     }
-    if values.get("replay") is not None and _SHAPES.issubset(export.get("words") or ()):
-        offered["replay"] = {"prompts": "scenes"}
+    prompts = "scenes" if _SHAPES.issubset(export.get("words") or ()) else export.get("prompts")
+    if values.get("replay") is not None and prompts:
+        offered["replay"] = {"prompts": prompts}
     return offered
 
 
@@ -141,15 +173,35 @@ def _trains(key: str, section: Values) -> bool:
     return key == "tokenizer" and section.get("pixel") is not None
 
 
+def _unless_set(offered: Values, overridden: Collection[str], path: str = "") -> Values:
+    return {
+        key: _unless_set(value, overridden, f"{path}{key}.")
+        if isinstance(value, dict) and key != "levels"
+        else value
+        for key, value in offered.items()
+        if path + key not in overridden
+    }
+
+
 def _without(values: Values, offered: Values) -> Values:
     found = {}
     for key, value in values.items():
-        if isinstance(value, dict) and isinstance(offered.get(key), dict):
+        if (
+            key == "levels" and isinstance(value, dict) and key in offered
+        ):  # whole, with any `pad` added to them
+            found[key] = {
+                name: one for name, one in value.items() if not _is_level_of(one, offered[key].get(name))
+            }
+        elif isinstance(value, dict) and isinstance(offered.get(key), dict):
             if left := _without(value, offered[key]):
                 found[key] = left
         elif key not in offered or not _is_same(value, offered[key]):
             found[key] = value
     return found
+
+
+def _is_level_of(written: Any, offered: Any) -> bool:
+    return offered is not None and not _without(_group(written), offered).keys() - {"pad"}
 
 
 def _is_same(written: Any, offered: Any) -> bool:

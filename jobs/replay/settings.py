@@ -25,7 +25,8 @@ class Replay(Section):
     """Their share of each stage's tokens; with 0, nothing is generated."""
     prompts: Literal["scenes"] | Annotated[list[str], Field(min_length=1)] | OwnPrompts | None = None
     """What the model must not forget: a list, `{path: prompts.txt}`, or `scenes` for random prompts about
-    shapes. Null: `scenes` if the model was trained only on these; otherwise nothing is generated."""
+    shapes. Null: `scenes` for a model of shapes, else the prompts that its export lists; without any,
+    nothing is generated."""
     images: int = Field(default=512, ge=1)
     """Number of images to generate, cycling through the prompts."""
 

@@ -37,6 +37,7 @@ _MODULES: dict[str, type[Any] | tuple[type[Any], ...]] = {
     "sources.video_lists": kinds.VideoListSource,
     "sources.uniworld": kinds.UniWorldSource,
     "sources.realedit": kinds.RealEditSource,
+    "sources.pairs": kinds.PairsSource,
     "sources.sharegpt4o": kinds.ShareGpt4oSource,
     "sources.texts": (kinds.TextJsonlSource, kinds.NemotronCcSource),
     "sources._messages": kinds.MessagesSource,

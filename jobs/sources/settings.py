@@ -372,6 +372,20 @@ class RealEditSource(Listed):
     """Edits per shard."""
 
 
+class PairsSource(Listed):
+    """Edits in two folders, before and after, whose images have the same names but for the extension."""
+
+    kind: Literal["pairs"] = "pairs"
+    inputs: str = Field(default="control", min_length=1)
+    """The folder below `uri` with the images before the edit."""
+    outputs: str = Field(default="target", min_length=1)
+    """That with the images after it."""
+    instruction: str | None = None
+    """For pairs that have no `.txt` file of their name in either folder."""
+    shard_records: int = Field(default=256, ge=1)
+    """Edits per shard."""
+
+
 class ShareGpt4oSource(Listed):
     """ShareGPT-4o-Image: JSON with `input_prompt`, `input_image`, `output_image`, next to folders or tars."""
 
@@ -454,7 +468,7 @@ OneT2I = (
     | CoyoSource
     | CommonCatalogSource
 )
-OneEdit = SceneEditsSource | UniWorldSource | RealEditSource | ShareGpt4oSource
+OneEdit = SceneEditsSource | UniWorldSource | RealEditSource | ShareGpt4oSource | PairsSource
 OneSubject = SceneAlbumsSource | FolderSource | OmniCorpusSource
 OneUnderstanding = LlavaOneVisionSource
 OneVideo = SceneVideosSource | VideoFolderSource | VideoWebDatasetSource | KoalaSource | OmniCorpusYtSource
@@ -534,7 +548,7 @@ def without_fetch(source: K) -> K:
 
 class Sources(Section):
     """The raw datasets, by family (task type); only `t2i` is required. A source's `kind` may be omitted if it
-    has a `target` (a plug-in), or is a folder directly under `t2i`, `subject` or `video`."""
+    has a `target` (a plug-in), or is a folder directly under `t2i`, `subject`, `video` or `edit`."""
 
     t2i: T2ISource
     """Text-to-image data: images with captions."""
@@ -560,9 +574,11 @@ class Sources(Section):
             return values
         values = {family: _with_plugin_kind(source) for family, source in values.items()}
         plain = {
-            family: {"kind": "folder", **source}
+            family: {"kind": "pairs" if family == "edit" else "folder", **source}
             for family, source in values.items()
-            if family in ("t2i", "subject", "video") and isinstance(source, dict) and "kind" not in source
+            if family in ("t2i", "subject", "video", "edit")
+            and isinstance(source, dict)
+            and "kind" not in source
         }
         return values | plain
 

@@ -44,7 +44,10 @@ from nextscale.jobs.train._checkpoint_files import (
 )
 from nextscale.jobs.train._merged import as_merged
 from nextscale.jobs.train.publish import METRICS, to_rows
+from nextscale.jobs.train.settings import BEST
+from nextscale.jobs.train.so_far import measurements
 from nextscale.jobs.train.world import ALONE, SharedError, World
+from nextscale.model.transformer._lora import is_lora
 from nextscale.model.transformer.config import TransformerConfig
 
 KEPT = 2
@@ -103,7 +106,9 @@ class Checkpoints:
     def __exit__(self, *_: object) -> None:
         self._wait()
 
-    def save(self, step: int, tensors: Iterable[tuple[str, Tensor]], metrics: pa.Table) -> None:
+    def save(
+        self, step: int, tensors: Iterable[tuple[str, Tensor]], metrics: pa.Table, interim: bool = False
+    ) -> None:
         """Copy the state after `step` steps, and write it while training goes on.
 
         If that fails, the failure is logged and training goes on.
@@ -112,6 +117,7 @@ class Checkpoints:
             step: the number of steps done.
             tensors: everything that training changes, the same in all processes, which iterate together.
             metrics: measurements of the steps so far.
+            interim: whether it stays only until the next one, and takes no other's place.
         """
         self._wait()
         world = self._world
@@ -120,12 +126,19 @@ class Checkpoints:
             for number, (name, tensor) in enumerate(tensors)
             if number % world.size == world.rank
         ]
-        self._writing = self._writer.submit(self._write, step, mine, metrics)
+        self._writing = self._writer.submit(self._write, step, mine, metrics, interim)
 
     def steps(self) -> list[int]:
         """Steps of this run with a finished checkpoint, in order. All stay until the next one is saved."""
         self._wait()
         return finished_steps(self._output)
+
+    def latest_other(self) -> str | None:
+        """The folder of the run beside this one, with other settings, that wrote a checkpoint last."""
+        found = find_files(self._output.rpartition("/")[0])
+        newest = {run: storage.join(folder_of(run, step), min(names)) for (run, step), names in found.items()}
+        newest.pop(self._output, None)
+        return max(newest, key=lambda run: storage.modified(newest[run]), default=None)
 
     def load_newest(self, steps: int, config: TransformerConfig | None = None) -> Saved | None:
         """The newest undamaged checkpoint with this run's history and at most `steps` steps, or None.
@@ -171,11 +184,11 @@ class Checkpoints:
             elif own and PT_MARKER in found[run, step]:
                 yield _Place(run, step, (), has_pt=True)
 
-    def _write(self, step: int, tensors: list[tuple[str, Tensor]], metrics: pa.Table) -> None:
+    def _write(self, step: int, tensors: list[tuple[str, Tensor]], metrics: pa.Table, interim: bool) -> None:
         """Publish this process's part; then rank 0 removes what is no longer needed."""
         with self._training_goes_on(f"the checkpoint of step {step} could not be written"):
-            self._publish(step, tensors, metrics)
-        if self._world.rank == 0:
+            self._publish(step, tensors, metrics, interim)
+        if self._world.rank == 0 and not interim:
             with self._training_goes_on("old checkpoints could not be removed"):
                 self._remove_old(step, metrics)
 
@@ -187,7 +200,9 @@ class Checkpoints:
         except Exception as error:
             self._world.log(f"{what} ({error}); training continues")
 
-    def _publish(self, step: int, tensors: list[tuple[str, Tensor]], metrics: pa.Table) -> None:
+    def _publish(
+        self, step: int, tensors: list[tuple[str, Tensor]], metrics: pa.Table, interim: bool
+    ) -> None:
         """Publish everything or, so that a disk does not stay full, nothing; the receipt comes last."""
         rank, folder = self._world.rank, folder_of(self._output, step)
         table = table_bytes(metrics)
@@ -204,6 +219,7 @@ class Checkpoints:
                 processes=self._world.size,
                 metrics=hashlib.sha256(table).hexdigest(),
                 sha256=written,
+                interim=interim,
             )
             text = receipt.model_dump_json().encode()
             storage.publish_bytes(storage.join(folder, receipt_name(rank)), text)
@@ -221,6 +237,7 @@ class Checkpoints:
         # Later ones are of a training that this one could not continue.
         steps = [step for step, finished in found.items() if finished and step <= last]
         if storage.exists(storage.join(folder_of(self._output, last), receipt_name(0))):
+            steps = [step for step in steps if not _is_interim(self._output, step)]
             kept = {last, *steps[-KEPT:]}  # other processes may still be writing the last one
         else:
             kept = set(steps[-1:])
@@ -259,6 +276,29 @@ class _Place:
     @property
     def folder(self) -> str:
         return folder_of(self.run, self.step)
+
+
+def _is_interim(run: str, step: int) -> bool:
+    receipt = read_receipt(folder_of(run, step), 0)
+    return receipt is not None and receipt.interim
+
+
+def best_step(run: str) -> int:
+    """The step with the lowest held-out loss, among those of which a run has a checkpoint.
+
+    Raises:
+        UserError: there is none.
+    """
+    table = measurements(run)
+    measured = (
+        sorted((row[JUDGED_BY], int(row["step"])) for row in to_rows(table) if JUDGED_BY in row)
+        if table
+        else []
+    )
+    if step := next((step for _, step in measured if _find_step(run, step)), None):
+        return step
+    fix = "Name a step, or train with a stage's packing.held_out above 0"
+    raise UserError("no checkpoint has a held-out loss, so none is the best", run, fix)
 
 
 def finished_steps(run: str) -> list[int]:
@@ -304,6 +344,22 @@ def read_checkpoint(
     return replace(saved, tensors=as_merged(saved.tensors, run, start))
 
 
+def factors_at(run: str, steps: Sequence[int]) -> dict[str, Tensor]:
+    """LoRA's factors in a checkpoint, with their scale; none if the run trained no LoRA.
+
+    Raises:
+        UserError: it did, and there are several steps: the mean of products has no such factors.
+    """
+    place = _find_step(run, steps[0])
+    saved = _open(place, ALONE, None) if place and place.receipts else None
+    found = {name: saved.tensors[name] for name in saved.tensors if is_lora(name)} if saved else {}
+    if found and len(steps) > 1:
+        raise UserError(
+            "the mean of several checkpoints is no LoRA", "--lora", "Leave it out, or name one step"
+        )
+    return found
+
+
 def _find_step(run: str, step: int) -> _Place | None:
     """A run's finished checkpoint of a step, or one of another run with the same measurements up to there."""
     place = _place(run, step)
@@ -341,6 +397,7 @@ def read_checkpoints(
     Raises:
         UserError: one is missing or damaged.
     """
+    steps = [world.on_first(partial(best_step, run)) if step == BEST else step for step in steps]
     found = [read_checkpoint(run, step, world, config, start) for step in steps]
     return found[0] if len(found) == 1 else Saved(found[-1].metrics, _Mean([one.tensors for one in found]))
 

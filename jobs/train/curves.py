@@ -1,8 +1,9 @@
-"""A training's live figures as TensorBoard files, and in Weights & Biases if the user is logged in there."""
+"""A training's figures and samples in TensorBoard, and in Weights & Biases if the user is logged in."""
 
 from __future__ import annotations
 
 import importlib.util
+import io
 import os
 import secrets
 import time
@@ -12,6 +13,8 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Protocol
 
+from PIL import Image
+from pydantic import BaseModel
 from tensorboardX.event_file_writer import EventsWriter
 from tensorboardX.proto.event_pb2 import Event, SessionLog
 from tensorboardX.proto.summary_pb2 import Summary
@@ -29,13 +32,16 @@ LAST_SECONDS = 60
 """How long the end of a training waits for Weights & Biases."""
 
 Figures = Mapping[str, float]
+Images = Mapping[str, bytes]
+"""PNG files by their prompts."""
+_NONE: Images = {}
 
 
 class Board(Protocol):
     """Where people look at the curves of a training."""
 
-    def add(self, step: int, figures: Figures) -> None:
-        """Add the figures of a step."""
+    def add(self, step: int, figures: Figures, images: Images = _NONE) -> None:
+        """Add figures or samples of a step."""
         ...
 
     def close(self) -> None:
@@ -44,8 +50,10 @@ class Board(Protocol):
 
 
 @contextmanager
-def curves(output: str, log: Callable[[str], None]) -> Iterator[Callable[[int, Figures], None]]:
-    """A function that adds the figures of a step to all boards of the training that publishes to `output`.
+def curves(
+    output: str, log: Callable[[str], None], settings: BaseModel | None = None
+) -> Iterator[Callable[..., None]]:
+    """A function like `Board.add`, for all boards of the training that publishes to `output`.
 
     A training that resumes continues its curves. If a board fails, this is logged, and training goes on
     without it.
@@ -56,10 +64,10 @@ def curves(output: str, log: Callable[[str], None]) -> Iterator[Callable[[int, F
         reason = f"{type(error).__name__}: {' '.join(str(error).split())}"
         log(f"logging to {kind.__name__} has stopped ({reason}); training continues")
 
-    def add(step: int, figures: Figures) -> None:
+    def add(step: int, figures: Figures, images: Images = _NONE) -> None:
         for board in boards.copy():
             try:
-                board.add(step, figures)
+                board.add(step, figures, images)
             except Exception as error:
                 boards.remove(board)
                 without(type(board), error)
@@ -67,7 +75,7 @@ def curves(output: str, log: Callable[[str], None]) -> Iterator[Callable[[int, F
     for kind in (TensorBoard, WeightsAndBiases):
         try:
             if kind.is_used():
-                boards.append(kind(output.rstrip("/")))
+                boards.append(kind(output.rstrip("/"), settings))
         except Exception as error:
             without(kind, error)
     try:
@@ -88,14 +96,14 @@ class TensorBoard:
         """Always: writing them needs no TensorBoard."""
         return True
 
-    def __init__(self, output: str) -> None:
+    def __init__(self, output: str, _settings: BaseModel | None = None) -> None:
         self._remote = storage.join(output, FOLDER) if storage.is_remote(output) else None
         self._local = TemporaryDirectory() if self._remote else None
         self._folder = Path(self._local.name if self._local else output, FOLDER)
         self._writer: EventsWriter | None = None
         self._flushed = self._uploaded = 0.0
 
-    def add(self, step: int, figures: Figures) -> None:
+    def add(self, step: int, figures: Figures, images: Images = _NONE) -> None:
         """Write an event."""
         now = time.time()
         if self._writer is None:
@@ -105,6 +113,10 @@ class TensorBoard:
             start = SessionLog(status=SessionLog.START)
             self._writer.write_event(Event(wall_time=now, step=step, session_log=start))
         values = [Summary.Value(tag=name, simple_value=value) for name, value in figures.items()]
+        values += [
+            Summary.Value(tag=f"samples/{prompt}", image=Summary.Image(encoded_image_string=png))
+            for prompt, png in images.items()
+        ]
         self._writer.write_event(Event(wall_time=now, step=step, summary=Summary(value=values)))
         if now - self._flushed > _FLUSH_SECONDS:
             self._writer.flush()
@@ -138,12 +150,13 @@ class WeightsAndBiases:
 
         return _is_offline() or bool(wandb.login(prompt=False))
 
-    def __init__(self, output: str) -> None:
+    def __init__(self, output: str, settings: BaseModel | None = None) -> None:
         import wandb
 
         self._run = wandb.init(
             project=os.environ.get("WANDB_PROJECT", "nextscale"),
             name="/".join(output.split("/")[-2:]),
+            config=settings.model_dump(mode="json", exclude={"previews"}) if settings else None,
             id=_run_id(output),
             resume="allow",
             mode="offline" if _is_offline() else None,
@@ -151,9 +164,13 @@ class WeightsAndBiases:
             settings=wandb.Settings(console="off", silent=True),
         )
 
-    def add(self, step: int, figures: Figures) -> None:
-        """Log the figures."""
-        self._run.log(dict(figures), step=step)
+    def add(self, step: int, figures: Figures, images: Images = _NONE) -> None:
+        """Log them, unless they are of an earlier training: its steps start at 0."""
+        import wandb
+
+        samples = [wandb.Image(Image.open(io.BytesIO(png)), caption=prompt) for prompt, png in images.items()]
+        if step > 0:
+            self._run.log({**figures, **({"samples": samples} if samples else {})}, step=step)
 
     def close(self) -> None:
         """End the run."""

@@ -28,9 +28,9 @@ from nextscale.infra.local_ray import ensure_ray
 from nextscale.infra.preflight import require_version
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.train._shortage import Advice, explained, more_memory
-from nextscale.jobs.train.curves import curves
-from nextscale.jobs.train.progress import shown_progress
-from nextscale.jobs.train.world import Ending, Log, Pause, Tell, World, alone
+from nextscale.jobs.train.display import displayed
+from nextscale.jobs.train.stopping import StopRequest, stoppable
+from nextscale.jobs.train.world import Ending, Log, Past, Pause, Samples, World
 
 if TYPE_CHECKING:
     from ray.actor import ActorHandle
@@ -115,28 +115,21 @@ def run_loop(
         raise UserError(what, "device: cuda", "Set `device: auto`, or fewer workers")
     if team.most < workers:
         report.log(f"there are {found} GPUs for {workers} workers; {team.most} workers share each step")
-    reached = 0
-    with curves(output, report.log) as draw, shown_progress(output) as show:
-
-        def tell(done: int, steps: int, figures: dict[str, float]) -> None:
-            nonlocal reached
-            reached = done
-            report.progress(done, steps, "steps")
-            show(done, steps)
-            report.figures(done, figures)
-            draw(done, figures)
-
+    with (
+        displayed(output, report, getattr(task, "settings", None)) as display,
+        stoppable(output, lambda: display.reached > 0, report.log),
+    ):
+        here = World(
+            0, 1, torch.device("cpu"), display.tell, report.log, None, display.show, StopRequest(output)
+        )
         try:
-            if team.most == 1 and not team.gpus:
-                with alone(tell, report.log) as world:
-                    ending = loop(world, task)
-            else:
-                ending = _run_on_ray(loop, task, team, output, tell, report.log)
+            is_alone = team.most == 1 and not team.gpus
+            ending = loop(here, task) if is_alone else _run_on_ray(loop, task, team, output, here)
         except Exception as error:
             # A judge has its own advice.
             if isinstance(error, OutOfMemoryError) or not is_out_of_memory(error):
                 raise
-            raise explained(error, bool(team.gpus), team.most, reached, less_memory) from error
+            raise explained(error, bool(team.gpus), team.most, display.reached, less_memory) from error
     if isinstance(ending, UserError):
         raise ending
 
@@ -170,7 +163,8 @@ def _count_gpus() -> int:
     return int(ray.cluster_resources().get("GPU", 0))
 
 
-def _run_on_ray(loop: Loop[T], task: T, team: Team, output: str, tell: Tell, log: Log) -> Ending:
+def _run_on_ray(loop: Loop[T], task: T, team: Team, output: str, here: World) -> Ending:
+    """What the workers report goes to `here`."""
     # Ray Train is configured through environment variables.
     # Output paths may be relative to the user's working directory.
     os.environ.setdefault("RAY_CHDIR_TO_TRIAL_DIR", "0")
@@ -201,7 +195,7 @@ def _run_on_ray(loop: Loop[T], task: T, team: Team, output: str, tell: Tell, log
         # It would restart as many workers as before, and wait for them as long as a node is lost.
         failure_config=FailureConfig(max_failures=0, max_preemption_failures=0, controller_failure_limit=0),
     )
-    relay, failures = _Relay(queue, tell, log), 0
+    relay, failures, log = _Relay(queue, here), 0, here.log
     try:
         while True:
             scaling = find_room(team, log)
@@ -273,8 +267,8 @@ def _count_room(there: Mapping[str, float], needs: Mapping[str, float]) -> int:
 class _Relay:
     """Passes on what the workers tell, and ends them if they stand still."""
 
-    def __init__(self, queue: Queue, tell: Tell, log: Log) -> None:
-        self._queue, self._tell, self._log = queue, tell, log
+    def __init__(self, queue: Queue, here: World) -> None:
+        self._queue, self._here = queue, here
         self._workers: list[ActorHandle] = []
         self.reached = 0
         """Steps done."""
@@ -323,13 +317,15 @@ class _Relay:
             return []
         return [first, *self._queue.get_nowait_batch(self._queue.qsize())]
 
-    def _take(self, first: ActorHandle | str | int, *progress: Any) -> None:
-        """A worker that has started, a line of the log, or the progress."""
+    def _take(self, first: ActorHandle | str | int | Past | Samples, *progress: Any) -> None:
+        """A worker that has started, a line of the log, the progress, or something to show."""
         if isinstance(first, int):
             self.reached = max(self.reached, first)
-            self._tell(first, *progress)
+            self._here.tell(first, *progress)
         elif isinstance(first, str):
-            self._log(first)
+            self._here.log(first)
+        elif isinstance(first, Past | Samples):
+            self._here.show(first)
         else:
             self._workers.append(first)
 
@@ -365,7 +361,10 @@ def _enter(config: dict[str, Any]) -> Ending:
         return _count_room(ray.available_resources(), needs) > 0
 
     queue.put((ray.get_runtime_context().current_actor,))
-    world = World(rank, context.get_world_size(), get_device(), put, put, has_room if needs else None)
+    stop = StopRequest(config["output"])
+    world = World(
+        rank, context.get_world_size(), get_device(), put, put, has_room if needs else None, put, stop
+    )
     if not world.all(storage.is_there(config["output"])):
         fix = "Use a home on shared storage"
         return UserError("not all machines of the cluster see this folder", config["output"], fix)

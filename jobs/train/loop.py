@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 import time
 from collections.abc import Callable, Generator, Iterable, Sequence
-from contextlib import closing
+from contextlib import closing, suppress
 from dataclasses import dataclass, replace
 from functools import partial
 from itertools import islice
@@ -21,9 +21,11 @@ from nextscale.infra.inference import Inference
 from nextscale.infra.job import JobSpec
 from nextscale.infra.manifest import digest, input_hashes
 from nextscale.jobs.train._allocator import keep_freed_memory
+from nextscale.jobs.train.ceiling import Ceiling
 from nextscale.jobs.train.checkpoints import Checkpoints
 from nextscale.jobs.train.publish import Row, loss_names, to_table
-from nextscale.jobs.train.world import Ending, Pause, SharedError, World
+from nextscale.jobs.train.so_far import name_of
+from nextscale.jobs.train.world import Ending, Past, Pause, SharedError, World
 
 S = TypeVar("S", bound=BaseModel)
 D = TypeVar("D")
@@ -54,6 +56,8 @@ class Task(Generic[S]):
     """The same for each earlier version of the code whose checkpoints it may continue."""
     inference: Inference = Inference()  # noqa: RUF009  (frozen)
     """For networks that it only runs, such as judges."""
+    sampler: Callable[[Any], dict[str, bytes]] | None = None
+    """Given the model, returns its samples as PNG files by their prompts."""
 
 
 def task_of(spec: JobSpec[S], origin: str | None = None) -> Task[S]:
@@ -129,13 +133,22 @@ class Trainer(Protocol[D]):
         ...
 
 
-def train_to_end(world: World, trainer: Trainer[D], steps: int, checkpoint_every: int) -> Ending:
+def train_to_end(
+    world: World,
+    trainer: Trainer[D],
+    steps: int,
+    checkpoint_every: int,
+    ceiling: Ceiling | None = None,
+    other_way: str = "",
+) -> Ending:
     """Train from the newest checkpoint to the last step, then publish.
 
-    Steps with an unusually large gradient, or one that is not finite, change nothing.
+    Steps with an unusually large gradient, or one that is not finite, change nothing. While the loss
+    is above the `ceiling`, no checkpoint takes the place of a good one. `other_way` tells how to continue
+    an earlier training, `{model}`, if this one has to start over.
 
     Returns:
-        An error if there are too many of them, or a pause if more processes could join.
+        An error if either lasts or the training was stopped; a pause if more processes could join.
     """
     keep_freed_memory()
     with trainer.checkpoints as checkpoints:
@@ -143,6 +156,9 @@ def train_to_end(world: World, trainer: Trainer[D], steps: int, checkpoint_every
             rows = trainer.resume()
         except SharedError as error:  # a checkpoint that no restart makes readable
             return error
+        world.show(Past(rows.copy()))
+        if not rows and world.rank == 0:
+            _say_if_starting_over(world, checkpoints, other_way)
         with closing(trainer.load(range(len(rows), steps))) as loaded:
             for step in range(len(rows), steps):
                 start = time.monotonic()
@@ -150,19 +166,34 @@ def train_to_end(world: World, trainer: Trainer[D], steps: int, checkpoint_every
                 waited = time.monotonic() - start
                 most_norm = largest_norm(rows)
                 rows.append(_checked(world, trainer.step(step, data, most_norm), most_norm))
-                if what := _divergence(rows, steps):
+                if what := _divergence(rows, steps) or (ceiling and ceiling.broken(rows, steps)):
                     return trainer.diverged(step, what)
                 seconds = time.monotonic() - start
                 live = {"data_wait": waited / seconds} | trainer.speed(rows[-1], seconds)
                 if world.device.type == "cuda":
                     live["gpu_memory_gib"] = torch.cuda.max_memory_allocated() / 2**30
                 world.tell(step + 1, steps, _losses_first(rows[-1]) | live)
-                if is_saved(step, steps, checkpoint_every, checkpoints):
-                    checkpoints.save(step + 1, trainer.tensors(), to_table(rows))
-                    if step + 1 < steps and world.can_grow():
-                        return Pause()  # once everything is written
+                is_due = is_saved(step, steps, checkpoint_every, checkpoints)
+                if is_due and ceiling and ceiling.is_above(rows):
+                    is_due = step + 1 == steps or checkpoints.keeps(step + 1)
+                stops = step + 1 < steps and world.should_stop()
+                if is_due or stops:
+                    checkpoints.save(step + 1, trainer.tensors(), to_table(rows), interim=not is_due)
+                # Either returns once everything is written.
+                if stops:
+                    fix = "Launch it again to continue from there"
+                    return UserError(f"stopped at step {step + 1:,}, on request", "training", fix)
+                if is_due and step + 1 < steps and world.can_grow():
+                    return Pause()
         trainer.publish(rows)
         return None
+
+
+def _say_if_starting_over(world: World, checkpoints: Checkpoints, other_way: str) -> None:
+    with suppress(OSError, UserError):  # the other one may be removing its checkpoints
+        if other := checkpoints.latest_other():
+            line = "starting over at step 1, since {model} had other settings or data, or another schedule. "
+            world.log((line + other_way).replace("{model}", name_of(other)).rstrip(". "))
 
 
 def is_saved(step: int, steps: int, checkpoint_every: int, checkpoints: Checkpoints) -> bool:

@@ -8,12 +8,13 @@ machine, or in a bucket, a process counts as dead when the file has grown old.
 from __future__ import annotations
 
 import fcntl
+import math
 import os
 import subprocess
 import threading
 import time
 from collections import deque
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -37,6 +38,10 @@ RECENT_STEPS = 50
 """Steps whose mean time tells how long the others will take."""
 
 
+CURVES, _POINTS = ("loss", "loss/held_out"), 200
+"""The measurements that the file has a curve of, and how many points that has at most."""
+
+
 class Progress(BaseModel):
     """The content of the file."""
 
@@ -54,6 +59,8 @@ class Progress(BaseModel):
     """Seconds of all its runs so far."""
     commit: str | None = None
     """Of the code of its latest run."""
+    curves: dict[str, dict[int, float]] = {}
+    """Some values of each of `CURVES` by step, always with the latest."""
 
 
 @dataclass(frozen=True)
@@ -70,9 +77,11 @@ class Standing:
 
 
 @contextmanager
-def shown_progress(output: str) -> Iterator[Callable[[int, int], None]]:
-    """Show that a training runs, until the end of the block; yields a function for steps done and all steps.
+def shown_progress(output: str) -> Iterator[Callable[..., None]]:
+    """Show that a training runs, until the end of the block.
 
+    Yields a function for the steps done, all steps, and the last one's measurements. Without the second, it
+    only adds to the curves.
     A training goes on if the file cannot be written, for example because the disk is full.
     """
     uri, machine = storage.join(output, FILE), machine_id()
@@ -81,12 +90,18 @@ def shown_progress(output: str) -> Iterator[Callable[[int, int], None]]:
     before = read_progress(output)
     began, commit = time.monotonic() - (before.spent if before else 0), _commit()
 
-    def tell(step: int, steps: int) -> None:
+    curves: dict[str, dict[int, float]] = {}
+
+    def tell(step: int, steps: int | None, figures: Mapping[str, float] = {}) -> None:
         nonlocal latest
+        for name in figures.keys() & CURVES:
+            curves[name] = _with_point(curves.get(name, {}), step, figures[name])
+        if steps is None:
+            return
         recent.append((time.monotonic(), step))
         (start, first), (now, last) = recent[0], recent[-1]
         seconds = (now - start) / (last - first) if last > first else None
-        latest = Progress(machine=machine, time=0, step=step, steps=steps, seconds=seconds)
+        latest = Progress(machine=machine, time=0, step=step, steps=steps, seconds=seconds, curves=curves)
 
     def write(now: float) -> None:
         with suppress(Exception):
@@ -109,6 +124,23 @@ def shown_progress(output: str) -> Iterator[Callable[[int, int], None]]:
             over.set()
             thread.join()
             write(0)
+
+
+def _with_point(curve: Mapping[int, float], step: int, value: float) -> dict[int, float]:
+    """A curve that ends with a point; of those before it, some that are evenly spread stay."""
+    kept: dict[int, float] = {}
+    last = -math.inf
+    for at, one in curve.items():
+        if last + step / _POINTS <= at < step:
+            kept[at], last = one, at
+    return kept | {step: value}
+
+
+def running_trainings(home: str) -> list[str]:
+    """The output folders of all that run in a home, whoever started them with whichever recipe."""
+    files = storage.list_files(storage.join(home, "checkpoints"))
+    begun = (file.uri.removesuffix(f"/{FILE}") for file in files if file.uri.endswith(f"/{FILE}"))
+    return [output for output in begun if (progress := read_progress(output)) and _lives(output, progress)]
 
 
 def read_standing(output: str) -> Standing | None:

@@ -18,15 +18,13 @@ from nextscale.infra.job import JobSpec, commit
 from nextscale.infra.manifest import FileEntry, Manifest, Output, Receipt, read_table
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.charts.bars import loss_curves
+from nextscale.jobs.train.so_far import METRICS as METRICS
 
 Row = dict[str, float]
 """The measurements of a step."""
 
 UNIT = "training"
 """Name of a training's only receipt."""
-
-METRICS = "data/metrics.parquet"
-"""The measurements of each step."""
 
 OF_FAMILY = "loss/family/"
 """Before a family's name: the loss of its documents."""

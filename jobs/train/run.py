@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import zlib
-from collections.abc import Generator, Iterator, Sequence
+from collections.abc import Callable, Generator, Iterator, Sequence
 from dataclasses import replace
 from functools import partial
 
@@ -26,6 +26,7 @@ from nextscale.jobs.runtime.prefetch import load_ahead, spare_cores
 from nextscale.jobs.train._merged import FACTORS
 from nextscale.jobs.train._modalities import by_modality
 from nextscale.jobs.train._shortage import for_stage
+from nextscale.jobs.train.ceiling import Ceiling
 from nextscale.jobs.train.checkpoints import KEPT
 from nextscale.jobs.train.engine import original_linear, start_engine
 from nextscale.jobs.train.harness import run_loop
@@ -56,13 +57,15 @@ from nextscale.jobs.train.settings import (
     Stage,
     TrainSettings,
 )
+from nextscale.jobs.train.so_far import measurements, name_of, publish_samples, training_of
 from nextscale.jobs.train.start import continues_first_release, first_checkpoint, start_model
-from nextscale.jobs.train.world import Ending, SharedError, World
+from nextscale.jobs.train.world import Ending, Past, Samples, SharedError, World
 from nextscale.model._hub import PIN
 from nextscale.model.transformer._lora import SCALE, is_lora
 from nextscale.model.transformer.experts import load_figures
 from nextscale.model.transformer.layout import IGNORED
 from nextscale.model.transformer.loss import LossReport
+from nextscale.model.transformer.model import NextScaleTransformer
 
 MOST_HELD_OUT = 256
 """Packs of held-out documents to measure the loss on."""
@@ -77,11 +80,17 @@ PADDED_TO = 1024
 """On GPUs, positions of a batch are padded to a multiple of this: 2.5% more for few compiled lengths."""
 
 
-def run(spec: JobSpec[TrainSettings], report: Reporter) -> Manifest:
+def run(
+    spec: JobSpec[TrainSettings],
+    report: Reporter,
+    sampler: Callable[[NextScaleTransformer], dict[str, bytes]] | None = None,
+) -> Manifest:
     """Train a stage. A killed run resumes from its last checkpoint and ends with the same weights.
 
+    `sampler` is given the model before each checkpoint, and returns PNG files by their prompts.
+
     Raises:
-        UserError: packs or a compiler are missing, memory runs out, or the loss is no longer finite.
+        UserError: packs or a compiler are missing, memory runs out, or the training diverges.
     """
     name, model = spec.settings.stage_name, spec.settings.model
     if not is_trained(Output(spec.output)):
@@ -94,12 +103,14 @@ def run(spec: JobSpec[TrainSettings], report: Reporter) -> Manifest:
             raise UserError(problem.what, f"stages.{name}.compile", f"{problem.fix}, or set it to false")
         stage = spec.settings.stage.on(packs, read_manifest(folders[0]).metadata["tokens"])
         settings = spec.settings.model_copy(update={"stage": stage})
-        shaping = as_compared(spec.settings, {"stage": HOW_IT_RUNS | IN_PACKS | SCHEDULE, "needed": True})
-        task = sharing_task(spec.model_copy(update={"settings": settings}), shaping)
+        left_out = {"stage": HOW_IT_RUNS | IN_PACKS | SCHEDULE, "needed": True, "previews": True}
+        task = sharing_task(
+            spec.model_copy(update={"settings": settings}), as_compared(spec.settings, left_out)
+        )
         advice = partial(for_stage, name, stage)
         run_loop(
             train,
-            task,
+            replace(task, sampler=sampler),
             stage.workers,
             spec.resources,
             spec.output,
@@ -125,7 +136,7 @@ def train(world: World, task: Task[TrainSettings]) -> Ending:
     """Train a stage from its newest checkpoint to its end; rank 0 publishes the model and a receipt.
 
     Returns:
-        An error on every rank if the model to start from does not fit, or the loss is no longer finite.
+        An error on every rank if the model to start from does not fit, or the training diverges.
     """
     stage = task.settings.stage
     with original_linear(), computing_on(stage.threads):
@@ -133,7 +144,11 @@ def train(world: World, task: Task[TrainSettings]) -> Ending:
             trainer = _Trainer(world, task)
         except SharedError as error:  # no restart would help
             return error
-        return train_to_end(world, trainer, stage.steps, stage.checkpoint_every)
+        other_way = (
+            "To train it longer instead: nextscale continue --model {model} --steps N. To start from its "
+            f"weights: --set stages.{task.settings.stage_name}.start_from={{model}}"
+        )
+        return train_to_end(world, trainer, stage.steps, stage.checkpoint_every, trainer.ceiling, other_way)
 
 
 def how_to_compute(device: torch.device) -> tuple[torch.dtype, int | None]:
@@ -191,6 +206,14 @@ class _Trainer:
         if count := min(len(held_out), MOST_HELD_OUT):
             self._held_out = PackOrder(len(held_out), count, world.size, task.seed).slots(0, world.rank)
         self._held_out_loader = replace(self._loader, reader=held_out, caption_dropout=0.0)
+        self.ceiling = Ceiling(config.text_vocabulary + config.codebook_size)
+        self._rows: list[Row] = []
+        self._sampler = task.sampler if world.rank == 0 else None
+        if self._sampler and zero_stage == 3:
+            world.log(
+                "there are no samples before the end, since with zero_stage 3 no worker has all weights"
+            )
+            self._sampler = None
         self.checkpoints = shared_checkpoints(
             task, world, partial(learning_rate_of, stage), task.settings.keeps
         )
@@ -205,6 +228,9 @@ class _Trainer:
         if found := saved or self._first:
             updates = sum("skipped" not in row for row in before + rows)  # that the moments have seen
             self._engine.restore(found.tensors, updates)
+        if self._world.rank == 0 and (earlier := before or _rows_of(self._stage.start_from)):
+            self._world.show(Past([row | {"step": row["step"] - len(earlier)} for row in earlier]))
+        self._rows = rows  # to which the loop adds
         return rows
 
     def load(self, steps: range) -> Generator[list[Batch], None, None]:
@@ -214,7 +240,7 @@ class _Trainer:
         return load_ahead(self._loader.batches, slots, workers)
 
     def step(self, step: int, data: list[Batch], most_norm: float) -> Row:
-        """Run one update, and measure the loss of held-out documents if a checkpoint follows."""
+        """Run one update; if a checkpoint follows, measure the held-out loss and generate samples."""
         stage, rate = self._stage, learning_rate_of(self._stage, step)
         packed = [batch.packed for batch in data]
         weights = torch.stack([batch.weights_T.sum(dtype=torch.float64) for batch in packed]).sum()
@@ -224,12 +250,30 @@ class _Trainer:
         reports, norm = self._engine.update(packed, total_weight, rate, limit)
         row = {"step": step + 1, "weight": total_weight, "learning_rate": rate, "gradient_norm": norm}
         row |= self._losses(data, reports) | self._loads(reports)
-        if self._held_out and is_saved(step, stage.steps, stage.checkpoint_every, self.checkpoints):
+        if not is_saved(step, stage.steps, stage.checkpoint_every, self.checkpoints):
+            return row
+        self._sample(step + 1)
+        if self._held_out:
             batches = self._held_out_loader.batches(self._held_out)
             found = self._losses(batches, self._engine.measure([batch.packed for batch in batches]))
             row["loss/held_out"] = found["loss"]
             row |= {f"held_out/{kind}": loss for kind, loss in by_modality(found).items()}
         return row
+
+    def _sample(self, step: int) -> None:
+        """Publish and show samples. After a failure, such as for lack of memory, there are no more."""
+        if self._sampler is None:
+            return
+        try:
+            with torch.no_grad(), torch.random.fork_rng(devices=[]):
+                images = self._sampler(self.model.eval())
+            publish_samples(self._task.output, step, images)
+            self._world.show(Samples(step, images))
+        except Exception as error:
+            self._world.log(f"sampling has stopped ({str(error).partition(chr(10))[0]}); training continues")
+            self._sampler = None
+        finally:
+            self.model.train()
 
     def _losses(self, batches: Sequence[Batch], reports: Sequence[LossReport]) -> Row:
         """Mean losses over all processes, in nats per token: overall, of text, each scale and each family.
@@ -282,11 +326,13 @@ class _Trainer:
         others = f" and {len(packs) - MOST_NAMED} others" if len(packs) > MOST_NAMED else ""
         # Training continues from a checkpoint up to the change. The newest one may have been damaged already.
         kept = self._world.from_first(self.checkpoints.steps()[-KEPT:] if self._world.rank == 0 else [])
+        kept = [one for one in kept if one < len(self._rows) and not self.ceiling.is_above(self._rows, one)]
+        good = f". The last good checkpoint is {name_of(self._task.output)}@{kept[0]}" if kept else ""
         change = f"{{{kept[0] if kept else 1}: {{learning_rate: {peak_of(self._stage, step) / 2:g}}}}}"
         return UserError(
             f"{what} at step {step + 1}, packs {named}{others}",
             f"training of {self._task.settings.stage_name!r}",
-            f"Resume with a lower rate: stages.{self._task.settings.stage_name}.changes: {change}",
+            f"Resume with a lower rate: stages.{self._task.settings.stage_name}.changes: {change}{good}",
         )
 
     def publish(self, rows: list[Row]) -> None:
@@ -313,8 +359,16 @@ def peak_of(stage: Stage, step: int) -> float:
 
 def learning_rate_of(stage: Stage, step: int) -> float:
     """The learning rate of a step, counted from 0."""
-    peak, final = peak_of(stage, step), stage.final_learning_rate
-    return learning_rate(step, stage.steps, peak, stage.warmup_steps, final, stage.decay)
+    peak, final, cycle = peak_of(stage, step), stage.final_learning_rate, stage.cycle(step)
+    warmup = min(stage.warmup_steps, len(cycle) // 2) if cycle.start else stage.warmup_steps
+    return learning_rate(step - cycle.start, len(cycle), peak, warmup, final, stage.decay)
+
+
+def _rows_of(start_from: str | None) -> list[Row]:
+    """The measurements that led to some weights, if these are of a training in a home."""
+    run, steps = training_of(start_from)
+    table = measurements(run) if run else None
+    return to_rows(table)[: max(steps, default=None)] if table else []
 
 
 def _means(sums_NFS: Tensor, total: Tensor) -> Row:

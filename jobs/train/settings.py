@@ -5,14 +5,16 @@ from __future__ import annotations
 import math
 from collections.abc import Collection
 from operator import not_
-from typing import Annotated, Literal, Self, get_args
+from typing import Annotated, Any, Literal, Self, get_args
 
 from pydantic import ConfigDict, Field, model_validator
 
 from nextscale.infra.document import Family
 from nextscale.infra.section import Section, Weights, is_none
+from nextscale.jobs.evaluate.settings import Evaluation
 from nextscale.jobs.models.settings import Model
 from nextscale.jobs.pack.settings import Packing, Portion
+from nextscale.jobs.tokenizer.settings import Level
 
 
 class Change(Section):
@@ -56,8 +58,8 @@ class Stage(Section):
     which no drop is named is read whole."""
     start_from: Annotated[str | None, Weights()] = None
     """Initial weights, instead of the previous stage's: an earlier stage, `pretrain_256`; one of its
-    checkpoints with the optimizer state, `pretrain_256@5000`; the average of several without it,
-    `pretrain_256@4000+4500+5000`; or a nextscale model, as a folder or Hugging Face name."""
+    checkpoints with the optimizer state, `pretrain_256@5000` or `pretrain_256@best`; the average of several
+    without it, `pretrain_256@4000+4500+5000`; or a nextscale model, as a folder or Hugging Face name."""
     trainable: Literal["new", "all", "connector", "head"] = "all"
     """Which weights are trained; the others are frozen. `new`: those added for images (the alignment stage).
     For alignment in two steps (3.2.2), `connector`: their input side, with the image embeddings; `head`:
@@ -103,6 +105,9 @@ class Stage(Section):
     decay: float = Field(default=1.0, ge=0, le=1)
     """Share of the steps, at the end, with cosine decay: 1 is a cosine schedule, 0.2 warmup-stable-decay.
     With 0 the rate stays at its peak, and a stage with more `steps` resumes where the shorter one ended."""
+    restarts: list[Annotated[int, Field(ge=1)]] = Field(default=[], exclude_if=not_)
+    """Steps at which the learning rate schedule ends, and starts again with a new warm-up (warm restarts).
+    `nextscale continue` adds the end of the training that it extends."""
     changes: dict[Annotated[int, Field(ge=1)], Change] = Field(default={})
     """Changes by step, such as `{5000: {learning_rate: 5e-5}}` after a loss spike. Training resumes from the
     last checkpoint up to that step."""
@@ -164,6 +169,12 @@ class Stage(Section):
         steps = round(epochs * packs / self.packs_per_step, 6)  # 1.12 * 100 / 8 is a little more than 14
         return self.model_copy(update={"steps": max(1, math.ceil(steps)), "tokens": None, "epochs": None})
 
+    def cycle(self, step: int) -> range:
+        """The steps between two `restarts` that a step is among, all counted from 0."""
+        restarts = [one for one in self.restarts if one < self.steps]
+        start = max((one for one in restarts if one <= step), default=0)
+        return range(start, min((one for one in restarts if one > step), default=self.steps))
+
     def starts_from(self, stages: Collection[str]) -> tuple[str, tuple[int, ...]] | None:
         """The stage to start from, if `start_from` names one of `stages`, and the steps of its checkpoints.
 
@@ -196,8 +207,26 @@ class Stage(Section):
         return tuple(dict.fromkeys(str(one.level) for one in self.portions.values() if one.family == family))
 
 
+def with_one_length(recipe: dict[str, Any], overridden: Collection[str]) -> dict[str, Any]:
+    """A recipe's values, in which the last `--set` of `steps`, `tokens` or `epochs` replaces the others."""
+    if not isinstance(recipe.get("stages"), dict):
+        return recipe
+    stages, lengths = dict(recipe["stages"]), {"steps", "tokens", "epochs"}
+    for name, stage in stages.items():
+        keys = (key.removeprefix(f"stages.{name}.") for key in overridden if isinstance(stage, dict))
+        if given := [key for key in keys if key in lengths and stage.get(key) not in (None, "0", 0)]:
+            stages[name] = {key: value for key, value in stage.items() if key not in lengths - {given[-1]}}
+    return recipe | {"stages": stages}
+
+
+BEST = -1
+"""In place of a step: that of the checkpoint with the lowest held-out loss."""
+
+
 def steps_in(text: str) -> tuple[int, ...]:
-    """The steps of checkpoints in a text such as `5000` or `4000+4500+5000`; none if it is anything else."""
+    """The steps of checkpoints in `5000`, `4000+4500+5000` or `best`; none if a text is anything else."""
+    if text == "best":
+        return (BEST,)
     steps = text.split("+")
     return tuple(map(int, steps)) if all(step.isdecimal() for step in steps) else ()
 
@@ -224,9 +253,20 @@ IN_PACKS = frozenset({"level", "mixture", "select", "drops", "dialogue", "packin
 """Settings of a stage that only its packs depend on, which are an input of the training."""
 
 SCHEDULE = frozenset(
-    {"steps", "tokens", "epochs", "learning_rate", "warmup_steps", "final_learning_rate", "decay", "changes"}
+    {"steps", "tokens", "epochs"}
+    | {"learning_rate", "warmup_steps", "final_learning_rate", "decay", "restarts", "changes"}
 )
 """Settings of a stage that determine the number of steps and the learning rate of each."""
+
+
+class Previews(Section):
+    """What a stage samples while it trains."""
+
+    evaluation: Evaluation
+    level: Level
+    seed: int
+    captioned: list[str]
+    """Folders of `t2i/captioned`, if the prompts are captions."""
 
 
 class TrainSettings(Section):
@@ -237,8 +277,13 @@ class TrainSettings(Section):
     model: Model
     needed: tuple[int, ...] = ()
     """Steps that later stages start from."""
+    previews: Previews | None = Field(default=None, exclude_if=is_none)
+    """Added at launch, as they are no part of the result."""
 
     def keeps(self, step: int) -> bool:
         """Whether the checkpoint after so many steps stays, however many follow."""
-        every = self.stage.keep_every
-        return step in self.needed or (every is not None and step % every == 0)
+        stage, every = self.stage, self.stage.keep_every
+        # A longer training is the same up to the decay.
+        stable = stage.steps - round(stage.decay * stage.steps)
+        is_last_stable = stage.decay > 0 and step == stable - stable % stage.checkpoint_every
+        return step in self.needed or is_last_stable or (every is not None and step % every == 0)

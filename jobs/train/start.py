@@ -40,6 +40,7 @@ from nextscale.jobs.train.checkpoints import Saved, read_checkpoints
 from nextscale.jobs.train.loop import Task, task_of
 from nextscale.jobs.train.publish import publish_folder
 from nextscale.jobs.train.settings import Stage, TrainSettings
+from nextscale.jobs.train.so_far import export_folder
 from nextscale.jobs.train.world import ALONE, World
 from nextscale.model._unallocated import allocate, unallocated
 from nextscale.model.text import without_added_markers
@@ -283,7 +284,7 @@ def export(
     Raises:
         UserError: there is no such checkpoint.
     """
-    folder = storage.join(spec.output, f"exports/step-{'-'.join(f'{step:08d}' for step in steps)}")
+    folder = export_folder(spec.output, steps)
     if find_manifest(folder) is not None:
         return folder
     model = start(spec)

@@ -6,7 +6,7 @@ The same loop runs in a worker of Ray Train and, as a world of one, in the calli
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import TypeVar, cast
@@ -28,6 +28,21 @@ _LOG: Log = logging.getLogger(__name__).warning
 
 
 @dataclass(frozen=True)
+class Past:
+    """The measurements that a loop continues. Those of a training that it starts from end at step 0."""
+
+    rows: Sequence[dict[str, float]]
+
+
+@dataclass(frozen=True)
+class Samples:
+    """Images that the model has generated after a step, as PNG files by their prompts."""
+
+    step: int
+    images: Mapping[str, bytes]
+
+
+@dataclass(frozen=True)
 class Pause:
     """A training loop that stopped at a checkpoint, because more processes could join."""
 
@@ -43,7 +58,7 @@ after which it is started again, or at its end."""
 
 @dataclass(frozen=True)
 class World:
-    """A process of a training run. `tell` and `log` report to the caller of the run, from rank 0 only."""
+    """A process of a training run. `tell`, `log` and `show` report to its caller, from rank 0 only."""
 
     rank: int
     size: int
@@ -52,6 +67,14 @@ class World:
     log: Log = _LOG
     has_room: Callable[[], bool] | None = None
     """Whether more processes could join now; None if none may."""
+    show: Callable[[Past | Samples], None] = lambda _: None
+    is_asked_to_stop: Callable[[], bool] | None = None
+
+    def should_stop(self) -> bool:
+        """Whether the training was asked to stop, as rank 0 sees it."""
+        return self.is_asked_to_stop is not None and self.from_first(
+            self.rank == 0 and self.is_asked_to_stop()
+        )
 
     def can_grow(self) -> bool:
         """Whether more processes could join now, as rank 0 sees it."""

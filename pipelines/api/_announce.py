@@ -14,6 +14,7 @@ from nextscale.assets.home._history.judges import describe_judges
 from nextscale.assets.home._records import InstanceRecords
 from nextscale.assets.home.project import Project
 from nextscale.assets.planner._status import StageStatus, all_statuses
+from nextscale.jobs.recipe import Recipe
 from nextscale.pipelines.api._commands import command
 
 if TYPE_CHECKING:
@@ -71,6 +72,18 @@ def with_account_of_failure(results: Iterable[StageResult], home: str) -> Iterat
             print(f"stopped after {kept}; the next run reuses all finished work", file=sys.stderr)
             print(f"to see what is left: {command(home, 'status')}", file=sys.stderr, flush=True)
         raise
+
+
+def unread_sources(recipe: Recipe) -> Iterator[str]:
+    """A line for each source that no stage trains on. All recipes need `t2i`, so that one may be."""
+    trained = {one.family for stage in recipe.stages.values() for one in stage.portions.values()}
+    trained |= {"t2i", "edit"} if "in_context" in trained else {"t2i"}
+    for family in (one for one in recipe.sources.given() if one not in trained and recipe.stages):
+        name, last = list(recipe.stages.items())[-1]
+        weights = ", ".join(f"{key}: {weight:g}" for key, weight in (last.mixture | {family: 1}).items())
+        mixture = f"--set 'stages.{name}.mixture={{{weights}}}'"
+        curation = f"--set 'curation.{family}={{}}' " * (family not in recipe._curated_families())
+        yield f"no stage trains on sources.{family}. To do so, add: {curation}{mixture}"
 
 
 def cautions(project: Project, outputs: Sequence[StageStatus]) -> Iterator[str]:

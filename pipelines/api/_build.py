@@ -23,7 +23,7 @@ from nextscale.assets.selection import select as selected
 from nextscale.infra.errors import UserError
 from nextscale.jobs.recipe import Recipe
 from nextscale.jobs.recipe._variants import BASELINE
-from nextscale.pipelines.api._announce import announce, with_account_of_failure
+from nextscale.pipelines.api._announce import announce, unread_sources, with_account_of_failure
 from nextscale.pipelines.api._commands import command
 from nextscale.pipelines.api._conservation import broken_links
 from nextscale.pipelines.api._first_samples import first_samples, in_turn, print_forecast, print_samples
@@ -154,8 +154,7 @@ def _build(workspace: Workspace, select: str | None, rebuild: str | None, is_own
         if is_own:
             workspace.keep_recipe()
         check_plugins_of(project, to_make)  # after it, as it records which ones the user has named
-        if workspace.fit_note:
-            print(workspace.fit_note, file=sys.stderr, flush=True)
+        _print_notes(workspace, trains=is_own and any(one.group == "training" for one in chosen))
         parts: Sequence[str | None] = [selection]
         if first := is_own and first_samples(workspace, chosen, left):
             print_forecast(workspace, chosen, left, first)
@@ -178,6 +177,13 @@ def _build(workspace: Workspace, select: str | None, rebuild: str | None, is_own
         places = all_places(workspace.project(), current_drops(instance))
         broken = broken_links(p for p in places if (p.asset.key, p.partition) in touched)
         return RunResult(workspace.home, workspace.recipe, results, warnings.summary(), broken)
+
+
+def _print_notes(workspace: Workspace, trains: bool) -> None:
+    if workspace.fit_note:
+        print(workspace.fit_note, file=sys.stderr, flush=True)
+    for line in unread_sources(workspace.recipe) if trains else ():
+        print(f"warning: {line}", file=sys.stderr, flush=True)
 
 
 def _start_lone_worker(project: Project, left: Sequence[JobAsset], drops: Drops) -> None:

@@ -8,12 +8,11 @@ from collections.abc import Collection, Sequence
 from nextscale.assets.graph import select
 from nextscale.assets.job_asset import JobAsset
 from nextscale.assets.planner.plan import StageResult
-from nextscale.infra.errors import UserError
 from nextscale.infra.manifest import Output
 from nextscale.pipelines.api._commands import command, shortened
 from nextscale.pipelines.workspace._fit import FITTED
-from nextscale.pipelines.workspace._fit_choice import cores
 from nextscale.pipelines.workspace._fit_photos import PHOTOS, what_it_can_learn
+from nextscale.pipelines.workspace._work import duration, seconds_of
 from nextscale.pipelines.workspace.home import Workspace
 
 
@@ -37,26 +36,12 @@ def in_turn(chosen: list[JobAsset], key: str) -> list[str]:
 
 def print_forecast(workspace: Workspace, chosen: list[JobAsset], left: Collection[str], key: str) -> None:
     """Print to stderr how long `nextscale plan` expects the samples under `key`, and all, to take."""
-    import torch
-
-    from nextscale.jobs.estimate.hours import Cluster, estimate
-    from nextscale.jobs.estimate.rates import RATES, Rates
-    from nextscale.jobs.fingerprints._pins import pinned
-    from nextscale.pipelines.workspace._work import recipe_work
-
     if workspace.recipe.name == PHOTOS and (line := what_it_can_learn(workspace.recipe)):
         print(line, file=sys.stderr, flush=True)
-    if workspace.recipe.launcher != "in_process":  # the cluster's size is not known here
-        return
-    rates = Rates.model_validate_json(RATES.read_text())
-    here = Cluster(cores(), torch.cuda.device_count())
-    try:
-        works = recipe_work(pinned(workspace.home, workspace.recipe), rates)
-        seconds = {one.step.key: estimate(one, here, rates).seconds for one in works if one.step.key in left}
-    except UserError:  # such as a source that this run does not read; the run names its own problems
+    if (seconds := seconds_of(workspace, left)) is None:
         return
     first = sum(seconds.get(asset.key, 0) for asset in select(chosen, f"+{key}"))
-    times = f"first samples in about {_minutes(first)}, everything in about {_minutes(sum(seconds.values()))}"
+    times = f"first samples in about {duration(first)}, everything in about {duration(sum(seconds.values()))}"
     print(f"estimate: {times}, if the machine is otherwise idle", file=sys.stderr, flush=True)
 
 
@@ -66,7 +51,7 @@ def print_samples(workspace: Workspace, result: StageResult) -> None:
     grid = shortened(sample_grid_of(result.folder) or result.folder)
     lines = [f"first samples: {grid}", f"web UI: {command(home, 'up')}"]
     if steps := workspace.recipe.training(stage).steps:
-        longer = command(home, "run", "--set", f"stages.{stage}.steps={4 * steps}")
+        longer = command(home, "continue", "--stage", stage, "--steps", str(3 * steps))
         lines.append(f"to train longer afterwards: {longer}")
     print("\n".join(lines), file=sys.stderr, flush=True)
 
@@ -74,8 +59,3 @@ def print_samples(workspace: Workspace, result: StageResult) -> None:
 def sample_grid_of(folder: str) -> str | None:
     """The URI of the first grid of samples in an output of `fixed_prompts`."""
     return next((uri for name, uri in Output(folder).pictures().items() if name.startswith("samples")), None)
-
-
-def _minutes(seconds: float) -> str:
-    minutes = max(1, round(seconds / 60))
-    return f"{minutes} min" if minutes < 180 else f"{minutes / 60:,.0f} h"

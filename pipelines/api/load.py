@@ -30,11 +30,13 @@ def load(
 
     Args:
         model: a shipped model, such as `builtin`; a folder that `nextscale export` wrote, or its name on
-            Hugging Face; a home; or a model of a home, as `nextscale models` names it. Default: the last
-            one that the home has trained; if the default home has none, the default shipped model.
+            Hugging Face; a home; or a model of a home, as `nextscale models` names it, also with `@step`.
+            Default: the last one that the home has trained; if the default home has none, the default
+            shipped model.
         home: a folder or `s3://bucket/prefix`. Default: `$NEXTSCALE_HOME`, else `./.nextscale`.
         stage: the home's training stage. Default: the last trained one.
-        step: this step's checkpoint, also while the stage trains; or the average of several: `"400+500"`.
+        step: this step's checkpoint, also while the stage trains; the average of several, `"400+500"`; or
+            `"best"`, the one with the lowest held-out loss.
         device: default: a GPU if there is one.
         dtype: `bfloat16`, `float16` or `float32`. Default: bfloat16 on a GPU that has it, else float32.
 

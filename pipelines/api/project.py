@@ -12,7 +12,7 @@ from nextscale.infra import storage
 from nextscale.infra.errors import UserError
 from nextscale.infra.settings import resolve_home
 from nextscale.pipelines.workspace._fit import FITTED, fitted
-from nextscale.pipelines.workspace.home import Workspace, draft, shipped_recipes, was_begun
+from nextscale.pipelines.workspace.home import Workspace, shipped_recipes, was_begun
 
 if TYPE_CHECKING:
     import dagster as dg
@@ -55,7 +55,7 @@ class Project:
         self._overrides = _as_lines(overrides or ())
         self._fit = None if fit is None else str(fit)
         if self._recipe not in (None, *FITTED):  # whose overrides may depend on a fit, which takes time
-            draft(self.home, self._recipe, self._overrides)
+            fitted(self.home, self._recipe, self._overrides)
 
     def __repr__(self) -> str:
         return f"nextscale.Project({self._recipe!r}, home={self.home!r})"
@@ -93,11 +93,11 @@ class Project:
         """The state of every output, upstream first: `fresh`, `outdated`, `stale`, `missing` or `failed`."""
         return self._workspace().statuses()
 
-    def compare(self) -> dict[str, Any]:
-        """The finished results of the recipe's `variants` and `seeds`, as `nextscale compare --json`."""
+    def compare(self, *models: str) -> dict[str, Any]:
+        """The results of some models, or of the recipe's variants, as `nextscale compare --json`."""
         from nextscale.pipelines.workspace._comparison import compare
 
-        return compare(self._workspace()).as_json()
+        return compare(self._workspace(), models).as_json()
 
     def folders(self, key: str) -> list[str]:
         """The finished output of an asset: a folder or URI for each partition."""

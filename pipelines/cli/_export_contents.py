@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections import Counter
+from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, TypeVar
 
 from pydantic import BaseModel
@@ -18,10 +19,14 @@ from nextscale.jobs.sources.settings import Drawn, SceneTextsSource
 from nextscale.pipelines.workspace._stored_model import StoredModel
 
 if TYPE_CHECKING:
+    from torch import Tensor
+
     from nextscale.jobs.models.exported import Exported
-    from nextscale.jobs.models.stored import StoredTensors
 
 S = TypeVar("S", bound=BaseModel)
+
+_PROMPTS = 256
+"""How many captions an export lists at most."""
 
 
 def with_commits(stored: StoredModel, settings: S) -> S:
@@ -39,20 +44,21 @@ def settings_of(stored: StoredModel) -> Exported:
 
     recipe, refiner = with_commits(stored, stored.recipe), stored.refiner
     earlier, sampling = exported_with(_start(stored)), recipe.evaluation.sampling
+    cards = [one.recipe.card for one in stored.trainings()]
+    words, prompts = _texts(recipe, stored.documents(), earlier)
     return Exported(
         level=recipe.training(stored.stage).level,
         levels=(earlier.levels if earlier else {}) | recipe.levels,
         text_tokenizer=recipe.model.text_tokenizer,
         sampling=earlier.sampling if earlier and sampling == Evaluation().sampling else sampling,
         refinement=with_commits(stored, refiner.refinement) if refiner else None,
-        words=_words(recipe, stored.documents(), earlier),
+        words=words,
+        prompts=prompts,
         families=recipe.families_up_to(stored.stage),
-        credits=list(
-            dict.fromkeys(credit for one in (earlier, recipe.card) if one for credit in one.credits)
-        ),
+        credits=list(dict.fromkeys(credit for one in (earlier, *cards) if one for credit in one.credits)),
         trainings=[
             *(earlier.trainings if earlier else []),
-            *(read_training(one.place.folder) for one in stored.trainings()),
+            *(read_training(one.place.folder, max(one.step, default=None)) for one in stored.trainings()),
         ],
     )
 
@@ -63,14 +69,17 @@ def described_recipe(stored: StoredModel) -> Recipe:
     from nextscale.model.transformer.config import TransformerConfig
 
     recipe = with_commits(stored, stored.recipe)
-    with model_folder(stored.place.folder, ".json") as folder:
+    with model_folder(stored.weights, ".json") as folder:
         model = recipe.model.model_copy(
             update={"input_features": TransformerConfig.load(folder).input_features}
         )
-    return recipe.model_copy(update={"model": model})
+    first = next(iter(recipe.stages))  # the card names what that one started from: no folder of this home
+    stages = recipe.stages | {first: recipe.stages[first].model_copy(update={"start_from": _start(stored)})}
+    model = model.model_copy(update={"pretrained": _start(stored)})
+    return recipe.model_copy(update={"model": model, "stages": stages})
 
 
-def factors_of(stored: StoredModel) -> list[StoredTensors]:
+def factors_of(stored: StoredModel) -> list[Mapping[str, Tensor]]:
     """LoRA's factors of each training of a model that has some, in order.
 
     Raises:
@@ -78,9 +87,15 @@ def factors_of(stored: StoredModel) -> list[StoredTensors]:
     """
     from nextscale.jobs.models.stored import StoredTensors
     from nextscale.jobs.train._merged import FACTORS
+    from nextscale.jobs.train.checkpoints import factors_at
 
-    uris = [storage.join(one.place.folder, FACTORS) for one in stored.trainings()]
-    if found := [StoredTensors([uri]) for uri in uris if storage.exists(uri)]:
+    found: list[Mapping[str, Tensor]] = []
+    for one in stored.trainings():
+        if one.step:
+            found += filter(None, [factors_at(one.place.folder, one.step)])
+        elif storage.exists(uri := storage.join(one.place.folder, FACTORS)):
+            found.append(StoredTensors([uri]))
+    if found:
         return found
     fix = "Leave it out, or train a stage with `lora: {rank: 16}`"
     raise UserError(f"{stored.name} was trained without a LoRA", "--lora", fix)
@@ -105,20 +120,28 @@ def base_of(stored: StoredModel, given: str | None) -> str:
 
 def _start(stored: StoredModel) -> str | None:
     """The model from outside the recipe that the first training started from."""
-    recipe, first = with_commits(stored, stored.recipe), stored.trainings()[0].stage
-    named = recipe.training(first).start_from if first in recipe.trainings else None
+    first = stored.trainings()[0]
+    recipe = with_commits(first, first.recipe)
+    named = recipe.training(first.stage).start_from if first.stage in recipe.trainings else None
     return named or recipe.model.pretrained
 
 
-def _words(recipe: Recipe, folders: Sequence[str], earlier: Exported | None) -> list[str] | None:
-    """All words that a model has read, if its data is generated or the recipe says that they are public."""
+def _texts(
+    recipe: Recipe, folders: Sequence[str], earlier: Exported | None
+) -> tuple[list[str] | None, list[str] | None]:
+    """A model's words, if its data is generated or public; if it is public, also frequent captions."""
     from nextscale.jobs.formats.curated_tars import captioned_units, iter_unit
     from nextscale.jobs.models.exported import words_in
 
     generated = all(isinstance(one, Drawn | SceneTextsSource) for one in recipe.sources.given().values())
     before = earlier.words if earlier else None if recipe.model.pretrained else []
-    if not (generated or (recipe.card and recipe.card.list_words)) or before is None or not folders:
-        return None
+    is_public = recipe.card is not None and recipe.card.list_words
+    if not (generated or is_public) or before is None or not folders:
+        return None, None
     units = (iter_unit(folder, tar) for folder in folders for tar in captioned_units(folder))
-    segments = (segment for unit in units for document, _ in unit for segment in document.segments)
-    return words_in({*before, *(one.text for one in segments if isinstance(one, TextSegment))})
+    texts, captions = set(before), Counter[str]()
+    for document in (document for unit in units for document, _ in unit):
+        own = [one.text for one in document.segments if isinstance(one, TextSegment)]
+        texts.update(own)
+        captions.update(own if is_public and document.family == "t2i" else ())
+    return words_in(texts), [text for text, _ in captions.most_common(_PROMPTS)] or None

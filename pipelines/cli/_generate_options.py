@@ -68,7 +68,7 @@ Step = Annotated[
     Option(
         metavar="STEP[+STEP...]",
         help="Use the stage's checkpoint of this step, also while it is still training; "
-        "or the average of several, such as 400+500.",
+        "the average of several, such as 400+500; or `best`, the one with the lowest held-out loss.",
     ),
 ]
 ShowScales = Annotated[bool, Option("--show-scales", help="Show each image as it was after every scale.")]

@@ -2,16 +2,15 @@
 
 from __future__ import annotations
 
-import posixpath
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
 from nextscale.infra import storage
 from nextscale.infra.manifest import Output, read_manifest, read_table
+from nextscale.jobs.train.so_far import name_of
 from nextscale.pipelines.api._commands import shortened
 from nextscale.pipelines.api._first_samples import sample_grid_of
-from nextscale.pipelines.workspace._stored_model import _SHOWN_DIGITS
 
 if TYPE_CHECKING:
     from nextscale.assets.planner.plan import StageResult
@@ -43,7 +42,7 @@ class Trained:
     @property
     def name(self) -> str:
         """As `--model` takes it."""
-        return f"{self.stage}/{posixpath.basename(self.folder)[:_SHOWN_DIGITS]}"
+        return name_of(self.folder)
 
     def figures(self) -> Iterator[str]:
         """A line for the training, and one for each evaluation that has scores."""

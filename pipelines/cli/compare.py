@@ -1,10 +1,12 @@
-"""`nextscale compare`: the results of a recipe's variants and seeds, side by side."""
+"""`nextscale compare`: stored models, or a recipe's variants and seeds, side by side."""
 
 from __future__ import annotations
 
 import json
 from itertools import groupby
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Annotated
+
+import typer
 
 from nextscale.pipelines.cli.options import HomeOption, JsonOption
 
@@ -12,11 +14,20 @@ if TYPE_CHECKING:
     from nextscale.pipelines.workspace._comparison import Comparison
 
 
-def compare(home: HomeOption = None, as_json: JsonOption = False) -> None:
-    """Compare the variants (ablations) of a home's recipe: what differs, means and spreads over the seeds.
+def compare(
+    home: HomeOption = None,
+    as_json: JsonOption = False,
+    models: Annotated[
+        list[str] | None,
+        typer.Argument(help="As `nextscale models` names them, also with `@STEP`.", metavar="[MODEL]..."),
+    ] = None,
+) -> None:
+    """Compare models, or the variants (ablations) of a recipe: the settings that differ, losses and scores.
 
-    It shows what is finished, also during a run. `nextscale up` has the same with curves.
+    Without names, it compares the recipe's variants, with means and spreads over the seeds; if there are
+    none, all models of the home. It also works during a run. `nextscale up` adds curves and samples.
 
+    - `nextscale compare finetune/4f0c2a19 finetune/91e27b3d@best`
     - `nextscale run --set 'variants.two_heads={model.separate_heads: true}' --set 'seeds=[0, 1, 2]'`
     - `nextscale compare --json`: also the value of each seed, and the names of the models
     """
@@ -25,12 +36,12 @@ def compare(home: HomeOption = None, as_json: JsonOption = False) -> None:
     from nextscale.pipelines.workspace.home import resume
 
     workspace = resume(home)
-    found = _comparison.compare(workspace)
+    found = _comparison.compare(workspace, models or ())
     if as_json:
         print(json.dumps(found.as_json()))
         return
     _print_comparison(found)
-    if any(len(one.finished) < len(found.seeds) for one in found.variants.values()):
+    if not found.of_models and any(len(one.finished) < len(found.seeds) for one in found.variants.values()):
         print(f"to finish the other runs: {command(workspace.home, 'run')}")
 
 
@@ -40,20 +51,21 @@ def _print_comparison(found: Comparison) -> None:
 
     from nextscale.infra._terminal import printable
     from nextscale.pipelines.api.console import make_console, start_table
-    from nextscale.pipelines.workspace._comparison import HOW_TO_READ
 
     seeds, console = len(found.seeds), make_console()
-    table = start_table(("variant",), ("finished",), ("differs in",))
+    kind = "model" if found.of_models else "variant"
+    table = start_table((kind,), ("finished",), ("differs in",))
     for name, one in found.variants.items():
         changes = "\n".join(escape(printable(line)) for line in one.described)
-        table.add_row(name, f"{len(one.finished)} of {seeds}", changes)
+        finished = ("yes" if one.finished else "no") if found.of_models else f"{len(one.finished)} of {seeds}"
+        table.add_row(name, finished, changes)
     console.print(table)
     for asset, metrics in groupby(found.metrics, key=lambda metric: metric.asset):
-        table = start_table((escape(asset), "variant"), ("mean",), ("difference",))
+        table = start_table((escape(asset), kind), ("value" if found.of_models else "mean",), ("difference",))
         for metric in metrics:
             for number, name in enumerate(one for one in found.variants if one in metric.samples):
                 title = "" if number else escape(metric.name)
                 table.add_row(title, name, metric.cell(name, seeds), metric.difference_cell(name))
         console.print("", table)
     if found.metrics:
-        print(f"\n{HOW_TO_READ}")
+        print(f"\n{found.how_to_read}")

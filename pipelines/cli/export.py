@@ -13,6 +13,7 @@ import typer
 
 from nextscale.infra.errors import UserError
 from nextscale.jobs.fingerprints._shipped import is_shipped_model, shipped_models
+from nextscale.pipelines.cli._generate_options import Step
 from nextscale.pipelines.cli.options import HomeOption
 from nextscale.pipelines.cli.output_file import UNFINISHED, require_new_folder
 
@@ -26,7 +27,7 @@ def export(
     model: Annotated[
         str | None,
         typer.Option(
-            help="A model of the home as `nextscale models` names it, stale or not; or a shipped one."
+            help="A model of the home as `nextscale models` names it, also with `@STEP`; or a shipped one."
         ),
     ] = None,
     lora: Annotated[
@@ -36,6 +37,7 @@ def export(
         str | None,
         typer.Option(help="With --lora: that export or language model. Default: what training started from."),
     ] = None,
+    step: Step = None,
 ) -> None:
     """Export a home's trained model as a folder: transformer, image tokenizer, semantic encoder, cards.
 
@@ -47,6 +49,7 @@ def export(
 
     - `nextscale export -o my-model`
     - `nextscale export --model pretrain_256/4f0c2a19 -o last-month`
+    - `nextscale export --step best -o my-model`: the checkpoint with the lowest held-out loss
     - `nextscale export --lora -o my-lora`
     - `nextscale generate "a red circle" --model my-model`
     - `nextscale run --recipe finetune --set model.pretrained=./my-model --set sources.t2i.uri=./mine`
@@ -55,8 +58,8 @@ def export(
         raise UserError("applies only with --lora", "--base", "Add --lora, or leave it out")
     require_new_folder(out)
     if model and is_shipped_model(model):
-        if stage or lora:
-            option = "--stage" if stage else "--lora"
+        if stage or lora or step:
+            option = "--stage" if stage else "--lora" if lora else "--step"
             raise UserError("applies only to a home, not to a shipped model", option, "Leave it out")
         with _filling(out) as unfinished:
             shutil.copytree(shipped_models()[model], unfinished, copy_function=shutil.copyfile)
@@ -65,7 +68,7 @@ def export(
     from nextscale.pipelines.workspace._choose_model import choose_model, home_of
     from nextscale.pipelines.workspace.home import resume
 
-    stored = choose_model(resume(home or home_of(model or "")), model, stage)
+    stored = choose_model(resume(home or home_of(model or "")), model, stage, step=step)
 
     from nextscale.jobs._cards.markdown import as_markdown
     from nextscale.jobs.evaluate.model_card import model_card
@@ -76,7 +79,7 @@ def export(
     from nextscale.pipelines.workspace._data_cards import cards_of
 
     factors, base = (factors_of(stored), base_of(stored, base)) if lora else ([], None)
-    parts = {"transformer": stored.place.folder, "joint": stored.joint, "decoder": stored.decoder}
+    parts = {"transformer": stored.weights, "joint": stored.joint, "decoder": stored.decoder}
     if stored.semantic:
         parts["semantic"] = stored.semantic
     if refiner := stored.refiner:

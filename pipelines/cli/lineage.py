@@ -161,7 +161,7 @@ def _add_checkpoint(branch: Tree, checkpoint: Checkpoint) -> None:
 
 
 def _stale(checkpoint: Checkpoint) -> str:
-    return " [yellow]stale[/]" if checkpoint.stale else ""
+    return " [yellow]stale[/]" * checkpoint.stale + " [yellow]unfinished[/]" * (not checkpoint.finished)
 
 
 def _reach(checkpoint: Checkpoint) -> str:

@@ -16,6 +16,7 @@ import signal
 import sqlite3
 import sys
 import warnings
+from collections.abc import Callable
 from functools import cache
 from typing import Annotated, NoReturn
 
@@ -29,8 +30,11 @@ from nextscale.infra.errors import UserError, is_interrupt
 from nextscale.pipelines.cli import (
     _export_dataset,
     _schema,
+    clean,
     compare,
+    continue_training,
     doctor,
+    evaluate,
     evaluate_tokenizer,
     export,
     flops,
@@ -60,58 +64,47 @@ A **recipe** is a YAML file that describes a whole project: where the images com
 resolution levels, the tokenizer, the model and its training stages. Use a shipped one (`demo`, `folder`),
 edit a copy, or change single settings with `--set`. A **home** is the folder (or `s3://bucket/prefix`) that
 stores everything built from a recipe; nothing is built twice.
+"""
 
-Examples:
+_EXAMPLES = """
+Examples; each command's own help has more:
 
 - `nextscale demo`: the whole pipeline on a laptop, from images to a trained model, without downloads
 - `nextscale up`: view the results in a browser
 - `nextscale generate "a red circle" -o circle.png`: images from the trained model
-- `nextscale serve`: the same for programs, behind OpenAI's protocol
-- `nextscale export -o my-model`: the trained model as a folder to share, with its model card
-- `nextscale inspect ./holiday`: what is in a folder, and the lines of recipe that read it
-- `nextscale run --recipe folder --set sources.t2i.uri=./holiday`: train on your own captioned images
-- `nextscale run --recipe demo --select t2i/captioned`: stop after curation; `--select` takes asset keys
-  (`t2i/captioned`), patterns (`packs/*`) and groups (`group:curation_t2i`), separated by commas
-- `nextscale export-dataset -o my-dataset`: the curated images and their captions, for other tools
-- `nextscale import-tokenizer tokenflow_clipb_32k_enhanced.pt -o tokenflow`: convert published weights
-- `nextscale evaluate-tokenizer ./holiday --size 256`: how well a tokenizer reconstructs your images
-- `nextscale flops`: the FLOPs of an image, by the paper's count and for the real model
-- `nextscale plan --recipe paper-7b`: what a recipe will take, in hours, storage and money
-- `nextscale schema > recipe.schema.json`: completion and checks for recipes in your editor
-- `nextscale status`: what exists and what is out of date, and why
-- `nextscale models`: every model that the home holds, whatever recipe or release trained it
-- `nextscale compare`: the results of a recipe's `variants` and `seeds`, side by side
-- `nextscale trace ./holiday/beach.jpg`: what happened to an image, up to the checkpoints that saw it
-- `nextscale forget ./holiday/beach.jpg`: remove it from all packs
+- `nextscale run --recipe photos --set sources.t2i.uri=./holiday`: train on your own photos
+- `nextscale run --recipe demo --select t2i/captioned`: stop after curation
+- `nextscale continue --steps 500`: train the last model for 500 more steps
+- `nextscale export --step best -o my-model`: its best checkpoint as a folder to share, with a model card
 """
 
 app = typer.Typer(
     name="nextscale",
     help=HELP,
+    epilog=_EXAMPLES,
     rich_markup_mode="markdown",
     add_completion=False,
     pretty_exceptions_enable=False,
     no_args_is_help=True,
 )
-app.command()(run.demo)
-app.command()(inspect.inspect)
-app.command()(plan.plan)
-app.command()(run.run)
-app.command()(up.up)
-app.command()(status.status)
-app.command()(models.models)
-app.command()(compare.compare)
-app.command()(trace.trace)
-app.command()(forget.forget)
-app.command()(generate.generate)
-app.command()(serve.serve)
-app.command()(export.export)
-app.command()(_export_dataset.export_dataset)
-app.command()(import_tokenizer.import_tokenizer)
-app.command()(evaluate_tokenizer.evaluate_tokenizer)
-app.command()(flops.flops)
-app.command()(_schema.schema)
-app.command()(doctor.doctor)
+_GROUPS: dict[str, list[Callable[..., None]]] = {
+    "Run": [run.demo, plan.plan, run.run, continue_training.continue_training, up.up, status.status],
+    "Data": [inspect.inspect, trace.trace, forget.forget, _export_dataset.export_dataset],
+    "Models": [
+        models.models,
+        compare.compare,
+        evaluate.evaluate,
+        generate.generate,
+        serve.serve,
+        export.export,
+    ],
+    "Tokenizers": [import_tokenizer.import_tokenizer, evaluate_tokenizer.evaluate_tokenizer],
+    "Tools": [clean.clean, flops.flops, _schema.schema, doctor.doctor],
+}
+for _group, _commands in _GROUPS.items():
+    for _command in _commands:
+        _name = "continue" if _command is continue_training.continue_training else None
+        app.command(_name, rich_help_panel=_group)(_command)
 
 
 def _print_version(asked: bool) -> None:

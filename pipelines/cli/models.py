@@ -19,10 +19,12 @@ def models(home: HomeOption = None, as_json: JsonOption = False) -> None:
     `fresh` belongs to the current recipe, and so does `outdated`, which older code trained. `stale` belongs
     to an earlier recipe or to earlier data. All of them can be used:
 
-    - `nextscale generate "a red circle" --model pretrain_256/4f0c2a19`; also with `--step 500`
-    - `nextscale export --model pretrain_256/4f0c2a19 -o my-model`, and `serve --model ...`
-    - `nextscale run --set stages.sft.start_from=pretrain_256/4f0c2a19`; also with `@500`
-    - `nextscale trace pretrain_256/4f0c2a19`
+    - `nextscale generate "a red circle" --model pretrain_256/4f0c2a19`, and `serve`, `evaluate` and `export`
+    - `nextscale continue --model pretrain_256/4f0c2a19 --steps 500`
+    - `nextscale run --set stages.sft.start_from=pretrain_256/4f0c2a19`
+    - `nextscale trace pretrain_256/4f0c2a19`, and `compare` and `clean`
+
+    `@500` after a name means that step's checkpoint, and `@best` the one with the lowest held-out loss.
     """
     from rich.markup import escape
 
@@ -59,10 +61,9 @@ def models(home: HomeOption = None, as_json: JsonOption = False) -> None:
 
 def _describe(model: StoredModel) -> dict[str, Any]:
     from nextscale.assets.home._history.recipes import archived_uri, is_archived, recipe_id
-    from nextscale.jobs.train.checkpoints import finished_steps
 
     place, recipe, home = model.place, model.stored.recipe, model.workspace.home
-    steps = finished_steps(place.folder)
+    steps = model.steps
     return {
         "model": model.name,
         "stage": model.stage,

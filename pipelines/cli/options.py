@@ -54,8 +54,9 @@ ModelOption = Annotated[
     typer.Option(
         "--model",
         metavar="MODEL",
-        help="A model of the home as `nextscale models` names it, a folder that `nextscale export` wrote, "
-        f"or one that comes with nextscale: {', '.join(f'`{name}`' for name in shipped_models())}.",
+        help="A model of the home as `nextscale models` names it, also with `@STEP` or `@best`; "
+        "a folder that `nextscale export` wrote; or one that comes with nextscale: "
+        f"{', '.join(f'`{name}`' for name in shipped_models())}.",
     ),
 ]
 

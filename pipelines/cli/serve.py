@@ -12,7 +12,7 @@ from typing import Annotated, NoReturn
 
 import typer
 
-from nextscale.pipelines.cli._generate_options import Dtype
+from nextscale.pipelines.cli._generate_options import Dtype, Step
 from nextscale.pipelines.cli.options import HomeOption, ModelOption, StageOption
 from nextscale.pipelines.cli.up import LOOPBACK, require_free, share_token
 
@@ -37,6 +37,7 @@ def serve(
         ),
     ] = False,
     dtype: Dtype = None,
+    step: Step = None,
 ) -> None:
     """Serve the model that `generate` would use behind an OpenAI-compatible API: images, edits and chat.
 
@@ -53,7 +54,7 @@ def serve(
 
     require_free(port)
     token = share_token() if share else None
-    trained = find_trained(home, model, stage, None)
+    trained = find_trained(home, model, stage, step)
     # Clients that ask for `builtin` go on getting it, whichever model is the default.
     others = () if model else other_shipped(trained)
     print("starting", flush=True)

@@ -3,17 +3,11 @@
 from __future__ import annotations
 
 import json
-from contextlib import suppress
-from typing import TYPE_CHECKING, Annotated
+from typing import Annotated
 
 import typer
 
-from nextscale.infra.errors import UserError
 from nextscale.pipelines.cli.options import HomeOption, JsonOption
-
-if TYPE_CHECKING:
-    from nextscale.assets.lineage.trace import Trace
-    from nextscale.pipelines.workspace.home import Workspace
 
 _WIDEST = 10_000
 """Width in columns. Longer lines are wrapped by the terminal, not by us."""
@@ -52,11 +46,12 @@ def trace(
     from nextscale.assets.lineage.forget import checkpoints_before
     from nextscale.pipelines.api.console import make_console
     from nextscale.pipelines.cli.lineage import to_json, to_trees
+    from nextscale.pipelines.workspace._lineage import follow
     from nextscale.pipelines.workspace.home import resume
 
     workspace = resume(home)
     project = workspace.project()
-    found = _follow(workspace, what)
+    found = follow(workspace, what)
     forgotten = checkpoints_before(project)
     if as_json:
         print(json.dumps({"home": project.home} | to_json(found, forgotten)))
@@ -65,22 +60,3 @@ def trace(
     console.width = _WIDEST
     for tree in to_trees(found, forgotten):
         console.print(tree)
-
-
-def _follow(workspace: Workspace, what: str) -> Trace:
-    from nextscale.assets.lineage import trace as lineage
-    from nextscale.assets.lineage._whole import behind_models, whole_home
-    from nextscale.pipelines.workspace._choose_model import choose_model, is_stored_model
-
-    project = workspace.project()
-    whole, recipe = whole_home(workspace.stored(), project), project.recipe
-    if is_stored_model(workspace.home, what):
-        folder = choose_model(workspace, what, None).place.folder
-        return lineage.trace_checkpoint(
-            whole, recipe, next(one for one in whole.places if one.folder == folder)
-        )
-    shown = behind_models(whole)
-    if len(shown.places) < len(whole.places):
-        with suppress(UserError):
-            return lineage.trace(shown, recipe, what)
-    return lineage.trace(whole, recipe, what)

@@ -24,11 +24,13 @@ from nextscale.pipelines.pages import (
     composition,
     data,
     draw,
+    launch,
     overview,
     pictures,
     thresholds,
     training,
     variants,
+    watching,
 )
 from nextscale.pipelines.pages.catalogues import Catalogues
 from nextscale.pipelines.pages.commands import Commands
@@ -70,6 +72,7 @@ def create_app(site: Site) -> ASGIApp:
         thresholds,
         _cards,
         training,
+        watching,
         variants,
         benchmarks,
         _review,
@@ -77,6 +80,7 @@ def create_app(site: Site) -> ASGIApp:
     ):
         app.include_router(module.routes)
     if not site.read_only:
+        app.include_router(launch.routes)
         app.include_router(draw.routes)
         app.mount("/v1", create_api(draw.HomeModels(site.home)))
     app.mount("/static", StaticFiles(directory=Path(__file__).parent / "static"))

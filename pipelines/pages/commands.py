@@ -14,6 +14,7 @@ from pathlib import Path
 
 from nextscale.infra import storage
 from nextscale.infra.errors import UserError
+from nextscale.pipelines.cli.main import INTERRUPTED
 from nextscale.pipelines.cli.up import LOOPBACK, next_free
 
 LINES = 12
@@ -37,6 +38,7 @@ class Commands:
     def __init__(self, home: str, folder: Path) -> None:
         self._home, self._log, self._lock = home, folder / "command.log", threading.Lock()
         self._last: tuple[str, subprocess.Popen[bytes]] | None = None
+        self._is_stopped = False
         self._board: tuple[int, subprocess.Popen[bytes]] | None = None
 
     def start(self, *arguments: str) -> None:
@@ -51,6 +53,7 @@ class Commands:
                 command = [sys.executable, "-P", "-u", "-c", _MAIN, *arguments, "--home", self._home]
                 process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
             self._last = shlex.join(["nextscale", *arguments]), process
+            self._is_stopped = False
 
     def require_idle(self) -> None:
         """Raise a UserError if a command runs."""
@@ -62,6 +65,7 @@ class Commands:
         if self._last is None:
             return None
         code = self._last[1].poll()
+        code = INTERRUPTED if code and self._is_stopped else code
         end = storage.read_range(str(self._log), max(0, self._log.stat().st_size - 8192), 8192)
         return Told(self._last[0], "\n".join(end.decode(errors="replace").splitlines()[-LINES:]), code)
 
@@ -69,6 +73,10 @@ class Commands:
         """Interrupt the command; started again, it continues."""
         if self._last:
             self._last[1].terminate()
+
+    def expect_stop(self) -> None:
+        """Its training is asked to stop, so the running command has not failed when it ends with an error."""
+        self._is_stopped = self._last is not None and self._last[1].poll() is None
 
     def tensorboard(self) -> str:
         """The address of a TensorBoard with the home's trainings, once it answers.

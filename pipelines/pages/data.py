@@ -15,17 +15,17 @@ from fastapi import APIRouter, Form, HTTPException, Path, Query, Request, Respon
 from fastapi.responses import RedirectResponse
 
 from nextscale.assets.columns import describe_column
-from nextscale.assets.lineage.ancestry import ascend
-from nextscale.assets.lineage.home import finished
-from nextscale.assets.lineage.trace import trace_records
 from nextscale.infra import storage
-from nextscale.infra.document import format_id, parse_id
+from nextscale.infra.document import format_id
 from nextscale.infra.manifest import read_table
+from nextscale.jobs.train.so_far import name_of
 from nextscale.pipelines.pages.catalogues import FACETS, TEXTS, Record, Search
 from nextscale.pipelines.pages.home import Made, Snapshot, Stage
 from nextscale.pipelines.pages.pictures import address, cards, segments
 from nextscale.pipelines.pages.site import Here, Site, link
 from nextscale.pipelines.pages.thresholds import limits_of
+from nextscale.pipelines.workspace._lineage import follow
+from nextscale.pipelines.workspace.home import Workspace
 
 PAGE = 60
 """Records on a page; "looks like this" finds two pages of them."""
@@ -125,9 +125,9 @@ def record(site: Here, key: str, source: str, drop: str = "") -> Response:
 def way(site: Here, sample: Annotated[str, Path(pattern=_ID)]) -> Response:
     """A sample's way through the stages, as `nextscale trace` tells it. This reads every catalogue."""
     home = site.home.look()
-    published = finished(home.places, home.project.recipe)
-    found = trace_records(published, home.project.recipe, ascend(published, [parse_id(sample)]))
-    return site.page("way", trace=found, superseded=_superseded(home))
+    found = follow(Workspace(site.home.uri, home.project.recipe), sample)
+    current = {place.folder for place in home.places}
+    return site.page("way", trace=found, current=current, name_of=name_of)
 
 
 @routes.post("/forget")
@@ -135,10 +135,6 @@ def forget(site: Here, sample: Annotated[str, Form(pattern=_ID)]) -> Response:
     """Remove everything made from a record from all packs."""
     site.commands.start("forget", sample, "--yes")
     return RedirectResponse("/", 303)
-
-
-def _superseded(home: Snapshot) -> list[str]:
-    return [key for key, stage in home.stages.items() if stage.asset.tokens and stage.is_superseded]
 
 
 def _has_words(site: Site, stage: Stage) -> bool:

@@ -26,8 +26,8 @@ from nextscale.infra.document import Family
 from nextscale.infra.manifest import Manifest, digest
 from nextscale.jobs.sources._survey.inventory import Summary
 from nextscale.jobs.sources.discover import inventories
-from nextscale.pipelines.workspace._comparison import Comparison, compare
-from nextscale.pipelines.workspace.home import CURRENT, Workspace, resume
+from nextscale.pipelines.workspace._comparison import Comparison
+from nextscale.pipelines.workspace.home import CURRENT, resume
 
 MOST_RECORDS = 2_000_000
 """A page reads only as many drops of a stage as have this many records."""
@@ -105,7 +105,7 @@ class Stage:
 
     @property
     def is_superseded(self) -> bool:
-        """Whether some of its outputs belong to an earlier recipe, where lineage does not look."""
+        """Whether some of its outputs belong to an earlier recipe."""
         return not {made.folder for made in self.outputs.values()} <= {one.folder for one in self.statuses}
 
     def output(self, partition: str | None) -> Made:
@@ -158,9 +158,9 @@ class Snapshot:
         return all_places(self.project, self.drops)
 
     @cached_property
-    def comparison(self) -> Comparison:
-        """The results of the recipe's variants and seeds."""
-        return compare(Workspace(self.project.home, self.project.recipe))
+    def comparisons(self) -> dict[tuple[str, ...], Comparison]:
+        """Those that pages have shown, by the names of their models."""
+        return {}
 
     @cached_property
     def inventories(self) -> dict[Family, tuple[str, list[Summary]]]:

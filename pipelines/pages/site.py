@@ -47,7 +47,7 @@ Here = Annotated[Site, Depends(_site)]
 
 def link(path: str, /, **query: Any) -> str:
     """An address on this server; empty values are left out."""
-    given = urlencode({name: value for name, value in query.items() if value not in (None, "")})
+    given = urlencode({name: value for name, value in query.items() if value not in (None, "")}, doseq=True)
     return quote(path) + (f"?{given}" if given else "")
 
 

@@ -1,4 +1,4 @@
-"""Training: the metrics, and the fixed prompts, as the model drew them from checkpoint to checkpoint."""
+"""Training: all trainings of a home, the page of each, and the metrics and samples of the current recipe."""
 
 from __future__ import annotations
 
@@ -9,21 +9,32 @@ from fastapi import APIRouter, Query, Response
 from fastapi.responses import RedirectResponse
 
 from nextscale.infra import storage
-from nextscale.infra.manifest import Output, read_table
+from nextscale.infra.manifest import Output, digest, read_table
 from nextscale.jobs.evaluate._report import tabulate
+from nextscale.jobs.train.progress import CURVES, running_trainings
 from nextscale.pipelines.pages.home import Snapshot
+from nextscale.pipelines.pages.launch import fields_of, find_model
 from nextscale.pipelines.pages.pictures import address
-from nextscale.pipelines.pages.site import Here
+from nextscale.pipelines.pages.site import Here, Site
+from nextscale.pipelines.pages.watching import Watched
+from nextscale.pipelines.workspace._choose_model import stored_models
+from nextscale.pipelines.workspace._comparison import as_written
+from nextscale.pipelines.workspace._stored_model import StoredModel
+from nextscale.pipelines.workspace._variants import differences
+from nextscale.pipelines.workspace.home import Workspace
 
 PAGE = 24
 """Prompts on a page."""
+
+_COLUMNS = 6
+"""Settings that the table of trainings shows at most."""
 
 routes = APIRouter()
 
 
 @routes.get("/training")
-def training(site: Here, page: Annotated[int, Query(ge=1)] = 1) -> Response:
-    """A strip for each prompt: its first picture, always of the same seed, at each evaluated step."""
+def training(site: Here, page: Annotated[int, Query(ge=1)] = 1, stage: str = "") -> Response:
+    """The table, the form of a stage, and for each prompt its first image at each evaluated step."""
     home = site.home.look()
     names = home.project.recipe.trainings
     strips: dict[str, dict[tuple[str, int | None], Any]] = defaultdict(dict)
@@ -38,14 +49,83 @@ def training(site: Here, page: Annotated[int, Query(ge=1)] = 1) -> Response:
                     picture = address("file", made, path=row["path"])
                     strips[row["prompt"]].setdefault(step, (picture, row["passed"]))
     longest_first = sorted(strips.items(), key=lambda pair: -len(pair[1]))
+    forms = list(home.project.recipe.stages)
+    stage = stage if stage in forms else next(reversed(forms), "")
     return site.page(
         "training",
+        **_trainings(site, home),
+        forms=forms,
+        stage=stage,
+        fields=fields_of(home.project.recipe, stage) if stage else {},
         stages=[home.stages[f"training/{name}"] for name in names],
         metrics=_metrics(home),
         steps=list(steps),
         strips=longest_first[(page - 1) * PAGE :][:PAGE],
         page=page,
         pages=-(-len(strips) // PAGE),
+    )
+
+
+@routes.get("/training/all")
+def trainings(site: Here, seen: str = "") -> Response:
+    """What runs, and the table. The page asks again and again, and says what it has `seen`."""
+    found = _trainings(site, site.home.look())
+    return Response(status_code=204) if seen == found["version"] else site.page("trainings", **found)
+
+
+def _trainings(site: Site, home: Snapshot) -> dict[str, Any]:
+    models = stored_models(Workspace(site.home.uri, home.project.recipe), home.places)[::-1]
+    changes = [differences(models[0].recipe, model.recipe) for model in models]
+    first = {key: pair[0] for found in changes for key, pair in found.items()}
+    columns = sorted(
+        first, key=lambda key: (not key.startswith("stages."), -sum(key in one for one in changes))
+    )
+    rows = [
+        _row(model)
+        | {"settings": {key: as_written(found[key][1] if key in found else first[key]) for key in columns}}
+        for model, found in zip(models, changes, strict=True)
+    ]
+    running = [Watched(folder) for folder in running_trainings(site.home.uri)]
+    told = None if site.read_only else site.commands.told()
+    version = digest(repr([rows, told, [(one.standing, one.samples) for one in running]]))[:16]
+    shown = {"columns": columns[:_COLUMNS], "hidden": len(columns[_COLUMNS:])}
+    return {"rows": rows, "running": running, "told": told, "version": version, **shown}
+
+
+def _row(model: StoredModel) -> dict[str, Any]:
+    watched, manifest = Watched(model.place.folder), model.place.manifest
+    losses = [manifest.metadata["last"].get(name) if manifest else watched.latest(name) for name in CURVES]
+    return {
+        "name": model.name,
+        "run": watched.run,
+        "state": _state(model, watched),
+        "step": watched.standing.step if watched.standing else model.length,
+        "losses": losses,
+        "date": f"{model.date.astimezone():%Y-%m-%d %H:%M}",
+        "starts": [model.name] * bool(manifest) + [f"{model.name}@{step}" for step in model.steps],
+    }
+
+
+def _state(model: StoredModel, watched: Watched) -> str:
+    if watched.standing:
+        return "running" if watched.standing.running else "stopped"
+    return "current" if model.stored.is_current else "earlier"
+
+
+@routes.get("/training/model")
+def model(site: Here, name: str) -> Response:
+    """A training with its curves, samples and checkpoints."""
+    found = find_model(
+        Workspace(site.home.uri, site.home.look().project.recipe), name.partition("@")[0], False
+    )
+    watched = Watched(found.place.folder)
+    held_out = watched.curves.get("loss/held_out", {})
+    best = min(held_out.keys() & found.steps, key=held_out.__getitem__, default=None)
+    checkpoints = [(f"{found.name}@{step}", held_out.get(step), step == best) for step in found.steps]
+    if found.place.manifest and found.length not in found.steps:
+        checkpoints.append((found.name, held_out.get(found.length), False))
+    return site.page(
+        "model", model=found, watched=watched, state=_state(found, watched), checkpoints=checkpoints
     )
 
 

@@ -1,32 +1,70 @@
-"""Variants: the ablations of a recipe side by side, with their curves."""
+"""Compare: the ablations of a recipe, or any stored models, side by side with their curves and samples."""
 
 from __future__ import annotations
 
-from fastapi import APIRouter, HTTPException, Response
+from typing import Annotated
 
+from fastapi import APIRouter, HTTPException, Query, Response
+
+from nextscale.infra import storage
 from nextscale.pipelines.pages._chart_lock import CHART_LOCK
-from nextscale.pipelines.pages.site import Here
-from nextscale.pipelines.workspace._comparison import HOW_TO_READ
+from nextscale.pipelines.pages.launch import find_model
+from nextscale.pipelines.pages.site import Here, Site
+from nextscale.pipelines.workspace._choose_model import stored_models
+from nextscale.pipelines.workspace._comparison import Comparison, compare
+from nextscale.pipelines.workspace.home import Workspace
+
+_PROMPTS = 8
+
+Models = Annotated[list[str], Query(alias="model", max_length=20)]
 
 routes = APIRouter()
 
 
 @routes.get("/variants")
-def variants(site: Here) -> Response:
-    """What differs, the final metrics, and the curves of each training."""
-    home = site.home.look()
-    found = home.comparison if home.project.recipe.has_several_runs else None
-    return site.page("variants", found=found, how_to_read=HOW_TO_READ)
+def variants(site: Here, models: Models = []) -> Response:  # noqa: B006
+    """What differs, the final metrics, the curves of each training, and samples."""
+    site.home.look().comparisons.pop(tuple(models), None)  # a running training has new curves
+    found = _comparison(site, models)
+    prompts = (
+        list(dict.fromkeys(prompt for some in found.samples.values() for prompt in some)) if found else []
+    )
+    return site.page(
+        "variants", found=found, models=models, prompts=prompts[:: len(prompts) // _PROMPTS or 1][:_PROMPTS]
+    )
 
 
 @routes.get("/variants/curve")
-def curve(site: Here, asset: str, name: str) -> Response:
+def curve(site: Here, asset: str, name: str, models: Models = []) -> Response:  # noqa: B006
     """One curve of a training, for all variants."""
     # Not when the server starts: it loads matplotlib.
     from nextscale.jobs.charts._bands import band_chart
 
-    curves = site.home.last_look().comparison.curves_by_variant(asset, name)
+    found = _comparison(site, models)
+    curves = found.curves_by_variant(asset, name) if found else {}
     if not any(curves.values()):
         raise HTTPException(404, "No run has this curve.")
     with CHART_LOCK:
         return Response(band_chart(curves, name), media_type="image/png")
+
+
+@routes.get("/variants/sample")
+def sample(site: Here, variant: str, number: Annotated[int, Query(ge=0)], models: Models = []) -> Response:  # noqa: B006
+    """An image that a variant's model generated."""
+    found = _comparison(site, models)
+    uris = list(found.samples.get(variant, {}).values()) if found else []
+    if number >= len(uris):
+        raise HTTPException(404, "There is no such image.")
+    return Response(storage.read_bytes(uris[number]), media_type="image/png")
+
+
+def _comparison(site: Site, models: list[str]) -> Comparison | None:
+    """None if the home has nothing to compare. It is kept for the page's images."""
+    home = site.home.last_look()
+    if tuple(models) not in home.comparisons:
+        workspace = Workspace(home.project.home, home.project.recipe)
+        if not (models or workspace.recipe.has_several_runs or stored_models(workspace, home.places)[1:]):
+            return None
+        names = [find_model(workspace, name, finished=False).name for name in models]
+        home.comparisons[tuple(models)] = compare(workspace, names)
+    return home.comparisons[tuple(models)]

@@ -44,7 +44,7 @@ tokens:
 replay:                 # the model's own samples, against catastrophic forgetting
   share: 0.4            # of the tokens; 0 generates none
   images: 512
-  # prompts: {path: ./old-prompts.txt}   # needed unless the model knows only shapes, as `builtin` does
+  # prompts: {path: ./old-prompts.txt}   # by default the model's own, if it says which it knows
 
 stages:
   finetune:

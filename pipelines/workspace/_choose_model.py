@@ -1,6 +1,7 @@
 """The models that a home holds, of any recipe and release: their names, and which one is meant.
 
-A model is named `<stage>/<fingerprint>`, where the first six digits are enough, or by its folder.
+A model is named `<stage>/<fingerprint>`, where the first six digits are enough, or by its folder. `@500`,
+`@400+500` or `@best` after that, or after the name of a stage, names a checkpoint.
 """
 
 from __future__ import annotations
@@ -16,6 +17,7 @@ from nextscale.infra import storage
 from nextscale.infra.errors import UserError
 
 if TYPE_CHECKING:
+    from nextscale.assets.home.locate import Place
     from nextscale.jobs.recipe import Recipe
     from nextscale.pipelines.workspace._stored_model import StoredModel
     from nextscale.pipelines.workspace.home import Workspace
@@ -37,21 +39,34 @@ def is_stored_model(home: str, text: str) -> bool:
 
 def home_of(text: str) -> str | None:
     """The home in the path of a stored model; None if the text is anything else."""
-    found = _ID.fullmatch(text)
+    found = _ID.fullmatch(without_step(text)[0])
     return found["home"] if found else None
 
 
-def stored_models(workspace: Workspace) -> list[StoredModel]:
-    """Every model in a home, the oldest first."""
+def without_step(text: str) -> tuple[str, str | None]:
+    """A name, and the step after its `@` if there is one."""
+    found = re.fullmatch(r"(.+)@(best|[0-9]+(?:\+[0-9]+)*)", text)
+    return (found[1], found[2]) if found else (text, None)
+
+
+def is_in_home(home: str, text: str) -> bool:
+    """Whether a text means a model or a checkpoint of this home, and not an export."""
+    name, step = without_step(text)
+    return is_stored_model(home, name) or (step is not None and is_stored_model(home, f"{name}/000000"))
+
+
+def stored_models(workspace: Workspace, places: Sequence[Place] | None = None) -> list[StoredModel]:
+    """Every model in a home, the oldest first; `places` are those of its recipe, if they are at hand."""
+    from nextscale.assets.home._history.stored import stored_outputs
     from nextscale.pipelines.workspace._stored_model import StoredModel  # loads every section of a recipe
 
-    checkpoints = workspace.stored(["checkpoints"])
+    checkpoints = stored_outputs(workspace.project(), places or workspace.places(), ["checkpoints"])
     trainings = (one for one in checkpoints if one.place.asset.group == "training")
     return sorted((StoredModel(workspace, one, checkpoints) for one in trainings), key=lambda one: one.date)
 
 
 def choose_model(
-    workspace: Workspace, name: str | None, stage: str | None, finished: bool = True
+    workspace: Workspace, name: str | None, stage: str | None, finished: bool = True, step: str | None = None
 ) -> StoredModel:
     """The model with a name; else the last of the home's recipe; else the newest of any, which is then named.
 
@@ -59,11 +74,20 @@ def choose_model(
         workspace: the home and its recipe.
         name: of a model, if the user gave one.
         stage: only models of this stage count.
-        finished: only models whose training has finished count.
+        finished: only models whose training has finished count, unless a checkpoint is meant.
+        step: of a checkpoint, if the name has none.
 
     Raises:
         UserError: there is no such model.
     """
+    if name is not None and (own := without_step(name))[1] is not None:
+        if step is not None:
+            raise UserError(f"{name} names a step already", "--step", "Leave it out")
+        name, step = own
+        if model_id(name) is None:
+            name, stage = None, name
+    if step is not None:
+        return choose_model(workspace, name, stage, finished=False).at(step)
     models, recipe = stored_models(workspace), workspace.recipe
     stages = list(dict.fromkeys([*recipe.trainings, *(one.stage for one in models)]))
     if stage is not None and stage not in stages:
@@ -92,9 +116,8 @@ def _named(models: Sequence[StoredModel], name: str, home: str, finished: bool) 
         what = f"{len(found)} model names have this prefix" if found else "the home has no such model"
         raise UserError(what, name, f"List them with: nextscale models --home {shlex.quote(home)}")
     if finished and not found[0].place.manifest:
-        raise UserError(
-            "its training has not finished", name, "Use a checkpoint of it with `generate --step`"
-        )
+        fix = f"Name a checkpoint of it, such as {name}@{max(found[0].steps, default=1)}"
+        raise UserError("its training has not finished", name, fix)
     return found[0]
 
 
@@ -110,9 +133,9 @@ def with_stored_starts(recipe: Recipe, workspace: Workspace) -> Recipe:
         is_path = storage.is_absolute(name) or os.path.exists(name)
         if (is_path and not step) or not is_stored_model(workspace.home, name):
             return start
-        model = choose_model(workspace, name, None, finished=not step)
+        model = choose_model(workspace, name, None, step=step or None)
         if step:
-            return model.checkpoint(step)
+            return model.weights
         # A local folder counts by its content, and that of a training still gains files.
         return model.place.folder if storage.is_remote(workspace.home) else f"{model.place.folder}/model"
 

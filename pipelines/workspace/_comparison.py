@@ -1,10 +1,11 @@
-"""The finished outputs of a recipe's runs side by side: what differs, means and spreads over the seeds."""
+"""A recipe's runs, or any stored models, side by side: what differs, means and spreads over the seeds."""
 
 from __future__ import annotations
 
 import json
 import math
 from collections import defaultdict
+from collections.abc import Sequence
 from dataclasses import dataclass
 from statistics import fmean, stdev
 from typing import Any
@@ -12,9 +13,11 @@ from typing import Any
 from nextscale.assets.graph import job_assets
 from nextscale.assets.home.locate import Place
 from nextscale.infra.errors import UserError
+from nextscale.jobs.recipe import Recipe
 from nextscale.jobs.recipe._variants import BASELINE
+from nextscale.jobs.train.so_far import name_of, weights_name
+from nextscale.pipelines.workspace._choose_model import choose_model, stored_models
 from nextscale.pipelines.workspace._measures import Curve, curves_of, ends_of, scores_of
-from nextscale.pipelines.workspace._stored_model import _SHOWN_DIGITS
 from nextscale.pipelines.workspace._variants import differences, runs_of
 from nextscale.pipelines.workspace.home import Workspace
 
@@ -68,12 +71,13 @@ class Metric:
     name: str
     samples: dict[str, Sample]
     """By variant, for those that have it."""
+    baseline: str = BASELINE
 
     def difference(self, variant: str) -> Sample | None:
         """From the baseline."""
-        if variant == BASELINE or not {variant, BASELINE} <= self.samples.keys():
+        if variant == self.baseline or not {variant, self.baseline} <= self.samples.keys():
             return None
-        return self.samples[variant].minus(self.samples[BASELINE])
+        return self.samples[variant].minus(self.samples[self.baseline])
 
     def cell(self, variant: str, seeds: int) -> str:
         """`0.512 ± 0.013`, with the number of values while some of so many seeds are missing."""
@@ -115,12 +119,15 @@ class Variant:
     @property
     def described(self) -> list[str]:
         """A line for each change."""
-        return [f"{key}: {_text(new)}, instead of {_text(old)}" for key, (old, new) in self.changes.items()]
+        return [
+            f"{key}: {as_written(new)}, instead of {as_written(old)}"
+            for key, (old, new) in self.changes.items()
+        ]
 
 
 @dataclass(frozen=True)
 class Comparison:
-    """All that is finished of a recipe's runs."""
+    """All that is finished of a recipe's runs; or some models, each as a variant with one seed."""
 
     seeds: list[int]
     variants: dict[str, Variant]
@@ -128,6 +135,18 @@ class Comparison:
     metrics: list[Metric]
     curves: dict[str, dict[str, dict[str, dict[int, Curve]]]]
     """By asset, name, variant and seed."""
+    samples: dict[str, dict[str, str]]
+    """The URI of an image, by variant and prompt."""
+    of_models: bool = False
+
+    @property
+    def how_to_read(self) -> str:
+        """A note for below the tables."""
+        return (
+            "Differences are from the first model. Losses are in nats per token."
+            if self.of_models
+            else HOW_TO_READ
+        )
 
     def curves_by_variant(self, asset: str, name: str) -> dict[str, list[Curve]]:
         """One curve of a training, of each seed that has finished it."""
@@ -135,7 +154,7 @@ class Comparison:
         return {variant: list(found.get(variant, {}).values()) for variant in self.variants}
 
     def as_json(self) -> dict[str, Any]:
-        """Without the curves."""
+        """Without the curves and samples."""
 
         def described(sample: Sample | None) -> dict[str, Any] | None:
             names = ("values", "mean", "deviation", "interval")
@@ -151,44 +170,80 @@ class Comparison:
         return {"seeds": self.seeds, "variants": variants, "metrics": dict(metrics)}
 
 
-def compare(workspace: Workspace) -> Comparison:
-    """Read what a home has finished of its recipe's runs.
+def compare(workspace: Workspace, models: Sequence[str] = ()) -> Comparison:
+    """Read what a home has of some models; by default of its recipe's runs, or if that is one, of all models.
 
     Raises:
-        UserError: the recipe has only one run, or a variant is no longer valid.
+        UserError: there is only one model, a name is unknown, or a variant is no longer valid.
     """
+    if workspace.recipe.has_several_runs and not models:
+        return _of_variants(workspace)
+    found = [choose_model(workspace, name, None, finished=False) for name in models] or stored_models(
+        workspace
+    )
+    if len(found) < 2 and not models:
+        fix = "Train again with other settings, or add `variants` or `seeds` as docs/ablations.md shows"
+        raise UserError("the home has nothing to compare", workspace.home, fix)
+    results, variants = _Results(found[0].name), {}
+    for model in found:
+        changes = differences(found[0].recipe, model.recipe)
+        variants[model.name] = Variant(
+            changes, [0] if model.place.manifest or model.step else [], {0: model.name}
+        )
+        results.add(model.name, 0, "training", model.place, model.recipe, max(model.step, default=None))
+        for name in ("fixed_prompts", "metrics", *model.recipe.benchmarks):
+            if place := model.evaluated(name):
+                results.add(model.name, 0, f"evaluation/{name}", place, model.recipe)
+    samples = {model.name: model.samples() for model in found}
+    return Comparison([0], variants, results.metrics(), results.curves, samples, of_models=True)
+
+
+def _of_variants(workspace: Workspace) -> Comparison:
     recipe, home = workspace.recipe, workspace.home
-    if not recipe.has_several_runs:
-        fix = "Add `variants` or `seeds` to it, as docs/ablations.md shows, and run it"
-        raise UserError("the recipe has nothing to compare", home, fix)
-    runs = runs_of(recipe, home)
+    runs, results = runs_of(recipe, home), _Results(BASELINE)
     variants: dict[str, Variant] = {}
-    # By asset, name, variant and seed.
-    measured: dict[str, dict[str, dict[str, dict[int, tuple[Place, float]]]]] = _nested(3)
-    curves: dict[str, dict[str, dict[str, dict[int, Curve]]]] = _nested(3)
     for run in runs:
         if run.variant not in variants:
             variants[run.variant] = Variant(differences(runs[0].recipe, run.recipe), [], {})
         variant, seed = variants[run.variant], run.recipe.training_seed
         places = Workspace(home, run.recipe).places()
         for place in (place for place in places if place.manifest):
-            key, values = place.asset.key, scores_of(place, run.recipe.benchmarks)
+            results.add(run.variant, seed, place.asset.key, place, run.recipe)
             if place.asset.group == "training":
-                variant.models[seed] = f"{key.removeprefix('training/')}/{place.fingerprint[:_SHOWN_DIGITS]}"
-                values = ends_of(own := curves_of(place))
-                for name, curve in own.items():
-                    curves[key][name][run.variant][seed] = curve
-            for name, value in values.items():
-                measured[key][name][run.variant][seed] = place, value
+                variant.models[seed] = name_of(place.folder)
         missing = {asset.key for asset in job_assets(run.recipe)} - {place.asset.key for place in places}
         if not missing and all(place.manifest for place in places):
             variant.finished.append(seed)
-    metrics = [
-        Metric(key, name, {variant: _sample(by_seed) for variant, by_seed in by_variant.items()})
-        for key, by_name in measured.items()
-        for name, by_variant in by_name.items()
-    ]
-    return Comparison(recipe.seeds or [recipe.seed], variants, metrics, curves)
+    stored = {model.name: model for model in stored_models(workspace)}
+    firsts = {name: next(iter(one.models.values())) for name, one in variants.items() if one.models}
+    samples = {name: stored[model].samples() for name, model in firsts.items()}
+    return Comparison(recipe.seeds or [recipe.seed], variants, results.metrics(), results.curves, samples)
+
+
+class _Results:
+    """Collects scores and curves by asset, name, variant and seed."""
+
+    def __init__(self, baseline: str) -> None:
+        self._baseline = baseline
+        self._measured: dict[str, dict[str, dict[str, dict[int, tuple[Place, float]]]]] = _nested(3)
+        self.curves: dict[str, dict[str, dict[str, dict[int, Curve]]]] = _nested(3)
+
+    def add(
+        self, variant: str, seed: int, key: str, place: Place, recipe: Recipe, step: int | None = None
+    ) -> None:
+        """Those of an output, under a key; of a training, up to a step."""
+        curves = curves_of(place, step) if place.asset.group == "training" else {}
+        for name, curve in curves.items():
+            self.curves[key][name][variant][seed] = curve
+        for name, value in (ends_of(curves) | scores_of(place, recipe.benchmarks)).items():
+            self._measured[key][name][variant][seed] = place, value
+
+    def metrics(self) -> list[Metric]:
+        return [
+            Metric(key, name, {one: _sample(by_seed) for one, by_seed in by_variant.items()}, self._baseline)
+            for key, by_name in self._measured.items()
+            for name, by_variant in by_name.items()
+        ]
 
 
 def _sample(by_seed: dict[int, tuple[Place, float]]) -> Sample:
@@ -200,10 +255,12 @@ def _nested(depth: int) -> Any:
     return defaultdict(lambda: _nested(depth - 1)) if depth else {}
 
 
-def _text(value: Any) -> str:
+def as_written(value: Any) -> str:
     """A value as in a recipe, without the keys of a group that are null."""
     if isinstance(value, dict):
-        return f"{{{', '.join(f'{key}: {_text(one)}' for key, one in value.items() if one is not None)}}}"
+        return (
+            f"{{{', '.join(f'{key}: {as_written(one)}' for key, one in value.items() if one is not None)}}}"
+        )
     if isinstance(value, list):
-        return f"[{', '.join(map(_text, value))}]"
-    return value if isinstance(value, str) else json.dumps(value)
+        return f"[{', '.join(map(as_written, value))}]"
+    return weights_name(value) if isinstance(value, str) else json.dumps(value)

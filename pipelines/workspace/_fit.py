@@ -21,6 +21,7 @@ from nextscale.infra.yaml_model import _split, _value
 from nextscale.jobs.recipe import Recipe, read_recipe
 from nextscale.pipelines.workspace import _fit_photos
 from nextscale.pipelines.workspace._fit_choice import LEVEL, YIELDS_TO, choose, unfitted
+from nextscale.pipelines.workspace._fit_finetune import FINETUNE, for_model, for_sources, padded
 from nextscale.pipelines.workspace.home import SHIPPED, Workspace, _find_stored, _shipped, draft
 
 FOLDER = "folder"
@@ -52,9 +53,9 @@ def fitted(
             raise UserError(
                 "only the recipes `folder` and `photos` can be fitted", "--fit", "Add --recipe folder"
             )
-        plain = draft(home, recipe, own)
-        suited = _fit_photos.for_finetuning(plain.recipe) if recipe == "finetune" else {}
-        return draft(home, recipe, [*_as_overrides(suited), *own]) if suited else plain
+        if recipe == FINETUNE or (recipe is None and own and stored and stored.recipe.name == FINETUNE):
+            return _finetuning(home, recipe, own, stored.recipe if stored else None)
+        return draft(home, recipe, own)
     fit = find_fit(place, name)
     yielded = _yielded([*(_own_models(resumed) if resumed and asked else ()), *own])
     if LEVEL in yielded and asked not in (None, "off"):
@@ -72,6 +73,39 @@ def fitted(
     # The stored recipe may have left its fit long ago, so a run that only resumes it says nothing.
     note = _note(name, fit, yielded) if asked or before or not resumed else ""
     return replace(draft(home, recipe, [*before, *own]), fit=fit, fit_note=note, fitted_recipe=name)
+
+
+def _finetuning(home: str | None, recipe: str | None, own: list[str], stored: Recipe | None) -> Workspace:
+    """`finetune`, or the home's copy of it, whose values follow its model unless the user has set others."""
+    resumed = None if recipe else stored
+    sources = for_sources(own, resumed)
+    own = [
+        *_as_overrides(sources),
+        *(one for one in own if "sources.t2i" not in sources or one != "sources.t2i=null"),
+    ]
+    plain = draft(home, recipe, own)
+    suited = for_model(plain.recipe)
+    if resumed and for_model(resumed) != suited:
+        keys = {**for_model(resumed), **suited}
+        old, new = (
+            {key: _at(_as_shipped(one, home), key) for key in keys} | for_model(one)
+            for one in (resumed, plain.recipe)
+        )
+        suited = {key: new[key] for key in keys if _at(resumed, key) == old[key]}
+    elif resumed:
+        suited = {}
+    if not any(one.startswith("levels") for one in own) and not (
+        resumed and resumed.levels == plain.recipe.levels
+    ):
+        suited = suited | padded(plain.recipe, stored)
+    return draft(home, recipe, [*_as_overrides(suited), *own]) if suited else plain
+
+
+def _as_shipped(recipe: Recipe, home: str | None) -> Recipe:
+    """The file of `finetune` with a recipe's model and LoRA."""
+    keys = ("model.pretrained", f"stages.{FINETUNE}.lora")
+    overrides = _as_overrides({key: _at(recipe, key) for key in keys})
+    return read_recipe(str(SHIPPED / f"{FINETUNE}.yaml"), overrides, home=resolve_home(home))
 
 
 def _choose(name: str, recipe: Recipe, asked: str, downloads: bool) -> Fit:

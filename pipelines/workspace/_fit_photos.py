@@ -1,4 +1,4 @@
-"""Settings for photographs: the size of the recipe `photos`, and how `finetune` trains `flowers`."""
+"""The size of the recipe `photos`, and what it can learn."""
 
 from __future__ import annotations
 
@@ -6,7 +6,6 @@ from typing import Any
 
 from nextscale.assets.home._history.fit import Fit
 from nextscale.infra.errors import UserError
-from nextscale.jobs.fingerprints._shipped import find_shipped
 from nextscale.jobs.recipe import Recipe
 from nextscale.pipelines.workspace._fit_choice import LEVEL, _count, _one_worker, _size, uses_gpu
 
@@ -32,26 +31,6 @@ _FOR_A_GPU: dict[str, Any] = {
     "stages.pretrain.checkpoint_every": 1000,
     "stages.pretrain.packing.max_tokens": 32_768,
 }
-
-_FROM_FLOWERS: dict[str, Any] = {
-    "levels.photo": {"schedule": [1, 2, 3, 4, 6, 8, 16], "cell": 8, "pad": True},
-    # The codes of a scale are sampled independently, so a model that has memorised a few images mixes them.
-    # From inputs that are this wrong, it learns to find its way back to one.
-    "tokens.views": {"count": 64, "crop": 1, "flip": False},
-    "tokens.self_correction": {"share": 0.25, "top_k": 256},
-    "curation.t2i.captions.fallback": "{folder} photo",
-    "stages.finetune.steps": 700,
-    "stages.finetune.caption_dropout": 0,
-    "evaluation.sampling": {"guidance": 1, "temperature": 0.6, "final_temperature": 0.1},
-}
-_OF_ALL_WEIGHTS = {"stages.finetune.optimizer": "muon", "stages.finetune.learning_rate": 1e-2}
-
-
-def for_finetuning(recipe: Recipe) -> dict[str, Any]:
-    """Overrides of the recipe `finetune`, whose values suit the models of shapes; none for other models."""
-    if recipe.model.pretrained != "flowers" or not find_shipped("flowers") or "finetune" not in recipe.stages:
-        return {}
-    return _FROM_FLOWERS | ({} if recipe.stages["finetune"].lora else _OF_ALL_WEIGHTS)
 
 
 def choose(recipe: Recipe, asked: str) -> Fit:

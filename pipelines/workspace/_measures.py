@@ -12,7 +12,7 @@ from typing import Any
 
 from nextscale.assets.home.locate import Place
 from nextscale.infra import storage
-from nextscale.infra.manifest import read_table
+from nextscale.jobs.train.so_far import measurements
 
 Curve = dict[int, float]
 """Values by step."""
@@ -36,16 +36,17 @@ _OF_TOKENIZER = {
 _OF_PROMPTS = {"overall_accuracy": "accuracy", "clause_accuracy": "clause accuracy"}
 
 
-def curves_of(place: Place) -> dict[str, Curve]:
-    """The losses of a finished training of the transformer, or the rewards of its reinforcement."""
+def curves_of(place: Place, step: int | None = None) -> dict[str, Curve]:
+    """The losses of a training of the transformer, or the rewards of its reinforcement, up to a step."""
     from nextscale.jobs.train._modalities import by_modality
-    from nextscale.jobs.train.publish import METRICS, REWARD, to_rows
+    from nextscale.jobs.train.publish import REWARD, to_rows
 
-    table = read_table(storage.join(place.folder, METRICS))
+    if (table := measurements(place.folder)) is None:
+        return {}
     rewards = {name: name.replace("/", ": ", 1) for name in table.column_names if name.startswith(REWARD)}
     titles = rewards or _CURVES  # the loss of a policy is about 0 whatever it learns
     found: dict[str, Curve] = defaultdict(dict)
-    for row in to_rows(table):
+    for row in to_rows(table[:step]):
         for name, value in (row | by_modality(row)).items():
             found[name][int(row["step"])] = value
     return {title: found[name] for name, title in titles.items() if name in found}
@@ -66,8 +67,7 @@ def scores_of(place: Place, benchmarks: Mapping[str, Any]) -> dict[str, float]:
     """The scores of a finished evaluation; none for any other output."""
     from nextscale.jobs.evaluate._report import _ROWS, HELD_OUT
 
-    assert place.manifest is not None
-    key, figures = place.asset.key, place.manifest.metadata
+    key, figures = place.asset.key, place.manifest.metadata if place.manifest else {}
     found: dict[str, Any] = {}
     if key == "evaluation/tokenizer":
         last = next(figures[stage] for stage in ("decoder", "joint", "pixel") if stage in figures)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from datetime import datetime
 from functools import cached_property
@@ -10,11 +11,14 @@ from typing import TYPE_CHECKING
 
 from nextscale.infra import storage
 from nextscale.infra.errors import UserError
-from nextscale.infra.manifest import MANIFEST
+from nextscale.infra.manifest import MANIFEST, read_table
 from nextscale.jobs.diffusion.settings import Refiner
 from nextscale.jobs.recipe import Recipe
 from nextscale.jobs.reinforce.settings import NAME as RL
-from nextscale.jobs.train.settings import steps_in
+from nextscale.jobs.train._checkpoint_files import files_by_step, is_finished
+from nextscale.jobs.train.progress import read_progress
+from nextscale.jobs.train.settings import BEST, steps_in
+from nextscale.jobs.train.so_far import export_folder, name_of, sampled_steps, samples_at, training_of
 
 if TYPE_CHECKING:
     from nextscale.assets.home._history.stored import Stored
@@ -23,7 +27,6 @@ if TYPE_CHECKING:
 
 _TRAINING, _JOINT, _DECODER = "training/", "tokenizer/joint", "tokenizer/decoder"
 _SEMANTIC = "tokenizer/semantic"
-_SHOWN_DIGITS = 8
 
 
 @dataclass(frozen=True)
@@ -34,6 +37,8 @@ class StoredModel:
     stored: Stored
     checkpoints: Sequence[Stored]
     """Every training in the home, those of tokenizers included."""
+    step: tuple[int, ...] = ()
+    """If it stands for a checkpoint: its step, or those of several that are averaged."""
 
     @property
     def place(self) -> Place:
@@ -48,7 +53,35 @@ class StoredModel:
     @property
     def name(self) -> str:
         """What commands call it."""
-        return f"{self.stage}/{self.place.fingerprint[:_SHOWN_DIGITS]}"
+        return f"{name_of(self.place.folder)}@{'+'.join(map(str, self.step))}".rstrip("@")
+
+    @cached_property
+    def steps(self) -> list[int]:
+        """Those of which it has a checkpoint, in order."""
+        folder = self.place.folder
+        return [step for step, names in files_by_step(folder).items() if is_finished(folder, step, names)]
+
+    @property
+    def length(self) -> int:
+        """The steps of its whole training; if that has not finished and they are unknown, those done."""
+        if self.place.manifest:
+            return int(self.place.manifest.metadata["steps"])
+        progress = read_progress(self.place.folder)
+        return (progress and progress.steps) or max(self.steps, default=0)
+
+    def at(self, step: str) -> StoredModel:
+        """Its checkpoint of a step, the mean of several (`400+500`), or the `best` one.
+
+        Raises:
+            UserError: the text is none of these, or no checkpoint has a held-out loss.
+        """
+        if not (steps := steps_in(step)):
+            raise UserError(f"no step {step!r}", "--step", "Write a number, several (400+500), or best")
+        if steps == (BEST,):
+            from nextscale.jobs.train.checkpoints import best_step  # loads torch
+
+            steps = (best_step(self.place.folder),)
+        return replace(self, step=steps)
 
     @cached_property
     def date(self) -> datetime:
@@ -111,34 +144,75 @@ class StoredModel:
 
     def trainings(self) -> list[StoredModel]:
         """The trainings that it continues, as far as they are known, then itself."""
+        started = training_of(self.start_from)[1] or steps_in((self.start_from or "").partition("@")[2])
         before = [
-            replace(self, stored=one)
+            replace(self, stored=one, step=())
             for one in self.checkpoints
             if one.place.asset.group == "training" and [one.place.folder] in self.place.upstream.values()
         ]
+        before = [one.at("best") if started == (BEST,) else replace(one, step=started) for one in before]
         return [*(earlier for one in before for earlier in one.trainings()), self]
+
+    @property
+    def start_from(self) -> str | None:
+        """What its recipe says that it starts from, instead of the stage before or `model.pretrained`."""
+        return self.recipe.training(self.stage).start_from if self.stage in self.recipe.trainings else None
+
+    def needs(self) -> list[str]:
+        """Its own folder, and those that it generates with besides its inputs."""
+        found = [self.place.folder]
+        with suppress(UserError):  # its tokenizer is missing
+            found += filter(
+                None, [self.decoder, self.semantic, self.refiner.weights if self.refiner else None]
+            )
+        return found
+
+    def samples(self) -> dict[str, str]:
+        """The URI of an image for each fixed prompt: of its evaluation, else the latest from its training."""
+        if folder := self.evaluation():
+            rows = read_table(
+                storage.join(folder, "data/scores.parquet"), ["prompt", "step", "sample", "path"]
+            )
+            firsts = (row for row in rows.to_pylist() if row["sample"] == 0 and row.get("step") is None)
+            return {row["prompt"]: storage.join(folder, row["path"]) for row in firsts}
+        steps = [step for step in sampled_steps(self.place.folder) if self.step in ((), (step,))]
+        return samples_at(self.place.folder, steps[-1]) if steps else {}
 
     def evaluation(self, name: str = "fixed_prompts") -> str | None:
         """The folder of its `evaluation/<stage>/<name>`, if it has one."""
+        return place.folder if (place := self.evaluated(name)) else None
+
+    def evaluated(self, name: str) -> Place | None:
+        """Its finished `evaluation/<stage>/<name>`."""
         key = self.place.asset.key
         found = [
             one
-            for one in self.workspace.stored(["checkpoints", f"evals/{self.stage}/{name}"])
-            if one.place.asset.group == "evaluation" and one.place.upstream.get(key) == [self.place.folder]
+            for one in self.workspace.stored(
+                ["checkpoints", f"evals/{self.stage}/{name}", f"benchmarks/evaluation/{self.stage}/{name}"]
+            )
+            if one.place.asset.key == f"evaluation/{self.stage}/{name}"
+            and one.place.upstream.get(key) == [self._folder]
         ]
-        return max(found, key=lambda one: one.is_current).place.folder if found else None
+        return max(found, key=lambda one: one.is_current).place if found else None
 
     def documents(self) -> list[str]:
         """The folders of the curated documents that it may have read; none unless its recipe is current."""
         places = self.workspace.places() if self.stored.is_current else []
         return [place.folder for place in places if place.asset.tokens and place.manifest]
 
-    def checkpoint(self, step: str) -> str:
-        """The folder of its model after a step, or of the mean of several steps, such as `400+500`.
+    @property
+    def _folder(self) -> str:
+        return export_folder(self.place.folder, self.step) if self.step else self.place.folder
+
+    @cached_property
+    def weights(self) -> str:
+        """The folder of its transformer; that of a checkpoint is written at first use.
 
         Raises:
             UserError: there is no such checkpoint.
         """
+        if not (steps := self.step):
+            return self.place.folder
         from nextscale.assets.execution.build import spec_of
         from nextscale.assets.home.project import Project
         from nextscale.jobs.models.load import load_transformer
@@ -146,8 +220,6 @@ class StoredModel:
         from nextscale.jobs.train.loop import task_of
         from nextscale.jobs.train.start import export, start_stage
 
-        if not (steps := steps_in(step)):
-            raise UserError(f"no step {step!r}", "--step", "Write a number, or several: 400+500")
         place = replace(self.place, upstream=self.place.upstream | {_JOINT: [self.joint]})
         spec = spec_of(place, Project(self.recipe, self.workspace.home))
         # A checkpoint lacks the weights that its stage does not train.

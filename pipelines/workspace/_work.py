@@ -1,13 +1,17 @@
-"""A recipe's assets as the steps that `jobs/estimate` knows."""
+"""A recipe's assets as the steps that `jobs/estimate` knows, and the time that they take."""
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from typing import TYPE_CHECKING
+
+from nextscale.infra.errors import UserError
 
 if TYPE_CHECKING:
     from nextscale.jobs.estimate.rates import Rates
     from nextscale.jobs.estimate.work import Work
     from nextscale.jobs.recipe import Recipe
+    from nextscale.pipelines.workspace.home import Workspace
 
 
 def recipe_work(recipe: Recipe, rates: Rates) -> list[Work]:
@@ -38,3 +42,29 @@ def recipe_work(recipe: Recipe, rates: Rates) -> list[Work]:
     return work_of(
         recipe, steps, {family: survey(recipe, family) for family in recipe.sources.given()}, rates
     )
+
+
+def seconds_of(workspace: Workspace, keys: Collection[str]) -> dict[str, float] | None:
+    """How long `nextscale plan` expects some assets to take on this machine; None if it cannot tell."""
+    import torch
+
+    from nextscale.jobs.estimate.hours import Cluster, estimate
+    from nextscale.jobs.estimate.rates import RATES, Rates
+    from nextscale.jobs.fingerprints._pins import pinned
+    from nextscale.pipelines.workspace._fit_choice import cores
+
+    if workspace.recipe.launcher != "in_process":  # the cluster's size is not known here
+        return None
+    rates = Rates.model_validate_json(RATES.read_text())
+    here = Cluster(cores(), torch.cuda.device_count())
+    try:
+        works = recipe_work(pinned(workspace.home, workspace.recipe), rates)
+        return {one.step.key: estimate(one, here, rates).seconds for one in works if one.step.key in keys}
+    except UserError:  # such as a source that this run does not read; the run names its own problems
+        return None
+
+
+def duration(seconds: float) -> str:
+    """`12 min`, `5 h`."""
+    minutes = max(1, round(seconds / 60))
+    return f"{minutes} min" if minutes < 180 else f"{minutes / 60:,.0f} h"

@@ -199,6 +199,11 @@ class Workspace:
         if self.fit:
             store_fit(self.home, self.fit, self.fitted_recipe)
 
+    def return_to_recipe(self) -> None:
+        """`keep_recipe` for one from the home's history, whose plug-ins the user has not named just now."""
+        self.remember_outputs()
+        self._store_recipe()
+
     def _trust_what_was_added(self) -> None:
         """Plug-ins are the user's own, unless they came with the home: no override vouches for those."""
         if plugins := [plugin for _, plugin in plugins_in(self.recipe)]:

@@ -13,7 +13,7 @@ from nextscale.infra.settings import resolve_home
 from nextscale.jobs.diffusion.settings import Refiner
 from nextscale.jobs.fingerprints._shipped import DEFAULT_MODEL, export_part, find_shipped, shipped_models
 from nextscale.jobs.serve.settings import Trained
-from nextscale.pipelines.workspace._choose_model import choose_model, home_of, is_stored_model, model_id
+from nextscale.pipelines.workspace._choose_model import choose_model, home_of, is_in_home, model_id
 
 if TYPE_CHECKING:
     from nextscale.assets.home.locate import Place
@@ -40,7 +40,7 @@ def find_trained(home: str | None, model: str | None, stage: str | None, step: s
     chosen = {"--home": home, "--stage": stage, "--step": step}
     options = [option for option, value in chosen.items() if value is not None]
     home = home or home_of(model or "")
-    if model is not None and not (model_id(model) and is_stored_model(resolve_home(home), model)):
+    if model is not None and not is_in_home(resolve_home(home), model):
         # A home is only where names are looked up, so it is a mistake only with a name that it should know.
         if options := [one for one in options if one != "--home" or model_id(model)]:
             raise UserError(
@@ -55,9 +55,10 @@ def find_trained(home: str | None, model: str | None, stage: str | None, step: s
     from nextscale.jobs.fingerprints._pins import pinned
     from nextscale.pipelines.workspace.home import resume  # loads every section of a recipe
 
-    stored = choose_model(resume(home), model, stage, finished=step is None)
-    checkpoint = stored.place.folder if step is None else stored.checkpoint(step)
-    trained = of_stage(pinned(stored.workspace.home, stored.recipe), stored.stage, checkpoint, stored.decoder)
+    stored = choose_model(resume(home), model, stage, step=step)
+    trained = of_stage(
+        pinned(stored.workspace.home, stored.recipe), stored.stage, stored.weights, stored.decoder
+    )
     return replace(trained, refiner=stored.refiner)
 
 

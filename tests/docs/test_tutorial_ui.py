@@ -95,19 +95,62 @@ class Visit:
         sees(self.browser, ["stale"])
         self.save("stale")
 
+    def launch(self, name, value):
+        field = self.browser.find_element("name", name)
+        field.clear()
+        field.send_keys("abc")
+        sees(self.browser, [f"{name}: cannot be 'abc'"])
+        field.clear()
+        field.send_keys(value)
+        sees(self.browser, [f"{name}: {value}, instead of", "Builds training/finetune", "in about"])
+        self.press("Launch")
+
+    def models(self):
+        return self.browser.execute_script(
+            "return [...document.querySelectorAll('[data-model]')].map(row => row.dataset.model)"
+        )
+
     def train(self):
-        self.go_to_dagster()
-        self.press("Jobs", "a")
-        self.press("train_finetune", "a")
-        earlier = len(self.runs("train_finetune"))  # packing is listed under this job too
-        self.press("Materialize all")
-        self.finish("train_finetune", earlier)
-        assert "training/finetune" not in self.not_fresh()
+        assert len(self.runs("pack_finetune")) == 1
+        assert not self.runs("train_finetune")
         self.browser.get(self.address)
         self.press("Training", "nav a")
-        self.press("finetune", "nav a")
-        sees(self.browser, ["fresh", "Statistics"])
+        self.launch("steps", "200")
+        sees(self.browser, ["of 200", "min left", "Held-out loss", "step 75"])
         self.save("training")
+        self.press("Stop with a checkpoint")
+        sees(self.browser, ["was stopped."])
+        step = int(re.search(r"stopped at step (\d+)", text_of(self.browser))[1])
+        self.press("Resume")
+        sees(self.browser, ["has finished."])
+        logged = (one.user_message for one in self.instance.all_logs(self.runs("train_finetune")[0].run_id))
+        assert next(line for line in logged if line.endswith("of 200 steps")) == f"{step + 1} of 200 steps"
+        assert not self.not_fresh()
+
+    def compare(self):
+        self.launch("learning_rate", "0.0003")
+        self.wait(lambda: len(self.models()) == 3)
+        sees(self.browser, ["has finished."])
+        self.names = self.models()[:2]
+        resize(self.browser, 900)
+        self.save("trainings")
+        for box in self.browser.find_elements("css selector", "[data-model] input")[:2]:
+            box.click()
+        self.press("Compare the ticked models")
+        sees(self.browser, ["learning_rate: 0.0015, instead of 0.0003", "held-out loss", "Samples"])
+        resize(self.browser, 1400)
+        self.save("compare")
+        self.browser.find_element("link text", self.names[0]).click()
+        best = self.wait(lambda: self.browser.find_elements("css selector", "tr:has(.best) button"))[0]
+        name = best.get_attribute("value")
+        best.click()
+        self.clicked.add("Export")
+        sees(self.browser, ["nextscale export", "has finished."])
+        (export,) = (self.reader.folder / ".nextscale/exports").iterdir()
+        home = self.project.home
+        weights = nextscale.load(f"{self.names[0]}@best", home=home).transformer.lm_head.weight
+        assert nextscale.load(export).transformer.lm_head.weight.equal(weights.half().float())
+        assert export.name == re.sub("[/@]", "-", name)
 
     def trace(self):
         self.browser.get(self.address)
@@ -115,13 +158,13 @@ class Visit:
         self.wait(lambda: self.browser.find_elements("name", "source"))[0].send_keys("day-2/02")
         sees(self.browser, ["\n1 record\n"])
         self.browser.find_element("css selector", ".wall a").click()
-        sees(self.browser, ["packs/finetune: pack", "Checkpoints: finetune"])
+        sees(self.browser, ["packs/finetune: pack", *self.names])
         resize(self.browser, 740)
         self.save("record")
         self.go_to_dagster()
         self.press("Lineage", "a")
         sees(self.browser, ["Global asset lineage", "training"])
-        self.reader.follow(5)
+        self.reader.follow(6)
 
 
 def test_web_ui(tmp_path):
@@ -136,6 +179,7 @@ def test_web_ui(tmp_path):
         visit.materialize()
         visit.schedule()
         visit.train()
+        visit.compare()
         visit.trace()
     assert reader.has_finished()
     assert visit.clicked == set(re.findall(r"\*\*(.+?)\*\*", reader.text))

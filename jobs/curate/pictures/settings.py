@@ -163,6 +163,9 @@ class Captions(Section):
     fallback: str | None = Field(default=None, min_length=1, exclude_if=is_none)
     """The caption of images that have none and get none from a model, such as `a photo of Rex`. `{folder}`
     stands for the name of an image's subfolder. Null: they are rejected."""
+    template: str | None = Field(default=None, min_length=1, exclude_if=is_none)
+    """Rewrites every caption: `sks, {caption}` adds a trigger word, and a text without `{caption}` is the one
+    caption of all images."""
 
 
 class ScoreSettings(Section):

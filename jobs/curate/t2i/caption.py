@@ -24,7 +24,7 @@ from nextscale.infra.job import JobSpec, commit, only_input
 from nextscale.infra.manifest import FileEntry, Manifest, Output, Receipt
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.curate._redaction.apply import redact
-from nextscale.jobs.curate.captions import Verdict, fallback_caption, judge_caption
+from nextscale.jobs.curate.captions import Verdict, fallback_caption, judge_caption, templated
 from nextscale.jobs.curate.catalogue import (
     kept_rows,
     quantiles,
@@ -106,7 +106,10 @@ def run(spec: JobSpec[CaptionSettings], report: Reporter) -> Manifest:
         }
         verdicts = [answers.get(row["source"], own) for row, own in zip(rows, verdicts, strict=True)]
     verdicts = [
-        fallback_caption(row["source"], settings.captions) if own[1] == "no_caption" else own
+        templated(
+            fallback_caption(row["source"], settings.captions) if own[1] == "no_caption" else own,
+            settings.captions,
+        )
         for row, own in zip(rows, verdicts, strict=True)
     ]
     if settings.redact:  # here, because the catalogue has all that a document holds

@@ -5,7 +5,9 @@ const problem = document.querySelector("#problem");
 document.addEventListener("htmx:afterRequest", ({ detail: { elt, xhr, successful } }) => {
   if (!xhr.status) return; // it was replaced by a newer one, or never arrived
   const text = successful ? "" : new DOMParser().parseFromString(xhr.responseText, "text/html").body.textContent;
+  if (successful && elt.id === "trainings") return; // its polling must not wipe what is wrong with the form
   problem.textContent = text.trim();
+  if (elt.id === "plan" && !successful) elt.replaceChildren();
   if (elt.id === "outcome" && !successful) {
     // Counts for other limits must not stay beside these.
     elt.replaceChildren();

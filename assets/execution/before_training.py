@@ -1,0 +1,77 @@
+"""Between the launch of a stage and its first step: say what it will train on, set up samples."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterator
+from typing import Any
+
+import numpy as np
+import pyarrow.compute as pc
+
+from nextscale.assets.home.locate import Locator, Place
+from nextscale.assets.partitions import Drops
+from nextscale.infra import storage
+from nextscale.infra.catalogue import CATALOGUE
+from nextscale.infra.job import JobSpec
+from nextscale.infra.manifest import Output, read_table
+from nextscale.jobs.evaluate.settings import CAPTIONS
+from nextscale.jobs.tokenizer.settings import Level
+from nextscale.jobs.train.settings import Previews
+
+WATCHED = "nextscale.jobs.evaluate.watched:run"
+"""The job of a stage that has `previews`."""
+
+_MUCH = 0.25
+"""A share of an image that is worth a line if cropping takes it."""
+
+
+def some_captioned(locator: Locator, drops: Drops) -> list[str]:
+    """The finished `t2i/captioned` of a few drops, the same that `prompts: captions` reads."""
+    spread = drops["t2i"][:: math.ceil(len(drops["t2i"]) / CAPTIONS) or 1]
+    places = (locator.find("t2i/captioned", drop) for drop in spread)
+    return [place.folder for place in places if place and place.manifest]
+
+
+def with_previews(spec: JobSpec[Any], locator: Locator, captioned: list[str]) -> JobSpec[Any]:
+    """A stage that the recipe evaluates also samples while it trains."""
+    recipe, stage = locator.project.recipe, spec.settings.stage_name
+    if stage not in recipe.evaluation.stages or (recipe.evaluation.prompts == "captions" and not captioned):
+        return spec
+    level = recipe.levels[recipe.stages[stage].level]
+    previews = Previews(evaluation=recipe.evaluation, level=level, seed=recipe.seed, captioned=captioned)
+    return spec.model_copy(update={"settings": spec.settings.model_copy(update={"previews": previews})})
+
+
+def describe_data(place: Place, locator: Locator, captioned: list[str]) -> Iterator[str]:
+    """Lines about a stage's data: how much of what, the sheets of its images, and how many are cropped."""
+    recipe, name = locator.project.recipe, place.asset.key.removeprefix("training/")
+    stage, packs = recipe.stages[name], locator.place(f"packs/{name}")
+    figures = packs.manifest.metadata if packs.manifest else {}
+    if not figures.get("packs"):
+        return
+    steps = stage.on(figures["packs"], figures["tokens"]).steps
+    shares = ", ".join(f"{share:.0%} {family}" for family, share in figures["mixture"].items())
+    passes = steps * stage.packs_per_step / figures["packs"]
+    yield f"data: {figures['documents']:,} documents with repeats; tokens: {shares}; {passes:,.1f} epochs"
+    for key, folders in packs.upstream.items():
+        if folders and (sheet := Output(folders[0]).pictures().get("decoded_back")):
+            yield f"{key.removeprefix('tokens/')} as the model will see it: {sheet}"
+    if captioned and "tokens/t2i" in packs.upstream:
+        yield from _cropped(captioned[0], stage.level, recipe.levels[stage.level])
+
+
+def _cropped(captioned: str, name: str, level: Level) -> Iterator[str]:
+    table = read_table(storage.join(captioned, CATALOGUE), ["status", "width", "height"])
+    kept = table.filter(pc.equal(table["status"], "kept"))
+    widths, heights = (kept[side].to_numpy().astype(float) for side in ("width", "height"))
+    ratios = np.array([one.width / one.height for one in level.schedules()])
+    lost = 1 - np.exp(-np.abs(np.log((widths / heights)[:, None] / ratios)).min(axis=1))
+    if count := int((lost > _MUCH).sum()):
+        some = (
+            f"{count:,} of {len(kept):,} images lose over {_MUCH:.0%} when they are cropped to their middle"
+        )
+        if level.pad:
+            yield f"{some}, unless their background is plain: then they are padded"
+        else:
+            yield f"{some}. To pad those with a plain background: --set levels.{name}.pad=true"

@@ -1,0 +1,50 @@
+"""The job of a stage: its training, which samples some of the fixed prompts at every checkpoint."""
+
+from __future__ import annotations
+
+import math
+from dataclasses import dataclass
+
+from nextscale.infra.job import JobSpec
+from nextscale.infra.manifest import Manifest
+from nextscale.infra.reporter import Reporter
+from nextscale.jobs.evaluate.run import cases_of
+from nextscale.jobs.generation._device import tokenizer_dtype
+from nextscale.jobs.generation.generator import Generator, sample_seeds
+from nextscale.jobs.generation.output_files import png_bytes
+from nextscale.jobs.models.load import load_text, load_tokenizer
+from nextscale.jobs.train import run as stage
+from nextscale.jobs.train.settings import Previews, TrainSettings
+from nextscale.model.scales import nearest
+from nextscale.model.transformer.model import NextScaleTransformer
+
+PROMPTS = 4
+
+
+def run(spec: JobSpec[TrainSettings], report: Reporter) -> Manifest:
+    """Train a stage; see `jobs.train.run`."""
+    previews, text = spec.settings.previews, spec.settings.model.text_tokenizer
+    sampler = _Sampler(previews, spec.inputs["tokenizer/joint"][0], text) if previews else None
+    return stage.run(spec, report, sampler)
+
+
+@dataclass(frozen=True)
+class _Sampler:
+    """Holds no model between checkpoints, when the training needs the memory."""
+
+    previews: Previews
+    tokenizer: str
+    text_tokenizer: str
+
+    def __call__(self, model: NextScaleTransformer) -> dict[str, bytes]:
+        previews, weight = self.previews, model.lm_head.weight
+        tokenizer = load_tokenizer(self.tokenizer, weight.device, tokenizer_dtype(weight.dtype))
+        text, schedules = load_text(self.text_tokenizer), previews.level.schedules()
+        generator = Generator(model, tokenizer, text, schedules, nearest(schedules, 1, 1), "training")
+        cases = cases_of(previews.evaluation.prompts, previews.seed, previews.captioned)
+        samples = {}
+        for case in cases[:: math.ceil(len(cases) / PROMPTS)]:
+            seeds = sample_seeds(previews.seed, case.prompt, 1)
+            (image,) = generator.sample(case.prompt, seeds, previews.evaluation.sampling)
+            samples[case.prompt] = png_bytes(image, {"prompt": case.prompt, "seed": seeds[0]})
+        return samples

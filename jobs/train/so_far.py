@@ -1,0 +1,78 @@
+"""What a training has measured and sampled, whether it has finished or not. Imports no torch."""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+
+import pyarrow as pa
+
+from nextscale.infra import storage
+from nextscale.infra.errors import UserError
+from nextscale.infra.manifest import read_table
+from nextscale.jobs.train._checkpoint_files import files_by_step, folder_of, is_finished
+
+METRICS = "data/metrics.parquet"
+"""The measurements of each step."""
+
+_SAMPLES = "samples"
+_PROMPTS = re.compile(r".*/step-([0-9]{8})/prompts\.json")
+_PART = re.compile(r"(?P<run>.*/[0-9a-f]{16})(?:/model|/exports/step-(?P<steps>[0-9-]+))?/?")
+
+
+def name_of(run: str) -> str:
+    """What commands call the training in a folder: `pretrain/4f0c2a19`."""
+    stage, fingerprint = run.rstrip("/").split("/")[-2:]
+    return f"{stage}/{fingerprint[:8]}"
+
+
+def measurements(run: str) -> pa.Table | None:
+    """Of all steps of a finished training, else of those up to its newest checkpoint; None without one."""
+    if storage.exists(storage.join(run, METRICS)):
+        return read_table(storage.join(run, METRICS))
+    for step, names in reversed(files_by_step(run).items()):
+        with suppress(OSError, UserError):  # a running training may just have removed it
+            if "metrics.parquet" in names and is_finished(run, step, names):
+                return read_table(storage.join(folder_of(run, step), "metrics.parquet"))
+    return None
+
+
+def export_folder(run: str, steps: Sequence[int]) -> str:
+    """Where the model of a checkpoint is published, or that of the mean of several."""
+    return storage.join(run, f"exports/step-{'-'.join(f'{step:08d}' for step in steps)}")
+
+
+def training_of(weights: str | None) -> tuple[str | None, tuple[int, ...]]:
+    """For the path of weights in a home: the training's folder, and the steps, or none for its end."""
+    found = _PART.fullmatch(weights or "")
+    steps = found["steps"].split("-") if found and found["steps"] else ()
+    return found["run"] if found else None, tuple(map(int, steps))
+
+
+def weights_name(weights: str) -> str:
+    """`pretrain/4f0c2a19@500` for the path of weights in a home; any other text as it is."""
+    run, steps = training_of(weights)
+    return f"{name_of(run)}@{'+'.join(map(str, steps))}".rstrip("@") if run else weights
+
+
+def publish_samples(run: str, step: int, samples: Mapping[str, bytes]) -> None:
+    """Store PNG files by their prompts; the list of prompts comes last."""
+    folder = storage.join(run, _SAMPLES, f"step-{step:08d}")
+    for number, png in enumerate(samples.values()):
+        storage.publish_bytes(storage.join(folder, f"{number}.png"), png)
+    storage.publish_bytes(storage.join(folder, "prompts.json"), json.dumps(list(samples)).encode())
+
+
+def sampled_steps(run: str) -> list[int]:
+    """The steps that have samples, in order."""
+    files = storage.list_files(storage.join(run, _SAMPLES))
+    return sorted(int(found[1]) for file in files if (found := _PROMPTS.fullmatch(file.uri)))
+
+
+def samples_at(run: str, step: int) -> dict[str, str]:
+    """The URIs of a step's samples by their prompts."""
+    folder = storage.join(run, _SAMPLES, f"step-{step:08d}")
+    prompts = json.loads(storage.read_bytes(storage.join(folder, "prompts.json")))
+    return {prompt: storage.join(folder, f"{number}.png") for number, prompt in enumerate(prompts)}

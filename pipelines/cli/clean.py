@@ -1,0 +1,121 @@
+"""`nextscale clean`: what a home takes on disk, and removing what nothing needs."""
+
+from __future__ import annotations
+
+import sys
+from collections import defaultdict
+from collections.abc import Collection, Sequence
+from typing import TYPE_CHECKING, Annotated
+
+import typer
+
+from nextscale.infra.errors import UserError
+from nextscale.pipelines.cli.options import HomeOption
+
+if TYPE_CHECKING:
+    from nextscale.pipelines.workspace._disk import Usage
+    from nextscale.pipelines.workspace._stored_model import StoredModel
+
+
+def clean(
+    models: Annotated[
+        list[str] | None,
+        typer.Argument(help="Models to remove too, as `nextscale models` names them.", metavar="[MODEL]..."),
+    ] = None,
+    stale: Annotated[bool, typer.Option("--stale", help="Remove all models of earlier recipes too.")] = False,
+    checkpoints: Annotated[
+        bool,
+        typer.Option(
+            "--checkpoints",
+            help="Remove the checkpoints of finished trainings too. Their final weights stay, but they "
+            "can no longer be continued.",
+        ),
+    ] = False,
+    dry_run: Annotated[bool, typer.Option("--dry-run", help="Only list what would be removed.")] = False,
+    yes: Annotated[bool, typer.Option("--yes", help="Do not ask for confirmation.")] = False,
+    home: HomeOption = None,
+) -> None:
+    """Show what models and stale outputs take on disk, and remove what nothing needs, after confirmation.
+
+    Everything stays that the home's recipe uses, and every model that you do not name, with its tokenizer,
+    its evaluations, the models that it started from, and the data that `trace` needs. A removed model no
+    longer appears in any record's lineage, even if you have exported it. If this is killed, run it again.
+
+    Examples:
+
+    - `nextscale clean`: stale outputs that led to no model
+    - `nextscale clean finetune/4f0c2a19`: also this model, and what only it needs
+    - `nextscale clean --stale --checkpoints`: as much as possible
+    """
+    from nextscale.pipelines.workspace import _disk
+    from nextscale.pipelines.workspace._choose_model import choose_model, stored_models
+    from nextscale.pipelines.workspace.home import resume
+
+    workspace = resume(home)
+    named = [choose_model(workspace, name, None, finished=False) for name in models or ()]
+    if whole := next((one for one in named if one.step), None):
+        raise UserError(
+            "is a checkpoint, not a model", whole.name, "Use --checkpoints, or leave out the step"
+        )
+
+    def survey() -> tuple[list[StoredModel], Usage, list[str]]:
+        if not dry_run:
+            _disk.require_idle(workspace)
+        now = resume(home)
+        found, usage = stored_models(now), _disk.usage_of(now.home)
+        unwanted = {one.place.folder for one in (found if stale else named)}
+        return found, usage, _disk.removable(now, usage, found, unwanted, checkpoints)
+
+    found, usage, folders = survey()
+    if needed := next((one for one in named if one.place.folder not in folders), None):
+        what = (
+            "the home's recipe uses it" if needed.stored.is_current else "a variant or another model needs it"
+        )
+        raise UserError(what, needed.name, "Leave it out; `nextscale trace` shows what starts from it")
+    _show(workspace.home, found, usage, folders)
+    if not folders or dry_run or not (yes or _agreed()):
+        return
+    if not yes and survey()[2] != folders:
+        raise UserError(
+            "the home has changed since the list was made", workspace.home, "Run the command again"
+        )
+    for folder in folders:
+        _disk.remove(folder)
+    print(f"removed {_size(usage.of(folders))}")
+
+
+def _agreed() -> bool:
+    if not sys.stdin.isatty():
+        raise UserError("cannot ask for confirmation", "clean", "Add --yes, or --dry-run to only list")
+    return typer.confirm("Remove them?")
+
+
+def _show(home: str, models: Sequence[StoredModel], usage: Usage, folders: Collection[str]) -> None:
+    from rich.markup import escape
+
+    from nextscale.pipelines.api.console import make_console, start_table
+
+    table = start_table(("output", "state"), ("size", "in checkpoints", "to remove"))
+    rows: dict[tuple[str, str], list[str]] = defaultdict(list)
+    for model in models:
+        rows[model.name, "current" if model.stored.is_current else "stale"].append(model.place.folder)
+    for folder in sorted(usage.outputs.keys() - {model.place.folder for model in models}):
+        area, name, *_ = folder.removeprefix(f"{home}/").split("/")
+        rows[
+            f"{area}/{name}" if area == "checkpoints" else area, "stale" if folder in folders else "needed"
+        ].append(folder)
+    for (name, state), some in rows.items():
+        going = [one for one in folders if any(f"{one}/".startswith(f"{output}/") for output in some)]
+        sizes = usage.of(some), sum(map(usage.of_checkpoints, some)), usage.of(going)
+        table.add_row(escape(name), state, *(_size(one) if one else "" for one in sizes))
+    make_console().print(table)
+    total = _size(usage.of(usage.outputs))
+    print(f"{_size(usage.of(folders))} of {total} can be removed" if folders else f"all {total} are needed")
+    if any(not one.stored.is_current and one.place.folder not in folders for one in models):
+        print("to remove more: name stale models, or add --stale or --checkpoints")
+
+
+def _size(count: int) -> str:
+    from rich.filesize import decimal
+
+    return decimal(count)

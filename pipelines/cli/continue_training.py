@@ -1,0 +1,46 @@
+"""`nextscale continue`: resume any training of a home, or train its model for more steps."""
+
+from __future__ import annotations
+
+from typing import Annotated
+
+import typer
+
+from nextscale.infra.errors import UserError
+from nextscale.pipelines.cli.options import HomeOption, StageOption
+from nextscale.pipelines.cli.run import run
+
+
+def continue_training(
+    steps: Annotated[
+        int, typer.Option(min=0, max=10**9, help="Steps to add to the training. With 0, it is only finished.")
+    ] = 0,
+    model: Annotated[
+        str | None,
+        typer.Option(help="As `nextscale models` names it. Default: the last of the home's recipe."),
+    ] = None,
+    stage: StageOption = None,
+    home: HomeOption = None,
+) -> None:
+    """Train a model for more steps, from its last checkpoint and with its optimizer state.
+
+    A learning rate that has decayed warms up and decays again over the added steps. The model's recipe, with
+    the new length, becomes the home's. The shorter model stays. If this is interrupted, continue without
+    `--steps`.
+
+    Examples:
+
+    - `nextscale continue --steps 500`
+    - `nextscale continue --model finetune/4f0c2a19`: resume a stopped training of an earlier recipe
+    """
+    from nextscale.pipelines.workspace._again import continuing, selection_of
+    from nextscale.pipelines.workspace._choose_model import choose_model, home_of
+    from nextscale.pipelines.workspace.home import resume
+
+    stored = choose_model(resume(home or home_of(model or "")), model, stage, finished=False)
+    if stored.step:
+        fix = f"To go on from this checkpoint: nextscale run --set stages.{stored.stage}.start_from={model}"
+        raise UserError("only the end of a training can be continued", "--model", fix)
+    workspace = continuing(stored, steps)
+    workspace.return_to_recipe()
+    run(select=selection_of(workspace.recipe, stored.stage), home=workspace.home)

@@ -1,0 +1,54 @@
+"""`nextscale evaluate`: the samples and scores of any stored model or checkpoint."""
+
+from __future__ import annotations
+
+from typing import Annotated
+
+import typer
+
+from nextscale.pipelines.cli._generate_options import Step
+from nextscale.pipelines.cli.options import HomeOption, StageOption
+from nextscale.pipelines.cli.run import _pictures, _print_benchmarks
+
+
+def evaluate(
+    model: Annotated[
+        str | None,
+        typer.Option(
+            help="As `nextscale models` names it, also with `@STEP`. Default: the last trained one."
+        ),
+    ] = None,
+    stage: StageOption = None,
+    step: Step = None,
+    benchmarks: Annotated[
+        bool, typer.Option("--benchmarks", help="Also run its recipe's benchmarks.")
+    ] = False,
+    home: HomeOption = None,
+) -> None:
+    """Evaluate a model or a checkpoint with its own recipe's fixed prompts and metrics.
+
+    The results are stored: `compare` shows them, and `export` puts them into the model card.
+
+    Examples:
+
+    - `nextscale evaluate --step best`: the checkpoint with the lowest held-out loss
+    - `nextscale evaluate --model finetune/4f0c2a19@500 --benchmarks`
+    """
+    from nextscale.infra.manifest import read_manifest
+    from nextscale.pipelines.api.console import make_view
+    from nextscale.pipelines.cli._metrics import print_metrics, read_metrics
+    from nextscale.pipelines.workspace._choose_model import choose_model, home_of
+    from nextscale.pipelines.workspace._evaluate_model import evaluate_model
+    from nextscale.pipelines.workspace.home import resume
+
+    stored = choose_model(resume(home or home_of(model or "")), model, stage, step=step)
+    with make_view() as view:
+        results = list(evaluate_model(stored, view.watch, benchmarks))
+    print(f"model: {stored.name}")
+    for result in results:
+        if (accuracy := read_manifest(result.folder).metadata.get("overall_accuracy")) is not None:
+            print(f"{result.asset}: accuracy {accuracy:.3f}")
+    print_metrics(read_metrics(stored.recipe, results))
+    _print_benchmarks(stored.recipe, results)
+    for uris in _pictures(results).values():
+        print(*(f"image: {uri}" for uri in uris), sep="\n")

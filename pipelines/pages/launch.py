@@ -1,0 +1,179 @@
+"""Launch, stop, continue and export trainings. Each runs the command that one would type."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Mapping
+from dataclasses import dataclass
+from typing import Annotated, Any
+
+from fastapi import APIRouter, Depends, Form, HTTPException, Request, Response
+from fastapi.responses import RedirectResponse
+
+from nextscale.assets.graph import job_assets
+from nextscale.assets.selection import select
+from nextscale.infra import storage
+from nextscale.infra.errors import UserError
+from nextscale.infra.settings import dagster_home
+from nextscale.jobs.recipe import Recipe
+from nextscale.jobs.train.progress import running_trainings
+from nextscale.jobs.train.so_far import name_of, weights_name
+from nextscale.jobs.train.stopping import ask_to_stop
+from nextscale.pipelines.pages.site import Here, Site
+from nextscale.pipelines.pages.thresholds import _form
+from nextscale.pipelines.workspace._again import continuing, overrides_of, selection_of
+from nextscale.pipelines.workspace._choose_model import choose_model, is_stored_model, without_step
+from nextscale.pipelines.workspace._comparison import Variant
+from nextscale.pipelines.workspace._fit import fitted
+from nextscale.pipelines.workspace._stored_model import StoredModel
+from nextscale.pipelines.workspace._variants import differences
+from nextscale.pipelines.workspace._work import duration, seconds_of
+from nextscale.pipelines.workspace.home import Workspace, resume
+
+_SHARE = "mixture."
+
+routes = APIRouter(prefix="/training")
+
+
+def fields_of(recipe: Recipe, stage: str) -> dict[str, str]:
+    """The fields of a stage's form, with the recipe's values."""
+    own = recipe.stages[stage]
+    names = dict.fromkeys([*own.mixture, *sorted(recipe._curated_families())])
+    return {
+        "learning_rate": f"{own.learning_rate:g}",
+        "steps": str(own.steps or ""),
+        "lora_rank": str(own.lora.rank if own.lora else 0),
+        "start_from": weights_name(own.start_from or ""),
+        **{_SHARE + name: f"{own.mixture.get(name, 0):g}" for name in names},
+    }
+
+
+@dataclass(frozen=True)
+class _Launch:
+    """A stage with the hyperparameters that differ from the home's recipe."""
+
+    before: Workspace
+    stage: str
+    given: dict[str, Any]
+
+    @classmethod
+    def of(cls, site: Site, form: Mapping[str, str]) -> _Launch:
+        workspace, stage = resume(site.home.uri), form.get("stage", "")
+        if stage not in workspace.recipe.stages:
+            raise HTTPException(404, "The recipe has no such stage.")
+        fields = fields_of(workspace.recipe, stage)
+        typed = {name: form.get(name, value).strip() for name, value in fields.items()}
+        changed = [name for name in fields if typed[name] != fields[name]]
+        given: dict[str, Any] = {name: _number(name, typed[name]) for name in changed if name != "start_from"}
+        if any(name.startswith(_SHARE) for name in changed):
+            shares = {name: _number(name, text) for name, text in typed.items() if name.startswith(_SHARE)}
+            given = {name: value for name, value in given.items() if name not in shares}
+            given["mixture"] = {name.removeprefix(_SHARE): share for name, share in shares.items()}
+        if "start_from" in changed:
+            given["start_from"] = typed["start_from"] and find_model(workspace, typed["start_from"]).name
+        return cls(workspace, stage, given)
+
+    def after(self) -> Workspace:
+        """With the settings, but for the starting point: a checkpoint's model takes time to write."""
+        given = {name: value for name, value in self.given.items() if name != "start_from" or not value}
+        return fitted(self.before.home, None, overrides_of(self.before.recipe, self.stage, given))
+
+
+def _number(name: str, text: str) -> float:
+    is_whole, least = name in ("steps", "lora_rank"), int(name == "steps")
+    try:
+        number = int(text) if is_whole else float(text)
+    except ValueError:
+        number = math.nan
+    if not least <= number < 1e9:
+        raise UserError(f"cannot be {text[:40]!r}", name, f"Give a {'whole ' * is_whole}number from {least}")
+    return number
+
+
+def find_model(workspace: Workspace, name: str, finished: bool = True) -> StoredModel:
+    """A model of this home. The name is never a path: the pages read none that the recipe does not name."""
+    if name.count("/") != 1 or not is_stored_model(workspace.home, without_step(name)[0]):
+        raise UserError("the home has no such model", name[:80], "Choose one from the table of trainings")
+    return choose_model(workspace, name, None, finished)
+
+
+@routes.get("/plan")
+def plan(request: Request, site: Here) -> Response:
+    """What a launch would change, reuse and build, and how long that would take."""
+    launch = _Launch.of(site, request.query_params)
+    workspace = launch.after()
+    assets = job_assets(workspace.recipe)
+    needed = select(assets, selection_of(workspace.recipe, launch.stage), upstream=True)
+    left = {
+        one.asset for one in workspace.statuses() if not (one.is_usable or _is_there(workspace, one.folder))
+    }
+    changes = differences(launch.before.recipe, workspace.recipe)
+    if start := launch.given.get("start_from"):
+        left |= {one.key for one in select(assets, f"training/{launch.stage}+")}
+        changes[f"stages.{launch.stage}.start_from"] = (
+            launch.before.recipe.stages[launch.stage].start_from,
+            start,
+        )
+    to_build = [one.key for one in needed if one.key in left]
+    seconds = seconds_of(workspace, to_build) if to_build else None
+    return site.page(
+        "plan",
+        changes=Variant(changes, [], {}).described,
+        reused=len(needed) - len(to_build),
+        to_build=to_build,
+        time=seconds and duration(sum(seconds.values())),
+    )
+
+
+def _is_there(workspace: Workspace, folder: str | None) -> bool:
+    return folder is not None and workspace.project().find_manifest(folder) is not None
+
+
+@routes.post("/launch")
+def launch(site: Here, form: Annotated[dict[str, str], Depends(_form)]) -> Response:
+    """Train a stage with the form's settings, which become those of the home's recipe."""
+    wanted = _Launch.of(site, form)
+    selection = selection_of(wanted.after().recipe, wanted.stage)
+    overrides = overrides_of(wanted.before.recipe, wanted.stage, wanted.given)
+    return _start(site, "run", "--select", selection, *(f"--set={one}" for one in overrides))
+
+
+@routes.post("/continue")
+def go_on(
+    site: Here, model: Annotated[str, Form()], steps: Annotated[int, Form(ge=0, le=10**9)] = 0
+) -> Response:
+    """Resume a training, or add steps to it."""
+    found = find_model(resume(site.home.uri), model, finished=False)
+    continuing(found, steps)  # for its errors
+    return _start(site, "continue", f"--model={found.name}", *[f"--steps={steps}"] * bool(steps))
+
+
+def _start(site: Site, *arguments: str) -> Response:
+    if running := running_trainings(site.home.uri):
+        raise UserError("is still training", name_of(running[0]), "Wait, or stop it")
+    site.commands.start(*arguments)
+    return RedirectResponse("/training", 303)
+
+
+@routes.post("/stop")
+def stop(site: Here, run: Annotated[str, Form()]) -> Response:
+    """Make a training write a checkpoint and end, whoever started it."""
+    for folder in running_trainings(site.home.uri):
+        if folder.endswith(f"/checkpoints/{run}"):
+            site.commands.expect_stop()
+            ask_to_stop(folder)
+    return RedirectResponse("/training", 303)
+
+
+@routes.post("/export")
+def export(site: Here, model: Annotated[str, Form()]) -> Response:
+    """Export a model or a checkpoint to `exports/` in the home; for a bucket, in its local folder."""
+    home = site.home.uri
+    name = find_model(resume(home), model).name
+    out = storage.join(
+        dagster_home(home) if storage.is_remote(home) else home,
+        "exports",
+        name.replace("/", "-").replace("@", "-"),
+    )
+    site.commands.start("export", f"--model={name}", f"--out={out}")
+    return RedirectResponse("/training", 303)

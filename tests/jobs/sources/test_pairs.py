@@ -1,0 +1,60 @@
+"""Edits in two folders."""
+
+import pytest
+
+from nextscale.infra import storage
+from nextscale.infra.errors import UserError
+from nextscale.jobs.sources import pairs
+from nextscale.jobs.sources.settings import PairsSource, Sources
+
+
+def records(root, files, **settings):
+    for name, content in files.items():
+        (root / name).parent.mkdir(parents=True, exist_ok=True)
+        (root / name).write_bytes(content)
+    source = PairsSource(uri=str(root), shard_records=2, **settings)
+    shards = pairs.list_shards(source, storage.list_files(str(root)))
+    found = [one for shard in shards for one in pairs.read(source, shard, 100, None)]
+    assert len(found) == sum(shard.records for shard in shards)
+    return {one.source.removeprefix(f"{root}/"): one for one in found}
+
+
+def test_every_image_is_in_one_record(tmp_path):
+    names = "control/a.png target/a.JPG control/b.png target/c.png control/x/a.png target/x/a.png"
+    files = {name: name.encode() for name in f"{names} control/d.png control/d.jpg target/d.png".split()}
+    texts = {"target/a.txt": "Füge hinzu.\n".encode("utf-16"), "control/a.txt": b"what it shows"}
+    found = records(tmp_path, files | texts, instruction="Any.")
+    assert {name: one.reason or one.instruction for name, one in found.items()} == {
+        "target/a.JPG": "Füge hinzu.",
+        "control/b.png": "no_output",
+        "target/c.png": "no_file",
+        "target/d.png": "ambiguous",
+        "target/x/a.png": "Any.",
+    }
+    assert (found["target/a.JPG"].inputs, found["target/a.JPG"].output) == (
+        (b"control/a.png",),
+        b"target/a.JPG",
+    )
+
+
+def test_an_instruction_is_neither_huge_nor_outside(tmp_path):
+    (tmp_path / "secret").write_text("private")
+    (tmp_path / "data/target").mkdir(parents=True)
+    (tmp_path / "data/target/a.txt").symlink_to(tmp_path / "secret")
+    files = {f"{folder}/{name}.png": b"x" for folder in ("control", "target") for name in "ab"}
+    found = records(tmp_path / "data", files | {"target/b.txt": b"x" * 200_000})
+    assert [(one.reason, one.instruction) for one in found.values()] == [
+        ("bad_path", None),
+        ("too_many_bytes", None),
+    ]
+
+
+def test_other_folders_are_named_in_the_error_and_can_be_set(tmp_path):
+    files = {"before/a.png": b"x", "after/a.png": b"y"}
+    with pytest.raises(UserError, match=r"no images in control/.*`inputs`.*after, before"):
+        records(tmp_path, files)
+    assert list(records(tmp_path, files, inputs="before", outputs="after")) == ["after/a.png"]
+
+
+def test_it_is_the_default_kind_of_edits():
+    assert Sources(t2i={"uri": "a"}, edit={"uri": "b"}).edit == PairsSource(uri="b")
