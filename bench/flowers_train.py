@@ -11,6 +11,7 @@ import argparse
 import json
 import re
 from pathlib import Path
+from typing import Any
 
 import flowers_data
 
@@ -30,10 +31,9 @@ LIMITS = [
 ]
 
 
-def credit(photos: Path) -> str:
-    """A sentence in Markdown with the photographers of all photos that curation may keep."""
-    rows = map(json.loads, (photos / "metadata.jsonl").read_text("utf-8").splitlines())
-    authors = {row["account"]: row["author"] for row in rows if row["typicality"] >= LEAST_TYPICAL}
+def credit(rows: list[dict[str, Any]]) -> str:
+    """A sentence in Markdown with the photographers of some photos."""
+    authors = {row["account"]: row["author"] for row in rows}
     names = {account: re.sub(r"([][<>*_`|\\])", r"\\\1", name) for account, name in sorted(authors.items())}
     links = ", ".join(f"[{name}](https://www.flickr.com/photos/{account})" for account, name in names.items())
     licence = "[CC BY 2.0](https://creativecommons.org/licenses/by/2.0/)"
@@ -42,13 +42,17 @@ def credit(photos: Path) -> str:
 
 def main(data: Path, home: Path, out: Path) -> None:
     """Build the transformer and what it needs, then export it."""
+    found = map(json.loads, (data / "crops/metadata.jsonl").read_text("utf-8").splitlines())
+    rows = [row for row in found if row["typicality"] >= LEAST_TYPICAL]
     card = {
         "license": "apache-2.0",
-        "credits": [credit(data / "crops")],
+        "credits": [credit(rows)],
         "limits": LIMITS,
         "list_words": True,
+        "prompts": sorted({row["text"] for row in rows}),
     }
     settings = [f"sources.t2i.uri={data / 'crops'}", CURATION, f"card={json.dumps(card, ensure_ascii=False)}"]
+    settings.append("stages.pretrain.threads=1")  # or the weights would depend on the number of cores
     settings.append("evaluation.prompts=[a white daisy among green leaves, a yellow sunflower, a red rose]")
     nextscale.Project("photos", home, settings, fit=128).build("training/pretrain,tokenizer/decoder")
     export(out, str(home))

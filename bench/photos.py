@@ -2,8 +2,8 @@
 
     python bench/photos.py PART DATA WORK [--model flowers] [--things FOLDER]
 
-DATA is what `flowers_data.py` wrote. WORK keeps images and homes, so an interrupted part resumes. Each part
-writes a results file of its own, and a sheet into WORK.
+DATA is what `flowers_data.py` and `flowers_crops.py` wrote. WORK keeps images and homes, so an interrupted
+part resumes. Each part writes a results file of its own, and a sheet into WORK.
 
 Shapes: N images, M training images, D width of an embedding.
 """
@@ -25,7 +25,7 @@ import torch
 from flowers_data import KINDS, SIGLIP, choose, colours_of
 from flowers_train import CURATION, LEAST_TYPICAL
 from harness import kept, write_result
-from PIL import Image
+from PIL import Image, ImageOps
 from torch import Tensor
 from torch.nn.functional import normalize
 
@@ -41,6 +41,9 @@ from nextscale.model.scales import square
 
 SAMPLES, COMPARED, THINGS, LARGE, SUBJECT_PHOTOS = 200, 100, 60, 20, 20
 """Images: generated; in each set of a distance; of other things; at 256 pixels; to fine-tune on."""
+
+TYPICAL = 0.55
+"""Whole photos from this typicality on are the reference of DINOv2's vote and distance."""
 
 NO_FLOWERS = (
     "an abstract painting",
@@ -170,20 +173,18 @@ def generated(model: nextscale.Model, prompts: Sequence[str], work: Path) -> lis
 
 def judged(images: Sequence[Image.Image], photos: Sequence[Photo], data: Path) -> dict[str, Any]:
     """The scores of images that should show what the photos' captions say."""
-    kinds, training = [one.name for one in photos], close_ups(data / "train", LEAST_TYPICAL)
-    images_ND, features_ND, (trained_MD, thumbnails_MD) = (
-        encoder().images(images),
-        dinov2(images),
-        _seen(data),
-    )
+    kinds, training = [one.name for one in photos], close_ups(data / "train", TYPICAL)
+    images_ND, features_ND, trained_MD = encoder().images(images), dinov2(images), _reference(data)
     named = choose(encoder(), images_ND, CHOICES)
     colours = [
         colours_of(encoder(), one_D[None], kind)[0] for one_D, kind in zip(images_ND, kinds, strict=True)
     ]
     nearest_NK = nearest_neighbours(normalize(features_ND), normalize(trained_MD), 10)[1]
     votes = [Counter(training[row].name for row in rows).most_common(1)[0][0] for rows in nearest_NK.tolist()]
-    spaces = (_Thumbnails().images(images), thumbnails_MD), (normalize(features_ND), normalize(trained_MD))
-    copies_N = torch.stack([find_copies(*pair)[2] for pair in spaces]).any(dim=0)
+    spaces = [
+        zip(_spaces(some), _seen(data), strict=True) for some in (images, [*map(ImageOps.mirror, images)])
+    ]
+    copies_N = torch.stack([find_copies(*pair)[2] for pairs in spaces for pair in pairs]).any(dim=0)
     pair = features_ND[:COMPARED], trained_MD[:COMPARED]
     return {
         "images": len(images),
@@ -200,9 +201,18 @@ def judged(images: Sequence[Image.Image], photos: Sequence[Photo], data: Path) -
 
 
 @cache
+def _reference(data: Path) -> Tensor:
+    return dinov2(one.load() for one in close_ups(data / "train", TYPICAL))
+
+
+@cache
 def _seen(data: Path) -> tuple[Tensor, Tensor]:
-    images = [one.load() for one in close_ups(data / "train", LEAST_TYPICAL)]
-    return dinov2(images), _Thumbnails().images(images)
+    """Of the central view of each crop that the model was trained on."""
+    return _spaces([one.load(144).crop((8, 8, 136, 136)) for one in close_ups(data / "crops", LEAST_TYPICAL)])
+
+
+def _spaces(images: Sequence[Image.Image]) -> tuple[Tensor, Tensor]:
+    return _Thumbnails().images(images), normalize(dinov2(images))
 
 
 def measure_baselines(args: argparse.Namespace) -> dict[str, Any]:
@@ -210,7 +220,7 @@ def measure_baselines(args: argparse.Namespace) -> dict[str, Any]:
     real, prompts = close_ups(args.data / "held-out")[:COMPARED], prompts_of(args.data)[:COMPARED]
     originals, decoded = reconstructed(nextscale.load(args.model), real, args.work / "flowers")
     project = nextscale.Project(
-        "folder", args.work / "folder", [f"sources.t2i.uri={args.data / 'train'}", CURATION]
+        "folder", args.work / "folder", [f"sources.t2i.uri={args.data / 'crops'}", CURATION]
     )
     project.build("training/pretrain_256,tokenizer/decoder")
     samples = generated(

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from pydantic import Field
 
-from nextscale.infra.section import Section
+from nextscale.infra.section import Section, is_none
 
 
 class Card(Section):
@@ -19,3 +19,5 @@ class Card(Section):
     list_words: bool = False
     """Whether an export lists all words of the training texts, so that generating warns of unknown ones.
     Texts may be private, so without this only the words of the built-in scenes are listed."""
+    prompts: list[str] | None = Field(default=None, min_length=1, exclude_if=is_none)
+    """Prompts that the model knows. An export lists them, and fine-tuning that export replays them."""

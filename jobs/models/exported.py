@@ -90,7 +90,7 @@ class Exported(Section):
     families: list[str] | None = Field(default=None, exclude_if=is_none)
     """The families (task types) that it was trained on; null: unknown."""
     prompts: list[str] | None = Field(default=None, exclude_if=is_none)
-    """Its most frequent captions, if they are public. Fine-tuning replays them."""
+    """Some that it knows, from its recipe's `card`. Fine-tuning replays them."""
 
     @model_validator(mode="after")
     def _check(self) -> Self:

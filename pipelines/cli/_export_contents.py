@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections import Counter
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, TypeVar
 
@@ -25,9 +24,6 @@ if TYPE_CHECKING:
 
 S = TypeVar("S", bound=BaseModel)
 
-_PROMPTS = 256
-"""How many captions an export lists at most."""
-
 
 def with_commits(stored: StoredModel, settings: S) -> S:
     """Settings that name each model on the hub as `owner/name@commit`, with the commit that the home used."""
@@ -45,15 +41,14 @@ def settings_of(stored: StoredModel) -> Exported:
     recipe, refiner = with_commits(stored, stored.recipe), stored.refiner
     earlier, sampling = exported_with(_start(stored)), recipe.evaluation.sampling
     cards = [one.recipe.card for one in stored.trainings()]
-    words, prompts = _texts(recipe, stored.documents(), earlier)
     return Exported(
         level=recipe.training(stored.stage).level,
         levels=(earlier.levels if earlier else {}) | recipe.levels,
         text_tokenizer=recipe.model.text_tokenizer,
         sampling=earlier.sampling if earlier and sampling == Evaluation().sampling else sampling,
         refinement=with_commits(stored, refiner.refinement) if refiner else None,
-        words=words,
-        prompts=prompts,
+        words=_words(recipe, stored.documents(), earlier),
+        prompts=recipe.card.prompts if recipe.card else None,
         families=recipe.families_up_to(stored.stage),
         credits=list(dict.fromkeys(credit for one in (earlier, *cards) if one for credit in one.credits)),
         trainings=[
@@ -126,22 +121,15 @@ def _start(stored: StoredModel) -> str | None:
     return named or recipe.model.pretrained
 
 
-def _texts(
-    recipe: Recipe, folders: Sequence[str], earlier: Exported | None
-) -> tuple[list[str] | None, list[str] | None]:
-    """A model's words, if its data is generated or public; if it is public, also frequent captions."""
+def _words(recipe: Recipe, folders: Sequence[str], earlier: Exported | None) -> list[str] | None:
+    """All words that a model has read, if its data is generated or the recipe says that they are public."""
     from nextscale.jobs.formats.curated_tars import captioned_units, iter_unit
     from nextscale.jobs.models.exported import words_in
 
     generated = all(isinstance(one, Drawn | SceneTextsSource) for one in recipe.sources.given().values())
     before = earlier.words if earlier else None if recipe.model.pretrained else []
-    is_public = recipe.card is not None and recipe.card.list_words
-    if not (generated or is_public) or before is None or not folders:
-        return None, None
+    if not (generated or (recipe.card and recipe.card.list_words)) or before is None or not folders:
+        return None
     units = (iter_unit(folder, tar) for folder in folders for tar in captioned_units(folder))
-    texts, captions = set(before), Counter[str]()
-    for document in (document for unit in units for document, _ in unit):
-        own = [one.text for one in document.segments if isinstance(one, TextSegment)]
-        texts.update(own)
-        captions.update(own if is_public and document.family == "t2i" else ())
-    return words_in(texts), [text for text, _ in captions.most_common(_PROMPTS)] or None
+    segments = (segment for unit in units for document, _ in unit for segment in document.segments)
+    return words_in({*before, *(one.text for one in segments if isinstance(one, TextSegment))})

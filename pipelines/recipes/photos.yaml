@@ -54,7 +54,7 @@ stages:
     workers: 1
     optimizer: muon
     learning_rate: 1e-2
-    decay: 0.6            # more steps continue from before the decay
+    decay: 0.6            # a run with more steps resumes from before the decay
     final_learning_rate: 0.02
     scale_reweight: 0.5
     checkpoint_every: 250

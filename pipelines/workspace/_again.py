@@ -47,7 +47,8 @@ def continuing(model: StoredModel, more: int) -> Workspace:
     )
     if recipe is None:
         raise UserError("its recipe was not recorded", model.name, other_way)
-    if model.place.folder not in {place.folder for place in Workspace(model.workspace.home, recipe).places()}:
+    places = Workspace(model.workspace.home, recipe).places()
+    if (own := next((place for place in places if place.folder == model.place.folder), None)) is None:
         raise UserError("its data has changed or was removed since it was trained", model.name, other_way)
     if not model.steps:
         raise UserError("its checkpoints were removed", model.name, other_way)
@@ -64,7 +65,14 @@ def continuing(model: StoredModel, more: int) -> Workspace:
         update = {"reinforcement": training.model_copy(update={"steps": end + more})}
     else:
         raise UserError("its learning rate has decayed", model.name, other_way)
-    return Workspace(model.workspace.home, recipe.model_copy(update=update))
+    longer = Workspace(model.workspace.home, recipe.model_copy(update=update))
+    if not any(
+        one.asset.key == model.place.asset.key and one.upstream == own.upstream for one in longer.places()
+    ):
+        raise UserError(
+            "with `tokens.only_used`, more steps would train on other data", model.name, other_way
+        )
+    return longer
 
 
 def _decays(stage: Stage) -> bool:

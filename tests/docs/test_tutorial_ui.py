@@ -102,7 +102,7 @@ class Visit:
         sees(self.browser, [f"{name}: cannot be 'abc'"])
         field.clear()
         field.send_keys(value)
-        sees(self.browser, [f"{name}: {value}, instead of", "Builds training/finetune", "in about"])
+        sees(self.browser, [f"{name}: {value}, instead of", "training/finetune", "in about"])
         self.press("Launch")
 
     def models(self):

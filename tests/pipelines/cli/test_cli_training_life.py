@@ -6,6 +6,7 @@ import shlex
 import shutil
 from pathlib import Path
 
+import dagster as dg
 import pytest
 import torch
 from PIL import Image, ImageDraw
@@ -17,11 +18,14 @@ from nextscale.assets.graph import job_assets
 from nextscale.infra import storage
 from nextscale.jobs.train.progress import shown_progress
 from nextscale.jobs.train.so_far import measurements, name_of, sampled_steps
+from nextscale.pipelines._build_definitions import build_definitions
 from nextscale.pipelines.api._announce import unread_sources
+from nextscale.pipelines.project import project_from_environment
 from nextscale.pipelines.workspace import _disk
+from nextscale.pipelines.workspace._choose_model import stored_models
 from nextscale.pipelines.workspace._fit import fitted
 from nextscale.pipelines.workspace._variants import differences
-from nextscale.pipelines.workspace.home import begin
+from nextscale.pipelines.workspace.home import begin, resume
 
 pytestmark = pytest.mark.usefixtures("ray_session")
 
@@ -138,7 +142,7 @@ def test_a_checkpoint_has_one_name_for_every_command(trained, home, in_process, 
 
 
 def test_a_model_remembers_all_that_it_started_from(trained, home, in_process, tmp_path):
-    later = train(home, S + f"start_from={trained[1]}@3", S + "lora={rank: 2}", "card=null")
+    later = train(home, S + f"start_from={trained[1]}@3", S + "lora={rank: 2}", "card={prompts: [a ring]}")
     assert [one.step for one in board(later).Scalars("loss")] == [*range(-2, 7)]
     assert in_process("export", "-o", "later").returncode == 0
     settings = json.loads((tmp_path / "later/generate.json").read_text())
@@ -146,6 +150,9 @@ def test_a_model_remembers_all_that_it_started_from(trained, home, in_process, t
     assert [one["steps"] for one in settings["trainings"][-2:]] == [3, 6]
     assert "Rings by Example" in settings["credits"]
     assert "initialised from `builtin`" in (tmp_path / "later/README.md").read_text()
+    assert fitted(str(tmp_path / "new"), "finetune", ["model.pretrained=later"]).recipe.replay.prompts == [
+        "a ring"
+    ]
     assert "another model needs it" in in_process("clean", trained[1], "--yes").stderr
     assert in_process("clean", "--stale", "--checkpoints", "--yes").returncode == 0
     assert not [
@@ -321,3 +328,25 @@ def test_a_source_that_no_stage_reads_is_named_with_settings_that_work(tmp_path)
     recipe = fitted(str(tmp_path), None, shlex.split(line.partition("add: ")[2])[1::2]).recipe
     assert not list(unread_sources(recipe))
     assert "tokens/edit" in {one.key for one in job_assets(recipe)}
+
+
+def test_the_launchpad_takes_hyperparameters(trained, home, monkeypatch):
+    monkeypatch.setenv("NEXTSCALE_HOME", str(home))
+    monkeypatch.setenv("NEXTSCALE_RECIPE", str(home / "recipes/current.yaml"))
+    nextscale.Project().build("tokenizer/decoder")
+    definitions = build_definitions(project_from_environment)
+    job = definitions.resolve_job_def("train_finetune")
+
+    def launch(**config):
+        with resume(None).open_instance() as instance:
+            return job.execute_in_process({"ops": {"training__finetune": {"config": config}}}, instance)
+
+    with pytest.raises(dg.Failure, match=r"learning_rate: .* greater than or equal to 0"):
+        launch(learning_rate=-1.0)
+    launch(learning_rate=1e-4, steps=2, lora_rank=2, mixture={"t2i": 2.0}, start_from=f"{trained[1]}@best")
+    stage = resume(None).recipe.stages["finetune"]
+    assert (stage.learning_rate, stage.steps, stage.lora.rank) == (1e-4, 2, 2)
+    assert {one.state for one in nextscale.Project().status() if "finetune" in one.asset} == {"fresh"}
+    assert [one.name for one in stored_models(resume(None))][:-1] == [*trained[1:]]
+    card = definitions.resolve_asset_graph().get(dg.AssetKey(["cards", "finetune"]))
+    assert card.parent_keys == {dg.AssetKey(["packs", "finetune"])}
