@@ -183,9 +183,9 @@ def _run_on_ray(loop: Loop[T], task: T, team: Team, output: str, here: World) ->
     from nextscale.jobs.train._loopback import LoopbackConfig
 
     # The queue stays on this node, for another may be lost.
-    here = NodeAffinitySchedulingStrategy(ray.get_runtime_context().get_node_id(), soft=False)
+    this_node = NodeAffinitySchedulingStrategy(ray.get_runtime_context().get_node_id(), soft=False)
     restarted = {"max_restarts": -1, "max_task_retries": -1}  # no restart of the workers would replace it
-    queue = Queue(actor_options={"num_cpus": 0, "scheduling_strategy": here, **restarted})
+    queue = Queue(actor_options={"num_cpus": 0, "scheduling_strategy": this_node, **restarted})
     # Ray Train's files go next to our checkpoints; it stores no checkpoints of its own.
     filesystem, place = fsspec.core.url_to_fs(storage.join(output, "checkpoints"))
     run_config = RunConfig(

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 from collections import defaultdict
+from functools import lru_cache
 from typing import Annotated, Any
 
 from fastapi import APIRouter, Query, Response
 from fastapi.responses import RedirectResponse
 
+from nextscale.assets.home._history.recipes import recipe_id
 from nextscale.infra import storage
 from nextscale.infra.manifest import Output, digest, read_table
 from nextscale.jobs.evaluate._report import tabulate
@@ -19,6 +21,7 @@ from nextscale.pipelines.pages.site import Here, Site
 from nextscale.pipelines.pages.watching import Watched
 from nextscale.pipelines.workspace._choose_model import stored_models
 from nextscale.pipelines.workspace._comparison import as_written
+from nextscale.pipelines.workspace._measures import ends_of
 from nextscale.pipelines.workspace._stored_model import StoredModel
 from nextscale.pipelines.workspace._variants import differences
 from nextscale.pipelines.workspace.home import Workspace
@@ -26,6 +29,7 @@ from nextscale.pipelines.workspace.home import Workspace
 PAGE = 24
 """Prompts on a page."""
 
+_TITLES = ("loss", "held-out loss")
 _COLUMNS = 6
 """Settings that the table of trainings shows at most."""
 
@@ -67,9 +71,11 @@ def training(site: Here, page: Annotated[int, Query(ge=1)] = 1, stage: str = "")
 
 
 @routes.get("/training/all")
-def trainings(site: Here, seen: str = "") -> Response:
-    """What runs, and the table. The page asks again and again, and says what it has `seen`."""
+def trainings(site: Here, seen: str = "", recipe: str = "") -> Response:
+    """What runs, and the table. The page keeps asking, and says what it has `seen` of which recipe."""
     found = _trainings(site, site.home.look())
+    if recipe not in ("", found["recipe"]):  # or its form would still have the earlier values
+        return Response(headers={"HX-Refresh": "true"})
     return Response(status_code=204) if seen == found["version"] else site.page("trainings", **found)
 
 
@@ -88,13 +94,17 @@ def _trainings(site: Site, home: Snapshot) -> dict[str, Any]:
     running = [Watched(folder) for folder in running_trainings(site.home.uri)]
     told = None if site.read_only else site.commands.told()
     version = digest(repr([rows, told, [(one.standing, one.samples) for one in running]]))[:16]
-    shown = {"columns": columns[:_COLUMNS], "hidden": len(columns[_COLUMNS:])}
+    shown = {
+        "columns": columns[:_COLUMNS],
+        "hidden": len(columns[_COLUMNS:]),
+        "recipe": recipe_id(home.project.recipe),
+    }
     return {"rows": rows, "running": running, "told": told, "version": version, **shown}
 
 
 def _row(model: StoredModel) -> dict[str, Any]:
     watched, manifest = Watched(model.place.folder), model.place.manifest
-    losses = [manifest.metadata["last"].get(name) if manifest else watched.latest(name) for name in CURVES]
+    losses = _final_losses(model.place.folder, manifest.hash) if manifest else [*map(watched.latest, CURVES)]
     return {
         "name": model.name,
         "run": watched.run,
@@ -104,6 +114,16 @@ def _row(model: StoredModel) -> dict[str, Any]:
         "date": f"{model.date.astimezone():%Y-%m-%d %H:%M}",
         "starts": [model.name] * bool(manifest) + [f"{model.name}@{step}" for step in model.steps],
     }
+
+
+@lru_cache(1024)
+def _final_losses(folder: str, _content: str) -> list[float | None]:
+    """As a comparison has them."""
+    curves = Watched(folder).curves
+    ends = ends_of(
+        {title: curves[name] for name, title in zip(CURVES, _TITLES, strict=True) if name in curves}
+    )
+    return [*map(ends.get, _TITLES)]
 
 
 def _state(model: StoredModel, watched: Watched) -> str:

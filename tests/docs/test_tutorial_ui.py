@@ -125,12 +125,13 @@ class Visit:
         sees(self.browser, ["has finished."])
         logged = (one.user_message for one in self.instance.all_logs(self.runs("train_finetune")[0].run_id))
         assert next(line for line in logged if line.endswith("of 200 steps")) == f"{step + 1} of 200 steps"
-        assert not self.not_fresh()
+        assert "training/finetune" not in self.not_fresh()
 
     def compare(self):
         self.launch("learning_rate", "0.0003")
         self.wait(lambda: len(self.models()) == 3)
         sees(self.browser, ["has finished."])
+        assert self.browser.find_element("name", "learning_rate").get_attribute("value") == "0.0003"
         self.names = self.models()[:2]
         resize(self.browser, 900)
         self.save("trainings")

@@ -124,5 +124,9 @@ def test_cached_latents_give_the_same_codes_without_encoding_again(tokenizer, tm
     entry = next(path for path in (tmp_path / "cache").rglob("*") if path.is_file())
     entry.write_bytes(entry.read_bytes()[:-1] + b"?")
     assert passes_of_a_job() == (True, 1)
+    edited = SCENE.clone()
+    edited[..., 0, 0] = 0.5
+    for other in (SCENE, edited, SCENE[..., :32, :32], SCENE.reshape(1, 3, 24, 96)):
+        assert torch.equal(tokenizer.pixel_encoder(other), encoder(other))
     next(encoder.parameters()).data.neg_()
     assert passes_of_a_job() == (False, 2)

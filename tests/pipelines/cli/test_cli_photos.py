@@ -1,6 +1,10 @@
 """The recipe `photos` at a small size, and what is said about photographs that a model cannot use."""
 
 import json
+import os
+import signal
+import subprocess
+import sys
 
 import numpy as np
 import pyarrow.parquet as pq
@@ -8,6 +12,7 @@ import pytest
 import torch
 from PIL import Image
 from tests.autoencoders import save_autoencoder
+from tests.pipelines.cli.conftest import COMMAND
 from tests.published import SD_VAE, published
 
 import nextscale
@@ -103,11 +108,42 @@ def test_from_a_folder_without_captions_to_an_export(in_process, photos, tmp_pat
     assert len(left) == len(trained) - 2  # with the document that describes it
 
 
+@pytest.mark.chaos
+def test_kills_during_the_fit_and_the_views_change_no_byte(photos, tmp_path):
+    save_autoencoder(tmp_path / "vae")
+
+    def run(home, killed_at=None):
+        options = ["--recipe", "photos", "--select", "packs/pretrain", *sets("tokenizer.autoencoder=./vae")]
+        command = [sys.executable, COMMAND, "run", "--home", home, *options]
+        with subprocess.Popen(
+            command, cwd=tmp_path, stderr=subprocess.DEVNULL, start_new_session=True
+        ) as job:
+            while killed_at and job.poll() is None:
+                if len(list((tmp_path / home).glob("cache/latents-1/*/[!.]*"))) >= killed_at:
+                    os.killpg(job.pid, signal.SIGKILL)
+        return job.returncode
+
+    def files(home):
+        found = (
+            one
+            for area in ("checkpoints", "tokens", "packs")
+            for one in (tmp_path / home / area).rglob("*.*")
+        )
+        return {
+            one.relative_to(tmp_path / home): one.read_bytes() for one in found if "attempts" not in one.parts
+        }
+
+    assert [run("whole"), run("killed", 3), run("killed", 20), run("killed")] == [0, -9, -9, 0]
+    assert files("killed") == files("whole")
+
+
 @pytest.mark.parametrize(
     ("setting", "message"),
     [
         ("tokenizer.autoencoder=we/bert", "tokenizer.autoencoder: it is no model of diffusers"),
         ("tokenizer.autoencoder=we/unet", "it is a UNet2DModel"),
+        ("tokenizer.autoencoder=we/video", "it is a AutoencoderKLWan"),
+        ("tokenizer.autoencoder=./vae/diffusion_pytorch_model.safetensors", "Name an AutoencoderKL"),
         ("tokenizer.autoencoder=we/pipeline", "that of a pipeline is in NAME/vae"),
         ("tokenizer.autoencoder=we/pickled", "has no diffusion_pytorch_model.safetensors"),
         ("tokenizer.autoencoder=we/cut", "not readable as safetensors"),
@@ -122,6 +158,7 @@ def test_bad_input_is_one_line_before_any_work(in_process, photos, commit, hub, 
     files = hub.commits[commit]
     hub.push("we/bert", {"config.json": b'{"model_type": "bert"}'})
     hub.push("we/unet", {"config.json": b'{"_class_name": "UNet2DModel"}'})
+    hub.push("we/video", {"config.json": b'{"_class_name": "AutoencoderKLWan"}'})
     hub.push("we/pipeline", {f"vae/{name}": data for name, data in files.items()})
     hub.push("we/pickled", {"config.json": files["config.json"], "diffusion_pytorch_model.bin": b"pickle"})
     hub.push("we/cut", {name: data[:2000] for name, data in files.items()})

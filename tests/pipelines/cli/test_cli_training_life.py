@@ -17,7 +17,7 @@ import nextscale
 from nextscale.assets.graph import job_assets
 from nextscale.infra import storage
 from nextscale.jobs.train.progress import shown_progress
-from nextscale.jobs.train.so_far import measurements, name_of, sampled_steps
+from nextscale.jobs.train.so_far import measurements, name_of, sampled_steps, samples_at
 from nextscale.pipelines._build_definitions import build_definitions
 from nextscale.pipelines.api._announce import unread_sources
 from nextscale.pipelines.project import project_from_environment
@@ -95,7 +95,7 @@ def test_continuing_an_earlier_model_equals_one_run_with_that_schedule(trained, 
     assert "starting over" not in done.stderr
     assert [one.step for one in board(longer).Scalars("loss")] == [*range(1, 10)]
     assert [one.step for one in board(longer).Images("samples/a red ring")] == sampled_steps(longer) == [9]
-    whole = train(tmp_path / "new", recipe=home / "recipes/current.yaml")
+    whole = train(tmp_path / "new", "evaluation.stages=[]", recipe=home / "recipes/current.yaml")
     assert (
         Path(whole, "model/model.safetensors").read_bytes()
         == Path(longer, "model/model.safetensors").read_bytes()
@@ -144,6 +144,13 @@ def test_a_checkpoint_has_one_name_for_every_command(trained, home, in_process, 
 def test_a_model_remembers_all_that_it_started_from(trained, home, in_process, tmp_path):
     later = train(home, S + f"start_from={trained[1]}@3", S + "lora={rank: 2}", "card={prompts: [a ring]}")
     assert [one.step for one in board(later).Scalars("loss")] == [*range(-2, 7)]
+    # What it sampled while it trained is what its merged model generates, and not its start.
+    live = Image.open(samples_at(later, 6)["a red ring"]).tobytes()
+    made = [
+        nextscale.load(name).generate("a red ring")[0].tobytes()
+        for name in (name_of(later), f"{trained[1]}@3")
+    ]
+    assert made[0] == live != made[1]
     assert in_process("export", "-o", "later").returncode == 0
     settings = json.loads((tmp_path / "later/generate.json").read_text())
     assert "pretrain_256" in [one["stage"] for one in settings["trainings"]]
@@ -201,7 +208,7 @@ def test_the_pages_show_every_training(trained, home):
     with visit(home) as visitor:
         page = visitor.read("/training")
         assert re.findall(r'data-model="(.*?)"', page) == [second, first]
-        assert re.search(r"finetune.learning_rate.*0\.0005.*0\.0015", page, re.DOTALL)
+        assert re.search(r"finetune learning_rate.*0\.0005.*0\.0015", page, re.DOTALL)
         pages = visitor.read("/variants", model=[first, second]), visitor.read("/training/model", name=first)
         for one in pages:
             images = [address for address in addresses(one, attribute="src") if "/static/" not in address]
