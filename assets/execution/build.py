@@ -162,7 +162,11 @@ def _materialize(
             asset.key, place.folder, manifest, {REUSED: reused, **took, **made_by}, project.has_pages
         ),
         data_version=dg.DataVersion(manifest.hash),
-        tags={CHECKS_TAG: "passed" if passed else "failed"},
+        # Dagster's own code version is that of the recipe that it loaded, which a launch may have changed.
+        tags={
+            CHECKS_TAG: "passed" if passed else "failed",
+            "dagster/code_version": asset.code_version(project.recipe),
+        },
         check_results=[
             dg.AssetCheckResult(
                 check_name=check.name,

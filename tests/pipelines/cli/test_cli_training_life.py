@@ -142,7 +142,13 @@ def test_a_checkpoint_has_one_name_for_every_command(trained, home, in_process, 
 
 
 def test_a_model_remembers_all_that_it_started_from(trained, home, in_process, tmp_path):
-    later = train(home, S + f"start_from={trained[1]}@3", S + "lora={rank: 2}", "card={prompts: [a ring]}")
+    later = train(
+        home,
+        S + f"start_from={trained[1]}@3",
+        S + "lora={rank: 2}",
+        S + "learning_rate=3e-2",
+        "card={prompts: [a ring]}",
+    )
     assert [one.step for one in board(later).Scalars("loss")] == [*range(-2, 7)]
     # What it sampled while it trained is what its merged model generates, and not its start.
     live = Image.open(samples_at(later, 6)["a red ring"]).tobytes()
