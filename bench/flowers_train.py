@@ -24,8 +24,9 @@ CURATION = f"curation.t2i.scores.unusual={json.dumps(_SCORE)}"
 """Keeps the crops that are most like others, since a small model learns little from varied photos."""
 
 LIMITS = [
-    "It knows close-ups of five kinds of flower, in prompts like its captions: `a white daisy among green "
-    "leaves`, `a red tulip`, `a yellow sunflower against a blue sky`. Its images look painted.",
+    "It knows five kinds of flower, one at a time, in prompts like its captions: `a white daisy among green "
+    "leaves`, `a red tulip`, `a yellow sunflower against a blue sky`. Its images look painted, and its "
+    "tulips like roses.",
     "Colours and settings in its captions are model-labelled, by SigLIP, which also chose its photos.",
     "It describes every photo as one of these flowers. It was not trained to edit.",
 ]

@@ -64,6 +64,6 @@ evaluation:
   stages: [pretrain]
   prompts: captions
   samples_per_prompt: 3
-  sampling: {guidance: 1.3, temperature: 0.8, final_temperature: 0.5, text_temperature: 0.1}
+  sampling: {guidance: 1.2, final_guidance: 2, temperature: 0.6, final_temperature: 0.35, text_temperature: 0.1}
 
 metrics: {samples: 32, searched: 1000}

@@ -24,7 +24,7 @@ _FROM_FLOWERS: dict[str, Any] = {
     "stages.finetune.steps": 700,
     "stages.finetune.caption_dropout": 0,
     "evaluation.sampling.guidance": 1,
-    "evaluation.sampling.temperature": 0.6,
+    "evaluation.sampling.final_guidance": 1,
     "evaluation.sampling.final_temperature": 0.1,
 }
 _OF_ALL_WEIGHTS = {"stages.finetune.optimizer": "muon", "stages.finetune.learning_rate": 1e-2}
