@@ -38,6 +38,7 @@ MAY_IMPORT: dict[str, set[str]] = {
         "jobs.sources.places",
         "jobs.sources.shards",
         "jobs.tokenizer._sources",
+        "jobs.train._checkpoint_files",
         "jobs.vlm._review",
     },
     "pipelines": {
@@ -47,6 +48,9 @@ MAY_IMPORT: dict[str, set[str]] = {
         "jobs.fingerprints",
         "jobs.generation.options",
         "jobs.recipe",
+        "jobs.train._checkpoint_files",
+        "jobs.train.progress",
+        "jobs.train.so_far",
     },
     "bench": {"model", "infra", "jobs", "assets", "pipelines"},
 }

@@ -71,15 +71,9 @@ def _with_rates_for_lora(
     """If a stage gains or loses its LoRA, a learning rate that it had inherited changes with it."""
     stages, before = dict(_group(values.get("stages"))), _group(written.get("stages"))
     for key, stage in stages.items():
-        was, is_set = (
-            _group(before.get(key)),
-            {f"stages.{key}", f"stages.{key}.learning_rate"} & {*overridden},
-        )
-        if (
-            (was.get("lora") is None) != (_group(stage).get("lora") is None)
-            and "learning_rate" in was
-            and not is_set
-        ):
+        was = _group(before.get(key))
+        is_set = f"stages.{key}" in overridden or f"stages.{key}.learning_rate" in overridden
+        if not is_set and (was.get("lora") is None) != (_group(stage).get("lora") is None):
             with suppress(UserError, KeyError):  # the model is gone, or not one of ours
                 old, new = (
                     _offered(str(_pretrained(values)), one, True, home)["stages"][key]["learning_rate"]
@@ -186,9 +180,7 @@ def _unless_set(offered: Values, overridden: Collection[str], path: str = "") ->
 def _without(values: Values, offered: Values) -> Values:
     found = {}
     for key, value in values.items():
-        if (
-            key == "levels" and isinstance(value, dict) and key in offered
-        ):  # whole, with any `pad` added to them
+        if key == "levels" and isinstance(value, dict) and key in offered:
             found[key] = {
                 name: one for name, one in value.items() if not _is_level_of(one, offered[key].get(name))
             }
@@ -201,6 +193,7 @@ def _without(values: Values, offered: Values) -> Values:
 
 
 def _is_level_of(written: Any, offered: Any) -> bool:
+    """Whether a level is a model's own, apart from any `pad`."""
     return offered is not None and not _without(_group(written), offered).keys() - {"pad"}
 
 

@@ -4,9 +4,8 @@ from __future__ import annotations
 
 import re
 from collections.abc import Collection
-from operator import not_
 
-from pydantic import BaseModel, Field, ValidationError
+from pydantic import BaseModel, ValidationError
 
 from nextscale.infra import storage
 from nextscale.infra.formats import require_json_format
@@ -31,8 +30,6 @@ class Receipt(BaseModel):
     """Checksum of the measurements, which all processes have in common."""
     sha256: dict[str, str]
     """By file name."""
-    interim: bool = Field(default=False, exclude_if=not_)
-    """Whether it was written only because the training was stopped. The next checkpoint replaces it."""
 
 
 def find_files(uri: str) -> dict[tuple[str, int], set[str]]:

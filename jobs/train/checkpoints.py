@@ -60,6 +60,8 @@ _FILE_BYTES = 2**30
 """A process starts another file from this size on, since a file is held in memory while it is written."""
 
 _METRICS = "metrics.parquet"
+_INTERIM = "interim"
+"""An empty file in a checkpoint that was written only because the training was stopped."""
 _OWN_FILE = re.compile(r"rank-[0-9-]+\.(safetensors|json)")
 
 
@@ -212,6 +214,8 @@ class Checkpoints:
             for number, part in enumerate(_parts(tensors)):
                 name = f"rank-{rank:05d}-{number:03d}.safetensors"
                 written[name] = storage.publish_bytes(storage.join(folder, name), save(dict(part)))
+            if rank == 0 and interim:
+                storage.publish_bytes(storage.join(folder, _INTERIM), b"")
             if rank == 0:
                 written[_METRICS] = storage.publish_bytes(storage.join(folder, _METRICS), table)
             receipt = Receipt(
@@ -219,7 +223,6 @@ class Checkpoints:
                 processes=self._world.size,
                 metrics=hashlib.sha256(table).hexdigest(),
                 sha256=written,
-                interim=interim,
             )
             text = receipt.model_dump_json().encode()
             storage.publish_bytes(storage.join(folder, receipt_name(rank)), text)
@@ -237,7 +240,11 @@ class Checkpoints:
         # Later ones are of a training that this one could not continue.
         steps = [step for step, finished in found.items() if finished and step <= last]
         if storage.exists(storage.join(folder_of(self._output, last), receipt_name(0))):
-            steps = [step for step in steps if not _is_interim(self._output, step)]
+            steps = [
+                step
+                for step in steps
+                if not storage.exists(storage.join(folder_of(self._output, step), _INTERIM))
+            ]
             kept = {last, *steps[-KEPT:]}  # other processes may still be writing the last one
         else:
             kept = set(steps[-1:])
@@ -276,11 +283,6 @@ class _Place:
     @property
     def folder(self) -> str:
         return folder_of(self.run, self.step)
-
-
-def _is_interim(run: str, step: int) -> bool:
-    receipt = read_receipt(folder_of(run, step), 0)
-    return receipt is not None and receipt.interim
 
 
 def best_step(run: str) -> int:

@@ -73,7 +73,7 @@ Examples; each command's own help has more:
 - `nextscale up`: view the results in a browser
 - `nextscale generate "a red circle" -o circle.png`: images from the trained model
 - `nextscale run --recipe photos --set sources.t2i.uri=./holiday`: train on your own photos
-- `nextscale run --recipe demo --select t2i/captioned`: stop after curation
+- `nextscale run --recipe demo --select group:curation_t2i`: stop after curation
 - `nextscale continue --steps 500`: train the last model for 500 more steps
 - `nextscale export --step best -o my-model`: its best checkpoint as a folder to share, with a model card
 """

@@ -26,8 +26,8 @@ from nextscale.infra.document import Family
 from nextscale.infra.manifest import Manifest, digest
 from nextscale.jobs.sources._survey.inventory import Summary
 from nextscale.jobs.sources.discover import inventories
-from nextscale.pipelines.workspace._comparison import Comparison
-from nextscale.pipelines.workspace.home import CURRENT, resume
+from nextscale.pipelines.workspace._comparison import Comparison, compare
+from nextscale.pipelines.workspace.home import CURRENT, Workspace, resume
 
 MOST_RECORDS = 2_000_000
 """A page reads only as many drops of a stage as have this many records."""
@@ -156,6 +156,11 @@ class Snapshot:
     def places(self) -> list[Place]:
         """The outputs of the present recipe, for lineage."""
         return all_places(self.project, self.drops)
+
+    @cached_property
+    def comparison(self) -> Comparison:
+        """The results of the recipe's variants and seeds."""
+        return compare(Workspace(self.project.home, self.project.recipe))
 
     @cached_property
     def comparisons(self) -> dict[tuple[str, ...], Comparison]:

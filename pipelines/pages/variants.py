@@ -61,9 +61,11 @@ def sample(site: Here, variant: str, number: Annotated[int, Query(ge=0)], models
 def _comparison(site: Site, models: list[str]) -> Comparison | None:
     """None if the home has nothing to compare. It is kept for the page's images."""
     home = site.home.last_look()
+    if home.project.recipe.has_several_runs and not models:
+        return home.comparison
     if tuple(models) not in home.comparisons:
         workspace = Workspace(home.project.home, home.project.recipe)
-        if not (models or workspace.recipe.has_several_runs or stored_models(workspace, home.places)[1:]):
+        if not (models or stored_models(workspace, home.places)[1:]):
             return None
         names = [find_model(workspace, name, finished=False).name for name in models]
         home.comparisons[tuple(models)] = compare(workspace, names)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import re
 from collections import Counter
 from collections.abc import Collection, Iterable, Sequence
@@ -70,7 +71,7 @@ def removable(
     kept = [model for model in models if model.place.folder not in unwanted]
     current = [place for recipe in recipes for place in Workspace(home, recipe).places()]
     needed = {place.folder for place in current} | {one for model in kept for one in model.needs()}
-    starts = _starts(recipes)
+    starts = _starts([*recipes, *(model.recipe for model in kept)])
     needed |= {one for one in usage.outputs for start in starts if f"{start}/".startswith(f"{one}/")}
     for one in reversed(stored):
         inputs = [_output_of(folder) for folders in one.place.inputs.values() for folder in folders]
@@ -144,6 +145,9 @@ def require_idle(workspace: Workspace) -> None:
 
 def remove(folder: str) -> None:
     """Remove an output or a checkpoint. If this is killed, what is left never counts as finished."""
+    if os.path.islink(folder):  # to another home's, perhaps
+        os.unlink(folder)
+        return
     uris = [file.uri for file in storage.list_files(folder)]
     manifests = [uri for uri in uris if uri.endswith(f"/{MANIFEST}")]
     for uri in (*manifests, *filter(_MARKERS.fullmatch, uris), folder):

@@ -94,6 +94,8 @@ def _finetuning(home: str | None, recipe: str | None, own: list[str], stored: Re
         suited = {key: new[key] for key in keys if _at(resumed, key) == old[key]}
     elif resumed:
         suited = {}
+    if any(one.startswith("replay") for one in own):
+        suited.pop("replay.share", None)
     if not any(one.startswith("levels") for one in own) and not (
         resumed and resumed.levels == plain.recipe.levels
     ):

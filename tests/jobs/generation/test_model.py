@@ -115,7 +115,7 @@ def test_pixels_outside_a_mask_stay_exactly_with_their_alpha(model, kind):
         (lambda m: m.generate("a", level="huge"), "level: no level 'huge'. Levels: small, demo"),
         (lambda m: m.generate("a", negative_prompt="a", guidance=1), "has no effect without guidance"),
         (lambda m: m.generate(None), "prompt: expected text, got NoneType"),
-        (lambda m: m.edit(np.zeros((8, 8, 3)), "a"), "image: expected an image, got ndarray"),
+        (lambda m: m.edit(7, "a"), "image: expected an image, got int"),
         (lambda m: m.edit([], "a"), "image: no image given"),
         (lambda m: m.edit("missing.png", "a"), "missing.png: cannot read the image"),
         (lambda m: m.edit(PAIR, "a", mask=RIGHT, aspect="2:1"), "aspect: with a mask"),

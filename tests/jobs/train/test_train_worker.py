@@ -131,7 +131,8 @@ def test_too_many_unusual_gradients_end_the_run(make_spec: Any, monkeypatch: pyt
     assert isinstance(problem, UserError)
     assert "far too large at 11 of the last 12 steps at step 13, packs " in str(problem)
     # There are checkpoints of steps 10 and 12.
-    assert str(problem).endswith("with a lower rate: stages.first.changes: {10: {learning_rate: 0.0002}}")
+    assert "with a lower rate: stages.first.changes: {10: {learning_rate: 0.0002}}" in str(problem)
+    assert str(problem).endswith("The last good checkpoint is run/run@10")
 
 
 def test_the_loss_of_held_out_documents_is_that_of_the_weights(make_spec: Any, tmp_path: Path) -> None:

@@ -20,6 +20,9 @@ Run = Callable[..., "CompletedProcess[str]"]
 HEAVY = ("torch", "ray", "dagster", "cv2", "transformers", "deepspeed")
 COMMANDS = (
     "demo",
+    "continue",
+    "evaluate",
+    "clean",
     "run",
     "up",
     "status",
@@ -52,6 +55,7 @@ def test_help_teaches(nextscale: Run) -> None:
     assert done.returncode == 0
     for word in (*COMMANDS, "recipe", "--select", "group:curation_t2i", "Examples"):
         assert word in done.stdout
+    assert done.stdout.index("Models") < done.stdout.index("Examples")
     assert nextscale().stdout == done.stdout
 
 

@@ -209,6 +209,14 @@ def test_clean_removes_only_what_nothing_needs_also_after_a_kill(trained, home, 
     assert all(one.reused for one in nextscale.Project().build("training/finetune").outputs)
 
 
+def test_a_linked_output_is_only_unlinked(tmp_path):
+    (tmp_path / "theirs").mkdir()
+    (tmp_path / "theirs/manifest.parquet").touch()
+    (tmp_path / "ours").symlink_to(tmp_path / "theirs")
+    _disk.remove(str(tmp_path / "ours"))
+    assert [one.name for one in sorted(tmp_path.rglob("*"))] == ["theirs", "manifest.parquet"]
+
+
 def test_the_pages_show_every_training(trained, home):
     _, first, second = trained
     with visit(home) as visitor:

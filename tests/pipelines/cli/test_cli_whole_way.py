@@ -271,7 +271,7 @@ def test_other_trainings_continue_from_an_exported_model(first: CompletedProcess
         (["a", "--image", "no.png"], "no.png: cannot read the image (No such file or directory). Check "),
         (["a", "--image", __file__], "test_cli_whole_way.py: not a usable image: "),
         (["a", "--step", "5"], "there is no checkpoint of step 5. Checkpoints exist for steps "),
-        (["a", "--step", "12+"], "--step: no step '12+'. Write a number, or several: 400+500"),
+        (["a", "--step", "12+"], "--step: no step '12+'. Write a number, several (400+500), or best"),
         (
             ["a", "--model", "no-model"],
             "no-model: there is no such folder. Use a folder that",

@@ -155,7 +155,7 @@ def test_a_record_leads_to_its_packs_and_checkpoints(visitor: Visitor) -> None:
     (record,) = addresses(visitor.read("/data/t2i/captioned", source="p04.png"), "/record/")
     way = visitor.read(addresses(visitor.read(record), "/way/", "hx-get")[0])
     assert "packs/first: pack " in way
-    assert "/assets/training/second" in way
+    assert "/training/model?name=second" in way
 
 
 def test_no_address_leads_out_of_the_outputs(visitor: Visitor) -> None:
