@@ -277,10 +277,10 @@ def measure_finetune(args: argparse.Namespace) -> dict[str, Any]:
         return round(time.monotonic() - start)
 
     figures = {"seconds": kept(args.work, "seconds", seconds), "subject": args.subject}
-    inputs = [one.load() for one in photos]
-    samples = generated(
-        nextscale.load(home=project.home), [args.subject] * len(photos), args.work / "of-subject"
-    )
+    model = nextscale.load(home=project.home)
+    (schedule,) = model.trained.levels[model.trained.level].schedules()
+    inputs = [fit_to(decode(one.path.read_bytes()), schedule) for one in photos]  # padded, as in training
+    samples = generated(model, [args.subject] * len(photos), args.work / "of-subject")
     reconstruction_sheet(inputs[:10], {"generated": samples[:10]}).save(args.work / "finetune.png")
     labels = {args.subject: f"a photo of {args.subject}"} | {
         k: v for k, v in CHOICES.items() if "animal" not in k
