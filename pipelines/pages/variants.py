@@ -16,15 +16,15 @@ from nextscale.pipelines.workspace.home import Workspace
 
 _PROMPTS = 8
 
-Models = Annotated[list[str], Query(alias="model", max_length=20)]
+Models = Annotated[tuple[str, ...], Query(alias="model", max_length=20)]
 
 routes = APIRouter()
 
 
 @routes.get("/variants")
-def variants(site: Here, models: Models = []) -> Response:  # noqa: B006
+def variants(site: Here, models: Models = ()) -> Response:
     """What differs, the final metrics, the curves of each training, and samples."""
-    site.home.look().comparisons.pop(tuple(models), None)  # a running training has new curves
+    site.home.look().comparisons.pop(models, None)  # a running training has new curves
     found = _comparison(site, models)
     prompts = (
         list(dict.fromkeys(prompt for some in found.samples.values() for prompt in some)) if found else []
@@ -35,7 +35,7 @@ def variants(site: Here, models: Models = []) -> Response:  # noqa: B006
 
 
 @routes.get("/variants/curve")
-def curve(site: Here, asset: str, name: str, models: Models = []) -> Response:  # noqa: B006
+def curve(site: Here, asset: str, name: str, models: Models = ()) -> Response:
     """One curve of a training, for all variants."""
     # Not when the server starts: it loads matplotlib.
     from nextscale.jobs.charts._bands import band_chart
@@ -49,7 +49,7 @@ def curve(site: Here, asset: str, name: str, models: Models = []) -> Response:  
 
 
 @routes.get("/variants/sample")
-def sample(site: Here, variant: str, number: Annotated[int, Query(ge=0)], models: Models = []) -> Response:  # noqa: B006
+def sample(site: Here, variant: str, number: Annotated[int, Query(ge=0)], models: Models = ()) -> Response:
     """An image that a variant's model generated."""
     found = _comparison(site, models)
     uris = list(found.samples.get(variant, {}).values()) if found else []
@@ -58,15 +58,15 @@ def sample(site: Here, variant: str, number: Annotated[int, Query(ge=0)], models
     return Response(storage.read_bytes(uris[number]), media_type="image/png")
 
 
-def _comparison(site: Site, models: list[str]) -> Comparison | None:
+def _comparison(site: Site, models: tuple[str, ...]) -> Comparison | None:
     """None if the home has nothing to compare. It is kept for the page's images."""
     home = site.home.last_look()
     if home.project.recipe.has_several_runs and not models:
         return home.comparison
-    if tuple(models) not in home.comparisons:
+    if models not in home.comparisons:
         workspace = Workspace(home.project.home, home.project.recipe)
         if not (models or stored_models(workspace, home.places)[1:]):
             return None
         names = [find_model(workspace, name, finished=False).name for name in models]
-        home.comparisons[tuple(models)] = compare(workspace, names)
-    return home.comparisons[tuple(models)]
+        home.comparisons[models] = compare(workspace, names)
+    return home.comparisons[models]
