@@ -76,7 +76,12 @@ def trainings(site: Here, seen: str = "", recipe: str = "") -> Response:
     found = _trainings(site, site.home.look())
     if recipe not in ("", found["recipe"]):  # or its form would still have the earlier values
         return Response(headers={"HX-Refresh": "true"})
-    return Response(status_code=204) if seen == found["version"] else site.page("trainings", **found)
+    if seen == found["version"]:
+        return Response(status_code=204)
+    response = site.page("trainings", **found)
+    if not found["running"] and (found["told"] is None or found["told"].code is not None):
+        response.headers["HX-Trigger"] = "idle"  # what the form would build may exist now
+    return response
 
 
 def _trainings(site: Site, home: Snapshot) -> dict[str, Any]:

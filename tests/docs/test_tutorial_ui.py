@@ -1,12 +1,15 @@
 """docs/tutorials/web-ui.md in a real browser. Everything that is clicked must be in bold on that page."""
 
 import re
+from types import SimpleNamespace
 
 import dagster as dg
+import httpx
 import pytest
 from tests.docs.screenshots import resize, screenshot
 from tests.docs.tutorial import Reader, images_folder
 from tests.pipelines.browser import click, needs_browser, open_browser, sees, text_of, until
+from tests.pipelines.test_ui_training import launch
 
 import nextscale
 
@@ -80,7 +83,7 @@ class Visit:
         assert not self.not_fresh()
 
     def schedule(self):
-        self.reader.follow(3)
+        (self.reader.folder / "day-2").rename(self.reader.folder / "hearts/day-2")
         self.go_to_dagster()
         self.press("Automation", "a")
         sees(self.browser, ["nightly", "pack_new_drops"])
@@ -116,6 +119,13 @@ class Visit:
         self.browser.get(self.address)
         self.press("Training", "nav a")
         self.launch("steps", "200")
+        sees(self.browser, ["nextscale run"])
+        second = httpx.post(f"{self.address}/training/launch", data={"stage": "finetune"}, timeout=None)
+        assert second.status_code == 400
+        assert "is still" in second.text
+        while "step 50" not in text_of(self.browser):  # through two checkpoints
+            self.browser.refresh()
+            assert "Launch a training" in text_of(self.browser)
         sees(self.browser, ["of 200", "min left", "Held-out loss", "step 75"])
         self.save("training")
         self.press("Stop with a checkpoint")
@@ -130,7 +140,7 @@ class Visit:
     def compare(self):
         self.launch("learning_rate", "0.0003")
         self.wait(lambda: len(self.models()) == 3)
-        sees(self.browser, ["has finished."])
+        sees(self.browser, ["has finished.", "This training exists already"])
         assert self.browser.find_element("name", "learning_rate").get_attribute("value") == "0.0003"
         self.names = self.models()[:2]
         resize(self.browser, 900)
@@ -165,7 +175,17 @@ class Visit:
         self.go_to_dagster()
         self.press("Lineage", "a")
         sees(self.browser, ["Global asset lineage", "training"])
-        self.reader.follow(6)
+
+    def use_launchpad(self):
+        served = SimpleNamespace(port=int(self.address.rpartition(":")[2]), instance=self.instance)
+        line = "checkpoint_every: 25"
+        earlier = len(self.runs("train_finetune"))
+        added = f"{line}\n      learning_rate: 0.002\n      steps: 4"
+        launch(self.browser, served, (line, added), "train_finetune")
+        self.browser.get(f"{self.address}/training")
+        self.finish("train_finetune", earlier)
+        self.wait(lambda: len(self.models()) == 4)
+        sees(self.browser, ["0.002"])
 
 
 def test_web_ui(tmp_path):
@@ -182,5 +202,6 @@ def test_web_ui(tmp_path):
         visit.train()
         visit.compare()
         visit.trace()
+        visit.use_launchpad()
     assert reader.has_finished()
     assert visit.clicked == set(re.findall(r"\*\*(.+?)\*\*", reader.text))

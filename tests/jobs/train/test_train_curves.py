@@ -10,11 +10,13 @@ from pathlib import Path
 
 import pytest
 import wandb
+from PIL import Image
 from tensorboard.backend.event_processing.event_accumulator import EventAccumulator
 
 from nextscale.infra import storage
 from nextscale.jobs.train import curves as module
 from nextscale.jobs.train.curves import FOLDER, curves
+from nextscale.jobs.train.settings import Lora
 
 LOGGED: list[str] = []
 
@@ -87,6 +89,20 @@ def test_who_uses_weights_and_biases_finds_the_curves_there(
     written = file.read_bytes()
     assert [value in written for value in (b"12345.625", b"12345.75", b"12345.875")] == [True] * 3
     assert b"12346" not in written
+
+
+def test_weights_and_biases_gets_the_samples_and_the_settings(tmp_path, monkeypatch):
+    monkeypatch.setenv("WANDB_MODE", "offline")
+    Image.new("RGB", (8, 8), "red").save(png := tmp_path / "red.png")
+    with curves(str(tmp_path), LOGGED.append, Lora(rank=98765)) as add:
+        add(1, {"loss": 1})
+        add(1, {}, {"a red square": png.read_bytes()})
+    run = tmp_path / "wandb/latest-run"
+    (sample,) = (run / "files/media").rglob("*.png")
+    assert Image.open(sample).getpixel((0, 0)) == (255, 0, 0)
+    written = next(run.glob("*.wandb")).read_bytes()
+    assert b"a red square" in written
+    assert b"98765" in written
 
 
 def test_a_training_continues_its_run_and_one_that_begins_anew_has_its_own(

@@ -166,6 +166,13 @@ def test_a_model_remembers_all_that_it_started_from(trained, home, in_process, t
     assert fitted(str(tmp_path / "new"), "finetune", ["model.pretrained=later"]).recipe.replay.prompts == [
         "a ring"
     ]
+    adapter = in_process("export", "--lora", "--step", "3", "-o", "adapter")
+    assert adapter.returncode == 0, adapter.stderr
+    early, same, last = (
+        torch.cat([one.flatten() for one in nextscale.load(name).transformer.parameters()])
+        for name in ("adapter", f"{name_of(later)}@3", name_of(later))
+    )
+    assert (early - same).abs().max() < (early - last).abs().max() / 5
     assert "another model needs it" in in_process("clean", trained[1], "--yes").stderr
     assert in_process("clean", "--stale", "--checkpoints", "--yes").returncode == 0
     assert not [
