@@ -216,16 +216,25 @@ def _spaces(images: Sequence[Image.Image]) -> tuple[Tensor, Tensor]:
 
 
 def measure_baselines(args: argparse.Namespace) -> dict[str, Any]:
-    """The scores of real photos, their reconstructions, and `--recipe folder` on the same photos."""
+    """The scores of real photos, their reconstructions, and `--recipe folder` on the typical whole photos."""
     real, prompts = close_ups(args.data / "held-out")[:COMPARED], prompts_of(args.data)[:COMPARED]
     originals, decoded = reconstructed(nextscale.load(args.model), real, args.work / "flowers")
-    project = nextscale.Project(
-        "folder", args.work / "folder", [f"sources.t2i.uri={args.data / 'crops'}", CURATION]
-    )
-    project.build("training/pretrain_256,tokenizer/decoder")
-    samples = generated(
-        nextscale.load(home=project.home), [one.caption for one in prompts], args.work / "of-folder"
-    )
+    settings = [
+        f"sources.t2i.uri={args.data / 'train'}",
+        CURATION,
+        f"curation.t2i.scores.unusual.min={TYPICAL}",
+    ]
+
+    @cache
+    def trained() -> nextscale.Model:
+        project = nextscale.Project("folder", args.work / "folder", settings)
+        project.build("training/pretrain_256,tokenizer/decoder")
+        return nextscale.load(home=project.home)
+
+    def make(seed: int) -> Image.Image:
+        return trained().generate(prompts[seed].caption, seed=seed)[0]
+
+    samples = stored(args.work / "of-folder", [partial(make, seed) for seed in range(len(prompts))])
     rows = {"real": (originals, real), "reconstructions": (decoded, real), "folder": (samples, prompts)}
     return {name: kept(args.work, name, partial(judged, *row, args.data)) for name, row in rows.items()}
 
