@@ -7,6 +7,7 @@ from collections.abc import Mapping
 import pyarrow.compute as pc
 
 from nextscale.assets.checks import Check, Published, Verdict
+from nextscale.assets.checks._filters import HAS_INPUT
 from nextscale.assets.job_asset import JobAsset, stage
 from nextscale.infra._terminal import printable
 from nextscale.infra.job import Resources
@@ -27,13 +28,16 @@ def score_assets(
 
 def per_record(key: str, measured: str, plugin: PerRecord, source: Source, max_bytes: int) -> JobAsset:
     """The stage that stores a plug-in's value for each record."""
+    corrected = plugin._builtin and plugin._builtin.corrected
     return stage(
         key,
         "curate.scores.run",
         (measured,),
         PerRecordSettings(source=source, max_bytes=max_bytes, plugin=plugin),
         f"The score from `{plugin.target}` for each usable record, before thresholds.",
-        (NONE_FAILED,),
+        (NONE_FAILED, HAS_INPUT),
+        version="2" if corrected else "1",
+        corrections={"2": corrected} if corrected else {},
         resources=Resources(workers=plugin.workers, gpus=plugin.gpus),
     )
 

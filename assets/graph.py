@@ -60,7 +60,7 @@ def job_assets(recipe: Recipe) -> list[JobAsset]:
     if redaction := recipe.curation.redact:
         curated = [_told(asset, Redacting, redact=redaction) for asset in curated]
     if blur := recipe.curation.blur_faces:
-        curated = [_told(asset, Blurring, blur_faces=blur) for asset in curated]
+        curated = [_told(_finding_small_faces(one, recipe), Blurring, blur_faces=blur) for one in curated]
     curated = _overlap.with_indexes(recipe, curated)
     curated += _replay.assets(recipe)
     extracted = tokens.assets(recipe, curated)
@@ -98,6 +98,15 @@ def _told(asset: JobAsset, kind: type[BaseModel], **sections: BaseModel) -> JobA
         return own.model_copy(update=sections) if isinstance(own, kind) else own
 
     return replace(asset, settings=settings)
+
+
+def _finding_small_faces(asset: JobAsset, recipe: Recipe) -> JobAsset:
+    """The asset with its next version, if it blurs faces."""
+    if not isinstance(asset.settings(recipe, None), Blurring):
+        return asset
+    version = str(int(asset.version) + 1)
+    corrections = {**asset.corrections, version: "small faces are found in large images"}
+    return replace(asset, version=version, corrections=corrections)
 
 
 def families_read(assets: list[JobAsset], selected: list[JobAsset]) -> list[Family]:

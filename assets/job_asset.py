@@ -9,6 +9,7 @@ from typing import Any, cast
 from pydantic import BaseModel
 
 from nextscale.assets.checks import CONSERVATION, FILES_HAVE_RECORDS, UNIQUE_SOURCES, Check
+from nextscale.assets.checks._filters import KEEPS_MOST
 from nextscale.assets.checks._kept import KEEPS_RECORDS, NOT_EMPTY
 from nextscale.assets.checks._sizes import LARGE_ENOUGH, MEASURED_BY
 from nextscale.assets.partitions import SEPARATOR, Partitioning
@@ -19,6 +20,9 @@ from nextscale.infra.manifest import digest, fingerprint
 from nextscale.jobs.fingerprints.places import as_compared
 from nextscale.jobs.recipe import Recipe
 from nextscale.jobs.vlm.settings import Asked
+
+_FILTER = ("t2i/selected", "t2i/captioned")
+"""Stages that apply the user's limits, besides those with `scores`."""
 
 
 @dataclass(frozen=True)
@@ -139,6 +143,7 @@ def stage(
     family, is_first = key.partition("/")[0], inputs[0].startswith("raw/")
     checks += (FILES_HAVE_RECORDS,) if is_first else ()
     checks += (LARGE_ENOUGH,) if key in MEASURED_BY else ()
+    checks += (KEEPS_MOST,) if hasattr(settings, "scores") or key in _FILTER else ()
     usual: dict[str, Any] = {
         "group": f"curation_{family}",
         "area": f"curated/{key}",

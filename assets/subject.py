@@ -58,7 +58,7 @@ def assets(recipe: Recipe, listed: str) -> list[JobAsset]:
             (listed,),
             ScoreSettings(source=source, max_bytes=limits.max_bytes, max_pixels=limits.max_pixels),
             "Every decodable image, with its scores and its group.",
-            **reading_version(source, "5", "6"),
+            **reading_version(source, "5", "6", "7"),
         ),
         stage(
             "subject/embedded",

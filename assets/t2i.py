@@ -88,7 +88,7 @@ def assets(recipe: Recipe, listed: str) -> list[JobAsset]:
             ScoreSettings(source=source, max_bytes=limits.max_bytes, max_pixels=limits.max_pixels),
             "Every record, decoded, scored and hashed, before any threshold is applied.",
             (SCORES,),
-            **reading_version(source, "5", "6"),
+            **reading_version(source, "5", "6", "7"),
         ),
         *scores,
         stage(

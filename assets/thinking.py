@@ -59,7 +59,7 @@ def assets(recipe: Recipe) -> list[JobAsset]:
             (records_asset(recipe, "thinking"),),
             ScoreSettings(source=source, max_bytes=filters.max_bytes, max_pixels=filters.max_pixels),
             "Every triplet of instruction, reasoning and image, with the image decoded and scored.",
-            **reading_version(source, "1", "2"),
+            **reading_version(source, "1", "2", "3"),
         ),
         *scores,
         stage(

@@ -50,6 +50,10 @@ class JobSpec(BaseModel, Generic[S]):
     output: str
     cache: str | None = None
     """Folder for what other outputs can reuse, such as a model's answers; never affects the output."""
+    earlier: tuple[str, ...] = ()
+    """Outputs of the same code and settings, from which the results of unchanged records are taken."""
+    forgotten: str | None = None
+    """The table of the home's forgotten images, if it has any."""
     settings: S
     resources: Resources = Resources()
     inference: Inference = Inference()

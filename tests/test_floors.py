@@ -24,7 +24,11 @@ MAY_IMPORT: dict[str, set[str]] = {
         "infra",
         "jobs.*.rules",
         "jobs.*.settings",
+        "jobs.curate.forgotten",
         "jobs.curate.pictures._thresholds",
+        "jobs.curate.scores._builtin_settings",
+        "jobs.curate.scores._licence_settings",
+        "jobs.curate.scores._licences",
         "jobs.fingerprints",
         "jobs.media.images",
         "jobs.media.words",
@@ -35,6 +39,7 @@ MAY_IMPORT: dict[str, set[str]] = {
         "jobs.sources._captioned",
         "jobs.sources._uncounted",
         "jobs.sources.discover",
+        "jobs.sources.fetched",
         "jobs.sources.places",
         "jobs.sources.shards",
         "jobs.tokenizer._sources",
@@ -48,6 +53,9 @@ MAY_IMPORT: dict[str, set[str]] = {
         "jobs.fingerprints",
         "jobs.generation.options",
         "jobs.recipe",
+        "jobs.sources.changes",
+        "jobs.sources.discover",
+        "jobs.sources.places",
         "jobs.train._checkpoint_files",
         "jobs.train.progress",
         "jobs.train.so_far",
@@ -59,8 +67,8 @@ MAY_IMPORT: dict[str, set[str]] = {
 LATE_ALLOWED = {"pipelines/api", "pipelines/cli", "pipelines/workspace"}
 """Folders whose functions may import jobs when they run: commands that need a model or a drawing."""
 
-SERVER = "pipelines/pages"
-"""It may import any job: neither `--help` nor Dagster's definitions load it."""
+LOADED_LATE = ("pipelines/pages", "pipelines/datasets")
+"""They may import any job: neither `--help` nor Dagster's definitions load them."""
 
 
 JOBS_FLOORS = (
@@ -133,7 +141,7 @@ def climbs(root: Path) -> list[str]:
         for path in sorted((root / floor).rglob("*.py")):
             name = path.relative_to(root).as_posix()
             late = not any(name.startswith(folder) for folder in LATE_ALLOWED)
-            more = {"jobs"} if name.startswith(SERVER) else set()
+            more = {"jobs"} if name.startswith(LOADED_LATE) else set()
             for module in sorted(imported(path, late)):
                 ours = module.removeprefix("nextscale.")
                 if ours == module and module.split(".")[0] in MAY_IMPORT:

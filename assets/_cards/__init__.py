@@ -56,6 +56,13 @@ def card_asset(recipe: Recipe, stage: str, earlier: Sequence[JobAsset]) -> JobAs
     )
 
 
+def dataset_settings(recipe: Recipe, documents: str, assets: Sequence[JobAsset]) -> CardSettings:
+    """What the card of an exported dataset tells, given the key of its documents and all assets."""
+    known = {asset.key: asset for asset in assets}
+    passed = set(_before(known[documents], known))
+    return _settings(recipe, "", [asset for asset in assets if asset.key in passed], {})
+
+
 def _made_from(asset: JobAsset, known: Assets) -> list[JobAsset]:
     """The assets whose records an asset goes on with."""
     return [known[key] for key in asset.records_from or asset.inputs[:1] if key in known]
@@ -97,14 +104,14 @@ def _named_licences(recipe: Recipe, family: str) -> Iterator[str]:
 def _settings(
     recipe: Recipe, stage: str, steps: Sequence[JobAsset], licensed_by: dict[str, str]
 ) -> CardSettings:
-    section, keys = recipe.packed_stages[stage], {key for one in steps for key in one.inputs}
+    section, keys = recipe.packed_stages.get(stage), {key for one in steps for key in one.inputs}
     sources = {name: one for name, one in recipe.sources.given().items() if f"raw/{name}" in keys}
     return CardSettings(
         stage=stage,
-        drops=None if section.drops is None else list(section.drops),
+        drops=None if section is None or section.drops is None else list(section.drops),
         portions={
             name: ", ".join(f"`{key}: {text}`" for key, text in _conditions(one).items())
-            for name, one in section.portions.items()
+            for name, one in (section.portions if section else {}).items()
         },
         sources=[
             SourcePart(family=family, part=part, kind=one.kind, origin=origin_of(one))

@@ -39,7 +39,7 @@ T = TypeVar("T")
 Row = dict[str, Any]
 
 DECODED = 64
-"""How many pictures the decoding check opens per tar, spread evenly over it."""
+"""How many pictures the decoding check opens in an output, spread evenly over its tars."""
 
 ROUNDING = 0.005
 """Tolerance for the length of a half-precision vector, which should be 1, and for the cosine of two."""
@@ -283,11 +283,11 @@ def _decodable(output: Published) -> Verdict:
     from nextscale.jobs.media.images import DecodeError, decode_reduced
 
     problems: list[str] = []
-    opened = 0
-    for path in output.manifest.paths(".tar"):
+    opened, tars = 0, spread(output.manifest.paths(".tar"), DECODED)
+    for path in tars:
         with output.tar(path) as tar:
             pictures = [member for member in tar if not member.name.endswith(".json")]
-            for member in spread(pictures, DECODED):
+            for member in spread(pictures, DECODED // len(tars)):
                 opened += 1
                 try:
                     # Curation has already limited the number of pixels.

@@ -26,6 +26,7 @@ from nextscale.assets.execution.pools import pool_of
 from nextscale.assets.execution.reporter import DagsterReporter
 from nextscale.assets.execution.sources import raw_assets
 from nextscale.assets.graph import job_assets
+from nextscale.assets.home._earlier import earlier_outputs
 from nextscale.assets.home._first_release.adoption import mark_rebuilt
 from nextscale.assets.home._first_release.places import is_settled, is_stand_in
 from nextscale.assets.home._gaps import has_gaps, reopen
@@ -35,6 +36,7 @@ from nextscale.assets.home._history.repeats import refuse_repeat
 from nextscale.assets.home._published import published
 from nextscale.assets.home._records import CHECKS_TAG as CHECKS_TAG
 from nextscale.assets.home._records import InstanceRecords
+from nextscale.assets.home.forgotten_images import update_signatures
 from nextscale.assets.home.locate import Locator, Place, current_drops, describe, input_partitioning
 from nextscale.assets.home.project import Project
 from nextscale.assets.job_asset import JobAsset
@@ -233,7 +235,9 @@ def _run(place: Place, project: Project, context: dg.AssetExecutionContext) -> t
         job = WATCHED if spec.settings.previews else job
     require_named(project, settings)
     spec = shipped(project.home, spec)
-    record(project, place, revisions(project.home, settings))
+    record(project, place, models := revisions(project.home, settings))
+    earlier, forgotten = earlier_outputs(place, project, models), update_signatures(project.home)
+    spec = spec.model_copy(update={"earlier": earlier, "forgotten": forgotten})
     if project.old_home and asset.key in project.rebuild:
         mark_rebuilt(project.home, asset.key)
     context.log.info(f"{describe(asset.key, place.partition)} into {place.folder}")

@@ -66,12 +66,13 @@ def ascend(home: Home, ids: Collection[int]) -> list[str]:
     return sorted(records)
 
 
-def descend(home: Home, records: Iterable[str]) -> list[Fate]:
+def descend(home: Home, records: Iterable[str], without: Collection[int] = ()) -> list[Fate]:
     """The outcomes of source records, and of everything made from them, stage by stage.
 
     Args:
         home: the published outputs.
         records: their locations, as returned by `ascend`.
+        without: ids of other samples that were at these locations at some time.
     """
     records = list(records)
     names: dict[str, _Known] = defaultdict(dict)  # by the folder whose rows have these names
@@ -85,6 +86,8 @@ def descend(home: Home, records: Iterable[str]) -> list[Fate]:
             known |= names[folder]
         conditions: dict[str, Condition] = dict.fromkeys(("source", *PAIR), Among(known))
         for row in catalogue_rows(place, conditions | {PARENTS: Among(by_id)}):
+            if row["sample_id"] in without:
+                continue
             fate = Fate(place, row, _records_of(row, known, by_id), tuple(plugins(place.folder)))
             fates.append(fate)
             own = names[place.folder]

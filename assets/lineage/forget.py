@@ -1,7 +1,8 @@
 """Forgetting: everything made from source records, and the packs that must be removed.
 
 Documents are forgotten by id. This includes the ids of the records themselves, so that a record that is
-rejected today stays out of all packs even if a later recipe keeps it.
+rejected today stays out of all packs even if a later recipe keeps it. An image that arrives later is
+recognised by its signature (see `home.forgotten_images`).
 """
 
 from __future__ import annotations
@@ -15,9 +16,10 @@ import pyarrow.compute as pc
 import pyarrow.parquet as pq
 
 from nextscale.assets.home.forgotten import Forgotten, read_forgotten
+from nextscale.assets.home.forgotten_images import SCORED, measured, signatures_of
 from nextscale.assets.home.locate import Place
 from nextscale.assets.home.project import Project
-from nextscale.assets.lineage.ancestry import ascend
+from nextscale.assets.lineage.ancestry import Fate, ascend, descend
 from nextscale.assets.lineage.checkpoints import TRAINING
 from nextscale.assets.lineage.home import CATALOGUE, Home, catalogue_rows, is_first
 from nextscale.assets.lineage.identify import FORMS, ID, as_pack, find_samples, require_found, video_names
@@ -28,6 +30,7 @@ from nextscale.infra import storage
 from nextscale.infra.document import format_id, parse_id
 from nextscale.infra.errors import UserError
 from nextscale.infra.manifest import INPUTS, MANIFEST, Manifest, read_manifest
+from nextscale.jobs.curate.forgotten import ForgottenImages
 
 _RELATED = ("sample_id", "duplicate_of")
 
@@ -45,7 +48,7 @@ class Copy:
 
 
 def plan_forgetting(home: Home, project: Project, texts: Sequence[str]) -> RecordTrace:
-    """The source records that the ids refer to, and everything made from them. Read-only.
+    """The source records that the ids refer to, their copies, and everything made from them. Read-only.
 
     Ids that are already on the home's list are accepted, even if nothing else is left of them.
 
@@ -58,8 +61,43 @@ def plan_forgetting(home: Home, project: Project, texts: Sequence[str]) -> Recor
     found, known = find_samples(home, texts), read_forgotten(project.home).values()
     listed = {text for text in texts if any(_is_meant(text, one) for one in known)}
     require_found(home, {text: ids for text, ids in found.items() if text not in listed})
-    records = ascend(home, set[int]().union(*found.values()))
-    return trace_records(home, project.recipe, records)
+    ids = set[int]().union(*found.values())
+    named = descend(home, ascend(home, ids))
+    images = _with_copies(home, project.home, _images_meant(home, named, ids))
+    records = ascend(home, ids | images)
+    # A name may have belonged to another image before.
+    others = {fate.row["sample_id"] for fate in descend(home, records) if _is_image(fate)} - images
+    return trace_records(home, project.recipe, records, others)
+
+
+def _is_image(fate: Fate) -> bool:
+    return fate.place.asset.key in SCORED and bool(fate.row.get("sha256"))
+
+
+def _images_meant(home: Home, fates: Iterable[Fate], ids: Collection[int]) -> set[int]:
+    """Of the images that ever had the locations of some samples: those named, today's if there are any."""
+    by_record = defaultdict[frozenset[str], list[Fate]](list)
+    for fate in fates:
+        if fate.place.asset.key in SCORED:
+            by_record[fate.records].append(fate)
+    meant: list[Fate] = []
+    for some in by_record.values():
+        named = [fate for fate in some if fate.row["sample_id"] in ids]
+        meant += [fate for fate in named if fate.place.folder not in home.stale] or named or some
+    return {fate.row["sample_id"] for fate in meant}
+
+
+def _with_copies(home: Home, uri: str, ids: set[int]) -> set[int]:
+    """Some images, and all samples that have the same file or look, or that curation took for copies."""
+    images = ForgottenImages(signatures_of(uri, ids))
+    rows = (row for table in (measured(uri) if ids else ()) for row in table.to_pylist())
+    found = ids | {row["sample_id"] for row in rows if images.has(row)}
+    conditions: dict[str, Condition] = dict.fromkeys(_RELATED, Among(found))
+    for place in (place for place in home.curated if place.folder not in home.stale):
+        for row in catalogue_rows(place, conditions):
+            if row["reason"] in ("exact_duplicate", "near_duplicate") and row.get("sha256"):
+                found |= {row[name] for name in _RELATED if row.get(name) is not None}
+    return found
 
 
 def to_forget(home: str, plan: RecordTrace) -> list[Forgotten]:
@@ -94,8 +132,8 @@ def to_forget(home: str, plan: RecordTrace) -> list[Forgotten]:
 def find_copies(home: Home, plan: RecordTrace, forgotten: Collection[str]) -> list[Copy]:
     """Copies of the records that are not forgotten with them.
 
-    These are the same bytes under another name or with another caption, and whatever curation rejected as a
-    duplicate of one of the records, or kept in place of one.
+    These are whatever curation rejected as a duplicate in meaning of one of the records, or kept in place of
+    one, and copies of records that are no single images.
 
     Args:
         home: the published outputs.

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from bisect import bisect_right
 from collections import defaultdict
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from dataclasses import dataclass, field
 from pathlib import PurePosixPath
 
@@ -140,9 +140,11 @@ def trace(home: Home, recipe: Recipe, text: str) -> Trace:
     return trace_records(home, recipe, ascend(home, found[text]))
 
 
-def trace_records(home: Home, recipe: Recipe, records: Sequence[str]) -> RecordTrace:
-    """Follow source records through every stage."""
-    fates = descend(home, records)
+def trace_records(
+    home: Home, recipe: Recipe, records: Sequence[str], without: Collection[int] = ()
+) -> RecordTrace:
+    """Follow source records through every stage; see `descend`."""
+    fates = descend(home, records, without)
     documents = [f for f in fates if f.place.asset.tokens and f.row["status"] == "kept"]
     wanted = {"sample_id": Among(parse_id(fate.sample_id) for fate in documents)}
     extracted = home.reading("tokens", [fate.place.folder for fate in documents])

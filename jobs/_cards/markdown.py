@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 
 from nextscale.infra.catalogue import Counts
 from nextscale.jobs._cards.card import DataCard
@@ -18,6 +18,22 @@ def as_markdown(card: DataCard) -> str:
     sections = (_mixture, _sources, _licences, _protection, _forgotten, _filters)
     blocks = [f"# Data card for stage {_code(card.recipe.stage)}"]
     return "\n\n".join([*blocks, *(block for section in sections for block in section(card))]) + "\n"
+
+
+def of_dataset(card: DataCard, left_out: Mapping[str, int]) -> str:
+    """The README of an exported dataset, given how many curated images it lacks, by reason."""
+    blocks = [
+        "---\ntask_categories:\n- text-to-image\n---",
+        "# Data card",
+        f"This dataset has {sum(one.documents for one in card.licences):,} captioned images, curated with "
+        "nextscale. Each has the `license`, `author` and `origin` that its source states, if any.",
+        *(f"Curated images that are left out as {why}: {number:,}." for why, number in left_out.items()),
+        *_sources(card),
+        *_licences(card),
+        *_protection(card),
+        *_filters(card),
+    ]
+    return "\n\n".join(blocks) + "\n"
 
 
 def _mixture(card: DataCard) -> Iterator[str]:
@@ -70,7 +86,7 @@ def _licences(card: DataCard) -> Iterator[str]:
         for one in card.licences[:_LICENCES]
     ]
     if rest := card.licences[_LICENCES:]:
-        rows.append(("", "", f"{len(rest):,} more rows in the JSON file", sum(one.documents for one in rest)))
+        rows.append(("", "", f"{len(rest):,} more rows", sum(one.documents for one in rest)))
     yield _table(("family", "source", "licence", "documents"), rows)
 
 

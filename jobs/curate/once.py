@@ -27,7 +27,8 @@ def once(spec: JobSpec[Any], work: Work) -> Work:
     """Wrap work on shards of the settings' source to run once per content, name and settings."""
     if spec.cache is None:
         return work
-    made_by = digest([spec.asset, spec.version, spec.seed, as_compared(spec.settings)])
+    forgotten = [storage.sha256(spec.forgotten)] if spec.forgotten else []
+    made_by = digest([spec.asset, spec.version, spec.seed, as_compared(spec.settings), *forgotten])
     folder = storage.join(spec.cache, "shards", made_by[:16])
     return partial(_once, work=work, output=Output(spec.output), source=spec.settings.source, folder=folder)
 

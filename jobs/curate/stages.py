@@ -11,7 +11,7 @@ If this happens to most records, they are not to blame, and the run ends.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from itertools import islice
 from typing import Any, Generic, TypeVar
@@ -25,7 +25,7 @@ from nextscale.infra.errors import UserError
 from nextscale.infra.job import JobSpec, commit
 from nextscale.infra.manifest import FileEntry, Manifest, Output, Receipt, read_manifest, read_table
 from nextscale.infra.reporter import Reporter
-from nextscale.jobs.curate._faces.blur import FACES, blurred
+from nextscale.jobs.curate._faces.blur import FACES, blurred, earlier_blurred
 from nextscale.jobs.curate._faces.settings import FaceBlur
 from nextscale.jobs.curate._redaction.apply import redacted
 from nextscale.jobs.curate._redaction.settings import Redaction
@@ -43,6 +43,7 @@ from nextscale.jobs.curate.catalogue import (
     set_column,
     with_stage,
 )
+from nextscale.jobs.curate.forgotten import REASON, ForgottenImages, read_signatures
 from nextscale.jobs.curate.once import once
 from nextscale.jobs.curate.originals import ShardRows, plan_units
 from nextscale.jobs.formats.curated_tars import Media, tar_bytes
@@ -57,6 +58,7 @@ from nextscale.jobs.runtime.attempts import (
     die,
     new_session,
 )
+from nextscale.jobs.runtime.earlier import Earlier
 from nextscale.jobs.runtime.units import TRIES_IF_COUNTED, Unit, run_units
 from nextscale.jobs.sources import AnyRecord
 from nextscale.jobs.sources.shards import Shard, publish_shards, read_shards, without_versions
@@ -102,6 +104,9 @@ def measure(
     output = Output(spec.output)
     ((folder,),) = spec.inputs.values()
     shards = read_shards(folder)
+    if spec.forgotten:
+        images = ForgottenImages(read_signatures(spec.forgotten))
+        measures = replace(measures, row=partial(_unless_forgotten, measures, images))
     units = [Unit(shard.name, shard, max(1, shard.records)) for shard in shards]
     work = once(spec, partial(measure_shard, output=output, measures=measures, session=new_session()))
     counted = noun if all(shard.records for shard in shards) else "shards"
@@ -170,7 +175,8 @@ def write(
     output = Output(spec.output)
     units = plan_units(kept_rows(own).to_pylist(), read_shards(folder))
     blur = getattr(spec.settings, "blur_faces", None)
-    work = partial(_write_unit, output=output, documents=documents, redact=redact, blur=blur)
+    earlier = earlier_blurred(spec.earlier) if blur and spec.asset.startswith("t2i/") else None
+    work = partial(_write_unit, output=output, documents=documents, redact=redact, blur=blur, earlier=earlier)
     receipts = run_units(output, units, work, report, spec.resources, noun=noun)
     names = {row["source"]: unit.name for unit in units for row in unit.payload.rows}
     own = set_column(own, "unit", [names.get(source) for source in own["source"].to_pylist()], pa.string())
@@ -267,6 +273,18 @@ def _rows(measures: Measures[Any], record: AnyRecord, shard: Shard) -> Iterator[
         yield row
 
 
+def _unless_forgotten(
+    measures: Measures[Any], images: ForgottenImages, record: AnyRecord, shard: Shard
+) -> Row:
+    """The row of a record. Of a forgotten one, nothing is stored but its name and id."""
+    row = measures.row(record, shard)
+    if not images.has(row, record):
+        return row
+    return measures.row(measures.record(record.source, reason=REASON), shard) | {
+        "sample_id": row["sample_id"]
+    }
+
+
 def _lost(measures: Measures[Any], shard: Shard, sources: Iterator[str], doing: str) -> pa.Table:
     """Rows for records that could not be measured."""
     detail = f"{DEATHS_OF_ONE} workers died while {doing}; a worker with more memory may succeed"
@@ -293,8 +311,9 @@ def _write_unit(
     documents: Callable[[ShardRows], Iterator[tuple[Document, Media]]],
     redact: Redaction | None,
     blur: FaceBlur | None,
+    earlier: Earlier[tuple[Document, Media]] | None,
 ) -> Receipt:
-    written = list(blurred(redacted(documents(unit.payload), redact), blur))
+    written = list(blurred(redacted(documents(unit.payload), redact), blur, earlier))
     entry = output.publish(f"data/{unit.name}.tar", tar_bytes(written), unit.size)
     faces = [[format_id(one.sample_id), one.metadata[FACES]] for one, _ in written if FACES in one.metadata]
     counts = Counts(total=unit.size, kept=unit.size)

@@ -71,6 +71,11 @@ def join(pieces: Sequence[Piece]) -> Piece:
     )
 
 
+def described(row: dict[str, Any], document: Document) -> dict[str, Any]:
+    """A row with the columns by which stages select its document."""
+    return row | {name: document.metadata.get(name) for name in ("source", "topic", "aesthetic")}
+
+
 @dataclass(frozen=True)
 class _Place(Picture):
     """A picture and its place in a document. All pictures of a document share `codes`, those found so far."""
@@ -173,7 +178,7 @@ class Encoder:
         if self.text.markers:
             dialogue = as_dialogue(made, self.text)  # texts alone stay as they are
             row["dialogue_tokens"], row["dialogue_pairs"] = size if dialogue is made else self._size(dialogue)
-        return row | {name: document.metadata.get(name) for name in ("source", "topic", "aesthetic")}
+        return described(row, document)
 
     def _text(self, text: str, loss: bool) -> SegmentTokens:
         return SegmentTokens("text", loss, np.array(self.text.encode(text), np.uint32))

@@ -19,6 +19,7 @@ from nextscale.infra.job import JobSpec
 from nextscale.infra.manifest import Manifest, Output, Receipt, read_manifest
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.encoders._memory import worker_bytes
+from nextscale.jobs.extract._reuse import earlier_tokens
 from nextscale.jobs.extract._used import Share, is_read, read_used
 from nextscale.jobs.extract.figures import total_figures
 from nextscale.jobs.extract.plan import Plan, Tar, tar_units
@@ -58,7 +59,7 @@ def run(spec: JobSpec[TokensSettings], report: Reporter) -> Manifest:
         Extractor,
         report,
         spec.resources,
-        arguments=(plan,),
+        arguments=(plan, earlier_tokens(spec.earlier)),
         noun="documents",
         tries=TRIES_IF_COUNTED,
         worker_bytes=worker_bytes([tokenizer]) if tokenizer else 0,

@@ -10,9 +10,10 @@ import torch
 from nextscale.infra.catalogue import count
 from nextscale.infra.document import Document
 from nextscale.infra.manifest import Receipt
+from nextscale.jobs.extract._reuse import KEYS, content_key
 from nextscale.jobs.extract._used import UNUSED
 from nextscale.jobs.extract.codes import PictureEncoder
-from nextscale.jobs.extract.encode import Encoder, Piece, join
+from nextscale.jobs.extract.encode import Encoder, Piece, described, join
 from nextscale.jobs.extract.figures import unit_figures
 from nextscale.jobs.extract.plan import Plan, Tar, iter_span
 from nextscale.jobs.extract.prepare import Refusal
@@ -21,6 +22,7 @@ from nextscale.jobs.formats.schemas import TOKENS_SCHEMA, with_metadata
 from nextscale.jobs.models.load import load_text, load_tokenizer
 from nextscale.jobs.runtime._runner import Runner
 from nextscale.jobs.runtime.attempts import DEATHS_OF_ONE, WORKER_DIED, Attempts, Parts, Span, check_deaths
+from nextscale.jobs.runtime.earlier import Earlier, Row, key_of
 from nextscale.jobs.runtime.units import Unit
 from nextscale.jobs.tokenizer.latents import cache_latents
 from nextscale.model.tokenizer import Correction
@@ -63,8 +65,8 @@ def load_encoder(plan: Plan) -> Encoder:
 class Extractor:
     """A worker: built once, called with units."""
 
-    def __init__(self, plan: Plan) -> None:
-        self._plan = plan
+    def __init__(self, plan: Plan, earlier: Earlier[Row] | None = None) -> None:
+        self._plan, self._earlier = plan, earlier
         self._encoder: Encoder | None = None
 
     def __call__(self, unit: Unit[Tar]) -> Receipt:
@@ -78,20 +80,23 @@ class Extractor:
             lambda span: self._encode(encoder, tar, span),
             lambda span: _given_up(tar, span),
         )
-        return _publish(self._plan, unit, join(pieces))
+        keys = [content_key(one) for one, _ in self._plan.documents(tar, Span(0, tar.entry.rows))]
+        return _publish(self._plan, unit, join(pieces), keys)
 
     def _encode(self, encoder: Encoder, tar: Tar, span: Span) -> Piece:
-        unused = Piece()
+        others, earlier = Piece(), self._earlier
 
-        def used() -> Iterator[tuple[Document, Media]]:
+        def needed() -> Iterator[tuple[Document, Media]]:
             for document, media in self._plan.documents(tar, span):
-                if self._plan.is_used(document):
-                    yield document, media
-                else:
+                if not self._plan.is_used(document):
                     why = f"no stage will train on it at level {self._plan.settings.level_name}"
-                    unused.refused.append(Refusal(document.sample_id, "rejected", UNUSED, why))
+                    others.refused.append(Refusal(document.sample_id, "rejected", UNUSED, why))
+                elif earlier and (row := earlier.get(key_of(content_key(document)), document.sample_id)):
+                    others.rows.append(described(row, document))
+                else:
+                    yield document, media
 
-        return join([encoder.encode(used(), self._plan.settings.tokens.prefetch), unused])
+        return join([encoder.encode(needed(), self._plan.settings.tokens.prefetch), others])
 
     def _load(self, attempts: Attempts) -> Encoder:
         """The encoder, loaded here and not when the worker is built, so that deaths while loading count."""
@@ -114,7 +119,7 @@ def _given_up(tar: Tar, span: Span) -> Piece:
     )
 
 
-def _publish(plan: Plan, unit: Unit[Tar], piece: Piece) -> Receipt:
+def _publish(plan: Plan, unit: Unit[Tar], piece: Piece, keys: list[str]) -> Receipt:
     figures = unit_figures(piece.rows, plan.schedules())
     schedules = [s for s in plan.schedules() if s.name in figures["schedules"]]
     schema = with_metadata(TOKENS_SCHEMA, schedules, plan.provenance())
@@ -126,5 +131,5 @@ def _publish(plan: Plan, unit: Unit[Tar], piece: Piece) -> Receipt:
         unit=unit.name,
         files=(entry,),
         counts=count(unit.payload.entry.rows, outcomes),
-        metadata={"refused": refused, **figures},
+        metadata={"refused": refused, KEYS: keys, **figures},
     )

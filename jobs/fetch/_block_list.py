@@ -17,6 +17,7 @@ from nextscale.infra._notices import Notice, warn
 from nextscale.infra._terminal import printable
 from nextscale.infra.errors import UserError
 from nextscale.infra.manifest import digest
+from nextscale.infra.text import wide_encoding
 from nextscale.jobs.fingerprints.places import content_of
 
 Parse = Callable[[str], list[str]]
@@ -109,7 +110,9 @@ def _entries(place: Path, parse: Parse) -> Iterator[str]:
 def _lines(file: Path) -> Iterator[str]:
     opened = gzip.open if file.suffix == ".gz" else open
     try:
-        with opened(file, "rt", encoding="utf-8-sig", errors="replace") as stream:
+        with opened(file, "rb") as stream:
+            encoding = wide_encoding(stream.read(1024)) or "utf-8-sig"  # PowerShell writes UTF-16
+        with opened(file, "rt", encoding=encoding, errors="replace") as stream:
             yield from iter(partial(stream.readline, _LONGEST_LINE + 1), "")
     except (gzip.BadGzipFile, EOFError, zlib.error) as error:
         raise UserError(f"the block list is damaged ({error})", str(file), "Download it again") from error

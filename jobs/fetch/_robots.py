@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import re
 import time
 from collections import OrderedDict
 from collections.abc import Awaitable, Callable, Sequence
@@ -12,7 +13,7 @@ import aiohttp
 from protego import Protego
 from yarl import URL
 
-from nextscale.jobs.fetch.answers import AGENT, check_status
+from nextscale.jobs.fetch.answers import AGENT, check_status, product_token
 from nextscale.jobs.fetch.outcome import RefusedError, TroubleError
 
 REDIRECTS = 5
@@ -27,11 +28,19 @@ _SECONDS = 24 * 3600.0
 _SECONDS_IF_UNREACHABLE = 60.0
 _SITES = 1024
 
+_RECORD = re.compile(
+    r"(?:^|(?<=\r))[ \t]*(user[- ]?agent|allow|dis+al+ow)[ \t]*[: \t]([^#\r\n]*)", re.I | re.M
+)
+"""The lines that make up groups, also in common misspellings."""
+
+_Rules = dict[str, Protego]
+"""By agent."""
+
 
 @dataclass
 class _Site:
     lock: asyncio.Lock = field(default_factory=asyncio.Lock)
-    rules: Protego | RefusedError | TroubleError | None = None
+    rules: _Rules | RefusedError | TroubleError | None = None
     until: float = 0.0
     attempt: int = 0
     """Of the URL for which the rules were asked for."""
@@ -59,11 +68,14 @@ class Robots:
         rules = await self._rules(url, attempt)
         if isinstance(rules, RefusedError | TroubleError):
             raise replace(rules)
-        for agent in self._agents:
-            if not rules.can_fetch(f"http://site{url.raw_path_qs}", agent):
+        # A rule may have the `:` and `/` of a query unescaped (section 2.2.2); Protego keeps them escaped.
+        path, mark, query = url.raw_path_qs.partition("?")
+        spellings = {path + mark + query, path + mark + re.sub("(?i)%2f", "/", re.sub("(?i)%3a", ":", query))}
+        for agent, own in rules.items():
+            if not all(own.can_fetch(f"http://site{one}", AGENT) for one in spellings):
                 raise RefusedError("robots", f"robots.txt disallows it for {agent}")
 
-    async def _rules(self, url: URL, attempt: int) -> Protego | RefusedError | TroubleError:
+    async def _rules(self, url: URL, attempt: int) -> _Rules | RefusedError | TroubleError:
         key = url.scheme, url.raw_host, url.port
         site = self._sites[key] = self._sites.pop(key, _Site())
         if len(self._sites) > _SITES:
@@ -77,14 +89,35 @@ class Robots:
                 site.until = time.monotonic() + (_SECONDS_IF_UNREACHABLE if failed else _SECONDS)
             return site.rules
 
-    async def _ask(self, url: URL) -> Protego | RefusedError | TroubleError:
+    async def _ask(self, url: URL) -> _Rules | RefusedError | TroubleError:
         try:
-            return Protego.parse(await self._download(url))
+            text = await self._download(url)
+            return {agent: _rules_for(text, agent) for agent in self._agents}
         except RefusedError as refusal:
             return replace(refusal)  # without the frames that it holds
         except TroubleError as trouble:
             why = trouble.detail if trouble.http_status else "no answer"
             return replace(trouble, detail=f"robots.txt is unreachable: {why}")
+
+
+def _rules_for(text: str, agent: str) -> Protego:
+    """The rules of all groups that name an agent, else of those for `*` (section 2.2.1).
+
+    Protego only matches the paths. It would take `next` for `nextscale`, and let a record such as
+    `Crawl-delay` end a group's list of agents (section 2.2.4).
+    """
+    found: dict[str, list[str]] = {product_token(agent): [], "*": []}
+    named, group, has_rules = set[str](), set[str](), False
+    for key, value in _RECORD.findall(text):
+        if key.lower().startswith("user"):
+            group, has_rules = {product_token(value), *(() if has_rules else group)} & found.keys(), False
+            named |= group
+        else:
+            has_rules = True
+            for name in group:
+                found[name].append(f"{'Allow' if key.lower() == 'allow' else 'Disallow'}: {value.strip()}")
+    own = next((rules for name, rules in found.items() if name in named), [])
+    return Protego.parse("\n".join(["User-agent: *", *own]))
 
 
 async def read_rules(response: aiohttp.ClientResponse) -> str:

@@ -15,11 +15,12 @@ AGENT = "nextscale"
 _REFUSED = {404: "gone", 410: "gone"} | dict.fromkeys((401, 402, 403, 451), "forbidden")
 _LATER = frozenset({408, 425, 429})
 
-_NO_AI = frozenset({"noai", "noimageai", "noindex", "noimageindex", "none"})
-_WITH_VALUES = frozenset({"unavailable_after", "max-snippet", "max-image-preview", "max-video-preview"})
+_NO_AI = frozenset({"noai", "noimageai", "noml", "noindex", "noimageindex", "none"})
+_WITH_VALUE = re.compile(r"\b(unavailable_after|max-snippet|max-(image|video)-preview)\s*:\s*[^\s,;]*")
 """Directives that contain a colon themselves, so what precedes it is not an agent's name."""
 
-_NAME = re.compile(r"[a-z*][\w*-]*")
+_DIRECTIVE = re.compile(r"([\w*./-]+)\s*(:?)")
+_NAME = re.compile(r"\*|[a-z][\w-]*")
 
 _VAGUE = frozenset({"", "application/octet-stream", "binary/octet-stream", "application/binary"})
 """Content types that say nothing about the format; the bytes decide."""
@@ -57,21 +58,26 @@ def header_text(headers: Mapping[str, str], name: str) -> str:
     return headers.get(name, "").encode("utf-8", "replace").decode().strip().lower()
 
 
-def check_robots(tags: Iterable[str], status: int) -> None:
-    """Check that the X-Robots-Tag headers let us use the picture.
+def check_robots(tags: Iterable[str], status: int, agents: Iterable[str] = ()) -> None:
+    """Check that the X-Robots-Tag headers let us, and each of some other `agents`, use the picture.
 
     Raises:
         RefusedError: `noai`.
     """
+    meant = {"*", AGENT, *map(product_token, agents)}
     for tag in tags:
-        agent = ""
-        for part in tag.lower().split(","):
-            name, colon, rest = part.partition(":")
-            # An agent's name applies to everything after it in the header.
-            if colon and _NAME.fullmatch(name.strip()) and name.strip() not in _WITH_VALUES:
-                agent, part = name.strip(), rest
-            if agent in ("", "*", AGENT) and part.strip() in _NO_AI:
-                raise RefusedError("noai", f"X-Robots-Tag: {part.strip()}", status)
+        agent = "*"
+        for name, colon in _DIRECTIVE.findall(_WITH_VALUE.sub("", tag.lower())):
+            if colon and name not in _NO_AI:  # an agent, for everything after it in the header
+                agent = product_token(name) or agent
+            elif agent in meant and name in _NO_AI:
+                raise RefusedError("noai", f"X-Robots-Tag: {name}", status)
+
+
+def product_token(agent: str) -> str:
+    """What names of one crawler share (RFC 9309, section 2.2.1): `gptbot` for `GPTBot/1.0`."""
+    found = _NAME.match(agent.strip().lower())
+    return found[0] if found else ""
 
 
 def check_type(content_type: str, encoding: str, status: int) -> None:

@@ -169,7 +169,7 @@ class Client:
     async def _receive(self, response: aiohttp.ClientResponse, path: Path, attempt: int) -> Outcome | URL:
         status, headers = response.status, response.headers
         if self.limits.respect_noai:
-            check_robots(headers.getall("X-Robots-Tag", ()), status)
+            check_robots(headers.getall("X-Robots-Tag", ()), status, self.limits.robots_agents)
         if status in _REDIRECTS and "Location" in headers:
             return parse_url(headers["Location"], response.url)
         check_status(status, headers)

@@ -2,7 +2,7 @@
 
 For each document, in the order of sample ids, a tar holds its media with the original bytes (`<id>.0.jpg`)
 and the document itself (`<id>.json`). Nothing is unpacked to disk. The package `webdataset` reads them, but
-is not used here: importing it loads torch, which most stages do without.
+does not write them: importing it loads torch, which most stages do without.
 """
 
 from __future__ import annotations

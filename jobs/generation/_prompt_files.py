@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import io
 import json
+import re
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -21,6 +22,7 @@ MAX_BYTES = 1 << 30
 MAX_DEPTH = 100
 
 _COLUMNS = ("prompt", "prompts", "caption", "text")
+_NUMBER = re.compile(r"[-+.\d\s]*\d\s*")
 _FIX = "Correct or remove this line"
 _NOT_UTF8 = "not UTF-8, and the encoding cannot be detected"
 
@@ -101,9 +103,15 @@ def _rows(file: str, opener: Opener) -> list[tuple[str, dict[str, Any]]] | None:
     table = open_table(file, _COLUMNS, opener)
     column, rows = table.find(*_COLUMNS), list(table.rows())
     if column is None:
-        if len(table.columns) > 1 and table.has_header and not any(row.problem for row in rows):
-            fix = "Rename the prompts' column, or use the extension .txt for one prompt per line"
-            raise UserError(f"no column 'prompt' among {listed(table.columns)}", file, fix)
+        values = [row.cells for row in rows[not table.has_header :]]
+        has_numbers = any(
+            all(_NUMBER.fullmatch(one.get(name, "")) for one in values) for name in table.columns if values
+        )
+        has_header = len(table.columns) > 1 and table.has_header and not any(row.problem for row in rows)
+        if has_header or has_numbers:
+            names = table.columns if table.has_header else rows[0].cells.values()
+            fix = "Name the prompts' column `prompt`, or use the extension .txt for one prompt per line"
+            raise UserError(f"no column 'prompt' among {listed(names)}", file, fix)
         return None
     found = []
     for row in rows:

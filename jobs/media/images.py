@@ -13,8 +13,10 @@ import io
 import re
 from collections.abc import Iterator
 from contextlib import contextmanager
+from typing import Any
 
 import numpy as np
+import numpy.typing as npt
 import pi_heif
 from PIL import AvifImagePlugin, ExifTags, Image, ImageOps, UnidentifiedImageError
 
@@ -50,6 +52,9 @@ _TURNS = {
 }
 """What undoes each EXIF orientation; from 5 on, width and height are swapped."""
 
+_DEPTHS = (8, 10, 12, 14, 16)
+"""The numbers of bits that 16-bit samples may use."""
+
 _MOVING = ("GIF", "WEBP", "PNG", "AVIF")
 
 # `_decode` checks the header against the caller's limit, which may exceed Pillow's own.
@@ -75,7 +80,7 @@ class DecodeError(Exception):
 
 
 def decode(data: bytes, max_pixels: int = MAX_PIXELS) -> Image.Image:
-    """Decode a picture to upright sRGB, with transparency composited over white.
+    """Decode a picture to upright sRGB, with transparency over white; over black if all else is white.
 
     Raises:
         DecodeError: with reason `empty_file`, `not_an_image`, `unsupported_format`, `too_many_pixels`,
@@ -196,11 +201,36 @@ def _decode(data: bytes, max_pixels: int, side: int | None = None) -> tuple[Imag
     if side is not None:
         factor = max(1, min(max(width, height), 4 * min(width, height)) // side)
         picture.draft(None, (max(1, width // factor), max(1, height // factor)))
+    is_deep = picture.mode in ("RGB", "RGBA") and ";16" in str(getattr(picture, "tile", ""))
     picture.load()
+    if is_deep:
+        _fill_range(picture, data)
     orientation = _orientation(picture)
     if orientation in _TURNS:  # Pillow's own function also writes EXIF, which may hold unwritable values
         picture = picture.transpose(_TURNS[orientation])
     return (picture, height, width) if orientation >= 5 else (picture, width, height)
+
+
+def _fill_range(picture: Image.Image, data: bytes) -> None:
+    """Pillow keeps the high byte of 16-bit colours, which is nearly black if they use fewer bits."""
+    pixels_hwc = np.array(picture)
+    if pixels_hwc[..., :3].max() >= 1 << (_DEPTHS[-2] - 8):
+        return
+    import cv2
+
+    found = cv2.imdecode(np.frombuffer(take_apart(data).pixels, np.uint8), cv2.IMREAD_UNCHANGED)
+    if found is not None and found.shape[:2] == pixels_hwc.shape[:2] and found.ndim == 3:
+        pixels_hwc[..., :3] = _to_bytes(found[..., 2::-1])
+        picture.paste(Image.fromarray(pixels_hwc))
+
+
+def _to_bytes(samples: npt.NDArray[Any]) -> npt.NDArray[np.uint8]:
+    """16-bit samples in 8 bits. Scanners and cameras store fewer bits in 16, without scaling them."""
+    samples = samples.astype(np.int64).clip(0, 65535)
+    was_bytes = not (samples % 257).any()  # a dark image that was converted from 8 bits
+    bits = 16 if was_bytes else next(one for one in _DEPTHS if not samples.max() >> one)
+    white = (1 << bits) - 1
+    return np.asarray((samples * 255 + white // 2) // white, np.uint8)
 
 
 def _read_header(data: bytes) -> Image.Image:
@@ -271,8 +301,15 @@ def _to_rgb(picture: Image.Image) -> Image.Image:
     picture = _to_srgb(picture)
     if picture.mode in ("LA", "RGBA"):
         layer = picture.convert("RGBA")
-        picture = Image.alpha_composite(Image.new("RGBA", layer.size, "white"), layer)
+        picture = _over(layer, "white")
+        # A white logo would vanish.
+        if np.asarray(picture).min() >= 255 - _PLAIN and layer.getchannel("A").getbbox():
+            picture = _over(layer, "black")
     return picture if picture.mode == "RGB" else picture.convert("RGB")
+
+
+def _over(layer: Image.Image, colour: str) -> Image.Image:
+    return Image.alpha_composite(Image.new("RGBA", layer.size, colour), layer)
 
 
 def _to_srgb(picture: Image.Image) -> Image.Image:
@@ -283,8 +320,7 @@ def _to_srgb(picture: Image.Image) -> Image.Image:
             raise ValueError("floating-point samples have no known range")
         if picture.mode.startswith("I"):
             # 16-bit grey; Pillow's own conversion clips at 255 instead of scaling.
-            samples = np.asarray(picture).astype(np.int64).clip(0, 65535)
-            picture = Image.fromarray(((samples + 128) // 257).astype(np.uint8))
+            picture = Image.fromarray(_to_bytes(np.asarray(picture)))
         elif picture.has_transparency_data:
             picture = picture.convert("LA" if picture.mode in ("1", "L", "LA") else "RGBA")
         elif picture.mode not in ("L", "RGB", "CMYK"):

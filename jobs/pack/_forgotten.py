@@ -1,12 +1,12 @@
-"""In-context documents that show a forgotten edit.
+"""Documents that show a forgotten record, with ids that `nextscale forget` could not list.
 
-Their examples are chosen anew whenever the edits change, for example with a new drop. That gives ids which
-`nextscale forget` could not list.
+Other settings give other dialogues and edits of an image. And the examples of in-context documents are chosen
+anew whenever the edits change, for example with a new drop.
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 
 import pyarrow as pa
 import pyarrow.compute as pc
@@ -14,7 +14,21 @@ import pyarrow.compute as pc
 from nextscale.infra import storage
 from nextscale.infra.catalogue import CATALOGUE
 from nextscale.infra.document import format_id
-from nextscale.infra.manifest import read_table
+from nextscale.infra.manifest import read_manifest, read_table
+
+
+def with_derived(forgotten: Sequence[int], token_folders: Iterable[str]) -> list[int]:
+    """The forgotten ids, and those of the documents among some tokens that were made from one."""
+    found, ids = set(forgotten), pa.array(forgotten, pa.uint64())
+    for folder in token_folders if forgotten else ():
+        for path in read_manifest(folder).paths(".parquet"):
+            table = read_table(storage.join(folder, path), ["sample_id", "origins"])
+            for rows in table.to_batches() if "origins" in table.column_names else ():
+                shows = pc.list_parent_indices(rows["origins"]).filter(
+                    pc.is_in(pc.list_flatten(rows["origins"]), ids)
+                )
+                found.update(rows["sample_id"].take(shows).to_pylist())
+    return sorted(found)
 
 
 def with_composed(forgotten: Sequence[int], folders: Sequence[str]) -> tuple[int, ...]:

@@ -25,7 +25,7 @@ from nextscale.jobs.curate.scores.settings import score_name
 from nextscale.jobs.fingerprints.places import as_compared
 from nextscale.jobs.formats.schemas import PACKS_SCHEMA, SCHEDULES_KEY, read_provenance, with_metadata
 from nextscale.jobs.models.load import load_text, require_markers, tokenizer_config, transformer_config
-from nextscale.jobs.pack._forgotten import with_composed
+from nextscale.jobs.pack._forgotten import with_composed, with_derived
 from nextscale.jobs.pack.exchange import WORK
 from nextscale.jobs.pack.figures import compare_packers, comparison, pack_figures, sample_packs
 from nextscale.jobs.pack.inputs import count_documents, find_files
@@ -92,6 +92,8 @@ def make_request(settings: PackSettings, inputs: Mapping[str, Sequence[str]], se
     config = transformer_config(settings.model, text, tokenizer_config(tokenizer))
     cost = CostModel.of(config, settings.packing.attention_cost)
     weights = {name: weight for name, weight in settings.mixture.items() if weight > 0}
+    keys = [key for key in inputs if key.startswith("tokens/") and key not in ("tokens/t2i", "tokens/text")]
+    derived = [folder for key in keys for folder in inputs[key]]
     return Request(
         files=files,
         documents=documents,
@@ -99,7 +101,7 @@ def make_request(settings: PackSettings, inputs: Mapping[str, Sequence[str]], se
         mixture=Mixture(weights, settings.portions),
         cost=Cost(cost.per_position, cost.per_pair),
         seed=seed,
-        forgotten=with_composed(settings.forgotten, inputs.get(_COMPOSED, ())),
+        forgotten=with_composed(with_derived(settings.forgotten, derived), inputs.get(_COMPOSED, ())),
         dialogue=settings.model.text_tokenizer if settings.dialogue else None,
         place=f"packing of stage {settings.stage_name!r}",
     )

@@ -13,6 +13,9 @@ from nextscale.infra.text import decode_text
 MAX_CAPTION_BYTES = 1 << 20
 """Larger caption files are not read."""
 
+UNREADABLE = "unreadable_metadata"
+"""The key in the metadata of a record whose `.json` cannot be read; its value says why."""
+
 
 @dataclass(frozen=True)
 class Record:

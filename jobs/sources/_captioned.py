@@ -62,7 +62,9 @@ def _search(source: Source, drops: Sequence[str], max_bytes: int) -> Iterator[bo
 def _listed(shard: Shard) -> Iterator[bool]:
     for group in groups_of(shard.files, PICTURES):
         for facts in map(facts_of, group.media):
-            yield bool(group.captions or facts.get("caption") or facts.get("caption_problem"))
+            yield bool(
+                group.captions or group.sidecars or facts.get("caption") or facts.get("caption_problem")
+            )
 
 
 def _some(items: Sequence[T]) -> Sequence[T]:

@@ -3,9 +3,9 @@
 A drop is the partition users see; its shards are the units of work. A listing names every file with its size
 and a version that changes when the file does, so a drop with a changed file gets a new fingerprint and the
 others keep theirs. Shards are numbered over all files in name order: if a file is added or removed among
-others, the shards after it change, and their drops are processed again. A source's current listing is named
-in `raw/<family>/current/<source>.json`, and what became of each of its files is in
-`raw/<family>/inventory/<source>.parquet`.
+others, the shards after it change; their records' results are then reused (`runtime.earlier`).
+A source's current listing is named in `raw/<family>/current/<source>.json`, and what became of each of its
+files is in `raw/<family>/inventory/<source>.parquet`.
 """
 
 from __future__ import annotations
@@ -22,19 +22,23 @@ from nextscale.infra.catalogue import Counts
 from nextscale.infra.document import Family
 from nextscale.infra.errors import UserError
 from nextscale.infra.formats import require_json_format
-from nextscale.infra.manifest import MANIFEST, Manifest, Output, digest, fingerprint
+from nextscale.infra.manifest import MANIFEST, Manifest, Output, digest, fingerprint, read_manifest
 from nextscale.jobs.fingerprints.places import as_compared
 from nextscale.jobs.recipe import Recipe
+from nextscale.jobs.sources._entries import without_columns
 from nextscale.jobs.sources._survey.inventory import Entry, Summary, publish_inventory, read_summaries
 from nextscale.jobs.sources._survey.scan import scan, tree_of
 from nextscale.jobs.sources._survey.setting import Setting
 from nextscale.jobs.sources._survey.tree import HOME_AREAS as HOME_AREAS
 from nextscale.jobs.sources.places import Root
 from nextscale.jobs.sources.read import reader_of
-from nextscale.jobs.sources.settings import Listed, Mix, OneSource, Source
+from nextscale.jobs.sources.settings import FolderSource, Listed, Mix, OneSource, Source, part_of
 from nextscale.jobs.sources.shards import Shard, publish_shards
 
 VERSION = "2"
+
+_HAS_SIDECARS = "lists_sidecars"
+"""In the metadata of a listing since 0.3.0."""
 
 _LOG = logging.getLogger(__name__)
 
@@ -46,6 +50,8 @@ class _Found:
     shards: list[Shard] = field(default_factory=list)
     entries: list[Entry] = field(default_factory=list)
     summaries: list[Summary] = field(default_factory=list)
+    uris: list[str] = field(default_factory=list)
+    """Of the parts that have a summary."""
 
 
 def raw_asset(family: str) -> str:
@@ -60,21 +66,13 @@ def discover(recipe: Recipe, home: str, families: Container[Family] | None = Non
         UserError: a source has nothing to read, or cannot be reached.
     """
     found: dict[Family, list[str]] = {}
-    given = recipe.sources.given()
-    settings = [
-        Setting(family, one, part)
-        for family, source in given.items()
-        for part, one in _parts(source).items()
-        if isinstance(one, Listed)
-    ]
     listed: dict[str, _Found] = {}
-    for family, source in given.items():
+    for family, source in recipe.sources.given().items():
         if families is not None and family not in families:
             continue
         owner = _owner(recipe, family)
-        result = listed[owner] = listed.get(owner) or _list(owner, source, home, settings)
-        shards, size = result.shards, source.drop_shards
-        drops = {f"{family}-{n // size:04d}": shards[n : n + size] for n in range(0, len(shards), size)}
+        result = listed[owner] = listed.get(owner) or _told(_list(owner, source, home, _settings(recipe)))
+        drops = _drops(recipe, home, family, result.shards)
         stored = {file.uri for file in storage.list_files(storage.join(home, raw_asset(family)))}
         current = {drop: _publish(home, family, source, drop, some, stored) for drop, some in drops.items()}
         text = json.dumps(current, indent=1, sort_keys=True)
@@ -85,6 +83,12 @@ def discover(recipe: Recipe, home: str, families: Container[Family] | None = Non
             publish_inventory(_inventory_uri(home, family, source), result.entries, result.summaries)
         found[family] = list(drops)
     return found
+
+
+def list_drops(recipe: Recipe, home: str, family: Family) -> dict[str, list[Shard]]:
+    """The shards of each drop that `discover` would publish now; it writes and logs nothing."""
+    found = _list(_owner(recipe, family), recipe.sources.given()[family], home, _settings(recipe))
+    return _drops(recipe, home, family, found.shards)
 
 
 def raw_output(recipe: Recipe, home: str, family: Family, drop: str) -> str:
@@ -111,7 +115,7 @@ def list_shards(family: str, source: Source) -> list[Shard]:
     Raises:
         UserError: there is nothing to read.
     """
-    return _list(family, source).shards
+    return _told(_list(family, source)).shards
 
 
 def inventory_of(recipe: Recipe, home: str, family: Family) -> tuple[str, list[Summary]]:
@@ -139,6 +143,48 @@ def _parts(source: Source) -> dict[str, OneSource]:
     return dict(source.parts) if isinstance(source, Mix) else {"": source}
 
 
+def _settings(recipe: Recipe) -> list[Setting]:
+    parts = (
+        (family, *pair) for family, one in recipe.sources.given().items() for pair in _parts(one).items()
+    )
+    return [Setting(family, one, part) for family, part, one in parts if isinstance(one, Listed)]
+
+
+def _drops(recipe: Recipe, home: str, family: Family, shards: list[Shard]) -> dict[str, list[Shard]]:
+    """Split shards into drops.
+
+    Before 0.3.0, neither the `.json` beside an image nor a table without captions was listed. Unless a score
+    needs the metadata, such a drop stays as it is until its images change: it may have been trained on.
+    """
+    source = recipe.sources.given()[family]
+    size, current = source.drop_shards, raw_outputs(recipe, home, family)
+    drops = {f"{family}-{n // size:04d}": shards[n : n + size] for n in range(0, len(shards), size)}
+    scores = getattr(getattr(recipe.curation, family), "scores", {})
+    for drop in () if any(one.of == "metadata" for one in scores.values()) else drops.keys() & current:
+        bare = [_without_metadata(source, shard) for shard in drops[drop]]
+        is_same = bare != drops[drop] and current[drop].endswith(_name(family, source, bare))
+        if is_same and _HAS_SIDECARS not in read_manifest(current[drop]).metadata:
+            drops[drop] = bare
+    return drops
+
+
+def _without_metadata(source: Source, shard: Shard) -> Shard:
+    if not isinstance(part_of(source, shard.part), FolderSource):
+        return shard
+    files = (without_columns(file) for file in shard.files if not file.uri.lower().endswith(".json"))
+    return replace(shard, files=tuple(files))
+
+
+def _name(family: Family, source: Source, shards: list[Shard]) -> str:
+    """The fingerprint of a drop's listing."""
+    listed = [
+        f"{shard.name} {shard.start} {shard.records} {file.uri} {file.bytes} {file.version}"
+        for shard in shards
+        for file in shard.files
+    ]
+    return fingerprint(raw_asset(family), VERSION, as_compared(source), {"files": listed})
+
+
 def _list(family: str, source: Source, home: str | None = None, settings: Sequence[Setting] = ()) -> _Found:
     found = _Found()
     for part, one in _parts(source).items():
@@ -149,7 +195,7 @@ def _list(family: str, source: Source, home: str | None = None, settings: Sequen
             shards = [_named(shard, setting.root) for shard in result.shards]
             found.entries += result.entries
             found.summaries.append(result.summary)
-            _tell(one.uri, result.summary)
+            found.uris.append(one.uri)
         else:
             shards = reader_of(one).list_shards(one, ())
         found.shards += (replace(s, name=f"{part}-{s.name}", part=part) if part else s for s in shards)
@@ -160,10 +206,12 @@ def _named(shard: Shard, root: Root) -> Shard:
     return replace(shard, files=tuple(replace(file, uri=root.name(file.uri)) for file in shard.files))
 
 
-def _tell(uri: str, summary: Summary) -> None:
-    _log_once(logging.INFO, "\n  ".join([f"{printable(uri)}: {summary.counts}", *summary.details()]))
-    if summary.warning:
-        _log_once(logging.WARNING, f"{printable(uri)}: {summary.warning}")
+def _told(found: _Found) -> _Found:
+    for uri, summary in zip(found.uris, found.summaries, strict=True):
+        _log_once(logging.INFO, "\n  ".join([f"{printable(uri)}: {summary.counts}", *summary.details()]))
+        if summary.warning:
+            _log_once(logging.WARNING, f"{printable(uri)}: {summary.warning}")
+    return found
 
 
 @lru_cache(maxsize=1 << 10)
@@ -176,13 +224,7 @@ def _publish(
     home: str, family: Family, source: Source, drop: str, shards: list[Shard], stored: Container[str]
 ) -> str:
     """Publish one drop's listing, unless it is among the `stored` files; return its fingerprint."""
-    asset = raw_asset(family)
-    listed = [
-        f"{shard.name} {shard.start} {shard.records} {file.uri} {file.bytes} {file.version}"
-        for shard in shards
-        for file in shard.files
-    ]
-    name = fingerprint(asset, VERSION, as_compared(source), {"files": listed})
+    asset, name = raw_asset(family), _name(family, source, shards)
     output = Output(storage.join(home, asset, drop, name))
     if storage.join(output.uri, MANIFEST) not in stored:
         entry = publish_shards(output, shards)
@@ -195,7 +237,12 @@ def _publish(
             fingerprint=name,
             files=(entry,),
             counts=Counts(total=records, kept=records),
-            metadata={"shards": len(shards), "files": entry.rows, "bytes": sum(sizes.values())},
+            metadata={
+                "shards": len(shards),
+                "files": entry.rows,
+                "bytes": sum(sizes.values()),
+                _HAS_SIDECARS: True,
+            },
         )
         output.commit(manifest)
     return name

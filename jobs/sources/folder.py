@@ -1,4 +1,4 @@
-"""A folder of pictures with captions: in a `.txt` of the same name, in a list, or in the name of a folder.
+"""A folder of pictures with captions: in a `.txt` or `.json` of the same name, a list, or a folder's name.
 
 Every picture is a record, whatever its extension (see `names`), also inside zip files; a `.txt` without a
 picture is not. What lists say is stored with the listing (see `_layouts.lists`).
@@ -13,13 +13,14 @@ from dataclasses import replace
 
 from nextscale.infra._lfs import POINTER, pointer_error
 from nextscale.infra.storage import FileInfo
-from nextscale.jobs.sources import MAX_CAPTION_BYTES, Record
+from nextscale.jobs.sources import MAX_CAPTION_BYTES, UNREADABLE, Record, json_caption
 from nextscale.jobs.sources._entries import facts_of
 from nextscale.jobs.sources._layouts.caption_files import decode_caption
 from nextscale.jobs.sources._layouts.folder_listing import recognise
 from nextscale.jobs.sources._layouts.groups import Group, folder_of, groups_of
 from nextscale.jobs.sources._layouts.kohya import captions_in, is_kohya
 from nextscale.jobs.sources._layouts.lists import OTHER_CAPTIONS
+from nextscale.jobs.sources._layouts.sidecars import parse_sidecar
 from nextscale.jobs.sources._layouts.zips import DamagedZipError, name_in_archive, read_file, with_content
 from nextscale.jobs.sources._listing import Listing
 from nextscale.jobs.sources.names import PICTURES, split
@@ -28,6 +29,8 @@ from nextscale.jobs.sources.shards import Shard
 from nextscale.jobs.sources.values import canonical
 
 WANTED = "images"
+
+_CAPTION_KEYS = ("caption", "text", "prompt")
 
 
 def list_shards(
@@ -54,7 +57,7 @@ def list_shards(
         if records and (records + len(group.media) > source.shard_records or size >= full):
             listing.append(Shard(f"{len(listing):06d}", tuple(members), records))
             members, records, size = [], 0, 0
-        members += sorted(group.media + group.captions, key=lambda file: file.uri)
+        members += sorted(group.media + group.captions + group.sidecars, key=lambda file: file.uri)
         records += len(group.media)
         size += sum(file.bytes for file in group.media)
     if members:
@@ -63,16 +66,20 @@ def list_shards(
 
 
 def read(
-    _source: FolderSource, shard: Shard, max_bytes: int, wanted: frozenset[str] | None
+    source: FolderSource, shard: Shard, max_bytes: int, wanted: frozenset[str] | None
 ) -> Iterator[Record]:
     """The records of a shard; only those in `wanted`, if given, are read."""
     files = {file.uri: file for file in shard.files}
-    for record in describe(shard, max_bytes, wanted):
+    for record in describe(shard, max_bytes, wanted, caption_key=source.caption_key):
         yield with_content(record, files[record.source])
 
 
 def describe(
-    shard: Shard, max_bytes: int, wanted: frozenset[str] | None, kind: frozenset[str] = PICTURES
+    shard: Shard,
+    max_bytes: int,
+    wanted: frozenset[str] | None,
+    kind: frozenset[str] = PICTURES,
+    caption_key: str | None = None,
 ) -> Iterator[Record]:
     """The records of a shard with their captions, but without their pictures.
 
@@ -85,7 +92,8 @@ def describe(
     for group in groups_of(shard.files, kind):
         for file in group.media:
             if wanted is None or file.uri in wanted:
-                yield _record(file, group, max_bytes)
+                record, sidecar = _record(file, group, max_bytes), group.sidecar_of(file)
+                yield _with_sidecar(record, sidecar, caption_key) if sidecar and not record.reason else record
 
 
 def _record(file: FileInfo, group: Group, max_bytes: int) -> Record:
@@ -96,13 +104,30 @@ def _record(file: FileInfo, group: Group, max_bytes: int) -> Record:
         detail = f"{file.bytes} bytes, the limit is {max_bytes}"
         return Record(file.uri, group=folder, reason="too_many_bytes", detail=detail)
     caption, problem = facts.get("caption"), facts.get("caption_problem")
-    record = Record(file.uri, None, caption, problem, group=folder, metadata=facts.get("metadata"))
+    metadata = canonical(json.loads(facts.get("columns", "{}")) | json.loads(facts.get("metadata") or "{}"))
+    record = Record(file.uri, None, caption, problem, group=folder, metadata=metadata)
     if caption or problem or (own := group.caption_of(file)) is None:
         return record
     if len(group.endings) > 1:
         sharing = {split(other.uri)[1] for other in group.media if group.caption_of(other) == own}
         record = replace(record, detail=f"shares the caption {own.uri}" if len(sharing) > 1 else None)
     return _with_caption(record, own)
+
+
+def _with_sidecar(record: Record, file: FileInfo, caption_key: str | None) -> Record:
+    """A record with the metadata in its `.json`. Its caption file comes first, unless a key is named."""
+    try:
+        values = parse_sidecar(read_file(file, MAX_CAPTION_BYTES + 1))
+    except DamagedZipError:
+        values = parse_sidecar(None)
+    key = next((one for one in _CAPTION_KEYS if one in values), None) if caption_key is None else caption_key
+    has_caption = bool(record.caption or record.caption_problem)
+    if key in values and (caption_key or not has_caption):
+        caption, problem = json_caption(values.pop(key))
+        record = replace(record, caption=caption, caption_problem=problem) if caption or problem else record
+    elif UNREADABLE in values and caption_key and not has_caption:
+        record = replace(record, caption_problem="caption_invalid")
+    return replace(record, metadata=canonical(json.loads(record.metadata or "{}") | values))
 
 
 def _with_caption(record: Record, file: FileInfo) -> Record:

@@ -152,7 +152,7 @@ def _record(source: JsonlSource, place: str, line: bytes | None, max_bytes: int)
     replaced = row.pop(source.caption_key, None) is not None and source.caption_key not in said
     caption, problem = (None, "caption_invalid") if replaced else json_caption(said.get(source.caption_key))
     root = storage.absolute(source.uri).rstrip("/")
-    image, reason, detail = _picture(root, _folder(place.rpartition("#")[0]), path, max_bytes)
+    image, reason, detail = read_named(root, _folder(place.rpartition("#")[0]), path, max_bytes)
     return Record(place, image, caption, problem, reason=reason, detail=detail, metadata=canonical(row))
 
 
@@ -160,10 +160,10 @@ def _folder(uri: str) -> str:
     return uri.rpartition("/")[0]
 
 
-def _picture(
+def read_named(
     root: str, folder: str, path: Any, max_bytes: int
 ) -> tuple[bytes | None, str | None, str | None]:
-    """A picture's bytes, or the reason and detail if there are none."""
+    """The bytes of the picture that a list in a folder names, or the reason and detail if there are none."""
     if not isinstance(path, str) or not path:
         return None, "no_image", "the line has no path"
     try:

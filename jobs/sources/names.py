@@ -52,12 +52,12 @@ _TAIL = re.compile(
 def split(path: str) -> tuple[str, str]:
     """Split a path into the name that files share and the extension in lower case, which may be empty.
 
-    `a.JPG`, `a.jpg?w=600` and `a.txt` share `a`, and so does `a.jpg.txt`. In the name, an accented letter
-    is one character, though Macs write two.
+    `a.JPG`, `a.jpg?w=600` and `a.txt` share `a`, and so do `a.jpg.txt` and `a.jpg.json`. In the name, an
+    accented letter is one character, though Macs write two.
     """
     folder, slash, name = normalize("NFC", path).rpartition("/")
     stem, ending = _cut(name)
-    if ending in CAPTIONS and _cut(stem)[1] in PICTURES | VIDEOS:
+    if ending in (*CAPTIONS, "json") and _cut(stem)[1] in PICTURES | VIDEOS:
         stem = _cut(stem)[0]
     return f"{folder}{slash}{stem}", ending
 

@@ -1,6 +1,7 @@
 """Parquet files with pictures, dialogues or texts, one record per row.
 
-- Any schema: picture bytes, plain or in a struct with `bytes` as in Hugging Face datasets, and captions.
+- Any schema: picture bytes, plain or in a struct with `bytes` or `path` as in Hugging Face datasets, and
+  captions. Other columns are kept as metadata.
 - CommonCatalog: picture bytes in `jpg` and machine-written captions in `blip2_caption`. All other columns are
   kept as metadata: the licence, author and address of each picture.
 - LLaVA-OneVision: `image` is a struct with `bytes`, or null for dialogues without a picture. `conversations`
@@ -18,14 +19,19 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from itertools import groupby
+from typing import Any
 
 import pyarrow as pa
 
+from nextscale.infra import storage
+from nextscale.infra.manifest import digest
 from nextscale.infra.storage import FileInfo
 from nextscale.jobs.sources import DialogueRecord, Record, TextRecord, _llava_json
 from nextscale.jobs.sources._columns import column_key, find_column
 from nextscale.jobs.sources._guesses import SAMPLE_ROWS, guess_caption_column, only_candidate
 from nextscale.jobs.sources._listing import Listing
+from nextscale.jobs.sources.jsonl import read_named
+from nextscale.jobs.sources.names import PICTURES, split
 from nextscale.jobs.sources.settings import (
     CommonCatalogSource,
     LlavaOneVisionSource,
@@ -33,7 +39,7 @@ from nextscale.jobs.sources.settings import (
     ParquetSource,
     TripletParquetSource,
 )
-from nextscale.jobs.sources.shards import Shard
+from nextscale.jobs.sources.shards import NAMES_FILES, Shard
 from nextscale.jobs.sources.tables import Column, Lost, count_rows, iter_rows, parquet_files, read_schema
 from nextscale.jobs.sources.texts import checked
 from nextscale.jobs.sources.values import (
@@ -74,6 +80,8 @@ def list_shards(source: AnyTable, files: Sequence[FileInfo]) -> Listing:
     counted = isinstance(source, CommonCatalogSource)
     used = (file for file in tables if file.uri not in listing.ignored)
     shards = [*(Shard("", (file,), count_rows(file) if counted else 0) for file in used), *listing]
+    if isinstance(source, ParquetSource) and shards:
+        _with_images(source, shards, files, listing)
     listing[:] = [replace(shard, name=f"{number:06d}") for number, shard in enumerate(shards)]
     return listing
 
@@ -95,7 +103,7 @@ def read(
         shard.files[0].uri,
         columns,
         count=shard.records if counted else None,
-        others=isinstance(source, CommonCatalogSource | TripletParquetSource),
+        others=isinstance(source, CommonCatalogSource | ParquetSource),
         batch_rows=64 if isinstance(source, MegaMathSource) else 16,
     )
     for place, row in rows:
@@ -106,7 +114,7 @@ def read(
         elif isinstance(source, LlavaOneVisionSource):
             yield _dialogue(place, row, max_bytes)
         else:
-            yield _picture(place, row, max_bytes, columns, keep_caption=counted)
+            yield _picture(source.uri, place, row, max_bytes, columns, keep_caption=counted)
 
 
 def _without_text(tables: Sequence[FileInfo]) -> dict[str, str]:
@@ -181,14 +189,20 @@ def _holds_turns(type_: pa.DataType) -> bool:
 
 
 def _picture(
-    place: str, row: Row | Lost, max_bytes: int, columns: Sequence[Column], keep_caption: bool
+    root: str, place: str, row: Row | Lost, max_bytes: int, columns: Sequence[Column], keep_caption: bool
 ) -> Record:
     """The record of a picture; `keep_caption` is whether it has a caption even if there is no picture."""
     if isinstance(row, Lost):
         return Record(place, reason="not_parquet", detail=row.problem)
     picture, caption = (column.name for column in columns[:2])
     image, reason, detail = picture_bytes(row[picture]), None, None
-    if image is None:
+    if image is None and (path := _path_in(row[picture])):
+        root = storage.absolute(root).rstrip("/")
+        for folder in dict.fromkeys([place.rpartition("#")[0].rpartition("/")[0], root]):
+            image, reason, detail = read_named(root, folder, path, max_bytes)
+            if reason != "missing_file":
+                break
+    elif image is None:
         reason, detail = "no_image", "the row has no image"
     elif len(image) > max_bytes:
         reason, detail = "too_many_bytes", f"{len(image)} bytes, the limit is {max_bytes}"
@@ -198,6 +212,35 @@ def _picture(
     words, problem = text(row[caption])
     metadata = metadata_json(row, (picture, caption))
     return Record(place, image, words, problem, reason=reason, detail=detail, metadata=metadata)
+
+
+def _path_in(cell: Any) -> str | None:
+    """The path in a struct of Hugging Face's, which `datasets` saves without bytes if the file is on disk."""
+    is_struct = cell.is_valid and pa.types.is_struct(cell.type) and cell.type.get_field_index("path") >= 0
+    return text(cell["path"])[0] if is_struct else None
+
+
+def _with_images(
+    source: ParquetSource, shards: list[Shard], files: Sequence[FileInfo], listing: Listing
+) -> None:
+    """If rows name image files, make the version of every table cover those."""
+    images = [file for file in files if split(file.uri)[1] in PICTURES]
+    first = shards[0].files[0]
+    if not images or read_schema(first) is None:
+        return
+    column = _columns(source, first)[0]
+    cells = (
+        row[column.name]
+        for _, row in iter_rows(first.uri, [column], 0, 16, others=False)
+        if not isinstance(row, Lost)
+    )
+    if any(picture_bytes(cell) is None and _path_in(cell) for cell in cells):
+        listing.companions |= {file.uri for file in images}
+        state = digest([(file.uri.rpartition("/")[2], file.bytes, file.version) for file in images])
+        for number, (file,) in enumerate(shard.files for shard in shards):
+            shards[number] = replace(
+                shards[number], files=(replace(file, version=NAMES_FILES + digest([file.version, state])),)
+            )
 
 
 def _dialogue(place: str, scalars: Row | Lost, max_bytes: int) -> DialogueRecord:

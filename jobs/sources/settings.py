@@ -49,7 +49,8 @@ class FolderSource(Listed):
     """In a list of paths and captions, such as `metadata.csv`: the column of the paths, or its number from 1
     if there is no header; null: detected."""
     caption_key: str | None = Field(default=None, coerce_numbers_to_str=True)
-    """The caption column of that list; null: detected; empty: ignore the list."""
+    """The caption column of that list, or the key in the `.json` beside each image; null: detected; empty:
+    ignore both."""
 
 
 class WebDatasetSource(Listed):
@@ -285,11 +286,11 @@ class Fetch(Section):
     private_addresses: bool = False
     """Also fetch from loopback and private networks; only for your own datasets."""
     respect_noai: bool = True
-    """Reject images whose X-Robots-Tag says `noai`, `noimageai`, `noindex` or `noimageindex`."""
+    """Reject images whose X-Robots-Tag says `noai`, `noimageai`, `noml`, `noindex` or `noimageindex`."""
     respect_robots: bool = Field(default=False, exclude_if=not_)
     """Request no URL that its site's robots.txt (RFC 9309) disallows for `nextscale`."""
     robots_agents: tuple[str, ...] = Field(default=(), exclude_if=not_)
-    """With `respect_robots`: other crawlers whose rules are obeyed too, such as `CCBot` or `GPTBot`."""
+    """With `respect_robots`: other crawlers whose rules and X-Robots-Tags are obeyed too, such as `CCBot`."""
     blocked_domains: Annotated[Annotated[str, _BlockList] | None, Weights("path")] = Field(
         default=None, exclude_if=is_none
     )

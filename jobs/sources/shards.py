@@ -28,6 +28,9 @@ T = TypeVar("T")
 
 SHARDS = "data/shards.parquet"
 
+NAMES_FILES = "paths:"
+"""How the version of a table starts whose rows name image files."""
+
 _SCHEMA = pa.schema(
     [
         ("shard", pa.string()),
@@ -126,8 +129,11 @@ def contents(source: Source, shard: Shard) -> list[tuple[str, str]] | None:
     names = [file.uri for file in shard.files if "reason" not in facts_of(file)]
     if root is None or any("#" in name or storage.is_absolute(name) for name in names):
         return None
-    # The version of a JSON lines file also covers the pictures it names, which are not files of its shard.
-    if storage.is_remote(root.folder) or isinstance(part_of(source, shard.part), JsonlSource):
+    # The version of a list also covers the pictures it names, which are not files of its shard.
+    has_paths = isinstance(part_of(source, shard.part), JsonlSource) or shard.files[0].version.startswith(
+        NAMES_FILES
+    )
+    if storage.is_remote(root.folder) or has_paths:
         return [(file.uri, file.version) for file in shard.files]
     return [(file.uri, _content(file, Path(root.place(file.uri)))) for file in shard.files]
 

@@ -43,7 +43,7 @@ def read(
             yield _of_video(record, record.image)
     else:
         zipped = {file.uri: file for file in shard.files if name_in_archive(file)}
-        for record in folder.describe(shard, max_bytes, wanted, VIDEOS):
+        for record in folder.describe(shard, max_bytes, wanted, VIDEOS, source.caption_key):
             if record.source in zipped:
                 record = with_content(record, zipped[record.source])
             yield _of_video(record, record.image if record.source in zipped else record.source)

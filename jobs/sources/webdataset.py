@@ -30,6 +30,7 @@ from nextscale.infra.errors import UserError
 from nextscale.infra.storage import FileInfo
 from nextscale.jobs.sources import MAX_CAPTION_BYTES, Record, json_caption
 from nextscale.jobs.sources._layouts.caption_files import decode_caption, named_after
+from nextscale.jobs.sources._layouts.sidecars import parse_sidecar
 from nextscale.jobs.sources._tar_links import MAX_HELD_BYTES, Links
 from nextscale.jobs.sources.edit_files import by_path
 from nextscale.jobs.sources.names import CAPTIONS, DATA, PICTURES, VIDEOS, of_kind, split
@@ -164,7 +165,6 @@ def _pictures(group: list[_Member], repeated: bool, source: WebDatasetSource) ->
         return
     sample = next((member for member in found if member.name == member.key), None)
     versions = _versions(found, source)
-    has_more = isinstance(source, VideoWebDatasetSource | TripletWebDatasetSource)
     for member in found:
         same = versions[(sample or member).name]
         first = next(iter(same.values()))
@@ -182,7 +182,7 @@ def _pictures(group: list[_Member], repeated: bool, source: WebDatasetSource) ->
             *_caption(own, source.caption_key),
             reason=member.reason,
             detail=member.detail or (mark if is_shared else None),
-            metadata=_metadata(group, source.caption_key) if has_more else None,
+            metadata=_metadata(member, group, source.caption_key),
         )
 
 
@@ -228,14 +228,12 @@ def _caption(member: _Member | None, caption_key: str) -> tuple[str | None, str 
         return None, "caption_invalid"
 
 
-def _metadata(group: list[_Member], caption_key: str) -> str | None:
-    """Everything but the caption in the `.json` of a key, as a JSON object."""
-    found = next((member.data for member in group if member.ending == "json"), None)
-    try:
-        values = json.loads(found or b"{}", parse_constant=lambda _: None)
-        return canonical({name: value for name, value in values.items() if name != caption_key})
-    except (ValueError, AttributeError, RecursionError):
-        return None
+def _metadata(picture: _Member, group: list[_Member], caption_key: str) -> str | None:
+    """Everything but the caption in the `.json` of a picture, or else of its key, as a JSON object."""
+    sidecars = [member for member in group if member.ending == "json"]
+    own = _caption_member(picture, sidecars, {one.ending for one in group} & PICTURES)
+    values = parse_sidecar(own.data) if own else {}
+    return canonical({name: value for name, value in values.items() if name != caption_key})
 
 
 def _members(

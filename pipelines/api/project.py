@@ -17,6 +17,7 @@ from nextscale.pipelines.workspace.home import Workspace, shipped_recipes, was_b
 if TYPE_CHECKING:
     import dagster as dg
     import pyarrow as pa
+    from webdataset import FluidWrapper
 
     from nextscale.assets.planner.plan import StageStatus
     from nextscale.jobs.train.dataset import PackDataset
@@ -91,7 +92,9 @@ class Project:
 
     def status(self) -> list[StageStatus]:
         """The state of every output, upstream first: `fresh`, `outdated`, `stale`, `missing` or `failed`."""
-        return self._workspace().statuses()
+        from nextscale.pipelines.workspace._changed import statuses_now
+
+        return statuses_now(self._workspace())[0]
 
     def compare(self, *models: str) -> dict[str, Any]:
         """The results of some models, or of the recipe's variants, as `nextscale compare --json`."""
@@ -152,6 +155,23 @@ class Project:
             config = transformer_config(recipe.model, text, tokenizer_config(tokenizer))
         reweight = recipe.stages[name].scale_reweight
         return PackDataset(folders, config, held_out, caption_dropout, reweight, recipe.training_seed)
+
+    def webdataset(self, key: str = "t2i/captioned", *, seed: int | None = None) -> FluidWrapper:
+        """The documents of a curated asset as a `webdataset` pipeline, without forgotten ones.
+
+        A sample has the document as `json`, and each image under its number and format, such as `0.jpg`.
+
+        Args:
+            key: an asset that has documents, such as `t2i/captioned` or `edit/mixed`.
+            seed: shuffles the tars, in another order for each epoch. Default: in order.
+        """
+        from nextscale.assets.graph import job_assets
+        from nextscale.pipelines.datasets.pipeline import pipeline_of
+
+        workspace = self._workspace()
+        if key not in (keys := [asset.key for asset in job_assets(workspace.recipe) if asset.tokens]):
+            raise UserError("this asset has no documents", key, f"Use one of {', '.join(keys)}")
+        return pipeline_of(_finished(workspace, key), workspace.project().recipe.forgotten, seed)
 
     def definitions(
         self, key_prefix: str | Sequence[str] = (), *, pools: Mapping[str, str] | None = None

@@ -32,6 +32,7 @@ class Done:
     new: int
     made: list[StageResult] = field(default_factory=list)
     removed: list[str] = field(default_factory=list)
+    purged: list[str] = field(default_factory=list)
     waiting: dict[str, str] = field(default_factory=dict)
     """Stages whose tokens are not up to date, and why."""
     failed: dict[str, Exception] = field(default_factory=dict)
@@ -51,6 +52,12 @@ def forget(
     yes: Annotated[bool, typer.Option("--yes", help="Do not ask for confirmation.")] = False,
     home: HomeOption = None,
     as_json: JsonOption = False,
+    purge: Annotated[
+        bool,
+        typer.Option(
+            "--purge", help="Also delete all forgotten images from the home; this cannot be undone."
+        ),
+    ] = False,
 ) -> None:
     """Remove everything made from the given records from all packs, now and in the future.
 
@@ -59,24 +66,29 @@ def forget(
     (`<home>/forgotten.json`), current packs are rebuilt without them, and older packs that hold them are
     deleted. All other packs stay byte for byte the same.
 
-    The same file in two places with the same caption is one sample and is forgotten in both. Other copies
-    (another caption, another size) stay; they are listed with the command that forgets them too.
+    An image is forgotten under any name, caption or source, and so are its resized or re-encoded copies,
+    also if they arrive later. Images that are merely similar stay, and are listed.
 
     Nothing is retrained: checkpoints that saw the documents are listed, and so are the outputs of curation
-    and extraction that still contain them. If the command is killed, run it again to continue. If a stage
-    cannot be repacked, its old packs are deleted anyway; the command says why and exits with 1.
+    and extraction that still contain them. With `--purge`, those lose the images, thumbnails and tokens, and
+    the next `nextscale run` curates without them. If the command is killed, run it again. If a stage cannot
+    be repacked, its old packs are deleted anyway; the command says why and exits with 1.
 
     Examples:
 
     - `nextscale forget 4f0c2a --dry-run`: what it would touch
     - `nextscale forget ./holiday/beach.jpg --yes`: one of your files, without confirmation
+    - `nextscale forget ./holiday/beach.jpg --purge`: and delete it from the home
     - `nextscale forget 4f0c2a19b5d0e7c3 91e2...`: several at once; if one is unknown, none is forgotten
     """
     from nextscale.assets.lineage._whole import whole_home
     from nextscale.assets.lineage.forget import find_copies, plan_forgetting, to_forget
+    from nextscale.pipelines.workspace._disk import require_idle
     from nextscale.pipelines.workspace.home import resume
 
     workspace = resume(home)
+    if purge and not dry_run:
+        require_idle(workspace)
     history: AbstractContextManager[DagsterInstance]
     history = workspace.look_at_instance() if dry_run else workspace.open_instance()
     done = None
@@ -88,9 +100,9 @@ def forget(
         forgotten = {*project.recipe.forgotten, *(entry.sample_id for entry in entries)}
         copies = find_copies(published, plan, forgotten)
         if not as_json:
-            _show(plan, entries, copies)
+            _show(plan, entries, copies, purge)
         if not dry_run and (yes or _agreed(as_json)):
-            done = _forget(workspace, instance, entries)
+            done = _forget(workspace, instance, entries, purge)
     if as_json:
         print(json.dumps(_to_json(workspace, plan, entries, copies, done)))
     elif done:
@@ -110,20 +122,29 @@ def _agreed(as_json: bool) -> bool:
     return typer.confirm("Forget them and rebuild the packs?")
 
 
-def _forget(workspace: Workspace, instance: DagsterInstance, entries: Sequence[Forgotten]) -> Done:
+def _forget(
+    workspace: Workspace, instance: DagsterInstance, entries: Sequence[Forgotten], purge: bool
+) -> Done:
     """Extend the list, rebuild all packs that were ever built, and remove superseded ones.
 
     The list comes first: whatever happens next, no later pack holds the documents. Stages are independent: a
     failure stops neither the other stages nor the removal of old packs.
     """
     from nextscale.assets.home.forgotten import add_forgotten
+    from nextscale.assets.home.forgotten_images import SCORED, update_signatures
     from nextscale.assets.home.locate import NotReadyError, all_places, current_drops
     from nextscale.assets.lineage.forget import packed_stages, remove_packs, superseded_packs
+    from nextscale.assets.lineage.purge import remove_unfinished
     from nextscale.assets.planner.plan import materialize_stale
     from nextscale.pipelines.api.console import make_view
+    from nextscale.pipelines.workspace._purge import purge_home
 
     workspace.remember_outputs()
     done = Done(add_forgotten(workspace.home, entries))
+    update_signatures(workspace.home)
+    remove_unfinished(workspace.home, *(f"curated/{key}" for key in SCORED))
+    if purge:
+        done.purged = purge_home(workspace, instance)
     with make_view() as view:
         project = workspace.project(view.watch)
         for stage in packed_stages(project):
@@ -157,7 +178,7 @@ def _require_packed(done: Done) -> None:
         raise UserError("could not be repacked", ", ".join(done.failed), fix)
 
 
-def _show(plan: RecordTrace, entries: Sequence[Forgotten], copies: Sequence[Copy]) -> None:
+def _show(plan: RecordTrace, entries: Sequence[Forgotten], copies: Sequence[Copy], purge: bool) -> None:
     """Print what will be forgotten, where it is, which checkpoints saw it, and which copies stay."""
     from nextscale.assets.lineage.forget import kept_in
 
@@ -179,7 +200,7 @@ def _show(plan: RecordTrace, entries: Sequence[Forgotten], copies: Sequence[Copy
     for folder in sorted({folder for entry in entries for folder in entry.checkpoints}):
         print(f"seen by: {folder}")
     for folder in kept_in(plan):
-        print(f"remains in: {folder}")
+        print(f"{'to be purged from' if purge else 'remains in'}: {folder}")
     for copy in copies:
         like = "same bytes" if copy.equal else "similar image"
         outcome = f"{copy.status} {copy.reason}" if copy.reason else copy.status
@@ -194,6 +215,9 @@ def _say(done: Done, workspace: Workspace, entries: Sequence[Forgotten]) -> None
     from nextscale.assets.home.forgotten import LIST
 
     print(f"added to the list of forgotten documents: {done.new:,} ({workspace.home}/{LIST})")
+    if done.purged:
+        again = "`nextscale run` curates without them, and trains again what learnt from the curated images"
+        print(f"purged from {len(done.purged):,} outputs; {again}. Your source still has its files")
     for folder in done.removed:
         print(f"removed: {folder}")
     for stage, why in done.waiting.items():
@@ -224,6 +248,7 @@ def _to_json(
         "new": did.new,
         "made": [result.asset for result in did.made if not result.reused],
         "removed": did.removed,
+        "purged": did.purged,
         "waiting": did.waiting,
         "failed": {stage: str(error) for stage, error in did.failed.items()},
     }

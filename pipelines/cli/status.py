@@ -32,7 +32,7 @@ def status(home: HomeOption = None, as_json: JsonOption = False) -> None:
     was never built. It shows the time left of a running training, and the step from which an interrupted one
     resumes. For each source, it shows how many files the last run read, and why it ignored others. With
     `variants` or `seeds`, the table is of the first run, and the finished assets of every run are counted.
-    This only reads the home: it does not check the sources for new files.
+    Local sources are checked for added, removed and resized files. This changes nothing.
     """
     from rich.markup import escape
 
@@ -47,11 +47,13 @@ def status(home: HomeOption = None, as_json: JsonOption = False) -> None:
         title,
     )
     from nextscale.pipelines.cli._metrics import print_metrics, read_metrics
+    from nextscale.pipelines.workspace._changed import statuses_now
     from nextscale.pipelines.workspace.home import resume
 
     workspace = resume(home)
     project = workspace.project()
-    rows = [(output, _published(project, output)) for output in workspace.statuses()]
+    outputs, changes = statuses_now(workspace)
+    rows = [(output, _published(project, output)) for output in outputs]
     sources = [
         (family, uri, summary)
         for family, (uri, summaries) in inventories(workspace.recipe, workspace.home).items()
@@ -73,7 +75,7 @@ def status(home: HomeOption = None, as_json: JsonOption = False) -> None:
             for output, published in rows
         ]
         files = [{"family": family, "inventory": uri} | one.model_dump() for family, uri, one in sources]
-        about = {"home": workspace.home, "recipe": workspace.recipe.name}
+        about = {"home": workspace.home, "recipe": workspace.recipe.name, "changes": changes}
         print(json.dumps(about | {"assets": assets, "sources": files, "metrics": metrics, "runs": runs}))
         return
     console = make_console()
@@ -94,8 +96,7 @@ def status(home: HomeOption = None, as_json: JsonOption = False) -> None:
     print(", ".join(f"{count:,} {state}" for state, count in states.items()))
     for family, _, summary in sources:
         print(*summary.lines(f"raw/{family} {summary.part}".strip()), sep="\n")
-    outputs = [output for output, _ in rows]
-    for line in (*explain(outputs), *cautions(project, outputs)):
+    for line in (*changes, *explain(outputs), *cautions(project, outputs)):
         print(line)
     for output, published in rows:
         if published["training"]:

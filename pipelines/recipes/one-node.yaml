@@ -24,7 +24,7 @@ curation:
     filters: {min_side: 256}
     scores:             # docs/safety.md
       unsafe: {target: "builtin:unsafe", gpus: 0.25}
-      watermark: {target: "builtin:watermark", gpus: 0.25}
+      watermark: {target: "builtin:watermark", max: 0.94, gpus: 0.25}
       unlicensed: {target: "builtin:licence"}   # only records each licence, by which a stage can select
       # contaminated: {target: "builtin:benchmarks"}   # with `benchmarks`: docs/text-filters.md
       # foreign: {target: "builtin:language", options: {allow: [en]}}

@@ -57,7 +57,7 @@ curation:
   understanding:
     scores: &safety                   # ours: docs/safety.md
       unsafe: {target: "builtin:unsafe", gpus: 0.25}
-      watermark: {target: "builtin:watermark", gpus: 0.25}
+      watermark: {target: "builtin:watermark", max: 0.94, gpus: 0.25}
       # blocked: {target: "builtin:hashes", options: {path: FILE}}
       # contaminated: {target: "builtin:benchmarks"}   # with `benchmarks`, also for text: docs/text-filters.md
       # foreign: {target: "builtin:language", options: {allow: [en, zh]}}

@@ -349,13 +349,21 @@ _CHANGED_IN_PAPER = (
 )
 """Keys to which `paper-7b` gives other values since 0.2.0. A home keeps its own, whatever they are."""
 
+_WATERMARKED = {"one-node": ("t2i",), "paper-7b": ("t2i", "edit", "subject", "video", "understanding")}
+"""The families whose watermark limit was 0.5 before 0.3.0."""
+
 
 def _as_begun(name: str, stored: Workspace | None) -> list[str]:
     """Overrides that undo what a shipped recipe has gained within its format since a home began with it."""
-    if stored is None or stored.recipe.name != name or name not in ("folder", "paper-7b"):
+    if stored is None or stored.recipe.name != name or name not in ("folder", *_WATERMARKED):
         return []
-    if name == "paper-7b":
-        return [f"{key}={json.dumps(attrgetter(key)(stored.recipe))}" for key in _CHANGED_IN_PAPER]
+    if name != "folder":
+        keys = _CHANGED_IN_PAPER if name == "paper-7b" else ()
+        own = [f"{key}={json.dumps(attrgetter(key)(stored.recipe))}" for key in keys]
+        for family in _WATERMARKED[name]:
+            score = getattr(getattr(stored.recipe.curation, family), "scores", {}).get("watermark")
+            own += [f"curation.{family}.scores.watermark.max=0.5"] * bool(score and score.max == 0.5)
+        return own
     curation, overrides = stored.recipe.curation, []
     # Before 0.2.0, `folder` had no section for videos; today's crops bars and has no classes.
     if stored.recipe.sources.video is not None and curation.video.classes and not curation.video.crop_bars:

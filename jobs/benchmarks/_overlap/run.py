@@ -45,8 +45,8 @@ def _measured(spec: JobSpec[Any]) -> str:
 class _Matcher(Caller):
     """A worker that holds the indexes."""
 
-    def __init__(self, spec: JobSpec[PerRecordSettings]) -> None:
-        super().__init__(spec)
+    def __init__(self, spec: JobSpec[PerRecordSettings], _earlier: object = None) -> None:
+        super().__init__(spec)  # comparing is as fast as looking up
         options = self._plugin._builtin
         assert isinstance(options, Overlap)
         self._options = options
@@ -54,14 +54,14 @@ class _Matcher(Caller):
         self._prompts = index.filter(index["prompt"].is_valid()).slice(0, None if options.prompts else 0)
         self._images = index.filter(index["prompt"].is_null()).slice(0, None if options.images else 0)
         self._texts = PromptIndex(self._prompts["prompt"].to_pylist(), options.ngram)
-        self._known = Looks.of(self._images)
+        self._originals = Looks.of(self._images)
 
     def __call__(self, unit: Unit[ShardRows]) -> Receipt:
         """Without the cache of plug-ins, which knows nothing of the indexes."""
         return self._publish(unit)
 
     def _values(self, part: ShardRows) -> Iterator[tuple[Row, Any]]:
-        has_images = bool(len(self._known)) and self._family != "text"
+        has_images = bool(len(self._originals)) and self._family != "text"
         stored = self._stored_copies(part) if has_images and self._family in _WITH_LOOKS else None
         decodes = has_images and stored is None
         for item in read_items(self._family, part, self._spec.settings, decodes):
@@ -90,7 +90,9 @@ class _Matcher(Caller):
         return next((copy for copy in self._copies(looks) if copy is not None), None)
 
     def _copies(self, looks: Looks) -> Iterator[int | None]:
-        return (original_of(self._known, looks, one, self._options.max_distance) for one in range(len(looks)))
+        return (
+            original_of(self._originals, looks, one, self._options.max_distance) for one in range(len(looks))
+        )
 
 
 def _index(spec: JobSpec[Any], key: str) -> pa.Table:

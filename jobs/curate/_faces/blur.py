@@ -3,17 +3,22 @@
 from __future__ import annotations
 
 import hashlib
-import io
 import sys
+from collections import defaultdict
 from collections.abc import Iterable, Iterator, Sequence
 
 from PIL import Image, ImageDraw, ImageFilter
 
+from nextscale.infra import storage
+from nextscale.infra.catalogue import CATALOGUE
 from nextscale.infra.document import Document, ImageSegment
+from nextscale.infra.manifest import read_table
 from nextscale.jobs.curate._faces.detect import Box, Detector, detector
 from nextscale.jobs.curate._faces.settings import FaceBlur
-from nextscale.jobs.formats.curated_tars import Media
+from nextscale.jobs.formats.curated_tars import Media, iter_unit
 from nextscale.jobs.media.images import decode, decode_rgba
+from nextscale.jobs.media.portable import encoded
+from nextscale.jobs.runtime.earlier import Earlier
 
 FACES = "blurred_faces"
 """The key of a document's metadata, and the column of a catalogue, with the number of blurred faces."""
@@ -24,14 +29,14 @@ _CELLS = 5
 _MARGIN = 0.3
 """On each side, as a share of the face's size. The blur fades out in its outer half."""
 
-_LOSSLESS = ("png", "gif", "bmp", "tif")
-_LARGEST_JPEG = 65_500
 _SAME_SHAPE = 0.05
 """By how much the aspect ratios of an edit's images may differ for their faces to be at the same places."""
 
 
 def blurred(
-    documents: Iterable[tuple[Document, Media]], settings: FaceBlur | None
+    documents: Iterable[tuple[Document, Media]],
+    settings: FaceBlur | None,
+    earlier: Earlier[tuple[Document, Media]] | None = None,
 ) -> Iterator[tuple[Document, Media]]:
     """The documents with blurred faces. Their ids stay, so that what was forgotten stays forgotten.
 
@@ -40,7 +45,28 @@ def blurred(
     """
     detect = detector(settings) if settings else None
     for document, media in documents:
-        yield _blurred(document, media, detect) if detect else (document, media)
+        if earlier and (found := earlier.get(document.sample_id)):
+            (*_, image), faces = found[0].segments, found[0].metadata.get(FACES)
+            metadata = document.metadata | ({FACES: faces} if faces else {})
+            update = {"segments": (*document.segments[:-1], image), "metadata": metadata}
+            yield document.model_copy(update=update), found[1]
+        else:
+            yield _blurred(document, media, detect) if detect else (document, media)
+
+
+def earlier_blurred(folders: Sequence[str]) -> Earlier[tuple[Document, Media]]:
+    """The documents in outputs of `t2i/captioned`. Each ends with its only image, which its id determines."""
+    ids = defaultdict[str, list[int]](list)
+    for folder in folders:
+        for row in read_table(storage.join(folder, CATALOGUE), ["sample_id", "unit"]).to_pylist():
+            if row["unit"]:
+                ids[storage.join(folder, f"data/{row['unit']}.tar")].append(row["sample_id"])
+    return Earlier(ids, _documents_in, held=2)
+
+
+def _documents_in(tar: str) -> dict[int, tuple[Document, Media]]:
+    folder, _, name = tar.rpartition("/")
+    return {document.sample_id: (document, media) for document, media in iter_unit(folder, name)}
 
 
 def blur(image: Image.Image, boxes: Sequence[Box]) -> Image.Image:
@@ -76,7 +102,7 @@ def _blurred(document: Document, media: Media, detect: Detector) -> tuple[Docume
         data = media[member]
         if found[member]:
             stem, _, suffix = member.rpartition(".")
-            suffix, data = _encoded(blur(decode_rgba(data, sys.maxsize), found[member]), suffix)
+            suffix, data = encoded(blur(decode_rgba(data, sys.maxsize), found[member]), suffix)
             changed = {"member": f"{stem}.{suffix}", "sha256": hashlib.sha256(data).hexdigest()}
             images[member] = image.model_copy(update=changed)
         written[images[member].member] = data
@@ -95,14 +121,3 @@ def _of_all(image: ImageSegment, images: dict[str, ImageSegment], found: dict[st
         if abs(sx / sy - 1) < _SAME_SHAPE:
             boxes += [(x * sx, y * sy, width * sx, height * sy) for x, y, width, height in found[member]]
     return boxes
-
-
-def _encoded(image: Image.Image, suffix: str) -> tuple[str, bytes]:
-    """An RGBA image as PNG if it was lossless or is transparent, else as JPEG; without EXIF's thumbnail."""
-    is_opaque = image.getchannel("A").getextrema()[0] == 255
-    image, buffer = image.convert("RGB") if is_opaque else image, io.BytesIO()
-    if is_opaque and suffix not in _LOSSLESS and max(image.size) <= _LARGEST_JPEG:
-        image.save(buffer, "JPEG", quality=95, subsampling=0)
-        return "jpg", buffer.getvalue()
-    image.save(buffer, "PNG")
-    return "png", buffer.getvalue()

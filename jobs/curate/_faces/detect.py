@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from functools import partial
+from itertools import product
 from typing import Any
 
 import numpy as np
@@ -18,10 +19,15 @@ Box = tuple[float, float, float, float]
 
 Detector = Callable[[Image.Image], list[Box]]
 
-_SIDES = (1280, 320)
-"""Longer sides of the copies that are searched: YuNet was trained on faces of about 10 to 300 pixels."""
+_SIDES = (5120, 1280, 320)
+"""Longer sides of the smaller copies that are searched: YuNet was trained on faces of 10 to 300 pixels."""
 
-_CASCADE_SIDE = 1024
+_TILE, _OVERLAP = 1280, 160
+"""Larger copies are searched in tiles, for faces that the next copy is too small for."""
+
+_CASCADE_SIDE, _CASCADE_FACE = 1024, 30
+"""Cascades search a copy of this size; and the image itself for faces that have fewer pixels there."""
+
 _SAME_FACE = 0.8
 """A box of which a larger one covers this share is left out: the margin of that one's blur hides the rest."""
 
@@ -56,27 +62,32 @@ def detector(settings: FaceBlur) -> Detector:
 
 def _by_yunet(network: Any, image: Image.Image) -> list[Box]:
     found: list[Box] = []
-    for side in dict.fromkeys(min(side, max(image.size)) for side in _SIDES):
+    for side in dict.fromkeys(min(side, max(image.size)) for side in (max(image.size), *_SIDES)):
         copy, scale = _within(image, side)
-        # On a canvas, because the network's last layers have no pixel left of a thin image.
-        canvas = copy.crop((0, 0, max(64, copy.width), max(64, copy.height)))
-        network.setInputSize(canvas.size)
-        faces = network.detect(np.asarray(canvas)[..., ::-1].copy())[1]
-        found += _scaled(() if faces is None else faces[:, :4], scale)
+        for x, y in product(*(range(0, max(1, one - _OVERLAP), _TILE - _OVERLAP) for one in copy.size)):
+            # On a canvas, because the network's last layers have no pixel left of a thin image.
+            width, height = (min(_TILE, max(64, left)) for left in (copy.width - x, copy.height - y))
+            network.setInputSize((width, height))
+            faces = network.detect(np.asarray(copy.crop((x, y, x + width, y + height)))[..., ::-1].copy())[1]
+            found += _scaled(() if faces is None else faces[:, :4] + (x, y, 0, 0), scale)
     return _distinct(found)
 
 
 def _by_cascades(frontal: Any, profile: Any, image: Image.Image) -> list[Box]:
-    copy, scale = _within(image.convert("L"), _CASCADE_SIDE)
-    grey_hw = np.asarray(copy)
-    # The cascade knows one profile; the other is in the mirrored image.
-    mirrored = profile.detectMultiScale(grey_hw[:, ::-1].copy(), minNeighbors=5)
-    found = [
-        *frontal.detectMultiScale(grey_hw, minNeighbors=4),
-        *profile.detectMultiScale(grey_hw, minNeighbors=5),
-        *((copy.width - x - width, y, width, height) for x, y, width, height in mirrored),
-    ]
-    return _distinct(list(_scaled(found, scale)))
+    def search(copy: Image.Image, largest: int = 0) -> list[Any]:
+        grey_hw, size = np.asarray(copy), (largest, largest)
+        # The cascade knows one profile; the other is in the mirrored image.
+        mirrored = profile.detectMultiScale(grey_hw[:, ::-1].copy(), minNeighbors=5, maxSize=size)
+        return [
+            *frontal.detectMultiScale(grey_hw, minNeighbors=4, maxSize=size),
+            *profile.detectMultiScale(grey_hw, minNeighbors=5, maxSize=size),
+            *((copy.width - x - width, y, width, height) for x, y, width, height in mirrored),
+        ]
+
+    grey = image.convert("L")
+    copy, scale = _within(grey, _CASCADE_SIDE)
+    small = search(grey, round(_CASCADE_FACE * scale)) if scale > 1 else []
+    return _distinct([*_scaled(search(copy), scale), *_scaled(small, 1)])
 
 
 def _within(image: Image.Image, side: int) -> tuple[Image.Image, float]:

@@ -51,8 +51,7 @@ def near_duplicates(looks: Looks, max_distance: int, max_colour_difference: floa
     Args:
         looks: the looks of the records, in order of preference.
         max_distance: number of bits in which hashes may differ.
-        max_colour_difference: largest difference of any cell, as the mean over its channels, in steps of
-            0..255.
+        max_colour_difference: see `colour_difference`; in steps of 0..255.
     """
     flips = _flips(max_distance // BANDS)
     buckets: list[defaultdict[int, list[int]]] = [defaultdict(list) for _ in range(BANDS)]

@@ -3,8 +3,8 @@
 The inputs are the measures, the encoder and the original bytes from the source. No threshold decides what is
 embedded, so changing one embeds nothing again. The exception is a trained encoder, which learns from the
 filtered pictures: changed filters retrain it and embed everything again. A network has one CPU thread,
-and a batch never spans two units, so the embeddings of a unit are a pure function of its pictures and the
-encoder.
+and a batch never spans two units, so a kill changes no embedding. Those of images that an earlier output has
+are taken from there.
 """
 
 from __future__ import annotations
@@ -39,6 +39,7 @@ from nextscale.jobs.encoders._memory import worker_bytes
 from nextscale.jobs.media.images import decode
 from nextscale.jobs.runtime._decoding import LazyImage
 from nextscale.jobs.runtime._runner import ON_CPU, Runner
+from nextscale.jobs.runtime.earlier import Earlier, earlier_rows
 from nextscale.jobs.runtime.units import Unit, run_units
 from nextscale.jobs.sources.shards import read_shards
 
@@ -65,7 +66,7 @@ def run(spec: JobSpec[EmbedSettings], report: Reporter) -> Manifest:
     # The small encoder is faster than a cache on S3.
     cache = (spec.cache, identity) if spec.cache and encoder != OWN else None
     units = plan_units(kept.select(_ROW).to_pylist(), read_shards(folder))
-    arguments = (output, spec.settings, trained, cache, spec)
+    arguments = (output, spec.settings, trained, cache, spec, earlier_rows(spec.earlier, SUFFIX))
     needed = _worker_bytes(spec.settings, trained) if len(units) > 1 else 0
     receipts = run_units(
         output,
@@ -97,6 +98,7 @@ class EmbedWorker:
         trained: list[str],
         cache: tuple[str, str] | None = None,
         spec: JobSpec[EmbedSettings] | None = None,
+        earlier: Earlier[Row] | None = None,
     ) -> None:
         """`cache` is the folder of the home's cache, and the encoder's hash.
 
@@ -104,14 +106,20 @@ class EmbedWorker:
         """
         torch.set_num_threads(1)
         self._output, self._settings, self._trained = output, settings, trained
+        self._earlier = earlier
         self._runner = Runner.of(spec) if spec else ON_CPU
         self._cache = EmbeddingCache(*cache, self._runner) if cache else None
 
     def __call__(self, unit: Unit[ShardRows]) -> Receipt:
         """Publish the embeddings of one unit."""
         originals = list(read_originals(unit.payload, self._settings.source))
-        found = zip((row for row, _ in originals), *self._embed(originals), strict=True)
-        table = pa.Table.from_pylist([self._row(*one) for one in found], schema=SCHEMA)
+        found = {row["source"]: self._earlier and self._earlier.get(row["sample_id"]) for row, _ in originals}
+        if left := [(row, data) for row, data in originals if not found[row["source"]]]:
+            made = zip((row for row, _ in left), *self._embed(left), strict=True)
+            found |= {one[0]["source"]: self._row(*one) for one in made}
+        table = pa.Table.from_pylist(
+            [(row or {}) | {"source": name} for name, row in found.items()], schema=SCHEMA
+        )
         entry = self._output.publish_table(f"data/{unit.name}{SUFFIX}", table)
         return Receipt(unit=unit.name, files=(entry,), counts=Counts(total=unit.size, kept=unit.size))
 

@@ -3,8 +3,11 @@
 A band has one colour except for writing, covers at most a third of the picture, and ends in a straight edge:
 just outside the edge nearly everything has the band's colour, just inside little does, and pixels change a
 lot along most of its length. A fading sky has several colours; the background of a drawing or a page of text
-continues inside. A straight horizon under a sky of a single colour can still be mistaken for a band, and so
-can a large rectangle on a plain background. Writing over the content itself is not detected.
+continues inside. A straight horizon under a sky of a single colour can still be mistaken for a band. Writing
+over the content itself is not detected.
+
+A plain background is neither band nor border. What these surround is a rectangle with sharp corners, and if
+they surround it on all sides, they are equally thick or keep its proportions.
 
 Shapes: H W pixels, N rows at which a band may end.
 """
@@ -35,8 +38,25 @@ INSIDE, CONTENT = 0.35, 0.4
 """Maximum share of the band's colour in the first rows of the content, and in the quarter of the picture
 behind."""
 
+BORDER_TOLERANCE = 8
+"""Steps of 0..255 by which the pixels of a border may differ from the colour of its corner."""
+
+_RIPPLES = 0.1
+"""Share of a row next to an edge that JPEG may change."""
+
+_OUTLINE = 0.2
+"""Maximum share of the background's colour along the sides of a rectangle."""
+
+_SPECK = 0.06
+"""Share of the area below which something is no subject, and its image is nearly empty."""
+
+_UNEVEN, _LARGE = 1.3, 0.55
+"""A rectangle is an object if its margins differ by this factor, and it spans this share of a side."""
+
 Pixels = npt.NDArray[np.uint8]
 Floats = npt.NDArray[np.float64]
+Mask = npt.NDArray[np.bool_]
+Box = tuple[slice, slice]
 
 
 def frame_share(pixels_hwc: Pixels) -> float:
@@ -44,7 +64,65 @@ def frame_share(pixels_hwc: Pixels) -> float:
     height, width = pixels_hwc.shape[:2]
     top, bottom = _bands(np.ascontiguousarray(pixels_hwc))
     left, right = _bands(np.ascontiguousarray(pixels_hwc.transpose(1, 0, 2)))
-    return float(1 - (height - top - bottom) * (width - left - right) / (height * width))
+    if not (top or bottom or left or right):
+        return 0.0
+    outermost = {top: pixels_hwc[0], bottom: pixels_hwc[-1], left: pixels_hwc[:, 0], right: pixels_hwc[:, -1]}
+    plain_hw = _plain(pixels_hwc, np.median(outermost[max(outermost)], axis=0))
+    # Where the content is nearly as dark as its frame, only some sides have an edge.
+    box = _content(plain_hw, top, height - bottom, left, width - right)
+    inside = (height - top - bottom) * (width - left - right)
+    is_bar = plain_hw[box].size == inside and sum(map(bool, (top, bottom, left, right))) == 1
+    return 1 - inside / (height * width) if is_bar or _is_framed(plain_hw, box) else 0.0
+
+
+def border_share(pixels_hwc: Pixels) -> float:
+    """The share of an RGB image's area that a border in the colour of its top left corner covers."""
+    plain_hw = _plain(pixels_hwc, pixels_hwc[0, 0].astype(np.float64))
+    whole = 0, plain_hw.shape[0], 0, plain_hw.shape[1]
+    if (used := plain_hw[_content(plain_hw, *whole, least=0)].size / plain_hw.size) < _SPECK:
+        return 1 - used
+    box = _content(plain_hw, *whole)
+    return 1 - plain_hw[box].size / plain_hw.size if _is_framed(plain_hw, box) else 0.0
+
+
+def subject_box(pixels_hwc: Pixels) -> Box:
+    """The rows and columns of what is on a plain background; all of them if that is only a speck."""
+    plain_hw = _plain(pixels_hwc, pixels_hwc[0, 0].astype(np.float64))
+    if plain_hw.mean() > 1 - _SPECK:
+        return slice(None), slice(None)
+    return _content(plain_hw, 0, plain_hw.shape[0], 0, plain_hw.shape[1], least=0)
+
+
+def _plain(pixels_hwc: Pixels, colour: Floats) -> Mask:
+    near_hw = cv2.inRange(pixels_hwc, tuple(colour - BORDER_TOLERANCE), tuple(colour + BORDER_TOLERANCE))
+    return np.asarray(near_hw > 0)
+
+
+def _content(plain_hw: Mask, top: int, bottom: int, left: int, right: int, least: float = _RIPPLES) -> Box:
+    """Within a box, that around the rows and columns of which more than a share, `least`, is not plain."""
+    within_hw = plain_hw[top:bottom, left:right]
+    rows, columns = (np.flatnonzero(within_hw.mean(axis=axis) < 1 - least) for axis in (1, 0))
+    if not (len(rows) and len(columns)):
+        return slice(0, 0), slice(0, 0)
+    rows, columns = top + rows, left + columns
+    return slice(int(rows[0]), int(rows[-1]) + 1), slice(int(columns[0]), int(columns[-1]) + 1)
+
+
+def _is_framed(plain_hw: Mask, box: Box) -> bool:
+    """Whether a box holds an image of its own, and not an object on a plain background."""
+    inside_hw = plain_hw[box][1:-1, 1:-1]  # scaling smears the edge
+    if not inside_hw.size:
+        return False
+    sides = (inside_hw[0], inside_hw[-1], inside_hw[:, 0], inside_hw[:, -1])
+    plain_corners = inside_hw[[0, 0, -1, -1], [0, -1, 0, -1]].sum()
+    if plain_corners > 2 or np.mean([side.mean() for side in sides]) > _OUTLINE:
+        return False
+    margins = [min(span.start, size - span.stop) for span, size in zip(box, plain_hw.shape, strict=True)]
+    spans = [(span.stop - span.start) / size for span, size in zip(box, plain_hw.shape, strict=True)]
+    if min(margins) < THINNEST or max(spans) < _LARGE:
+        return True
+    ratios = (margins[0] + 1) / (margins[1] + 1), (1 - spans[0]) / (1 - spans[1])
+    return any(1 / _UNEVEN <= ratio <= _UNEVEN for ratio in ratios)
 
 
 def _bands(pixels_hwc: Pixels) -> tuple[int, int]:

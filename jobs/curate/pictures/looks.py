@@ -10,7 +10,7 @@ changes; different words on a page do not. The best change is a least-squares fi
 (Lucas and Kanade, 1981), here without a search: the change is linear in the cell's neighbours.
 
 Shapes: N pictures, M others, C bytes of 8x8 colours, L = S*S bytes of luminance, P cells away from the sides,
-K kinds of change.
+G cells of colour, K kinds of change.
 """
 
 from __future__ import annotations
@@ -23,11 +23,12 @@ import numpy as np
 import numpy.typing as npt
 import pyarrow as pa
 
-from nextscale.jobs.curate.pictures.measures import COLOUR_SIDE, LUMINANCE_SIDE
-
 Bytes = npt.NDArray[np.uint8]
 Floats = npt.NDArray[np.float64]
 Ints = npt.NDArray[np.int64]
+
+COLOUR_SIDE = 8
+LUMINANCE_SIDE = 32
 
 COLUMNS = ("perceptual_hash", "colours", "luminance")
 """The columns of the stored measures that are compared."""
@@ -120,10 +121,14 @@ def _as_matrix(column: pa.Array | pa.ChunkedArray, width: int) -> Bytes:
 
 
 def colour_difference(one_C: Bytes, others_MC: Bytes) -> Floats:
-    """The largest difference of a cell's colour between one picture and each of M others."""
-    steps_MC = np.abs(others_MC.astype(np.int16) - one_C.astype(np.int16))
-    cells = steps_MC[:, 0::3] + steps_MC[:, 1::3] + steps_MC[:, 2::3]
-    return np.asarray(cells.max(axis=1) / 3, np.float64)
+    """The largest difference of a cell's colour between one picture and each of M others.
+
+    It is the mean change of the channels, or how far their changes differ: the mean takes navy for black.
+    """
+    steps_MC = others_MC.astype(np.int16) - one_C.astype(np.int16)
+    steps_3MG = np.stack([steps_MC[:, channel::3] for channel in range(3)])
+    cells_MG = np.maximum(np.abs(steps_3MG).sum(axis=0) / 3, np.ptp(steps_3MG, axis=0))
+    return np.asarray(cells_MG.max(axis=1), np.float64)
 
 
 def _changes(one_L: Bytes) -> Floats:

@@ -11,7 +11,7 @@ from __future__ import annotations
 import hashlib
 import io
 import math
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
 import cv2
@@ -22,10 +22,14 @@ import pyarrow as pa
 from PIL import Image
 
 from nextscale.infra.document import sample_id
-from nextscale.jobs.curate.pictures.frames import frame_share
+from nextscale.jobs.curate.pictures.frames import BORDER_TOLERANCE as BORDER_TOLERANCE
+from nextscale.jobs.curate.pictures.frames import border_share, frame_share, subject_box
+from nextscale.jobs.curate.pictures.looks import COLOUR_SIDE as COLOUR_SIDE
+from nextscale.jobs.curate.pictures.looks import LUMINANCE_SIDE as LUMINANCE_SIDE
 from nextscale.jobs.curate.pictures.settings import ScoreSettings
-from nextscale.jobs.curate.stages import Measures
+from nextscale.jobs.curate.stages import SUFFIX, Measures
 from nextscale.jobs.media.images import DecodeError, decode_reduced, picture_format
+from nextscale.jobs.runtime.earlier import Earlier, Row, earlier_rows, key_of
 from nextscale.jobs.sources import Record
 from nextscale.jobs.sources.read import read_pictures
 
@@ -34,11 +38,7 @@ Pixels = npt.NDArray[np.uint8]
 SCORE_SIDE = 256
 """Longer side, in pixels, of the copy that is measured. Smaller pictures are not enlarged."""
 
-COLOUR_SIDE = 8
-LUMINANCE_SIDE = 32
 THUMBNAIL_SIDE = 96
-BORDER_TOLERANCE = 8
-"""Steps of 0..255 by which the pixels of a frame may differ from the colour of its corner."""
 
 COLOURFUL, CONTRASTY, SHARP = 110.0, 90.0, 10_000.0
 """Caps on Hasler and Süsstrunk's M3, the luminance's deviation and the Laplacian's variance."""
@@ -67,11 +67,11 @@ SCORES_SCHEMA = pa.schema(
         ("format", pa.string()),
         ("width", pa.int32()),
         ("height", pa.int32()),
-        ("entropy", pa.float64()),  # of the luminance histogram, in bits
+        ("entropy", pa.float64()),  # of the luminance histogram within `subject_box`, in bits
         ("sharpness", pa.float64()),  # variance of the luminance's Laplacian
         ("contrast", pa.float64()),  # standard deviation of the luminance, in steps of 0..255
         ("colourfulness", pa.float64()),  # 0 is grey, from about 80 a picture is highly colourful
-        ("border", pa.float64()),  # share of the area outside the box around all that is unlike the corner
+        ("border", pa.float64()),  # share of the area in a uniform border, see `frames.py`
         ("frame", pa.float64()),  # share of the area in bands along the sides, see `frames.py`
         ("perceptual_hash", pa.uint64()),
         ("colours", pa.binary()),  # 8x8 cells, RGB bytes
@@ -90,7 +90,8 @@ def measure(picture: Image.Image) -> dict[str, Any]:
     factor = max(picture.size) // SCORE_SIDE  # blocks of pixels are averaged first
     pixels_hwc = _fit(np.asarray(picture.reduce(factor) if factor > 1 else picture), SCORE_SIDE)
     grey_hw = cv2.cvtColor(pixels_hwc, cv2.COLOR_RGB2GRAY)
-    share_n = cv2.calcHist([grey_hw], [0], None, [256], [0, 256])[:, 0].astype(np.float64) / grey_hw.size
+    subject_hw = grey_hw[subject_box(pixels_hwc)]
+    share_n = np.bincount(subject_hw.ravel()) / subject_hw.size
     present_n = share_n[share_n > 0]
     thumbnail = io.BytesIO()
     Image.fromarray(_fit(pixels_hwc, THUMBNAIL_SIDE)).save(thumbnail, "JPEG", quality=80)
@@ -99,7 +100,7 @@ def measure(picture: Image.Image) -> dict[str, Any]:
         "sharpness": _spread(cv2.Laplacian(grey_hw, cv2.CV_16S)) ** 2,
         "contrast": _spread(grey_hw),
         "colourfulness": _colourfulness(pixels_hwc),
-        "border": _border(pixels_hwc),
+        "border": border_share(pixels_hwc),
         "frame": frame_share(pixels_hwc),
         "perceptual_hash": int(str(imagehash.phash(Image.fromarray(grey_hw))), 16),
         "colours": _cells(pixels_hwc, COLOUR_SIDE),
@@ -137,19 +138,6 @@ def _colourfulness(pixels_hwc: Pixels) -> float:
     return float(np.hypot(*spread_21[:, 0]) + 0.3 * np.hypot(*mean_21[:, 0]))
 
 
-def _border(pixels_hwc: Pixels) -> float:
-    """The share of the area outside the box around everything that differs from the top left corner."""
-    corner = pixels_hwc[0, 0].astype(np.float64)
-    differs_hw = (
-        cv2.inRange(pixels_hwc, tuple(corner - BORDER_TOLERANCE), tuple(corner + BORDER_TOLERANCE)) == 0
-    )
-    rows, columns = np.flatnonzero(differs_hw.any(axis=1)), np.flatnonzero(differs_hw.any(axis=0))
-    if not len(rows):
-        return 1.0
-    inside = (rows[-1] - rows[0] + 1) * (columns[-1] - columns[0] + 1)
-    return float(1 - inside / differs_hw.size)
-
-
 def measured_score(_picture: Image.Image | None, measures: Mapping[str, float], /) -> float:
     """A score from 0 to 10: the mean of colourfulness, contrast and sharpness, each capped.
 
@@ -161,18 +149,21 @@ def measured_score(_picture: Image.Image | None, measures: Mapping[str, float], 
     return 10 * sum(min(1.0, part) for part in parts) / len(parts)
 
 
-def measures(settings: ScoreSettings) -> Measures[Record]:
-    """How the pictures of a source are measured."""
+def measures(settings: ScoreSettings, earlier: Sequence[str] = ()) -> Measures[Record]:
+    """How the pictures of a source are measured; not again if one of the `earlier` outputs has the file."""
+    known = earlier_rows(earlier, SUFFIX, "sha256")
     return Measures(
         Record,
         lambda shard: read_pictures(settings.source, shard, settings.max_bytes),
-        lambda record, shard: score_row(record, shard.name, settings.max_bytes, settings.max_pixels),
+        lambda record, shard: score_row(record, shard.name, settings.max_bytes, settings.max_pixels, known),
         SCORES_SCHEMA,
         HIDDEN,
     )
 
 
-def score_row(record: Record, shard: str, max_bytes: int, max_pixels: int) -> dict[str, Any]:
+def score_row(
+    record: Record, shard: str, max_bytes: int, max_pixels: int, earlier: Earlier[Row] | None = None
+) -> dict[str, Any]:
     """The SCORES_SCHEMA row of a record; an unusable record has a reason and no measures."""
     caption = (record.caption or "").encode()
     content = [caption, record.image] if record.image else [caption, b"", record.source.encode()]
@@ -193,6 +184,8 @@ def score_row(record: Record, shard: str, max_bytes: int, max_pixels: int) -> di
     if len(record.image) > max_bytes:
         detail = f"{len(record.image)} bytes, the limit is {max_bytes}"
         return row | {"reason": "too_many_bytes", "detail": detail}
+    if earlier and (found := earlier.get(key_of(row["sha256"]))) and found["sha256"] == row["sha256"]:
+        return {name: found[name] for name in SCORES_SCHEMA.names if name not in row} | row
     try:
         picture, width, height = decode_reduced(record.image, SCORE_SIDE, max_pixels)
     except DecodeError as error:

@@ -29,7 +29,8 @@ class Filters(Section):
     min_sharpness: float = Field(default=5.0, ge=0)
     """Minimum variance of the Laplacian of the luminance at 256 pixels; rejects blurred images."""
     max_border: float = Field(default=0.4, ge=0, le=1)
-    """Maximum share of the area in a uniform border around the content."""
+    """Maximum share of the area in a uniform border around a rectangular image or a mere speck. The plain
+    background of an object is no border."""
     max_frame: float = Field(default=0.05, ge=0, le=1)
     """Maximum share of the area in single-colour bands along the sides, with or without text: letterboxes,
     caption bars and watermark strips. Set it to 1 for drawings on a plain background, where a large square
@@ -42,7 +43,7 @@ class Duplicates(Section):
     max_distance: int = Field(default=2, ge=0, le=16)
     """Maximum Hamming distance between the 64-bit perceptual hashes of duplicates; colours must match too."""
     max_colour_difference: float = Field(default=8.0, ge=0)
-    """Maximum colour difference of duplicates in any of 8x8 cells: the mean over channels, from 0 to 255."""
+    """Maximum difference of duplicates in brightness or tint, in any of 8x8 cells, from 0 to 255."""
 
 
 class SemanticEmbedder(Section):

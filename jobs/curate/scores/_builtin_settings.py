@@ -28,7 +28,9 @@ class Builtin(Section):
     runs: ClassVar[str]
     """The class, as `module:Name`, that is built with these options in the plug-in's process."""
     version: ClassVar[str] = "1"
-    """Raise it when the values change."""
+    """Raise it when the values change, and stored ones must not be used."""
+    corrected: ClassVar[str] = ""
+    """What has changed since 0.2.0, whose values stay in use until they are rebuilt."""
     of: ClassVar[Input] = "image"
     limits: ClassVar[dict[str, float]] = {}
     """Its `min` and `max`, where the recipe states none."""
@@ -92,6 +94,7 @@ class Licences(Builtin):
 
     runs = "nextscale.jobs.curate.scores._licences:Unlicensed"
     of = "metadata"
+    corrected = "more spellings of licences are recognised"
     limits: ClassVar[dict[str, float]] = {"max": 0}
     label = COLUMN
 
@@ -111,6 +114,7 @@ class Language(Builtin):
 
     runs = "nextscale.jobs.curate.scores._language:Identifier"
     of = "text"
+    corrected = "names of several words do not make a caption foreign"
     limits: ClassVar[dict[str, float]] = {"min": 0.01}
     label = "language"
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from functools import cache
 
+import regex
 from py3langid.langid import MODEL_FILE, LanguageIdentifier
 
 from nextscale.infra.errors import UserError
@@ -21,6 +22,10 @@ _NO_LANGUAGE = "zxx"
 
 _SHORT = 20
 """Below so many letters, one name or loanword sways the model, so its log-odds count half."""
+
+_NAME = regex.compile(r"\b\p{Lu}\w+(?: (?:(?:d[aeiou]|del|l[ae]|v[ao]n) )?\p{Lu}\w+)+")
+_REST = 6
+"""Letters that a caption needs besides its names to be judged without them."""
 
 _EXCERPT, _EXCERPTS = 500, 5
 """A long text is judged by so many characters, at so many evenly spaced places."""
@@ -38,7 +43,16 @@ class Identifier:
     def __call__(self, texts: Sequence[str]) -> list[tuple[float, str]]:
         """For each text: a / (a + b), where a and b are the probabilities of the best allowed and the best
         other language; and its language, if one has more than half of the probability."""
-        return [self._identify(text) for text in texts]
+        return [self._without_names(text) for text in texts]
+
+    def _without_names(self, text: str) -> tuple[float, str]:
+        """`Rio de Janeiro at night` is English. In a long text, names have little weight."""
+        rest, names = _NAME.subn(" ", text) if len(text) <= _EXCERPT else (text, 0)
+        found = [
+            self._identify(text),
+            *[self._identify(rest)] * bool(names and letters(rest.strip()) >= _REST),
+        ]
+        return max(found, key=lambda pair: pair[0])
 
     def _identify(self, text: str) -> tuple[float, str]:
         sample = _sample(text).lower()  # the model has seen few capitals

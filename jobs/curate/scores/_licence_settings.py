@@ -25,10 +25,19 @@ _WORDS = {
     "non-?commercial": "nc",
     "no-?deriv(?:s|atives|ative-works)": "nd",
     "share-?alike": "sa",
-    "licen[cs]e|international|unported|generic|universal": "",
+    "licen[cs]ed-under(?:-an?|-the)?|(?:public-)?licen[cs]e|version|deed|legal-?code|the": "",
+    "international|unported|generic|universal|united-states|igo": "",
+    r"v(?=\d)": "",
 }
 _CC = re.compile(r"(?:cc-)?(by(?:-(?:nc|nd|sa))*)(-\d\.\d)?(?:-[a-z]{2}(?<!nc|nd|sa))?")
-_CC0 = re.compile(r"cc-?(?:0|zero)(?:-1\.0)?|public-domain-dedication(?:-cc0)?")
+_CC0 = re.compile(r"(?:cc-)?cc0|cc-(?:0|zero)|public-domain-dedication|1\.0|-")
+"""The parts of its names."""
+
+_OTHERS = re.compile(r"mit|apache(?:-2\.0)?|bsd-[23]-clause")
+_REGISTRY = re.compile(
+    r"https?://(?:www\.)?(?:opensource\.org|spdx\.org)/licenses?/([\w.-]+?)(?:\.html|\.php|/)?"
+)
+_APACHE = re.compile(r"https?://(?:www\.)?apache\.org/licenses/license-(2\.0)(?:\.txt|\.html)?")
 _MARK = re.compile(r"(?:cc-)?(?:pdm|mark|public-domain-mark)(?:-1\.0)?")
 
 
@@ -36,19 +45,39 @@ _MARK = re.compile(r"(?:cc-)?(?:pdm|mark|public-domain-mark)(?:-1\.0)?")
 def normalised(text: str) -> str:
     """The name of a licence: `cc-by-nc-2.0` for `CC BY-NC 2.0`, its full title or its address."""
     text = text.strip().lower()
+    if known := _recognised(text):
+        return known
+    # Issuers give a title with its short form or its address. All must name the same licence.
+    parts = {
+        _recognised(part.strip(" .")) for part in re.split(r"[()<>,|]| - |\s(?=http)", text) if _name(part)
+    }
+    longest = max(parts, key=len, default="")
+    if longest and all(one in (longest, re.sub(r"-\d\.\d$", "", longest)) for one in parts):
+        return longest
+    return UNKNOWN if _name(text) in ("", "none", "null", "nan", "n-a") else _name(text)[:200]
+
+
+def _name(text: str) -> str:
+    return "-".join(re.findall(r"[\w.+]+", text.replace("_", " ")))
+
+
+def _recognised(text: str) -> str:
+    """The SPDX identifier for one title, short form or address; empty if it is not known."""
     if found := _ADDRESS.fullmatch(text):
         text = f"cc-{found[1]}-{found[2] or ''}"
-    name = short = "-".join(re.findall(r"[\w.+]+", text.replace("_", " ")))
+    elif found := _REGISTRY.fullmatch(text):
+        text = found[1]
+    short = _name(_APACHE.sub(r"apache \1", text)).rstrip(".")
     for words, letters in _WORDS.items():
-        short = re.sub(rf"\b(?:{words})\b", letters, short)
+        short = re.sub(rf"\b(?:{words})(?:\b|(?<=\bv))", letters, short)
     short = "-".join(filter(None, short.split("-")))
     if found := _CC.fullmatch(short):
         return f"cc-{'-'.join(sorted(found[1].split('-')))}{found[2] or ''}"
-    if _CC0.fullmatch(short):
+    if short.strip("-1.0") and not _CC0.sub("", short):
         return "cc0-1.0"
     if _MARK.fullmatch(short):
         return "cc-pdm-1.0"
-    return UNKNOWN if name in ("", "none", "null", "nan", "n-a") else name[:200]
+    return short if _OTHERS.fullmatch(short) else ""
 
 
 Licence = Annotated[str, Field(min_length=1), AfterValidator(normalised)]

@@ -10,7 +10,16 @@ from nextscale.jobs.curate.scores._licence_settings import UNKNOWN, normalised
 
 _AND = "+and+"
 
-_KEYS = ("licenseurl", "license", "licensename", "licenseshortname", "licenses", "spdx", "rights")
+_KEYS = (
+    "licenseurl",
+    "license",
+    "licensename",
+    "licenseshortname",
+    "licenses",
+    "licensecode",
+    "spdx",
+    "rights",
+)
 """Keys of metadata, as letters only, best first: unlike a name, an address has the version."""
 
 _VERSION = re.compile(r"-\d+(?:\.\d+)*$")
@@ -18,12 +27,14 @@ _VERSION = re.compile(r"-\d+(?:\.\d+)*$")
 
 def stated(metadata: Mapping[str, Any], key: str | None = None) -> str:
     """The licence in a record's metadata, or `unknown`."""
-    if key is None:
-        by_letters = {re.sub("[^a-z]", "", k.lower()).replace("licence", "license"): k for k in metadata}
-        values = [metadata[by_letters[name]] for name in _KEYS if name in by_letters]
-    else:
-        values = [metadata.get(key, _nested(metadata, key))]
+    values = values_of(metadata, _KEYS) if key is None else [metadata.get(key, _nested(metadata, key))]
     return next((name for name in map(_name_of, values) if name != UNKNOWN), UNKNOWN)
+
+
+def values_of(metadata: Mapping[str, Any], keys: Sequence[str]) -> list[Any]:
+    """The values that a record has of some keys, given as lower-case letters only, in their order."""
+    by_letters = {re.sub("[^a-z]", "", k.lower()).replace("licence", "license"): k for k in metadata}
+    return [metadata[by_letters[name]] for name in keys if name in by_letters]
 
 
 def joined(licences: Iterable[str]) -> str:
@@ -34,7 +45,8 @@ def joined(licences: Iterable[str]) -> str:
 def is_among(licence: str, wanted: Iterable[str]) -> bool:
     """Whether a licence is one of some; `cc-by` stands for `cc-by-4.0`, but not for `cc-by-nc-4.0`."""
     names = set(wanted)
-    return licence in names or all({one, _VERSION.sub("", one)} & names for one in licence.split(_AND))
+    parts = map(normalised, licence.split(_AND))  # an older catalogue may spell them otherwise
+    return licence in names or all({one, _VERSION.sub("", one)} & names for one in parts)
 
 
 class Unlicensed:
@@ -70,6 +82,6 @@ def _name_of(value: Any) -> str:
         return joined(map(_name_of, value))
     if isinstance(value, Mapping):
         # One of an unknown form still states something, so it must not get the default.
-        named = value.get("spdx_id") or value.get("url") or value.get("name")
+        named = value.get("spdx_id") or value.get("url") or value.get("name") or value.get("value")
         return _name_of(named or " ".join(str(one) for one in value.values() if one is not None))
     return normalised(str(value))

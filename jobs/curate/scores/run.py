@@ -9,6 +9,7 @@ from __future__ import annotations
 import json
 from collections import Counter
 from collections.abc import Iterator
+from dataclasses import replace
 from functools import cached_property
 from typing import Any
 
@@ -33,7 +34,9 @@ from nextscale.jobs.fingerprints.places import as_compared
 from nextscale.jobs.media.images import DecodeError
 from nextscale.jobs.runtime._decoding import decoding_threads
 from nextscale.jobs.runtime.ahead import Load, ahead
+from nextscale.jobs.runtime.earlier import Earlier, earlier_rows
 from nextscale.jobs.runtime.units import Unit, _require_gpus, run_units
+from nextscale.jobs.sources import UNREADABLE
 from nextscale.jobs.sources.shards import read_shards
 
 BATCH_PIXELS = 100_000_000
@@ -44,6 +47,10 @@ _TEXTS = ("captions", "texts")
 
 _LABELS = 100
 """The manifest counts this many of the most frequent texts that come with a score."""
+
+_SUFFIX = ".values.parquet"
+_READ = "metadata_checksum"
+"""A column of the units' tables for a score of metadata, on which a sample id does not depend."""
 
 _NOT_NEEDED = ("signature", "truth")
 _IDENTIFY = ("source", "sample_id", "sha256", "metadata")
@@ -69,7 +76,8 @@ def _score(spec: JobSpec[PerRecordSettings], report: Reporter, folder: str, work
     plugin = spec.settings.plugin
     if not plugin.gpus and spec.inference.device == "cuda":
         report.log(f"{plugin.target} runs on CPUs; for GPUs, set its `gpus`")
-    receipts = run_units(output, units, worker, report, spec.resources, arguments=(spec,), noun="records")
+    arguments = spec, earlier_rows(spec.earlier, _SUFFIX)
+    receipts = run_units(output, units, worker, report, spec.resources, arguments=arguments, noun="records")
     files, schema = [file for receipt in receipts for file in receipt.files], _schema(spec)
     values = read_parts(spec.output, files, schema)
     catalogue = in_order(reject(values, values["reason"].to_pylist(), values["detail"].to_pylist()))
@@ -113,11 +121,15 @@ def _require_most(spec: JobSpec[PerRecordSettings], catalogue: pa.Table, receipt
     raise UserError(what, spec.settings.plugin.target, "Fix the plug-in")
 
 
+class _UnreadableError(Exception):
+    """A record has metadata that cannot be read."""
+
+
 class Caller:
     """A worker that loads the plug-in when it first needs it, and calls it for unit after unit."""
 
-    def __init__(self, spec: JobSpec[PerRecordSettings]) -> None:
-        self._spec, self._plugin = spec, spec.settings.plugin
+    def __init__(self, spec: JobSpec[PerRecordSettings], earlier: Earlier[Row] | None = None) -> None:
+        self._spec, self._plugin, self._earlier = spec, spec.settings.plugin, earlier
         self._family = spec.asset.partition("/")[0]
         self._first = self._plugin.of or ("text" if self._family in ("text", "understanding") else "image")
 
@@ -134,14 +146,27 @@ class Caller:
     def _publish(self, unit: Unit[ShardRows]) -> Receipt:
         schema = _schema(self._spec)
         columns = schema.names[schema.names.index("shard") + 1 :]
-        rows = [
-            {name: row[name] for name in ("sample_id", "source", "shard")} | _outcome(columns, value)
-            for row, value in self._values(unit.payload)
-        ]
+        found = {row["source"]: self._known(row) for row in unit.payload.rows}
+        if left := tuple(row for row in unit.payload.rows if not found[row["source"]]):
+            values = self._values(replace(unit.payload, rows=left))
+            found |= {row["source"]: _outcome(columns, value) for row, value in values}
+        rows = [(found[row["source"]] or {}) | self._identity(row) for row in unit.payload.rows]
+        schema = schema.append(pa.field(_READ, pa.string())) if self._first == "metadata" else schema
         table = pa.Table.from_pylist(rows, schema=schema)
-        entry = Output(self._spec.output).publish_table(f"data/{unit.name}.values.parquet", table)
+        entry = Output(self._spec.output).publish_table(f"data/{unit.name}{_SUFFIX}", table)
         counts = count_rows(reject(table, table["reason"].to_pylist(), table["detail"].to_pylist()))
         return Receipt(unit=unit.name, files=(entry,), counts=counts)
+
+    def _identity(self, row: Row) -> Row:
+        read = {_READ: digest(row.get("metadata"))[:16]} if self._first == "metadata" else {}
+        return {name: row[name] for name in ("sample_id", "source", "shard")} | read
+
+    def _known(self, row: Row) -> Row | None:
+        """The row of an earlier output, if the plug-in got the same there."""
+        found = self._earlier.get(row["sample_id"]) if self._earlier else None
+        if found is None or found.get(_READ) != self._identity(row).get(_READ):
+            return None
+        return found if found["source"] == row["source"] or "names" not in self._asked else None
 
     def _values(self, part: ShardRows) -> Iterator[tuple[Row, Any]]:
         """Each row with its value or error; None for a dialogue without an image to score."""
@@ -165,12 +190,18 @@ class Caller:
             values = iter(self._call(ready) if ready else ())
             yield from ((row, next(values) if isinstance(one, dict) else one) for row, one in inputs)
 
-    def _inputs(self, item: Item, asked: list[str]) -> dict[str, Any] | DecodeError | None:
+    def _inputs(self, item: Item, asked: list[str]) -> dict[str, Any] | DecodeError | _UnreadableError | None:
         names = {"names": item.row["source"]} if "names" in asked else {}
         if self._first == "text":
             return {"text": item.text} | names
         if self._first == "metadata":
-            return {"metadata": json.loads(item.row.get("metadata") or "{}")} | names
+            metadata = json.loads(item.row.get("metadata") or "{}")
+            # It might have said "all rights reserved".
+            return (
+                _UnreadableError(metadata[UNREADABLE])
+                if UNREADABLE in metadata
+                else {"metadata": metadata} | names
+            )
         try:
             if self._first == "file":
                 return {"file": item.files()} | names
@@ -206,6 +237,8 @@ class Caller:
 def _outcome(columns: list[str], value: Any) -> Row:
     if isinstance(value, PluginError):
         return {"reason": PLUGIN_FAILED, "detail": value.detail}
+    if isinstance(value, _UnreadableError):
+        return {"reason": PLUGIN_FAILED, "detail": str(value)}
     if isinstance(value, DecodeError):
         return {"reason": PLUGIN_FAILED, "detail": f"the image cannot be decoded: {value.detail}"}
     return dict(zip(columns, value if isinstance(value, tuple) else (value,), strict=False))

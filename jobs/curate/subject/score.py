@@ -5,6 +5,7 @@ There are no thresholds here: every decodable picture with a group is kept.
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from dataclasses import replace
 from typing import Any
 
@@ -25,13 +26,13 @@ SCHEMA = pictures.SCORES_SCHEMA.append(pa.field("group", pa.string()))
 
 def run(spec: JobSpec[ScoreSettings], report: Reporter) -> Manifest:
     """Score the drop's pictures and publish their catalogue."""
-    catalogue, files = measure(spec, report, measures(spec.settings), "images")
+    catalogue, files = measure(spec, report, measures(spec.settings, spec.earlier), "images")
     return commit(spec, files, count_rows(catalogue), {})
 
 
-def measures(settings: ScoreSettings) -> Measures[Record]:
+def measures(settings: ScoreSettings, earlier: Sequence[str] = ()) -> Measures[Record]:
     """How grouped pictures are measured. A picture in several groups has the same sample id in each."""
-    of_pictures = pictures.measures(settings)
+    of_pictures = pictures.measures(settings, earlier)
 
     def row(record: Record, shard: Shard) -> dict[str, Any]:
         found = of_pictures.row(record, shard) | {"group": record.group}

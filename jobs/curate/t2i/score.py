@@ -24,7 +24,7 @@ _MEASURES = tuple(field.name for field in SCORES_SCHEMA if pa.types.is_floating(
 
 def run(spec: JobSpec[ScoreSettings], report: Reporter) -> Manifest:
     """Score the drop's pictures and publish their catalogue."""
-    catalogue, files = measure(spec, report, measures(spec.settings), "images")
+    catalogue, files = measure(spec, report, measures(spec.settings, spec.earlier), "images")
     show_scored(Output(spec.output), report, catalogue)
     return commit(spec, files, count_rows(catalogue), {"quantiles": score_quantiles(kept_rows(catalogue))})
 

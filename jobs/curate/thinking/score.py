@@ -7,6 +7,7 @@ and the reasoning with its metadata.
 from __future__ import annotations
 
 import json
+from collections.abc import Sequence
 from dataclasses import replace
 from typing import Any
 
@@ -36,13 +37,13 @@ SCHEMA = pa.schema(
 
 def run(spec: JobSpec[ScoreSettings], report: Reporter) -> Manifest:
     """Score the drop's triplets and publish their catalogue."""
-    catalogue, files = measure(spec, report, measures(spec.settings), "triplets")
+    catalogue, files = measure(spec, report, measures(spec.settings, spec.earlier), "triplets")
     return commit(spec, files, count_rows(catalogue), {})
 
 
-def measures(settings: ScoreSettings) -> Measures[Record]:
+def measures(settings: ScoreSettings, earlier: Sequence[str] = ()) -> Measures[Record]:
     """How triplets are measured. Texts may be missing, but have to be valid."""
-    of_pictures = pictures.measures(settings)
+    of_pictures = pictures.measures(settings, earlier)
 
     def row(record: Record, shard: Shard) -> dict[str, Any]:
         metadata = json.loads(record.metadata or "{}")

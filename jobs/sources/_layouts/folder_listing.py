@@ -47,7 +47,8 @@ def recognise(
             others += group.others + group.captions + group.media
     captioned = {file.uri for group in groups for file in group.media if group.caption_of(file)}
     lists = Lists(source, kind, Tree(root, media), captioned)
-    lists.read(others, listing)
+    lists.read(others, listing, has_sidecars=any(group.sidecars for group in groups))
+    lists.read_columns(others, listing)
     listing.companions |= {
         archive
         for archive, inside in unopened.items()
@@ -62,6 +63,7 @@ def recognise(
         if group.endings <= kind:
             folder_captions |= _add_folder_caption(group, root)
         _mark_corrected(group)
+        group.media = list(map(lists.with_columns, group.media))
         _account(group, listing)
     if folder_captions:
         listing.notes.append(
@@ -97,7 +99,7 @@ def _account(group: Group, listing: Listing) -> None:
     for file in group.media:
         listing.ignored.pop(file.uri, None)
     for file in group.others if group.media else group.captions:
-        if file.uri not in listing.companions:
+        if file.uri not in listing.companions and file not in group.sidecars:
             why = (
                 "has the same name as a file that is read"
                 if group.media

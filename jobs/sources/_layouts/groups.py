@@ -28,6 +28,16 @@ class Group:
         captions = {one.uri: one for one in self.captions}
         return captions.get(caption_for(file.uri, captions, self.endings) or "") if captions else None
 
+    def sidecar_of(self, file: FileInfo) -> FileInfo | None:
+        """The `.json` of one of `media`: `a.jpg.json`, or else `a.json`."""
+        found = {named_after(one.uri): one for one in self.others if split(one.uri)[1] == "json"}
+        return found.get(split(file.uri)[1]) or found.get("") if found else None
+
+    @property
+    def sidecars(self) -> list[FileInfo]:
+        """Those of all `media`."""
+        return list(dict.fromkeys(filter(None, map(self.sidecar_of, self.media))))
+
 
 def groups_of(files: Iterable[FileInfo], kind: frozenset[str]) -> Iterator[Group]:
     """The groups in path order; `kind` is PICTURES or VIDEOS."""

@@ -21,7 +21,7 @@ from nextscale.infra.storage import FileInfo
 from nextscale.jobs.sources import _list_columns as guess
 from nextscale.jobs.sources import is_text, json_caption
 from nextscale.jobs.sources._columns import find_column, listed
-from nextscale.jobs.sources._entries import with_facts
+from nextscale.jobs.sources._entries import with_columns, with_facts
 from nextscale.jobs.sources._layouts.list_rows import (
     LFS_POINTER,
     Broken,
@@ -78,11 +78,14 @@ class Lists:
         self._has_caption_files = any(file.uri in captioned for file in tree.files.values())
         self._said: dict[str, _Said] = {}
         self._seen: list[str] = []
+        self._columns: dict[str, str | None] = {}
         self.lost: list[FileInfo] = []
         self.auxiliary: set[str] = set()
 
-    def read(self, others: Sequence[FileInfo], listing: Listing) -> None:
+    def read(self, others: Sequence[FileInfo], listing: Listing, has_sidecars: bool = False) -> None:
         """Read the lists among the files that belong to no image, and account for them in the listing.
+
+        With `has_sidecars`, `caption_key` may be meant for the `.json` beside each image.
 
         Raises:
             UserError: the columns are ambiguous, no list has those of the settings, a metadata file cannot be
@@ -100,7 +103,7 @@ class Lists:
                 listing.companions.add(file.uri)
             except _UnusedError as why:
                 listing.ignored[file.uri] = str(why)
-        if self._is_told and not notes:
+        if self._is_told and not notes and (self._source.image_key or not has_sidecars):
             keys = {name: getattr(self._source, name) for name in ("image_key", "caption_key")}
             wanted = " and ".join(f"{name} {key!r}" for name, key in keys.items() if key is not None)
             fix = f"Correct the setting; columns found: {listed(dict.fromkeys(self._seen))}"
@@ -109,6 +112,29 @@ class Lists:
         self.auxiliary -= self._said.keys()
         if notes and (unnamed := len(self._tree.files) - len(self._said) - len(self.auxiliary)):
             listing.notes.append(f"files that are read although no row names them: {unnamed:,}")
+
+    def read_columns(self, others: Sequence[FileInfo], listing: Listing) -> None:
+        """After `read`: take columns such as licences from the metadata files that it did not use."""
+        unused = (file for file in others if _is_metadata(file) and file.uri not in listing.companions)
+        for file in unused if self._source.caption_key != "" else ():
+            rows = list(iter_list(file))
+            sample = [row for row in rows[:_SAMPLE_ROWS] if isinstance(row, dict)]
+            finders = self._finders(file, rows, guess.path_columns(sample, self._kind) if sample else [])
+            for column, finder in islice(finders.items(), 1):
+                for row in (row for row in rows if isinstance(row, dict)):
+                    own = _metadata(
+                        {name: one for name, one in row.items() if name != column}, has_text_cells(file)
+                    )
+                    self._columns |= {one.uri: canonical(own) for one in _found(finder, [row], column)}
+                listing.companions.add(file.uri)
+                listing.ignored.pop(file.uri, None)
+                listing.notes.append(
+                    f"{self._tree.path_of(file)[1:]}: metadata only; caption_key takes captions from it"
+                )
+
+    def with_columns(self, file: FileInfo) -> FileInfo:
+        """A file with what `read_columns` found for it."""
+        return with_columns(file, found) if (found := self._columns.get(file.uri)) else file
 
     def described(self, file: FileInfo) -> FileInfo:
         """A file with what rows say about it. Its caption file comes first, unless settings name columns."""

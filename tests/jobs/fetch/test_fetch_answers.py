@@ -18,6 +18,11 @@ from nextscale.jobs.fetch.outcome import RefusedError
         ["NoAI, NoImageAI"],
         ["nofollow, noimageai"],
         ["noindex"],
+        ["noml"],
+        ["noai noimageai"],
+        ["nofollow;noimageai"],
+        ["nextscale/0.3: nofollow noml"],
+        ["CCBot: noindex"],
         ["none"],
         ["*: noai"],
         ["nextscale: noindex"],
@@ -29,7 +34,7 @@ from nextscale.jobs.fetch.outcome import RefusedError
 )
 def test_tags_that_keep_us_out(tags: list[str]) -> None:
     with pytest.raises(RefusedError, match="noai"):
-        check_robots(tags, 200)
+        check_robots(tags, 200, ["CCBot/2.0"])
 
 
 @pytest.mark.parametrize(
@@ -39,6 +44,8 @@ def test_tags_that_keep_us_out(tags: list[str]) -> None:
         ["all"],
         ["nofollow, noarchive"],
         ["otherbot: noai"],
+        ["CCBot: noindex"],
+        ["next: noai"],
         ["otherbot: noindex, noai"],
         ["nextscale: nofollow, otherbot: noai"],
         ["max-image-preview: none"],

@@ -49,6 +49,7 @@ def test_kept_images_are_exported_and_read_back(built, export, tmp_path):
     assert {row["source"]: row["text"] for row in rows} == kept
     assert set(out.rglob("*")) == {
         out / "images",
+        out / "README.md",
         out / "metadata.jsonl",
         *(out / r["file_name"] for r in rows),
     }

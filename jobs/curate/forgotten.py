@@ -1,0 +1,78 @@
+"""Recognise forgotten images under any name, caption or source, and their re-encoded copies.
+
+A home keeps a table with a row for each forgotten id. For an image, the row has its checksum, and the
+signature that deduplication compares (see `pictures.looks`).
+
+Shapes: N forgotten images.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Mapping
+from typing import Any
+
+import numpy as np
+import pyarrow as pa
+
+from nextscale.infra import storage
+from nextscale.infra.formats import require_format
+from nextscale.infra.manifest import read_table
+from nextscale.jobs.curate.pictures.looks import COLUMNS, Looks
+from nextscale.jobs.sources import AnyRecord, DialogueRecord, EditRecord
+
+REASON = "forgotten"
+
+_FORMAT_KEY, _FORMAT = b"nextscale.format", 1
+SCHEMA = pa.schema(
+    [
+        ("sample_id", pa.uint64()),
+        ("sha256", pa.string()),
+        ("perceptual_hash", pa.uint64()),
+        ("colours", pa.binary()),
+        ("luminance", pa.binary()),
+    ],
+    {_FORMAT_KEY: str(_FORMAT)},
+)
+
+_MAX_DISTANCE, _MAX_COLOUR_DIFFERENCE = 12, 12.0
+"""Scaling and compression change many bits of a drawing's hash, but hardly any colour."""
+
+
+def read_signatures(uri: str) -> pa.Table:
+    """The table; an empty one if there is none.
+
+    Raises:
+        UserError: a newer release wrote it.
+    """
+    table = read_table(uri) if storage.exists(uri) else SCHEMA.empty_table()
+    require_format(int(table.schema.metadata[_FORMAT_KEY]), _FORMAT, "the list of forgotten images", uri)
+    return table
+
+
+class ForgottenImages:
+    """Compares records with the rows of such a table."""
+
+    def __init__(self, signatures: pa.Table) -> None:
+        self._ids = set(signatures["sample_id"].to_pylist())
+        self._checksums = set(signatures["sha256"].drop_null().to_pylist())
+        self._looks = Looks.of(signatures.filter(signatures["luminance"].is_valid()))
+
+    def has(self, row: Mapping[str, Any], record: AnyRecord | None = None) -> bool:
+        """Whether a row of measures is forgotten, or the `record` of an edit or dialogue has such a file."""
+        checksums = [row.get("sha256"), *(hashlib.sha256(one).hexdigest() for one in _images_of(record))]
+        if row["sample_id"] in self._ids or self._checksums.intersection(checksums):
+            return True
+        if not (row.get("sha256") and row.get("luminance")):
+            return False
+        distances_N = np.bitwise_count(self._looks.hashes_N ^ np.uint64(row["perceptual_hash"]))
+        if not len(near := np.flatnonzero(distances_N <= _MAX_DISTANCE)):
+            return False
+        own = Looks.of(pa.Table.from_pylist([{name: row[name] for name in COLUMNS}], SCHEMA))
+        return self._looks.first_like(own, 0, near, _MAX_COLOUR_DIFFERENCE) is not None
+
+
+def _images_of(record: AnyRecord | None) -> tuple[bytes, ...]:
+    if isinstance(record, EditRecord):
+        return (*record.inputs, record.output or b"")
+    return record.images if isinstance(record, DialogueRecord) else ()

@@ -1,0 +1,56 @@
+"""How a source differs from its last listing, without publishing a new one."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from nextscale.infra.document import Family
+from nextscale.jobs.recipe import Recipe
+from nextscale.jobs.sources._entries import facts_of
+from nextscale.jobs.sources.discover import list_drops, raw_outputs
+from nextscale.jobs.sources.shards import Shard, read_shards
+
+_Files = dict[str, object]
+
+
+@dataclass(frozen=True)
+class Changes:
+    """Files by name. One counts as changed if its size, or what a list says about it, is another: times
+    change with every copy."""
+
+    added: frozenset[str]
+    removed: frozenset[str]
+    changed: frozenset[str]
+    listings: frozenset[str]
+    """The folders of the listings that a run would replace."""
+
+    def __bool__(self) -> bool:
+        return bool(self.added or self.removed or self.changed)
+
+    def __str__(self) -> str:
+        found = {"added": self.added, "removed": self.removed, "changed": self.changed}
+        return ", ".join(f"{len(some):,} {what} ({min(some)})" for what, some in found.items() if some)
+
+
+def changes_of(recipe: Recipe, home: str, family: Family) -> Changes:
+    """List a family's source again, and compare.
+
+    Raises:
+        UserError: it has nothing to read, or cannot be reached.
+    """
+    folders = raw_outputs(recipe, home, family)
+    then = {drop: _files(read_shards(folder)) for drop, folder in folders.items()}
+    now = {drop: _files(shards) for drop, shards in list_drops(recipe, home, family).items()}
+    before, after = (
+        {name: one for files in side.values() for name, one in files.items()} for side in (then, now)
+    )
+    return Changes(
+        frozenset(after.keys() - before.keys()),
+        frozenset(before.keys() - after.keys()),
+        frozenset(name for name in before.keys() & after.keys() if before[name] != after[name]),
+        frozenset(folder for drop, folder in folders.items() if then[drop] != now.get(drop)),
+    )
+
+
+def _files(shards: list[Shard]) -> _Files:
+    return {file.uri: (file.bytes, facts_of(file)) for shard in shards for file in shard.files}

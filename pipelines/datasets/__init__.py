@@ -1,0 +1,1 @@
+"""Curated data for other tools: exports, and pipelines of `webdataset`."""

@@ -1,0 +1,89 @@
+"""Export the curated images of a home, with a data card."""
+
+from __future__ import annotations
+
+import shlex
+import shutil
+from collections import Counter, defaultdict
+from collections.abc import Callable, Collection, Mapping, Sequence
+from pathlib import Path
+
+from nextscale.assets._cards import dataset_settings
+from nextscale.assets.graph import job_assets
+from nextscale.infra._terminal import printable
+from nextscale.infra.errors import UserError
+from nextscale.jobs._cards.card import make_card
+from nextscale.jobs._cards.contents import Licensed
+from nextscale.jobs._cards.licences import published
+from nextscale.jobs._cards.markdown import of_dataset
+from nextscale.jobs.sources.changes import changes_of
+from nextscale.pipelines.datasets.records import ASSET, Records
+from nextscale.pipelines.datasets.writers import DATA, IMAGES, METADATA, WRITERS
+from nextscale.pipelines.workspace.home import Workspace
+
+_CARD = "README.md"
+_ENTRIES = (IMAGES, DATA, _CARD, METADATA)
+
+
+def export(workspace: Workspace, unfinished: Path, form: str, warn: Callable[[str], None]) -> Records:
+    """Write a dataset into a folder, and then move it up into that folder's parent.
+
+    Raises:
+        UserError: curation has not finished, or its output is damaged.
+    """
+    recipe, folders = workspace.project().recipe, _finished(workspace)
+    records = Records(recipe, folders[ASSET], _removed_files(workspace, warn), folders["t2i/fetched"])
+    for left in (folder / name for folder in (unfinished, unfinished.parent) for name in _ENTRIES):
+        shutil.rmtree(left) if left.is_dir() else left.unlink(missing_ok=True)  # by an export that was killed
+    unfinished.mkdir(parents=True, exist_ok=True)
+    try:
+        WRITERS[form](unfinished, records)
+        (unfinished / _CARD).write_text(_card(records, folders), encoding="utf-8")
+    except BaseException:
+        shutil.rmtree(unfinished, ignore_errors=True)  # a full disk must not stay full
+        raise
+    for name in (name for name in _ENTRIES if (unfinished / name).exists()):
+        (unfinished / name).replace(unfinished.parent / name)
+    shutil.rmtree(unfinished)
+    return records
+
+
+def _finished(workspace: Workspace) -> defaultdict[str, list[str]]:
+    """The folders of each asset's partitions.
+
+    Raises:
+        UserError: a partition of the documents is missing, stale or has failed a check.
+    """
+    statuses, folders = workspace.statuses(), defaultdict[str, list[str]](list)
+    if {one.is_usable for one in statuses if one.asset == ASSET} != {True}:
+        fix = f"Run: nextscale run --select {ASSET} --home {shlex.quote(workspace.home)}"
+        raise UserError("curation has not finished for the current recipe", workspace.home, fix)
+    for one in statuses:
+        folders[one.asset] += [one.folder] if one.folder and one.counts else []
+    return folders
+
+
+def _removed_files(workspace: Workspace, warn: Callable[[str], None]) -> Collection[str]:
+    try:
+        changes = changes_of(workspace.recipe, workspace.home, "t2i")
+    except UserError as error:  # such as a disk that is not mounted, which has deleted nothing
+        warn(f"the source cannot be checked for deleted files: {error.where}: {error.what}")
+        return ()
+    if changes:
+        fix = f"Removed files are left out; for the rest, run: nextscale run --select {ASSET}"
+        warn(printable(f"the source's files changed since they were curated: {changes}. {fix}"))
+    return changes.removed
+
+
+def _card(records: Records, folders: Mapping[str, Sequence[str]]) -> str:
+    settings = dataset_settings(records.recipe, ASSET, job_assets(records.recipe))
+    found = Counter[tuple[str, str]]()
+    for (part, licence), number in records.licences.items():
+        found[part, published(licence, settings.named_licences)] += number
+    licences = [
+        Licensed(family="t2i", source=f"t2i/{part}".rstrip("/"), licence=licence, documents=number)
+        for (part, licence), number in found.most_common()
+    ]
+    return of_dataset(
+        make_card(settings, folders).model_copy(update={"licences": licences}), records.left_out
+    )

@@ -1,0 +1,152 @@
+"""The records of an export: each curated image with its caption, its licence and its credit."""
+
+from __future__ import annotations
+
+import json
+import tarfile
+from collections import Counter
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
+from functools import cached_property
+from typing import Any
+
+from nextscale.infra import storage
+from nextscale.infra.catalogue import CATALOGUE
+from nextscale.infra.document import Document, ImageSegment, TextSegment, format_id
+from nextscale.infra.errors import UserError
+from nextscale.infra.manifest import read_manifest, read_table
+from nextscale.jobs.curate._redaction.apply import redact
+from nextscale.jobs.curate.scores._licence_settings import COLUMN, UNKNOWN
+from nextscale.jobs.curate.scores._licences import Unlicensed, values_of
+from nextscale.jobs.formats.curated_tars import Media, iter_unit
+from nextscale.jobs.media.portable import portable
+from nextscale.jobs.recipe import Recipe
+
+ASSET = "t2i/captioned"
+
+_AUTHOR = (
+    "author",
+    "authors",
+    "creator",
+    "artist",
+    "photographer",
+    "ownername",
+    "unickname",
+    "credit",
+    "attribution",
+)
+_ORIGIN = ("pageurl", "foreignlandingurl", "urlsource", "sourceurl", "origin", "url", "imageurl")
+"""Keys of metadata, as letters only, best first."""
+
+
+@dataclass(frozen=True)
+class Exported:
+    """An image. `key` is its sample id: a source's name may repeat, or point outside the folder."""
+
+    key: str
+    suffix: str
+    data: bytes
+    columns: dict[str, Any]
+
+
+@dataclass
+class Records:
+    """The images of finished folders of `t2i/captioned`, and what became of them as they were read.
+
+    Attributes:
+        removed: names of files that the source no longer has.
+        fetched: the folders of `t2i/fetched`, which have the URLs.
+    """
+
+    recipe: Recipe
+    folders: Sequence[str]
+    removed: Collection[str] = ()
+    fetched: Sequence[str] = ()
+    left_out: Counter[str] = field(default_factory=Counter)
+    licences: Counter[tuple[str, str]] = field(default_factory=Counter)
+    """By part of a mix, and licence."""
+    converted: int = 0
+
+    def read(self, one_format: bool = False) -> Iterator[Exported]:
+        """Each image once; with `one_format`, as PNG if all are, else as JPEG.
+
+        Raises:
+            UserError: a tar is damaged.
+        """
+        forgotten, suffix = set(self.recipe.forgotten), self._common_format() if one_format else None
+        seen = set[int]()
+        for folder, fetched in zip(self.folders, self.fetched or [""] * len(self.folders), strict=True):
+            metadata = _column(folder, "metadata")
+            urls = _column(fetched, "url") if fetched else {}
+            for document, media in _documents(folder):
+                key, source = format_id(document.sample_id), document.metadata.get("source", "")
+                if key in forgotten:
+                    self.left_out["forgotten"] += 1
+                elif source in self.removed or source.partition("#")[0] in self.removed:
+                    self.left_out["deleted from the source"] += 1
+                elif document.sample_id in seen:  # in two drops, without `across_drops`
+                    self.left_out["repeated"] += 1
+                else:
+                    seen.add(document.sample_id)
+                    said = {"url": urls.get(source)} | json.loads(metadata.get(source) or "{}")
+                    yield self._exported(document, media, said, suffix)
+
+    def _common_format(self) -> str:
+        tables = (read_table(storage.join(one, CATALOGUE), ["format", "unit"]) for one in self.folders)
+        found = {
+            one for table in tables for one in table.filter(table["unit"].is_valid())["format"].to_pylist()
+        }
+        return "png" if found == {"png"} else "jpg"
+
+    def _exported(
+        self, document: Document, media: Media, said: Mapping[str, Any], wanted: str | None
+    ) -> Exported:
+        (caption,) = (one for one in document.segments if isinstance(one, TextSegment))
+        (image,) = (one for one in document.segments if isinstance(one, ImageSegment))
+        redaction, source = self.recipe.curation.redact, document.metadata.get("source", "")
+        suffix, data = portable(media[image.member], redaction is not None, wanted)
+        self.converted += not image.member.endswith(suffix)
+        ((_, licence),) = self._licensor([said], [source])
+        self.licences[source.partition("/")[0] if self.recipe.sources.t2i.kind == "mix" else "", licence] += 1
+        columns = {"text": caption.text, "source": source, "topic": document.metadata.get("topic")}
+        columns |= {"width": image.width, "height": image.height, "license": licence}
+        credit = {"author": redact(_text(said, _AUTHOR), redaction), "origin": _text(said, _ORIGIN)}
+        return Exported(format_id(document.sample_id), suffix, data, columns | credit)
+
+    @cached_property
+    def _licensor(self) -> Unlicensed:
+        own = (one._builtin for one in self.recipe.curation.t2i.scores.values() if one._label == COLUMN)
+        options = next(own, None)
+        return Unlicensed(**options.model_dump()) if options else Unlicensed(None, UNKNOWN, {}, None)
+
+
+def _column(folder: str, name: str) -> dict[str, str | None]:
+    """By source; a catalogue of an early release may lack it."""
+    rows = read_table(storage.join(folder, CATALOGUE), ["source", name]).to_pylist()
+    return {row["source"]: row.get(name) for row in rows}
+
+
+def _text(metadata: Mapping[str, Any], keys: Sequence[str]) -> str:
+    """Empty and not null, since `datasets` takes the type of a column from its first rows."""
+    return next(filter(None, map(_in_words, values_of(metadata, keys))), "")
+
+
+def _in_words(value: Any) -> str:
+    if isinstance(value, list):
+        return ", ".join(filter(None, map(_in_words, value)))
+    value = value.get("name") or value.get("value") if isinstance(value, dict) else value
+    return "" if value is None else str(value).strip()
+
+
+def _documents(folder: str) -> Iterator[tuple[Document, Media]]:
+    fix = f"Delete this folder, then run: nextscale run --select {ASSET}"
+    manifest, found = read_manifest(folder), 0
+    try:
+        for tar in manifest.paths(".tar"):
+            for pair in iter_unit(folder, tar):
+                found += 1
+                yield pair
+    except (tarfile.TarError, ValueError) as error:
+        raise UserError(f"{tar} is damaged", folder, fix) from error
+    if found != manifest.counts.kept:  # a tar that is cut between two members reads without an error
+        raise UserError(f"its tars have {found:,} of {manifest.counts.kept:,} images", folder, fix)
