@@ -26,7 +26,7 @@ from nextscale.jobs.curate.pictures.settings import Duplicates, Filters
 from nextscale.jobs.media.images import decode, decode_rgba
 from nextscale.jobs.sources import Record
 
-GARMENTS, PLANTED, SIDE = 1000, 200, 224
+GARMENTS, PLANTED, SIDE = 500, 100, 224
 OF_PHOTOS = Duplicates(max_distance=10, max_colour_difference=24)
 """As in the recipe `folder`."""
 
@@ -69,7 +69,11 @@ def good_sets(photos: Path, cut_outs: Path, fashion: Path) -> Iterator[tuple[str
     yield "cut-outs", stamps
     things = [one for one in map(decode_rgba, stamps) if min(one.size) >= Filters().min_side]
     for ground in GROUNDS:
-        yield f"cut-outs on {ground}", [jpeg(as_product(one, ground, rng)) for one in things]
+        products = (as_product(one, ground, rng) for one in things)
+        yield (
+            f"cut-outs on {ground}",
+            [jpeg(one) for one in products if one.getcolors(1) is None],
+        )  # not black on black
     garments = [Image.fromarray(one) for one in fashion_data.read(fashion, "t10k")[0][:GARMENTS]]
     for ground in GROUNDS:
         shown = (ImageOps.invert(one) if ground == "white" else one for one in garments)

@@ -169,6 +169,8 @@ class Client:
     async def _receive(self, response: aiohttp.ClientResponse, path: Path, attempt: int) -> Outcome | URL:
         status, headers = response.status, response.headers
         if self.limits.respect_noai:
+            if header_text(headers, "TDM-Reservation") == "1":  # the W3C's opt-out from text and data mining
+                raise RefusedError("noai", "TDM-Reservation: 1", status)
             check_robots(headers.getall("X-Robots-Tag", ()), status, self.limits.robots_agents)
         if status in _REDIRECTS and "Location" in headers:
             return parse_url(headers["Location"], response.url)

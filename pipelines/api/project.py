@@ -163,7 +163,7 @@ class Project:
 
         Args:
             key: an asset that has documents, such as `t2i/captioned` or `edit/mixed`.
-            seed: shuffles the tars, in another order for each epoch. Default: in order.
+            seed: shuffles the tars; give all ranks the same, such as the epoch. Default: in order.
         """
         from nextscale.assets.graph import job_assets
         from nextscale.pipelines.datasets.pipeline import pipeline_of

@@ -32,11 +32,11 @@ class Done:
     new: int
     made: list[StageResult] = field(default_factory=list)
     removed: list[str] = field(default_factory=list)
-    purged: list[str] = field(default_factory=list)
     waiting: dict[str, str] = field(default_factory=dict)
     """Stages whose tokens are not up to date, and why."""
     failed: dict[str, Exception] = field(default_factory=dict)
     """Stages that could not be repacked, and why."""
+    purged: list[str] = field(default_factory=list)
 
 
 def forget(

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import random
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from functools import partial
 from typing import Any
@@ -20,9 +21,11 @@ def pipeline_of(
 ) -> webdataset.FluidWrapper:
     """The samples in the tars of finished folders. Each rank and each worker of a loader gets other tars."""
     uris = [storage.join(folder, path) for folder in folders for path in read_manifest(folder).paths(".tar")]
-    stages = [] if seed is None else [webdataset.detshuffle(len(uris), len(uris), seed)]
-    stages += [webdataset.split_by_node, webdataset.split_by_worker, partial(_samples, frozenset(forgotten))]
-    return webdataset.FluidWrapper([{"url": uri} for uri in uris]).compose(*stages)
+    if seed is not None:  # not `detshuffle`, whose epoch starts again in each worker of a loader
+        random.Random(seed).shuffle(uris)
+    shards = webdataset.FluidWrapper([{"url": uri} for uri in uris])
+    read = partial(_samples, frozenset(forgotten))
+    return shards.compose(webdataset.split_by_node, webdataset.split_by_worker, read)
 
 
 def _samples(forgotten: frozenset[str], shards: Iterable[Sample]) -> Iterator[Sample]:

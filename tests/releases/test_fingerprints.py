@@ -21,12 +21,12 @@ from nextscale.jobs.fingerprints._new_settings import FINGERPRINTED
 from nextscale.jobs.fingerprints.places import as_compared
 from nextscale.jobs.recipe import read_recipe
 from nextscale.jobs.train.settings import Stage
-from nextscale.pipelines.workspace.home import SHIPPED, _as_begun, draft, resume
+from nextscale.pipelines.workspace.home import _WATERMARKED, SHIPPED, _as_begun, draft, resume
 
 HERE = Path(__file__).parent
 RECORDED = {release: json.loads(record(release).read_text()) for release in RELEASES}
 FIRST, SECOND = RECORDED.pop("0.1.0"), RECORDED["0.1.1"]
-KEPT = [(one, name) for one in RECORDED for name in RECORDED[one] if (one, name) != ("0.1.1", "paper-7b")]
+KEPT = [(one, name) for one in RECORDED for name in RECORDED[one] if name not in _WATERMARKED]
 
 
 def changed(recipe, recorded):
@@ -41,6 +41,15 @@ def changed(recipe, recorded):
 @pytest.mark.parametrize(("release", "name"), KEPT)
 def test_shipped_recipes_keep_the_fingerprints_of_a_release(release, name):
     assert changed(read_recipe(str(SHIPPED / f"{name}.yaml")), RECORDED[release][name]) == []
+
+
+@pytest.mark.parametrize("name", _WATERMARKED)
+def test_a_home_keeps_its_watermark_limit(tmp_path, name):
+    path, recorded = str(SHIPPED / f"{name}.yaml"), RECORDED["0.2.0"][name]
+    assert "t2i/filtered" in changed(read_recipe(path), recorded)
+    then = [f"curation.{family}.scores.watermark.max=0.5" for family in _WATERMARKED[name]]
+    draft(str(tmp_path), name, then).keep_recipe()
+    assert changed(read_recipe(path, _as_begun(name, resume(str(tmp_path)))), recorded) == []
 
 
 def test_a_home_that_began_with_the_papers_recipe_keeps_its_fingerprints(tmp_path):

@@ -68,7 +68,7 @@ def test_a_finished_home_opens_and_no_stored_file_changes(old):
     theirs = (old.home / "recipes/current.yaml").read_text()
     stored, outputs = old.files(), old.status()
     outdated = {key for key, one in outputs.items() if one["state"] == "outdated"}
-    assert outdated == {"0.1.0": set(outputs), "0.1.1": {"t2i/scored"}}.get(old.release, set())
+    assert outdated == (set(outputs) if old.release == "0.1.0" else {"t2i/scored"})
     assert {one["state"] for one in outputs.values()} <= {"outdated", "fresh"}
     (model,) = old.models("pretrain")
     assert (model["recipe"], model["step"], model["folder"]) == ("small", 12, outputs[LAST[0]]["folder"])
@@ -302,7 +302,7 @@ def test_a_copied_source_and_newer_code_do_not_start_a_training(open_project, mo
 
     monkeypatch.setattr(score_job, "run", corrected)
     os.utime("images/03.png")
-    with pytest.raises(UserError, match=r"tokenizer/semantic: would be trained again .* rebuilt t2i/scored"):
+    with pytest.raises(UserError, match=r"tokenizer/semantic: would be trained again .* t2i/scored;"):
         old.run()
 
 

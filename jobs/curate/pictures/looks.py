@@ -40,6 +40,9 @@ the closest pair lacked 0.12; resized and compressed copies lack at most 0.04.""
 NOISE = 4.0
 """Variance of a cell due to compression alone."""
 
+_PALER = 0.15
+"""Share of its saturation by which a copy may differ at no cost."""
+
 _EDGE = 2
 _SIDE = LUMINANCE_SIDE - 2 * _EDGE
 _BLOCK = 1024
@@ -123,12 +126,14 @@ def _as_matrix(column: pa.Array | pa.ChunkedArray, width: int) -> Bytes:
 def colour_difference(one_C: Bytes, others_MC: Bytes) -> Floats:
     """The largest difference of a cell's colour between one picture and each of M others.
 
-    It is the mean change of the channels, or how far their changes differ: the mean takes navy for black.
+    It is the mean change of the channels, or the change of tint: the mean alone takes navy for black.
     """
-    steps_MC = others_MC.astype(np.int16) - one_C.astype(np.int16)
-    steps_3MG = np.stack([steps_MC[:, channel::3] for channel in range(3)])
-    cells_MG = np.maximum(np.abs(steps_3MG).sum(axis=0) / 3, np.ptp(steps_3MG, axis=0))
-    return np.asarray(cells_MG.max(axis=1), np.float64)
+    others_3MG = np.stack([others_MC[:, channel::3] for channel in range(3)]).astype(np.int16)
+    one_31G = one_C.reshape(-1, 3).T[:, None].astype(np.int16)
+    steps_3MG = others_3MG - one_31G
+    chroma_MG = np.maximum(np.ptp(others_3MG, axis=0), np.ptp(one_31G, axis=0))
+    tint_MG = np.ptp(steps_3MG, axis=0) - _PALER * chroma_MG
+    return np.asarray(np.maximum(np.abs(steps_3MG).sum(axis=0) / 3, tint_MG).max(axis=1), np.float64)
 
 
 def _changes(one_L: Bytes) -> Floats:

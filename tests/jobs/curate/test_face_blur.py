@@ -84,3 +84,11 @@ def test_only_the_stages_that_write_a_sources_images_change():
     old, new = ({one.key: one.code_version(recipe) for one in job_assets(recipe)} for recipe in recipes)
     changed = {key for key in new if old[key] != new[key]}
     assert changed == new.keys() & {"t2i/captioned", "edit/audited", "subject/confirmed", "video/interleaved"}
+
+
+def test_a_small_face_is_found_in_a_large_photo():
+    wide = Image.new("RGB", (4000, 400), "grey")
+    wide.paste(PORTRAIT, (2500, 120))
+    ((x, y, width, height),) = detector(CASCADES)(wide)
+    assert x < 2565 < x + width < 2640
+    assert y < 175 < y + height

@@ -232,6 +232,7 @@ ANSWERS: dict[str, Callable[[Handler, int], None]] = {
     "noai": _tagged("noai"),
     "noai-ours": _tagged("nextscale: noimageai"),
     "noai-others": _tagged("otherbot: noai, noindex"),
+    "reserved": lambda handler, _: handler.say(200, picture(), {"TDM-Reservation": "1"}),
     "cookie": lambda handler, _: handler.say(
         200, picture(), {"Content-Type": "image/jpeg", "Set-Cookie": "who=you"}
     ),

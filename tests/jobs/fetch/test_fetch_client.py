@@ -74,6 +74,7 @@ CASES: dict[str, tuple[str, str | None, int | None, int]] = {
     "/odd-date": ("errored", "server_error", 503, 2),
     "/noai": ("rejected", "noai", 200, 1),
     "/noai-ours": ("rejected", "noai", 200, 1),
+    "/reserved": ("rejected", "noai", 200, 1),
     "/noai-others": ("kept", None, 200, 1),
 }
 

@@ -199,14 +199,14 @@ def test_an_ambiguous_guess_is_an_error_that_a_setting_answers(tmp_path, header,
 @pytest.mark.parametrize(
     ("name", "content", "captioned"),
     [
-        ("metadata.csv", CSV, "ab"),
+        ("captions.csv", CSV, "ab"),
         (
             "list.csv",
             "image,text,caption\na.jpg,one b,two c\nb.jpg,x y,z w\nc.jpg,u v,s t\ngone.jpg,a b,c d\n",
             "ab",
         ),
         ("metadata.csv", CSV.replace(".jpg", "1.jpg"), "a"),
-        ("metadata.csv", "file_name,label,date\na.jpg,golden retriever,2020-01-01 12:00\n", ""),
+        ("labels.csv", "file_name,label,date\na.jpg,golden retriever,2020-01-01 12:00\n", ""),
         ("credits.csv", "file,author,license\na.jpg,Ann van Berg,All rights reserved\n", ""),
         ("urls.csv", f"url,text\nhttp://a.example/a.jpg,{BOATS}\n", ""),
         ("rows.parquet", parquet(file_name=["a.jpg"], image=[bytes(range(256)) * 9], text=[KITE]), ""),

@@ -42,7 +42,7 @@ def test_hugging_face_layout(tmp_path: Path) -> None:
     write(tmp_path, pa.array(rows, type_), pa.array(["a", "b", "c"]))
     assert [(r.image, r.reason) for r in records(tmp_path)] == [
         (b"A", None),
-        (None, "no_image"),
+        (None, "missing_file"),
         (None, "no_image"),
     ]
 

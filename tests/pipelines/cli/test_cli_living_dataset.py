@@ -3,7 +3,10 @@
 import json
 import random
 import shutil
+from functools import partial
+from http.server import SimpleHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
+from threading import Thread
 
 import datasets
 import numpy as np
@@ -24,6 +27,11 @@ def seen(images, captions):
     with open({log!r}, "a") as log:
         log.writelines(f"{{one}}\\n" for one in captions)
     return [one.width for one in images]
+
+def photos():
+    for number in range(3):
+        with open(__file__.replace("mine.py", f"images/{{number}}.jpg"), "rb") as file:
+            yield {{"image": file.read(), "caption": f"photo {{number}}"}}
 
 def unsafe(metadata):
     return [one.get("punsafe", 0.0) for one in metadata]
@@ -155,6 +163,8 @@ def test_a_source_that_is_gone_or_empty_has_deleted_nothing(tmp_path, in_process
         assert "cannot be checked for changes" in in_process("status").stdout
         assert list(exported(in_process, home, tmp_path / why)) == ["a.jpg"]
         folder.mkdir(exist_ok=True)
+    (row,) = datasets.load_dataset(str(tmp_path / why), split="train", cache_dir=str(tmp_path / "cache"))
+    assert (row["image"].size, row["license"], row["author"]) == ((96, 80), "unknown", "")
 
 
 def test_a_purge_leaves_no_pixel_also_after_a_kill(tmp_path, in_process, monkeypatch):
@@ -200,6 +210,53 @@ def test_a_purge_leaves_no_pixel_also_after_a_kill(tmp_path, in_process, monkeyp
     assert holders("1.jpg") == set()
     assert sorted(exported(in_process, home, tmp_path / "out")) == ["0.jpg", "2.jpg", "3.jpg"]
     assert "forgotten" in in_process("trace", "1.jpg").stdout
+
+
+@pytest.mark.parametrize("kind", ["urls", "plug-in"])
+def test_a_purge_reaches_the_copy_that_the_home_made_of_its_source(kind, tmp_path, in_process):
+    folder, home = tmp_path / "images", tmp_path / "home"
+    for number in range(3):
+        add(folder, str(number), number)
+    (tmp_path / "mine.py").write_text(PLUGIN.format(log=""))
+    with ThreadingHTTPServer(("127.0.0.1", 0), partial(SimpleHTTPRequestHandler, directory=folder)) as server:
+        Thread(target=server.serve_forever, daemon=True).start()
+        rows = [f"http://127.0.0.1:{server.server_port}/{n}.jpg,photo {n}" for n in range(3)]
+        (tmp_path / "urls").mkdir()
+        (tmp_path / "urls/list.csv").write_text("\n".join(["url,caption", *rows]))
+        source = {
+            "urls": "{kind: urls, uri: urls, fetch: {private_addresses: true}}",
+            "plug-in": '{target: "mine.py:photos"}',
+        }[kind]
+        own = nextscale.Project("finetune", home, [f"sources.t2i={source}"])
+        own.build("t2i/captioned")
+        server.shutdown()
+
+    def copies():
+        tables = (pq.read_table(one) for one in home.rglob("*.records.parquet"))
+        stored = [one.read_bytes() for one in home.rglob("*.tar")]
+        stored += [cell or b"" for table in tables for cell in table["image"].to_pylist()]
+        return sum((folder / "1.jpg").read_bytes() in one for one in stored)
+
+    assert copies() == 2
+    forget(in_process, own.catalogue("t2i/captioned")["source"][1].as_py(), "--purge")
+    own.build("t2i/captioned")
+    assert copies() == 0
+    rows = [row for row, _ in exported(in_process, home, tmp_path / "out").values()]
+    assert sorted(row["text"] for row in rows) == ["photo 0", "photo 2"]
+    assert all(row["origin"].startswith("http") == (kind == "urls") for row in rows)
+
+
+def test_a_document_that_is_made_later_from_a_forgotten_image_is_in_no_pack(tmp_path, in_process):
+    for number in range(3):
+        add(tmp_path / "images", str(number), number)
+    project(tmp_path / "home", tmp_path / "images").build("t2i/captioned")
+    forget(in_process, "1.jpg")
+    described = "curation.understanding={inverted: 1, rewritten: 0, knowledge: 0, text_rich: null}"
+    own = project(
+        tmp_path / "home", tmp_path / "images", described, "stages.finetune.mixture={understanding: 1}"
+    )
+    counts = own.build("packs/finetune").outputs[-1].counts
+    assert (counts.kept, counts.rejected) == (2, {"forgotten": 1})
 
 
 @pytest.fixture(scope="module")
@@ -264,7 +321,8 @@ def test_an_export_loads_with_its_credits_and_without_exif(credited, form, in_pr
 
 def test_a_webdataset_pipeline_has_no_forgotten_record(credited, in_process, tmp_path):
     own = nextscale.Project(home=shutil.copytree(credited[0], tmp_path / "home"))
-    assert len(list(own.webdataset())) == 3
+    loader = webdataset.WebLoader(own.webdataset(seed=0), batch_size=None, num_workers=2)
+    assert len({one["__key__"] for one in loader}) == len(list(loader)) == 3
     forget(in_process, "2.avif")
     pairs = list(own.webdataset(seed=1).decode("pil").to_tuple("0.jpg;0.png", "json"))
     assert sorted((image.size, one["metadata"]["source"]) for image, one in pairs) == [

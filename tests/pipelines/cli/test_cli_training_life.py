@@ -166,13 +166,6 @@ def test_a_model_remembers_all_that_it_started_from(trained, home, in_process, t
     assert fitted(str(tmp_path / "new"), "finetune", ["model.pretrained=later"]).recipe.replay.prompts == [
         "a ring"
     ]
-    adapter = in_process("export", "--lora", "--step", "3", "-o", "adapter")
-    assert adapter.returncode == 0, adapter.stderr
-    early, same, last = (
-        torch.cat([one.flatten() for one in nextscale.load(name).transformer.parameters()])
-        for name in ("adapter", f"{name_of(later)}@3", name_of(later))
-    )
-    assert (early - same).abs().max() < (early - last).abs().max() / 5
     assert "another model needs it" in in_process("clean", trained[1], "--yes").stderr
     assert in_process("clean", "--stale", "--checkpoints", "--yes").returncode == 0
     assert not [
@@ -180,6 +173,17 @@ def test_a_model_remembers_all_that_it_started_from(trained, home, in_process, t
         for one in nextscale.Project().status()
         if one.asset == "training/finetune" and one.state != "fresh"
     ]
+
+
+def test_the_lora_of_a_checkpoint_is_exported(home, in_process):
+    name = name_of(train(home, S + "lora={rank: 2}", S + "learning_rate=3e-2", "evaluation.stages=[]"))
+    done = in_process("export", "--lora", "--step", "3", "-o", "adapter")
+    assert done.returncode == 0, done.stderr
+    early, same, last = (
+        torch.cat([one.flatten() for one in nextscale.load(model).transformer.parameters()])
+        for model in ("adapter", f"{name}@3", name)
+    )
+    assert (early - same).abs().max() < (early - last).abs().max() / 5
 
 
 def test_any_models_are_compared(trained, home, in_process):
