@@ -47,8 +47,9 @@ _RIPPLES = 0.1
 _OUTLINE = 0.2
 """Maximum share of the background's colour along the sides of a rectangle."""
 
-_SPECK = 0.06
-"""Share of the area below which something is no subject, and its image is nearly empty."""
+_SPECK, _FEWEST = 0.06, 0.047
+"""Shares of the area below which something is no subject, and its image is nearly empty: of its box, and of
+its pixels. They are what the recipes of scenes reject, with `max_border: 0.94` and `min_entropy: 0.27`."""
 
 _UNEVEN, _LARGE = 1.3, 0.55
 """A rectangle is an object if its margins differ by this factor, and it spans this share of a side."""
@@ -88,7 +89,7 @@ def border_share(pixels_hwc: Pixels) -> float:
 def subject_box(pixels_hwc: Pixels) -> Box:
     """The rows and columns of what is on a plain background; all of them if that is only a speck."""
     plain_hw = _plain(pixels_hwc, pixels_hwc[0, 0].astype(np.float64))
-    if plain_hw.mean() > 1 - _SPECK:
+    if plain_hw.mean() > 1 - _FEWEST:
         return slice(None), slice(None)
     return _content(plain_hw, 0, plain_hw.shape[0], 0, plain_hw.shape[1], least=0)
 
