@@ -55,10 +55,6 @@ def main(data: Path, home: Path, out: Path) -> None:
     settings = [f"sources.t2i.uri={data / 'crops'}", CURATION, f"card={json.dumps(card, ensure_ascii=False)}"]
     settings.append("stages.pretrain.threads=1")  # or the weights would depend on the number of cores
     settings.append("evaluation.prompts=[a white daisy among green leaves, a yellow sunflower, a red rose]")
-    settings += [
-        "stages.pretrain.steps=6000",
-        "stages.pretrain.restarts=[3000]",
-    ]  # the recipe's schedule, twice
     nextscale.Project("photos", home, settings, fit=128).build("training/pretrain,tokenizer/decoder")
     export(out, str(home))
 

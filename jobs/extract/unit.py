@@ -73,25 +73,28 @@ class Extractor:
         """Publish `data/<unit>.parquet`; documents without tokens are listed in the receipt."""
         output, tar = self._plan.output, unit.payload
         attempts = Attempts(output, unit.name, self._plan.session)
-        encoder = self._load(attempts)
+        encoder, whole, keys = self._load(attempts), Span(0, tar.entry.rows), dict[int, str]()
         pieces = attempts.work(
-            Span(0, tar.entry.rows),
+            whole,
             Parts(output, unit.name, Piece.to_table, Piece.from_table),
-            lambda span: self._encode(encoder, tar, span),
+            lambda span: self._encode(encoder, tar, span, keys),
             lambda span: _given_up(tar, span),
         )
-        keys = [content_key(one) for one, _ in self._plan.documents(tar, Span(0, tar.entry.rows))]
-        return _publish(self._plan, unit, join(pieces), keys)
+        if len(keys) < tar.entry.rows:  # an earlier attempt did some of the work
+            keys = {one.sample_id: content_key(one) for one, _ in self._plan.documents(tar, whole)}
+        return _publish(self._plan, unit, join(pieces), sorted(keys.values()))
 
-    def _encode(self, encoder: Encoder, tar: Tar, span: Span) -> Piece:
+    def _encode(self, encoder: Encoder, tar: Tar, span: Span, keys: dict[int, str]) -> Piece:
+        """Also adds the `content_key` of each document to `keys`."""
         others, earlier = Piece(), self._earlier
 
         def needed() -> Iterator[tuple[Document, Media]]:
             for document, media in self._plan.documents(tar, span):
+                key = keys[document.sample_id] = content_key(document)
                 if not self._plan.is_used(document):
                     why = f"no stage will train on it at level {self._plan.settings.level_name}"
                     others.refused.append(Refusal(document.sample_id, "rejected", UNUSED, why))
-                elif earlier and (row := earlier.get(key_of(content_key(document)), document.sample_id)):
+                elif earlier and (row := earlier.get(key_of(key), document.sample_id)):
                     others.rows.append(described(row, document))
                 else:
                     yield document, media

@@ -37,7 +37,8 @@ def evaluate_model(model: StoredModel, watch: Watch, benchmarks: bool) -> Iterat
         folders[place.asset.key] += [place.folder] if place.manifest else []
     folders |= {model.place.asset.key: [model.weights], "tokenizer/decoder": [model.decoder]}
     for asset in job_assets(project.recipe):
-        if stage_of(asset) != model.stage or asset.group not in ("evaluation", "benchmarks" * benchmarks):
+        is_own = stage_of(asset) == model.stage and asset.group in ("evaluation", "benchmarks" * benchmarks)
+        if not (is_own or (benchmarks and asset.key.startswith("prompts/") and not folders[asset.key])):
             continue
         if missing := next((key for key in asset.inputs if not folders[key]), None):
             raise UserError(f"it needs {missing}", asset.key, f"Run its recipe with --select {missing} first")

@@ -186,6 +186,13 @@ def test_the_lora_of_a_checkpoint_is_exported(home, in_process):
     assert (early - same).abs().max() < (early - last).abs().max() / 5
 
 
+def test_a_checkpoint_is_benchmarked_without_an_earlier_run_of_the_benchmark(trained, home, in_process):
+    train(home, "benchmarks.scenes={kind: scenes, limit: 1, samples: 1}")
+    done = in_process("evaluate", "--step", "3", "--benchmarks")
+    assert last_model(done) == f"{trained[2]}@3"
+    assert "scenes" in done.stdout
+
+
 def test_any_models_are_compared(trained, home, in_process):
     _, first, second = trained
     found = json.loads(in_process("compare", first, f"{second}@3", "--json").stdout)

@@ -14,13 +14,17 @@ from curate.t2i.published import publish_clip
 from torch.nn import functional
 
 from nextscale.infra.errors import UserError
-from nextscale.infra.manifest import read_manifest, read_table
-from nextscale.jobs.curate.catalogue import read_catalogue
+from nextscale.infra.manifest import Output, read_manifest, read_table
+from nextscale.jobs.curate.catalogue import kept_rows, read_catalogue
+from nextscale.jobs.curate.originals import plan_units
+from nextscale.jobs.curate.pictures.embed import EmbedWorker
 from nextscale.jobs.curate.pictures.embedders import OpenClip, open_embedder
-from nextscale.jobs.curate.pictures.embeddings import read_embeddings
-from nextscale.jobs.curate.pictures.settings import Embedding, OpenClipEmbedder
+from nextscale.jobs.curate.pictures.embeddings import SUFFIX, read_embeddings
+from nextscale.jobs.curate.pictures.settings import Embedding, EmbedSettings, OpenClipEmbedder
 from nextscale.jobs.encoders.encoder import load_encoder
 from nextscale.jobs.media.images import decode
+from nextscale.jobs.runtime.earlier import earlier_rows
+from nextscale.jobs.sources.shards import read_shards
 
 
 def test_every_picture_that_decodes_has_the_encoders_embedding(
@@ -64,6 +68,16 @@ def test_there_is_something_to_see(embedded: dict[str, str]) -> None:
     assert {p.stem for p in (Path(folder) / "pictures").iterdir()} == {"aesthetic", "best", "worst"}
     scores = read_catalogue(folder)["aesthetic"].to_pylist()
     assert 0 <= min(scores) < max(scores) <= 10
+
+
+def test_embeddings_of_an_earlier_output_need_no_encoder(embedded, source, tmp_path):
+    rows = kept_rows(read_catalogue(embedded["scored"])).to_pylist()
+    unit = plan_units(rows, read_shards(embedded["scored"]))[0]
+    arguments = Output(str(tmp_path)), EmbedSettings(source=source, max_pixels=1, embedding=Embedding()), []
+    (file,) = EmbedWorker(*arguments, earlier=earlier_rows([embedded["embedded"]], SUFFIX))(unit).files
+    assert file in read_manifest(embedded["embedded"]).files
+    with pytest.raises(UserError, match="need a semantic encoder"):
+        EmbedWorker(*arguments)(unit)
 
 
 def test_without_an_encoder_is_one_line() -> None:
