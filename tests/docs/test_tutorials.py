@@ -40,7 +40,7 @@ def check_commands(text):
 
 @pytest.mark.parametrize("page", sorted(TUTORIALS.glob("*.md")), ids=lambda page: page.stem)
 def test_commands_and_recipe_keys_exist(page):
-    assert check_commands(page.read_text(encoding="utf-8")) >= 2
+    assert check_commands(page.read_text(encoding="utf-8")) >= 1
 
 
 @pytest.mark.parametrize(

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 import shutil
 import threading
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
@@ -94,7 +95,7 @@ def test_who_uses_weights_and_biases_finds_the_curves_there(
 def test_weights_and_biases_gets_the_samples_and_the_settings(tmp_path, monkeypatch):
     monkeypatch.setenv("WANDB_MODE", "offline")
     Image.new("RGB", (8, 8), "red").save(png := tmp_path / "red.png")
-    with curves(str(tmp_path), LOGGED.append, Lora(rank=98765)) as add:
+    with curves(str(tmp_path), LOGGED.append, Lora(rank=987)) as add:
         add(1, {"loss": 1})
         add(1, {}, {"a red square": png.read_bytes()})
     run = tmp_path / "wandb/latest-run"
@@ -102,7 +103,7 @@ def test_weights_and_biases_gets_the_samples_and_the_settings(tmp_path, monkeypa
     assert Image.open(sample).getpixel((0, 0)) == (255, 0, 0)
     written = next(run.glob("*.wandb")).read_bytes()
     assert b"a red square" in written
-    assert b"98765" in written
+    assert re.search(rb"rank.{0,12}987", written, re.DOTALL)
 
 
 def test_a_training_continues_its_run_and_one_that_begins_anew_has_its_own(
