@@ -16,7 +16,6 @@ from dataclasses import replace
 
 import pyarrow as pa
 import pyarrow.compute as pc
-import pyarrow.parquet as pq
 
 from nextscale.assets.home.locate import Place
 from nextscale.assets.lineage.home import input_folders
@@ -35,47 +34,35 @@ _STAY = ("sample_id", "source", "shard", "part", "subset", "attempts", "tar", "m
 _OUTPUT = re.compile(r".+?/[0-9a-f]{16}(?=/)")
 
 
-def purge(home: str, places: Sequence[Place], ids: Collection[int]) -> list[Place]:
+def purge(home: str, places: Sequence[Place], ids: Collection[int]) -> tuple[list[Place], set[str]]:
     """Remove the images, thumbnails, embeddings and tokens of some samples, and the sheets that show them.
 
     Args:
         places: all outputs of the home, inputs first.
 
     Returns:
-        The outputs that held or showed something of them.
+        The outputs that held or showed something of them, and the folders of those that are now incomplete.
     """
     wanted = pa.array(ids, pa.uint64())
-    names: defaultdict[str, set[str]] = defaultdict(set)
-    for place in reversed(places):
-        if place.manifest and place.asset.area.startswith(("curated/", "tokens/")):
-            rows = read_table(storage.join(place.folder, CATALOGUE)) if _has_records(place) else None
-            names[place.folder].update(
-                _among(rows, "sample_id", wanted)["source"].to_pylist() if rows else ()
-            )
-        for folder in input_folders(place) if place.asset.key.endswith(_READS_SOURCE) else ():
-            names[folder] |= names[place.folder]  # an imported record has another id than its content
-    touched: dict[str, Place] = {}
+    names = {place.folder: _names_in(place, wanted) for place in places}
+    for place in (place for place in reversed(places) if place.asset.key.endswith(_READS_SOURCE)):
+        for folder in names.keys() & input_folders(place):  # an imported record's id is not of its content
+            names[folder] |= names[place.folder]
+    touched, incomplete = dict[str, Place](), set[str]()
     for place in places:
         if names[place.folder] and place.asset.key.endswith(_READS_SOURCE):
             _reject(place, pa.array(names[place.folder], pa.string()))
         elif names[place.folder]:
             _strip(place, wanted)
+            incomplete.add(place.folder)
         elif place.asset.partitioning.startswith("drop") or touched.keys().isdisjoint(input_folders(place)):
             continue
         touched[place.folder] = place
         _remove_previews(place)
     remove_unfinished(home, "curated", "tokens")
-    storage.remove(
-        storage.join(home, "cache", "latents-1")
-    )  # named by their pixels, so they cannot be searched
-    return list(touched.values())
-
-
-def holds_documents(place: Place) -> bool:
-    """Whether `purge` leaves an output that it has touched incomplete."""
-    return place.asset.area.startswith(("curated/", "tokens/")) and not place.asset.key.endswith(
-        _READS_SOURCE
-    )
+    # Its entries are named by their pixels, so they cannot be searched.
+    storage.remove(storage.join(home, "cache", "latents-1"))
+    return list(touched.values()), incomplete
 
 
 def remove_unfinished(home: str, *areas: str) -> None:
@@ -88,11 +75,18 @@ def remove_unfinished(home: str, *areas: str) -> None:
                 storage.remove(storage.join(home, path))
 
 
-def _has_records(place: Place) -> bool:
-    if not storage.exists(uri := storage.join(place.folder, CATALOGUE)):
-        return False
-    with storage.open_input(uri) as stream:
-        return {"sample_id", "source"} <= set(pq.ParquetFile(stream).schema_arrow.names)
+def _names_in(place: Place, ids: pa.Array) -> set[str]:
+    """The names of some samples in an output's catalogue; not if an earlier stage had rejected them."""
+    uri = storage.join(place.folder, CATALOGUE)
+    if not (place.manifest and place.asset.area.startswith(("curated/", "tokens/")) and storage.exists(uri)):
+        return set()
+    table = read_table(uri, ["sample_id", "source", "stage"])
+    rows = (
+        _among(table, "sample_id", ids).to_pylist()
+        if {"sample_id", "source"} <= {*table.column_names}
+        else []
+    )
+    return {row["source"] for row in rows if row.get("stage") in (None, place.asset.key.rpartition("/")[2])}
 
 
 def _among(table: pa.Table, column: str, values: pa.Array) -> pa.Table:

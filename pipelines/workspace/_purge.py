@@ -10,7 +10,7 @@ from pathlib import Path
 import dagster as dg
 
 from nextscale.assets.home.forgotten import read_forgotten
-from nextscale.assets.lineage.purge import holds_documents, purge
+from nextscale.assets.lineage.purge import purge
 from nextscale.infra.document import parse_id
 from nextscale.pipelines.workspace._disk import remove
 from nextscale.pipelines.workspace.home import Workspace
@@ -19,8 +19,7 @@ from nextscale.pipelines.workspace.home import Workspace
 def purge_home(workspace: Workspace, instance: dg.DagsterInstance) -> list[str]:
     """Purge all that is on the home's list; return the folders of the outputs that were changed."""
     ids = set(map(parse_id, read_forgotten(workspace.home)))
-    touched = purge(workspace.home, [one.place for one in workspace.stored()], ids)
-    incomplete = {place.folder for place in touched if holds_documents(place)}
+    touched, incomplete = purge(workspace.home, [one.place for one in workspace.stored()], ids)
     for place in reversed(workspace.places()):
         if place.folder in incomplete:  # the recipe would go on using it
             remove(place.folder)

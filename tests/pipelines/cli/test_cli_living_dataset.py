@@ -210,6 +210,8 @@ def test_a_purge_leaves_no_pixel_also_after_a_kill(tmp_path, in_process, monkeyp
     assert holders("1.jpg") == set()
     assert sorted(exported(in_process, home, tmp_path / "out")) == ["0.jpg", "2.jpg", "3.jpg"]
     assert "forgotten" in in_process("trace", "1.jpg").stdout
+    forget(in_process, "1.jpg", "--purge")
+    assert own.folders("tokens/t2i")  # nothing of it is there to remove
 
 
 @pytest.mark.parametrize("kind", ["urls", "plug-in"])
