@@ -22,7 +22,7 @@ from harness import write_result
 from PIL import Image
 
 SIZE = (66, 64)
-"""No other image in a run has it."""
+"""No other PNG in a run has it."""
 
 LOGGER = f"""
 import os, zlib
@@ -33,7 +33,7 @@ def log(what, image):
         file.write(f"{{what}} {{zlib.crc32(image.tobytes())}}\\n")
 
 def load(self, load=ImageFile.ImageFile.load):
-    is_new = bool(self.tile) and self.size == {SIZE}
+    is_new = bool(self.tile) and self.size == {SIZE} and self.format == "PNG"
     pixels = load(self)
     if is_new:
         log("decoded", self)
