@@ -38,8 +38,9 @@ from nextscale.jobs.generation.generator import Ask, Generator
 from nextscale.jobs.generation.output_files import images
 from nextscale.jobs.media.images import decode, fit
 from nextscale.jobs.media.tensors import to_tensor
-from nextscale.jobs.models.exported import find_exported, read_exported
+from nextscale.jobs.models.exported import read_exported
 from nextscale.jobs.models.load import load_tokenizer
+from nextscale.jobs.models.resolve import find_exported
 from nextscale.jobs.scenes.captions import caption
 from nextscale.jobs.scenes.draw import draw
 from nextscale.jobs.scenes.edits import draw_edit

@@ -27,8 +27,9 @@ from torch.nn.functional import max_pool2d
 from nextscale.jobs.generation.generator import Ask, Generator
 from nextscale.jobs.generation.output_files import images
 from nextscale.jobs.media.tensors import to_images, to_tensor
-from nextscale.jobs.models.exported import find_exported, read_exported
+from nextscale.jobs.models.exported import read_exported
 from nextscale.jobs.models.load import load_text, load_tokenizer
+from nextscale.jobs.models.resolve import find_exported
 from nextscale.jobs.scenes.editing.edit import SceneEdit
 from nextscale.jobs.scenes.edits import sample_edit
 from nextscale.jobs.scenes.truth import truth_of

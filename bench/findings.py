@@ -35,8 +35,9 @@ from nextscale.jobs.evaluate.settings import Sampling
 from nextscale.jobs.generation.generator import Ask, Generator
 from nextscale.jobs.generation.output_files import Mode, images
 from nextscale.jobs.media.tensors import to_images, to_tensor
-from nextscale.jobs.models.exported import find_exported, read_exported
+from nextscale.jobs.models.exported import read_exported
 from nextscale.jobs.models.load import load_text, load_tokenizer
+from nextscale.jobs.models.resolve import find_exported
 from nextscale.jobs.scenes.prompts import Prompt, random_prompts
 from nextscale.jobs.scenes.riddles import riddle
 from nextscale.jobs.scenes.sample import make_sample

@@ -27,7 +27,8 @@ from nextscale.jobs.fingerprints._shipped import export_part
 from nextscale.jobs.generation.generator import Ask, Generator, of_images
 from nextscale.jobs.generation.output_files import images
 from nextscale.jobs.media.tensors import to_tensor
-from nextscale.jobs.models.exported import Exported, find_exported, read_exported
+from nextscale.jobs.models.exported import Exported, read_exported
+from nextscale.jobs.models.resolve import find_exported
 from nextscale.jobs.scenes.prompts import random_prompts
 from nextscale.jobs.scenes.verify import verify
 from nextscale.jobs.scenes.world import KINDS

@@ -17,8 +17,9 @@ import numpy as np
 import torch
 from harness import seconds_in_turn, write_result
 
-from nextscale.jobs.models.exported import find_exported, read_exported
+from nextscale.jobs.models.exported import read_exported
 from nextscale.jobs.models.load import load_transformer
+from nextscale.jobs.models.resolve import find_exported
 from nextscale.jobs.models.settings import Model
 from nextscale.jobs.reinforce.run import reinforce
 from nextscale.jobs.reinforce.settings import Reinforcement, ReinforceSettings

@@ -34,7 +34,8 @@ from nextscale.jobs.fingerprints.places import as_compared
 from nextscale.jobs.generation.generator import Ask, Generator, of_images
 from nextscale.jobs.generation.output_files import images
 from nextscale.jobs.media.tensors import to_images
-from nextscale.jobs.models.exported import find_exported, read_exported
+from nextscale.jobs.models.exported import read_exported
+from nextscale.jobs.models.resolve import find_exported
 from nextscale.jobs.models.settings import Model
 from nextscale.jobs.reinforce.flow_grpo_server import make_server
 from nextscale.jobs.reinforce.run import reinforce

@@ -39,7 +39,8 @@ from nextscale.assets.planner.plan import materialize_stale
 from nextscale.infra.catalogue import Counts
 from nextscale.infra.manifest import FileEntry, Output, read_manifest, read_table
 from nextscale.pipelines.cli.up import LOOPBACK, next_free
-from nextscale.pipelines.workspace.home import begin, was_begun
+from nextscale.pipelines.workspace.drafting import begin
+from nextscale.pipelines.workspace.home import was_begun
 
 SHARD, DROP_SHARDS, REPEATS = 500, 64, 8
 SETTINGS = ["curation.t2i.topics.by=caption", "stages.continued.select={}"]

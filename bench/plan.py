@@ -29,7 +29,7 @@ from nextscale.jobs.estimate.sources import survey
 from nextscale.jobs.estimate.work import Work
 from nextscale.jobs.sources.discover import raw_asset
 from nextscale.pipelines.cli.plan import recipe_work
-from nextscale.pipelines.workspace.home import draft
+from nextscale.pipelines.workspace.drafting import draft
 
 STAGE = "level: demo, steps: 1, learning_rate: 1e-5, packing: {max_tokens: 320}"
 SHORT = [

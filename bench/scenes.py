@@ -21,7 +21,8 @@ from nextscale.jobs.fingerprints._shipped import export_part
 from nextscale.jobs.generation.generator import Ask, Generator
 from nextscale.jobs.generation.output_files import images, texts
 from nextscale.jobs.media.tensors import to_images, to_tensor
-from nextscale.jobs.models.exported import Exported, find_exported, read_exported
+from nextscale.jobs.models.exported import Exported, read_exported
+from nextscale.jobs.models.resolve import find_exported
 from nextscale.jobs.scenes.captions import phrase
 from nextscale.jobs.scenes.draw import draw
 from nextscale.jobs.scenes.edits import draw_edit

@@ -8,6 +8,7 @@ import subprocess
 import sys
 from fnmatch import fnmatch
 from functools import cache
+from graphlib import CycleError, TopologicalSorter
 from pathlib import Path
 
 import pytest
@@ -52,6 +53,8 @@ MAY_IMPORT: dict[str, set[str]] = {
         "jobs.*.settings",
         "jobs.fingerprints",
         "jobs.generation.options",
+        "jobs.models.exported",
+        "jobs.models.resolve",
         "jobs.recipe",
         "jobs.sources.changes",
         "jobs.sources.discover",
@@ -64,8 +67,8 @@ MAY_IMPORT: dict[str, set[str]] = {
 }
 """Our modules that each floor may import, besides its own; a package stands for all in it."""
 
-LATE_ALLOWED = {"pipelines/api", "pipelines/cli", "pipelines/workspace"}
-"""Folders whose functions may import jobs when they run: commands that need a model or a drawing."""
+LATE_ALLOWED = ("pipelines/api", "pipelines/cli", "pipelines/workspace")
+"""Folders whose functions may also import `jobs` and `model` when they run: commands that need a model."""
 
 LOADED_LATE = ("pipelines/pages", "pipelines/datasets")
 """They may import any job: neither `--help` nor Dagster's definitions load them."""
@@ -77,8 +80,8 @@ JOBS_FLOORS = (
     "formats",
     "runtime",
     "fingerprints",
-    "recipe",
     "models",
+    "recipe",
     "encoders",
     "vlm",
     "sources",
@@ -140,9 +143,10 @@ def climbs(root: Path) -> list[str]:
     for floor, allowed in MAY_IMPORT.items():
         for path in sorted((root / floor).rglob("*.py")):
             name = path.relative_to(root).as_posix()
-            late = not any(name.startswith(folder) for folder in LATE_ALLOWED)
-            more = {"jobs"} if name.startswith(LOADED_LATE) else set()
-            for module in sorted(imported(path, late)):
+            early = imported(path, late=False) if name.startswith(LATE_ALLOWED) else None
+            for module in sorted(imported(path)):
+                more = {"jobs"} if name.startswith(LOADED_LATE) else set()
+                more |= {"jobs", "model"} if early is not None and module not in early else set()
                 ours = module.removeprefix("nextscale.")
                 if ours == module and module.split(".")[0] in MAY_IMPORT:
                     problems.append(f"{name} imports {module}: write nextscale.{module}")
@@ -222,6 +226,34 @@ def test_a_climbing_import_in_jobs_is_found(
     assert climbs_in_jobs(tmp_path) == ([f"jobs/{file} {problem}"] if problem else [])
 
 
+def find_cycle(root: Path) -> list[str] | None:
+    """Modules that import each other in a circle, also inside functions or only for their types."""
+    files = (path for floor in MAY_IMPORT if floor != "bench" for path in (root / floor).rglob("*.py"))
+    graph = {}
+    for path in files:
+        name = ".".join(["nextscale", *path.relative_to(root).with_suffix("").parts]).removesuffix(
+            ".__init__"
+        )
+        graph[name] = _modules_imported(path, root) - {name}
+    try:
+        TopologicalSorter(graph).prepare()
+    except CycleError as error:
+        return error.args[1]
+    return None
+
+
+def test_no_imports_form_a_cycle() -> None:
+    assert find_cycle(ROOT) is None
+
+
+@pytest.mark.parametrize("before", ["", "def f():\n    ", "if TYPE_CHECKING:\n    "])
+def test_a_cycle_is_found(tmp_path: Path, before: str) -> None:
+    (tmp_path / "infra").mkdir()
+    (tmp_path / "infra/a.py").write_text("from nextscale.infra.b import x")
+    (tmp_path / "infra/b.py").write_text(f"{before}from nextscale.infra import a")
+    assert set(find_cycle(tmp_path) or ()) == {"nextscale.infra.a", "nextscale.infra.b"}
+
+
 def uses_dagsters_internals(source: str) -> bool:
     """By an import, or by a module's name in a string, as for `python -m`."""
     return re.search(r"\bdagster\w*(\.\w+)*(\.| import \(?\s*)_[a-z]", source) is not None
@@ -264,6 +296,8 @@ def test_no_import_goes_up() -> None:
         ("assets/tokens.py", "def f():\n    from nextscale.jobs.extract.run import run", "jobs.extract.run"),
         ("assets/tokens.py", "from nextscale.pipelines.project import load_recipe", "pipelines.project"),
         ("pipelines/definitions.py", "from nextscale.model.text import load_text_tokenizer", "model.text"),
+        ("pipelines/cli/up.py", "import nextscale.jobs.train.run", "imports nextscale.jobs.train.run"),
+        ("pipelines/cli/up.py", "def f():\n    import jobs.train", "write nextscale.jobs.train"),
         ("jobs/pack/run.py", "from jobs.pack.plan import Plan", "write nextscale.jobs.pack.plan"),
     ],
 )

@@ -14,7 +14,7 @@ from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 
 import numpy as np
 import numpy.typing as npt
@@ -32,7 +32,6 @@ from nextscale.jobs.vlm._review import review
 from nextscale.jobs.vlm.settings import Asked
 
 if TYPE_CHECKING:
-    from nextscale.assets.job_asset import JobAsset
     from nextscale.jobs.recipe import Recipe
 
 T = TypeVar("T")
@@ -45,12 +44,27 @@ ROUNDING = 0.005
 """Tolerance for the length of a half-precision vector, which should be 1, and for the cosine of two."""
 
 
+class Checked(Protocol):
+    """What checks read of the `JobAsset` that lists them."""
+
+    @property
+    def key(self) -> str: ...  # noqa: D102
+    @property
+    def group(self) -> str: ...  # noqa: D102
+    @property
+    def family(self) -> str: ...  # noqa: D102
+    @property
+    def inputs(self) -> tuple[str, ...]: ...  # noqa: D102
+    @property
+    def checks(self) -> tuple[Check, ...]: ...  # noqa: D102
+
+
 @dataclass(frozen=True)
 class Context:
     """What some checks need to know beyond one output."""
 
     recipe: Recipe
-    asset: JobAsset
+    asset: Checked
     all_drops: Callable[[], Iterator[Published | None]]
     """The asset's outputs for all drops, at the same level, from the last one back; None if unfinished."""
 

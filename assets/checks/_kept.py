@@ -4,35 +4,31 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Sequence
-from typing import TYPE_CHECKING
 
-from nextscale.assets.checks import Check, Published, Verdict
+from nextscale.assets.checks import Check, Checked, Published, Verdict
 from nextscale.assets.checks._advice import advise
 from nextscale.infra._terminal import printable
 from nextscale.infra.catalogue import Counts
 from nextscale.infra.manifest import read_manifest
 from nextscale.jobs.recipe import Recipe
 
-if TYPE_CHECKING:
-    from nextscale.assets.job_asset import JobAsset
-
 _MOST_REASONS = 3
 
 
-def is_derived(asset: JobAsset, recipe: Recipe) -> bool:
+def is_derived(asset: Checked, recipe: Recipe) -> bool:
     """Whether a stage makes more of the text-to-image data, instead of curating a source of its own."""
     family = _family(asset)
     return asset.family != family or not _has_source(family, recipe)
 
 
-def is_needed(asset: JobAsset, recipe: Recipe) -> bool:
+def is_needed(asset: Checked, recipe: Recipe) -> bool:
     """Whether a stage must keep something: it curates a source, or is all that a mixed family has."""
     family = _family(asset)
     mixed = {portion.family for stage in recipe.stages.values() for portion in stage.portions.values()}
     return not is_derived(asset, recipe) or (family in mixed and not _has_source(family, recipe))
 
 
-def _family(asset: JobAsset) -> str:
+def _family(asset: Checked) -> str:
     return (asset.inputs[0] if asset.group == "tokens" else asset.key).partition("/")[0]
 
 

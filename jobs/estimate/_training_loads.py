@@ -15,8 +15,8 @@ from nextscale.jobs.estimate._inference_loads import generating, rows_of
 from nextscale.jobs.estimate._loads import Changes, Load, Need, Setup, halves, largest
 from nextscale.jobs.estimate._shapes import known_backbone
 from nextscale.jobs.estimate.networks import semantic_step
-from nextscale.jobs.models._own import own_folder
 from nextscale.jobs.models.load import preset_config
+from nextscale.jobs.models.resolve import find_export
 from nextscale.jobs.reinforce.settings import Reinforcement, ReinforceSettings, SceneEdits, _with_networks
 from nextscale.jobs.semantic.settings import SemanticEncoder, SemanticSettings
 from nextscale.jobs.tokenizer.settings import TokenizerSettings, TokenizerShared
@@ -47,7 +47,7 @@ def training_loads(setup: Setup, settings: BaseModel) -> Iterator[Load]:
 def _stage(setup: Setup, settings: TrainSettings) -> Load:
     config, own, start = setup.transformer, settings.stage, setup.recipe.model.pretrained
     is_first = settings.stage_name == next(iter(setup.recipe.stages)) and not own.start_from
-    knows_images = not is_first or bool(start and not known_backbone(start) and own_folder(start))
+    knows_images = not is_first or bool(start and not known_backbone(start) and find_export(start))
 
     def need(stage: Stage) -> Need:
         lora, muon = stage.lora, stage.optimizer == "muon"

@@ -10,16 +10,18 @@ from pathlib import Path
 DEFAULT_MODEL = "scenes"
 """Generates where no model is named. Defaults of recipes and functions do not follow it."""
 
+SETTINGS = "generate.json"
+"""The file by which a folder is an export."""
+
 _FOLDER = Path(__file__).parents[1] / "models"
 _FIRST = "builtin"
-_EXPORT = "generate.json"
 _PARTS = ("transformer", "joint", "decoder", "semantic", "diffusion", "text")
-_OF_A_MODEL = (_EXPORT, "config.json", "manifest.parquet", "tokenizer*.json", "vocab.*", "*.safetensors")
+_OF_A_MODEL = (SETTINGS, "config.json", "manifest.parquet", "tokenizer*.json", "vocab.*", "*.safetensors")
 
 
 def shipped_models() -> dict[str, Path]:
     """The folder of each by its name, the default first."""
-    folders = sorted(file.parent for file in _FOLDER.glob(f"*/{_EXPORT}"))
+    folders = sorted(file.parent for file in _FOLDER.glob(f"*/{SETTINGS}"))
     return {one.name: one for one in sorted(folders, key=lambda one: one.name != DEFAULT_MODEL)}
 
 

@@ -14,7 +14,7 @@ from nextscale.infra.text import decode_file, split_lines
 from nextscale.jobs.sources import is_text
 from nextscale.jobs.sources._columns import column_key, listed
 from nextscale.jobs.sources._text.delimited import is_table, open_table
-from nextscale.jobs.sources._text.json_lines import is_json, iter_json_lines
+from nextscale.jobs.sources._text.json_lines import is_json, iter_lines
 from nextscale.jobs.sources._text.lines import Opener, open_content, require_text
 from nextscale.jobs.sources.files import DAMAGE, one_line
 
@@ -66,7 +66,7 @@ def _lines(file: str, content: bytes) -> Iterator[tuple[str, str]]:
 
 
 def _records(file: str, opener: Opener) -> Iterator[tuple[str, dict[str, Any]]]:
-    for number, line in enumerate(iter_json_lines(file, MAX_BYTES, opener), 1):
+    for number, line in enumerate(iter_lines(file, MAX_BYTES, opener), 1):
         if not line:
             continue
         place, too_deep = f"{file}:{number}", f"nested more than {MAX_DEPTH} levels deep"

@@ -32,9 +32,8 @@ from nextscale.infra.manifest import digest
 from nextscale.jobs.fingerprints._shipped import find_shipped, is_shipped_model
 from nextscale.jobs.fingerprints.places import content_of, find_weights
 from nextscale.jobs.models._errors import blaming
-from nextscale.jobs.models._own import LORA_CONFIG, LORA_WEIGHTS
-from nextscale.jobs.models.exported import SETTINGS, _halved
-from nextscale.jobs.models.stored import StoredTensors
+from nextscale.jobs.models.exported import LORA_CONFIG, LORA_WEIGHTS, SETTINGS
+from nextscale.jobs.models.stored import StoredTensors, halved
 from nextscale.model._hub import UnavailableError, commit_of, is_hub_name, local_folder, split_name
 from nextscale.model.transformer._lora import A, B, Update, adapted_weights, plus, update_of
 from nextscale.model.transformer.backbone import load_backbone
@@ -168,7 +167,7 @@ def _merge(folder: Path, lora: _Config, base: Path, place: Path) -> None:
             if not _fits(b_OR, a_RE, weight):
                 raise ValueError(f"the LoRA matrices of {name} do not match its shape")
             weight = plus(weight.float(), b_OR.float() * (lora.lora_alpha / lora.r) @ a_RE.float())
-        weights |= _halved({name: weight})
+        weights |= halved({name: weight})
     if tensors:
         raise ValueError(f"the model has no parameter for {min(tensors)}")
     save_model(weights, config, place / _TRANSFORMER)

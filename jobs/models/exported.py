@@ -14,17 +14,13 @@ has only `joint`. For an export that is a LoRA alone, see `_lora_export`.
 
 from __future__ import annotations
 
-import re
-import shutil
 import string
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Iterable
 from operator import not_
 from pathlib import Path
 from typing import Annotated, Self
 
 from pydantic import Field, ValidationError, model_validator
-from safetensors.torch import load_file, save
-from torch import Tensor
 
 from nextscale.infra.errors import UserError
 from nextscale.infra.formats import require_json_format
@@ -33,24 +29,15 @@ from nextscale.infra.text import decode_text
 from nextscale.jobs.diffusion.settings import Refinement
 from nextscale.jobs.evaluate.settings import Sampling
 from nextscale.jobs.extract.settings import FrameLevel
-from nextscale.jobs.fingerprints._shipped import export_part, find_shipped, shipped_models
-from nextscale.jobs.fingerprints.places import content_of
+from nextscale.jobs.fingerprints._shipped import SETTINGS as SETTINGS
 from nextscale.jobs.media.words import fold, words
-from nextscale.jobs.models._errors import blaming
-from nextscale.jobs.models._own import merged_if_lora, own_folder, text_tokenizer_of
-from nextscale.jobs.models.load import model_folder
-from nextscale.model._hub import is_hub_name, local_folder
-from nextscale.model.text import BUILTIN, save_text_tokenizer
-from nextscale.model.tokenizer import TokenizerConfig
 
-SETTINGS = "generate.json"
+LORA_CONFIG = "adapter_config.json"
+"""The file by which an export is a LoRA alone."""
+LORA_WEIGHTS = "adapter_model.safetensors"
 
 _FORMAT = 1
 """Not written while it is 1: release 0.1.1 refuses keys that it does not know."""
-
-_NAME_AN_EXPORT = "Use a folder that `nextscale export` wrote, its name on Hugging Face, or " + ", ".join(
-    f"`{name}`" for name in shipped_models()
-)
 
 OWN_TEXT = "text"
 """The folder with the text tokenizer. Release 0.1.1 wrote it only for a local one."""
@@ -99,30 +86,6 @@ class Exported(Section):
         return self
 
 
-def find_exported(name: str) -> str:
-    """The folder of an exported model; for a LoRA alone, that of its merger with its base.
-
-    Args:
-        name: the folder; the name of a shipped model, such as `builtin`; or a name on Hugging Face,
-            from where it is downloaded.
-
-    Raises:
-        UserError: there is no such model.
-    """
-    folder = find_shipped(name) or Path(name).expanduser().absolute()
-    if not folder.exists():
-        if "/" not in name or not is_hub_name(name):
-            raise UserError("there is no such folder", name, _NAME_AN_EXPORT)
-        with blaming("the exported model", _NAME_AN_EXPORT):
-            folder = own_folder(name, weights=True) or local_folder(name, weights=False)
-    if not (folder / SETTINGS).is_file():
-        fix = "Export or copy the model again"
-        raise UserError(
-            f"this folder has no {SETTINGS}: it is not an exported model, or only part of one", name, fix
-        )
-    return str(merged_if_lora(folder))
-
-
 def read_exported(folder: str) -> Exported:
     """The settings of an exported model, with its own text tokenizer as a path.
 
@@ -142,39 +105,6 @@ def read_exported(folder: str) -> Exported:
     return found.model_copy(update={"text_tokenizer": f"{folder}/{OWN_TEXT}"})
 
 
-def exported_with(weights: str | None) -> Exported | None:
-    """The settings of the exported model that some weights are, or are a part of; None if they are not.
-
-    Raises:
-        UserError: they are on Hugging Face, and cannot be had.
-    """
-    if not weights:
-        return None
-    place = find_shipped(weights) or Path(weights).expanduser().absolute()
-    if "/" in weights and not place.exists() and is_hub_name(weights):
-        with blaming("the model to start from", _NAME_AN_EXPORT):
-            name = _export_name(weights)
-            return read_exported(str(own_folder(name))) if name else None
-    folders = (place, place.parent) if place.exists() else ()
-    return next((read_exported(str(one)) for one in folders if (one / SETTINGS).is_file()), None)
-
-
-def _export_name(name: str) -> str | None:
-    """The name of the export that a name means, whole or by its `transformer`; None for any other model.
-
-    Raises:
-        UnavailableError: there is no such folder or repository.
-    """
-    if "/" in name and find_shipped(name):
-        model, _, part = name.rstrip("/").partition("/")
-        return model if part == "transformer" else None
-    if is_hub_name(name):
-        name = re.sub(r"^([^/@]+/[^@]+)/transformer(?=@|$)", r"\1", name)
-    elif (path := Path(name).expanduser().absolute()).name == "transformer" and path.is_dir():
-        name = str(path.parent)
-    return name if own_folder(name) else None
-
-
 def words_in(texts: Iterable[str]) -> list[str]:
     """The different words of texts, sorted."""
     return sorted({word for text in texts for word in _words(text)})
@@ -188,45 +118,3 @@ def unknown_words(prompt: str, known: Collection[str] | None) -> list[str]:
 def _words(text: str) -> dict[str, None]:
     stripped = (word.strip(string.punctuation) for word in words(fold(text)))
     return dict.fromkeys(word for word in stripped if word)
-
-
-def write_exported(folder: Path, settings: Exported, card: str, parts: Mapping[str, str]) -> None:
-    """Write an exported model into a new folder.
-
-    Args:
-        parts: finished outputs of trainings, by the name of the part: `{"transformer": ...}`.
-
-    Raises:
-        UserError: an output holds no model.
-    """
-    for part, output in parts.items():
-        with model_folder(output) as source:
-            (folder / part).mkdir(parents=True)
-            for path in source.iterdir():
-                if path.suffix == ".safetensors":
-                    (folder / part / path.name).write_bytes(save(_halved(load_file(path)), {"format": "pt"}))
-                else:
-                    shutil.copyfile(path, folder / part / path.name)
-    _drop_copied_decoder(folder)
-    with blaming("model.text_tokenizer", "Restore it: the export needs a copy"):
-        if (text := text_tokenizer_of(settings.text_tokenizer)) != BUILTIN:
-            save_text_tokenizer(text, folder / OWN_TEXT)
-            text = OWN_TEXT
-    settings = settings.model_copy(update={"text_tokenizer": text})
-    (folder / SETTINGS).write_text(settings.model_dump_json(indent=2) + "\n", encoding="utf-8")
-    (folder / "README.md").write_text(card, encoding="utf-8")
-
-
-def _drop_copied_decoder(folder: Path) -> None:
-    """Store a tokenizer of the pixel branch alone once. Release 0.1.1 needs both parts of the others."""
-    joint, decoder = folder / "joint", export_part(folder, "decoder")
-    if joint == decoder or not joint.exists() or TokenizerConfig.load(joint).semantic_width:
-        return
-    if content_of(str(joint)) == content_of(str(decoder)):
-        shutil.rmtree(decoder)
-
-
-def _halved(weights: Mapping[str, Tensor]) -> dict[str, Tensor]:
-    """Weights in fp16, except for tensors with values that are too large for it."""
-    halves = {name: weight.half() for name, weight in weights.items() if weight.is_floating_point()}
-    return {**weights, **{name: half for name, half in halves.items() if half.isfinite().all()}}

@@ -19,7 +19,7 @@ from nextscale.jobs.fingerprints.places import content_of
 from nextscale.jobs.models._errors import blaming
 from nextscale.jobs.models._node_cache import REBUILD as REBUILD
 from nextscale.jobs.models._node_cache import cached_copy, damaged, temporary_copy
-from nextscale.jobs.models._own import own_folder, text_tokenizer_of
+from nextscale.jobs.models.resolve import find_export, text_tokenizer_of
 from nextscale.jobs.models.settings import Model
 from nextscale.model._format import FORMAT
 from nextscale.model._hub import UnavailableError, local_folder
@@ -30,7 +30,6 @@ from nextscale.model.transformer.config import TransformerConfig
 from nextscale.model.transformer.model import NextScaleTransformer
 
 _CONFIG = "config.json"
-_TRANSFORMER = "transformer"
 NAME_A_BACKBONE = "Use another language model, `builtin`, or a folder that `nextscale export` wrote"
 
 
@@ -250,10 +249,10 @@ def sized_config(
             config = replace(config, **(model.sizes.model_dump(exclude_none=True) if model.sizes else {}))
     else:
         with blaming("model.pretrained", NAME_A_BACKBONE):
-            if own := own_folder(model.pretrained):
-                require_model_format(own / _TRANSFORMER, model.pretrained)
-                with _damage_named(str(own)):
-                    return replace(TransformerConfig.load(own / _TRANSFORMER), **layout)
+            if own := find_export(model.pretrained):
+                require_model_format(Path(own.transformer), model.pretrained)
+                with _damage_named(own.folder):
+                    return replace(TransformerConfig.load(Path(own.transformer)), **layout)
             config = backbone_config(model.pretrained, **sizes, begin_id=begin_id_of(text))
     layout |= {"extra_inputs": tuple(model.extra_inputs or ()), "separate_heads": bool(model.separate_heads)}
     return replace(config, input_features=model.input_features, **layout)
@@ -276,8 +275,8 @@ def new_transformer(
         transformer.set_codebook(tokenizer.codebook())
     else:
         with blaming("model.pretrained", NAME_A_BACKBONE):
-            if own := own_folder(model.pretrained, weights=True):
-                return load_transformer(str(own / _TRANSFORMER))
+            if own := find_export(model.pretrained):
+                return load_transformer(own.with_weights().transformer)
             config = _dense_config(model, text, tokenizer.config)
             transformer = load_backbone(model.pretrained, config, tokenizer.codebook())
     transformer.visual.set_filters(tokenizer.quantizer.filters_LF)

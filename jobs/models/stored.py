@@ -58,6 +58,12 @@ def read_many(read: Callable[[T], R], items: Iterable[T]) -> list[R]:
         return list(readers.map(read, items))
 
 
+def halved(weights: Mapping[str, Tensor]) -> dict[str, Tensor]:
+    """Weights as an export stores them: in fp16, except for tensors with values that are too large for it."""
+    halves = {name: weight.half() for name, weight in weights.items() if weight.is_floating_point()}
+    return {**weights, **{name: half for name, half in halves.items() if half.isfinite().all()}}
+
+
 def _read_header(uri: str) -> tuple[int, dict[str, Any]]:
     """The length and the content of a safetensors file's header."""
     length = int.from_bytes(storage.read_range(uri, 0, 8), "little")

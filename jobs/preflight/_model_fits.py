@@ -49,7 +49,7 @@ def _of_recipe(recipe: Recipe, keys: Collection[str], was_trained: bool) -> Iter
 
         yield partial(check_tokenizer, recipe)
     if areas & {"packs", "training"}:
-        from nextscale.jobs.models._check import check_transformer
+        from nextscale.jobs.preflight._transformer import check_transformer
 
         yield partial(check_transformer, recipe, was_trained)
     if "training" in areas:

@@ -17,10 +17,11 @@ from nextscale.infra.errors import UserError
 from nextscale.infra.text import decode_text
 from nextscale.jobs.extract.settings import FrameLevel
 from nextscale.jobs.fingerprints._pins import find_pin
-from nextscale.jobs.fingerprints._shipped import find_shipped
-from nextscale.model._hub import PIN, UnavailableError, is_hub_name, local_folder
+from nextscale.jobs.fingerprints._shipped import SETTINGS, find_shipped
+from nextscale.jobs.models._errors import blaming
+from nextscale.jobs.models.resolve import find_export
+from nextscale.model._hub import PIN, is_hub_name
 
-_SETTINGS = "generate.json"
 _WHERE = "model.pretrained"
 _LAYOUT = {"input_features": "residual", "context_mode": "native", "read_again": False}
 """Keys of the section `model` and of a transformer's configuration, with the latter's defaults."""
@@ -91,16 +92,14 @@ def _pretrained(values: Mapping[str, Any]) -> str | None:
 
 def _offered(name: str, values: Values, is_needed: bool, home: str | None) -> Values:
     """The values that a model suggests for a recipe; none if it is not ours."""
-    folder = find_shipped(name) or Path(name).expanduser()
-    if is_needed and not (folder / _SETTINGS).is_file():
-        commit = find_pin(home, name) if home and is_hub_name(name) else None
+    if not (is_needed or find_shipped(name) or Path(name).expanduser().is_dir()):
+        return {}
+    commit = find_pin(home, name) if home and is_hub_name(name) else None
+    with blaming(_WHERE, "Check the name"):
+        export = find_export(f"{name}{PIN}{commit}" if commit else name)
+    if export:
         try:
-            folder = local_folder(f"{name}{PIN}{commit}" if commit else name, weights=False)
-        except UnavailableError as error:
-            raise UserError(error.what, _WHERE, error.fix) from error
-    if (folder / _SETTINGS).is_file():
-        try:
-            return _read(name, folder, values)
+            return _read(name, Path(export.folder), values)
         except (OSError, ValueError, KeyError, TypeError, AttributeError) as error:
             if is_needed:
                 what = f"{name} is incomplete or damaged ({type(error).__name__}: {error})"
@@ -112,7 +111,7 @@ def _offered(name: str, values: Values, is_needed: bool, home: str | None) -> Va
 
 
 def _read(name: str, folder: Path, values: Values) -> Values:
-    export, config = (_json(folder / file) for file in (_SETTINGS, "transformer/config.json"))
+    export, config = (_json(folder / file) for file in (SETTINGS, "transformer/config.json"))
     level = FrameLevel.model_validate(export["levels"][export["level"]])
     stage = {
         "level": export["level"],

@@ -23,14 +23,13 @@ from nextscale.infra.reporter import Reporter
 from nextscale.jobs.charts.sheets import contact_sheet
 from nextscale.jobs.curate.captions import normalise
 from nextscale.jobs.curate.documents import caption_of, drawing_document
-from nextscale.jobs.fingerprints._shipped import export_part
 from nextscale.jobs.formats.curated_tars import Media, first_picture, iter_unit, tar_bytes
 from nextscale.jobs.generation._device import device_of
 from nextscale.jobs.generation._prompt_files import read_prompt_file
 from nextscale.jobs.generation._within_memory import generate_within_memory
 from nextscale.jobs.generation.generator import Ask, Generator, of_images, sample_seeds
 from nextscale.jobs.generation.output_files import images
-from nextscale.jobs.models.exported import find_exported, read_exported
+from nextscale.jobs.models.resolve import require_export
 from nextscale.jobs.reinforce.settings import OwnPrompts
 from nextscale.jobs.replay.settings import SOURCE, ReplaySettings
 from nextscale.jobs.runtime.units import Unit, run_units
@@ -101,9 +100,8 @@ class _Sampler:
 
     def __init__(self, spec: JobSpec[ReplaySettings]) -> None:
         torch.set_num_threads(1)  # sums depend on their number
-        folder = find_exported(spec.settings.model)
-        found = read_exported(folder)
-        models = f"{folder}/transformer", str(export_part(folder, "decoder"))
+        found = require_export(spec.settings.model).trained
+        models = found.transformer, found.tokenizer
         self._generator = Generator.load(
             *models, found.levels[found.level], found.text_tokenizer, device=device_of(spec)
         )

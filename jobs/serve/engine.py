@@ -19,9 +19,9 @@ from nextscale.jobs.generation.generator import sample_seeds
 from nextscale.jobs.generation.model import Model
 from nextscale.jobs.generation.output_files import Written, images, texts
 from nextscale.jobs.generation.task import Task
-from nextscale.jobs.models._own import text_tokenizer_of
 from nextscale.jobs.models.exported import unknown_words
 from nextscale.jobs.models.load import load_text
+from nextscale.jobs.models.resolve import text_tokenizer_of
 from nextscale.jobs.serve._conversation import as_trained
 from nextscale.jobs.serve._size import level_for, needs_padding, resizing
 from nextscale.jobs.serve.order import Accepted, Ended, Order, Picture, Text, _NoMemoryError

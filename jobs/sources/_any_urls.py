@@ -29,7 +29,7 @@ from nextscale.jobs.sources._guesses import (
 from nextscale.jobs.sources._list_columns import KNOWN_NAMES, columns_of, texts_in
 from nextscale.jobs.sources._listing import Listing
 from nextscale.jobs.sources._text.delimited import is_table, open_table
-from nextscale.jobs.sources._text.json_lines import is_json, iter_json_lines
+from nextscale.jobs.sources._text.json_lines import is_json, iter_lines
 from nextscale.jobs.sources._text.lines import packed_copies
 from nextscale.jobs.sources.fetched import Link
 from nextscale.jobs.sources.files import one_line, why_damaged
@@ -188,7 +188,7 @@ def _cell(scalar: Any) -> Any:
 def _json_rows(uri: str, start: int) -> Iterator[_Row]:
     number = -1
     try:
-        for number, line in enumerate(iter_json_lines(uri, 4 * MAX_CAPTION_BYTES)):
+        for number, line in enumerate(iter_lines(uri, 4 * MAX_CAPTION_BYTES)):
             if number >= start and line != b"":
                 yield _json_row(number, f"{uri}#{number:09d}", line)
     except OSError as error:

@@ -20,7 +20,7 @@ from typing import Any
 from nextscale.infra.storage import FileInfo
 from nextscale.jobs.sources import ChatRecord, Role, TextRecord, Turn
 from nextscale.jobs.sources._listing import Listing
-from nextscale.jobs.sources._text.json_lines import is_json, iter_json_lines
+from nextscale.jobs.sources._text.json_lines import is_json, iter_lines
 from nextscale.jobs.sources._text.lines import packed_copies
 from nextscale.jobs.sources.files import is_jsonl, why_damaged
 from nextscale.jobs.sources.settings import MessagesSource
@@ -91,7 +91,7 @@ def _keys(source: MessagesSource) -> tuple[str, ...]:
 def _may_have_messages(file: FileInfo, keys: tuple[str, ...]) -> bool:
     """Whether one of a file's first records has one of the keys. Cached for discovery."""
     try:
-        for line in islice(iter_json_lines(file.uri, _SAMPLE_BYTES), _SAMPLE_LINES):
+        for line in islice(iter_lines(file.uri, _SAMPLE_BYTES), _SAMPLE_LINES):
             if isinstance(fields := _parsed(line or ""), dict) and fields.keys() & keys:
                 return True
     except OSError as error:

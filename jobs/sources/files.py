@@ -13,7 +13,6 @@ import re
 import tarfile
 import zipfile
 import zlib
-from collections.abc import Iterator
 from typing import IO, cast
 
 import pyarrow as pa
@@ -95,14 +94,3 @@ def unpacked(stream: IO[bytes]) -> IO[bytes]:
 def is_jsonl(uri: str) -> bool:
     """Whether a file has the name of a JSON lines file, compressed or not."""
     return _JSONL.fullmatch(uri) is not None
-
-
-def iter_lines(uri: str, limit: int) -> Iterator[bytes | None]:
-    """The lines of a JSON lines file, without line endings; None for a line of more than `limit` bytes.
-
-    Raises:
-        OSError: the file is damaged.
-    """
-    from nextscale.jobs.sources._text.json_lines import iter_json_lines  # which imports this module
-
-    return iter_json_lines(uri, limit)

@@ -24,7 +24,7 @@ from nextscale.infra.storage import FileInfo
 from nextscale.jobs.sources import MAX_CAPTION_BYTES, Record, json_caption
 from nextscale.jobs.sources._columns import listed
 from nextscale.jobs.sources._listing import Listing
-from nextscale.jobs.sources._text.json_lines import iter_json_lines
+from nextscale.jobs.sources._text.json_lines import iter_lines
 from nextscale.jobs.sources.files import is_jsonl, why_damaged
 from nextscale.jobs.sources.names import PICTURES, split
 from nextscale.jobs.sources.settings import JsonlSource
@@ -132,7 +132,7 @@ def read(
 def _lines(uri: str) -> Iterator[bytes | OSError | None]:
     """The lines of the file, followed by the error if it is damaged."""
     try:
-        yield from iter_json_lines(uri, _LINE_BYTES)
+        yield from iter_lines(uri, _LINE_BYTES)
     except OSError as error:
         yield error
 

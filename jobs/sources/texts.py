@@ -16,7 +16,7 @@ from nextscale.infra.storage import FileInfo
 from nextscale.jobs.sources import TextRecord
 from nextscale.jobs.sources._columns import column_key
 from nextscale.jobs.sources._listing import Listing
-from nextscale.jobs.sources._text.json_lines import is_json, iter_json_lines
+from nextscale.jobs.sources._text.json_lines import is_json, iter_lines
 from nextscale.jobs.sources._text.lines import packed_copies, read_head, require_text
 from nextscale.jobs.sources.files import is_jsonl, one_line, why_damaged
 from nextscale.jobs.sources.settings import NemotronCcSource, TextJsonlSource
@@ -59,7 +59,7 @@ def _json_records(
 ) -> Iterator[TextRecord]:
     number = 0
     try:
-        for line in iter_json_lines(uri, _ESCAPES * max_bytes):
+        for line in iter_lines(uri, _ESCAPES * max_bytes):
             place = f"{uri}#{number:09d}"
             number += 1
             if line != b"" and (wanted is None or place in wanted):
@@ -79,7 +79,7 @@ def _key(source: TextJsonlSource | NemotronCcSource) -> str:
 def _may_have_texts(file: FileInfo, key: str) -> bool:
     """Whether one of a file's first records has a text, or damage hides them. Cached for discovery."""
     try:
-        lines = islice(iter_json_lines(file.uri, _SAMPLE_BYTES), _SAMPLE_LINES)
+        lines = islice(iter_lines(file.uri, _SAMPLE_BYTES), _SAMPLE_LINES)
         record = partial(_record, key=key, max_bytes=_SAMPLE_BYTES)
         if any(_of_line(file.uri, line, record, _SAMPLE_BYTES).text is not None for line in lines):
             return True

@@ -19,10 +19,11 @@ from nextscale.infra.reporter import Reporter
 from nextscale.jobs.encoders._published import FIX, SEMANTIC_SETTING
 from nextscale.jobs.fingerprints._shipped import export_part, find_shipped
 from nextscale.jobs.models._errors import blaming
-from nextscale.jobs.models._own import LORA_CONFIG, merged_if_lora
+from nextscale.jobs.models.exported import LORA_CONFIG
 from nextscale.jobs.models.load import load_tokenizer, model_folder, published_folder
+from nextscale.jobs.models.resolve import Export, resolve
 from nextscale.jobs.tokenizer._sizes import sized_preset
-from nextscale.jobs.tokenizer._sources import EXPORT, ImportSettings, is_file, located
+from nextscale.jobs.tokenizer._sources import ImportSettings, is_file, located
 from nextscale.jobs.tokenizer.fit import autoencoder_config, blamed
 from nextscale.jobs.tokenizer.settings import Tokenizer
 from nextscale.model._encoder_config import read_encoder_config
@@ -126,9 +127,9 @@ def _source(name: str, part: str, weights: bool = True) -> Iterator[Path]:
         return
     with published_folder(name) as place:
         folder = local_folder(place, weights=False)
-        if weights and (folder / EXPORT).is_file() and (folder / LORA_CONFIG).is_file():
-            place = str(merged_if_lora(local_folder(place)))
-        if (folder / EXPORT).is_file():
+        if isinstance(export := resolve(place), Export) and not export.part:
+            if weights and (folder / LORA_CONFIG).is_file():
+                place = export.with_weights().folder
             part = export_part(folder, part).name
             if not (folder / part / CONFIG_FILE).is_file():
                 fix = _NAME_AN_ENCODER if part == "semantic" else "Export or copy it again"

@@ -11,9 +11,6 @@ from nextscale.jobs.fingerprints.places import find_weights
 
 Part = Literal["semantic", "joint", "decoder"]
 
-EXPORT = "generate.json"
-"""The file by which a folder is an exported model."""
-
 _FILE = re.compile(r".+\.(pt|pth|ckpt|bin|safetensors)(@.+)?")
 
 

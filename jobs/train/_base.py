@@ -21,11 +21,10 @@ from torch import Tensor
 from nextscale.infra import storage
 from nextscale.infra.errors import UserError
 from nextscale.infra.manifest import INPUTS, Manifest, find_manifest
-from nextscale.jobs.fingerprints._shipped import find_shipped
 from nextscale.jobs.models._errors import blaming
-from nextscale.jobs.models._own import LORA_WEIGHTS, merged_if_lora, own_folder
-from nextscale.jobs.models.exported import _export_name, read_exported
+from nextscale.jobs.models.exported import LORA_WEIGHTS
 from nextscale.jobs.models.load import load_text, model_folder, require_match, require_model_format
+from nextscale.jobs.models.resolve import Export, find_export, resolve
 from nextscale.jobs.models.settings import Model
 from nextscale.jobs.models.stored import StoredTensors
 from nextscale.model._hub import PIN, local_folder
@@ -56,7 +55,7 @@ class Base:
     """As the recipe has it."""
     transformer: str
     """A local folder, or the output of a finished training."""
-    export: Path | None = None
+    export: Export | None = None
     """The exported model that it is a part of."""
 
     @cached_property
@@ -131,7 +130,7 @@ class Base:
 
     def _has_text(self, text: TextTokenizer) -> bool:
         recorded = self._manifest.metadata.get("text_tokenizer") if self._manifest else None
-        if name := read_exported(str(self.export)).text_tokenizer if self.export else recorded:
+        if name := self.export.settings.text_tokenizer if self.export else recorded:
             with suppress(UserError):  # it was on another machine
                 return same_ids(text, load_text(name))
         # All that a bare transformer tells: the id that ends its documents stands for no text.
@@ -145,7 +144,7 @@ class Base:
         made, ours_VC = find_manifest(tokenizer), _codebook(tokenizer)
         if ours_VC is None or (made and made.hash in recorded):
             return True
-        if self.export and (theirs_VC := _codebook(str(self.export / "joint"))) is not None:
+        if self.export and (theirs_VC := _codebook(f"{self.export.folder}/joint")) is not None:
             return _likeness(ours_VC, theirs_VC) >= MIN_CODEBOOK_LIKENESS
         embeddings_VC = _tensors(self.transformer).get("visual.codebook.weight")
         return embeddings_VC is None or _likeness(ours_VC, embeddings_VC) >= MIN_LIKENESS
@@ -160,15 +159,14 @@ def find_base(setting: str, name: str, weights: bool = True) -> Base:
     Raises:
         UserError: there is none, or its files are incomplete.
     """
-    shown = name.partition(PIN)[0]
-    if find_manifest(name) is not None:
-        return Base(setting, shown, name)
     with blaming(setting, _FIX):
-        if (whole := _export_name(name)) and (export := own_folder(whole, weights)):
-            if (export / LORA_WEIGHTS).is_file():  # it tells nothing without its own base
-                export = merged_if_lora(export)
-            return Base(setting, shown, str(export / "transformer"), export)
-        return Base(setting, shown, str(local_folder(find_shipped(name) or name, weights)))
+        found = resolve(name)
+        if isinstance(found, Export) and found.part not in ("", "transformer"):
+            raise ValueError(f"{name} is no transformer")
+        if weights or Path(found.folder, LORA_WEIGHTS).is_file():  # a LoRA tells nothing without its base
+            found = found.with_weights()
+    export = found if isinstance(found, Export) else None
+    return Base(setting, name.partition(PIN)[0], found.transformer, export)
 
 
 def base_of(stage_name: str, start_from: str | None, model: Model, weights: bool = True) -> Base | None:
@@ -180,7 +178,7 @@ def base_of(stage_name: str, start_from: str | None, model: Model, weights: bool
     if start_from:
         return find_base(f"stages.{stage_name}.start_from", start_from, weights)
     with blaming("model.pretrained", "Check the name"):
-        is_ours = model.pretrained and own_folder(model.pretrained)
+        is_ours = model.pretrained and find_export(model.pretrained)
     return find_base("model.pretrained", str(model.pretrained), weights) if is_ours else None
 
 

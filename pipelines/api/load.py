@@ -3,13 +3,9 @@
 from __future__ import annotations
 
 import os
-from pathlib import Path
 from typing import TYPE_CHECKING
 
-from nextscale.infra import storage
-from nextscale.jobs.fingerprints._shipped import find_shipped
-from nextscale.pipelines.workspace._choose_model import home_of
-from nextscale.pipelines.workspace.trained import find_trained
+from nextscale.pipelines.workspace.resolve import find_model
 
 if TYPE_CHECKING:
     import torch
@@ -44,16 +40,8 @@ def load(
         UserError: there is no such model, its files are damaged, or it does not fit the device.
     """
     name, place = (None if one is None else os.fspath(one) for one in (model, home))
-    if name is not None and place is None and _is_home(name):
-        name, place = None, name
-    trained = find_trained(place, name, stage, None if step is None else str(step))
+    trained = find_model(name, place, stage, None if step is None else str(step)).trained
 
     from nextscale.jobs.generation.model import Model  # loads torch, so errors in the name come first
 
     return Model(trained, device, dtype)
-
-
-def _is_home(name: str) -> bool:
-    if find_shipped(name) or home_of(name):
-        return False
-    return storage.is_remote(name) or Path(name, "recipes").expanduser().is_dir()

@@ -12,7 +12,8 @@ from nextscale.infra import storage
 from nextscale.infra.errors import UserError
 from nextscale.infra.settings import resolve_home
 from nextscale.pipelines.workspace._fit import FITTED, fitted
-from nextscale.pipelines.workspace.home import Workspace, shipped_recipes, was_begun
+from nextscale.pipelines.workspace.drafting import shipped_recipes
+from nextscale.pipelines.workspace.home import Workspace, was_begun
 
 if TYPE_CHECKING:
     import dagster as dg

@@ -48,8 +48,8 @@ def clean(
     - `nextscale clean --stale --checkpoints`: as much as possible
     """
     from nextscale.pipelines.workspace import _disk
-    from nextscale.pipelines.workspace._choose_model import choose_model, stored_models
     from nextscale.pipelines.workspace.home import resume
+    from nextscale.pipelines.workspace.resolve import choose_model, stored_models
 
     workspace = resume(home)
     named = [choose_model(workspace, name, None, finished=False) for name in models or ()]

@@ -34,10 +34,9 @@ def continue_training(
     - `nextscale continue --model finetune/4f0c2a19`: resume a stopped training of an earlier recipe
     """
     from nextscale.pipelines.workspace._again import continuing, selection_of
-    from nextscale.pipelines.workspace._choose_model import choose_model, home_of
-    from nextscale.pipelines.workspace.home import resume
+    from nextscale.pipelines.workspace.resolve import find_stored
 
-    stored = choose_model(resume(home or home_of(model or "")), model, stage, finished=False)
+    stored = find_stored(model, home, stage, finished=False)
     if stored.step:
         fix = f"To go on from this checkpoint: nextscale run --set stages.{stored.stage}.start_from={model}"
         raise UserError("only the end of a training can be continued", "--model", fix)

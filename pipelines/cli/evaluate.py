@@ -37,11 +37,10 @@ def evaluate(
     from nextscale.infra.manifest import read_manifest
     from nextscale.pipelines.api.console import make_view
     from nextscale.pipelines.cli._metrics import print_metrics, read_metrics
-    from nextscale.pipelines.workspace._choose_model import choose_model, home_of
     from nextscale.pipelines.workspace._evaluate_model import evaluate_model
-    from nextscale.pipelines.workspace.home import resume
+    from nextscale.pipelines.workspace.resolve import find_stored
 
-    stored = choose_model(resume(home or home_of(model or "")), model, stage, step=step)
+    stored = find_stored(model, home, stage, step)
     with make_view() as view:
         results = list(evaluate_model(stored, view.watch, benchmarks))
     print(f"model: {stored.name}")

@@ -12,7 +12,7 @@ from typing import Annotated
 import typer
 
 from nextscale.infra.errors import UserError
-from nextscale.jobs.fingerprints._shipped import is_shipped_model, shipped_models
+from nextscale.jobs.fingerprints._shipped import SETTINGS, is_shipped_model, shipped_models
 from nextscale.pipelines.cli._generate_options import Step
 from nextscale.pipelines.cli.options import HomeOption
 from nextscale.pipelines.cli.output_file import UNFINISHED, require_new_folder
@@ -65,26 +65,20 @@ def export(
             shutil.copytree(shipped_models()[model], unfinished, copy_function=shutil.copyfile)
         print(out)
         return
-    from nextscale.pipelines.workspace._choose_model import choose_model, home_of
-    from nextscale.pipelines.workspace.home import resume
+    from nextscale.pipelines.workspace.resolve import find_stored
 
-    stored = choose_model(resume(home or home_of(model or "")), model, stage, step=step)
+    stored = find_stored(model, home, stage, step)
 
     from nextscale.jobs._cards.markdown import as_markdown
     from nextscale.jobs.evaluate.model_card import model_card
     from nextscale.jobs.models._lora_export import reduce_to_lora  # loads torch, which takes seconds
-    from nextscale.jobs.models.exported import write_exported
+    from nextscale.jobs.models.exporting import write_exported
     from nextscale.jobs.models.load import tokenizer_config
-    from nextscale.pipelines.cli._export_contents import base_of, described_recipe, factors_of, settings_of
+    from nextscale.pipelines.cli._export_contents import base_of, described_recipe, factors_of
     from nextscale.pipelines.workspace._data_cards import cards_of
 
     factors, base = (factors_of(stored), base_of(stored, base)) if lora else ([], None)
-    parts = {"transformer": stored.weights, "joint": stored.joint, "decoder": stored.decoder}
-    if stored.semantic:
-        parts["semantic"] = stored.semantic
-    if refiner := stored.refiner:
-        parts["diffusion"] = refiner.weights
-    settings, recipe = settings_of(stored), described_recipe(stored)
+    parts, settings, recipe = stored.parts, stored.settings, described_recipe(stored)
     data = {f"data_cards/{n}-{one.recipe.stage}.md": one for n, one in enumerate(cards_of(stored), 1)}
     card = model_card(
         out.absolute().name,
@@ -112,8 +106,6 @@ def export(
 @contextmanager
 def _filling(out: Path) -> Iterator[Path]:
     """A folder to write an export to, whose files then move into `out`."""
-    from nextscale.jobs.models.exported import SETTINGS
-
     was_shipped = is_shipped_model(out.name)
     # An empty folder that is there may be a link, mounted, or the current one, so it is filled, not replaced.
     target = out.resolve()

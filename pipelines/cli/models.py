@@ -29,8 +29,8 @@ def models(home: HomeOption = None, as_json: JsonOption = False) -> None:
     from rich.markup import escape
 
     from nextscale.pipelines.api.console import make_console, start_table
-    from nextscale.pipelines.workspace._choose_model import stored_models
     from nextscale.pipelines.workspace.home import resume, was_begun
+    from nextscale.pipelines.workspace.resolve import stored_models
 
     shipped = f"shipped with nextscale: {', '.join(shipped_models())}"
     if home is None and not as_json and not was_begun(home):

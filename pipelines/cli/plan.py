@@ -172,7 +172,7 @@ def _missing_example_folder(name: str | None, recipe: Recipe) -> str | None:
     """The images' folder as a shipped recipe writes it, if it is missing. A user's own may be a typo."""
     from nextscale.infra import storage
     from nextscale.jobs.recipe import read_recipe
-    from nextscale.pipelines.workspace.home import SHIPPED, shipped_recipes
+    from nextscale.pipelines.workspace.drafting import SHIPPED, shipped_recipes
 
     folder = getattr(recipe.sources.t2i, "uri", None)
     if not (folder and name) or name not in shipped_recipes() or "t2i" in recipe.expected:

@@ -50,11 +50,11 @@ def serve(
     Runs on Ray Serve: on this machine, or on the cluster at `$RAY_ADDRESS`. Stop it with Ctrl-C.
     """
     from nextscale.jobs.serve.settings import Serving
-    from nextscale.pipelines.workspace.trained import find_trained, other_shipped
+    from nextscale.pipelines.workspace.resolve import find_model, other_shipped
 
     require_free(port)
     token = share_token() if share else None
-    trained = find_trained(home, model, stage, step)
+    trained = find_model(model, home, stage, step).trained
     # Clients that ask for `builtin` go on getting it, whichever model is the default.
     others = () if model else other_shipped(trained)
     print("starting", flush=True)

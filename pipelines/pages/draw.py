@@ -8,14 +8,13 @@ from typing import TYPE_CHECKING
 
 from fastapi import APIRouter, Response
 
-from nextscale.infra.manifest import INPUTS
-from nextscale.jobs.fingerprints._pins import pinned
 from nextscale.jobs.fingerprints._shipped import shipped_models
 from nextscale.jobs.serve.order import Order
-from nextscale.jobs.serve.settings import Trained
 from nextscale.pipelines.pages.home import Home
 from nextscale.pipelines.pages.site import Here
-from nextscale.pipelines.workspace.trained import BUILTIN, INDICES, PICTURES, TRAINING, find_trained, of_stage
+from nextscale.pipelines.workspace._stored_model import StoredModel
+from nextscale.pipelines.workspace.home import Workspace
+from nextscale.pipelines.workspace.resolve import find_model, stored_models
 
 if TYPE_CHECKING:
     from nextscale.jobs.serve.engine import Engine
@@ -58,7 +57,7 @@ class HomeModels:
 
         models = _models(self._home)
         name = order.model or next(iter(models))
-        trained = models[name] or find_trained(None, name, None, None)
+        trained = (models[name] or find_model(name)).trained
         if self._engine is None or self._engine.trained != trained:
             self._unload()
             self._engine = Engine(trained, BATCH)
@@ -71,20 +70,12 @@ class HomeModels:
         torch.cuda.empty_cache()
 
 
-def _models(home: Home) -> dict[str, Trained | None]:
-    """The last model of each stage, even if stale, if its tokenizer is at hand; None is a shipped one."""
+def _models(home: Home) -> dict[str, StoredModel | None]:
+    """The last model of each stage, even if stale, as `generate --stage` finds it; None is a shipped one."""
     now = home.look()
-    recipe, found = pinned(now.project.home, now.project.recipe), dict[str, Trained | None]()
-    if joint := now.find(INDICES, None):
-        # A stale decoder may be one of other codes.
-        decoder = None if now.stages[PICTURES].is_superseded else now.find(PICTURES, None)
-        for name in reversed(recipe.trainings):
-            made = now.find(TRAINING + name, None)
-            if made is None:
-                continue
-            # Manifests of release 0.1.0 do not name their inputs.
-            is_usable = now.stages[TRAINING + name].is_usable
-            if is_usable or made.manifest.metadata.get(INPUTS, {}).get(INDICES) == [joint.content]:
-                found[name] = of_stage(recipe, name, made.folder, (decoder or joint).folder)
+    models = stored_models(Workspace(home.uri, now.project.recipe), now.places)
+    finished = [one for one in models if one.place.manifest]
+    last = {one.stage: one for one in sorted(finished, key=lambda one: one.stored.is_current)}
+    found = {stage: last[stage] for stage in reversed(now.project.recipe.trainings) if stage in last}
     # A stage keeps its name, even if a model that was shipped later has the same.
-    return found | {name: None for name in shipped_models() if name == BUILTIN or name not in found}
+    return found | {name: None for name in shipped_models() if name == "builtin" or name not in found}

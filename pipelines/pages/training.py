@@ -19,12 +19,12 @@ from nextscale.pipelines.pages.launch import fields_of, find_model
 from nextscale.pipelines.pages.pictures import address
 from nextscale.pipelines.pages.site import Here, Site
 from nextscale.pipelines.pages.watching import Watched
-from nextscale.pipelines.workspace._choose_model import stored_models
 from nextscale.pipelines.workspace._comparison import as_written
 from nextscale.pipelines.workspace._measures import ends_of
 from nextscale.pipelines.workspace._stored_model import StoredModel
 from nextscale.pipelines.workspace._variants import differences
 from nextscale.pipelines.workspace.home import Workspace
+from nextscale.pipelines.workspace.resolve import stored_models
 
 PAGE = 24
 """Prompts on a page."""

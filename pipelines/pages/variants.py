@@ -10,9 +10,9 @@ from nextscale.infra import storage
 from nextscale.pipelines.pages._chart_lock import CHART_LOCK
 from nextscale.pipelines.pages.launch import find_model
 from nextscale.pipelines.pages.site import Here, Site
-from nextscale.pipelines.workspace._choose_model import stored_models
 from nextscale.pipelines.workspace._comparison import Comparison, compare
 from nextscale.pipelines.workspace.home import Workspace
+from nextscale.pipelines.workspace.resolve import stored_models
 
 _PROMPTS = 8
 

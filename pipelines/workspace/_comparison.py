@@ -16,10 +16,10 @@ from nextscale.infra.errors import UserError
 from nextscale.jobs.recipe import Recipe
 from nextscale.jobs.recipe._variants import BASELINE
 from nextscale.jobs.train.so_far import name_of, weights_name
-from nextscale.pipelines.workspace._choose_model import choose_model, stored_models
 from nextscale.pipelines.workspace._measures import Curve, curves_of, ends_of, scores_of
 from nextscale.pipelines.workspace._variants import differences, runs_of
 from nextscale.pipelines.workspace.home import Workspace
+from nextscale.pipelines.workspace.resolve import choose_model, stored_models
 
 HOW_TO_READ = (
     "Mean ± standard deviation across seeds. Differences from the baseline are paired by seed, with a 95% "

@@ -22,7 +22,8 @@ from nextscale.jobs.recipe import Recipe, read_recipe
 from nextscale.pipelines.workspace import _fit_photos
 from nextscale.pipelines.workspace._fit_choice import LEVEL, YIELDS_TO, choose, unfitted
 from nextscale.pipelines.workspace._fit_finetune import FINETUNE, for_model, for_sources, padded
-from nextscale.pipelines.workspace.home import SHIPPED, Workspace, _find_stored, _shipped, draft
+from nextscale.pipelines.workspace.drafting import SHIPPED, _shipped, draft
+from nextscale.pipelines.workspace.home import Workspace, _find_stored
 
 FOLDER = "folder"
 FITTED = (FOLDER, _fit_photos.PHOTOS)

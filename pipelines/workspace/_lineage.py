@@ -7,8 +7,8 @@ from contextlib import suppress
 from nextscale.assets.lineage import trace as lineage
 from nextscale.assets.lineage._whole import behind_models, whole_home
 from nextscale.infra.errors import UserError
-from nextscale.pipelines.workspace._choose_model import choose_model, is_stored_model
 from nextscale.pipelines.workspace.home import Workspace
+from nextscale.pipelines.workspace.resolve import choose_model, is_stored_model
 
 
 def follow(workspace: Workspace, what: str) -> lineage.Trace:

@@ -7,23 +7,36 @@ from contextlib import suppress
 from dataclasses import dataclass, replace
 from datetime import datetime
 from functools import cached_property
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, TypeVar
+
+from pydantic import BaseModel
 
 from nextscale.infra import storage
+from nextscale.infra.document import TextSegment
 from nextscale.infra.errors import UserError
 from nextscale.infra.manifest import MANIFEST, read_table
 from nextscale.jobs.diffusion.settings import Refiner
+from nextscale.jobs.evaluate.settings import Evaluation
+from nextscale.jobs.fingerprints._pins import pinned, revisions
+from nextscale.jobs.fingerprints.places import map_places
+from nextscale.jobs.models.exported import Exported, words_in
+from nextscale.jobs.models.resolve import exported_with
 from nextscale.jobs.recipe import Recipe
 from nextscale.jobs.reinforce.settings import NAME as RL
+from nextscale.jobs.serve.settings import Trained
+from nextscale.jobs.sources.settings import Drawn, SceneTextsSource
 from nextscale.jobs.train._checkpoint_files import files_by_step, is_finished
 from nextscale.jobs.train.progress import read_progress
 from nextscale.jobs.train.settings import BEST, steps_in
 from nextscale.jobs.train.so_far import export_folder, name_of, sampled_steps, samples_at, training_of
+from nextscale.pipelines.workspace._unrecorded import have_same_codes, likely_recipe, nearest_tokenizer
 
 if TYPE_CHECKING:
     from nextscale.assets.home._history.stored import Stored
     from nextscale.assets.home.locate import Place
     from nextscale.pipelines.workspace.home import Workspace
+
+S = TypeVar("S", bound=BaseModel)
 
 _TRAINING, _JOINT, _DECODER = "training/", "tokenizer/joint", "tokenizer/decoder"
 _SEMANTIC = "tokenizer/semantic"
@@ -31,7 +44,7 @@ _SEMANTIC = "tokenizer/semantic"
 
 @dataclass(frozen=True)
 class StoredModel:
-    """A training of the transformer that has finished or has a checkpoint."""
+    """A training of the transformer that has finished or has a checkpoint, as a `Description`."""
 
     workspace: Workspace
     stored: Stored
@@ -54,6 +67,56 @@ class StoredModel:
     def name(self) -> str:
         """What commands call it."""
         return f"{name_of(self.place.folder)}@{'+'.join(map(str, self.step))}".rstrip("@")
+
+    @property
+    def parts(self) -> dict[str, str]:
+        """The folder of each part that an export of it has."""
+        parts = {"transformer": self.weights, "joint": self.joint, "decoder": self.decoder}
+        optional = {"semantic": self.semantic, "diffusion": self.refiner.weights if self.refiner else None}
+        return parts | {name: folder for name, folder in optional.items() if folder}
+
+    @property
+    def trained(self) -> Trained:
+        """What generating needs. Unlike `settings`, it reads neither the base nor any documents."""
+        found = of_stage(pinned(self.workspace.home, self.recipe), self.stage, self.weights, self.decoder)
+        return replace(found, refiner=self.refiner)
+
+    @cached_property
+    def settings(self) -> Exported:
+        """Those of an export of it; what its recipe does not say is taken from its base."""
+        from nextscale.jobs.evaluate.model_card import read_training
+
+        recipe, refiner = self.with_commits(self.recipe), self.refiner
+        earlier, sampling = exported_with(self.base), recipe.evaluation.sampling
+        cards = [one.recipe.card for one in self.trainings()]
+        return Exported(
+            level=recipe.training(self.stage).level,
+            levels=(earlier.levels if earlier else {}) | recipe.levels,
+            text_tokenizer=recipe.model.text_tokenizer,
+            sampling=earlier.sampling if earlier and sampling == Evaluation().sampling else sampling,
+            refinement=self.with_commits(refiner.refinement) if refiner else None,
+            words=_words(recipe, self.documents(), earlier),
+            prompts=recipe.card.prompts if recipe.card else None,
+            families=recipe.families_up_to(self.stage),
+            credits=list(dict.fromkeys(credit for one in (earlier, *cards) if one for credit in one.credits)),
+            trainings=[
+                *(earlier.trainings if earlier else []),
+                *(read_training(one.place.folder, max(one.step, default=None)) for one in self.trainings()),
+            ],
+        )
+
+    @property
+    def base(self) -> str | None:
+        """The model from outside the recipe that its first training started from."""
+        first = self.trainings()[0]
+        recipe = first.with_commits(first.recipe)
+        named = recipe.training(first.stage).start_from if first.stage in recipe.trainings else None
+        return named or recipe.model.pretrained
+
+    def with_commits(self, settings: S) -> S:
+        """Settings that name each model on the hub as `owner/name@commit`, with the home's commit."""
+        known = revisions(self.workspace.home, settings)
+        return map_places(settings, str, lambda n: f"{n.partition('@')[0]}@{known[n]}" if n in known else n)
 
     @cached_property
     def steps(self) -> list[int]:
@@ -94,8 +157,6 @@ class StoredModel:
     @cached_property
     def recipe(self) -> Recipe:
         """The recipe that trained it; if none was recorded, the home's, with what the model's files say."""
-        from nextscale.pipelines.workspace._unrecorded import likely_recipe
-
         return self.stored.recipe or likely_recipe(self.workspace, self.place)
 
     @cached_property
@@ -105,8 +166,6 @@ class StoredModel:
         Raises:
             UserError: that folder was removed.
         """
-        from nextscale.pipelines.workspace._unrecorded import nearest_tokenizer
-
         named = self.place.upstream.get(_JOINT, [])
         there = [one.place.folder for one in self._finished(_JOINT) if one.place.folder in named]
         if not there:
@@ -117,8 +176,6 @@ class StoredModel:
     @cached_property
     def decoder(self) -> str:
         """The folder of the best decoder of its codes: the larger one, once that is trained."""
-        from nextscale.pipelines.workspace._unrecorded import have_same_codes
-
         for one in self._companions(_DECODER):
             if one.place.upstream[_JOINT] == [self.joint] or have_same_codes(one.place.folder, self.joint):
                 return one.place.folder
@@ -236,3 +293,30 @@ class StoredModel:
         """Trainings on the codes of its tokenizer: those of its own recipe first, then the current one's."""
         found = [one for one in self._finished(key) if self.joint in one.place.upstream.get(_JOINT, ())]
         return sorted(found, key=lambda one: (one.recipe != self.stored.recipe, not one.is_current))
+
+
+def of_stage(recipe: Recipe, stage: str, transformer: str, tokenizer: str) -> Trained:
+    """The models in two folders, to sample from as the recipe says for a stage."""
+    return Trained(
+        name=stage,
+        transformer=transformer,
+        tokenizer=tokenizer,
+        level=recipe.training(stage).level,
+        levels=recipe.levels,
+        text_tokenizer=recipe.model.text_tokenizer,
+        sampling=recipe.evaluation.sampling,
+        families=recipe.families_up_to(stage),
+    )
+
+
+def _words(recipe: Recipe, folders: Sequence[str], earlier: Exported | None) -> list[str] | None:
+    """All words that a model has read, if its data is generated or the recipe says that they are public."""
+    from nextscale.jobs.formats.curated_tars import captioned_units, iter_unit
+
+    generated = all(isinstance(one, Drawn | SceneTextsSource) for one in recipe.sources.given().values())
+    before = earlier.words if earlier else None if recipe.model.pretrained else []
+    if not (generated or (recipe.card and recipe.card.list_words)) or before is None or not folders:
+        return None
+    units = (iter_unit(folder, tar) for folder in folders for tar in captioned_units(folder))
+    segments = (segment for unit in units for document, _ in unit for segment in document.segments)
+    return words_in({*before, *(one.text for one in segments if isinstance(one, TextSegment))})

@@ -10,9 +10,10 @@ import json
 import os
 import sys
 import warnings
+from collections.abc import Collection, Sequence
 from importlib import import_module
 from importlib.abc import Loader
-from importlib.machinery import ModuleSpec
+from importlib.machinery import ModuleSpec, PathFinder, SourceFileLoader
 from importlib.util import find_spec, module_from_spec
 from pathlib import Path
 from types import CodeType, ModuleType
@@ -62,14 +63,18 @@ def _share_source_with_children() -> None:
 def _register(name: str, module: ModuleType) -> None:
     """Give a module its old name, the names that have left it, and stand-ins for submodules that are gone."""
     sys.modules[name] = module
-    homes = _NAMES.get(name, {})
     left = (old for old in _NAMES.keys() - _MODULES.keys() if old.startswith(f"{name}."))
     below = {old.removeprefix(f"{name}.").partition(".")[0] for old in left}
     gone = {child for child in below if not _has_submodule(module, child)}
     # Registered at once: importing one would make it an attribute, in place of a function of the same name.
     for child in gone:
         _register(f"{name}.{child}", module_from_spec(ModuleSpec(f"{name}.{child}", None)))
-    own = vars(module).get("__getattr__")
+    _forward_names(name, module, gone)
+
+
+def _forward_names(name: str, module: ModuleType, gone: Collection[str] = ()) -> None:
+    """Let a module look up the names that have left it when they are used, so that it imports nothing."""
+    homes, own = _NAMES.get(name.removeprefix("nextscale."), {}), vars(module).get("__getattr__")
 
     def find(attribute: str) -> object:
         if attribute in homes:
@@ -91,12 +96,26 @@ def _has_submodule(module: ModuleType, child: str) -> bool:
     return bool(spec and spec.origin)
 
 
+class _WithForwards(SourceFileLoader):
+    """Loads a module that has stayed where it was, while some of its names have left."""
+
+    def exec_module(self, module: ModuleType) -> None:
+        super().exec_module(module)
+        _forward_names(module.__name__, module)
+
+
 class _Finder(Loader):
     """Finds and forwards the modules that have moved, and those in a forwarded package."""
 
-    def find_spec(self, name: str, _path: object = None, _target: object = None) -> ModuleSpec | None:
+    def find_spec(
+        self, name: str, path: Sequence[str] | None = None, _target: object = None
+    ) -> ModuleSpec | None:
         parent = name.rpartition(".")[0]
         has_moved = name.startswith("nextscale.") and todays_name(name) != name
+        if not has_moved and name.startswith("nextscale.") and name.removeprefix("nextscale.") in _NAMES:
+            if (spec := PathFinder.find_spec(name, path)) and isinstance(spec.loader, SourceFileLoader):
+                spec.loader = _WithForwards(name, spec.loader.path)
+            return spec
         if not has_moved and getattr(sys.modules.get(parent), "__name__", None) != f"nextscale.{parent}":
             return None
         new = find_spec(todays_name(name))

@@ -7,7 +7,7 @@ from nextscale.assets.graph import job_assets
 from nextscale.infra.catalogue import BASE_FIELDS, CATALOGUE, count_rows
 from nextscale.infra.manifest import Manifest, Output
 from nextscale.jobs.recipe import read_recipe
-from nextscale.pipelines.workspace.home import SHIPPED
+from nextscale.pipelines.workspace.drafting import SHIPPED
 
 
 def folder_recipe(*overrides):

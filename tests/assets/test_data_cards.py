@@ -28,7 +28,7 @@ from nextscale.jobs.media.videos import Frame, encode
 from nextscale.jobs.models.load import load_text
 from nextscale.pipelines.pages.app import create_app, open_site
 from nextscale.pipelines.workspace._data_cards import card_of
-from nextscale.pipelines.workspace.home import begin
+from nextscale.pipelines.workspace.drafting import begin
 
 MINE = """\
 import io, random

@@ -10,7 +10,7 @@ from nextscale.infra.errors import UserError
 from nextscale.infra.manifest import Manifest
 from nextscale.jobs.preflight._model_checks import check_models
 from nextscale.jobs.recipe import read_recipe
-from nextscale.pipelines.workspace.home import SHIPPED, begin, draft
+from nextscale.pipelines.workspace.drafting import SHIPPED, begin, draft
 
 SIGLIP = "siglip/768x12/16/224/32000"
 BY_PICTURE = "curation.t2i.topics.by=picture"

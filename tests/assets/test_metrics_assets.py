@@ -9,7 +9,7 @@ from nextscale.assets.execution._models import check_models_of
 from nextscale.assets.graph import job_assets
 from nextscale.infra.errors import UserError
 from nextscale.jobs.recipe import Recipe, read_recipe
-from nextscale.pipelines.workspace.home import SHIPPED, begin, draft
+from nextscale.pipelines.workspace.drafting import SHIPPED, begin, draft
 
 TINY = str(Path(__file__).parents[1] / "pipelines/cli/tiny.yaml")
 OWN = "sources.t2i={uri: ./images}"

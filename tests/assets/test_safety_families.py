@@ -20,7 +20,7 @@ from nextscale.infra import storage
 from nextscale.infra.errors import UserError
 from nextscale.jobs.curate.t2i._offsets import documents_in
 from nextscale.jobs.media.videos import Frame, encode
-from nextscale.pipelines.workspace.home import begin
+from nextscale.pipelines.workspace.drafting import begin
 
 pytestmark = pytest.mark.chaos
 

@@ -16,9 +16,10 @@ from support import commit
 from nextscale.infra.errors import UserError
 from nextscale.jobs.evaluate.model_card import model_card
 from nextscale.jobs.fingerprints.places import find_weights
-from nextscale.jobs.models.exported import exported_with, unknown_words
+from nextscale.jobs.models.exported import unknown_words
+from nextscale.jobs.models.resolve import exported_with
 from nextscale.model.text import load_text_tokenizer
-from nextscale.pipelines.workspace.home import draft
+from nextscale.pipelines.workspace.drafting import draft
 
 
 @pytest.fixture(scope="module")

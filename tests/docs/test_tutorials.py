@@ -16,7 +16,7 @@ from typer.exceptions import TyperException
 import nextscale
 from nextscale.jobs.recipe import read_recipe
 from nextscale.pipelines.cli.main import app
-from nextscale.pipelines.workspace.home import SHIPPED
+from nextscale.pipelines.workspace.drafting import SHIPPED
 
 COMMANDS = typer.main.get_command(app).commands
 

@@ -22,7 +22,7 @@ from nextscale.infra.settings import HOME_VARIABLE, RECIPE_VARIABLE, prepare_dag
 from nextscale.pipelines.bring_up_to_date import ALONE
 from nextscale.pipelines.definitions import build_definitions
 from nextscale.pipelines.project import project_from_environment
-from nextscale.pipelines.workspace.home import begin
+from nextscale.pipelines.workspace.drafting import begin
 
 FEW = ("sources.t2i.count=24", "sources.t2i.shard_records=12", "sources.t2i.drop_shards=1")
 STAGES = ("scored", "filtered", "topics", "balanced", "deduplicated", "captioned")

@@ -29,7 +29,8 @@ from nextscale.jobs.generation._device import device_of
 from nextscale.pipelines.api._announce import cautions
 from nextscale.pipelines.api._build import build
 from nextscale.pipelines.cli.plan import plan
-from nextscale.pipelines.workspace.home import draft, resume
+from nextscale.pipelines.workspace.drafting import draft
+from nextscale.pipelines.workspace.home import resume
 
 LOCAL = "launcher=in_process"
 SEVEN = "model.pretrained=Qwen/Qwen2.5-7B"

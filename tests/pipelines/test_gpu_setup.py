@@ -20,7 +20,7 @@ from nextscale.infra.errors import UserError
 from nextscale.infra.launch import RayJobsLauncher
 from nextscale.pipelines.api._build import build
 from nextscale.pipelines.cli.main import app
-from nextscale.pipelines.workspace.home import draft
+from nextscale.pipelines.workspace.drafting import draft
 
 CARD = Gpu(name="RTX 4090", gib=24, capability=(8, 9))
 PASCAL = Gpu(name="GTX 1080", gib=8, capability=(6, 1), has_kernels=False)

@@ -10,7 +10,7 @@ from nextscale.infra.yaml_model import load_yaml_model
 from nextscale.jobs.recipe import Recipe
 from nextscale.model.scales import nearest
 from nextscale.pipelines.cli.plan import _never_trained_on
-from nextscale.pipelines.workspace.home import SHIPPED
+from nextscale.pipelines.workspace.drafting import SHIPPED
 
 TABLE_2 = {
     #                level   rate   millions of documents                                     tokens

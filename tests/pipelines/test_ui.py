@@ -26,7 +26,8 @@ from nextscale.assets.planner.plan import materialize_stale
 from nextscale.jobs.encoders._int8 import probe_images
 from nextscale.jobs.scenes.sample import make_sample
 from nextscale.pipelines.cli.up import next_free
-from nextscale.pipelines.workspace.home import begin, resume
+from nextscale.pipelines.workspace.drafting import begin
+from nextscale.pipelines.workspace.home import resume
 
 pytestmark = needs_browser
 

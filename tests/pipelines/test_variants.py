@@ -17,7 +17,8 @@ from nextscale.pipelines.cli.run import run as run_command
 from nextscale.pipelines.cli.status import status
 from nextscale.pipelines.workspace._comparison import Metric, Sample
 from nextscale.pipelines.workspace._variants import differences, own_assets, runs_of
-from nextscale.pipelines.workspace.home import begin, draft, resume
+from nextscale.pipelines.workspace.drafting import begin, draft
+from nextscale.pipelines.workspace.home import resume
 
 TINY = (Path(__file__).parent / "cli/tiny.yaml").read_text()
 ROOT = Path(__file__).parents[2]

@@ -12,7 +12,7 @@ from nextscale.assets.partitions import partition_keys
 from nextscale.infra.manifest import digest
 from nextscale.jobs.fingerprints.places import as_compared
 from nextscale.pipelines.project import load_recipe
-from nextscale.pipelines.workspace.home import SHIPPED
+from nextscale.pipelines.workspace.drafting import SHIPPED
 
 
 def record(release):

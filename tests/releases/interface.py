@@ -26,7 +26,7 @@ from fastapi import FastAPI
 from pydantic import BaseModel
 from starlette.routing import Mount
 
-from nextscale._old_names import todays_name
+from nextscale._old_names import _NAMES, todays_name
 from nextscale.assets.home.project import Project
 from nextscale.jobs.recipe import Recipe
 from nextscale.jobs.serve.deployment import Replica
@@ -135,11 +135,15 @@ def _load(package: Path) -> Any:
 
 
 def _forwarded(name: str) -> str:
-    """Where a name is, if its whole module has moved; `test_old_names.py` imports those."""
+    """Where a name is, if it or its whole module has moved; `test_old_names.py` imports those."""
     parts = name.split(".")
-    for end in range(2, len(parts) + 1):
-        if parts[0] == "nextscale" and (new := todays_name(old := ".".join(parts[:end]))) != old:
-            return new + name.removeprefix(old)
+    for end in range(2, len(parts) + 1) if parts[0] == "nextscale" else ():
+        old, rest = ".".join(parts[:end]), parts[end:]
+        new = todays_name(old)
+        if rest and (home := _NAMES.get(new.removeprefix("nextscale."), {}).get(rest[0])):
+            new = f"nextscale.{home}"
+        if new != old:
+            return ".".join([new, *rest])
     return name
 
 

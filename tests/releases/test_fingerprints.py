@@ -21,7 +21,8 @@ from nextscale.jobs.fingerprints._new_settings import FINGERPRINTED
 from nextscale.jobs.fingerprints.places import as_compared
 from nextscale.jobs.recipe import read_recipe
 from nextscale.jobs.train.settings import Stage
-from nextscale.pipelines.workspace.home import _WATERMARKED, SHIPPED, _as_begun, draft, resume
+from nextscale.pipelines.workspace.drafting import _WATERMARKED, SHIPPED, _as_begun, draft
+from nextscale.pipelines.workspace.home import resume
 
 HERE = Path(__file__).parent
 RECORDED = {release: json.loads(record(release).read_text()) for release in RELEASES}

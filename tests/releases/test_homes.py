@@ -25,7 +25,8 @@ from nextscale.jobs.curate.t2i import score as score_job
 from nextscale.jobs.formats.token_readers import DocumentReader, PackReader
 from nextscale.jobs.pack import run as pack_job
 from nextscale.pipelines.pages.app import create_app, open_site
-from nextscale.pipelines.workspace.home import begin, draft, resume
+from nextscale.pipelines.workspace.drafting import begin, draft
+from nextscale.pipelines.workspace.home import resume
 from nextscale.pipelines.workspace.trained import find_trained
 
 LAST = ["training/pretrain", "evaluation/pretrain/fixed_prompts"]

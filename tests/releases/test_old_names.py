@@ -167,6 +167,16 @@ def test_a_name_that_moved_warns_with_its_new_place(installed):
     assert {one.filename for one in warned} == {__file__}
 
 
+def test_a_name_that_left_its_module_is_found_there_without_being_loaded_before():
+    code = """import nextscale.jobs.models.exported as old
+assert "torch" not in sys.modules and not hasattr(old, "write_nothing")
+from nextscale.pipelines.cli.workspace import draft
+print(old.find_exported.__module__, draft.__module__)"""
+    done = python(code, "/", setup=LIBRARIES)
+    assert done.stdout.split() == ["nextscale.jobs.models.resolve", "nextscale.pipelines.workspace.drafting"]
+    assert "exported.find_exported is deprecated: use nextscale.jobs.models.resolve" in done.stderr
+
+
 def test_a_module_that_is_gone_does_not_replace_the_function_of_its_name(installed):
     from jobs.pack.packers.balanced import balanced
 

@@ -22,7 +22,7 @@ from nextscale.jobs.sources import MAX_CAPTION_BYTES
 from nextscale.jobs.sources._layouts.zips import DamagedZipError, name_in_archive, read_file
 from nextscale.jobs.sources._list_columns import KNOWN_NAMES
 from nextscale.jobs.sources._text.delimited import is_table, open_table
-from nextscale.jobs.sources._text.json_lines import is_json, iter_json_lines
+from nextscale.jobs.sources._text.json_lines import is_json, iter_lines
 from nextscale.jobs.sources._text.lines import Opener, open_content, read_head
 from nextscale.jobs.sources.files import DAMAGE, why_damaged
 from nextscale.jobs.sources.names import split
@@ -142,7 +142,7 @@ def _json(uri: str, head: bytes, opener: Opener) -> Iterator[Row | Broken]:
         ):
             yield from _whole_json(uri, opener)
             return
-        for text in iter_json_lines(uri, _ROW_BYTES, opener):
+        for text in iter_lines(uri, _ROW_BYTES, opener):
             if text != b"":
                 yield _json_row(text)
     except DAMAGE as error:

@@ -27,7 +27,7 @@ from nextscale.jobs.sources._list_columns import Rows, columns_of, likeliest_cap
 from nextscale.jobs.sources._messages import MESSAGE_KEYS
 from nextscale.jobs.sources._survey.file_types import MEDIA, FileType, file_type
 from nextscale.jobs.sources._text.delimited import open_table
-from nextscale.jobs.sources._text.json_lines import iter_json_lines
+from nextscale.jobs.sources._text.json_lines import iter_lines
 from nextscale.jobs.sources.files import why_damaged
 from nextscale.jobs.sources.tars import iter_headers, open_tar
 from nextscale.jobs.sources.values import holds_pictures, plain
@@ -196,7 +196,7 @@ def _parquet_rows(uri: str) -> Rows:
 
 
 def _json_rows(uri: str) -> Rows:
-    return [_json_object(line or b"") for line in islice(iter_json_lines(uri, MAX_CAPTION_BYTES), _ROWS)]
+    return [_json_object(line or b"") for line in islice(iter_lines(uri, MAX_CAPTION_BYTES), _ROWS)]
 
 
 def _json_object(data: bytes) -> dict[str, Any]:

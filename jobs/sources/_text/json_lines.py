@@ -24,7 +24,7 @@ def is_json(uri: str) -> bool:
     return _JSON.fullmatch(uri) is not None
 
 
-def iter_json_lines(uri: str, limit: int, opener: Opener | None = None) -> Iterator[bytes | None]:
+def iter_lines(uri: str, limit: int, opener: Opener | None = None) -> Iterator[bytes | None]:
     """The JSON text of each record in UTF-8; empty for a blank line, None for more than `limit` bytes.
 
     A line whose encoding cannot be told is given as it is. In an array, a record that is no JSON is damage.

@@ -33,7 +33,8 @@ from nextscale.infra.reporter import SilentReporter
 from nextscale.jobs.benchmarks import draw, lmms, prompts, score
 from nextscale.jobs.benchmarks.settings import DrawSettings, LmmsSettings, PromptSettings, ScoreSettings
 from nextscale.jobs.benchmarks.summary import Summary, read_summary, tabulate
-from nextscale.jobs.models.exported import find_exported, read_exported
+from nextscale.jobs.models.exported import read_exported
+from nextscale.jobs.models.resolve import find_exported
 from nextscale.jobs.scenes.sample import make_sample
 
 pytestmark = pytest.mark.usefixtures("ray_session")

@@ -10,7 +10,7 @@ from nextscale.infra.errors import UserError
 from nextscale.infra.job import JobSpec, Resources, load_job, spec_type
 from nextscale.infra.reporter import SilentReporter
 from nextscale.jobs.benchmarks.summary import read_summary, tabulate
-from nextscale.jobs.models.exported import find_exported
+from nextscale.jobs.models.resolve import find_exported
 from nextscale.pipelines.project import DEMO_RECIPE, load_recipe
 
 pytestmark = pytest.mark.usefixtures("ray_session")

@@ -10,7 +10,7 @@ from nextscale.infra.document import Document, TextSegment
 from nextscale.jobs.curate._redaction.apply import count_personal, redact, redacted
 from nextscale.jobs.curate._redaction.settings import REGIONS, Redaction
 from nextscale.jobs.recipe import read_recipe
-from nextscale.pipelines.workspace.home import SHIPPED
+from nextscale.pipelines.workspace.drafting import SHIPPED
 
 EMAILS = [
     "jane.doe+art@mail.example.co.uk",

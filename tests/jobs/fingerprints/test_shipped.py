@@ -14,17 +14,20 @@ from nextscale.infra.errors import UserError
 from nextscale.infra.manifest import Output
 from nextscale.jobs.fingerprints import _shipped
 from nextscale.jobs.fingerprints.places import content_of, find_weights, is_own_path
-from nextscale.jobs.models.exported import exported_with, find_exported, read_exported, write_exported
+from nextscale.jobs.models.exported import read_exported
+from nextscale.jobs.models.exporting import write_exported
 from nextscale.jobs.models.load import load_text, load_tokenizer, load_transformer
+from nextscale.jobs.models.resolve import exported_with, find_exported
 from nextscale.jobs.serve.deployment import Replica
 from nextscale.jobs.serve.order import Order
 from nextscale.jobs.serve.settings import Serving
 from nextscale.jobs.tokenizer._pretrained import config_of
 from nextscale.model.tokenizer import ImageTokenizer, TokenizerConfig
 from nextscale.pipelines.cli.models import models
-from nextscale.pipelines.workspace import trained
-from nextscale.pipelines.workspace.home import draft
-from nextscale.pipelines.workspace.trained import find_trained, other_shipped
+from nextscale.pipelines.workspace import resolve
+from nextscale.pipelines.workspace.drafting import draft
+from nextscale.pipelines.workspace.resolve import other_shipped
+from nextscale.pipelines.workspace.trained import find_trained
 
 BUILTIN = find_weights("builtin/")
 
@@ -143,7 +146,7 @@ def one_by_one(write):
 
 
 def test_a_server_of_another_default_still_serves_builtin(monkeypatch):
-    for module in (_shipped, trained):
+    for module in (_shipped, resolve):
         monkeypatch.setattr(module, "DEFAULT_MODEL", "icons")
     monkeypatch.setattr("ray.serve.batch", lambda **_: one_by_one)  # Ray's works only in a running deployment
     default = find_trained(None, None, None, None)

@@ -17,8 +17,10 @@ from nextscale.infra.job import JobSpec
 from nextscale.infra.manifest import Output
 from nextscale.infra.reporter import SilentReporter
 from nextscale.jobs.models._lora_export import reduce_to_lora
-from nextscale.jobs.models.exported import exported_with, find_exported, read_exported, write_exported
+from nextscale.jobs.models.exported import read_exported
+from nextscale.jobs.models.exporting import write_exported
 from nextscale.jobs.models.load import load_text, load_transformer, new_transformer
+from nextscale.jobs.models.resolve import exported_with, find_exported
 from nextscale.jobs.models.settings import Model
 from nextscale.jobs.tokenizer import _pretrained
 from nextscale.jobs.tokenizer._sources import ImportSettings

@@ -10,7 +10,6 @@ from transformers import LlamaConfig, LlamaForCausalLM, PreTrainedTokenizerFast
 
 from nextscale.infra.errors import UserError
 from nextscale.jobs.fingerprints.places import find_weights
-from nextscale.jobs.models._check import check_transformer
 from nextscale.jobs.models.load import (
     load_text,
     load_tokenizer,
@@ -19,10 +18,12 @@ from nextscale.jobs.models.load import (
     transformer_config,
 )
 from nextscale.jobs.models.settings import Model
+from nextscale.jobs.preflight._transformer import check_transformer
 from nextscale.jobs.recipe import read_recipe
 from nextscale.model.text import BUILTIN_FILE, END_TOKEN
 from nextscale.model.tokenizer import TokenizerConfig
-from nextscale.pipelines.workspace.home import begin, draft, resume
+from nextscale.pipelines.workspace.drafting import begin, draft
+from nextscale.pipelines.workspace.home import resume
 
 RECIPE = """
 format: 2

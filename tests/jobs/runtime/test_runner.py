@@ -62,7 +62,7 @@ from nextscale.jobs.vlm.settings import SourceText
 from nextscale.model.scales import table14
 from nextscale.model.text import load_text_tokenizer
 from nextscale.model.tokenizer import Correction, ImageTokenizer, TokenizerConfig, quantizer
-from nextscale.pipelines.workspace.home import SHIPPED
+from nextscale.pipelines.workspace.drafting import SHIPPED
 
 IMAGES = [photo(seed, 48, 40) for seed in range(4)]
 MOUSE = Prompt("a mouse", Truth(tag="", include=(Clause(kind="mouse"),)))

@@ -18,7 +18,7 @@ from nextscale.infra.formats import NewerFormatError
 from nextscale.jobs.sources.discover import discover, inventory_of, raw_outputs
 from nextscale.pipelines.cli.status import status
 from nextscale.pipelines.pages.app import create_app, open_site
-from nextscale.pipelines.workspace.home import begin, draft
+from nextscale.pipelines.workspace.drafting import begin, draft
 
 
 def write(folder, *names, content="x"):

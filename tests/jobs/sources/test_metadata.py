@@ -14,7 +14,7 @@ from nextscale.jobs.sources import UNREADABLE
 from nextscale.jobs.sources.discover import discover, list_shards, raw_outputs
 from nextscale.jobs.sources.read import read_pictures
 from nextscale.jobs.sources.settings import FolderSource, ParquetSource, WebDatasetSource
-from nextscale.pipelines.workspace.home import draft
+from nextscale.pipelines.workspace.drafting import draft
 
 SAID = {"license": "All rights reserved", "punsafe": 0.99}
 

@@ -28,7 +28,7 @@ from nextscale.jobs.preflight._model_checks import check_models
 from nextscale.jobs.recipe import Recipe, read_recipe
 from nextscale.jobs.tokenizer._check import check_tokenizer
 from nextscale.jobs.tokenizer._pretrained import config_of
-from nextscale.pipelines.workspace.home import SHIPPED
+from nextscale.pipelines.workspace.drafting import SHIPPED
 
 BUILTIN = find_weights("builtin/")
 COMMIT = "c" * 40

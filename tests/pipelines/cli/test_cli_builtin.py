@@ -13,7 +13,8 @@ from PIL import Image
 
 from nextscale.jobs.fingerprints.places import find_weights
 from nextscale.jobs.generation.generator import Generator
-from nextscale.jobs.models.exported import find_exported, read_exported
+from nextscale.jobs.models.exported import read_exported
+from nextscale.jobs.models.resolve import find_exported
 from nextscale.jobs.scenes.prompts import Prompt, random_prompts
 from nextscale.jobs.scenes.verify import verify
 

@@ -13,7 +13,7 @@ from nextscale.infra.manifest import Manifest, Output
 from nextscale.infra.yaml_model import load_yaml_model
 from nextscale.jobs.recipe import Recipe
 from nextscale.pipelines.cli.run import broken_links
-from nextscale.pipelines.workspace.home import SHIPPED
+from nextscale.pipelines.workspace.drafting import SHIPPED
 
 ASSETS = {asset.key: asset for asset in job_assets(load_yaml_model(Recipe, str(SHIPPED / "demo.yaml")))}
 

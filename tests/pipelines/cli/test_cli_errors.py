@@ -9,7 +9,8 @@ from subprocess import CompletedProcess
 
 import pytest
 
-from nextscale.pipelines.workspace.home import SHIPPED, begin, resume
+from nextscale.pipelines.workspace.drafting import SHIPPED, begin
+from nextscale.pipelines.workspace.home import resume
 
 Run = Callable[..., "CompletedProcess[str]"]
 

@@ -17,7 +17,8 @@ from nextscale.pipelines.cli.generate import generate
 from nextscale.pipelines.cli.plan import plan
 from nextscale.pipelines.cli.run import run
 from nextscale.pipelines.cli.trace import trace
-from nextscale.pipelines.workspace.home import begin, draft, resume
+from nextscale.pipelines.workspace.drafting import begin, draft
+from nextscale.pipelines.workspace.home import resume
 
 BUILTIN = find_weights("builtin/")
 OWN = read_exported(str(BUILTIN))

@@ -13,7 +13,8 @@ from nextscale.pipelines.api._first_samples import in_turn
 from nextscale.pipelines.api.project import _with_selected
 from nextscale.pipelines.workspace import home as workspace_module
 from nextscale.pipelines.workspace._fit import fitted
-from nextscale.pipelines.workspace.home import SHIPPED, Workspace, begin, draft
+from nextscale.pipelines.workspace.drafting import SHIPPED, begin, draft
+from nextscale.pipelines.workspace.home import Workspace
 
 SAMPLES = "evaluation/pretrain_256/fixed_prompts"
 

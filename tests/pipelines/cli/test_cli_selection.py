@@ -16,7 +16,7 @@ from nextscale.infra.yaml_model import load_yaml_model
 from nextscale.jobs.recipe import Recipe
 from nextscale.pipelines.cli.main import main
 from nextscale.pipelines.cli.run import with_upstream
-from nextscale.pipelines.workspace.home import SHIPPED
+from nextscale.pipelines.workspace.drafting import SHIPPED
 
 ASSETS = job_assets(load_yaml_model(Recipe, str(SHIPPED / "demo.yaml")))
 KEYS = [asset.key for asset in ASSETS]

@@ -22,10 +22,11 @@ from nextscale.pipelines._build_definitions import build_definitions
 from nextscale.pipelines.api._announce import unread_sources
 from nextscale.pipelines.project import project_from_environment
 from nextscale.pipelines.workspace import _disk
-from nextscale.pipelines.workspace._choose_model import stored_models
 from nextscale.pipelines.workspace._fit import fitted
 from nextscale.pipelines.workspace._variants import differences
-from nextscale.pipelines.workspace.home import begin, resume
+from nextscale.pipelines.workspace.drafting import begin
+from nextscale.pipelines.workspace.home import resume
+from nextscale.pipelines.workspace.resolve import stored_models
 
 pytestmark = pytest.mark.usefixtures("ray_session")
 

@@ -10,7 +10,7 @@ from nextscale.infra.errors import UserError
 from nextscale.jobs.estimate.sources import survey
 from nextscale.pipelines.cli import plan as planning
 from nextscale.pipelines.cli.main import app
-from nextscale.pipelines.workspace.home import draft
+from nextscale.pipelines.workspace.drafting import draft
 from nextscale.pipelines.workspace.trained import find_trained
 
 

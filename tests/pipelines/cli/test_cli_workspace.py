@@ -16,7 +16,9 @@ from nextscale.infra.storage import list_files, publish_bytes, read_bytes
 from nextscale.infra.yaml_model import load_yaml_model
 from nextscale.jobs.estimate._shapes import tokenizer_shapes
 from nextscale.jobs.fingerprints.places import content_of
-from nextscale.jobs.models.exported import find_exported, read_exported, write_exported
+from nextscale.jobs.models.exported import read_exported
+from nextscale.jobs.models.exporting import write_exported
+from nextscale.jobs.models.resolve import find_exported
 from nextscale.jobs.recipe import Recipe
 from nextscale.jobs.sources.discover import discover
 from nextscale.jobs.sources.settings import (
@@ -33,7 +35,8 @@ from nextscale.model.scales import level_schedules
 from nextscale.model.text import load_text_tokenizer
 from nextscale.model.transformer.config import TransformerConfig
 from nextscale.pipelines.cli.run import FROM_SCRATCH
-from nextscale.pipelines.workspace.home import SHIPPED, Workspace, begin, draft, resume, shipped_recipes
+from nextscale.pipelines.workspace.drafting import SHIPPED, begin, draft, shipped_recipes
+from nextscale.pipelines.workspace.home import Workspace, resume
 
 RECIPES = list(shipped_recipes())
 

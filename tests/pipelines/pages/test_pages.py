@@ -28,7 +28,8 @@ from nextscale.pipelines.pages.app import create_app, open_site
 from nextscale.pipelines.pages.catalogues import Search
 from nextscale.pipelines.pages.site import Site
 from nextscale.pipelines.pages.thresholds import limits_of
-from nextscale.pipelines.workspace.home import Workspace, begin, resume
+from nextscale.pipelines.workspace.drafting import begin
+from nextscale.pipelines.workspace.home import Workspace, resume
 
 FILTERED = "/thresholds/t2i/filtered"
 

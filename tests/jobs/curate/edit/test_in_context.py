@@ -23,7 +23,7 @@ from nextscale.jobs.evaluate.settings import InContextSettings, Sampling
 from nextscale.jobs.formats.curated_tars import tar_bytes
 from nextscale.jobs.models.settings import Model
 from nextscale.jobs.recipe import read_recipe
-from nextscale.pipelines.workspace.home import SHIPPED
+from nextscale.pipelines.workspace.drafting import SHIPPED
 
 pytestmark = pytest.mark.usefixtures("ray_session")
 

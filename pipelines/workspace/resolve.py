@@ -1,31 +1,95 @@
-"""The models that a home holds, of any recipe and release: their names, and which one is meant.
+"""Which model is this name? The answer for commands, pages and the server.
 
-A model is named `<stage>/<fingerprint>`, where the first six digits are enough, or by its folder. `@500`,
-`@400+500` or `@best` after that, or after the name of a stage, names a checkpoint.
+They know the names of `jobs/models/resolve.py`, and the models in a home, of any recipe and release.
+One of those is named `<stage>/<fingerprint>`, where the first six digits are enough, or by its folder.
+`@500`, `@400+500` or `@best` after that, or after the name of a stage, names a checkpoint.
 """
 
 from __future__ import annotations
 
-import os
 import re
 import shlex
 import sys
 from collections.abc import Sequence
+from pathlib import Path
 from typing import TYPE_CHECKING
 
 from nextscale.infra import storage
 from nextscale.infra.errors import UserError
+from nextscale.infra.manifest import MANIFEST
+from nextscale.infra.settings import resolve_home
+from nextscale.jobs.fingerprints._shipped import DEFAULT_MODEL, find_shipped, shipped_models
+from nextscale.jobs.models.resolve import Description, Export, require_export
+from nextscale.jobs.serve.settings import Trained
 
 if TYPE_CHECKING:
     from nextscale.assets.home.locate import Place
-    from nextscale.jobs.recipe import Recipe
     from nextscale.pipelines.workspace._stored_model import StoredModel
     from nextscale.pipelines.workspace.home import Workspace
 
 _ID = re.compile(r"(?:(?P<home>.*/)?checkpoints/|training/)?(?P<stage>[^/]+)/(?P<digits>[0-9a-f]{6,16})/?")
 
 
-def model_id(text: str) -> tuple[str, str] | None:
+def find_model(
+    name: str | None, home: str | None = None, stage: str | None = None, step: str | None = None
+) -> Description:
+    """The shipped, exported or stored model with a name, or else the last one that a home has trained.
+
+    The name may also be that of a home. If the default home has no model, it is the default shipped one.
+
+    Raises:
+        UserError: there is no such model.
+    """
+    if name is not None and home is None and _is_home(name):
+        name, home = None, name
+    chosen = {"--home": home, "--stage": stage, "--step": step}
+    options = [option for option, value in chosen.items() if value is not None]
+    if name is not None and not _is_in_home(resolve_home(home or _home_of(name)), name):
+        # A home is only where names are looked up, so it is a mistake only with a name that it should know.
+        if options := [one for one in options if one != "--home" or _model_id(name)]:
+            fix = "Leave out --model, or give one that `nextscale models` lists"
+            raise UserError("applies only to a home, not to an exported model", options[0], fix)
+        return require_export(name)
+    if name is None and not options and not _has_model(resolve_home(home)):
+        print(f"model: {DEFAULT_MODEL}, the default shipped model", file=sys.stderr)
+        return Export(DEFAULT_MODEL, str(shipped_models()[DEFAULT_MODEL]))
+    return find_stored(name, home, stage, step)
+
+
+def find_stored(
+    name: str | None, home: str | None, stage: str | None, step: str | None = None, finished: bool = True
+) -> StoredModel:
+    """`choose_model` in a given home, else in the one in the model's path, else in the default one."""
+    from nextscale.pipelines.workspace.home import resume  # loads every section of a recipe
+
+    return choose_model(resume(home or _home_of(name or "")), name, stage, finished, step)
+
+
+def other_shipped(trained: Trained) -> tuple[Trained, ...]:
+    """If a model is the shipped default, the other shipped models that their names still mean."""
+    if trained.transformer != f"{shipped_models()[DEFAULT_MODEL]}/transformer":
+        return ()
+    others = (name for name in shipped_models() if name != DEFAULT_MODEL and find_shipped(name))
+    return tuple(require_export(name).trained for name in others)
+
+
+def _is_home(name: str) -> bool:
+    if find_shipped(name) or _home_of(name):
+        return False
+    return storage.is_remote(name) or Path(name, "recipes").expanduser().is_dir()
+
+
+def _has_model(home: str) -> bool:
+    """Whether a home has finished any training, with its present recipe or another."""
+    files = storage.list_files(storage.join(home, "checkpoints"))
+    if not any(_model_id(file.uri.removesuffix(f"/{MANIFEST}")) for file in files):
+        return False
+    from nextscale.pipelines.workspace.home import was_begun
+
+    return was_begun(home)
+
+
+def _model_id(text: str) -> tuple[str, str] | None:
     """The stage and the first digits of the fingerprint, if a text has the form of a stored model's name."""
     found = _ID.fullmatch(text)
     return (found["stage"], found["digits"]) if found else None
@@ -33,11 +97,11 @@ def model_id(text: str) -> tuple[str, str] | None:
 
 def is_stored_model(home: str, text: str) -> bool:
     """Whether a text has that form, with a stage of this home; a name on a hub may have the form, too."""
-    found = model_id(text)
+    found = _model_id(text)
     return found is not None and found[0] in storage.list_folders(storage.join(home, "checkpoints"))
 
 
-def home_of(text: str) -> str | None:
+def _home_of(text: str) -> str | None:
     """The home in the path of a stored model; None if the text is anything else."""
     found = _ID.fullmatch(without_step(text)[0])
     return found["home"] if found else None
@@ -49,7 +113,7 @@ def without_step(text: str) -> tuple[str, str | None]:
     return (found[1], found[2]) if found else (text, None)
 
 
-def is_in_home(home: str, text: str) -> bool:
+def _is_in_home(home: str, text: str) -> bool:
     """Whether a text means a model or a checkpoint of this home, and not an export."""
     name, step = without_step(text)
     return is_stored_model(home, name) or (step is not None and is_stored_model(home, f"{name}/000000"))
@@ -84,7 +148,7 @@ def choose_model(
         if step is not None:
             raise UserError(f"{name} names a step already", "--step", "Leave it out")
         name, step = own
-        if model_id(name) is None:
+        if _model_id(name) is None:
             name, stage = None, name
     if step is not None:
         return choose_model(workspace, name, stage, finished=False).at(step)
@@ -110,7 +174,7 @@ def choose_model(
 
 
 def _named(models: Sequence[StoredModel], name: str, home: str, finished: bool) -> StoredModel:
-    stage, digits = model_id(name) or ("", "")
+    stage, digits = _model_id(name) or ("", "")
     found = [one for one in models if one.stage == stage and one.place.fingerprint.startswith(digits)]
     if len(found) != 1:
         what = f"{len(found)} model names have this prefix" if found else "the home has no such model"
@@ -119,30 +183,3 @@ def _named(models: Sequence[StoredModel], name: str, home: str, finished: bool) 
         fix = f"Name a checkpoint of it, such as {name}@{max(found[0].steps, default=1)}"
         raise UserError("its training has not finished", name, fix)
     return found[0]
-
-
-def with_stored_starts(recipe: Recipe, workspace: Workspace) -> Recipe:
-    """The recipe with folders where a `start_from` names a model of the home, or `<model>@<step>`.
-
-    Raises:
-        UserError: the home has no such model or checkpoint.
-    """
-
-    def resolved(start: str | None) -> str | None:
-        name, _, step = (start or "").partition("@")
-        is_path = storage.is_absolute(name) or os.path.exists(name)
-        if (is_path and not step) or not is_stored_model(workspace.home, name):
-            return start
-        model = choose_model(workspace, name, None, step=step or None)
-        if step:
-            return model.weights
-        # A local folder counts by its content, and that of a training still gains files.
-        return model.place.folder if storage.is_remote(workspace.home) else f"{model.place.folder}/model"
-
-    stages = {
-        name: stage.model_copy(update={"start_from": resolved(stage.start_from)})
-        for name, stage in recipe.stages.items()
-    }
-    rl = recipe.reinforcement
-    rl = rl.model_copy(update={"start_from": resolved(rl.start_from)}) if rl else None
-    return recipe.model_copy(update={"stages": stages, "reinforcement": rl})

@@ -3,12 +3,10 @@
 from __future__ import annotations
 
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 from nextscale.infra._notices import Notice, warn
 from nextscale.infra.errors import UserError
 from nextscale.jobs.models._errors import blaming
-from nextscale.jobs.models._own import own_folder, text_tokenizer_of
 from nextscale.jobs.models.load import (
     MOST_PADDED,
     NAME_A_BACKBONE,
@@ -16,15 +14,14 @@ from nextscale.jobs.models.load import (
     require_markers,
     sized_config,
 )
+from nextscale.jobs.models.resolve import find_export, text_tokenizer_of
 from nextscale.jobs.models.settings import Model
+from nextscale.jobs.recipe import Recipe
 from nextscale.model._hub import PIN, local_folder
 from nextscale.model.text import has_vocabulary, same_ids
 from nextscale.model.transformer._architectures import decoder_fields
 from nextscale.model.transformer.backbone import check_backbone
 from nextscale.model.transformer.checkpoint import in_folder, weight_files
-
-if TYPE_CHECKING:
-    from nextscale.jobs.recipe import Recipe
 
 
 def check_transformer(recipe: Recipe, was_trained: bool = False) -> None:
@@ -48,7 +45,7 @@ def check_transformer(recipe: Recipe, was_trained: bool = False) -> None:
         require_markers(text, "model.text_tokenizer")
     config = sized_config(model, text, codebook_size=1, codebook_width=1)  # no text weight depends on them
     with blaming("model.pretrained", "Download the model again, or use another"):
-        if model.pretrained and not own_folder(model.pretrained):
+        if model.pretrained and not find_export(model.pretrained):
             folder = local_folder(model.pretrained, weights=False)
             if _has_weights(folder):
                 check_backbone(folder, config, model.pretrained)
@@ -71,7 +68,7 @@ def _text_conflict(model: Model) -> UserError | None:
     if model.pretrained is None:
         return None
     with blaming("model.pretrained", NAME_A_BACKBONE):
-        rows = None if own_folder(model.pretrained) else decoder_fields(model.pretrained)["text_vocabulary"]
+        rows = None if find_export(model.pretrained) else decoder_fields(model.pretrained)["text_vocabulary"]
         if model.text_tokenizer == model.pretrained:
             return None
         given, own = load_text(model.text_tokenizer), text_tokenizer_of(model.pretrained)

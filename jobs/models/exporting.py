@@ -1,0 +1,55 @@
+"""Write an export from the outputs of trainings; `exported` describes its files."""
+
+from __future__ import annotations
+
+import shutil
+from collections.abc import Mapping
+from pathlib import Path
+
+from safetensors.torch import load_file, save
+
+from nextscale.jobs.fingerprints._shipped import export_part
+from nextscale.jobs.fingerprints.places import content_of
+from nextscale.jobs.models._errors import blaming
+from nextscale.jobs.models.exported import OWN_TEXT, SETTINGS, Exported
+from nextscale.jobs.models.load import model_folder
+from nextscale.jobs.models.resolve import text_tokenizer_of
+from nextscale.jobs.models.stored import halved
+from nextscale.model.text import BUILTIN, save_text_tokenizer
+from nextscale.model.tokenizer import TokenizerConfig
+
+
+def write_exported(folder: Path, settings: Exported, card: str, parts: Mapping[str, str]) -> None:
+    """Write an exported model into a new folder.
+
+    Args:
+        parts: finished outputs of trainings, by the name of the part: `{"transformer": ...}`.
+
+    Raises:
+        UserError: an output holds no model.
+    """
+    for part, output in parts.items():
+        with model_folder(output) as source:
+            (folder / part).mkdir(parents=True)
+            for path in source.iterdir():
+                if path.suffix == ".safetensors":
+                    (folder / part / path.name).write_bytes(save(halved(load_file(path)), {"format": "pt"}))
+                else:
+                    shutil.copyfile(path, folder / part / path.name)
+    _drop_copied_decoder(folder)
+    with blaming("model.text_tokenizer", "Restore it: the export needs a copy"):
+        if (text := text_tokenizer_of(settings.text_tokenizer)) != BUILTIN:
+            save_text_tokenizer(text, folder / OWN_TEXT)
+            text = OWN_TEXT
+    settings = settings.model_copy(update={"text_tokenizer": text})
+    (folder / SETTINGS).write_text(settings.model_dump_json(indent=2) + "\n", encoding="utf-8")
+    (folder / "README.md").write_text(card, encoding="utf-8")
+
+
+def _drop_copied_decoder(folder: Path) -> None:
+    """Store a tokenizer of the pixel branch alone once. Release 0.1.1 needs both parts of the others."""
+    joint, decoder = folder / "joint", export_part(folder, "decoder")
+    if joint == decoder or not joint.exists() or TokenizerConfig.load(joint).semantic_width:
+        return
+    if content_of(str(joint)) == content_of(str(decoder)):
+        shutil.rmtree(decoder)
