@@ -64,7 +64,7 @@ chaos: setup  ## test kills, faults and training on several workers; PART=core: 
 	$(PYTEST) --numprocesses 3 -m chaos
 
 gpu-test: setup  ## compare your GPU with the CPU, and its speed and memory with the plan; see docs/gpus.md
-	$(BIN)/python bench/gpu_test.py
+	$(BIN)/python -m bench.gpu.gpu_test
 
 cluster-test: setup  ## run a recipe on several hosts that fail; needs Linux, root, iproute2, PostgreSQL, rclone and Slurm
 	$(BIN)/python -m pytest -q --capture=no -m cluster tests/cluster
@@ -87,7 +87,8 @@ reference: setup  ## regenerate docs/reference/ and the recipes' JSON Schema aft
 	$(BIN)/python -m docs.tools.reference
 
 bench: setup  ## run every benchmark; one that needs arguments only prints its usage (status 2)
-	for script in $$(grep -l __main__ bench/*.py); do $(BIN)/python $$script || test $$? = 2 || exit 1; done
+	for script in $$(grep -l __main__ bench/*/*.py | grep -v /peers/ | sed 's/\.py$$//' | tr / .); do \
+	  $(BIN)/python -m $$script || test $$? = 2 || exit 1; done
 
 lock:  ## update requirements.lock after changing dependencies in pyproject.toml
 	$(UV) pip compile --quiet pyproject.toml --all-extras --universal --python-version 3.11 \

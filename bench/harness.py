@@ -98,7 +98,8 @@ def _commit() -> str:
 def _command() -> str:
     """How the script was called, with PATH for paths, which would mean nothing on another machine."""
     arguments = (re.sub(r"(^|=)\.{0,2}/.*", r"\1PATH", one) for one in sys.argv[1:])
-    return shlex.join(["python", f"bench/{Path(sys.argv[0]).name}", *arguments])
+    script = Path(sys.argv[0])
+    return shlex.join(["python", "-m", f"bench.{script.parent.name}.{script.stem}", *arguments])
 
 
 def _git(*arguments: str) -> str:

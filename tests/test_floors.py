@@ -144,6 +144,8 @@ def climbs(root: Path) -> list[str]:
             more = {"jobs"} if name.startswith(LOADED_LATE) else set()
             for module in sorted(imported(path, late)):
                 ours = module.removeprefix("nextscale.")
+                if floor == module.split(".")[0] == "bench":  # no part of the package
+                    continue
                 if ours == module and module.split(".")[0] in MAY_IMPORT:
                     problems.append(f"{name} imports {module}: write nextscale.{module}")
                 elif ours != module and not _within(ours, {floor, *allowed, *more}):

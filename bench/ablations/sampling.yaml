@@ -1,7 +1,7 @@
 # Guidance and temperature for the model `builtin`. The variants share the model, and differ in the evaluation.
 #
 #     nextscale run --recipe bench/ablations/sampling.yaml --home ./sampling
-#     python bench/ablations.py ./sampling --curves
+#     python -m bench.ablations.record ./sampling --curves
 
 format: 2
 name: sampling

@@ -13,10 +13,10 @@ from typing import Any
 import torch
 from torch import Tensor
 
+from bench.peers.timed_training import Peer
 from nextscale.model.scales import ScaleSchedule
 from nextscale.model.tokenizer import ImageTokenizer
 from nextscale.model.transformer.layout import ImagePart, Part, TextPart, pack
-from peers.timed_training import Peer
 
 sys.path.append(str(Path(__file__).parents[2] / "examples"))
 import train_minimal

@@ -12,7 +12,7 @@ import torch
 from torch import Tensor
 from torch.nn import functional
 
-from peers.timed_training import Peer
+from bench.peers.timed_training import Peer
 
 diffusers = import_module("diffusers")  # its annotations describe placeholders, not its classes
 

@@ -15,9 +15,9 @@ import torch
 from torch import Tensor
 from torch.nn import functional
 
+from bench.peers.timed_training import Peer
 from nextscale.model.scales import ScaleSchedule
 from nextscale.model.tokenizer import ImageTokenizer
-from peers.timed_training import Peer
 
 START = {"width": 96, "layers": 2, "heads": 2, "rate": 2e-3, "batch": 16}
 CHANGES: list[tuple[str, list[Any]]] = [

@@ -1,4 +1,4 @@
-"""What jobs take besides their networks. `bench/plan.py` measures that, and writes `rates.json`."""
+"""What jobs take besides their networks. `bench/orchestration/plan.py` measures it into `rates.json`."""
 
 from __future__ import annotations
 

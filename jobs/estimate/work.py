@@ -462,7 +462,7 @@ class _Flow:
 def _copy_search(step: Step, drop: float, has_earlier_drops: bool) -> tuple[float, float]:
     """Core-seconds and bytes for each image that a stage's rate leaves out; `drop` is the size of one.
 
-    The rates are rounded up from `bench/duplicates.py`. Looks and embeddings count as uncompressed.
+    The rates are rounded up from `bench/curation/duplicates.py`. Looks and embeddings count as uncompressed.
     """
     if step.job == "curate.t2i.select" and step.settings.selection.min_similarity is not None:
         return drop / 2 / 40e6, 0  # all pairs within the drop

@@ -55,7 +55,7 @@ class Packing(Section):
     the cap, one reading of the paper's section 4; `fixed_length`: filled in order up to the cap alone."""
     attention_cost: float = Field(default=1.0, gt=0)
     """How many times longer a device takes for a FLOP of attention than for one of the weight matrices;
-    `bench/fit_cost.py` fits it."""
+    `bench/tokens/fit_cost.py` fits it."""
     oversize: Literal["reject", "alone"] = "reject"
     """What to do with a document within the token cap that costs more than the budget: `alone` gives it its
     own pack."""

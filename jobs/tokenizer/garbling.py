@@ -15,7 +15,7 @@ FOR_PHOTOS = "flowers"
 """The shipped model whose tokenizer suits any photograph."""
 
 LEAST_PSNR = 23.0
-"""Of thumbnails, in decibels; `bench/photos.py` measures what the shipped tokenizers reach."""
+"""Of thumbnails, in decibels; `bench/quality/photos.py` measures what the shipped tokenizers reach."""
 
 _SIDE = 16
 

@@ -2,7 +2,7 @@
 
 F = a * T + eta * b * P, with T positions and P allowed (query, key) pairs. `a` and `b` count the real
 architecture (paper A.2 counts a textbook layer); `eta` is attention's relative inefficiency on a device,
-fitted by `bench/fit_cost.py`.
+fitted by `bench/tokens/fit_cost.py`.
 """
 
 from __future__ import annotations

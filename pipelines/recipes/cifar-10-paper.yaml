@@ -2,7 +2,7 @@
 # cifar-10.yaml with the paper's architecture: dual codebook, residual inputs, one head, self-correction.
 #
 #     curl -O https://www.cs.toronto.edu/~kriz/cifar-10-binary.tar.gz
-#     python bench/cifar_data.py cifar-10-binary.tar.gz ./cifar-10 --images 30000
+#     python -m bench.data.cifar_data cifar-10-binary.tar.gz ./cifar-10 --images 30000
 #     nextscale run --recipe cifar-10-paper
 #     nextscale generate ship -o ship.png
 #

@@ -2,7 +2,7 @@
 # CIFAR-10 (Alex Krizhevsky, 2009) in half an hour of one core: colour photographs of 32x32 pixels, in ten classes.
 #
 #     curl -O https://www.cs.toronto.edu/~kriz/cifar-10-binary.tar.gz
-#     python bench/cifar_data.py cifar-10-binary.tar.gz ./cifar-10 --images 30000
+#     python -m bench.data.cifar_data cifar-10-binary.tar.gz ./cifar-10 --images 30000
 #     nextscale run --recipe cifar-10
 #     nextscale generate ship -o ship.png
 #

@@ -1,7 +1,7 @@
 # yaml-language-server: $schema=recipe.schema.json
 # Over a thousand named things at 96x96 pixels, alone, at places and in pairs: about one core-hour.
 #
-#     python bench/emoji_data.py ./emoji-data              # in a checkout; see docs/emoji.md
+#     python -m bench.data.emoji_data ./emoji-data              # in a checkout; see docs/emoji.md
 #     nextscale run --recipe emoji --home ./emoji-home     # resumes exactly, so it can be trained in blocks
 #
 # demo.yaml explains each section.

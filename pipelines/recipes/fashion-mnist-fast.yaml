@@ -1,7 +1,7 @@
 # yaml-language-server: $schema=recipe.schema.json
 # Fashion-MNIST (Zalando Research, MIT licence) in ten minutes of one core: grey product photographs of 28x28 pixels.
 #
-#     python bench/fashion_data.py /usr/share/datasets/fashion-mnist ./fashion-mnist --images 20000
+#     python -m bench.data.fashion_data /usr/share/datasets/fashion-mnist ./fashion-mnist --images 20000
 #     nextscale run --recipe fashion-mnist-fast
 #     nextscale generate "ankle boot" -o boot.png
 #

@@ -1,7 +1,7 @@
 # yaml-language-server: $schema=recipe.schema.json
 # Fashion-MNIST (Zalando Research, MIT licence): 60,000 grey product photographs of 28x28 pixels, in ten classes.
 #
-#     python bench/fashion_data.py /usr/share/datasets/fashion-mnist ./fashion-mnist     # idx files to Parquet
+#     python -m bench.data.fashion_data /usr/share/datasets/fashion-mnist ./fashion-mnist     # idx files to Parquet
 #     nextscale run --recipe fashion-mnist
 #     nextscale generate "ankle boot" -o boot.png
 #

@@ -1,18 +1,17 @@
 """The data of the `emoji` recipe, and the measures of its benchmark."""
 
-import importlib
 import io
 import random
 from collections import Counter
 from itertools import islice
-from pathlib import Path
-from types import SimpleNamespace
 
 import pyarrow.parquet as pq
 import pytest
 from PIL import Image
 from support import commit
 
+from bench.data import emoji_data, emoji_scenes, emoji_text, emoji_things
+from bench.quality import emoji
 from nextscale.infra.errors import UserError
 from nextscale.jobs.evaluate.model_card import model_card
 from nextscale.jobs.fingerprints.places import find_weights
@@ -22,20 +21,10 @@ from nextscale.pipelines.workspace.home import draft
 
 
 @pytest.fixture(scope="module")
-def bench():
-    with pytest.MonkeyPatch.context() as patch:
-        patch.syspath_prepend(Path(__file__).parents[2] / "bench")
-        modules = {
-            name: importlib.import_module(f"emoji_{name}") for name in ("things", "scenes", "text", "data")
-        }
-        return SimpleNamespace(**modules, measures=importlib.import_module("emoji"))
-
-
-@pytest.fixture(scope="module")
-def things(bench):
-    if not (bench.things.FONT.exists() and bench.things.CLDR.exists()):
+def things():
+    if not (emoji_things.FONT.exists() and emoji_things.CLDR.exists()):
         pytest.skip("needs Debian's fonts-noto-color-emoji and unicode-cldr-core")
-    return bench.things.read_things()
+    return emoji_things.read_things()
 
 
 def test_there_are_a_thousand_things_without_variants(things):
@@ -48,29 +37,29 @@ def test_there_are_a_thousand_things_without_variants(things):
     assert not names & synonyms.keys()
 
 
-def test_missing_files_are_named_with_their_packages(bench, things, tmp_path):
+def test_missing_files_are_named_with_their_packages(things, tmp_path):
     with pytest.raises(UserError, match="apt install fonts-noto-color-emoji"):
-        bench.things.read_things(font=tmp_path / bench.things.FONT.name)
+        emoji_things.read_things(font=tmp_path / emoji_things.FONT.name)
     with pytest.raises(UserError, match="CLDR cannot be read"):
-        bench.things.read_things(cldr=tmp_path)
+        emoji_things.read_things(cldr=tmp_path)
 
 
-def test_training_never_shows_a_held_out_composition(bench, things):
+def test_training_never_shows_a_held_out_composition(things):
     few = things[::60]
-    trained = [scene for scene, _, _ in islice(bench.data.training_samples(few, 0), 3000)]
-    for layout in bench.scenes.LAYOUTS:
+    trained = [scene for scene, _, _ in islice(emoji_data.training_samples(few, 0), 3000)]
+    for layout in emoji_scenes.LAYOUTS:
         seen, held_out = (
-            bench.measures.choose_cases(few, few, trained, layout, one, 0) for one in ("seen", "held_out")
+            emoji.choose_cases(few, few, trained, layout, one, 0) for one in ("seen", "held_out")
         )
         assert {case.scene for case in seen} <= set(trained)
         assert not {case.scene for case in held_out} & set(trained)
     backgrounds = {(thing, scene.background) for scene in trained for thing in scene.things}
-    assert len(backgrounds) == len(few) * (len(bench.scenes.BACKGROUNDS) - 1)
+    assert len(backgrounds) == len(few) * (len(emoji_scenes.BACKGROUNDS) - 1)
 
 
-def test_captions_of_pairs_say_which_thing_is_where(bench, things):
+def test_captions_of_pairs_say_which_thing_is_where(things):
     first, second = (next(one for one in things if one.name == name) for name in ("frog", "pizza"))
-    scene, rng = bench.scenes.Scene((first, second), ("top", "bottom"), "pink"), random.Random(0)
+    scene, rng = emoji_scenes.Scene((first, second), ("top", "bottom"), "pink"), random.Random(0)
     captions = {scene.caption(rng, synonyms=False) for _ in range(100)}
     assert len(captions) > 50
     for caption in captions:
@@ -80,20 +69,20 @@ def test_captions_of_pairs_say_which_thing_is_where(bench, things):
         )
 
 
-def test_a_thing_has_the_same_cells_on_every_background_and_beside_every_other(bench, things):
+def test_a_thing_has_the_same_cells_on_every_background_and_beside_every_other(things):
     one, other = things[:2]
     scenes = [
-        bench.scenes.Scene((one,), ("bottom left",), "blue"),
-        bench.scenes.Scene((other, one), ("top", "bottom"), "pink"),
+        emoji_scenes.Scene((one,), ("bottom left",), "blue"),
+        emoji_scenes.Scene((other, one), ("top", "bottom"), "pink"),
     ]
     first, second = (scene.image().crop(scene.boxes[-1]) for scene in scenes)
     assert first == second != scenes[1].image().crop(scenes[1].boxes[0])
     assert all(at % 16 == 0 for scene in scenes for box in scene.boxes for at in box)
 
 
-def test_a_seed_gives_the_same_source(bench, things, tmp_path):
+def test_a_seed_gives_the_same_source(things, tmp_path):
     def written(name, seed):
-        bench.data.write_source(tmp_path / name, things[::100], 100, seed)
+        emoji_data.write_source(tmp_path / name, things[::100], 100, seed)
         return [path.read_bytes() for path in sorted((tmp_path / name).glob("*/*"))]
 
     assert written("one", 0) == written("same", 0) != written("other", 1)
@@ -106,9 +95,9 @@ def test_a_seed_gives_the_same_source(bench, things, tmp_path):
     assert text.decode(text.encode("an unseen zyx")) == "an unseen zyx"
 
 
-def test_names_and_their_synonyms_have_a_token_that_no_other_thing_has(bench, things, tmp_path):
+def test_names_and_their_synonyms_have_a_token_that_no_other_thing_has(things, tmp_path):
     few = [one for one in things if one.name in ("cat", "cat face", "Mrs. Claus", "hedgehog", "top hat")]
-    bench.text.write_text_tokenizer(tmp_path, few)
+    emoji_text.write_text_tokenizer(tmp_path, few)
     text = load_text_tokenizer(str(tmp_path))
     ids = [text.encode(one.name) for one in few]
     assert len({id_ for own in ids for id_ in own}) == sum(map(len, ids)) == len(few)
@@ -117,22 +106,22 @@ def test_names_and_their_synonyms_have_a_token_that_no_other_thing_has(bench, th
 
 
 @pytest.mark.parametrize("layout", ["alone", "small", "pair"])
-def test_real_images_count_as_memorised_and_those_of_other_prompts_do_not(bench, things, layout):
+def test_real_images_count_as_memorised_and_those_of_other_prompts_do_not(things, layout):
     few = things[::100]
-    cases = bench.measures.choose_cases(few, few, [], layout, "held_out", 0)
+    cases = emoji.choose_cases(few, few, [], layout, "held_out", 0)
     real = [case.scene.image() for case in cases]
-    right = bench.measures.compare_pixels(cases, real, few)
+    right = emoji.compare_pixels(cases, real, few)
     assert (right["memorised"], right["background"]) == (1, 1)
-    wrong = bench.measures.compare_pixels(cases, [*real[1:], real[0]], few)
+    wrong = emoji.compare_pixels(cases, [*real[1:], real[0]], few)
     assert wrong["memorised"] < 0.4
     assert wrong["background"] < 0.8
     assert wrong["psnr"] < 20 < right["psnr"]
 
 
-def test_a_sheet_keeps_its_images_large(bench, things):
-    cases = bench.measures.sheet_cases(things, 0)[-16:]
+def test_a_sheet_keeps_its_images_large(things):
+    cases = emoji.sheet_cases(things, 0)[-16:]
     assert [case.scene.is_held_out for case in cases] == [False, True] * 8
-    sheet = bench.measures.sheet([case.scene.image() for case in cases], [case.prompt for case in cases])
+    sheet = emoji.sheet([case.scene.image() for case in cases], [case.prompt for case in cases])
     assert sheet.width > 16 * 128
 
 
@@ -161,13 +150,13 @@ def test_the_card_has_the_recipes_credits_licence_and_limits(tmp_path):
     assert "credits" not in exported_with("builtin").model_dump()  # release 0.1.1 would refuse the key
 
 
-def test_the_shipped_model_generates_held_out_compositions(bench, things):
-    model = bench.measures.Model("emoji", None)
-    cases = bench.measures.choose_cases(things[::300], things, [], "pair", "held_out", 0)
+def test_the_shipped_model_generates_held_out_compositions(things):
+    model = emoji.Model("emoji", None)
+    cases = emoji.choose_cases(things[::300], things, [], "pair", "held_out", 0)
     images = model.sample(cases, 0)
-    own = bench.measures.compare_pixels(cases, images, things[::300])
+    own = emoji.compare_pixels(cases, images, things[::300])
     assert own["memorised"] == own["background"] == 1
-    assert own["psnr"] > 25 > bench.measures.compare_pixels(cases, images[::-1], things[::300])["psnr"]
+    assert own["psnr"] > 25 > emoji.compare_pixels(cases, images[::-1], things[::300])["psnr"]
 
 
 def test_the_shipped_model_is_small_and_warns_of_unknown_words():

@@ -1,6 +1,5 @@
 """`make gpu-test`, as far as it can be tried without a GPU."""
 
-import importlib
 import os
 import subprocess
 import sys
@@ -11,21 +10,18 @@ from pathlib import Path
 import pytest
 from tests.model.pretend_cuda import pretend_cuda
 
-BENCH = Path(__file__).parents[2] / "bench"
+from bench.gpu.gpu_agreement import CHECKS
+from bench.gpu.gpu_test import compare_runs
+
+ROOT = Path(__file__).parents[2]
 
 pytestmark = pytest.mark.chaos
 
 
-@pytest.fixture
-def bench(monkeypatch):
-    monkeypatch.syspath_prepend(BENCH)
-    return importlib.import_module
-
-
 def run(*arguments):
-    command = [sys.executable, BENCH / "gpu_test.py", *arguments]
+    command = [sys.executable, "-m", "bench.gpu.gpu_test", *arguments]
     environment = os.environ | {"CUDA_VISIBLE_DEVICES": ""}
-    return subprocess.run(command, capture_output=True, text=True, env=environment)
+    return subprocess.run(command, capture_output=True, text=True, env=environment, cwd=ROOT)
 
 
 def test_without_a_gpu_it_says_so_in_one_line():
@@ -35,8 +31,8 @@ def test_without_a_gpu_it_says_so_in_one_line():
     assert done.stderr.count("\n") == 1
 
 
-def test_the_networks_agree_on_a_pretended_gpu_and_mixed_up_results_do_not(bench):
-    for name, check in bench("gpu_agreement").CHECKS.items():
+def test_the_networks_agree_on_a_pretended_gpu_and_mixed_up_results_do_not():
+    for name, check in CHECKS.items():
 
         def pretended(device, dtype, compute=check.compute, backward=name == "gradients"):
             is_pretended = device == "cuda" and not backward
@@ -51,13 +47,13 @@ def test_the_networks_agree_on_a_pretended_gpu_and_mixed_up_results_do_not(bench
         assert not replace(check, compute=mixed_up, least=loosest)("cuda")["passed"], name
 
 
-def test_runs_that_differ_fail(bench):
+def test_runs_that_differ_fail():
     def made(kept, loss):
         assets = [{"asset": "tokens/t2i", "counts": {"kept": kept}}]
         return {"assets": assets, "conserved": True, "losses": {"training/sft": {"last": {"loss": loss}}}}
 
     def passed(other):
-        return [one["passed"] for one in bench("gpu_test").compare_runs(made(5, 1.0), other).values()]
+        return [one["passed"] for one in compare_runs(made(5, 1.0), other).values()]
 
     assert passed(made(5, 1.02)) == [True, True]
     assert passed(made(4, float("nan"))) == [False, False]

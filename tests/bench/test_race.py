@@ -1,21 +1,15 @@
 """What the race's results rest on: its data, and its choice of sampling."""
 
-import importlib
 import io
 import tarfile
-from pathlib import Path
 
 import numpy as np
 import pytest
 
-
-@pytest.fixture
-def bench(monkeypatch):
-    monkeypatch.syspath_prepend(Path(__file__).parents[2] / "bench")
-    return importlib.import_module
+from bench.data.cifar_data import read
 
 
-def test_the_cifar_archive_has_a_label_and_three_planes_per_image(bench, tmp_path):
+def test_the_cifar_archive_has_a_label_and_three_planes_per_image(tmp_path):
     image, path = np.random.default_rng(0).integers(256, size=(32, 32, 3), dtype=np.uint8), tmp_path / "a.tgz"
     with tarfile.open(path, "w:gz") as archive:
         for number in range(1, 6):
@@ -23,7 +17,6 @@ def test_the_cifar_archive_has_a_label_and_three_planes_per_image(bench, tmp_pat
             member = tarfile.TarInfo(f"cifar-10-batches-bin/data_batch_{number}.bin")
             member.size = len(data)
             archive.addfile(member, io.BytesIO(data))
-    read = bench("cifar_data").read
     images, labels = read(path, "train")
     assert labels.tolist() == [1, 2, 3, 4, 5]
     assert (images == image).all()
@@ -33,8 +26,9 @@ def test_the_cifar_archive_has_a_label_and_three_planes_per_image(bench, tmp_pat
             read(unfit, split)
 
 
-def test_only_we_give_up_distance_for_accuracy(bench):
-    rules = bench("race_rules")
+def test_only_we_give_up_distance_for_accuracy():
+    from bench.baselines import race_rules as rules  # loads diffusers, which would slow down collection
+
     race = rules.RACES["fashion-mnist"]
     trials = [
         {

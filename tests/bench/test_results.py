@@ -1,4 +1,4 @@
-"""Every recorded result can be reproduced from a commit with a command, and some page uses it."""
+"""Every result can be reproduced from a commit with a command, some page uses it, and the index lists it."""
 
 import json
 import re
@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 ROOT = Path(__file__).parents[2]
+FINDINGS = "python -m bench.ablations.findings"
 
 
 def git(*arguments):
@@ -28,7 +29,8 @@ def faults(result, history):
         yield f"it is of {commit}: commit, then measure again"
     elif not any(one.startswith(commit) for one in history):
         yield f"{commit} is no ancestor of this commit"
-    _, script, *arguments = shlex.split(result["command"])
+    _, _, module, *arguments = shlex.split(result["command"])
+    script = f"{module.replace('.', '/')}.py"
     if not (ROOT / script).is_file():
         yield f"there is no {script}"
         return
@@ -53,11 +55,33 @@ def test_results_name_an_ancestor_and_a_command_and_are_linked(history):
         ({}, []),
         ({"commit": "1d52150-dirty"}, ["it is of 1d52150-dirty: commit, then measure again"]),
         ({"commit": "0123abcd4567"}, ["0123abcd4567 is no ancestor of this commit"]),
-        ({"command": "python bench/gone.py"}, ["there is no bench/gone.py"]),
-        ({"command": "python bench/findings.py gone"}, ["bench/findings.py does not take gone"]),
-        ({"command": "python bench/findings.py --gone 1"}, ["bench/findings.py does not take --gone"]),
+        ({"command": "python -m bench.data.gone"}, ["there is no bench/data/gone.py"]),
+        ({"command": f"{FINDINGS} gone"}, ["bench/ablations/findings.py does not take gone"]),
+        ({"command": "python -m bench.tokens.pack --gone 1"}, ["bench/tokens/pack.py does not take --gone"]),
     ],
 )
 def test_a_result_that_cannot_be_reproduced_is_found(history, change, expected):
-    result = {"commit": history[-1][:12], "command": "python bench/findings.py order --seeds 1"} | change
+    result = {"commit": history[-1][:12], "command": f"{FINDINGS} order --seeds 1"} | change
     assert list(faults(result, history)) == expected
+
+
+def indexed(text):
+    """The scripts of the index, each with its results files."""
+    found = {}
+    for folder, section in re.findall(r"^## `(\w+)`(.*?)(?=^## |\Z)", text, re.M | re.S):
+        for script, results in re.findall(r"^\| `(\w+)` \| .+ \|(.*)\|$", section, re.M):
+            found[f"bench.{folder}.{script}"] = set(re.findall(r"`(.+?)`", results))
+    return found
+
+
+def test_the_index_has_every_script_with_its_results():
+    scripts = (path for path in (ROOT / "bench").glob("*/*.py") if "__main__" in path.read_text())
+    expected = {
+        f"bench.{path.parent.name}.{path.stem}": set() for path in scripts if path.parent.name != "peers"
+    }
+    for path in (ROOT / "bench/results").glob("*.json"):
+        expected[json.loads(path.read_text())["command"].split()[2]].add(path.name)
+    index = (ROOT / "bench/README.md").read_text()
+    assert indexed(index) == expected
+    assert indexed(index.replace("`pack-rows-cpu.json`", "")) != expected
+    assert sorted(path.name for path in (ROOT / "bench").glob("*.py")) == ["__init__.py", "harness.py"]

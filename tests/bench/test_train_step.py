@@ -2,20 +2,17 @@
 
 from __future__ import annotations
 
-import importlib
 from argparse import Namespace
 from dataclasses import replace
-from pathlib import Path
 
-import pytest
 import torch
+
+from bench.training import train_step as bench
 
 
 @torch.no_grad()
-def test_packed_and_padded_documents_have_the_same_loss(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_packed_and_padded_documents_have_the_same_loss() -> None:
     """Also in a pack that is longer than its documents, as on GPUs."""
-    monkeypatch.syspath_prepend(Path(__file__).parents[2] / "bench")
-    bench = importlib.import_module("train_step")
     work = replace(
         bench.CPU, length=300, packs=1, caption=(3, 9), text=(5, 30), schedules=bench.CPU.schedules[:1]
     )

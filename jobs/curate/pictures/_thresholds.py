@@ -1,7 +1,7 @@
 """Each encoder's own thresholds, which `auto` stands for: the scale of cosines differs between encoders.
 
-`bench/encoder_thresholds.py` measures them. A stage that applies them names the encoder in its manifest, so
-that whatever reads its limits later finds the same values.
+`bench/curation/encoder_thresholds.py` measures them. A stage that applies them names the encoder in its
+manifest, so that whatever reads its limits later finds the same values.
 """
 
 from __future__ import annotations

@@ -6,7 +6,6 @@ import copy
 import runpy
 from dataclasses import replace
 from itertools import accumulate
-from pathlib import Path
 
 import numpy as np
 import pytest
@@ -153,7 +152,7 @@ def test_one_layer_stands_for_all():
 @pytest.mark.chaos
 @pytest.mark.parametrize("images", [1, 4])
 def test_generation_against_the_generator_on_fake_cuda(images):
-    counted = runpy.run_path(str(Path(__file__).parents[3] / "bench/generate_memory.py"))["gibibytes"](images)
+    counted = runpy.run_module("bench.generation.generate_memory")["gibibytes"](images)
     recipe = read_recipe(str(SHIPPED / "paper-7b.yaml"), ["tokenizer.semantic.pretrained=null"])
     setup, schedule = Setup(recipe, Hardware(H100, 1)), nearest(table14(18), 1, 1)
     weights = 2 * transformer_memory.weights_of(setup.transformer).whole

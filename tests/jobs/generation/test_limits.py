@@ -5,7 +5,6 @@ import runpy
 import weakref
 from contextlib import contextmanager
 from operator import attrgetter
-from pathlib import Path
 from unittest.mock import patch
 
 import numpy as np
@@ -141,7 +140,7 @@ def test_an_overflow_in_fp16_names_the_dtype():
 
 def gibibytes(images):
     """Counted on fake CUDA tensors."""
-    return runpy.run_path(str(Path(__file__).parents[3] / "bench/generate_memory.py"))["gibibytes"](images)
+    return runpy.run_module("bench.generation.generate_memory")["gibibytes"](images)
 
 
 @pytest.mark.chaos

@@ -1,4 +1,4 @@
-"""`nextscale plan`: sizes of sources, FLOPs, hours and money. How near its times are is for bench/plan.py."""
+"""`nextscale plan`: sizes of sources, FLOPs, hours and money. A benchmark checks how near its times are."""
 
 from __future__ import annotations
 

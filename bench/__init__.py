@@ -1,0 +1,1 @@
+"""Benchmarks; README.md is their index."""

@@ -1,0 +1,1 @@
+"""What single changes to a training do."""

@@ -1,0 +1,1 @@
+"""Our recipes beside other models, at equal CPU time."""

@@ -1,0 +1,77 @@
+"""What is fixed before a race: budgets, seeds, and how sampling is chosen."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import Any
+
+from bench.baselines.race_search import Settings
+from bench.peers import unet
+
+
+@dataclass(frozen=True)
+class Race:
+    """The rules for one dataset."""
+
+    minutes: int
+    seeds: tuple[int, ...]
+    recipes: Mapping[str, str]
+    guidances: tuple[float, ...]
+    accuracy: Mapping[str, float] = field(default_factory=dict)
+    """What a model's sampling has to reach in the search."""
+    peers: Mapping[str, Settings] = field(default_factory=dict)
+    """Their settings, if no model searches for its own."""
+    sizes: Sequence[Settings] = ()
+    """Of our transformer, for a figure of held-out losses; without them, it shows scores against time."""
+
+
+RACES = {
+    "fashion-mnist": Race(
+        minutes=10,
+        seeds=(0, 1),
+        recipes={"nextscale": "fashion-mnist-fast"},
+        guidances=(1.25, 1.6, 2.2),
+        accuracy={"nextscale": 0.93, "var": 0.85, "unet": 0.85},
+    ),
+    "cifar-10": Race(
+        minutes=30,
+        seeds=(0,),
+        recipes={"nextscale": "cifar-10", "paper": "cifar-10-paper"},
+        guidances=(2.2,),
+        peers={  # what they chose for Fashion-MNIST, with the next width
+            "var": {"width": 96, "layers": 2, "heads": 2, "rate": 1.6e-2, "batch": 16},
+            "unet": unet.START | {"width": 48, "patch": 1, "growth": 1, "batch": 8},
+        },
+        sizes=[
+            {"width": 32 * heads, "layers": layers, "heads": heads, "rate": 2e-2, "batch": 16}
+            for layers, heads in ((1, 1), (2, 2), (3, 4))
+        ],
+    ),
+}
+SIZE_SECONDS = [5, 10, 20, 40, 60, 80]
+
+_OF_CODES = [
+    {"temperature": first, "final_temperature": last} for first, last in ((1, 0.1), (1.3, 0.1), (1, 0.6))
+]
+_OF_NOISE: list[Settings] = [
+    {"algorithm": "dpmsolver++", "steps": 12},
+    {"algorithm": "sde-dpmsolver++", "steps": 12},
+    {"algorithm": "sde-dpmsolver++", "steps": 20, "guided": 0.5},
+]
+
+
+def samplings(race: Race, name: str) -> list[Settings]:
+    """What a model tries; equally many for each."""
+    others = _OF_NOISE if name == "unet" else _OF_CODES
+    return [{"guidance": guidance, **other} for guidance in race.guidances for other in others]
+
+
+def best_sampling(race: Race, name: str, trials: Sequence[Mapping[str, Any]]) -> Settings:
+    """The least product of both distances among those that are accurate enough; else the most accurate."""
+
+    def rank(one: Mapping[str, Any]) -> tuple[float, float]:
+        distance = one["frechet_dinov2"] * one["frechet_classifier"]
+        return -min(one["accuracy"], race.accuracy.get(name, 0)), distance
+
+    return dict(min(trials, key=rank)["sampling"])

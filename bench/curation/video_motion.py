@@ -1,0 +1,139 @@
+"""How well motion tells clips to keep from clips to drop: `mode: residual` beside the paper's rule.
+
+Generated clips have their truth. Stretches of real videos are model-labelled; name the folder with them:
+
+    python -m bench.curation.video_motion --videos folder
+
+The thresholds were chosen on other seeds; those of the paper's rule are the best that were found for it.
+"""
+
+from __future__ import annotations
+
+import argparse
+import time
+from collections.abc import Iterable, Iterator
+from dataclasses import asdict, dataclass
+from pathlib import Path
+from typing import Any
+
+import cv2
+import pyarrow as pa
+
+from bench.harness import write_result
+from nextscale.jobs.curate.rules import judge
+from nextscale.jobs.curate.video.flow import Flows, Frames, dis_flow
+from nextscale.jobs.curate.video.moments import clip_measures
+from nextscale.jobs.curate.video.motion import SIDE, STEP, measure
+from nextscale.jobs.curate.video.rules import MOTION_RULES
+from nextscale.jobs.curate.video.settings import PaperMotion, ResidualMotion
+from nextscale.jobs.media.videos import Frame, Video
+from nextscale.jobs.scenes.videos import KEEP, frames, sample_video
+
+SEED = 2026
+MODES = (ResidualMotion(), PaperMotion())
+
+
+@dataclass(frozen=True)
+class Stretch:
+    """A labelled part of a real video."""
+
+    video: str
+    start: float
+    end: float
+    keep: bool
+    shows: str
+    crop: tuple[float, float, float, float] = (0, 0, 1, 1)
+    """Left, top, right and bottom, as shares of the sides."""
+
+
+STRETCHES = (
+    Stretch("bikes.mp4", 0, 1.19, True, "a bus drives by below"),
+    Stretch("bikes.mp4", 1.2, 3.03, True, "a man and a taxi pass"),
+    Stretch("bikes.mp4", 3.04, 4.3, True, "cars pass"),
+    Stretch("bikes.mp4", 4.4, 5.47, False, "a cyclist waits, hand-held"),
+    Stretch("bikes.mp4", 5.48, 7.47, True, "cars behind a fence"),
+    Stretch("bikes.mp4", 7.48, 8.5, True, "a man walks by"),
+    Stretch("bikes.mp4", 8.7, 9.67, False, "a parked bicycle behind a post, the camera travels"),
+    Stretch("bikes.mp4", 4.4, 5.47, False, "a parked taxi, hand-held", (0, 0, 0.5, 1)),
+    Stretch("bigbuckbunny.mp4", 0, 2.4, True, "a rabbit gets up"),
+    Stretch("bigbuckbunny.mp4", 2.4, 5.3, True, "a rabbit stretches"),
+    Stretch("bigbuckbunny.mp4", 0, 5.3, False, "a meadow", (0.62, 0, 1, 1)),
+    *(Stretch("vtest.avi", start, start + 4, True, "people walk") for start in range(0, 76, 4)),
+    *(
+        Stretch("vtest.avi", start, start + 10, False, "a lawn", (0, 0.6, 0.45, 1))
+        for start in range(0, 40, 10)
+    ),
+    Stretch("vtest.avi", 20, 40, False, "a building", (0.42, 0, 0.72, 0.15)),
+)
+
+
+def main() -> None:
+    """Measure and write the result."""
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
+    parser.add_argument("--videos", type=Path, help="a folder with bikes.mp4, bigbuckbunny.mp4 and vtest.avi")
+    parser.add_argument("--each", type=int, default=6, help="generated clips of each kind")
+    options = parser.parse_args()
+    cv2.setNumThreads(1)
+    figures = {"generated": compare(generated(options.each))}
+    if options.videos:
+        figures["real"] = compare(real(options.videos))
+    write_result("video-motion", figures, ["opencv-python-headless", "numpy"])
+
+
+def generated(each: int) -> Iterator[tuple[str, bool, list[Frame]]]:
+    """Clips of every kind, each with its name and whether to keep it."""
+    for index in range(each * len(KEEP)):
+        video = sample_video(SEED, index, list(KEEP)[index % len(KEEP)])
+        yield f"{video.motion} {index}", video.keep, list(frames(video, SIDE, 1 / STEP))
+
+
+def real(folder: Path) -> Iterator[tuple[str, bool, list[Frame]]]:
+    """The labelled stretches."""
+    for part in STRETCHES:
+        with Video((folder / part.video).open("rb")) as video:
+            shown = [
+                Frame(frame.time, _crop(frame.pixels_hw3, part.crop))
+                for frame in video.frames(part.start, part.end, 1 / STEP)
+            ]
+        yield f"{part.video} {part.start}-{part.end}: {part.shows}", part.keep, shown
+
+
+def compare(clips: Iterable[tuple[str, bool, list[Frame]]]) -> dict[str, Any]:
+    """The accuracy of both modes, their mistakes, and what measuring costs."""
+    pairs = flows = 0
+
+    def counted(before: Frames, after: Frames) -> Flows:
+        nonlocal flows
+        flows += len(before)
+        return dis_flow(before, after)
+
+    wrong: dict[str, list[str]] = {limits.mode: [] for limits in MODES}
+    count, filmed, seconds = 0, 0.0, 0.0
+    for name, keep, shown in clips:
+        start = time.process_time()
+        intervals = [asdict(interval) for interval in measure(shown, counted)]
+        seconds += time.process_time() - start
+        count, filmed, pairs = count + 1, filmed + shown[-1].time - shown[0].time, pairs + len(shown) - 1
+        clip = pa.Table.from_pylist([clip_measures(intervals)])
+        for limits in MODES:
+            ((reason,), _) = judge(clip, MOTION_RULES[limits.mode], limits)
+            if (reason is None) != keep:
+                wrong[limits.mode].append(f"{name} ({reason or 'kept'})")
+        print(name, keep, clip.to_pylist()[0], flush=True)
+    return {
+        "clips": count,
+        "accuracy": {mode: round(1 - len(names) / count, 3) for mode, names in wrong.items()},
+        "mistakes": wrong,
+        "processor_seconds_per_second": round(seconds / filmed, 3),
+        "pairs_that_need_flow": round(flows / 2 / pairs, 3),  # forth and back
+    }
+
+
+def _crop(pixels_hw3: Frames, crop: tuple[float, float, float, float]) -> Frames:
+    height, width = pixels_hw3.shape[:2]
+    left, top, right, bottom = crop
+    return pixels_hw3[int(top * height) : int(bottom * height), int(left * width) : int(right * width)]
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,1 @@
+"""Datasets for recipes, tutorials and benchmarks."""

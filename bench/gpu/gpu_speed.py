@@ -1,0 +1,153 @@
+"""For `gpu_test.py`: speed and memory of the largest model that fits the card, with random weights.
+
+On a CPU, a tiny model stands in, and memory is not measured.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import statistics
+from collections.abc import Callable
+from dataclasses import replace
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import Any
+
+import torch
+import torch.distributed as dist
+
+from bench.harness import timed
+from bench.training import train_step
+from nextscale.infra._transport import nccl_transport
+from nextscale.jobs.estimate import _tokenizer_memory as tokenizer_memory
+from nextscale.jobs.estimate._cards import CARDS
+from nextscale.jobs.estimate._loads import USABLE
+from nextscale.jobs.estimate._transformer_memory import Training, generating, weights_of
+from nextscale.jobs.estimate.hours import ASSUMED_TFLOPS
+from nextscale.jobs.evaluate.settings import Sampling
+from nextscale.jobs.generation._device import tokenizer_dtype
+from nextscale.jobs.generation.generator import Ask, Generator
+from nextscale.jobs.train.engine import start_engine
+from nextscale.jobs.train.run import how_to_compute
+from nextscale.jobs.train.world import World
+from nextscale.model._memory import GIB
+from nextscale.model._unallocated import allocate, unallocated
+from nextscale.model.scales import nearest, square, table14
+from nextscale.model.text import load_text_tokenizer
+from nextscale.model.tokenizer import ImageTokenizer, TokenizerConfig
+from nextscale.model.transformer.config import TransformerConfig
+from nextscale.model.transformer.cost import document_flops
+from nextscale.model.transformer.layout import pack
+from nextscale.model.transformer.model import NextScaleTransformer
+
+ROUNDS = 3
+_SMALL: dict[str, Any] = {"hidden": 896, "heads": 14, "kv_heads": 2, "intermediate": 4864}
+"""The widths of Qwen2.5-0.5B, as in the recipe `one-gpu`. It has 24 layers."""
+
+
+def training(device: str) -> dict[str, Any]:
+    """Whole steps through DeepSpeed, each of two packs, with gradient checkpointing."""
+    work = train_step.GPU if device == "cuda" else train_step.CPU
+
+    def planned(config: TransformerConfig) -> float:
+        return Training(config, work.length, checkpointing=True, batches=2).peak
+
+    config, place = _largest(device, planned), torch.device("cuda:0" if device == "cuda" else device)
+    packs = train_step.fill(train_step.documents(work), work.length)[:2]
+    batches = [pack(documents, config, work.length) for documents in packs]
+    with TemporaryDirectory() as folder:
+        os.environ |= {"NCCL_DEBUG": "INFO", "NCCL_DEBUG_FILE": (log := f"{folder}/nccl.log")}
+        os.environ |= {"GLOO_SOCKET_IFNAME": "lo", "NCCL_SOCKET_IFNAME": "lo"}
+        backend = "nccl" if device == "cuda" else "gloo"
+        dist.init_process_group(backend, f"file://{folder}/store", rank=0, world_size=1)
+        dist.all_reduce(torch.zeros(1, device=place))
+        chosen = re.search(r"Using network (.*)", Path(log).read_text()) if Path(log).exists() else None
+        with place:  # random numbers are quicker there; the engine expects the fp32 weights on the host
+            model = NextScaleTransformer(config).train().cpu()
+        model.model.set_checkpointing(True)
+        model.model.set_compilation(device == "cuda")
+        engine = start_engine(
+            model, World(0, 1, place, print), 1, 0.1, len(batches), how_to_compute(place)[0]
+        )
+        weight, norms = sum(float(batch.weights_T.sum()) for batch in batches), []
+        seconds, peak = _measure(lambda: norms.append(engine.update(batches, weight, 1e-5)[1]), device)
+        dist.destroy_process_group()
+    tflops = 3 * sum(document_flops(one, config) for documents in packs for one in documents) / seconds / 1e12
+    most = _peak_tflops() if device == "cuda" else None
+    return {
+        "passed": all(0 < norm < float("inf") for norm in norms),
+        "model": {"hidden": config.hidden, "layers": config.layers, "positions": work.length},
+        "tokens_per_second": round(sum(batch.spans[-1][1] for batch in batches) / seconds),
+        "tflops": {"measured": round(tflops, 3), "plan": ASSUMED_TFLOPS},
+        "mfu": most and round(tflops / most, 3),
+        "gib": {"measured": peak, "plan": round(planned(config) / GIB, 2)},
+        "nccl": {"chosen": chosen and chosen[1], "preflight": nccl_transport().name},
+    }
+
+
+def generation(device: str) -> dict[str, Any]:
+    """One guided image, from the prompt to the pixels; on a GPU at 1024x1024."""
+    on_gpu = device == "cuda"
+    schedules = table14(18) if on_gpu else (square((1, 2, 4), 16),)
+    schedule, sizes = (
+        nearest(schedules, 1, 1),
+        TokenizerConfig() if on_gpu else TokenizerConfig.preset("tiny"),
+    )
+
+    def planned(config: TransformerConfig) -> float:
+        codes = generating(config, schedule, rows=2) + 2 * tokenizer_memory.weights(sizes)
+        return 2 * weights_of(config).whole + max(codes, tokenizer_memory.decoding(sizes, schedule, 1) / 2)
+
+    with torch.device(device):
+        tokenizer = ImageTokenizer(sizes).eval()
+    codebook = tokenizer.codebook()
+    config = replace(_largest(device, planned), codebook_size=len(codebook), codebook_width=codebook.shape[1])
+    dtype = how_to_compute(torch.device(device))[0]
+    for part in tokenizer.children():
+        part.to(torch.float32 if part is tokenizer.quantizer else tokenizer_dtype(dtype))
+    with unallocated():
+        model = NextScaleTransformer(config).eval().requires_grad_(False)
+    allocate(model, device, dtype)
+    for weight in model.parameters():
+        weight.normal_(std=0.02)
+    generator = Generator(model, tokenizer, load_text_tokenizer(), schedules, schedule, "random")
+    images = []
+    seconds, peak = _measure(lambda: images.append(generator.write(Ask("a cat"), [0], Sampling())), device)
+    return {
+        "passed": all(len(written) == 1 for written in images),
+        "model": {"hidden": config.hidden, "layers": config.layers, "pixels": schedule.width},
+        "seconds": round(seconds, 3),
+        "gib": {"measured": peak, "plan": round(planned(config) / GIB, 2)},
+    }
+
+
+def _largest(device: str, planned: Callable[[TransformerConfig], float]) -> TransformerConfig:
+    """The 7B model with as many layers as fit, or else the 0.5B one likewise."""
+    work = train_step.GPU if device == "cuda" else train_step.CPU
+    ids = max(work.text_vocabulary, load_text_tokenizer().size)
+    whole = TransformerConfig.preset(
+        work.preset, text_vocabulary=ids, codebook_size=work.codebook_size, codebook_width=40, end_id=0
+    )
+    if device == "cpu":
+        return whole
+    room = USABLE * torch.cuda.mem_get_info()[0]
+    shorter = (replace(whole, layers=layers) for layers in range(whole.layers, 3, -1))
+    small = [replace(whole, **_SMALL, layers=layers) for layers in range(24, 0, -1)]
+    return next((one for one in (*shorter, *small) if planned(one) <= room), small[-1])
+
+
+def _measure(call: Callable[[], object], device: str) -> tuple[float, float | None]:
+    """Median seconds after a first call, which compiles; and the peak of the tensors' GiB."""
+    call()
+    if device == "cuda":
+        torch.cuda.reset_peak_memory_stats()
+    seconds = statistics.median(timed(call, device) for _ in range(ROUNDS))
+    return seconds, round(torch.cuda.max_memory_allocated() / GIB, 2) if device == "cuda" else None
+
+
+def _peak_tflops() -> float | None:
+    words = set(re.split("[ -]", torch.cuda.get_device_name()))
+    return next(
+        (card.peak_tflops for card in CARDS if card.name.removeprefix("RTX-").split("-")[0] in words), None
+    )

@@ -1,0 +1,148 @@
+"""Check nextscale on your GPU, and write one results file to send in. It downloads nothing.
+
+    make gpu-test
+
+It compares every network with the CPU, runs a small recipe on both, and measures speed and memory beside the
+plan's figures. Each check has its own process, so one that fails leaves the others. See docs/gpus.md.
+"""
+
+from __future__ import annotations
+
+import argparse
+import json
+import math
+import os
+import subprocess
+import sys
+import time
+from contextlib import suppress
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import Any
+
+import psutil
+
+from bench.harness import RESULTS, write_result
+from nextscale.infra._machines import local_gpus
+
+RECIPE = Path(__file__).with_suffix(".yaml")
+PARTS = ("networks", "training", "reduction", "generation", "pipeline")
+PACKAGES = ["torch", "deepspeed", "ray", "transformers"]
+LOSS_TOLERANCE = 0.1
+"""Relative. The runs differ in rounding, and so in some codes and in the noise that they draw."""
+_TIMEOUT_SECONDS = 1200
+
+
+def main() -> None:
+    """Run the parts, print a line for each check, and exit with 1 if any failed."""
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
+    parser.add_argument("--device", default="cuda", choices=["cuda", "cpu"], help="cpu: rehearse, in small")
+    parser.add_argument(
+        "--only", nargs="+", choices=PARTS, default=PARTS, help="run fewer, and write no file"
+    )
+    parser.add_argument("--inside", nargs=2, help=argparse.SUPPRESS)
+    options = parser.parse_args()
+    if options.inside:
+        part, file = options.inside
+        Path(file).write_text(json.dumps(run_part(part, options.device)))
+        return
+    gpus = local_gpus()
+    if options.device == "cuda" and not gpus:
+        parser.exit(2, "torch finds no GPU: check nvidia-smi, and that `make setup` ran without TORCH=cpu\n")
+    checks: dict[str, Any] = {}
+    for part in options.only:
+        print(f"{part} ...", flush=True)
+        start, found = time.monotonic(), apart(part, options.device)
+        for name, figures in found.items():
+            rest = {key: value for key, value in figures.items() if key != "passed"}
+            rest = rest["error"][-1:] if "error" in rest else rest  # the file has more lines
+            print(f"  {'ok    ' if figures['passed'] else 'FAILED'} {name}: {json.dumps(rest)}")
+        print(f"  {time.monotonic() - start:.0f} s", flush=True)
+        checks |= {f"{part}/{name}": figures for name, figures in found.items()}
+    if set(options.only) == set(PARTS):
+        figures = {"gpus": [gpu.model_dump() for gpu in gpus], "checks": checks}
+        write_result("gpu-test", figures, PACKAGES, options.device)
+        print(f"Please send in {RESULTS / f'gpu-test-{options.device}.json'}, also if a check failed.")
+    if failed := [name for name, figures in checks.items() if not figures["passed"]]:
+        sys.exit(f"failed: {', '.join(failed)}")
+
+
+def apart(part: str, device: str) -> dict[str, Any]:
+    """The checks of a part, from a process of its own; if it dies, the end of its output."""
+    with TemporaryDirectory() as folder:
+        file = Path(folder, "checks.json")
+        command = [sys.executable, "-m", "bench.gpu.gpu_test", "--device", device]
+        command += ["--inside", part, str(file)]
+        with psutil.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.PIPE, text=True) as process:
+            try:
+                _, said = process.communicate(timeout=_TIMEOUT_SECONDS)
+            except subprocess.TimeoutExpired:
+                for one in (*process.children(recursive=True), process):
+                    with suppress(psutil.NoSuchProcess):
+                        one.kill()
+                said = f"not finished after {_TIMEOUT_SECONDS} s"
+        return json.loads(file.read_text()) if file.exists() else {"all": failure(said)}
+
+
+def failure(output: str) -> dict[str, Any]:
+    """A check that raised an error, without the user's home folder."""
+    return {"passed": False, "error": output.replace(str(Path.home()), "~").strip().splitlines()[-12:]}
+
+
+def run_part(part: str, device: str) -> dict[str, Any]:
+    """The checks of a part, by name."""
+    if part == "pipeline":
+        return pipeline(device)
+    if part == "reduction":
+        from bench.gpu.gpu_reduction import reduction
+
+        return reduction(device)
+    if part != "networks":
+        from bench.gpu import gpu_speed
+
+        return {"speed": getattr(gpu_speed, part)(device)}
+    from bench.gpu.gpu_agreement import CHECKS
+
+    found = {}
+    for name, check in CHECKS.items():
+        try:
+            found[name] = check(device)
+        except Exception as error:
+            found[name] = failure(f"{type(error).__name__}: {error}")
+    return found
+
+
+def pipeline(device: str) -> dict[str, Any]:
+    """Run the recipe on the CPU and on the device at once, and compare their counts and losses."""
+    environment = {name: value for name, value in os.environ.items() if name != "RAY_ADDRESS"}
+    with TemporaryDirectory() as folder:
+        runs = []
+        for number, kind in enumerate(("cpu", device)):
+            command = [
+                str(Path(sys.executable).with_name("nextscale")),
+                "run",
+                "--json",
+                f"--recipe={RECIPE}",
+            ]
+            command += [f"--home={folder}/{number}", f"--set=device={kind}", f"--set=tokens.device={kind}"]
+            with open(f"{folder}/{number}.json", "w") as out, open(f"{folder}/{number}.log", "w") as log:
+                runs.append(subprocess.Popen(command, stdout=out, stderr=log, env=environment))
+        if failed := [number for number, run in enumerate(runs) if run.wait()]:
+            return {"run": failure(Path(folder, f"{failed[0]}.log").read_text())}
+        return compare_runs(*(json.loads(Path(folder, f"{number}.json").read_text()) for number in (0, 1)))
+
+
+def compare_runs(wanted: dict[str, Any], found: dict[str, Any]) -> dict[str, Any]:
+    """Checks of one output of `nextscale run --json` against another."""
+    counts = [{one["asset"]: one["counts"]["kept"] for one in run["assets"]} for run in (wanted, found)]
+    other = sorted({asset for asset, _ in counts[0].items() ^ counts[1].items()})
+    checks = {
+        "records": {"passed": found["conserved"] and not other, "assets": len(counts[1]), "differ": other}
+    }
+    cpu, own = (run["losses"]["training/sft"]["last"]["loss"] for run in (wanted, found))
+    checks["loss"] = {"passed": math.isclose(own, cpu, rel_tol=LOSS_TOLERANCE), "loss": own, "on_cpu": cpu}
+    return checks
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,1 @@
+"""Time of commands, pages and bookkeeping, and the accuracy of `nextscale plan`."""

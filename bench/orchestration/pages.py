@@ -1,0 +1,189 @@
+"""How fast `nextscale up` answers for a home with a million records, and in how much memory.
+
+    python -m bench.orchestration.pages [--records 1000000] [HOME]
+
+One shard of scenes is curated for real. The large home repeats its rows in every stage, each with its own
+name, checksum and a caption of about 150 characters. A given home is kept, and used again.
+"""
+
+from __future__ import annotations
+
+import argparse
+import html
+import re
+import signal
+import statistics
+import subprocess
+import sys
+import urllib.request
+from collections.abc import Iterator
+from contextlib import nullcontext
+from functools import partial
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import Any
+from urllib.parse import quote
+
+import dagster as dg
+import numpy as np
+import psutil
+import pyarrow as pa
+import pyarrow.compute as pc
+
+from bench.harness import timed, write_result
+from nextscale.assets.execution.build import CHECKS_TAG, asset_key
+from nextscale.assets.execution.metadata import output_metadata
+from nextscale.assets.execution.sources import report_drops
+from nextscale.assets.home.locate import Locator
+from nextscale.assets.planner.plan import materialize_stale
+from nextscale.infra.catalogue import Counts
+from nextscale.infra.manifest import FileEntry, Output, read_manifest, read_table
+from nextscale.pipelines.cli.up import LOOPBACK, next_free
+from nextscale.pipelines.workspace.home import begin, was_begun
+
+SHARD, DROP_SHARDS, REPEATS = 500, 64, 8
+SETTINGS = ["curation.t2i.topics.by=caption", "stages.continued.select={}"]
+WORDS = pa.array([f"{number * 7919:x}" for number in range(1000, 6000)])
+WALL, LIMITS = "/data/t2i/captioned", "/thresholds/t2i/filtered"
+
+
+def main() -> None:
+    """Build the home, serve it, ask, and write the result."""
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
+    parser.add_argument("--records", type=int, default=1_000_000, help=f"a multiple of {SHARD}")
+    parser.add_argument("home", nargs="?")
+    options, port = parser.parse_args(), next_free(3200)
+    with nullcontext(options.home) if options.home else TemporaryDirectory() as home:
+        if not was_begun(home):
+            build(home, options.records)
+        command = [
+            str(Path(sys.executable).with_name("nextscale")),
+            "up",
+            "--home",
+            home,
+            "--port",
+            str(port),
+        ]
+        with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as up:
+            try:
+                if not any("Ctrl-C" in line for line in up.stdout or ()):
+                    raise SystemExit("the server did not start")
+                figures = {"records": options.records, "seconds": ask(port, options.records)}
+                figures["memory_mib"] = memory(psutil.Process(up.pid))
+            finally:
+                up.send_signal(signal.SIGINT)
+    write_result("pages", figures, ["duckdb", "pyarrow", "dagster"])
+
+
+def ask(port: int, records: int) -> dict[str, dict[str, float]]:
+    """Seconds of the first answer of each kind, and of the later ones. No word, name or limit comes twice."""
+
+    def get(path: str) -> str:
+        with urllib.request.urlopen(f"http://{LOOPBACK}:{port}{path}") as answer:
+            return str(answer.read().decode(errors="replace"))
+
+    def with_pictures(path: str) -> None:
+        for picture in re.findall(r'src="(/thumbnail[^"]*)"', get(path)):
+            get(html.unescape(picture))
+
+    some = range(1, REPEATS + 1)
+    kinds = {
+        "overview": ["/" for _ in some],
+        "first page": [WALL for _ in some],
+        "a late page with its pictures": [f"{WALL}?page={records // 600 * n}" for n in some],
+        "filter by reason": [f"{WALL}?reason=near_duplicate&page={n * n}" for n in some],
+        "filter by words": [f"{WALL}?words=red+{WORDS[n]}" for n in some],
+        "filter by rare words": [f"{WALL}?words={WORDS[n]}+{WORDS[-n]}" for n in some],
+        "filter by name": [f"{WALL}?source=000{n}23/" for n in some],
+        "sliders and histograms": [LIMITS for _ in some],
+        "a slider": [f"{LIMITS}/outcome?min_sharpness={15 * n}&min_entropy=0.1" for n in some],
+        "a record": [
+            f"/record/t2i/balanced?drop=t2i-0000&source={n:06d}/scenes:0/64%23000000001" for n in some
+        ],
+        "looks like this one": [f"{WALL}?like={quote(f'000000/scenes:0/64#{n:09d}')}" for n in (0, 1)],
+    }
+    found = {}
+    for name, paths in kinds.items():
+        first, *later = (
+            timed(partial(with_pictures if "pictures" in name else get, path), "cpu") for path in paths
+        )
+        seconds = {"first": first, "median": statistics.median(later), "slowest": max(later)}
+        found[name] = {which: round(taken, 3) for which, taken in seconds.items()}
+        print(name, found[name], flush=True)
+    assert f"{records:,} records" in get(WALL)
+    return found
+
+
+def memory(up: psutil.Process) -> dict[str, int]:
+    """The peak of the web server, and what all processes take now, with Dagster's daemon and code servers."""
+    (server,) = up.children()[0].children()
+    peak = re.findall(r"VmHWM:\s*(\d+)", Path(f"/proc/{server.pid}/status").read_text())[0]
+    every = sum(process.memory_full_info().pss for process in (up, *up.children(recursive=True)))
+    return {"web_server_peak": int(peak) >> 10, "all_processes": every >> 20}
+
+
+def build(home: str, records: int) -> None:
+    """Publish the stages of text-to-image, without their tars."""
+    with TemporaryDirectory() as folder:
+        small, large = (
+            begin(place, "demo", [*SETTINGS, f"sources.t2i.count={count}"])
+            for place, count in ((folder, SHARD), (home, records))
+        )
+        with small.open_instance() as instance:
+            real = {one.asset: one.folder for one in materialize_stale(small.project(), instance, "t2i/*")}
+        with large.open_instance() as instance:
+            project = large.project()
+            drops = report_drops(project, instance, ["t2i"])
+            for key, model in real.items():
+                manifest = read_manifest(model)
+                metadata = output_metadata(key, model, manifest)  # as large as real ones, with their pictures
+                for number, drop in enumerate(drops["t2i"]):
+                    place = Locator(project, drops).place(key, drop)
+                    shards = range(records // SHARD)[number * DROP_SHARDS :][:DROP_SHARDS]
+                    files = tuple(publish(Output(place.folder), model, shards))
+                    counts = sum([manifest.counts] * len(shards), Counts())
+                    made = Output(place.folder).commit(
+                        manifest.model_copy(update={"files": files, "counts": counts})
+                    )
+                    tags = {
+                        "dagster/data_version": made.hash,
+                        "dagster/code_version": place.asset.code_version(project.recipe),
+                        CHECKS_TAG: "passed",
+                    }
+                    event = dg.AssetMaterialization(
+                        asset_key(key), metadata=metadata, partition=drop, tags=tags
+                    )
+                    instance.report_runless_asset_event(event)
+                print(key, flush=True)
+
+
+def publish(output: Output, model: str, shards: range) -> Iterator[FileEntry]:
+    """The tables of a real output, repeated for some shards."""
+    for path in read_manifest(model).paths(".parquet"):
+        table = read_table(f"{model}/{path}")
+        if path.endswith(".scores.parquet"):
+            table = table.select(["source", "shard", "colours", "thumbnail"])
+            yield from (
+                output.publish_table(f"data/{n:06d}.scores.parquet", varied(table, n)) for n in shards
+            )
+        elif "status" in table.column_names:
+            yield output.publish_table(path, pa.concat_tables(varied(table, n) for n in shards))
+
+
+def varied(table: pa.Table, shard: int) -> pa.Table:
+    """Rows as those of another shard, so that they compress no better than real ones."""
+    rng, rows = np.random.default_rng(shard), len(table)
+    new: dict[str, Any] = {
+        "source": pc.binary_join_element_wise(f"{shard:06d}", table["source"], "/"),
+        "shard": [f"{shard:06d}"] * rows,
+        "sample_id": rng.integers(2**63, size=rows, dtype=np.uint64),
+        "sha256": rng.bytes(32 * rows).hex(" ", 32).split(),
+    }
+    if "caption" in table.column_names:
+        words = (WORDS.take(rng.integers(len(WORDS), size=rows)) for _ in range(12))
+        new["caption"] = new["text"] = pc.binary_join_element_wise(table["caption"], *words, " ")
+    return pa.table({name: new.get(name, table[name]) for name in table.column_names}, table.schema)
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,110 @@
+"""Right answers of the server to chats as clients send them: read as they are, and in the form of training.
+
+    python -m bench.quality.chat_forms [--model builtin] [--scenes 32]
+
+Scenes have one shape. A description is right if it has claims and all are true of the scene.
+"""
+
+from __future__ import annotations
+
+import argparse
+import base64
+import itertools
+from collections.abc import Iterator
+from typing import Any
+
+from fastapi.testclient import TestClient
+
+import nextscale
+from bench.harness import write_result
+from bench.quality.scenes import SIZE, claims
+from nextscale.jobs.scenes.draw import draw, png_bytes
+from nextscale.jobs.scenes.world import Scene, sample_scene
+from nextscale.jobs.serve.api import create_api
+from nextscale.jobs.serve.engine import Engine
+from nextscale.jobs.serve.order import Order
+
+SEED = 4_000_000
+"""Of scenes that no recipe trains on."""
+
+Message = dict[str, Any]
+
+
+class OneByOne:
+    """Answers each request when it comes."""
+
+    def __init__(self, model: str) -> None:
+        self._engine = Engine(nextscale.load(model).trained, 1)
+
+    def names(self) -> list[str]:
+        """Its only model."""
+        return [self._engine.trained.name]
+
+    async def write(self, order: Order) -> None:
+        """Answer one."""
+        self._engine.write([order])
+
+
+def chats(scene: Scene, other: Scene) -> Iterator[tuple[str, list[Message]]]:
+    """Each form by name, with what it asks for first."""
+    question = f"What colour is the {scene.shapes[0].kind}?"
+    system = {"role": "system", "content": "You are a helpful assistant."}
+    answer = {"role": "assistant", "content": f"a {other.shapes[0].color} {other.shapes[0].kind}"}
+    yield "description: the image alone", [user(scene)]
+    yield "description: after a system message", [system, user(scene)]
+    yield "description: 'Describe this image.' first", [user("Describe this image.", scene)]
+    yield "description: of the second image of a chat", [user(other), answer, user(scene)]
+    yield "colour: image, then question", [user(scene, question)]
+    yield "colour: question, then image", [user(question, scene)]
+
+
+def user(*parts: str | Scene) -> Message:
+    """A message with texts and the images of scenes."""
+
+    def content(part: str | Scene) -> Message:
+        if isinstance(part, str):
+            return {"type": "text", "text": part}
+        data = base64.b64encode(png_bytes(draw(part, SIZE))).decode()
+        return {"type": "image_url", "image_url": {"url": f"data:image/png;base64,{data}"}}
+
+    return {"role": "user", "content": list(map(content, parts))}
+
+
+def is_right(form: str, answer: str, scene: Scene) -> bool:
+    """Whether an answer is what was asked for, and true."""
+    if form.startswith("colour"):
+        return answer.lower().strip(" .") == scene.shapes[0].color
+    verdicts = list(claims(answer.lower(), scene))
+    return bool(verdicts) and all(verdicts)
+
+
+def main() -> None:
+    """Ask, count and write the result."""
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
+    parser.add_argument("--model", default="builtin")
+    parser.add_argument("--scenes", type=int, default=32)
+    arguments = parser.parse_args()
+    singles = (one for n in itertools.count() if len((one := sample_scene(SEED, n)).shapes) == 1)
+    scenes = list(itertools.islice(singles, arguments.scenes))
+    right: dict[str, dict[str, list[bool]]] = {}
+    with TestClient(create_api(OneByOne(arguments.model))) as client:
+        for number, scene in enumerate(scenes):
+            for (form, messages), how in itertools.product(
+                chats(scene, scenes[number - 1]), ("verbatim", "as_trained")
+            ):
+                body = {"messages": messages, "seed": number, "max_tokens": 24, "verbatim": how == "verbatim"}
+                (choice,) = client.post("/chat/completions", json=body).json()["choices"]
+                verdict = is_right(form, choice["message"]["content"], scene)
+                right.setdefault(form, {}).setdefault(how, []).append(verdict)
+    figures: dict[str, Any] = {"model": arguments.model, "scenes": len(scenes)}
+    for name, first in (("right", len(scenes)), ("right_of_first_8", 8)):
+        figures[name] = {
+            form: {how: sum(found[:first]) for how, found in ways.items()} for form, ways in right.items()
+        }
+    for form, ways in figures["right"].items():
+        print(f"{form:48}", *(f"{how} {number:3}" for how, number in ways.items()))
+    write_result("chat-forms", figures, ["torch"])
+
+
+if __name__ == "__main__":
+    main()

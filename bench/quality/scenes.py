@@ -1,0 +1,187 @@
+"""How well an exported model reconstructs, edits and describes unseen scenes and tells stories, by pixels.
+
+    python -m bench.quality.scenes [--model builtin] [--scenes 200]
+
+Its drawing from prompts is measured by `evaluation/<stage>/fixed_prompts`; see its model card.
+"""
+
+from __future__ import annotations
+
+import argparse
+import itertools
+import re
+from collections.abc import Iterable, Iterator
+from pathlib import Path
+from typing import Any
+
+from scipy.stats import binomtest
+
+from bench.harness import write_result
+from nextscale.jobs.fingerprints._shipped import export_part
+from nextscale.jobs.generation.generator import Ask, Generator
+from nextscale.jobs.generation.output_files import images, texts
+from nextscale.jobs.media.tensors import to_images, to_tensor
+from nextscale.jobs.models.exported import Exported, find_exported, read_exported
+from nextscale.jobs.scenes.captions import phrase
+from nextscale.jobs.scenes.draw import draw
+from nextscale.jobs.scenes.edits import draw_edit
+from nextscale.jobs.scenes.find import find_shapes
+from nextscale.jobs.scenes.truth import (
+    Clause,
+    Relation,
+    Truth,
+    groups_of,
+    offsets,
+    relation_between,
+    truth_of,
+)
+from nextscale.jobs.scenes.verify import verify
+from nextscale.jobs.scenes.world import BACKGROUNDS, COLORS, KINDS, SIZES, Scene, random_for, sample_scene
+from nextscale.jobs.sources.settings import EditTask
+
+PACKAGES = ["torch", "transformers"]
+TASKS: tuple[EditTask, ...] = ("recolour", "add", "remove", "move")
+SEED = 1_000_000
+"""Of the measured scenes; trainings use small numbers."""
+SIZE = 64
+RECONSTRUCTED = 1000
+
+WAYS: dict[str, Relation] = {"left": "left of", "right": "right of", "up": "above", "down": "below"}
+NUMBERS = {"a": 1, "an": 1, "two": 2, "three": 3, "four": 4}
+ONE_OF = {name: "|".join(words) for name, words in (("number", NUMBERS), ("size", SIZES), ("color", COLORS))}
+PHRASE = re.compile(
+    rf"\b({ONE_OF['number']}) (?:({ONE_OF['size']}) )?(?:({ONE_OF['color']}) )?({'|'.join(KINDS)})(?:e?s)?\b"
+)
+BACKGROUND = re.compile(rf"\b({'|'.join(BACKGROUNDS)}) background")
+
+
+def main() -> None:
+    """Measure edits by task and descriptions; write the result."""
+    options = parse()
+    folder = find_exported(options.model)
+    settings = read_exported(folder)
+    generator = Generator.load(
+        f"{folder}/transformer",
+        str(export_part(folder, "decoder")),
+        settings.levels[settings.level],
+        settings.text_tokenizer,
+    )
+    edits = {task: share(edited(generator, settings, task, options.scenes)) for task in TASKS}
+    print(edits, flush=True)
+    scenes = [sample_scene(SEED, number) for number in range(options.scenes)]
+    told = [describe(generator, settings, scene, seed) for seed, scene in enumerate(scenes)]
+    stories = [story(generator, settings, seed) for seed in range(options.scenes)]
+    figures = {
+        "edits": edits,
+        "two_groups": share(drew_groups(generator, settings, seed) for seed in range(options.scenes)),
+        "stories": {name: share(story[name] for story in stories) for name in stories[0]},
+        "claims": share(itertools.chain(*map(claims, told, scenes))),
+        "claims_held_against_other_scenes": share(itertools.chain(*map(claims, told, scenes[1:]))),
+        "reconstructions": share(
+            reconstructed(generator, sample_scene(SEED, n)) for n in range(RECONSTRUCTED)
+        ),
+    }
+    write_result(f"scenes-{Path(folder).name}", figures, PACKAGES)
+
+
+def parse() -> argparse.Namespace:
+    """The command line."""
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
+    parser.add_argument("--model", default="builtin", help="a folder that `nextscale export` wrote")
+    parser.add_argument("--scenes", type=int, default=200, help="for each task")
+    return parser.parse_args()
+
+
+def share(verdicts: Iterable[bool]) -> dict[str, Any]:
+    """How many are right, with Wilson's 95% interval."""
+    right = list(verdicts) or [False]
+    interval = binomtest(sum(right), len(right)).proportion_ci(method="wilson")
+    return {
+        "right": round(sum(right) / len(right), 3),
+        "of": len(right),
+        "interval": [round(float(end), 3) for end in interval],
+    }
+
+
+def reconstructed(generator: Generator, scene: Scene) -> bool:
+    """Whether everything about a scene is still true after the tokenizer has encoded and decoded it."""
+    tokenizer, schedule = generator.tokenizer, generator.schedule
+    codes = tokenizer.encode(to_tensor([draw(scene, SIZE)]).to(tokenizer.code_use.device), schedule)
+    return verify(to_images(tokenizer.decode(codes, schedule))[0], truth_of(scene)).passed
+
+
+def edited(generator: Generator, settings: Exported, task: EditTask, count: int) -> Iterator[bool]:
+    """Whether the result of each edit shows all that was asked for."""
+    edits = (draw_edit(sample_scene(SEED, n), task, random_for(task, SEED, n)) for n in itertools.count())
+    for seed, edit in enumerate(itertools.islice(filter(None, edits), count)):
+        ask = Ask(edit.instruction, (edit.picture_before(SIZE),))
+        (written,) = generator.write(ask, [seed], settings.sampling)
+        yield verify(images(written)[0], edit.truth).passed
+
+
+def drew_groups(generator: Generator, settings: Exported, seed: int) -> bool:
+    """Whether a picture of, say, two red circles left of a blue star has these, there, and nothing else."""
+    scene = sample_scene(SEED, seed, groups=1)
+    (one, count), (other, others) = groups_of(scene)[:: 1 if seed % 2 else -1]
+    relation = relation_between(one, other)
+    prompt = f"{phrase(one.kind, count, one.color)} {relation} {phrase(other.kind, others, other.color)}"
+    include = (
+        Clause(kind=one.kind, color=one.color, count=count, position=(relation, 1)),
+        Clause(kind=other.kind, color=other.color, count=others),
+    )
+    truth = Truth(tag="position", include=include, exclude=(Clause(count=count + others + 1),))
+    return verify(generator.sample(prompt, [seed], settings.sampling)[0], truth).passed
+
+
+def story(generator: Generator, settings: Exported, seed: int) -> dict[str, bool]:
+    """What holds of the first two pictures of a story about one shape, and of the text between them."""
+    scene = sample_scene(SEED, seed)
+    kind, color = scene.shapes[0].kind, scene.shapes[0].color
+    prompt = f"a story about {phrase(kind, 1, color)} on a {scene.background} background"
+    (written,) = generator.write(Ask(prompt, (), "interleaved", 40, 2), [seed], settings.sampling)
+    found = [find_shapes(image).regions for image in images(written)]
+    kept = [[(region.kind, region.color) for region in regions] for regions in found] == [[(kind, color)]] * 2
+    told = re.fullmatch(
+        rf"The {color} {kind} moves (?:to the )?({'|'.join(WAYS)})\.", "".join(texts(written)[:1])
+    )
+    moved = False
+    if kept and told:
+        ((before,), (after,)) = found
+        along, across = offsets(WAYS[told[1]], after.x - before.x, after.y - before.y)
+        moved = along > max(abs(across), 2 / SIZE)
+    return {
+        "goes_on": len(found) == 2,
+        "names_its_shape": bool(told),
+        "keeps_its_shape": kept,
+        "moves_as_told": moved,
+    }
+
+
+def describe(generator: Generator, settings: Exported, scene: Scene, seed: int) -> str:
+    """What the model says about a scene."""
+    ask = Ask("", (draw(scene, SIZE),), mode="text", max_text=40)
+    (written,) = generator.write(ask, [seed], settings.sampling)
+    return " ".join(texts(written)).lower()
+
+
+def claims(text: str, scene: Scene) -> Iterator[bool]:
+    """Whether each claim of a description about shapes or the background is true of a scene."""
+    for count, size, color, kind in PHRASE.findall(text):
+        yield _holds(scene, Clause(kind=kind, count=NUMBERS[count], size=size or None, color=color or None))
+    for background in BACKGROUND.findall(text):
+        yield background == scene.background
+
+
+def _holds(scene: Scene, claim: Clause) -> bool:
+    found = [
+        shape
+        for shape in scene.shapes
+        if shape.kind == claim.kind
+        and claim.color in (None, shape.color)
+        and claim.size in (None, shape.size)
+    ]
+    return len(found) >= claim.count
+
+
+if __name__ == "__main__":
+    main()

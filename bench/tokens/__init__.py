@@ -1,0 +1,1 @@
+"""Speed and memory of the tokenizer, extraction and packing."""

@@ -1,0 +1,115 @@
+"""Where the time of reinforcement goes, and what scoring only the first scales saves.
+
+    python -m bench.training.grpo [--steps 12]
+
+First, the builtin model is reinforced by the real job: colocated, with actors, and with actors that draw a
+round ahead. Then the update of one picture of 1024x1024 is timed, on its first 8 scales and on all 18.
+"""
+
+from __future__ import annotations
+
+import argparse
+from functools import partial
+from tempfile import TemporaryDirectory
+from typing import Any
+
+import numpy as np
+import torch
+
+from bench.harness import seconds_in_turn, write_result
+from nextscale.jobs.models.exported import find_exported, read_exported
+from nextscale.jobs.models.load import load_transformer
+from nextscale.jobs.models.settings import Model
+from nextscale.jobs.reinforce.run import reinforce
+from nextscale.jobs.reinforce.settings import Reinforcement, ReinforceSettings
+from nextscale.jobs.tokenizer.settings import Level
+from nextscale.jobs.train.loop import Task
+from nextscale.jobs.train.world import alone
+from nextscale.model.grpo import Objective, policy_loss
+from nextscale.model.scales import nearest
+from nextscale.model.transformer.layout import TextPart
+from nextscale.model.transformer.sampling import SamplingOptions
+from nextscale.model.transformer.scoring import code_log_probabilities
+
+LAYOUTS: dict[str, dict[str, int]] = {
+    "colocated": {},
+    "2 actors": {"rollout_actors": 2},
+    "2 actors, lag 1": {"rollout_actors": 2, "lag": 1},
+    "2 actors, all weights": {"rollout_actors": 2, "adapter_rank": 0},
+}
+PARTS = ("rollout", "reward", "sync", "update")
+WARMUP = 2
+"""Steps that are not measured, at the start and at the end, where actors that draw ahead have stopped."""
+PREFIX, PROMPT_TOKENS = 8, 100
+
+
+def main() -> None:
+    """Measure, print a table, and write the result."""
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
+    parser.add_argument("--steps", type=int, default=12, help="that are measured, of 32 pictures each")
+    steps = parser.parse_args().steps
+    layouts = {name: train(changes, steps) for name, changes in LAYOUTS.items()}
+    for name, found in layouts.items():
+        shares = "  ".join(f"{part} {share:6.1%}" for part, share in found["shares"].items())
+        print(f"{name:24}{found['rollouts_per_second']:6.1f} rollouts/s  {shares}")
+    write_result(
+        "grpo", {"steps": steps, "layouts": layouts, "update_at_1024": update_cost()}, ["torch", "ray"]
+    )
+
+
+def train(changes: dict[str, int], steps: int) -> dict[str, Any]:
+    """Pictures per second of a training, and each part's share of the time that any process spent on them."""
+    exported = read_exported(find_exported("builtin"))
+    usual = {
+        "level": exported.level,
+        "start_from": "builtin/transformer",
+        "steps": steps + 2 * WARMUP,
+        "prompts_per_step": 4,
+        "scales": 4,
+        "learning_rate": 1e-5,
+    }
+    section = Reinforcement.model_validate(usual | changes)
+    settings = ReinforceSettings(
+        reinforcement=section, level=exported.levels[exported.level], model=Model(preset="tiny")
+    )
+    rows: list[dict[str, float]] = []
+    with TemporaryDirectory() as home, alone(lambda _, __, row: rows.append(row)) as world:
+        task = Task(f"{home}/rl", 0, {"tokenizer/decoder": ["builtin/decoder"]}, settings, "")
+        if error := reinforce(world, task):
+            raise SystemExit(str(error))
+    first, rows = rows[0], rows[WARMUP:-WARMUP]
+    seconds = {part: sum(row[f"seconds/{part}"] for row in rows) for part in PARTS}
+    return {
+        "rollouts_per_second": round(len(rows) / sum(1 / row["pictures_per_second"] for row in rows), 1),
+        "shares": {part: round(taken / sum(seconds.values()), 3) for part, taken in seconds.items()},
+        "first_max_log_ratio": first["max_log_ratio"],
+    }
+
+
+def update_cost() -> dict[str, Any]:
+    """Seconds of the loss and its gradients for one picture, with the prefix alone and with all scales."""
+    model = load_transformer("builtin/transformer")
+    schedule = nearest(Level(schedule="table14", scales=18).schedules(), 1, 1)
+    codes_1N = np.random.default_rng(0).integers(model.config.codebook_size, size=(1, schedule.tokens))
+    contexts, sampling = [[TextPart([1] * PROMPT_TOKENS, loss=False)]], SamplingOptions(guidance=1)
+
+    def update(scales: int) -> None:
+        new_1PV = code_log_probabilities(model, contexts, codes_1N, schedule, sampling, scales)
+        drawn_1P = torch.from_numpy(codes_1N[:, : new_1PV.shape[1]])
+        given = torch.zeros(drawn_1P.shape), torch.ones(1), torch.ones(scales), schedule.lengths[:scales]
+        torch.autograd.backward(policy_loss(new_1PV, drawn_1P, *given, Objective()).loss_sum)
+
+    update(PREFIX)
+    seconds = seconds_in_turn(
+        {"prefix": partial(update, PREFIX), "full": partial(update, len(schedule.grids))}, 3, "cpu"
+    )
+    return {
+        "codes": {"prefix": sum(schedule.lengths[:PREFIX]), "full": schedule.tokens},
+        "prompt_tokens": PROMPT_TOKENS,
+        "seconds": {name: round(taken, 3) for name, taken in seconds.items()},
+        "ratio": round(seconds["full"] / seconds["prefix"], 1),
+    }
+
+
+if __name__ == "__main__":
+    main()
