@@ -7,10 +7,10 @@ class UserError(Exception):
     """A failure the user can fix.
 
     Printed as one line, `where: what. fix.`, without a traceback unless `--debug` is given.
-    Plain arguments keep it picklable, so it passes between Ray workers unchanged.
     """
 
     def __init__(self, what: str, where: str = "", fix: str = "") -> None:
+        # Plain arguments keep it picklable, so it passes between Ray workers unchanged.
         super().__init__(what, where, fix)
         self.what = what
         """What went wrong."""

@@ -62,6 +62,7 @@ def _name(parameter: Any) -> str:
     if parameter.is_flag:
         return flags
     value = parameter.metavar or parameter.display_type(None).replace("|", "/").replace(" range", "")
+    value = re.sub(r"<list\[(\w+)\]>", lambda item: f"<{item[1].lower()}>", value)  # each use gives one item
     return f"{flags} {value}"
 
 

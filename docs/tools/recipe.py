@@ -17,8 +17,24 @@ A recipe is the YAML configuration file of a project; the shipped ones are in
 [pipelines/recipes](../../pipelines/recipes). Override any key with `--set stages.sft.steps=20`. An unknown
 key is an error. `NAME` stands for a name of your choice, and `{}` for a section with its own defaults. The
 defaults are those of [format 2](../recipes.md). "Paper" means NextFlow (arXiv 2601.02204); for other terms,
-see the [glossary](../glossary.md).
+see the [glossary](../glossary.md)."""
 
+COMMON = {
+    "data": "sources.t2i.uri sources.t2i.caption_key vlm.kind vlm.model",
+    "curation": "curation.t2i.filters.min_side curation.t2i.filters.min_sharpness "
+    "curation.t2i.filters.max_border curation.t2i.filters.max_frame curation.t2i.duplicates.max_distance "
+    "curation.t2i.captions.fallback",
+    "resolution and tokenizer": "levels.NAME.schedule tokenizer.pretrained tokenizer.preset "
+    "tokenizer.pixel.steps",
+    "model": "model.pretrained model.preset replay.share",
+    "training": "stages.NAME.level stages.NAME.mixture stages.NAME.steps stages.NAME.learning_rate "
+    "stages.NAME.packs_per_step stages.NAME.workers stages.NAME.lora stages.NAME.checkpoint_every "
+    "stages.NAME.packing.max_tokens stages.NAME.packing.held_out",
+    "evaluation": "evaluation.stages evaluation.prompts evaluation.sampling.guidance metrics",
+}
+"""The keys that most projects need, by topic."""
+
+EDITORS = """\
 ## Autocompletion in an editor (JSON Schema)
 
 [recipe.schema.json](../../pipelines/recipes/recipe.schema.json) has the same keys. The shipped recipes name
@@ -33,6 +49,10 @@ that line:
 The schema checks names, types and ranges. Rules between keys are checked when a command reads the recipe."""
 
 TOP = "Top-level keys"
+
+_COLUMNS = ("key", "type", "default", "meaning")
+_Row = tuple[str, str, str, str]
+"""Key, type, default and meaning."""
 
 _LIMITS = {"minimum": "≥", "exclusiveMinimum": ">", "maximum": "≤", "exclusiveMaximum": "<"}
 
@@ -50,7 +70,10 @@ def undescribed(schema: Schema) -> list[str]:
 
 def recipe_page(schema: Schema) -> str:
     """A table for each section, under the first path at which it occurs."""
-    return page(["# Recipe keys", INTRODUCTION, *_Sections(schema).blocks()])
+    sections = _Sections(schema)
+    common = ((topic, ", ".join(map(sections.link, keys.split()))) for topic, keys in COMMON.items())
+    first = ["## The keys that most projects need", table(("topic", "keys"), common)]
+    return page(["# Recipe keys", INTRODUCTION, *first, EDITORS, *sections.blocks()])
 
 
 class _Sections:
@@ -61,17 +84,31 @@ class _Sections:
         }
         self._headings: dict[str, str] = {}
         self._paths: dict[str, list[str]] = defaultdict(list)
+        self._first_heading: dict[_Row, str] = {}
         self._place(schema, "")
 
     def blocks(self) -> Iterator[str]:
-        yield from (f"## {TOP}", self._table(self._root))
+        yield from (f"## {TOP}", table(_COLUMNS, self._rows(self._root)))
         for reference, heading in self._headings.items():
             section = self._defined[reference]
             level = "##" if re.fullmatch(r"\w+(\.NAME)?( \(.*)?", heading) else "###"
             yield from (f"{level} `{heading}`", prose(section.get("description", "")))
             if others := list(dict.fromkeys(self._paths[reference]))[1:]:
                 yield f"Also at {', '.join(f'`{path}`' for path in others)}."
-            yield self._table(section)
+            yield from self._keys(section, heading)
+
+    def link(self, path: str) -> str:
+        """A link to the first section that has a key."""
+        parent, _, name = path.rpartition(".")
+        headings = [TOP] if not parent and name in self._root["properties"] else []
+        headings += [
+            heading
+            for reference, heading in self._headings.items()
+            if parent in self._paths[reference] and name in self._defined[reference]["properties"]
+        ]
+        if not headings:
+            raise ValueError(f"there is no key {path}")
+        return f"[`{path}`](#{anchor(headings[0])})"
 
     def _place(self, section: Schema, path: str) -> None:
         """Give a heading to each section below this one that has none yet."""
@@ -105,13 +142,25 @@ class _Sections:
         if values := _values(node):
             yield from self._held(values, f"{path}.NAME")
 
-    def _table(self, section: Schema) -> str:
-        rows = (
+    def _keys(self, section: Schema, heading: str) -> Iterator[str]:
+        """Links to the keys that an earlier section has too, and a table of the others."""
+        rows = self._rows(section)
+        by_heading: dict[str, list[_Row]] = defaultdict(list)
+        for row in rows:
+            by_heading[self._first_heading.setdefault(row, heading)].append(row)
+        for earlier, shared in by_heading.items():
+            if earlier != heading and len(shared) > 1:  # a single row is no longer than its link
+                names = (name + " (required)" * (default == "required") for name, _, default, _ in shared)
+                yield f"As in [`{earlier}`](#{anchor(earlier)}): {', '.join(names)}."
+                rows = [row for row in rows if row not in shared]
+        yield table(_COLUMNS, rows)
+
+    def _rows(self, section: Schema) -> list[_Row]:
+        return [
             (f"`{name}`", self._type(key), _default(key), prose(key.get("description", "")))
             for name, key in section["properties"].items()
             if name not in TAGS
-        )
-        return table(("key", "type", "default", "meaning"), rows)
+        ]
 
     def _type(self, node: Schema) -> str:
         if "allOf" in node:
@@ -124,7 +173,8 @@ class _Sections:
         if "enum" in node or "const" in node:
             return ", ".join(map(_code, node.get("enum") or [node["const"]]))
         if node.get("type") == "array":
-            return f"list of {self._enclosed(node.get('items', {}))}"
+            items = node.get("items") or {"anyOf": node.get("prefixItems", [{}])}
+            return f"list of {self._enclosed(items)}"
         if node.get("type") == "object":
             keys = node.get("propertyNames", {})
             names = f" from {self._enclosed(keys)}" if "enum" in keys else ""

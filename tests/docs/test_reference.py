@@ -7,7 +7,8 @@ import pytest
 from jsonschema import Draft202012Validator
 
 import nextscale
-from docs.tools.recipe import recipe_page, undescribed
+from docs.tools.markdown import anchor
+from docs.tools.recipe import COMMON, recipe_page, undescribed
 from docs.tools.reference import ROOT, generated
 from nextscale.infra import _yaml
 from nextscale.infra.errors import UserError
@@ -18,6 +19,12 @@ from nextscale.jobs.recipe._schema import TAGS, recipe_schema
 
 RECIPES = ROOT / "pipelines/recipes"
 SCHEMA = json.loads((RECIPES / "recipe.schema.json").read_text())
+PAGE = (ROOT / "docs/reference/recipe.md").read_text(encoding="utf-8")
+
+INTERNAL = re.compile(
+    r"[Ss]ettings of \S+/|\binput \w+/|`_\w|<list\[|<class |\bpicklable|\b(?:TODO|FIXME|noqa)\b"
+)
+"""Notes on how jobs are wired, private names, and Python's own words for a type."""
 
 SMALLEST = """
 format: 2
@@ -64,14 +71,49 @@ def test_a_new_key_is_listed_and_needs_a_description():
     assert "| `explained` | integer | `0` | Has a description. |" in recipe_page(schema)
 
 
-def test_the_page_has_a_table_for_every_section():
-    page = (ROOT / "docs/reference/recipe.md").read_text(encoding="utf-8")
-    tables = [re.findall(r"^\| `(\w+)`", section, re.M) for section in page.split("\n#")]
+def rows_by_anchor(page):
+    """The rows of each section by key, with those that it links to."""
+    found = {}
+    for section in page.split("\n#"):
+        rows = {key: row for row, key in re.findall(r"^(\| `(\w+)`.*)", section, re.M)}
+        for earlier, keys in re.findall(r"^As in \[.*?\]\(#(.*?)\): (.*)", section, re.M):
+            rows |= {key: found[earlier][key] for key in re.findall(r"`(\w+)`", keys)}
+        found[anchor(section.partition("\n")[0].strip("# "))] = rows
+    return found
+
+
+def test_the_page_has_all_keys_of_every_section():
+    tables = [set(rows) for rows in rows_by_anchor(PAGE).values()]
     sections = [Recipe]
     for section in sections:
-        assert [name for name in section.model_fields if name not in TAGS] in tables, section
+        assert set(section.model_fields) - set(TAGS) in tables, section
         held = {one for field in section.model_fields.values() for one in _models_in(field.annotation)}
         sections += held - set(sections)
+
+
+def test_a_shared_key_has_one_row_unless_its_default_differs():
+    rows = rows_by_anchor(PAGE)
+    served, local = rows["vlm-kind-vllm"], rows["vlm-kind-transformers"]
+    assert PAGE.count(served["min_answered"]) == 1
+    assert served["min_answered"] == local["min_answered"]
+    assert "| `false` |" in served["fill_captions"]
+    assert "| `true` |" in local["fill_captions"]
+
+
+def test_the_common_keys_exist_where_their_links_lead(monkeypatch):
+    rows = rows_by_anchor(PAGE)
+    links = re.findall(r"\[`(?:[\w.]+\.)?(\w+)`\]\(#(.*?)\)", PAGE.split("\n## ")[1])
+    assert len(links) == len(" ".join(COMMON.values()).split())
+    assert [key for key, section in links if key not in (*rows[section], *TAGS)] == []
+    monkeypatch.setitem(COMMON, "model", "model.steps")
+    with pytest.raises(ValueError, match=r"there is no key model\.steps"):
+        recipe_page(recipe_schema())
+
+
+def test_no_page_has_internal_text():
+    pages = (ROOT / "docs/reference").glob("*.md")
+    assert [one for page in pages for one in INTERNAL.findall(page.read_text(encoding="utf-8"))] == []
+    assert all(map(INTERNAL.search, ["Also the settings of in_context/composed.", "`--size <list[int]>`"]))
 
 
 def test_the_page_has_all_of_the_public_api():

@@ -29,7 +29,7 @@ class SyntheticEdits(Section):
 
 class InContext(Section):
     """Documents for in-context learning (paper 6.5): example pairs of one task, then a query to edit alike.
-    They are the family `in_context`. Also the settings of in_context/composed, input edit/mixed."""
+    They are the family `in_context`."""
 
     examples: int = Field(default=2, ge=1, le=8)
     """Example pairs before the query."""

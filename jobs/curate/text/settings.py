@@ -30,7 +30,8 @@ class TextFilters(Section):
     min_alphabetic: float = Field(default=0.8, ge=0, le=1)
     """Minimum share of words with a letter. Lower it for mathematics."""
     min_stop_words: int = Field(default=2, ge=0)
-    """Minimum number of distinct English stop words; set it to 0 for other languages."""
+    """Minimum number of distinct stop words. There are lists for English, Chinese, Japanese, Thai, Lao, Khmer
+    and Burmese; set it to 0 for other languages."""
     max_bullet_lines: float = Field(default=0.9, ge=0, le=1)
     """Maximum share of lines that start with a bullet."""
     max_ellipsis_lines: float = Field(default=0.3, ge=0, le=1)
