@@ -148,6 +148,8 @@ def climbs(root: Path) -> list[str]:
                 more = {"jobs"} if name.startswith(LOADED_LATE) else set()
                 more |= {"jobs", "model"} if early is not None and module not in early else set()
                 ours = module.removeprefix("nextscale.")
+                if floor == module.split(".")[0] == "bench":  # no part of the package
+                    continue
                 if ours == module and module.split(".")[0] in MAY_IMPORT:
                     problems.append(f"{name} imports {module}: write nextscale.{module}")
                 elif ours != module and not _within(ours, {floor, *allowed, *more}):
