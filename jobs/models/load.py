@@ -6,7 +6,6 @@ from collections.abc import Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from dataclasses import replace
 from pathlib import Path, PurePosixPath
-from typing import Any
 
 import torch
 
@@ -20,6 +19,8 @@ from nextscale.jobs.models._errors import blaming
 from nextscale.jobs.models._node_cache import REBUILD as REBUILD
 from nextscale.jobs.models._node_cache import cached_copy, damaged, temporary_copy
 from nextscale.jobs.models._own import own_folder, text_tokenizer_of
+from nextscale.jobs.models.configuration import UNFIT_EXPERTS, configured
+from nextscale.jobs.models.configuration import with_experts_of as with_experts_of
 from nextscale.jobs.models.settings import Model
 from nextscale.model._format import FORMAT
 from nextscale.model._hub import UnavailableError, local_folder
@@ -221,10 +222,8 @@ def transformer_config(model: Model, text: TextTokenizer, tokenizer: TokenizerCo
     config = _dense_config(model, text, tokenizer)
     if not (model.experts and model.active_experts):
         return config
-    try:
+    with blaming(*UNFIT_EXPERTS):
         return replace(config, experts=model.experts, active_experts=model.active_experts)
-    except ValueError as error:
-        raise _experts_error(error) from error
 
 
 def _dense_config(model: Model, text: TextTokenizer, tokenizer: TokenizerConfig) -> TransformerConfig:
@@ -242,7 +241,6 @@ def sized_config(
         "codebook_width": codebook_width,
         "end_id": text.end_id,
     }
-    layout: dict[str, Any] = {"context_mode": model.context_mode, "read_again": model.read_again}
     if model.pretrained is None:
         with blaming("model.preset", "Change the recipe"):
             config = TransformerConfig.preset(str(model.preset), **sizes)
@@ -253,10 +251,9 @@ def sized_config(
             if own := own_folder(model.pretrained):
                 require_model_format(own / _TRANSFORMER, model.pretrained)
                 with _damage_named(str(own)):
-                    return replace(TransformerConfig.load(own / _TRANSFORMER), **layout)
+                    return configured(TransformerConfig.load(own / _TRANSFORMER), model, is_trained=True)
             config = backbone_config(model.pretrained, **sizes, begin_id=begin_id_of(text))
-    layout |= {"extra_inputs": tuple(model.extra_inputs or ()), "separate_heads": bool(model.separate_heads)}
-    return replace(config, input_features=model.input_features, **layout)
+    return configured(config, model, is_trained=False)
 
 
 def new_transformer(
@@ -264,7 +261,7 @@ def new_transformer(
 ) -> NextScaleTransformer:
     """The initial transformer of a recipe, with the tokenizer's codebook. Uses torch's global generator.
 
-    A pretrained one is as it was published: see `with_experts_of`. If it is one of ours, it keeps its own
+    A pretrained one is as it was published: see `reconfigured`. If it is one of ours, it keeps its own
     codebook. `text` replaces the recipe's text tokenizer.
 
     Raises:
@@ -282,25 +279,3 @@ def new_transformer(
             transformer = load_backbone(model.pretrained, config, tokenizer.codebook())
     transformer.visual.set_filters(tokenizer.quantizer.filters_LF)
     return transformer
-
-
-def with_experts_of(model: Model, transformer: NextScaleTransformer, seed: int) -> NextScaleTransformer:
-    """A transformer with the recipe's experts, if it names any: a dense one gets them, and computes the same.
-
-    Raises:
-        UserError: it has other experts, or its widths do not fit them.
-    """
-    own = transformer.config.experts, transformer.config.active_experts
-    if not (model.experts and model.active_experts) or own == (model.experts, model.active_experts):
-        return transformer
-    if transformer.config.experts:
-        what = f"the model to start from has {own[0]} experts, of which {own[1]} are active"
-        raise UserError(what, "model.experts", "Use these numbers, or start from a dense model")
-    try:
-        return transformer.with_experts(model.experts, model.active_experts, seed)
-    except ValueError as error:
-        raise _experts_error(error) from error
-
-
-def _experts_error(error: ValueError) -> UserError:
-    return UserError(str(error), "model.active_experts", "Use another number, such as 2")

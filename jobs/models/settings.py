@@ -2,15 +2,13 @@
 
 from __future__ import annotations
 
-from typing import Annotated, Any, Literal, Self
+from typing import Annotated, Any, Self
 
-from pydantic import Field, ValidationInfo, model_validator
+from pydantic import Field, ValidationInfo, create_model, model_validator
 
 from nextscale.infra.section import Section, Weights, is_none
-
-ContextMode = Literal["shifted", "native", "final"]
-"""How an image that is only read is fed: like a predicted one, with each scale's codes on its own grid, or as
-the sum of all scales on the last grid."""
+from nextscale.model.transformer.config import OPTIONS, ExtraInput, InputFeatures, TransformerConfig
+from nextscale.model.transformer.config import ContextMode as ContextMode
 
 
 class ModelSizes(Section):
@@ -29,6 +27,19 @@ class ModelSizes(Section):
     """Hidden size of the feed-forward layers (MLP)."""
 
 
+def _with_other_options(section: type[Section]) -> type[Section]:
+    """Add a key for each `Option` of the transformer's configuration that the section does not declare."""
+    keys: dict[str, Any] = {
+        name: (kind | None, Field(default=None, exclude_if=is_none))
+        for name, kind in OPTIONS.items()
+        if name not in section.model_fields
+    }
+    return create_model(
+        section.__name__, __base__=section, __module__=__name__, __doc__=section.__doc__, **keys
+    )
+
+
+@_with_other_options
 class Model(Section):
     """The transformer: randomly initialised in the size of a `preset`, or `pretrained`. Set exactly one."""
 
@@ -44,7 +55,7 @@ class Model(Section):
     )
     """`builtin`, a local folder, or a hub name that transformers' AutoTokenizer loads. Default: that of
     `pretrained`, which another must equal in its ids, or else `builtin`."""
-    input_features: Literal["residual", "accumulated"] = "residual"
+    input_features: InputFeatures = "residual"
     """The input of a scale: only the previous scale's codes (paper 2.2), or the sum of all so far (VAR)."""
     context_mode: ContextMode = "native"
     """How a conditioning image is fed. `shifted`: like a predicted one; `native`: each scale's codes on their
@@ -53,9 +64,7 @@ class Model(Section):
     """Feed a generated image again, in `context_mode`, if its document continues, as stories and videos do.
     Otherwise later tokens cannot attend to its finest codes, 41% of those at 1024x1024. Such documents become
     about twice as long."""
-    extra_inputs: list[Literal["position", "neighbours", "source", "prompt"]] | None = Field(
-        default=None, exclude_if=is_none
-    )
+    extra_inputs: list[ExtraInput] | None = Field(default=None, exclude_if=is_none)
     """What a cell's input holds besides its own features, unlike in the paper: its position in the image, its
     eight neighbours, the same place in the image that is edited, and the prompt's mean embedding. Short
     trainings learn more with them. A model to start from keeps its own, and gets the others so that it
@@ -68,6 +77,15 @@ class Model(Section):
     to start from is upcycled, and computes the same at first."""
     active_experts: int | None = Field(default=None, ge=2, exclude_if=is_none)
     """Experts per token (top-k routing), such as 2. Together they are as wide as the dense layer."""
+
+    def options(self) -> dict[str, Any]:
+        """The options of the transformer's configuration that are not null here."""
+        return {name: value for name in OPTIONS if (value := getattr(self, name)) is not None}
+
+    def without_options_that_are_off(self) -> Self:
+        """As if those options were not stated that are off both here and in a new model."""
+        off = (name for name in OPTIONS if not (getattr(self, name) or getattr(TransformerConfig, name)))
+        return self.model_copy(update={name: type(self).model_fields[name].default for name in off})
 
     @model_validator(mode="before")
     @classmethod

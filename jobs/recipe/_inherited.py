@@ -18,12 +18,13 @@ from nextscale.infra.text import decode_text
 from nextscale.jobs.extract.settings import FrameLevel
 from nextscale.jobs.fingerprints._pins import find_pin
 from nextscale.jobs.fingerprints._shipped import find_shipped
+from nextscale.jobs.models.settings import Model
 from nextscale.model._hub import PIN, UnavailableError, is_hub_name, local_folder
 
 _SETTINGS = "generate.json"
 _WHERE = "model.pretrained"
-_LAYOUT = {"input_features": "residual", "context_mode": "native", "read_again": False}
-"""Keys of the section `model` and of a transformer's configuration, with the latter's defaults."""
+_LAYOUT = Model(preset="tiny").options()
+"""The transformer's options that a recipe cannot leave at null, with their defaults."""
 _SHAPES = frozenset(("circle", "square", "circles", "squares", "triangles"))
 """Words by which a model knows prompts about generated scenes. Emoji have the singulars too."""
 _TEXT_ROOM = 1024

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import ast
 import inspect
+import json
 import sys
 from collections import defaultdict
 from functools import cache, cached_property
@@ -18,7 +19,9 @@ from pydantic.json_schema import GenerateJsonSchema, models_json_schema
 from pydantic_core import core_schema, to_jsonable_python
 
 from nextscale.jobs.curate.scores._builtin_settings import BUILTINS, PREFIX
+from nextscale.jobs.models.settings import Model
 from nextscale.jobs.recipe import Recipe
+from nextscale.model.transformer import config
 
 Schema = dict[str, Any]
 
@@ -139,6 +142,9 @@ def _description(section: type[BaseModel], name: str) -> str | None:
     for base in section.__mro__[: section.__mro__.index(BaseModel)]:
         if text := _docstrings(base.__module__).get((base.__name__, name)):
             return text
+    if section is Model and (text := _docstrings(config.__name__).get(("TransformerConfig", name))):
+        default = json.dumps(getattr(config.TransformerConfig, name))
+        return f"{text} null: as the model to start from, or else {default}."
     held = section if name in TAGS else section.model_fields[name].annotation
     return _summary(held) if isinstance(held, type) and issubclass(held, BaseModel) else None
 

@@ -20,7 +20,7 @@ from nextscale.infra.job import JobSpec
 from nextscale.infra.manifest import FileEntry, Manifest, Output, find_manifest, read_manifest
 from nextscale.jobs.formats.schemas import OLDEST_FORMAT
 from nextscale.jobs.formats.token_readers import PackReader
-from nextscale.jobs.models._errors import blaming
+from nextscale.jobs.models.configuration import reconfigured
 from nextscale.jobs.models.load import (
     REBUILD,
     load_text,
@@ -29,7 +29,6 @@ from nextscale.jobs.models.load import (
     model_folder,
     new_transformer,
     tokenizer_config,
-    with_experts_of,
 )
 from nextscale.jobs.models.settings import Model
 from nextscale.jobs.models.stored import StoredTensors
@@ -100,14 +99,11 @@ def start_model(
         raise UserError(what, f"stages.{name}.dialogue", fix)
     had = model.config
     model = built(partial(_as_the_recipe_says, model, base, task))
-    has_new_inputs = (had.extra_inputs, had.codebook_width) != (
-        model.config.extra_inputs,
-        model.config.codebook_width,
-    )
+    config = model.config
+    has_new_inputs = (had.extra_inputs, had.codebook_width) != (config.extra_inputs, config.codebook_width)
     # Packs were filled by the recipe's layout, whatever the model to start from was trained on.
-    config = replace(model.config, context_mode=own.context_mode, read_again=own.read_again)
-    if config != model.config and world.rank == 0:
-        was = f"context_mode: {model.config.context_mode}, read_again: {str(model.config.read_again).lower()}"
+    if (had.context_mode, had.read_again) != (config.context_mode, config.read_again) and world.rank == 0:
+        was = f"context_mode: {had.context_mode}, read_again: {str(had.read_again).lower()}"
         world.log(f"the model to start from has `{was}`; it must learn the recipe's way of reading images")
     if world.rank == 0 and (warning := _dialogue_warning(name, stage, config.dialogue)):
         world.log(warning)
@@ -145,19 +141,12 @@ def _without_weights(config: TransformerConfig) -> NextScaleTransformer:
 def _as_the_recipe_says(
     model: NextScaleTransformer, base: Base | None, task: Task[TrainSettings]
 ) -> NextScaleTransformer:
-    """The model to start from, with the recipe's codes, KV heads, experts, extra inputs and heads."""
-    own = task.settings.model
+    """The model to start from, with the recipe's codes and configuration."""
     if base:
         tokenizer = task.inputs["tokenizer/joint"][0]
         if base.has_semantic_codes_unlike(tokenizer_config(tokenizer)):
             model = model.with_pixel_codes(load_tokenizer(tokenizer).codebook())
-    if (kv_heads := own.sizes and own.sizes.kv_heads) and kv_heads != model.config.kv_heads:
-        with blaming("model.sizes.kv_heads", "Set it to null to keep those of the model to start from"):
-            model = model.with_kv_heads(kv_heads)
-    model = with_experts_of(own, model, task.seed).with_extra_inputs(own.extra_inputs or (), task.seed)
-    if own.separate_heads is not None:
-        model.config = replace(model.config, separate_heads=own.separate_heads)
-    return model
+    return reconfigured(model, task.settings.model, task.seed)
 
 
 def _fitting_base(task: Task[TrainSettings], world: World) -> Base | None:

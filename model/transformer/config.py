@@ -7,7 +7,7 @@ import os
 from collections.abc import Callable
 from dataclasses import MISSING, asdict, dataclass, fields
 from pathlib import Path
-from typing import Any, Literal, get_args
+from typing import Annotated, Any, Literal, TypeVar, get_args, get_origin, get_type_hints
 
 from nextscale.model._format import read_config
 
@@ -20,13 +20,9 @@ ContextMode = Literal["shifted", "native", "final"]
 AttentionBias = Literal["qkv", "none", "all"]
 ExtraInput = Literal["position", "neighbours", "source", "prompt"]
 
-_OPTIONS = {
-    "rope_axes": get_args(RopeAxes),
-    "position_offset": get_args(PositionOffset),
-    "input_features": get_args(InputFeatures),
-    "context_mode": get_args(ContextMode),
-    "attention_bias": get_args(AttentionBias),
-}
+_T = TypeVar("_T")
+Option = Annotated[_T, "option"]
+"""Marks a field that a recipe can set, as a key of `model`. Its default must keep what stored models do."""
 
 _ALWAYS_WRITTEN = (
     *("rope_theta", "norm_epsilon", "tie_embeddings", "max_scales", "coordinate_range", "rope_axes"),
@@ -67,13 +63,13 @@ class TransformerConfig:
     """How frequencies are assigned to the axes: in turn, or in Qwen's sections of 1/4, 3/8 and 3/8."""
     position_offset: PositionOffset = "scale"
     """Which axes of an image's positions start at its `<boi>`; `none` is eq. 1 as printed."""
-    input_features: InputFeatures = "residual"
+    input_features: Option[InputFeatures] = "residual"
     """Input of a block: the codes of the previous scale alone, or the sum of all previous scales."""
-    context_mode: ContextMode = "native"
+    context_mode: Option[ContextMode] = "native"
     """Input of an image that is read but not predicted. `native`: every scale's codes on their own grid.
     `final`: the sum of all scales, on the last grid. `shifted`: as for a predicted one, so its finest codes
     are never an input."""
-    read_again: bool = False
+    read_again: Option[bool] = False
     """Whether a predicted image is also read, in `context_mode`, if its document goes on. Without that, what
     follows does not see its finest codes; with it, such documents are about twice as long."""
     max_positions: int = 32_768
@@ -104,11 +100,11 @@ class TransformerConfig:
     """Wavelength from which a wave is slowed down in full."""
     residual_convolutions: int = 0
     """Of the image tokenizer, as in VAR's: they are part of every sum of scales."""
-    extra_inputs: tuple[ExtraInput, ...] = ()
+    extra_inputs: Option[tuple[ExtraInput, ...]] = ()
     """What a cell's input holds besides its own features: its `position` in the image, its `neighbours`, and
     if it is predicted, the same place in the document's previous image, its `source`, and the mean embedding
     of the text before the image, its `prompt`."""
-    separate_heads: bool = False
+    separate_heads: Option[bool] = False
     """Whether training leaves text ids out of the softmax where codes are predicted, as generation does."""
 
     def __post_init__(self) -> None:
@@ -129,9 +125,9 @@ class TransformerConfig:
             raise ValueError(
                 "RoPE scaling needs a positive factor, and a short wavelength below the long one"
             )
-        for name, options in _OPTIONS.items():
-            if getattr(self, name) not in options:
-                raise ValueError(f"{name} must be one of {options}, not {getattr(self, name)!r}")
+        for name, kind in _TYPES.items():
+            if get_origin(kind) is Literal and getattr(self, name) not in get_args(kind):
+                raise ValueError(f"{name} must be one of {get_args(kind)}, not {getattr(self, name)!r}")
         self._order_extra_inputs()
         if bool(self.prefix_scales) != bool(self.prefix_rank):
             raise ValueError("prefix_scales and prefix_rank must be set together: an adapter needs both")
@@ -230,6 +226,12 @@ class TransformerConfig:
             return cls(**values)
         except TypeError as error:
             raise ValueError(f"{path}: {error}") from error
+
+
+_TYPES = get_type_hints(TransformerConfig)
+_MARKED_TYPES = get_type_hints(TransformerConfig, include_extras=True)
+OPTIONS = {name: _TYPES[name] for name, kind in _MARKED_TYPES.items() if get_origin(kind) is Annotated}
+"""The types of the fields that are marked with `Option`."""
 
 
 def write_atomically(path: Path, write: Callable[[Path], object]) -> None:

@@ -281,6 +281,18 @@ class NextScaleTransformer(nn.Module):
         kept = {name: w for name, w in self.state_dict().items() if not name.startswith("visual.extra.")}
         return self._rebuilt(replace(self.config, codebook_width=width, extra_inputs=()), kept | changed)
 
+    def with_config(self, config: TransformerConfig) -> Self:
+        """This model with other options, also in modules that read them when they are built; shares weights.
+
+        Raises:
+            ValueError: they need other weights.
+        """
+        try:
+            return self if config == self.config else self._rebuilt(config, self.state_dict())
+        except RuntimeError as error:
+            changed = (name for name, value in vars(config).items() if value != getattr(self.config, name))
+            raise ValueError(f"changing {', '.join(changed)} needs other weights") from error
+
     def _rebuilt(self, config: TransformerConfig, weights: dict[str, Tensor]) -> Self:
         with torch.device("meta"):
             model = type(self)(config)

@@ -145,8 +145,7 @@ def _outputs(recipe: Recipe) -> tuple[dict[str, Any], dict[str, tuple[Any, ...]]
     model = recipe.model
     if model.preset and not any(stage.start_from for stage in recipe.stages.values()):
         # Null means "as the model to start from". Without one, it is the same as off.
-        unset = {name: getattr(model, name) or None for name in ("separate_heads", "extra_inputs")}
-        recipe = recipe.model_copy(update={"model": model.model_copy(update=unset)})
+        recipe = recipe.model_copy(update={"model": model.without_options_that_are_off()})
     assets = {
         asset.key: (
             asset.inputs,
