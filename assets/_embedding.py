@@ -5,11 +5,12 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Any
 
-from nextscale.assets.checks import Check, Published, Verdict, no_problems
+from nextscale.assets.checks import EMBEDDINGS, Check, Published, Verdict, no_problems
+from nextscale.assets.job_asset import JobAsset, stage
 from nextscale.assets.tokenizer import semantic_assets
 from nextscale.infra.job import Resources
 from nextscale.jobs.curate.pictures._thresholds import ENCODER, OWN, thresholds_of, with_thresholds
-from nextscale.jobs.curate.pictures.settings import AUTO, Embedding
+from nextscale.jobs.curate.pictures.settings import AUTO, Embedding, EmbedSettings
 from nextscale.jobs.fingerprints._shipped import find_shipped
 from nextscale.jobs.recipe import Recipe
 
@@ -43,12 +44,17 @@ class Encoder:
             pretrained=recipe.tokenizer.semantic.pretrained if is_semantic else None, resources=resources
         )
 
-    def embedding_job(self, before: str, corrected: str) -> dict[str, Any]:
-        """Fields of the stage that embeds; its version is `corrected` where 0.1.1 embedded wrongly."""
-        if self.pretrained is None or find_shipped(self.pretrained):
-            return {"resources": self.resources, "version": before}
-        correction = "images are preprocessed by the pretrained encoder's own processor, not cropped"
-        return {"resources": self.resources, "version": corrected, "corrections": {corrected: correction}}
+    def embed(
+        self, family: str, settings: EmbedSettings, about: str, before: str, corrected: str
+    ) -> JobAsset:
+        """The stage that embeds; its version is `corrected` where 0.1.1 embedded wrongly."""
+        more: dict[str, Any] = {"resources": self.resources, "version": before}
+        if self.pretrained is not None and not find_shipped(self.pretrained):
+            correction = "images are preprocessed by the pretrained encoder's own processor, not cropped"
+            more |= {"version": corrected, "corrections": {corrected: correction}}
+        key, inputs = f"{family}/embedded", (f"{family}/scored", *self.inputs)
+        settings = settings.model_copy(update={"pretrained": self.pretrained})
+        return stage(key, "curate.pictures.embed", inputs, settings, about, (EMBEDDINGS,), **more)
 
     def threshold_checks(self, section: str) -> tuple[Check, ...]:
         """For a published encoder, the warning about a `min_similarity` at this path of the recipe."""

@@ -12,7 +12,6 @@ from nextscale.assets.checks import (
     ANSWERED,
     DECODABLE,
     DOCUMENTS,
-    EMBEDDINGS,
     UNIQUE_IDS,
     Check,
     Published,
@@ -31,25 +30,19 @@ from nextscale.jobs.curate.scores.settings import bounds_of
 from nextscale.jobs.curate.subject.rules import RULES
 from nextscale.jobs.curate.subject.settings import CandidateSettings, ConfirmSettings, GroupSettings
 from nextscale.jobs.recipe import Recipe
-from nextscale.jobs.sources.settings import without_fetch
+from nextscale.jobs.sources.settings import Source, without_fetch
 from nextscale.jobs.vlm.settings import SPEED_ONLY
 
 
 def assets(recipe: Recipe, listed: str) -> list[JobAsset]:
-    """The stages, in order; none if the recipe has no source.
-
-    Args:
-        recipe: the recipe.
-        listed: the asset whose listing has the pictures' bytes.
-    """
+    """The stages after `listed`, the asset with the images' bytes; none if the recipe has no source."""
     given = recipe.sources.given().get("subject")
     if given is None:
         return []
-    source, curation = without_fetch(given), recipe.curation.subject
-    limits, embedding = curation.filters, curation.embedding(recipe.curation.t2i.embedding)
-    encoder = Encoder.of(recipe, embedding)
-    if encoder.inputs:  # known to be our own, so `auto` and its value give one fingerprint
-        curation = with_thresholds(curation, {ENCODER: OWN})
+    source, embedding = without_fetch(given), recipe.curation.subject.embedding(recipe.curation.t2i.embedding)
+    curation, encoder = recipe.curation.subject, Encoder.of(recipe, embedding)
+    limits = curation.filters
+    embed = EmbedSettings(source=source, max_pixels=limits.max_pixels, embedding=embedding)
     scores = score_assets("subject/scored", curation.scores, source, limits.max_bytes)
     return [
         stage(
@@ -60,19 +53,8 @@ def assets(recipe: Recipe, listed: str) -> list[JobAsset]:
             "Every decodable image, with its scores and its group.",
             **reading_version(source, "5", "6", "7"),
         ),
-        stage(
-            "subject/embedded",
-            "curate.pictures.embed",
-            ("subject/scored", *encoder.inputs),
-            EmbedSettings(
-                source=source,
-                max_pixels=limits.max_pixels,
-                embedding=embedding,
-                pretrained=encoder.pretrained,
-            ),
-            "An embedding and an aesthetic score for each usable image.",
-            (EMBEDDINGS,),
-            **encoder.embedding_job("3", "4"),
+        encoder.embed(
+            "subject", embed, "An embedding and an aesthetic score for each usable image.", "3", "4"
         ),
         *scores,
         stage(
@@ -90,6 +72,16 @@ def assets(recipe: Recipe, listed: str) -> list[JobAsset]:
             version="2",
             only_decides=True,
         ),
+        *_pairing(recipe, source, encoder),
+    ]
+
+
+def _pairing(recipe: Recipe, source: Source, encoder: Encoder) -> list[JobAsset]:
+    curation = recipe.curation.subject
+    if encoder.inputs:  # known to be our own, so `auto` and its value give one fingerprint
+        curation = with_thresholds(curation, {ENCODER: OWN})
+    pairs = (PAIRS_PER_PICTURE, EVERY_PAIR, NO_PAIR_TWICE, SAME_GROUP)
+    return [
         stage(
             "subject/candidates",
             "curate.subject.candidates",
@@ -101,15 +93,7 @@ def assets(recipe: Recipe, listed: str) -> list[JobAsset]:
             ),
             "Pairs of images from the same group, neither too different nor too similar. "
             "From here on, a record is a pair.",
-            (
-                UNIQUE_IDS,
-                thresholds_hold(RULES),
-                PAIRS_PER_PICTURE,
-                EVERY_PAIR,
-                NO_PAIR_TWICE,
-                SAME_GROUP,
-                *encoder.threshold_checks("curation.subject"),
-            ),
+            (UNIQUE_IDS, thresholds_hold(RULES), *pairs, *encoder.threshold_checks("curation.subject")),
             records_from=(),
             version="2",
             only_decides=True,

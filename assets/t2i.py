@@ -16,7 +16,6 @@ from nextscale.assets.checks import (
     DECODABLE,
     DOCUMENTS,
     DUPLICATES,
-    EMBEDDINGS,
     ROUNDING,
     UNIQUE_IDS,
     Check,
@@ -39,6 +38,7 @@ from nextscale.jobs.curate.t2i.rules import SELECTION
 from nextscale.jobs.curate.t2i.settings import (
     Balance,
     BalanceSettings,
+    Captions,
     CaptionSettings,
     DeduplicateSettings,
     FilterSettings,
@@ -47,7 +47,7 @@ from nextscale.jobs.curate.t2i.settings import (
 )
 from nextscale.jobs.media.words import letters
 from nextscale.jobs.recipe import Recipe
-from nextscale.jobs.sources.settings import without_fetch
+from nextscale.jobs.sources.settings import Source, without_fetch
 from nextscale.jobs.vlm.settings import SPEED_ONLY, fills_captions
 
 COMPARED = 128
@@ -61,26 +61,21 @@ TOLERANCE = 0.02
 
 
 def assets(recipe: Recipe, listed: str) -> list[JobAsset]:
-    """The stages, in order, with the training of the semantic encoder, which learns from filtered pictures.
-
-    Args:
-        recipe: the recipe.
-        listed: the asset whose listing has the pictures' bytes.
-    """
+    """The stages after `listed`, the asset with the images' bytes, and the semantic encoder's training."""
     curation, source = recipe.curation.t2i, without_fetch(recipe.sources.t2i)
-    limits, embedding = curation.filters, curation.embedded
     # What is required of the source's captions, if they are used.
     captions = curation.captions if curation.captions.by == "source" and not curation.captioner else None
-    asks = not curation.captioner and (captions is None or fills_captions(recipe.vlm))
-    captioner = recipe.vlm if asks else None
-    described = []
-    if curation.captioner:
-        described = [per_record(CAPTIONER, "t2i/scored", curation.captioner, source, limits.max_bytes)]
-    encoder = Encoder.of(recipe, embedding)
-    semantic = semantic_assets(recipe)
+    first, semantic = _filtering(recipe, source, captions, listed), semantic_assets(recipe)
+    rest = [*_selection(recipe, source, captions), *_balancing(recipe), *_writing(recipe, source, captions)]
     is_last = any("t2i/captioned" in asset.inputs for asset in semantic)
+    return [*first, *rest, *semantic] if is_last else [*first, *semantic, *rest]
+
+
+def _filtering(recipe: Recipe, source: Source, captions: Captions | None, listed: str) -> list[JobAsset]:
+    curation, limits = recipe.curation.t2i, recipe.curation.t2i.filters
     scores = score_assets("t2i/scored", curation.scores, source, limits.max_bytes)
-    stages = [
+    bounds = bounds_of(curation.scores)
+    return [
         stage(
             "t2i/scored",
             "curate.t2i.score",
@@ -95,67 +90,51 @@ def assets(recipe: Recipe, listed: str) -> list[JobAsset]:
             "t2i/filtered",
             "curate.t2i.filter",
             ("t2i/scored", *(one.key for one in scores)),
-            FilterSettings(
-                filters=limits,
-                duplicates=curation.duplicates,
-                captions=captions,
-                scores=bounds_of(curation.scores),
-            ),
+            FilterSettings(filters=limits, duplicates=curation.duplicates, captions=captions, scores=bounds),
             "Images that pass every quality threshold, without exact or near duplicates.",
             (UNIQUE_IDS, thresholds_hold(RULES, "filters"), DUPLICATES),
             version="2",
             only_decides=True,
         ),
-        *(() if is_last else semantic),
     ]
-    if embedding is not None:
-        stages += [
-            stage(
-                "t2i/embedded",
-                "curate.pictures.embed",
-                ("t2i/scored", *encoder.inputs),
-                EmbedSettings(
-                    source=source,
-                    max_pixels=limits.max_pixels,
-                    embedding=embedding,
-                    pretrained=encoder.pretrained,
-                ),
-                "An embedding and an aesthetic score for each decodable image.",
-                (EMBEDDINGS,),
-                **encoder.embedding_job("2", "3"),
-            ),
-            stage(
-                "t2i/selected",
-                "curate.t2i.select",
-                ("t2i/filtered", "t2i/embedded", "t2i/scored"),
-                SelectSettings(selection=curation.selection, captions=captions),
-                "Images selected by aesthetic score and semantic deduplication.",
-                (
-                    UNIQUE_IDS,
-                    thresholds_hold(SELECTION, "selection"),
-                    MEANINGS,
-                    DUPLICATES,
-                    *encoder.threshold_checks("curation.t2i.selection"),
-                ),
-                version="3",
-                only_decides=True,
-            ),
-        ]
-    by_picture = curation.topics.by == "picture"
+
+
+def _selection(recipe: Recipe, source: Source, captions: Captions | None) -> list[JobAsset]:
+    curation = recipe.curation.t2i
+    if (embedding := curation.embedded) is None:
+        return []
+    encoder = Encoder.of(recipe, embedding)
+    embed = EmbedSettings(source=source, max_pixels=curation.filters.max_pixels, embedding=embedding)
+    fitting = encoder.threshold_checks("curation.t2i.selection")
     return [
-        *stages,
+        encoder.embed(
+            "t2i", embed, "An embedding and an aesthetic score for each decodable image.", "2", "3"
+        ),
+        stage(
+            "t2i/selected",
+            "curate.t2i.select",
+            ("t2i/filtered", "t2i/embedded", "t2i/scored"),
+            SelectSettings(selection=curation.selection, captions=captions),
+            "Images selected by aesthetic score and semantic deduplication.",
+            (UNIQUE_IDS, thresholds_hold(SELECTION, "selection"), MEANINGS, DUPLICATES, *fitting),
+            version="3",
+            only_decides=True,
+        ),
+    ]
+
+
+def _balancing(recipe: Recipe) -> list[JobAsset]:
+    curation, topics = recipe.curation.t2i, recipe.curation.t2i.topics
+    kept = "t2i/filtered" if curation.embedded is None else "t2i/selected"
+    embedding = curation.embedded if topics.by == "picture" else None
+    encoder = Encoder.of(recipe, embedding)
+    return [
         stage(
             "t2i/topics",
             "curate.t2i.topics",
-            (
-                "t2i/filtered" if embedding is None else "t2i/selected",
-                *(("t2i/embedded", *encoder.inputs) if by_picture else ()),
-            ),
+            (kept, "t2i/embedded", *encoder.inputs) if topics.by == "picture" else (kept,),
             TopicSettings(
-                topics=curation.topics,
-                order=curation.topics._order,
-                embedding=embedding if by_picture else None,
-                pretrained=encoder.pretrained if by_picture else None,
+                topics=topics, order=topics._order, embedding=embedding, pretrained=encoder.pretrained
             ),
             "A topic for each image.",
             (UNIQUE_IDS, TOPICS),
@@ -171,6 +150,15 @@ def assets(recipe: Recipe, listed: str) -> list[JobAsset]:
             (UNIQUE_IDS, TOPIC_SHARE, QUOTAS),
             only_decides=True,
         ),
+    ]
+
+
+def _writing(recipe: Recipe, source: Source, captions: Captions | None) -> list[JobAsset]:
+    curation, plugin = recipe.curation.t2i, recipe.curation.t2i.captioner
+    captioner = recipe.vlm if not plugin and (captions is None or fills_captions(recipe.vlm)) else None
+    max_bytes = curation.filters.max_bytes
+    described = [per_record(CAPTIONER, "t2i/scored", plugin, source, max_bytes)] if plugin else []
+    return [
         stage(
             "t2i/deduplicated",
             "curate.t2i.deduplicate",
@@ -197,7 +185,6 @@ def assets(recipe: Recipe, listed: str) -> list[JobAsset]:
             tokens="t2i",
             **asking("4", captioner),
         ),
-        *(semantic if is_last else ()),
     ]
 
 

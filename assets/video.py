@@ -35,6 +35,7 @@ from nextscale.jobs.curate.video.settings import (
     VideoScoreSettings,
 )
 from nextscale.jobs.recipe import Recipe
+from nextscale.jobs.sources.settings import VideoSource
 from nextscale.jobs.vlm.settings import SPEED_ONLY
 
 MANY = 20
@@ -46,8 +47,6 @@ def assets(recipe: Recipe) -> list[JobAsset]:
     source, curation = recipe.sources.video, recipe.curation.video
     if source is None:
         return []
-    flow = curation.flow
-    gpus = flow.gpus_per_worker if isinstance(flow, RaftFlow) and flow.device == "cuda" else 0.0
     scores = score_assets("video/scored", curation.scores, source, curation.max_bytes)
     return [
         stage(
@@ -82,6 +81,14 @@ def assets(recipe: Recipe) -> list[JobAsset]:
             corrections={"3": "percentile ranks no longer count clips that are already rejected"},
             only_decides=True,
         ),
+        *_choosing_frames(recipe, source),
+    ]
+
+
+def _choosing_frames(recipe: Recipe, source: VideoSource) -> list[JobAsset]:
+    curation, flow = recipe.curation.video, recipe.curation.video.flow
+    gpus = flow.gpus_per_worker if isinstance(flow, RaftFlow) and flow.device == "cuda" else 0.0
+    return [
         stage(
             "video/tracked",
             "curate.video.track",
