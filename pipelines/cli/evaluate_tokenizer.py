@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 from collections.abc import Mapping
 from dataclasses import asdict
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
@@ -18,6 +19,7 @@ if TYPE_CHECKING:
     from nextscale.jobs.tokenizer.folder import FolderQuality
     from nextscale.jobs.tokenizer.settings import Level
     from nextscale.model.scales import ScaleSchedule
+    from nextscale.model.tokenizer import ImageTokenizer
 
 TOKENIZER = "tokenizer/decoder"
 DEFAULT_SIZE = 256
@@ -91,39 +93,21 @@ def evaluate_tokenizer(
         require_writable(out, ".png")
     if not pictures.is_dir():
         raise UserError("no such folder", str(pictures), "Give a folder of images")
-    found = tokenizer or _find_trained(home)
+    found, levels = (tokenizer, []) if tokenizer else _find_trained(home)
 
     import torch  # takes seconds, like most of the following
 
     from nextscale.infra.storage import publish_bytes
     from nextscale.jobs.charts.style import encode_png
-    from nextscale.jobs.models.load import load_tokenizer
-    from nextscale.jobs.tokenizer.folder import (
-        find_files,
-        load_folder,
-        measure_folder,
-        schedules_of_size,
-        sheet,
-        size_of,
-    )
+    from nextscale.jobs.tokenizer.folder import find_files, measure_folder, sheet
     from nextscale.jobs.tokenizer.metrics import ReconstructionMetrics, load_inception
     from nextscale.jobs.tokenizer.perceptual import Lpips
-    from nextscale.model.scales import nearest
     from nextscale.pipelines.api.console import make_view
 
     files = find_files(pictures)
     device = "cuda" if torch.cuda.is_available() else "cpu"
-    trained: list[tuple[ScaleSchedule, ...]] = []
-    if isinstance(found, Path):
-        model = load_folder(found)
-    else:
-        output, levels = found
-        model, trained = load_tokenizer(output), [level.schedules() for level in levels]
+    model, schedules = _load(found, levels, size, square)
     model.to(device)
-    wanted = size or [size_of(level) for level in trained] or [DEFAULT_SIZE]
-    schedules = {pixels: schedules_of_size(model.config, pixels, trained) for pixels in wanted}
-    if square:
-        schedules = {pixels: (nearest(shapes, 1, 1),) for pixels, shapes in schedules.items()}
     perceptual, inception_network = None, None
     if lpips or vgg16 is not None:
         fix = "Pass torchvision's vgg16-397923af.pth with --vgg16, or leave out --lpips"
@@ -135,13 +119,8 @@ def evaluate_tokenizer(
         report = view.watch("evaluate-tokenizer", None)
         if inception_network is not None and len(files) < RFID_PICTURES:
             report.log(f"rFID of {len(files)} images is biased upwards; published figures use 50,000")
-        qualities = measure_folder(
-            model,
-            files,
-            schedules,
-            lambda: ReconstructionMetrics(model.config.codebook_size, perceptual, inception_network),
-            lambda done, total: report.progress(done, total, "images"),
-        )
+        metrics = partial(ReconstructionMetrics, model.config.codebook_size, perceptual, inception_network)
+        qualities = measure_folder(model, files, schedules, metrics, partial(report.progress, unit="images"))
     if out is not None:
         publish_bytes(str(out), encode_png(sheet(qualities)))
     _print(qualities, as_json)
@@ -158,6 +137,21 @@ def _find_trained(home: str | None) -> tuple[str, list[Level]]:
     workspace = resume(home)
     place = workspace.last_trained("tokenizer", [TOKENIZER], select=TOKENIZER)
     return place.folder, [workspace.recipe.levels[name] for name in workspace.recipe.tokenizer_levels]
+
+
+def _load(
+    found: Path | str, levels: list[Level], sizes: list[int] | None, square: bool
+) -> tuple[ImageTokenizer, dict[int, tuple[ScaleSchedule, ...]]]:
+    """The tokenizer in a folder or an output, and its schedules at each size to measure."""
+    from nextscale.jobs.models.load import load_tokenizer
+    from nextscale.jobs.tokenizer.folder import load_folder, schedules_of_size, size_of
+    from nextscale.model.scales import nearest
+
+    model = load_folder(found) if isinstance(found, Path) else load_tokenizer(found)
+    trained = [level.schedules() for level in levels]
+    wanted = sizes or [size_of(level) for level in trained] or [DEFAULT_SIZE]
+    shapes = {pixels: schedules_of_size(model.config, pixels, trained) for pixels in wanted}
+    return model, {pixels: (nearest(some, 1, 1),) if square else some for pixels, some in shapes.items()}
 
 
 def _print(qualities: Mapping[int, FolderQuality], as_json: bool) -> None:

@@ -7,7 +7,7 @@ import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
-from typing import Annotated
+from typing import TYPE_CHECKING, Annotated
 
 import typer
 
@@ -16,6 +16,9 @@ from nextscale.jobs.fingerprints._shipped import is_shipped_model, shipped_model
 from nextscale.pipelines.cli._generate_options import Step
 from nextscale.pipelines.cli.options import HomeOption
 from nextscale.pipelines.cli.output_file import UNFINISHED, require_new_folder
+
+if TYPE_CHECKING:
+    from nextscale.pipelines.workspace._stored_model import StoredModel
 
 
 def export(
@@ -69,7 +72,11 @@ def export(
     from nextscale.pipelines.workspace.home import resume
 
     stored = choose_model(resume(home or home_of(model or "")), model, stage, step=step)
+    _write(out, stored, lora, base)
+    print(out)
 
+
+def _write(out: Path, stored: StoredModel, lora: bool, base: str | None) -> None:
     from nextscale.jobs._cards.markdown import as_markdown
     from nextscale.jobs.evaluate.model_card import model_card
     from nextscale.jobs.models._lora_export import reduce_to_lora  # loads torch, which takes seconds
@@ -99,14 +106,12 @@ def export(
     with _filling(out) as unfinished:
         write_exported(unfinished, settings, card, parts)
         for name, one in data.items():
-            (unfinished / name).parent.mkdir(exist_ok=True)
-            (unfinished / name).write_text(as_markdown(one), encoding="utf-8")
-            (unfinished / name).with_suffix(".json").write_text(
-                one.model_dump_json(indent=1), encoding="utf-8"
-            )
+            path = unfinished / name
+            path.parent.mkdir(exist_ok=True)
+            path.write_text(as_markdown(one), encoding="utf-8")
+            path.with_suffix(".json").write_text(one.model_dump_json(indent=1), encoding="utf-8")
         if base:
             reduce_to_lora(unfinished, base, factors, unfinished.parent)
-    print(out)
 
 
 @contextmanager

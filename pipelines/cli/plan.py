@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from nextscale.pipelines.cli._plan_memory import hardware_for, plan_memory
+from nextscale.pipelines.cli._plan_memory import Memory, hardware_for, plan_memory
 from nextscale.pipelines.cli.options import FitOption, HomeOption, JsonOption, RecipeOption, SetOption
 from nextscale.pipelines.workspace._work import recipe_work as recipe_work
 
@@ -98,12 +98,12 @@ def plan(
     """
     from rich.console import Console
 
-    from nextscale.jobs.estimate._cards import H100, card_named
+    from nextscale.jobs.estimate._cards import card_named
 
     named = None if card is None else card_named(card, "--card")
     workspace, guesses = _with_images(home, recipe, settings or [], fit)
     with Console(stderr=True).status("listing the sources and timing the networks"):
-        from nextscale.jobs.estimate.hours import ASSUMED_TFLOPS, Cluster, estimate
+        from nextscale.jobs.estimate.hours import Cluster, estimate
         from nextscale.jobs.estimate.rates import RATES, Rates
         from nextscale.jobs.fingerprints._pins import pinned
 
@@ -112,30 +112,21 @@ def plan(
         planned = pinned(workspace.home, workspace.recipe)
         works, memory = recipe_work(planned, rates), None
         cpus, gpus = _size(works, cpus, gpus, least_gpus=int(named is not None))
-        assumed = ASSUMED_TFLOPS
         if gpus and any(work.step.gpus != 0 for work in works):
             memory, works = plan_memory(planned, works, hardware_for(planned, named, gpus))
-            if peak := memory.hardware.card.peak_tflops:
-                assumed = round(ASSUMED_TFLOPS * peak / (H100.peak_tflops or peak))
-        cluster = Cluster(cpus, gpus, tflops or assumed, cpu_price, gpu_price, runs)
+        cluster = Cluster(cpus, gpus, tflops or _assumed_tflops(memory), cpu_price, gpu_price, runs)
         rows, took = [estimate(work, cluster, rates) for work in works], _took(workspace)
         by_run = _estimate_runs(workspace, rows, cluster, rates, memory.hardware if memory else None)
         warnings = [*unchecked, *_warnings(workspace), *(memory.warnings if memory else ()), *guesses]
-    total = {name: sum(getattr(row, name) for row in rows) for name in SUMMED}
     if as_json:
         assets = [asdict(row) | {"took_seconds": took.get(row.asset)} for row in rows]
         where = asdict(cluster) | {"tflops_assumed": tflops is None}
+        total = _total(rows)
         whole = total | {"storage_monthly": total["bytes"] / 1e12 * storage_price}
         found = {"cluster": where, "assets": assets, "total": whole, "warnings": warnings}
         print(json.dumps(found | {"memory": memory and memory.as_json(), "runs": by_run}))
         return
-    name = workspace.recipe.name + (f", run 1 of {len(by_run)}," if by_run else "")
-    print(f"{name} on {cluster.cpus:,} cores and {cluster.gpus:,} GPUs, asset by asset")
-    gpu_title = "GPU hours" if tflops else "GPU hours\nassumed"
-    lines = {row.asset: asdict(row) | {"took": took.get(row.asset)} for row in rows}
-    all_took = sum(took.values()) if len(took) == len(rows) else None
-    _print_table("asset", lines, total | {"took": all_took}, gpu_title)
-    total = _print_runs(by_run, gpu_title) if by_run else total
+    total = _print_tables(workspace.recipe.name, cluster, rows, took, by_run, tflops is None)
     if monthly := total["bytes"] / 1e12 * storage_price:
         print(f"storage: {monthly:,.2f} more per month")
     if runs == 1 and any(work.jobs >= 10 and 2 * work.workers <= cluster.cpus for work in works):
@@ -201,9 +192,22 @@ def _estimate_runs(
             works = plan_memory(recipe, works, hardware)[1] if hardware else works
             by_variant[run.variant] = [estimate(work, cluster, rates) for work in works]
         own = [row for row in by_variant[run.variant] if row.asset in keys]
-        sums = {name: sum(getattr(row, name) for row in own) for name in SUMMED}
-        found.append({"variant": run.variant, "seed": run.recipe.training_seed, "assets": len(own)} | sums)
+        about = {"variant": run.variant, "seed": run.recipe.training_seed, "assets": len(own)}
+        found.append({**about, **_total(own)})
     return found
+
+
+def _total(rows: Sequence[Estimate]) -> dict[str, float]:
+    return {name: sum(getattr(row, name) for row in rows) for name in SUMMED}
+
+
+def _assumed_tflops(memory: Memory | None) -> float:
+    """What a training reaches on an H100, in proportion to the peak of the planned card."""
+    from nextscale.jobs.estimate._cards import H100
+    from nextscale.jobs.estimate.hours import ASSUMED_TFLOPS
+
+    peak = memory.hardware.card.peak_tflops if memory else None
+    return round(ASSUMED_TFLOPS * peak / (H100.peak_tflops or peak)) if peak else ASSUMED_TFLOPS
 
 
 def _check_models(workspace: Workspace) -> list[str]:
@@ -224,13 +228,8 @@ def _size(works: Sequence[Work], cpus: int | None, gpus: int | None, least_gpus:
 
     here = torch.cuda.device_count()
     if gpus is None:
-        gpus = max(
-            [
-                here,
-                least_gpus,
-                *(int(work.workers) if work.is_training else 1 for work in works if work.step.gpus),
-            ]
-        )
+        needed = (int(work.workers) if work.is_training else 1 for work in works if work.step.gpus)
+        gpus = max(here, least_gpus, *needed)
     return cpus or (CORES_PER_GPU * gpus if gpus > here else os.cpu_count() or 1), gpus
 
 
@@ -313,11 +312,25 @@ def _print_table(
     make_console().print(table)
 
 
-def _print_runs(runs: Sequence[Mapping[str, Any]], gpu_title: str) -> dict[str, float]:
-    """Print the table of variants and seeds; return their total."""
-    print(f"\nall {len(runs)} runs; each counts only the assets that no earlier run builds")
-    total = {name: sum(run[name] for run in runs) for name in SUMMED}
-    _print_table("run", {f"{run['variant']}, seed {run['seed']}": run for run in runs}, total, gpu_title)
+def _print_tables(
+    recipe: str,
+    cluster: Cluster,
+    rows: Sequence[Estimate],
+    took: Mapping[str, float],
+    runs: Sequence[Mapping[str, Any]],
+    assumed: bool,
+) -> dict[str, float]:
+    """Print the table of assets, and that of variants and seeds if there are any; return the total of all."""
+    title = recipe + (f", run 1 of {len(runs)}," if runs else "")
+    print(f"{title} on {cluster.cpus:,} cores and {cluster.gpus:,} GPUs, asset by asset")
+    gpu_title, total = "GPU hours\nassumed" if assumed else "GPU hours", _total(rows)
+    lines = {row.asset: asdict(row) | {"took": took.get(row.asset)} for row in rows}
+    all_took = sum(took.values()) if len(took) == len(rows) else None
+    _print_table("asset", lines, total | {"took": all_took}, gpu_title)
+    if runs:
+        print(f"\nall {len(runs)} runs; each counts only the assets that no earlier run builds")
+        total = {name: sum(run[name] for run in runs) for name in SUMMED}
+        _print_table("run", {f"{run['variant']}, seed {run['seed']}": run for run in runs}, total, gpu_title)
     return total
 
 

@@ -34,18 +34,8 @@ def status(home: HomeOption = None, as_json: JsonOption = False) -> None:
     `variants` or `seeds`, the table is of the first run, and the finished assets of every run are counted.
     Local sources are checked for added, removed and resized files. This changes nothing.
     """
-    from rich.markup import escape
-
     from nextscale.jobs.sources.discover import inventories
     from nextscale.pipelines.api._announce import cautions, explain
-    from nextscale.pipelines.api.console import (
-        COUNTS,
-        count_cells,
-        format_reasons,
-        make_console,
-        start_table,
-        title,
-    )
     from nextscale.pipelines.cli._metrics import print_metrics, read_metrics
     from nextscale.pipelines.workspace._changed import statuses_now
     from nextscale.pipelines.workspace.home import resume
@@ -62,38 +52,14 @@ def status(home: HomeOption = None, as_json: JsonOption = False) -> None:
     metrics = read_metrics(workspace.recipe, (output for output, _ in rows))
     runs = _runs(workspace)
     if as_json:
-        assets = [
-            {
-                "asset": output.asset,
-                "partition": output.partition,
-                "state": output.state,
-                "why": output.why or None,
-                "folder": output.folder,
-                "counts": output.counts.model_dump() if output.counts else None,
-            }
-            | published
-            for output, published in rows
-        ]
+        assets = [_as_json(output) | published for output, published in rows]
         files = [{"family": family, "inventory": uri} | one.model_dump() for family, uri, one in sources]
         about = {"home": workspace.home, "recipe": workspace.recipe.name, "changes": changes}
         print(json.dumps(about | {"assets": assets, "sources": files, "metrics": metrics, "runs": runs}))
         return
-    console = make_console()
-    with_sizes, with_reasons = console.width >= ROOM_FOR_SIZES, console.width >= ROOM_FOR_REASONS
-    numbers = (*COUNTS, *(("files", "bytes") if with_sizes else ()))
-    table = start_table(("asset", "state"), numbers, ("why rejected",) if with_reasons else ())
-    for output, published in rows:
-        cells = count_cells(output.counts)
-        if with_sizes:
-            cells += [f"{published[name]:,}" if output.counts else "" for name in ("files", "bytes")]
-        if with_reasons:
-            cells.append(format_reasons(output.counts) if output.counts else "")
-        table.add_row(escape(title(output.asset, output.partition)), output.state, *cells)
     first = f", run 1 of {len(runs)} ({_title(runs[0])})" if runs else ""
     print(f"{workspace.home}: recipe {workspace.recipe.name}{first}")
-    console.print(table)
-    states = Counter(output.state for output, _ in rows)
-    print(", ".join(f"{count:,} {state}" for state, count in states.items()))
+    _print_table(rows)
     for family, _, summary in sources:
         print(*summary.lines(f"raw/{family} {summary.part}".strip()), sep="\n")
     for line in (*changes, *explain(outputs), *cautions(project, outputs)):
@@ -106,6 +72,33 @@ def status(home: HomeOption = None, as_json: JsonOption = False) -> None:
     if pictures := [uri for _, published in rows for uri in published["pictures"]]:
         print(f"{len(pictures):,} images; to view them: {command(workspace.home, 'up')}")
         print(f"the latest: {posixpath.dirname(pictures[-1])}")
+
+
+def _as_json(output: StageStatus) -> dict[str, Any]:
+    counts = output.counts.model_dump() if output.counts else None
+    about = {"asset": output.asset, "partition": output.partition, "state": output.state}
+    return {**about, "why": output.why or None, "folder": output.folder, "counts": counts}
+
+
+def _print_table(rows: list[tuple[StageStatus, dict[str, Any]]]) -> None:
+    from rich.markup import escape
+
+    from nextscale.pipelines.api import console
+
+    terminal = console.make_console()
+    with_sizes, with_reasons = terminal.width >= ROOM_FOR_SIZES, terminal.width >= ROOM_FOR_REASONS
+    numbers = (*console.COUNTS, *(("files", "bytes") if with_sizes else ()))
+    table = console.start_table(("asset", "state"), numbers, ("why rejected",) if with_reasons else ())
+    for output, published in rows:
+        cells = console.count_cells(output.counts)
+        if with_sizes:
+            cells += [f"{published[name]:,}" if output.counts else "" for name in ("files", "bytes")]
+        if with_reasons:
+            cells.append(console.format_reasons(output.counts) if output.counts else "")
+        table.add_row(escape(console.title(output.asset, output.partition)), output.state, *cells)
+    terminal.print(table)
+    states = Counter(output.state for output, _ in rows)
+    print(", ".join(f"{count:,} {state}" for state, count in states.items()))
 
 
 def _runs(workspace: Workspace) -> list[dict[str, Any]]:
