@@ -22,6 +22,8 @@ from nextscale.jobs.vlm.open import open_vlm
 from nextscale.jobs.vlm.question import Question
 
 LOCAL = "http://127.0.0.1/v1"
+PAGE = (Path(__file__).parents[3] / "docs/benchmarks.md").read_text()
+SECTION = PAGE.split("\n## Judges")[1].split("\n## ")[0]
 
 
 def warnings_about(model):
@@ -33,14 +35,12 @@ def warnings_about(model):
 def test_the_papers_judges_are_warned_of_once_with_the_documented_date(model):
     (warning,) = warnings_about(model)
     day = re.fullmatch(r"evaluation/sft/b: OpenAI .*shut \S+ down on (\S+)\. .*judges\.md.*", warning)[1]
-    page = (Path(__file__).parents[3] / "docs/judges.md").read_text()
-    assert re.search(rf"`{model.removeprefix('openai/')}`.*\| {day} \|", page)
+    assert re.search(rf"`{model.removeprefix('openai/')}`.*\| {day} \|", SECTION)
 
 
 def test_the_documented_judges_are_valid_and_not_retired():
-    page = (Path(__file__).parents[3] / "docs/judges.md").read_text()
     judges = [
-        Judge(**yaml.safe_load(one)["scorer"]) for one in re.findall(r"```yaml(.*?)```", page, re.DOTALL)
+        Judge(**yaml.safe_load(one)["scorer"]) for one in re.findall(r"```yaml(.*?)```", SECTION, re.DOTALL)
     ]
     assert [warnings_about(judge.model) for judge in judges] == [[], []]
 

@@ -24,7 +24,7 @@ from nextscale.jobs.train.publish import METRICS
 from nextscale.jobs.train.run import train
 from nextscale.jobs.train.world import ALONE
 
-PAGE = (Path(__file__).parents[3] / "docs/change-the-model.md").read_text()
+PAGE = (Path(__file__).parents[3] / "docs/transformer.md").read_text().split("# Move it to a recipe")[1]
 SMALL = ("--scales", "1", "2", "--tokenizer-steps=2", "--layers=1", "--heads=1", "--batch=4")
 
 
