@@ -1,7 +1,7 @@
 """Compare our recipes with VAR's transformer and a diffusers UNet, at equal CPU time.
 
 Everything is kept in WORK_FOLDER: the same command continues where it stopped, and only an interrupted
-training starts again. Use a new folder after you change a recipe. docs/baselines.md describes the method.
+training starts again. Use a new folder after you change a recipe. docs/findings.md describes the method.
 
 Shapes: N images, C channels, H W pixels.
 """

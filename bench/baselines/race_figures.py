@@ -1,4 +1,4 @@
-"""The pictures of docs/baselines.md: scores and losses against training time, and a sheet of samples.
+"""The pictures of docs/findings.md: scores and losses against training time, and a sheet of samples.
 
 Shapes: N images, C channels, H W pixels.
 """

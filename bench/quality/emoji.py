@@ -2,7 +2,7 @@
 
     python -m bench.quality.emoji ./my-emoji --sheet emoji.png
 
-Takes about a quarter of an hour on one core. docs/emoji.md explains the figures.
+Takes about a quarter of an hour on one core. docs/pretrained.md#the-emoji-model explains the figures.
 """
 
 from __future__ import annotations

@@ -2,7 +2,7 @@
 
     dagster dev -f definitions.py
 
-docs/dagster.md explains it. Results go to `$EXAMPLE_HOMES`, or to `.nextscale` beside this file.
+docs/scheduling.md explains it. Results go to `$EXAMPLE_HOMES`, or to `.nextscale` beside this file.
 """
 
 import os

@@ -1,4 +1,4 @@
-# Drawn scenes of 32 pixels, and models that train in seconds. docs/recipes.md explains the keys.
+# Drawn scenes of 32 pixels, and models that train in seconds. docs/reference/recipe.md explains the keys.
 format: 2
 name: small
 sources:

@@ -1,1 +1,1 @@
-"""What a recipe will take, before anything runs: `nextscale plan`. See docs/planning.md."""
+"""What a recipe will take, before anything runs: `nextscale plan`. See docs/gpus.md."""

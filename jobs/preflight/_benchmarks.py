@@ -23,9 +23,7 @@ def require_benchmarks(jobs: Mapping[str, BaseModel], runs: bool = True) -> None
 def retired_models(jobs: Mapping[str, BaseModel]) -> list[str]:
     """A warning for each model with a shutdown date. Never an error: another host may go on serving it."""
     users = {one.model: key for key, settings in reversed(list(jobs.items())) for one in _endpoints(settings)}
-    fix = (
-        "Stored answers stay valid, but another model's are not comparable; docs/judges.md lists alternatives"
-    )
+    fix = "Stored answers stay valid, but another model's are not comparable; see docs/benchmarks.md"
     return [f"{key}: {said}. {fix}" for model, key in users.items() if (said := shutdown_of(model))]
 
 

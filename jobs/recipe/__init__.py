@@ -81,7 +81,7 @@ class Recipe(Section):
     """The configuration of a whole project. Every output is a function of the recipe and its sources."""
 
     format: int = FORMAT
-    """Which defaults apply. 1: those of release 0.1.0; 2: those of 0.1.1 and later. See docs/recipes.md."""
+    """Which defaults apply. 1: those of release 0.1.0; 2: those of 0.1.1 and later. See docs/upgrading.md."""
     name: str
     """The project's name, shown in the UI and the model card."""
     seed: int = 0
@@ -91,7 +91,7 @@ class Recipe(Section):
     The runs share data, tokenizer, packs and prompts. The first gives the home's own model."""
     variants: Variants = Field(default={}, exclude_if=_is_empty)
     """Ablations by name, each with the settings in which it differs from this recipe, the baseline, as for
-    `--set`: `{two_heads: {model.separate_heads: true}}`. Each runs with all `seeds`: docs/ablations.md."""
+    `--set`: `{two_heads: {model.separate_heads: true}}`. Each runs with all `seeds`: docs/evaluation.md."""
     launcher: Literal["in_process", "ray_jobs"] = "in_process"
     """Where jobs run: in this process with a local Ray, or through the Ray Jobs API."""
     ray_address: str = "http://127.0.0.1:8265"

@@ -1,7 +1,7 @@
 """Formats of recipes: which one a recipe has, and its values in today's terms.
 
 A format says whose defaults and meanings apply. The default of a field never changes, because fingerprints
-may leave it out: docs/recipes.md says how a new format gets another.
+may leave it out: docs/upgrading.md#recipe-formats says how a new format gets another.
 
 Paths are dotted keys, in which `*` stands for every key of a group. Values are as they were given: texts from
 YAML, or anything from Python, including finished sections.

@@ -31,7 +31,7 @@ class Listed(Section):
     """A source whose files are split into shards, the units of work, and drops, the partitions users see."""
 
     uri: str
-    """A local folder or a URI, such as `s3://bucket/prefix`: docs/storage.md."""
+    """A local folder or a URI, such as `s3://bucket/prefix`: docs/sources.md#storage."""
     drop_shards: int = Field(default=64, ge=1)
     """Shards per drop (data partition)."""
 
@@ -40,7 +40,7 @@ class Listed(Section):
 
 
 class FolderSource(Listed):
-    """A folder of images, with captions in `.txt` files of the same name or in lists: docs/layouts.md."""
+    """A folder of images, with captions in `.txt` files of the same name or in lists: docs/sources.md."""
 
     kind: Literal["folder"] = "folder"
     shard_records: int = Field(default=256, ge=1)

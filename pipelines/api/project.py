@@ -179,7 +179,7 @@ class Project:
     ) -> dg.Definitions:
         """The recipe's assets, checks, jobs, sensors and schedules, to merge into your own Dagster project.
 
-        Loading them leaves the home, and your executor, resources and jobs alone; see docs/dagster.md.
+        Loading them leaves the home, and your executor, resources and jobs alone; see docs/scheduling.md.
 
         Args:
             key_prefix: comes before every asset key (`cats/t2i/filtered`), and before the name of every job,

@@ -4,7 +4,7 @@
 #
 #     nextscale run --recipe ablation-backbone --home ./backbone
 #
-# docs/ablations.md explains variants and seeds; docs/findings.md has the results.
+# docs/evaluation.md explains variants and seeds. Its trainings are too short to beat chance: raise `steps`.
 
 format: 2
 name: ablation-backbone

@@ -3,7 +3,7 @@
 #
 #     nextscale run --recipe ablation-tokenizer --home ./tokenizers
 #
-# docs/ablations.md explains variants and seeds; docs/findings.md has the result.
+# docs/evaluation.md#ablations explains variants and seeds; docs/findings.md has the result.
 
 format: 2
 name: ablation-tokenizer

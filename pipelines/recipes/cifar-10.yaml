@@ -6,7 +6,7 @@
 #     nextscale run --recipe cifar-10
 #     nextscale generate ship -o ship.png
 #
-# docs/baselines.md has the results; demo.yaml explains each section.
+# docs/findings.md#against-var-and-diffusion has the results; demo.yaml explains each section.
 
 format: 2
 name: cifar-10

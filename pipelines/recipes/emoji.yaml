@@ -1,7 +1,7 @@
 # yaml-language-server: $schema=recipe.schema.json
 # Over a thousand named things at 96x96 pixels, alone, at places and in pairs: about one core-hour.
 #
-#     python -m bench.data.emoji_data ./emoji-data              # in a checkout; see docs/emoji.md
+#     python -m bench.data.emoji_data ./emoji-data              # in a checkout; see docs/pretrained.md
 #     nextscale run --recipe emoji --home ./emoji-home     # resumes exactly, so it can be trained in blocks
 #
 # demo.yaml explains each section.
@@ -29,7 +29,7 @@ levels:
     schedule: [1, 6]
     cell: 16
 
-tokenizer:              # its codebook holds the drawings, cell by cell: see docs/emoji.md
+tokenizer:              # its codebook holds the drawings, cell by cell: see docs/pretrained.md
   preset: scenes
   sizes:
     codebook_size: 22528

@@ -5,7 +5,7 @@
 #     nextscale run --recipe fashion-mnist-fast
 #     nextscale generate "ankle boot" -o boot.png
 #
-# docs/baselines.md has the results; demo.yaml explains each section.
+# docs/findings.md#against-var-and-diffusion has the results; demo.yaml explains each section.
 
 format: 2
 name: fashion-mnist-fast

@@ -11,7 +11,7 @@
 # For photographs, photos.yaml gives far better images.
 #
 # As written, this is the paper's pipeline at 256 pixels, which is slow on a CPU. In a new home, `--recipe folder`
-# fits it to the images and the machine, on a CPU to 64 pixels and minutes: see docs/folder.md. It runs as written
+# fits it to the images and the machine, on a CPU to 64 pixels and minutes: see docs/photos.md. It runs as written
 # with `--fit off`, from a copy of this file, and if you set `levels` or the tokenizer's preset, as below.
 
 format: 2        # whose defaults apply; keep it in a copy, and later releases read the copy alike

@@ -6,7 +6,7 @@
 #     nextscale run --recipe one-gpu --set sources.t2i.uri=./mine
 #
 # Both models are downloaded from Hugging Face. On a smaller GPU, `run` turns on what saves memory, or says
-# what to change: docs/planning.md. The language model knows no images at first, so it learns only what yours
+# what to change: docs/gpus.md. The language model knows no images at first, so it learns only what yours
 # show, and needs many. The rates and lengths are starting points: this recipe has not run on a GPU yet.
 
 format: 2

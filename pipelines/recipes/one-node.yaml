@@ -6,7 +6,7 @@
 #     nextscale run --recipe one-node --set sources.t2i.uri=/data/tars
 #
 # All models are downloaded from Hugging Face. On smaller GPUs, `run` turns on what saves memory, or says
-# what to change: docs/planning.md. The rates and lengths are starting points: this recipe has not run on
+# what to change: docs/gpus.md. The rates and lengths are starting points: this recipe has not run on
 # GPUs yet.
 
 format: 2
@@ -26,7 +26,7 @@ curation:
       unsafe: {target: "builtin:unsafe", gpus: 0.25}
       watermark: {target: "builtin:watermark", max: 0.94, gpus: 0.25}
       unlicensed: {target: "builtin:licence"}   # only records each licence, by which a stage can select
-      # contaminated: {target: "builtin:benchmarks"}   # with `benchmarks`: docs/text-filters.md
+      # contaminated: {target: "builtin:benchmarks"}   # with `benchmarks`: docs/safety.md#decontamination
       # foreign: {target: "builtin:language", options: {allow: [en]}}
 
 levels:                 # those of the tokenizer; images are cropped to squares

@@ -59,7 +59,7 @@ curation:
       unsafe: {target: "builtin:unsafe", gpus: 0.25}
       watermark: {target: "builtin:watermark", max: 0.94, gpus: 0.25}
       # blocked: {target: "builtin:hashes", options: {path: FILE}}
-      # contaminated: {target: "builtin:benchmarks"}   # with `benchmarks`, also for text: docs/text-filters.md
+      # contaminated: {target: "builtin:benchmarks"}   # with `benchmarks`, also for text: docs/safety.md#decontamination
       # foreign: {target: "builtin:language", options: {allow: [en, zh]}}
   edit: {scores: *safety}
   subject: {scores: *safety}

@@ -182,7 +182,7 @@ def compare(workspace: Workspace, models: Sequence[str] = ()) -> Comparison:
         workspace
     )
     if len(found) < 2 and not models:
-        fix = "Train again with other settings, or add `variants` or `seeds` as docs/ablations.md shows"
+        fix = "Train again with other settings, or add `variants` or `seeds` as docs/evaluation.md shows"
         raise UserError("the home has nothing to compare", workspace.home, fix)
     results, variants = _Results(found[0].name), {}
     for model in found:

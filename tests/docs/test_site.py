@@ -1,9 +1,11 @@
 """`make docs` on a small repository: it needs no network, and is strict about links."""
 
 import re
+from pathlib import Path
 
 from docs.tools.site import build
 
+ROOT = Path(__file__).parents[2]
 INDEX = "# Home\n\n## Guides\n\n| page |\n|---|\n| [Guide](guide.md) |\n"
 
 
@@ -16,6 +18,24 @@ def built(root, guide, other=None):
     if other:
         (root / "docs" / other).write_text("# Other\n")
     return "\n".join(build(root, root / "build"))
+
+
+def dead_references(text):
+    """Mentions of `docs/page.md#anchor` without such a page or heading."""
+    for mention, page, anchor in re.findall(r"((?<![\w/])(docs/[\w/-]+\.md)(?:#([\w-]+))?)", text):
+        headings = re.findall(r"^#+ (.*)", (ROOT / page).read_text(), re.M) if (ROOT / page).exists() else []
+        anchors = {re.sub(r"[^\w -]", "", one.lower()).replace(" ", "-") for one in headings}
+        if not anchors or anchor not in {"", *anchors}:
+            yield mention
+
+
+def test_the_pages_that_messages_and_recipes_name_exist():
+    folders = ("assets", "bench", "examples", "infra", "jobs", "model", "pipelines", "src")
+    kinds = (".py", ".yaml", ".html", ".md", ".sbatch")
+    files = [file for folder in folders for file in (ROOT / folder).rglob("*") if file.suffix in kinds]
+    assert [(file, one) for file in files for one in dead_references(file.read_text())] == []
+    control = "docs/index.md#install, docs/index.md#gone, docs/gone.md"
+    assert list(dead_references(control)) == ["docs/index.md#gone", "docs/gone.md"]
 
 
 def test_linked_files_are_in_the_site_and_nothing_is_loaded_from_a_network(tmp_path):

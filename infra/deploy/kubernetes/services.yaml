@@ -1,5 +1,5 @@
 # envsubst < services.yaml | kubectl apply -f -
-# What stands around Ray and Dagster's chart. Needs REGISTRY and COMMIT, and the secrets of docs/kubernetes.md.
+# What stands around Ray and Dagster's chart. Needs REGISTRY and COMMIT, and the secrets of docs/cluster.md.
 
 # Dagster's servers ask for no login, so other namespaces may reach only the proxy.
 apiVersion: networking.k8s.io/v1

@@ -34,7 +34,7 @@ def warnings_about(model):
 @pytest.mark.parametrize("model", ["gpt-4o-2024-05-13", "gpt-4.1", "openai/gpt-4.1-2025-04-14"])
 def test_the_papers_judges_are_warned_of_once_with_the_documented_date(model):
     (warning,) = warnings_about(model)
-    day = re.fullmatch(r"evaluation/sft/b: OpenAI .*shut \S+ down on (\S+)\. .*judges\.md.*", warning)[1]
+    day = re.fullmatch(r"evaluation/sft/b: OpenAI .*shut \S+ down on (\S+)\. .*benchmarks\.md.*", warning)[1]
     assert re.search(rf"`{model.removeprefix('openai/')}`.*\| {day} \|", SECTION)
 
 
