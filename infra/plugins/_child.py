@@ -209,21 +209,8 @@ def _leave_traces(descriptor: int) -> None:
     os._exit = traced_exit
 
 
-def _end_with_host(lifeline: int) -> None:
-    """Fork a watcher that kills this process group once the host closes a pipe, however the host ends.
-
-    A thread could not: code that hangs may hold the interpreter's lock.
-    """
-    if os.fork() == 0:
-        os.closerange(3, lifeline)
-        os.closerange(lifeline + 1, 1 << 16)
-        os.read(lifeline, 1)
-        os.killpg(0, signal.SIGKILL)
-
-
-def serve(channel: int, lifeline: int, traces: int) -> None:
+def serve(channel: int, traces: int) -> None:
     """Answer requests until the host closes the channel. The arguments are file descriptors."""
-    _end_with_host(lifeline)
     _leave_traces(traces)
     os.set_inheritable(channel, False)
     host, loaded = Connection(channel), _Loaded()

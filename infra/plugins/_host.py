@@ -10,15 +10,12 @@ import os
 import re
 import shutil
 import signal
-import socket
-import subprocess
 import sys
 import tempfile
 import time
 import weakref
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import suppress
-from multiprocessing.connection import Connection
+from multiprocessing.connection import Pipe
 from pathlib import Path
 from typing import Any, Self, TypeVar
 
@@ -28,6 +25,7 @@ from nextscale.infra.plugins._archive import root_here
 from nextscale.infra.plugins._child import Frames, Problem
 from nextscale.infra.plugins._source import split_target
 from nextscale.infra.plugins.settings import Plugin
+from nextscale.infra.processes import Child
 
 V = TypeVar("V")
 
@@ -39,7 +37,7 @@ DEATHS_IN_VAIN = 32
 """After so many inputs without one good value, the plug-in is to blame. Each of them costs a new process."""
 
 _START = (
-    "import sys; sys.path[:] = sys.argv[4:]; fds = map(int, sys.argv[1:4]); del sys.argv[1:];"
+    "import sys; sys.path[:] = sys.argv[3:]; fds = map(int, sys.argv[1:3]); del sys.argv[1:];"
     "from nextscale.infra.plugins._child import serve; serve(*fds)"
 )
 _FRAME = re.compile(r'File "(.+)", line (\d+)')
@@ -230,7 +228,7 @@ class Host:
 
     def _stop(self) -> None:
         if self._process is not None:
-            self._process.end()
+            self._process.close()
             self._process = None
 
     def _error(self, problem: Problem, cause: str = "raised") -> PluginError:
@@ -264,33 +262,25 @@ def _is_not_ours(file: str) -> bool:
 
 
 class _Process:
-    """The process of a plug-in, in a group of its own that ends when this object or this process does."""
+    """The process of a plug-in. Its log has the stacks that `faulthandler` writes."""
 
     def __init__(self, folder: Path | None) -> None:
-        ours, theirs = socket.socketpair()
-        watched, lifeline = os.pipe()
-        self._traces = tempfile.TemporaryFile()  # noqa: SIM115
-        passed = (theirs.fileno(), watched, self._traces.fileno())
+        self._channel, theirs = Pipe()
+        traces = tempfile.TemporaryFile()  # noqa: SIM115
+        passed = (theirs.fileno(), traces.fileno())
+        paths = map(os.path.abspath, filter(None, sys.path))
         with theirs:
-            self._child = subprocess.Popen(
-                [
-                    sys.executable,
-                    "-P",
-                    "-c",
-                    _START,
-                    *map(str, passed),
-                    *map(os.path.abspath, filter(None, sys.path)),
-                ],
+            self._child = Child(
+                [sys.executable, "-P", "-c", _START, *map(str, passed), *paths],
+                grace=0,
+                log=traces,
                 cwd=folder,  # so that its relative paths mean the same, whatever started the run
-                stdin=subprocess.DEVNULL,
                 stdout=2,  # the output of a job on a cluster carries its messages
+                stderr=None,
                 pass_fds=passed,
-                start_new_session=True,
                 env=os.environ | {"PYTHONHASHSEED": "0", "PYTHONUNBUFFERED": "1"},
             )
-        os.close(watched)
-        self._channel = Connection(ours.detach())
-        self.end = weakref.finalize(self, _end, self._child, self._channel, lifeline, self._traces)
+        self.close = self._child.close
         self._is_up, self._oom_kills = False, oom_kills()
 
     def ask(self, request: tuple[Any, ...], seconds: float) -> Any:
@@ -307,7 +297,7 @@ class _Process:
         deadline = time.monotonic() + seconds
         # In steps, because a process that it forked may keep the channel open after its death.
         while not self._channel.poll(min(1.0, max(0.0, deadline - time.monotonic()))):
-            if self._child.poll() is not None:
+            if not self._child.is_running():
                 raise EOFError
             if time.monotonic() >= deadline:
                 raise TimeoutError
@@ -315,35 +305,20 @@ class _Process:
 
     def stack(self) -> Frames:
         """Where it is now."""
-        self._child.send_signal(signal.SIGUSR1)
+        self._child.process.send_signal(signal.SIGUSR1)
         deadline = time.monotonic() + 10
-        while b'"<string>"' not in self._trace() and time.monotonic() < deadline:  # the outermost frame
+        # Until the outermost frame is written.
+        while '"<string>"' not in self._child.printed() and time.monotonic() < deadline:
             time.sleep(0.02)
         return self._frames()
 
     def post_mortem(self) -> Problem:
         """How and where it ended."""
-        with suppress(subprocess.TimeoutExpired):
-            self._child.wait(10)
-        status = self._child.returncode or 0
-        how = signal.strsignal(-status) if status < 0 else f"exit status {status}"
-        hint = ", probably out of memory" if status == -signal.SIGKILL else ""
-        by_kernel = status == -signal.SIGKILL and oom_kills() > self._oom_kills
-        return Problem(f"crashed its process ({how}{hint})", self._frames(), is_out_of_memory=by_kernel)
-
-    def _trace(self) -> bytes:
-        return os.pread(self._traces.fileno(), 1 << 16, 0)
+        what = f"crashed its process ({self._child.how_ended()})"
+        by_kernel = self._child.process.returncode == -signal.SIGKILL and oom_kills() > self._oom_kills
+        return Problem(what, self._frames(), is_out_of_memory=by_kernel)
 
     def _frames(self) -> Frames:
         # The file is ASCII, with escapes for the rest.
-        text = self._trace().decode("unicode_escape", "replace")
+        text = self._child.printed().encode().decode("unicode_escape", "replace")
         return tuple((file, int(line)) for file, line in _FRAME.findall(text))
-
-
-def _end(child: subprocess.Popen[bytes], channel: Connection, lifeline: int, traces: Any) -> None:
-    with suppress(ProcessLookupError, PermissionError):
-        os.killpg(child.pid, signal.SIGKILL)
-    child.wait()
-    channel.close()
-    traces.close()
-    os.close(lifeline)

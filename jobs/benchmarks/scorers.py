@@ -13,7 +13,7 @@ import json
 import os
 import subprocess
 from collections.abc import Callable, Sequence
-from contextlib import suppress
+from contextlib import closing, suppress
 from dataclasses import dataclass, field
 from itertools import groupby
 from pathlib import Path
@@ -29,6 +29,7 @@ from nextscale.infra.formats import require_json_format
 from nextscale.infra.job import JobSpec
 from nextscale.infra.manifest import digest
 from nextscale.infra.plugins._host import Host, PluginError
+from nextscale.infra.processes import Child
 from nextscale.infra.reporter import Reporter
 from nextscale.infra.section import Section
 from nextscale.jobs.benchmarks.settings import (
@@ -271,13 +272,9 @@ def _ask_official(
         script,
         settings.weights or ".",
     ]
-    with (
-        TemporaryDirectory() as folder,
-        Path(folder, "log").open("w+", errors="replace") as log,
-        subprocess.Popen(
-            command, 0, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=log, env=own_environment()
-        ) as process,
-    ):
+    child = Child(command, bufsize=0, stdin=subprocess.PIPE, stdout=subprocess.PIPE, env=own_environment())
+    process = child.process
+    with TemporaryDirectory() as folder, closing(child):
         assert process.stdin
         assert process.stdout
         picture, written = Path(folder, "0000.png"), None
@@ -287,10 +284,7 @@ def _ask_official(
             with suppress(BrokenPipeError):
                 process.stdin.write(f"{json.dumps([str(picture), query.question.text])}\n".encode())
             if not (line := process.stdout.readline()):
-                code = process.wait()
-                log.seek(0)
-                last = log.read().strip().splitlines()[-3:]
-                what = f"exited with code {code}: {' | '.join(map(str.strip, last))}"
+                what = f"ended ({child.how_ended()}){child.last_words()}"
                 raise UserError(what, script, f"Check that it runs with {python}; finished answers are kept")
             keep(query, Answer(text=json.loads(line)), version)
 

@@ -10,17 +10,11 @@ import gc
 import importlib
 import os
 import pickle
-import queue
 import signal
-import socket
-import subprocess
 import sys
-import tempfile
-import threading
 import traceback
-import weakref
-from multiprocessing.connection import Connection
-from typing import IO, Any
+from multiprocessing.connection import Connection, Pipe
+from typing import Any
 
 
 class WorkerDiedError(Exception):
@@ -35,19 +29,15 @@ class LoneWorker:
     """
 
     def __init__(self, preload: str = __name__) -> None:
-        ours, theirs = socket.socketpair()
-        self._printed = tempfile.TemporaryFile()  # noqa: SIM115
+        # Not at the top: the worker can import our package only once it has the caller's `sys.path`.
+        from nextscale.infra.processes import Child
+
+        self._channel, theirs = Pipe()
+        command = [sys.executable, __file__, preload, *filter(None, sys.path)]
         with theirs:
-            process = subprocess.Popen(
-                [sys.executable, __file__, preload, *filter(None, sys.path)],
-                stdin=theirs.fileno(),
-                stdout=self._printed,
-                stderr=self._printed,
-                # As Ray does: sums of floats depend on the number of threads.
-                env={"OMP_NUM_THREADS": "1", **os.environ},
-            )
-        self._channel = Connection(ours.detach())
-        self.close = weakref.finalize(self, _end, process, self._channel, self._printed)
+            # One thread, as on Ray: sums of floats depend on the number of threads.
+            self._child = Child(command, grace=0, stdin=theirs, env={"OMP_NUM_THREADS": "1", **os.environ})
+        self.close = self._child.close
 
     def call(self, pickled: bytes) -> Any:
         """The result of a pickled function without arguments.
@@ -70,38 +60,21 @@ class LoneWorker:
         try:
             self.call(pickle.dumps(int))
         except WorkerDiedError:
-            file = self._printed.fileno()
-            return os.pread(file, 2000, max(0, os.fstat(file).st_size - 2000)).decode(errors="replace")
+            return self._child.printed()[-2000:]
         return None
-
-
-def _end(process: subprocess.Popen[bytes], channel: Connection, printed: IO[bytes]) -> None:
-    channel.close()
-    process.kill()
-    process.wait()
-    printed.close()
 
 
 def _serve(preload: str) -> None:
     """Answer the calls that come through the socket that is standard input."""
-    signal.signal(signal.SIGINT, signal.SIG_IGN)  # Ctrl-C reaches the caller too, which ends this process
+    signal.signal(signal.SIGINT, signal.SIG_IGN)  # `up` interrupts the caller too, which ends this process
     gc.set_threshold(50_000)  # imports make many objects, and little garbage
     channel = Connection(os.dup(0))
     os.dup2(os.open(os.devnull, os.O_RDONLY), 0)
-    calls: queue.SimpleQueue[bytes] = queue.SimpleQueue()
-
-    def listen() -> None:  # also during a call, so that no work goes on after the caller was killed
-        try:
-            while True:
-                calls.put(channel.recv_bytes())
-        finally:
-            os._exit(0)
-
-    threading.Thread(target=listen, daemon=True).start()
     importlib.import_module(preload)
     while True:
+        call = channel.recv_bytes()
         try:
-            channel.send((pickle.loads(calls.get())(), None))
+            channel.send((pickle.loads(call)(), None))
         except Exception:
             channel.send((None, traceback.format_exc()))
 

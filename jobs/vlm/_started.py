@@ -9,18 +9,13 @@ import json
 import os
 import shlex
 import socket
-import subprocess
-import sys
 import time
-import weakref
 from collections.abc import Iterable, Iterator
 from contextlib import closing, suppress
 from http.client import HTTPConnection, HTTPException
-from pathlib import Path
-from tempfile import TemporaryFile
 
-from nextscale.infra._terminal import printable
 from nextscale.infra.errors import UserError
+from nextscale.infra.processes import Child
 from nextscale.jobs.models._errors import blaming
 from nextscale.jobs.vlm.prompts import check_prompts
 from nextscale.jobs.vlm.question import A, Question, Reply
@@ -47,16 +42,9 @@ class StartedVlm:
             self._port = free.getsockname()[1]
         # If another program takes the port first, it does not know this name.
         self._name = f"nextscale-{os.getpid()}-{self._port}"
-        self._log = TemporaryFile()  # noqa: SIM115
-        self._process = subprocess.Popen(
-            [sys.executable, "-I", str(Path(__file__).with_name("_tether.py")), *self._command(settings)],
-            stdin=subprocess.PIPE,
-            stdout=self._log,
-            stderr=self._log,
-            env={name: value for name, value in os.environ.items() if name not in _OURS},
-            start_new_session=True,
-        )
-        self.close = weakref.finalize(self, self._process.communicate)
+        environment = {name: value for name, value in os.environ.items() if name not in _OURS}
+        self._child = Child(self._command(settings), env=environment)
+        self.close = self._child.close
         """End the server, and wait until it has. Also called when nothing refers to this object any more."""
         self._wait(settings.start_timeout)
         endpoint = OpenAiEndpoint(
@@ -108,7 +96,7 @@ class StartedVlm:
             self._require_running()
             if time.monotonic() > deadline:
                 self.close()
-                what = f"the server was not ready after {seconds:g} seconds{self._last_words()}"
+                what = f"the server was not ready after {seconds:g} seconds{self._child.last_words()}"
                 raise UserError(what, "vlm.command", "Raise vlm.start_timeout")
             time.sleep(0.1)
 
@@ -122,13 +110,8 @@ class StartedVlm:
         return False
 
     def _require_running(self) -> None:
-        if (code := self._process.poll()) is not None:
+        if not self._child.is_running():
             self.close()
+            what = f"the server ended ({self._child.how_ended()}){self._child.last_words()}"
             fix = "Check that the command runs on every node, then run again: finished answers are kept"
-            raise UserError(f"the server exited with code {code}{self._last_words()}", "vlm.command", fix)
-
-    def _last_words(self) -> str:
-        file = self._log.fileno()
-        end = os.pread(file, 600, max(0, os.fstat(file).st_size - 600)).decode(errors="replace")
-        lines = [line.strip() for line in end.splitlines() if line.strip()][-3:]
-        return printable(f": {' | '.join(lines)}") if lines else ""
+            raise UserError(what, "vlm.command", fix)

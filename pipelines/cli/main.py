@@ -256,7 +256,7 @@ def _end_at_once(advice: str) -> NoReturn:
     """Print one line and kill all child processes: Ray's own shutdown is slow and leaves some behind."""
     for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
         signal.signal(number, signal.SIG_IGN)
-    from nextscale.pipelines.cli.supervisor import kill_descendants
+    from nextscale.infra.processes import kill_descendants
 
     print(f"interrupted: {advice}", file=sys.stderr, flush=True)
     # Ray logs errors in this process when its processes are killed.

@@ -2,27 +2,23 @@
 
 `python -m nextscale.pipelines.cli.supervisor PIPE COMMAND...`, where PIPE is a file descriptor. The caller
 writes to it to end the command; if the caller dies, the kernel closes it, which has the same effect. Start
-the supervisor in its own session: it kills its whole process group.
+the supervisor in its own session: it kills its whole process group. Unlike a `Child`, which is only a process
+group, it also finds processes that have started a session of their own.
 """
 
 from __future__ import annotations
 
-import ctypes
 import os
 import select
 import signal
 import subprocess
 import sys
-import time
-from contextlib import suppress
 
-import psutil
-
-GRACE_SECONDS = 15
-"""How long processes may take to end before they are killed."""
+from nextscale.infra.processes import GRACE_SECONDS as GRACE_SECONDS
+from nextscale.infra.processes import adopt_orphans, end_descendants, reap
+from nextscale.infra.processes import kill_descendants as kill_descendants
 
 _POLL_SECONDS = 0.2
-_PR_SET_CHILD_SUBREAPER = 36  # <linux/prctl.h>
 
 
 def main() -> None:
@@ -34,52 +30,10 @@ def main() -> None:
     adopt_orphans()
     process = subprocess.Popen(command)
     while process.poll() is None and not asked and not select.select([pipe], [], [], _POLL_SECONDS)[0]:
-        _bury()
+        reap()
     end_descendants()
     # Where orphans cannot be adopted (macOS), they are still in this process group, as are we.
     os.killpg(0, signal.SIGKILL)
-
-
-def adopt_orphans() -> None:
-    """Adopt descendants that lose their parent, so that none escapes (Linux)."""
-    if sys.platform == "linux":
-        ctypes.CDLL(None).prctl(_PR_SET_CHILD_SUBREAPER, 1)
-
-
-def end_descendants() -> None:
-    """Interrupt all descendants, kill those that do not end in time, and wait until all are gone."""
-    _signal_descendants(signal.SIGINT)
-    deadline = time.monotonic() + GRACE_SECONDS
-    while _descendants() and time.monotonic() < deadline:
-        time.sleep(_POLL_SECONDS)
-    kill_descendants()
-
-
-def kill_descendants() -> None:
-    """Kill all descendants and wait until they are gone."""
-    adopt_orphans()
-    while _descendants():
-        _signal_descendants(signal.SIGKILL)
-        time.sleep(_POLL_SECONDS)
-
-
-def _signal_descendants(number: signal.Signals) -> None:
-    for process in _descendants():
-        with suppress(psutil.NoSuchProcess):
-            process.send_signal(number)
-
-
-def _descendants() -> list[psutil.Process]:
-    _bury()
-    found: list[psutil.Process] = psutil.Process().children(recursive=True)
-    return found
-
-
-def _bury() -> None:
-    """Reap children that have ended, adopted ones too: until then they count as running."""
-    with suppress(ChildProcessError):
-        while os.waitpid(-1, os.WNOHANG)[0]:
-            pass
 
 
 if __name__ == "__main__":

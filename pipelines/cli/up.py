@@ -191,7 +191,7 @@ def _server(
     environment: dict[str, str], folder: Path, log: Path, port: int, end: _End, lock: int
 ) -> Iterator[subprocess.Popen[bytes]]:
     """Run the web server under a supervisor that ends it with this block, or when this process dies."""
-    from nextscale.pipelines.cli.supervisor import adopt_orphans, end_descendants
+    from nextscale.infra.processes import adopt_orphans, end_descendants
 
     command = [sys.executable, "-P", "-c", _SERVER, str(port)]
     supervisor = [sys.executable, "-P", "-m", "nextscale.pipelines.cli.supervisor", str(end.pipe)]

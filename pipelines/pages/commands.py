@@ -5,7 +5,6 @@ from __future__ import annotations
 import importlib.util
 import shlex
 import socket
-import subprocess
 import sys
 import threading
 import time
@@ -14,6 +13,7 @@ from pathlib import Path
 
 from nextscale.infra import storage
 from nextscale.infra.errors import UserError
+from nextscale.infra.processes import Child
 from nextscale.pipelines.cli.main import INTERRUPTED
 from nextscale.pipelines.cli.up import LOOPBACK, next_free
 
@@ -37,9 +37,9 @@ class Commands:
 
     def __init__(self, home: str, folder: Path) -> None:
         self._home, self._log, self._lock = home, folder / "command.log", threading.Lock()
-        self._last: tuple[str, subprocess.Popen[bytes]] | None = None
+        self._last: tuple[str, Child] | None = None
         self._is_stopped = False
-        self._board: tuple[int, subprocess.Popen[bytes]] | None = None
+        self._board: tuple[int, Child] | None = None
 
     def start(self, *arguments: str) -> None:
         """Start a command on the home.
@@ -49,34 +49,32 @@ class Commands:
         """
         with self._lock:
             self.require_idle()
-            with self._log.open("wb") as log:
-                command = [sys.executable, "-P", "-u", "-c", _MAIN, *arguments, "--home", self._home]
-                process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
-            self._last = shlex.join(["nextscale", *arguments]), process
+            command = [sys.executable, "-P", "-u", "-c", _MAIN, *arguments, "--home", self._home]
+            self._last = shlex.join(["nextscale", *arguments]), Child(command, log=self._log.open("w+b"))
             self._is_stopped = False
 
     def require_idle(self) -> None:
         """Raise a UserError if a command runs."""
-        if self._last and self._last[1].poll() is None:
+        if self._last and self._last[1].is_running():
             raise UserError("is still running", self._last[0], "Wait, or stop it on the Overview page")
 
     def told(self) -> Told | None:
         """How the last command stands."""
         if self._last is None:
             return None
-        code = self._last[1].poll()
+        command, child = self._last
+        code = child.process.poll()
         code = INTERRUPTED if code and self._is_stopped else code
-        end = storage.read_range(str(self._log), max(0, self._log.stat().st_size - 8192), 8192)
-        return Told(self._last[0], "\n".join(end.decode(errors="replace").splitlines()[-LINES:]), code)
+        return Told(command, "\n".join(child.printed()[-8192:].splitlines()[-LINES:]), code)
 
     def stop(self) -> None:
         """Interrupt the command; started again, it continues."""
         if self._last:
-            self._last[1].terminate()
+            self._last[1].process.terminate()
 
     def expect_stop(self) -> None:
         """Its training is asked to stop, so the running command has not failed when it ends with an error."""
-        self._is_stopped = self._last is not None and self._last[1].poll() is None
+        self._is_stopped = self._last is not None and self._last[1].is_running()
 
     def tensorboard(self) -> str:
         """The address of a TensorBoard with the home's trainings, once it answers.
@@ -88,12 +86,12 @@ class Commands:
             raise UserError("is not installed", "TensorBoard", "Run: pip install tensorboard")
         options = ["--logdir", storage.join(self._home, "checkpoints"), "--host", LOOPBACK]
         with self._lock:
-            if self._board is None or self._board[1].poll() is not None:
+            if self._board is None or not self._board[1].is_running():
                 port = next_free(6005)
                 command = [sys.executable, "-P", "-m", "tensorboard.main", *options, "--port", str(port)]
-                self._board = port, subprocess.Popen(command)
-            port, process = self._board
-        while process.poll() is None:
+                self._board = port, Child(command)
+            port, child = self._board
+        while child.is_running():
             with socket.socket() as probe:
                 if probe.connect_ex((LOOPBACK, port)) == 0:
                     return f"http://{LOOPBACK}:{port}/"
@@ -102,6 +100,5 @@ class Commands:
 
     def close(self) -> None:
         """End what still runs."""
-        for _, process in filter(None, (self._last, self._board)):
-            process.terminate()
-            process.wait()
+        for _, child in filter(None, (self._last, self._board)):
+            child.close()

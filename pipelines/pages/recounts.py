@@ -6,12 +6,12 @@ They run in a process of their own, one recount at a time, and only while a page
 from __future__ import annotations
 
 import json
-import subprocess
 import sys
 import threading
 import time
 from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
 from dataclasses import dataclass, field
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -26,6 +26,7 @@ from nextscale.infra.catalogue import Counts
 from nextscale.infra.errors import UserError
 from nextscale.infra.job import JobSpec
 from nextscale.infra.manifest import MANIFEST, digest, read_manifest
+from nextscale.infra.processes import Child
 from nextscale.jobs.recipe import Recipe
 from nextscale.pipelines.pages.home import Made, Snapshot
 
@@ -102,21 +103,18 @@ class Recounts:
 
     def _execute(self, recount: Recount, jobs: Sequence[tuple[str, JobSpec[Any]]], folder: Path) -> bool:
         """Run the jobs; return False if they were given up."""
-        plan, log = folder / "plan.json", folder / "log"
+        plan = folder / "plan.json"
         plan.write_text(json.dumps([(job, spec.model_dump(mode="json")) for job, spec in jobs]))
         command = [sys.executable, "-P", "-m", "nextscale.jobs.what_if.recount", str(plan)]
-        with log.open("wb") as stream, subprocess.Popen(command, stdout=stream, stderr=stream) as process:
-            while process.poll() is None:
+        with closing(Child(command, grace=0)) as child:
+            while child.is_running():
                 if not self._is_wanted(recount):
-                    process.kill()
                     return False
                 recount.share_done = sum(Path(spec.output, MANIFEST).exists() for _, spec in jobs) / len(jobs)
                 time.sleep(0.2)
-        if process.returncode:
-            lines = log.read_text(errors="replace").splitlines() if process.returncode > 0 else []
-            raise UserError(
-                lines[-1] if lines else "the recount was killed, possibly because it ran out of memory"
-            )
+        if code := child.process.returncode:
+            lines = child.printed().splitlines() if code > 0 else []
+            raise UserError(lines[-1] if lines else f"the recount ended ({child.how_ended()})")
         return True
 
 

@@ -10,12 +10,11 @@ from __future__ import annotations
 import asyncio
 import os
 import socket
-import subprocess
 import sys
 import threading
 from collections.abc import Iterator
 from concurrent.futures import Future
-from contextlib import contextmanager, suppress
+from contextlib import closing, contextmanager, suppress
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -26,6 +25,7 @@ from starlette.types import ASGIApp, Receive, Scope, Send
 
 from nextscale.assets.execution._dagster_internals import code_server, daemon_command
 from nextscale.assets.execution.runs import LOCATION
+from nextscale.infra.processes import Child
 from nextscale.infra.settings import resolve_home
 from nextscale.infra.web import Guard
 from nextscale.pipelines.cli.up import LOOPBACK, TOKEN_VARIABLE
@@ -68,7 +68,7 @@ def main(port: int) -> None:
 
                 workspace.set_result(context)
                 dagster.set_result(Guard(create_app_from_workspace_process_context(context, DAGSTER)))
-                daemon.wait()
+                daemon.process.wait()
         finally:
             workspace.cancel()  # or a page that waits for it would keep this process alive
 
@@ -90,17 +90,15 @@ def _serving(app: ASGIApp, addresses: list[tuple[str, int]]) -> Iterator[None]:
 
 
 @contextmanager
-def _dagster(instance: dg.DagsterInstance) -> Iterator[tuple[Any, subprocess.Popen[bytes]]]:
+def _dagster(instance: dg.DagsterInstance) -> Iterator[tuple[Any, Child]]:
     """The workspace of our definitions, and Dagster's daemon, which shares it."""
     file = Path(instance.root_directory, "up-workspace.yaml")
     with (
         code_server(instance, _MODULE, LOCATION, file) as workspace,
-        subprocess.Popen(daemon_command(file)) as daemon,
+        # With our input, which is the home's lock, and our log.
+        closing(Child(daemon_command(file), stdin=None, stdout=None, stderr=None)) as daemon,
     ):
-        try:
-            yield workspace, daemon
-        finally:
-            daemon.terminate()
+        yield workspace, daemon
 
 
 if __name__ == "__main__":

@@ -127,8 +127,8 @@ def test_a_server_ends_with_its_stage(settings, tmp_path):
 @pytest.mark.parametrize(
     ("command", "error"),
     [
-        ("/missing/vllm serve", "exited with code 1: /missing/vllm: No such file"),
-        ("sh -c 'echo out of memory; exit 3'", "exited with code 3: out of memory"),
+        ("/missing/vllm serve", r"ended \(exit status 1\): /missing/vllm: No such file"),
+        ("sh -c 'echo out of memory; exit 3'", r"ended \(exit status 3\): out of memory"),
         ("vllm 'serve", "No closing quotation"),
     ],
 )
