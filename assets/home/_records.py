@@ -1,7 +1,8 @@
 """What Dagster has recorded of a project: its drops, and the latest materialization of each output.
 
-Importing Dagster and its storage takes longer than all else in `nextscale status`. So the SQLite files of a
-home can also be read directly; Dagster's version is pinned, and a test compares the two ways.
+`nextscale status` reads a home's SQLite files directly, because Dagster's public API (`InstanceRecords`)
+costs over 2 s of CPU time with one drop, imports included, and about 10 s with a thousand drops of ten
+outputs each, which SQL reads in 0.5 s. Dagster's version is pinned, and a test compares the two ways.
 """
 
 from __future__ import annotations

@@ -1,6 +1,10 @@
 """The part of a module that one of its names depends on, so that adding a function leaves the others alone.
 
 In doubt, a statement counts: only plain definitions that nothing used refers to are left out.
+
+Hashing whole files would be simpler, but this text is what a plug-in's checksum covers: any other would
+change the fingerprints of its stored outputs. `inspect.getsource` would have to run the user's code, and
+would miss the helpers that a function calls. Only the public `ast` module is used.
 """
 
 from __future__ import annotations
