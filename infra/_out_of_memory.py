@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import errno
+import os
 import re
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from nextscale.infra.errors import UserError
+
+CHECK_VARIABLE = "NEXTSCALE_MEMORY_CHECK"
 
 _SAYINGS = re.compile(
     r"(CUDA|HIP|MPS backend)( error:| failure 2:| driver error:)? out of memory"
@@ -39,6 +42,13 @@ def is_out_of_memory(error: BaseException | None) -> bool:
             return True
         error = error.__cause__
     return False
+
+
+def refuse(problem: UserError) -> None:
+    """Raise a problem that is only foreseen, unless the user has turned the check off."""
+    if os.environ.get(CHECK_VARIABLE, "").lower() not in ("off", "0", "false"):
+        fix = f"{problem.fix}. To try anyway, set {CHECK_VARIABLE}=off"
+        raise UserError(problem.what, problem.where, fix)
 
 
 def oom_kills() -> int:

@@ -26,6 +26,7 @@ from nextscale.infra._job_server import FINAL as FINAL
 from nextscale.infra._job_server import MISSING as MISSING
 from nextscale.infra._job_server import RECONNECTS as RECONNECTS
 from nextscale.infra._machines import Machine, on_every_node, this_machine, this_node
+from nextscale.infra._out_of_memory import CHECK_VARIABLE
 from nextscale.infra.errors import UserError
 from nextscale.infra.job import JobSpec, load_job
 from nextscale.infra.local_ray import ensure_ray
@@ -160,11 +161,12 @@ class RayJobsLauncher:
         if state == MISSING:
             storage.publish_bytes(uri, told.encode())
             gpus = spec.resources.gpus if spec.resources.without_workers else None
+            check = {CHECK_VARIABLE: os.environ[CHECK_VARIABLE]} if CHECK_VARIABLE in os.environ else {}
             _submit(
                 client,
                 name,
                 entrypoint=_entrypoint("nextscale.jobs.main", "--job", job, "--spec", uri),
-                runtime_env={"env_vars": {VERSION_VARIABLE: own_version()}},
+                runtime_env={"env_vars": {VERSION_VARIABLE: own_version(), **check}},
                 entrypoint_num_gpus=gpus or None,
             )
         elif json.loads(storage.read_bytes(uri))["settings"] != json.loads(told)["settings"]:

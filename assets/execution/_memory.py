@@ -13,11 +13,12 @@ from nextscale.assets.job_asset import JobAsset
 from nextscale.infra._gpu_checks import mixed_gpus, require_bf16, transport_report
 from nextscale.infra._gpus import may_have_gpu
 from nextscale.infra._machines import Machine
+from nextscale.infra._out_of_memory import refuse
 from nextscale.infra.errors import UserError
 from nextscale.infra.job import JobSpec
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.fingerprints._pins import pinned
-from nextscale.jobs.preflight._memory import check_memory, fit_job, hardware_of, refuse
+from nextscale.jobs.preflight._memory import check_memory, fit_job, hardware_of
 
 
 def check_gpus_of(project: Project, assets: Sequence[JobAsset], but: JobAsset | None = None) -> list[str]:

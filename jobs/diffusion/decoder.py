@@ -20,6 +20,7 @@ from safetensors.torch import load_file, save_file
 from torch import Tensor, nn
 from torch.nn import functional
 
+from nextscale.infra._out_of_memory import refuse
 from nextscale.infra.errors import UserError
 from nextscale.jobs.diffusion.backbones import CONDITION_WIDTH, build_backbone
 from nextscale.jobs.diffusion.published import WHERE
@@ -208,7 +209,7 @@ def require_memory(decoder: DiffusionDecoder, device: torch.device, *, trains: b
     """Refuse a decoder whose weights, with gradients and moments if it trains, exceed a device's free memory.
 
     Raises:
-        UserError: says how much it needs.
+        UserError: says how much it needs, and how to try anyway.
     """
     needed = copies * sum(
         weight.nbytes * (4 if trains and weight.requires_grad else 1) for weight in decoder.parameters()
@@ -216,11 +217,8 @@ def require_memory(decoder: DiffusionDecoder, device: torch.device, *, trains: b
     if needed > (there := _memory(device)):
         place = "the GPU" if device.type == "cuda" else "this machine"
         what = f"{'training' if trains else 'generating with'} it takes more than {needed / 2**30:.1f} GiB"
-        raise UserError(
-            f"{what}, and {place} has {there / 2**30:.1f} free",
-            WHERE,
-            "Use a larger GPU or a smaller backbone",
-        )
+        fix = "Use a larger GPU or a smaller backbone"
+        refuse(UserError(f"{what}, and {place} has {there / 2**30:.1f} free", WHERE, fix))
 
 
 def _memory(device: torch.device) -> int:

@@ -12,13 +12,14 @@ from typing import TypeVar
 from pydantic import BaseModel
 
 from nextscale.infra._machines import Machine
+from nextscale.infra._out_of_memory import refuse
 from nextscale.infra.errors import UserError
 from nextscale.jobs.estimate._cards import H100, Card, Hardware, card_named
 from nextscale.jobs.recipe import Recipe
 
 S = TypeVar("S", bound=BaseModel)
 
-CARD_VARIABLE, CHECK_VARIABLE = "NEXTSCALE_CARD", "NEXTSCALE_MEMORY_CHECK"
+CARD_VARIABLE = "NEXTSCALE_CARD"
 
 
 def hardware_of(recipe: Recipe, machines: Sequence[Machine], is_cluster: bool) -> Hardware | None:
@@ -39,13 +40,6 @@ def hardware_of(recipe: Recipe, machines: Sequence[Machine], is_cluster: bool) -
     if recipe.device == "cuda" and (named or is_cluster):  # an autoscaler may start them
         return Hardware(named or H100, gpus=0, is_assumed=not named)
     return None
-
-
-def refuse(problem: UserError) -> None:
-    """Raise a problem with the GPUs, unless the user has turned the check off."""
-    if os.environ.get(CHECK_VARIABLE, "").lower() not in ("off", "0", "false"):
-        fix = f"{problem.fix}. To try anyway, set {CHECK_VARIABLE}=off"
-        raise UserError(problem.what, problem.where, fix)
 
 
 def check_memory(recipe: Recipe, jobs: Mapping[str, BaseModel], hardware: Hardware) -> list[str]:

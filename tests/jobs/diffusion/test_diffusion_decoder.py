@@ -310,14 +310,18 @@ def test_large_transformers_learn_in_a_lora(
     assert decoder.latent_cells(square([1, 64], 16)) == (64, 64)  # a token for each cell of the codes
 
 
-def test_a_backbone_too_large_for_the_memory_is_refused_unread(backbones: Backbones, tmp_path: Path) -> None:
+def test_a_backbone_too_large_for_the_memory_is_refused_unread(
+    backbones: Backbones, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     backbone = copied(backbones["unet"], tmp_path)
     require_memory(outline(backbone, CONFIG), torch.device("cpu"), trains=True)
-    with pytest.raises(UserError, match="GiB"):
+    with pytest.raises(UserError, match=r"GiB.* NEXTSCALE_MEMORY_CHECK=off"):
         require_memory(outline(backbone, CONFIG), torch.device("cpu"), trains=True, copies=10**8)
     change(tmp_path / "model", {"unet": {"block_out_channels": [16, 2**17]}})
     with pytest.raises(UserError, match=r"training it takes more than [0-9.]+ GiB, and this machine has"):
         require_memory(outline(backbone, CONFIG), torch.device("cpu"), trains=True)
+    monkeypatch.setenv("NEXTSCALE_MEMORY_CHECK", "off")
+    require_memory(outline(backbone, CONFIG), torch.device("cpu"), trains=True)
 
 
 def test_a_plan_counts_a_published_backbone_from_its_configuration(
