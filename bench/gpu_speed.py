@@ -20,11 +20,11 @@ import train_step
 from harness import timed
 
 from nextscale.infra._transport import nccl_transport
-from nextscale.jobs.estimate import _tokenizer_memory as tokenizer_memory
 from nextscale.jobs.estimate._cards import CARDS
 from nextscale.jobs.estimate._loads import USABLE
-from nextscale.jobs.estimate._transformer_memory import Training, generating, weights_of
+from nextscale.jobs.estimate.activations import Learner, coding, generating, weights
 from nextscale.jobs.estimate.hours import ASSUMED_TFLOPS
+from nextscale.jobs.estimate.training_memory import TransformerTraining, weights_of
 from nextscale.jobs.evaluate.settings import Sampling
 from nextscale.jobs.generation._device import tokenizer_dtype
 from nextscale.jobs.generation.generator import Ask, Generator
@@ -51,7 +51,7 @@ def training(device: str) -> dict[str, Any]:
     work = train_step.GPU if device == "cuda" else train_step.CPU
 
     def planned(config: TransformerConfig) -> float:
-        return Training(config, work.length, checkpointing=True, batches=2).peak
+        return TransformerTraining(Learner(config), work.length, checkpointing=True, batches=2).peak
 
     config, place = _largest(device, planned), torch.device("cuda:0" if device == "cuda" else device)
     packs = train_step.fill(train_step.documents(work), work.length)[:2]
@@ -96,8 +96,8 @@ def generation(device: str) -> dict[str, Any]:
     )
 
     def planned(config: TransformerConfig) -> float:
-        codes = generating(config, schedule, rows=2) + 2 * tokenizer_memory.weights(sizes)
-        return 2 * weights_of(config).whole + max(codes, tokenizer_memory.decoding(sizes, schedule, 1) / 2)
+        codes = generating(config, schedule, rows=2) + 2 * weights(sizes)
+        return 2 * weights_of(Learner(config)).whole + max(codes, coding("decode", sizes, schedule, 1) / 2)
 
     with torch.device(device):
         tokenizer = ImageTokenizer(sizes).eval()

@@ -1,18 +1,50 @@
-"""Count the bytes of tensors, also of fake ones, which have a shape, a type and a device but no values."""
+"""Count the bytes of tensors, also of fake ones, which have a shape and a type but no values.
+
+`counting` runs real modules on torch's meta device, which stands in for a GPU.
+"""
 
 from __future__ import annotations
 
 import weakref
-from collections.abc import Iterable
-from itertools import chain
+from collections.abc import Callable, Hashable, Iterable, Iterator
+from contextlib import contextmanager
 from typing import Any
 
 import torch
 from torch import Tensor, nn
+from torch.nn import functional
+from torch.overrides import TorchFunctionMode, redispatch_function
 from torch.utils._python_dispatch import TorchDispatchMode
 from torch.utils._pytree import tree_leaves
 
 GIB = 2**30
+
+_ATEN = torch.ops.aten
+_AUTOCAST = {
+    **dict.fromkeys(("linear", "conv2d", "conv_transpose2d", "matmul", "bmm"), torch.bfloat16),
+    **dict.fromkeys(("group_norm", "layer_norm", "interpolate", "pow", "sum", "softmax"), torch.float32),
+}
+"""What CUDA's autocast converts the inputs of these functions to. The meta device has no autocast."""
+
+
+@contextmanager
+def counting(*networks: nn.Module, autocast: bool = False, compiled: bool = False) -> Iterator[MemoryCounter]:
+    """Count what networks on the meta device would allocate on a GPU, besides their weights.
+
+    The gradient of a weight is freed once it is complete, as if it were added to an earlier one.
+
+    Args:
+        autocast: compute in mixed precision.
+        compiled: as torch's compiler does, which never stores the result of a SiLU.
+    """
+    whole = nn.ModuleList(networks)
+    for weight in whole.parameters():
+        if weight.requires_grad:
+            weight.register_post_accumulate_grad_hook(lambda one: setattr(one, "grad", None))
+    with KnownShapes(), _WithWorkSpace("meta") as memory, _AsOnGpu(autocast, compiled):
+        memory.add([*whole.parameters(), *whole.buffers()])
+        memory.now = memory.peak = 0
+        yield memory
 
 
 class MemoryCounter(TorchDispatchMode):
@@ -62,18 +94,75 @@ class MemoryCounter(TorchDispatchMode):
         return result
 
 
-def without_values(module: nn.Module, device: str, dtype: torch.dtype | None = None) -> None:
-    """Replace a module's tensors by empty ones on a device; in `FakeTensorMode`, by fake ones.
+class _WithWorkSpace(MemoryCounter):
+    """Assumes that a convolution needs a copy of its input or its output, in another layout."""
 
-    Shared parameters stay shared. `dtype` applies to floating-point parameters, and None keeps theirs.
-    """
-    made: dict[Tensor, Tensor] = {}
-    for owner in module.modules():
-        own = chain(owner.named_parameters(recurse=False), owner.named_buffers(recurse=False))
-        for name, old in list(own):
-            if old not in made:
-                is_weight = isinstance(old, nn.Parameter)
-                kind = dtype if dtype and is_weight and old.is_floating_point() else old.dtype
-                new = torch.empty(old.shape, dtype=kind, device=device)
-                made[old] = nn.Parameter(new, old.requires_grad) if is_weight else new
-            setattr(owner, name, made[old])
+    def __torch_dispatch__(self, operation: Any, types: Any, args: Any = (), kwargs: Any = None) -> Any:
+        result = super().__torch_dispatch__(operation, types, args, kwargs)
+        if operation in (_ATEN.convolution.default, _ATEN.convolution_backward.default):
+            other = result if isinstance(result, Tensor) else args[1]
+            self.peak = max(self.peak, self.now + max(args[0].nbytes, other.nbytes))
+        return result
+
+
+class _AsOnGpu(TorchFunctionMode):
+    """Replaces what the meta device cannot compute, or computes with more tensors than a GPU's kernel."""
+
+    def __init__(self, autocast: bool, compiled: bool) -> None:
+        super().__init__()
+        self._dtypes, self._compiled = _AUTOCAST if autocast else {}, compiled
+
+    def __torch_function__(
+        self, function: Callable[..., Any], types: Any, args: Any = (), kwargs: Any = None
+    ) -> Any:
+        name, kwargs = function.__name__, kwargs or {}
+        if dtype := self._dtypes.get(name):
+            args = [x.to(dtype) if isinstance(x, Tensor) and x.is_floating_point() else x for x in args]
+        match name:
+            case "scaled_dot_product_attention":  # which would store the scores of all pairs
+                heads = [*args[:3], *(kwargs[one] for one in ("query", "key", "value")[len(args) :])]
+                dtype = self._dtypes.get("matmul", heads[0].dtype)
+                return _ATEN._scaled_dot_product_flash_attention(*(x.to(dtype) for x in heads))[0]
+            case "rms_norm":  # a single kernel too
+                return functional.layer_norm(*args, kwargs["weight"])
+            case "silu" if self._compiled:
+                return args[0]
+            case "nonzero" if args[0].is_meta:  # at most: every position is supervised
+                return args[0].new_empty(args[0].numel(), args[0].ndim, dtype=torch.int64)
+            case "backward" | "multi_head_attention_forward":  # what these call is replaced too
+                with self:
+                    return redispatch_function(function, types, args, kwargs)
+        return function(*args, **kwargs)
+
+
+class KnownShapes(TorchDispatchMode):
+    """Remembers the shapes of results on the meta device: torch derives them in Python, anew each time."""
+
+    def __torch_dispatch__(self, operation: Any, _types: Any, args: Any = (), kwargs: Any = None) -> Any:
+        kwargs = kwargs or {}
+        on_meta = args and isinstance(args[0], Tensor) and args[0].is_meta
+        is_view = operation.is_view or operation is _ATEN._unsafe_view.default
+        if not on_meta or is_view or operation._schema.is_mutable:
+            return operation(*args, **kwargs)
+        if operation is _ATEN._grouped_mm.default:  # of experts; torch derives its shape only in bf16
+            return operation(args[0].bfloat16(), args[1].bfloat16(), *args[2:], **kwargs).to(args[0].dtype)
+        key = (operation, _described(args), _described(list(kwargs.items())))
+        if key not in _RESULTS:
+            _RESULTS[key] = operation(*args, **kwargs)
+        return _new(_RESULTS[key])
+
+
+_RESULTS: dict[Hashable, Any] = {}
+
+
+def _described(value: Any) -> Hashable:
+    if isinstance(value, Tensor):
+        return value.shape, value.stride(), value.dtype
+    return tuple(map(_described, value)) if isinstance(value, list | tuple) else (type(value), value)
+
+
+def _new(value: Any) -> Any:
+    """Other tensors of the same layout, since autograd records in a tensor where it came from."""
+    if isinstance(value, Tensor):
+        return torch.empty_strided(value.shape, value.stride(), dtype=value.dtype, device=value.device)
+    return type(value)(map(_new, value)) if isinstance(value, list | tuple) else value

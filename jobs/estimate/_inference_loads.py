@@ -14,13 +14,15 @@ from nextscale.jobs.benchmarks.suite import load_suite
 from nextscale.jobs.curate.pictures.settings import EmbedSettings
 from nextscale.jobs.curate.t2i.settings import TopicSettings
 from nextscale.jobs.diffusion.settings import DiffusionEvaluationSettings, Refinement
-from nextscale.jobs.estimate import _tokenizer_memory as tokenizer
-from nextscale.jobs.estimate import _transformer_memory as transformer
+from nextscale.jobs.estimate import activations
 from nextscale.jobs.estimate._loads import Load, Need, Setup, largest
+from nextscale.jobs.estimate.activations import Learner, coding
+from nextscale.jobs.estimate.training_memory import weights_of
 from nextscale.jobs.evaluate.settings import EvaluateSettings, InContextSettings, MetricsSettings, Sampling
 from nextscale.jobs.extract.codes import batch_size
 from nextscale.jobs.extract.settings import Tokens, TokensSettings
 from nextscale.jobs.extract.views import canvas
+from nextscale.jobs.generation.generator import PIXELS_AT_ONCE
 from nextscale.jobs.models.load import preset_config
 from nextscale.jobs.replay.settings import ReplaySettings
 from nextscale.jobs.tokenizer.settings import CodebookSettings, Level, TokenizerEvaluationSettings
@@ -28,7 +30,7 @@ from nextscale.model._encoder_config import read_encoder_config
 from nextscale.model._memory import GIB
 from nextscale.model.scales import ScaleSchedule
 
-_SO400M, _VIT_L = tokenizer.Tower(1152, 4304, 27, 729), tokenizer.Tower(1024, 4096, 24, 257)
+_SO400M, _VIT_L = (1152, 4304, 27, 729), (1024, 4096, 24, 257)
 """open_clip's default, which stands for any encoder of unknown size, and that of LAION's aesthetic score."""
 _EMBEDDED_AT_ONCE = 64
 _MEASURED_IMAGES, _MEASURED_TOKENS, _REPLAYED_TOKENS = 16, 2**14, 2**13
@@ -61,7 +63,7 @@ def inference_loads(setup: Setup, key: str, settings: BaseModel) -> Iterator[Loa
             # At most: every image that is read takes as much of the cache as one that is generated.
             read = 2 * recipe.curation.edit.in_context.examples + 1
             rows = read * rows_of(settings.sampling)
-            cache = transformer.generating(setup.transformer, largest(settings.level), rows)
+            cache = activations.generating(setup.transformer, largest(settings.level), rows)
             yield _generation(setup, settings.level, 1, settings.sampling, None, more=cache)
         case DrawSettings():
             benchmark = recipe.benchmarks[key.rpartition("/")[2]]
@@ -80,9 +82,14 @@ def inference_loads(setup: Setup, key: str, settings: BaseModel) -> Iterator[Loa
 
 def generating(setup: Setup, schedule: ScaleSchedule, sampling: Sampling, images: int) -> float:
     """Bytes in bf16, without the transformer's weights. Images are decoded once the cache is freed."""
-    codes = transformer.generating(setup.transformer, schedule, images * rows_of(sampling))
-    decoded = tokenizer.decoding(setup.decoder, schedule, min(images, tokenizer.together(schedule))) / 2
-    return max(codes + 2 * tokenizer.weights(setup.decoder), decoded)
+    codes = activations.generating(setup.transformer, schedule, images * rows_of(sampling))
+    decoded = coding("decode", setup.decoder, schedule, min(images, together(schedule))) / 2
+    return max(codes + 2 * activations.weights(setup.decoder), decoded)
+
+
+def together(schedule: ScaleSchedule) -> int:
+    """The most images that codes are fitted to, or that are decoded, together."""
+    return max(1, min(256, PIXELS_AT_ONCE // (schedule.width * schedule.height)))
 
 
 def rows_of(sampling: Sampling) -> int:
@@ -101,13 +108,13 @@ def _generation(
     more: float = 0,
 ) -> Load:
     schedule = largest(level)
-    held = 2 * transformer.weights_of(setup.transformer).whole + _refining(setup, refinement, schedule) + more
+    held = 2 * weights_of(Learner(setup.transformer)).whole + _refining(setup, refinement, schedule) + more
     need = setup.of_batches(lambda n: held + generating(setup, schedule, sampling, n), images, workers)
     return Load(lambda _: need)
 
 
 def _reconstruction(setup: Setup, schedule: ScaleSchedule, refinement: Refinement | None) -> Load:
-    peak = max(way(setup.decoder, schedule, 1) for way in (tokenizer.encoding, tokenizer.decoding))
+    peak = max(coding("encode", setup.decoder, schedule, 1), coding("decode", setup.decoder, schedule, 1))
     need = setup.of_batches(lambda _: peak + _refining(setup, refinement, schedule), 1)
     return Load(lambda _: need)
 
@@ -126,7 +133,7 @@ def _extraction(setup: Setup) -> Load:
     def at_level(tokens: Tokens, schedule: ScaleSchedule) -> Need:
         size = tokens.batch_size or batch_size("cuda")(schedule)
         return setup.of_batches(
-            partial(tokenizer.encoding, setup.encoder, canvas(schedule, tokens.views)),
+            partial(coding, "encode", setup.encoder, canvas(schedule, tokens.views)),
             min(size, recipe.inference.batch_size or size),
             tokens.workers or recipe.inference.workers,
             tokens.gpus_per_worker,
@@ -142,9 +149,10 @@ def _embedding(setup: Setup, settings: EmbedSettings | TopicSettings) -> Load:
     towers = [_tower(setup, settings)]
     if isinstance(settings, EmbedSettings) and settings.embedding.aesthetic.kind == "laion":
         towers.append(_VIT_L)
+    weights, image = zip(*(activations.embedding(*tower) for tower in towers), strict=True)
 
     def peak(images: int) -> float:
-        return sum(4 * one.weights for one in towers) + images * max(one.image for one in towers)
+        return float(sum(weights) + images * max(image))
 
     def need(own: Inference) -> Need:
         return setup.of_batches(peak, own.batch_size or _EMBEDDED_AT_ONCE, own.workers, own.gpus_per_worker)
@@ -152,18 +160,17 @@ def _embedding(setup: Setup, settings: EmbedSettings | TopicSettings) -> Load:
     return Load(need, setup.recipe.inference, "inference", remedies=[{"gpus_per_worker": 1}])
 
 
-def _tower(setup: Setup, settings: EmbedSettings | TopicSettings) -> tokenizer.Tower:
+def _tower(setup: Setup, settings: EmbedSettings | TopicSettings) -> tuple[int, int, int, int]:
+    """The width, feed-forward width, layers and tokens of the vision transformer."""
     encoder = settings.embedding.encoder if settings.embedding else None
     name = encoder.model if encoder and encoder.kind != "semantic" else settings.pretrained
     if name is None:
         own = preset_config(setup.recipe.tokenizer.semantic_preset)
-        return tokenizer.Tower(
-            own.vision_width, own.vision_intermediate, own.vision_layers, own.vision_patches
-        )
+        return own.vision_width, own.vision_intermediate, own.vision_layers, own.vision_patches
     if encoder is None or encoder.kind != "open_clip":
         with suppress(ValueError):
             vision = read_encoder_config(name).vision
             width, tokens = vision.hidden_size, (getattr(vision, "image_size", 256) // vision.patch_size) ** 2
             wide = getattr(vision, "intermediate_size", 4 * width)
-            return tokenizer.Tower(width, wide, vision.num_hidden_layers, tokens)
+            return width, wide, vision.num_hidden_layers, tokens
     return _SO400M

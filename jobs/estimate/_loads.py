@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import cached_property
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from pydantic import BaseModel
 
@@ -13,15 +13,13 @@ from nextscale.infra.section import Section
 from nextscale.jobs.diffusion.settings import UPSCALE, BackboneSettings, StageName
 from nextscale.jobs.estimate._cards import Hardware
 from nextscale.jobs.estimate._shapes import shapes_of, tokenizer_shapes
+from nextscale.jobs.estimate.activations import Denoising, diffusion_step
 from nextscale.jobs.recipe import Recipe
 from nextscale.jobs.tokenizer.settings import Level
 from nextscale.model._memory import GIB
 from nextscale.model.scales import ScaleSchedule
 from nextscale.model.tokenizer import TokenizerConfig
 from nextscale.model.transformer.config import TransformerConfig
-
-if TYPE_CHECKING:
-    from nextscale.jobs.estimate._diffusion_memory import Traced
 
 USABLE = 0.9
 """The share of a card that settings are chosen for; the rest is for the allocator's losses."""
@@ -90,11 +88,9 @@ class Setup:
         stage: StageName,
         learns: bool = False,
         checkpointing: bool = False,
-    ) -> Traced:
+    ) -> Denoising:
         """A step of the diffusion decoder."""
-        # They need an extra.
-        from nextscale.jobs.diffusion.decoder import DecoderConfig
-        from nextscale.jobs.estimate._diffusion_memory import diffusion_step
+        from nextscale.jobs.diffusion.decoder import DecoderConfig  # needs an extra
 
         config = DecoderConfig(self.encoder.code_features, self.encoder.stride, UPSCALE[stage])
         return diffusion_step(backbone, config, schedule, learns, checkpointing)
@@ -119,10 +115,12 @@ class Setup:
             workers: None has as many as the GPUs hold.
         """
         sharing, hardware = max(1, int(1 / gpus_per_worker)), self.hardware
-        on_gpu = [min(sharing, workers or sharing) * (peak(n) / GIB + CUDA_GIB) for n in halves(size)]
+        for n in halves(size):
+            gib = min(sharing, workers or sharing) * (peak(n) / GIB + CUDA_GIB)
+            if gib <= USABLE * hardware.card.gib:
+                break
         here = sharing * min(hardware.gpus or hardware.gpus_per_host, hardware.gpus_per_host)
-        fitting = next((gib for gib in on_gpu if gib <= USABLE * hardware.card.gib), on_gpu[-1])
-        return Need(fitting, min(here, workers or here) * PROCESS_GIB)
+        return Need(gib, min(here, workers or here) * PROCESS_GIB)
 
 
 def largest(*levels: Level) -> ScaleSchedule:

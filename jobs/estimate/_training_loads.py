@@ -9,14 +9,14 @@ from itertools import product
 from pydantic import BaseModel
 
 from nextscale.jobs.diffusion.settings import DiffusionSettings, DiffusionStage
-from nextscale.jobs.estimate import _tokenizer_memory as tokenizer
-from nextscale.jobs.estimate import _transformer_memory as transformer
-from nextscale.jobs.estimate._inference_loads import generating, rows_of
+from nextscale.jobs.estimate import activations
+from nextscale.jobs.estimate._inference_loads import generating, rows_of, together
 from nextscale.jobs.estimate._loads import Changes, Load, Need, Setup, halves, largest
 from nextscale.jobs.estimate._shapes import known_backbone
+from nextscale.jobs.estimate.activations import PROMPT_TOKENS, Learner, coding
 from nextscale.jobs.estimate.networks import semantic_step
+from nextscale.jobs.estimate.training_memory import TokenizerTraining, TransformerTraining, weights_of
 from nextscale.jobs.models._own import own_folder
-from nextscale.jobs.models.load import preset_config
 from nextscale.jobs.reinforce.settings import Reinforcement, ReinforceSettings, SceneEdits, _with_networks
 from nextscale.jobs.semantic.settings import SemanticEncoder, SemanticSettings
 from nextscale.jobs.tokenizer.settings import TokenizerSettings, TokenizerShared
@@ -52,13 +52,16 @@ def _stage(setup: Setup, settings: TrainSettings) -> Load:
     def need(stage: Stage) -> Need:
         lora, muon = stage.lora, stage.optimizer == "muon"
         workers = setup.workers(stage.min_workers or stage.workers)
-        training = transformer.Training(
+        learner = Learner(
             config,
-            positions=_padded(stage.packing.max_tokens),
             frozen=stage.trainable != "all" or lora is not None,
             images_learn=stage.trainable != "all" or not knows_images,
             rank=lora.rank if lora else 0,
             targets=tuple((lora or Lora()).targets),
+        )
+        training = TransformerTraining(
+            learner,
+            positions=_padded(stage.packing.max_tokens),
             checkpointing=stage.gradient_checkpointing,
             zero_stage=None if muon else stage.zero_stage,
             offload=stage.offload_optimizer and not muon,
@@ -89,30 +92,30 @@ def _stage_remedies(setup: Setup, stage: Stage) -> list[Changes]:
 
 def _reinforcement(setup: Setup, settings: ReinforceSettings) -> Load:
     schedule, own = largest(settings.level), settings.reinforcement
-    context = transformer.PROMPT_TOKENS + schedule.tokens * isinstance(own.prompts, SceneEdits)
+    context = PROMPT_TOKENS + schedule.tokens * isinstance(own.prompts, SceneEdits)
     workers, scored = setup.workers(own.workers), sum(schedule.lengths[: own.scales])
 
     def need(section: Reinforcement) -> Need:
         images = min(section.pictures_per_batch, section.pictures_per_prompt)
         rows = images * rows_of(section.sampling)
-        training = transformer.Training(
-            setup.transformer,
+        rank = section.adapter_rank
+        learner = Learner(setup.transformer, frozen=bool(rank), images_learn=False, rank=rank)
+        training = TransformerTraining(
+            learner,
             positions=_padded(rows * (context + scored)),
-            frozen=bool(section.adapter_rank),
-            images_learn=False,
-            rank=section.adapter_rank,
             checkpointing=section.gradient_checkpointing,
             workers=workers,
             batches=math.ceil(own.prompts_per_step / workers) * math.ceil(own.pictures_per_prompt / images),
+            compiled=False,
             scored=rows * scored,
         )
-        peak = training.peak + 2 * tokenizer.weights(setup.decoder)
+        weights, peak = weights_of(learner), training.peak + 2 * activations.weights(setup.decoder)
         if not section.rollout_actors:
             peak = max(peak, training.state + generating(setup, schedule, section.sampling, images))
             peak += _REWARD_BYTES * len(_with_networks(section, setup.recipe.inference))
-        reference = 2 * training.whole * bool(section.kl_weight and not section.adapter_rank)
+        reference = 2 * weights.whole * bool(section.kl_weight and not rank)
         each, first = training.host
-        snapshots = 2 * training.learning * (section.lag + 1) * bool(section.lag or section.rollout_actors)
+        snapshots = 2 * weights.learning * (section.lag + 1) * bool(section.lag or section.rollout_actors)
         return setup.of_training(peak + reference, workers, each + snapshots, first)
 
     ways = product((False, True), halves(own.pictures_per_batch))
@@ -123,7 +126,7 @@ def _reinforcement(setup: Setup, settings: ReinforceSettings) -> Load:
 
 def _rollouts(setup: Setup, settings: ReinforceSettings) -> Load:
     schedule, own = largest(settings.level), settings.reinforcement
-    model = 2 * transformer.weights_of(setup.transformer).whole
+    model = 2 * weights_of(Learner(setup.transformer)).whole
     need = setup.of_batches(
         lambda images: model + generating(setup, schedule, own.sampling, images),
         min(own.pictures_per_batch, own.pictures_per_prompt),
@@ -137,11 +140,11 @@ def _tokenizer(setup: Setup, settings: TokenizerSettings) -> Load:
     config = setup.decoder if name == "decoder" else setup.encoder
     config = config.pixel_branch() if name == "pixel" else config
     steps = list(zip(map(largest, settings.levels), own.batch_sizes(settings.levels), strict=True))
-    fitting_codes = max(tokenizer.encoding(config, one, tokenizer.together(one)) for one, _ in steps)
+    fitting_codes = max(coding("encode", config, one, together(one)) for one, _ in steps)
 
     def need(shared: TokenizerShared) -> Need:
         workers = setup.workers(shared.workers)
-        training = tokenizer.Training(
+        training = TokenizerTraining(
             config,
             decoder_alone=name == "decoder",
             perceptual=bool(shared.losses.perceptual),
@@ -152,7 +155,7 @@ def _tokenizer(setup: Setup, settings: TokenizerSettings) -> Load:
         )
         peaks = [training.peak(one, max(1, n // workers), shared.at_once(n, workers)) for one, n in steps]
         # Each process builds the tokenizer and its teacher, and later holds its part of a checkpoint.
-        host = max(8 * tokenizer.weights(config), training.state / workers)
+        host = max(8 * activations.weights(config), training.state / workers)
         return setup.of_training(max(*peaks, training.state + fitting_codes), workers, host)
 
     sizes = [None, *halves(own.batch_size // setup.workers(own.workers))[1:]]
@@ -164,11 +167,16 @@ def _tokenizer(setup: Setup, settings: TokenizerSettings) -> Load:
 
 
 def _semantic(setup: Setup, settings: SemanticSettings) -> Load:
-    config, weights = preset_config(settings.preset), semantic_step(setup.recipe).weights
+    step = semantic_step(setup.recipe)
+    assert step.build is not None
+    weights, pair = (
+        step.weights,
+        activations.training(step.build) / setup.recipe.tokenizer.semantic.batch_size,
+    )
 
     def need(own: SemanticEncoder) -> Need:
-        activations = tokenizer.semantic_training(config, own.side, own.batch_size)
-        return setup.of_training(18 * weights + activations, 1, 12 * weights + 3 * own.pictures * own.side**2)
+        peak = 16 * weights + own.batch_size * pair
+        return setup.of_training(peak, 1, 12 * weights + 3 * own.pictures * own.side**2)
 
     # Every pair is a negative for all others, so there are no micro-batches.
     remedies = [{"batch_size": n} for n in halves(settings.semantic.batch_size)[1:-1]]
@@ -186,8 +194,8 @@ def _diffusion(setup: Setup, settings: DiffusionSettings) -> Load:
     def need(stage: DiffusionStage) -> Need:
         step = setup.denoising(settings.backbone, schedule, name, True, stage.gradient_checkpointing)
         images = min(share, stage.pictures_at_once or share)
-        encoding = tokenizer.encoding(setup.encoder, schedule, images)
-        learning = 4 * tokenizer.weights(setup.encoder) + images * step.image
+        encoding = coding("encode", setup.encoder, schedule, images)
+        learning = 4 * activations.weights(setup.encoder) + images * step.image
         peak = step.weights + 3 * step.learning + max(encoding, learning)
         return setup.of_training(peak, workers, max(step.weights, 3 * step.learning / workers))
 

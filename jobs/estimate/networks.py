@@ -20,11 +20,11 @@ from torch.utils.flop_counter import FlopCounterMode
 
 from nextscale.jobs.diffusion.settings import BackboneSettings
 from nextscale.jobs.estimate._shapes import shapes_of as shapes_of
-from nextscale.jobs.estimate.known_shapes import KnownShapes
 from nextscale.jobs.media.tensors import computing_on
 from nextscale.jobs.models.load import load_text, preset_config
 from nextscale.jobs.recipe import Recipe
 from nextscale.model._encoder_config import read_encoder_config
+from nextscale.model._memory import KnownShapes
 from nextscale.model.scales import ScaleSchedule
 from nextscale.model.semantic import CONTEXT, embed_texts, new_semantic_encoder
 from nextscale.model.tokenizer import ImageTokenizer, TokenizerConfig

@@ -181,7 +181,7 @@ def _differentiate(logits_pV: Tensor, targets_p: Tensor, weights_p: Tensor) -> T
 
 def _product(a: Tensor, b: Tensor) -> Tensor:
     """Matrix product, in fp32 if the device supports it, so that nothing is rounded to half precision."""
-    if a.is_cuda and a.dtype != torch.float32:
+    if (a.is_cuda or a.is_meta) and a.dtype != torch.float32:  # memory is counted on the meta device
         return torch.mm(a, b, out_dtype=torch.float32)
     return torch.mm(a, b)
 

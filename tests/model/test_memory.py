@@ -4,7 +4,8 @@ import torch
 from torch import nn
 from torch._subclasses import FakeTensorMode
 
-from nextscale.model._memory import GIB, MemoryCounter, without_values
+from nextscale.model._memory import GIB, MemoryCounter
+from nextscale.model._unallocated import allocate
 
 
 def test_views_count_once_and_freed_tensors_only_in_the_peak():
@@ -23,6 +24,6 @@ def test_a_large_module_on_a_fake_gpu_takes_no_memory():
         layers = nn.Sequential(*(nn.Linear(2**17, 2**17, bias=False) for _ in range(2)))
     layers[1].weight = layers[0].weight
     with FakeTensorMode(allow_non_fake_inputs=True), MemoryCounter("cuda") as memory:
-        without_values(layers, "cuda", torch.bfloat16)
+        allocate(layers, "cuda", torch.bfloat16)
         torch.empty(GIB, device="cpu")
     assert memory.now == memory.peak == 32 * GIB

@@ -6,7 +6,7 @@ import pytest
 import torch
 
 from nextscale.jobs.diffusion.decoder import DecoderConfig, DiffusionDecoder
-from nextscale.jobs.estimate._diffusion_memory import diffusion_step
+from nextscale.jobs.estimate.activations import diffusion_step
 from nextscale.jobs.tokenizer.settings import Level
 from nextscale.model._memory import MemoryCounter
 

@@ -12,8 +12,7 @@ import torch
 from fake_gpu import CARDS, fake_gpu
 from torch._dynamo.utils import counters
 
-from nextscale.model._memory import without_values
-from nextscale.model._unallocated import unallocated
+from nextscale.model._unallocated import allocate, unallocated
 from nextscale.model.scales import nearest, table14
 from nextscale.model.transformer.config import TransformerConfig
 from nextscale.model.transformer.layout import IGNORED, ImagePart, TextPart, pack
@@ -52,7 +51,7 @@ def main(library, capability):
     model.model.set_checkpointing(True)
     graphs = []
     with fake_gpu(library, CARDS[int(capability)]) as kernels:
-        without_values(model, "cuda", torch.bfloat16)
+        allocate(model, "cuda", torch.bfloat16)
         for batch, count in zip(packs, supervised, strict=True):
             step(model, batch, count)
             graphs.append(counters["stats"]["unique_graphs"])

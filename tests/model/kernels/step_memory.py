@@ -10,19 +10,20 @@ import torch
 from compiled_step import CONFIG, make_pack, step
 from fake_gpu import CARDS, fake_gpu
 
-from nextscale.jobs.estimate._transformer_memory import Training
-from nextscale.model._memory import GIB, MemoryCounter, without_values
-from nextscale.model._unallocated import unallocated
+from nextscale.jobs.estimate.activations import Learner, transformer_step
+from nextscale.model._memory import GIB, MemoryCounter
+from nextscale.model._unallocated import allocate, unallocated
 from nextscale.model.transformer.layout import IGNORED
 from nextscale.model.transformer.model import NextScaleTransformer
 
 POSITIONS = 32_768
 CASES = {
-    "all weights": {},
-    "all weights, checkpointing": {"checkpointing": True},
-    "alignment": {"frozen": True},
-    "alignment, checkpointing": {"frozen": True, "checkpointing": True},
+    "all weights": (False, False),
+    "all weights, checkpointing": (False, True),
+    "alignment": (True, False),
+    "alignment, checkpointing": (True, True),
 }
+"""Whether the language model is frozen, and whether layers are computed again."""
 
 
 def free_gradient(weight):
@@ -33,24 +34,29 @@ def free_gradient(weight):
 def main(library):
     config, batch, found = replace(CONFIG, layers=6), make_pack(POSITIONS), {}
     supervised = int((batch.targets_T != IGNORED).sum())
+    planned = {
+        name: transformer_step(
+            Learner(config, frozen), POSITIONS, checkpointing, torch.bfloat16, compiled=True
+        )
+        for name, (frozen, checkpointing) in CASES.items()
+    }
     with unallocated():
         model = NextScaleTransformer(config)
     model.model.set_compilation(True)
     with fake_gpu(library, CARDS[90], build=False):
-        without_values(model, "cuda", torch.bfloat16)
+        allocate(model, "cuda", torch.bfloat16)
         for weight in model.parameters():
             weight.register_post_accumulate_grad_hook(free_gradient)
-        for name, how in CASES.items():
-            training = Training(config, POSITIONS, **how)
-            model.requires_grad_(not training.frozen)
+        for name, (frozen, checkpointing) in CASES.items():
+            model.requires_grad_(not frozen)
             for weight in model.new_parameters().values():
                 weight.requires_grad_(True)
-            model.model.set_checkpointing(training.checkpointing)
+            model.model.set_checkpointing(checkpointing)
             with MemoryCounter("cuda") as memory:
                 memory.add(model.parameters())
                 weights = memory.now
                 step(model, batch, supervised)
-            found[name] = (training.peak - training.state) / GIB, (memory.peak - weights) / GIB
+            found[name] = planned[name] / GIB, (memory.peak - weights) / GIB
     print(json.dumps(found))
 
 

@@ -1,24 +1,26 @@
-"""The formulas for memory against the real modules: the peak of torch's allocator on a CPU."""
+"""Memory that is counted on fake tensors against real ones: the peak of torch's allocator on a CPU."""
 
 from __future__ import annotations
 
 import copy
 import runpy
-from dataclasses import replace
+from dataclasses import fields, replace
 from itertools import accumulate
 from pathlib import Path
+from typing import get_args
 
 import numpy as np
 import pytest
 import torch
 from tests.model.tokenizer import var_reference
 
-from nextscale.jobs.estimate import _tokenizer_memory as tokenizer_memory
-from nextscale.jobs.estimate import _transformer_memory as transformer_memory
+from nextscale.jobs.estimate import activations
 from nextscale.jobs.estimate._cards import H100, Hardware
 from nextscale.jobs.estimate._inference_loads import generating
 from nextscale.jobs.estimate._loads import Setup
 from nextscale.jobs.estimate._shapes import shapes_of, tokenizer_shapes
+from nextscale.jobs.estimate.activations import Learner, coding, transformer_step
+from nextscale.jobs.estimate.training_memory import TokenizerTraining, TransformerTraining, weights_of
 from nextscale.jobs.evaluate.settings import Sampling
 from nextscale.jobs.recipe import read_recipe
 from nextscale.jobs.tokenizer._gradient import Gradient
@@ -31,7 +33,7 @@ from nextscale.model.tokenizer import ImageTokenizer, TokenizerConfig
 from nextscale.model.tokenizer._checkpointing import checkpoint_blocks
 from nextscale.model.tokenizer._published import convert
 from nextscale.model.tokenizer.losses import DiscriminatorLoss, LossWeights, PatchDiscriminator, TokenizerLoss
-from nextscale.model.transformer.config import TransformerConfig
+from nextscale.model.transformer.config import ExtraInput, TransformerConfig
 from nextscale.model.transformer.layout import ImagePart, TextPart, pack
 from nextscale.model.transformer.model import NextScaleTransformer
 from nextscale.pipelines.workspace.home import SHIPPED
@@ -54,16 +56,19 @@ def real_peak(work):
     return max(accumulate(event.nbytes() for event in sorted(changes, key=lambda event: event.start_ns())))
 
 
-def train_transformer(how):
+def train_transformer(training):
+    how = training.learner
     model = NextScaleTransformer(how.config).requires_grad_(not how.frozen)
     for weight in model.new_parameters().values():
         weight.requires_grad_(how.images_learn)
     if how.rank:
         model.add_lora(how.rank, how.rank, how.targets, seed=0)
-    model.model.set_checkpointing(how.checkpointing)
+    model.model.set_checkpointing(training.checkpointing)
     codes = np.zeros(SCHEDULE.tokens, np.int64)
-    batch = pack([[TextPart([1] * 9), ImagePart(SCHEDULE, codes, codes)]] * (how.positions // 32), how.config)
-    engine = start_engine(model, ALONE, None, 0.0, 2, muon=how.muon)
+    batch = pack(
+        [[TextPart([1] * 9), ImagePart(SCHEDULE, codes, codes)]] * (training.positions // 32), how.config
+    )
+    engine = start_engine(model, ALONE, None, 0.0, 2, muon=training.muon)
     engine.update([batch], 1.0, 1e-3)  # the first step makes the moments
     engine.update([batch, batch], 1.0, 1e-3)
 
@@ -83,10 +88,25 @@ def train_transformer(how):
     ids=lambda how: "-".join(how) or "plain",
 )
 def test_the_transformers_training(how):
-    training = transformer_memory.Training(
-        **{"config": TRANSFORMER, "positions": 256, "zero_stage": None, "on_gpu": False} | how
-    )
+    how = {"config": TRANSFORMER, "positions": 256} | how
+    learner = Learner(**{field.name: how.pop(field.name) for field in fields(Learner) if field.name in how})
+    training = TransformerTraining(learner, zero_stage=None, compiled=False, **how)
     assert training.peak / real_peak(lambda: train_transformer(training)) == pytest.approx(1, abs=0.1)
+
+
+def test_a_step_with_checkpointing_is_not_mistaken_for_one_without():
+    plain = TransformerTraining(Learner(TRANSFORMER), 256, zero_stage=None, compiled=False)
+    assert plain.peak / real_peak(lambda: train_transformer(replace(plain, checkpointing=True))) > 1.2
+
+
+def test_a_model_with_every_option_is_counted():
+    options = {"prefix_scales": 2, "prefix_rank": 4, "separate_heads": True, "residual_convolutions": 2}
+    config = replace(TRANSFORMER, extra_inputs=get_args(ExtraInput), begin_id=1, **options)
+    step, plain = (
+        transformer_step(Learner(one), 256, False, torch.bfloat16, True) for one in (config, TRANSFORMER)
+    )
+    assert step > 1.5 * plain  # the adapter needs a second pass
+    assert activations.generating(config, SCHEDULE, 2) >= activations.generating(TRANSFORMER, SCHEDULE, 2) > 0
 
 
 def train_tokenizer(how, share, at_once):
@@ -127,7 +147,7 @@ def train_tokenizer(how, share, at_once):
     ],
 )
 def test_the_tokenizers_training(how, share, at_once):
-    training = tokenizer_memory.Training(**{"config": TOKENIZER, "size": 4} | how)
+    training = TokenizerTraining(**{"config": TOKENIZER, "autocast": False} | how)
     found = real_peak(lambda: train_tokenizer(training, share, at_once))
     assert training.peak(SCHEDULE, share, at_once) / found == pytest.approx(1, abs=0.1)
 
@@ -139,15 +159,15 @@ def test_encoding_and_decoding():
     )
     encoding = real_peak(lambda: ImageTokenizer(TOKENIZER).encode(torch.rand(images), SCHEDULE))
     decoding = real_peak(lambda: ImageTokenizer(TOKENIZER).decode(codes, SCHEDULE))
-    assert tokenizer_memory.encoding(TOKENIZER, SCHEDULE, 8) / encoding == pytest.approx(1, abs=0.1)
-    assert tokenizer_memory.decoding(TOKENIZER, SCHEDULE, 8) / decoding == pytest.approx(1, abs=0.1)
+    assert coding("encode", TOKENIZER, SCHEDULE, 8) / encoding == pytest.approx(1, abs=0.1)
+    assert coding("decode", TOKENIZER, SCHEDULE, 8) / decoding == pytest.approx(1, abs=0.1)
 
 
 def test_one_layer_stands_for_all():
     config = replace(TRANSFORMER, prefix_scales=2, prefix_rank=4)
     with torch.device("meta"):
         whole = sum(weight.numel() for weight in NextScaleTransformer(config).parameters())
-    assert transformer_memory.weights_of(config).whole == whole
+    assert weights_of(Learner(config)).whole == whole
 
 
 @pytest.mark.chaos
@@ -156,15 +176,15 @@ def test_generation_against_the_generator_on_fake_cuda(images):
     counted = runpy.run_path(str(Path(__file__).parents[3] / "bench/generate_memory.py"))["gibibytes"](images)
     recipe = read_recipe(str(SHIPPED / "paper-7b.yaml"), ["tokenizer.semantic.pretrained=null"])
     setup, schedule = Setup(recipe, Hardware(H100, 1)), nearest(table14(18), 1, 1)
-    weights = 2 * transformer_memory.weights_of(setup.transformer).whole
+    weights = 2 * weights_of(Learner(setup.transformer)).whole
     planned = (weights + generating(setup, schedule, Sampling(), images)) / GIB
     assert planned == pytest.approx(counted["peak"], rel=0.05)
 
 
 @pytest.mark.parametrize(("name", "billions"), [("one-gpu", 0.494), ("one-node", 1.544), ("paper-7b", 7.616)])
 def test_known_backbones_have_their_published_sizes(name, billions):
-    weights = transformer_memory.weights_of(shapes_of(read_recipe(str(SHIPPED / f"{name}.yaml"))))
-    assert (weights.whole - weights.new) / 1e9 == pytest.approx(billions, abs=0.001)
+    weights = weights_of(Learner(shapes_of(read_recipe(str(SHIPPED / f"{name}.yaml"))), frozen=True))
+    assert (weights.whole - weights.learning) / 1e9 == pytest.approx(billions, abs=0.001)
 
 
 def test_the_known_tokenizer_is_what_an_import_of_its_file_finds():
