@@ -20,6 +20,7 @@ from torch.utils._pytree import tree_leaves
 GIB = 2**30
 
 _ATEN = torch.ops.aten
+_RESULTS: dict[Hashable, Any] = {}
 _AUTOCAST = {
     **dict.fromkeys(("linear", "conv2d", "conv_transpose2d", "matmul", "bmm"), torch.bfloat16),
     **dict.fromkeys(("group_norm", "layer_norm", "interpolate", "pow", "sum", "softmax"), torch.float32),
@@ -40,7 +41,7 @@ def counting(*networks: nn.Module, autocast: bool = False, compiled: bool = Fals
     whole = nn.ModuleList(networks)
     for weight in whole.parameters():
         if weight.requires_grad:
-            weight.register_post_accumulate_grad_hook(lambda one: setattr(one, "grad", None))
+            weight.register_post_accumulate_grad_hook(lambda one: setattr(one, "grad", None))  # type: ignore[no-untyped-call]
     with KnownShapes(), _WithWorkSpace("meta") as memory, _AsOnGpu(autocast, compiled):
         memory.add([*whole.parameters(), *whole.buffers()])
         memory.now = memory.peak = 0
@@ -131,12 +132,15 @@ class _AsOnGpu(TorchFunctionMode):
                 return args[0].new_empty(args[0].numel(), args[0].ndim, dtype=torch.int64)
             case "backward" | "multi_head_attention_forward":  # what these call is replaced too
                 with self:
-                    return redispatch_function(function, types, args, kwargs)
+                    return redispatch_function(function, types, args, kwargs)  # type: ignore[no-untyped-call]
         return function(*args, **kwargs)
 
 
 class KnownShapes(TorchDispatchMode):
     """Remembers the shapes of results on the meta device: torch derives them in Python, anew each time."""
+
+    def __init__(self) -> None:
+        super().__init__()  # type: ignore[no-untyped-call]
 
     def __torch_dispatch__(self, operation: Any, _types: Any, args: Any = (), kwargs: Any = None) -> Any:
         kwargs = kwargs or {}
@@ -150,9 +154,6 @@ class KnownShapes(TorchDispatchMode):
         if key not in _RESULTS:
             _RESULTS[key] = operation(*args, **kwargs)
         return _new(_RESULTS[key])
-
-
-_RESULTS: dict[Hashable, Any] = {}
 
 
 def _described(value: Any) -> Hashable:

@@ -122,7 +122,8 @@ def _reconstruction(setup: Setup, schedule: ScaleSchedule, refinement: Refinemen
 def _refining(setup: Setup, refinement: Refinement | None, schedule: ScaleSchedule) -> int:
     if refinement is None or setup.recipe.diffusion is None:
         return 0
-    step = setup.denoising(refinement.backbone, schedule, list(setup.recipe.diffusion.stages)[-1])
+    stage = list(setup.recipe.diffusion.stages)[-1]
+    step = activations.diffusion_step(refinement.backbone, setup.encoder, schedule, stage)
     return step.weights + step.image
 
 

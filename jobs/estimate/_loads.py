@@ -10,10 +10,8 @@ from typing import Any
 from pydantic import BaseModel
 
 from nextscale.infra.section import Section
-from nextscale.jobs.diffusion.settings import UPSCALE, BackboneSettings, StageName
 from nextscale.jobs.estimate._cards import Hardware
 from nextscale.jobs.estimate._shapes import shapes_of, tokenizer_shapes
-from nextscale.jobs.estimate.activations import Denoising, diffusion_step
 from nextscale.jobs.recipe import Recipe
 from nextscale.jobs.tokenizer.settings import Level
 from nextscale.model._memory import GIB
@@ -80,20 +78,6 @@ class Setup:
     def decoder(self) -> TokenizerConfig:
         """The tokenizer that decodes."""
         return tokenizer_shapes(self.recipe, "decoder")
-
-    def denoising(
-        self,
-        backbone: BackboneSettings,
-        schedule: ScaleSchedule,
-        stage: StageName,
-        learns: bool = False,
-        checkpointing: bool = False,
-    ) -> Denoising:
-        """A step of the diffusion decoder."""
-        from nextscale.jobs.diffusion.decoder import DecoderConfig  # needs an extra
-
-        config = DecoderConfig(self.encoder.code_features, self.encoder.stride, UPSCALE[stage])
-        return diffusion_step(backbone, config, schedule, learns, checkpointing)
 
     def workers(self, wanted: int) -> int:
         """Of a training. With `device: auto`, there are no more than GPUs."""

@@ -169,14 +169,11 @@ def _tokenizer(setup: Setup, settings: TokenizerSettings) -> Load:
 def _semantic(setup: Setup, settings: SemanticSettings) -> Load:
     step = semantic_step(setup.recipe)
     assert step.build is not None
-    weights, pair = (
-        step.weights,
-        activations.training(step.build) / setup.recipe.tokenizer.semantic.batch_size,
-    )
+    pair = activations.training(step.build) / setup.recipe.tokenizer.semantic.batch_size
 
     def need(own: SemanticEncoder) -> Need:
-        peak = 16 * weights + own.batch_size * pair
-        return setup.of_training(peak, 1, 12 * weights + 3 * own.pictures * own.side**2)
+        peak = 16 * step.weights + own.batch_size * pair
+        return setup.of_training(peak, 1, 12 * step.weights + 3 * own.pictures * own.side**2)
 
     # Every pair is a negative for all others, so there are no micro-batches.
     remedies = [{"batch_size": n} for n in halves(settings.semantic.batch_size)[1:-1]]
@@ -184,15 +181,14 @@ def _semantic(setup: Setup, settings: SemanticSettings) -> Load:
 
 
 def _diffusion(setup: Setup, settings: DiffusionSettings) -> Load:
-    name, schedule, workers = (
-        settings.stage_name,
-        largest(settings.level),
-        setup.workers(settings.stage.workers),
-    )
+    name, schedule = settings.stage_name, largest(settings.level)
+    workers = setup.workers(settings.stage.workers)
     share = max(1, settings.stage.batch_size // workers)
 
     def need(stage: DiffusionStage) -> Need:
-        step = setup.denoising(settings.backbone, schedule, name, True, stage.gradient_checkpointing)
+        step = activations.diffusion_step(
+            settings.backbone, setup.encoder, schedule, name, True, stage.gradient_checkpointing
+        )
         images = min(share, stage.pictures_at_once or share)
         encoding = coding("encode", setup.encoder, schedule, images)
         learning = 4 * activations.weights(setup.encoder) + images * step.image

@@ -10,15 +10,15 @@ latents, N tokens of an image, T positions, E hidden width.
 from __future__ import annotations
 
 import warnings
+from collections.abc import Callable
 from dataclasses import dataclass, replace
 from functools import cache
-from typing import TYPE_CHECKING, Literal
+from typing import Literal
 
 import torch
 from torch import Tensor, nn
 
-from nextscale.jobs.diffusion.settings import BackboneSettings
-from nextscale.jobs.estimate.networks import Build
+from nextscale.jobs.diffusion.settings import UPSCALE, BackboneSettings, StageName
 from nextscale.model._memory import counting
 from nextscale.model._unallocated import unallocated
 from nextscale.model.scales import ScaleSchedule, square
@@ -31,9 +31,6 @@ from nextscale.model.transformer.config import TransformerConfig
 from nextscale.model.transformer.layout import TextPart, pack
 from nextscale.model.transformer.model import NextScaleTransformer
 from nextscale.model.transformer.session import Session
-
-if TYPE_CHECKING:
-    from nextscale.jobs.diffusion.decoder import DecoderConfig
 
 PROMPT_TOKENS = 256
 """Assumed for a text that an image is generated from."""
@@ -125,7 +122,7 @@ def tokenizer_step(
         checkpoint_blocks(tokenizer)
     schedule = square([1, _CELLS], config.stride)
     with counting(tokenizer, judge, *distances, autocast=autocast) as memory:
-        images_BCHW, losses = _images(schedule), []
+        images_BCHW, losses = _images(schedule), list[Tensor]()
         with torch.set_grad_enabled(not decoder_alone):
             codes_BChw = tokenizer.features(images_BCHW).float()
         if not decoder_alone and tokenizer.semantic_decoder:
@@ -200,20 +197,17 @@ def numbers(network: nn.Module | None) -> int:
 @cache
 def embedding(width: int, wide: int, layers: int, tokens: int) -> tuple[int, float]:
     """Of a vision transformer under autocast: its weights in fp32, and the activations for one image."""
-    config = TokenizerConfig(
-        vision_width=width, vision_intermediate=wide, vision_layers=layers, vision_heads=1
-    )
+    config = TokenizerConfig(vision_width=width, vision_intermediate=wide, vision_heads=1, vision_layers=2)
     with unallocated():
         tower = build_vision_tower(config)
-    whole = numbers(tower)
-    del tower.core.encoder.layers[2:]  # without gradients, more layers take no more
+    whole = numbers(tower) + (layers - 2) * numbers(tower.core.encoder.layers[0])
     with counting(tower, autocast=True) as memory, torch.no_grad():
         tower(_images(square([1, _CELLS], config.stride)))
     return 4 * whole, memory.peak * tokens / (_IMAGES * _CELLS**2)
 
 
 @cache
-def training(build: Build) -> int:
+def training(build: Callable[[], tuple[nn.Module, Callable[[], Tensor]]]) -> int:
     """Of a step of any training that `networks` builds, under autocast."""
     with torch.device("meta"):
         network, forward = build()
@@ -236,14 +230,16 @@ class Denoising:
 @cache
 def diffusion_step(
     backbone: BackboneSettings,
-    config: DecoderConfig,
+    tokenizer: TokenizerConfig,
     schedule: ScaleSchedule,
-    learns: bool,
-    checkpointing: bool,
+    stage: StageName,
+    learns: bool = False,
+    checkpointing: bool = False,
 ) -> Denoising:
     """A step of training, or else of sampling. Of published backbones, only the configurations are read."""
     from nextscale.jobs.diffusion import decoder as diffusion  # needs an extra
 
+    config = diffusion.DecoderConfig(tokenizer.code_features, tokenizer.stride, UPSCALE[stage])
     decoder = diffusion.outline(backbone, config, "cuda").to("meta")
     if checkpointing:
         decoder.backbone.network.enable_gradient_checkpointing()
@@ -257,9 +253,8 @@ def diffusion_step(
         output_1Lyx = decoder.backbone.predict(latents_1Lyx, latents_1Lyx.new_ones(1), condition, text)
         if learns:
             torch.autograd.backward(output_1Lyx.float().square().mean())
-    whole, learning = (
-        sum(w.nbytes for w in some) for some in (decoder.parameters(), decoder.learning().values())
-    )
+    whole = sum(weight.nbytes for weight in decoder.parameters())
+    learning = sum(weight.nbytes for weight in decoder.learning().values())
     return Denoising(whole, learning, max(encoding.peak, memory.peak))
 
 

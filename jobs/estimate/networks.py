@@ -20,6 +20,8 @@ from torch.utils.flop_counter import FlopCounterMode
 
 from nextscale.jobs.diffusion.settings import BackboneSettings
 from nextscale.jobs.estimate._shapes import shapes_of as shapes_of
+from nextscale.jobs.estimate.activations import Learner, numbers
+from nextscale.jobs.estimate.training_memory import weights_of
 from nextscale.jobs.media.tensors import computing_on
 from nextscale.jobs.models.load import load_text, preset_config
 from nextscale.jobs.recipe import Recipe
@@ -87,13 +89,7 @@ def transformer_step(config: TransformerConfig, document: Sequence[Part], copies
         model, batch = NextScaleTransformer(config), pack([document] * copies, config)
         return model, lambda: model(batch).loss_sum
 
-    return Pass(3 * copies * document_flops(document, config), _transformer_weights(config), build)
-
-
-@cache
-def _transformer_weights(config: TransformerConfig) -> int:
-    with torch.device("meta"):
-        return _weights(NextScaleTransformer(config))
+    return Pass(3 * copies * document_flops(document, config), weights_of(Learner(config)).whole, build)
 
 
 @cache
@@ -218,17 +214,13 @@ def counted(build: Build, untimed_flops: float = 0) -> Pass:
         network, forward = build()
     with KnownShapes(), FlopCounterMode(display=False) as counter:
         _run(forward)
-    return Pass(counter.get_total_flops() + untimed_flops, _weights(network), build, untimed_flops)
+    return Pass(counter.get_total_flops() + untimed_flops, numbers(network), build, untimed_flops)
 
 
 def _run(forward: Callable[[], Tensor]) -> None:
     result = forward()
     if result.requires_grad:
         torch.autograd.backward(result)
-
-
-def _weights(network: nn.Module) -> int:
-    return sum(weight.numel() for weight in network.parameters())
 
 
 def _seconds(call: Callable[[], object]) -> float:

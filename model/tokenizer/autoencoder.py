@@ -82,7 +82,7 @@ def build_networks(settings: Mapping[str, Any]) -> tuple[LatentEncoder, LatentDe
 def config_for(name: str, codebook_size: int = CODES) -> TokenizerConfig:
     """The tokenizer that a published autoencoder becomes. Reads no weights.
 
-    Its CNN sizes are those of the VQGAN that takes as much memory, as estimates need them.
+    Its CNN sizes are those of a similar VQGAN with the same stride.
 
     Args:
         name: a folder, or `owner/name[/subfolder][@revision]` on Hugging Face.

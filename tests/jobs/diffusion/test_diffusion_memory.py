@@ -9,8 +9,10 @@ from nextscale.jobs.diffusion.decoder import DecoderConfig, DiffusionDecoder
 from nextscale.jobs.estimate.activations import diffusion_step
 from nextscale.jobs.tokenizer.settings import Level
 from nextscale.model._memory import MemoryCounter
+from nextscale.model.tokenizer import TokenizerConfig
 
 CONFIG = DecoderConfig(features=8, cell=16, upscale=1)
+TOKENIZER = TokenizerConfig(semantic_width=0, pixel_width=8)
 (SCHEDULE,) = Level(schedule=[1, 8], cell=16).schedules()
 
 
@@ -23,9 +25,9 @@ def test_half_precision_takes_between_half_and_all_of_a_real_step_in_fp32(backbo
     with MemoryCounter("cpu") as real:
         decoder(torch.rand(1, 3, 128, 128), torch.rand(1, 8, 8, 8), [""], [0]).sum().backward()
     plain, checkpointed = (
-        diffusion_step(backbones[kind], CONFIG, SCHEDULE, True, on) for on in (False, True)
+        diffusion_step(backbones[kind], TOKENIZER, SCHEDULE, "base", True, on) for on in (False, True)
     )
-    sampling = diffusion_step(backbones[kind], CONFIG, SCHEDULE, False, False)
+    sampling = diffusion_step(backbones[kind], TOKENIZER, SCHEDULE, "base")
     assert plain.learning == sum(weight.nbytes for weight in decoder.learning().values())
     assert 0.5 < plain.image / real.peak < 1.1
     assert sampling.image <= checkpointed.image <= plain.image
