@@ -32,13 +32,12 @@ from nextscale.infra import storage
 from nextscale.infra.manifest import read_manifest, read_table
 from nextscale.jobs.curate.pictures._thresholds import with_thresholds
 from nextscale.jobs.curate.pictures.rules import RULES
-from nextscale.jobs.curate.pictures.settings import EmbedSettings, ScoreSettings
+from nextscale.jobs.curate.pictures.settings import Captions, EmbedSettings, ScoreSettings
 from nextscale.jobs.curate.scores.settings import CAPTIONER, bounds_of
 from nextscale.jobs.curate.t2i.rules import SELECTION
 from nextscale.jobs.curate.t2i.settings import (
     Balance,
     BalanceSettings,
-    Captions,
     CaptionSettings,
     DeduplicateSettings,
     FilterSettings,

@@ -45,13 +45,14 @@ class Child:
     ) -> None:
         self._log = log or TemporaryFile()  # noqa: SIM115
         weakref.finalize(self, self._log.close)
+        options = {"stdin": subprocess.DEVNULL, "stdout": self._log, "stderr": self._log, **options}
         watched, lifeline = os.pipe()
         with open(watched, "rb"):
             self.process: subprocess.Popen[bytes] = subprocess.Popen(
                 [sys.executable, "-I", "-S", tether.__file__, str(watched), str(grace), *command],
                 pass_fds=(watched, *options.pop("pass_fds", ())),
                 start_new_session=True,
-                **{"stdin": subprocess.DEVNULL, "stdout": self._log, "stderr": self._log} | options,
+                **options,
             )
         self.close = weakref.finalize(self, _end, self.process, grace, lifeline)
         """End it, and wait until it has ended."""
