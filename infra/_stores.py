@@ -12,7 +12,7 @@ from typing import Any
 import fsspec
 from fsspec.asyn import sync
 
-from nextscale.infra.errors import UserError
+from nextscale.infra.errors import UserError, one_line
 
 _COMMIT = re.compile(r"[0-9a-f]{40}")
 
@@ -176,7 +176,7 @@ def explain(uri: str, error: BaseException) -> UserError:
         return UserError(f"the {who} does not answer", uri, f"Check {what}")
     if isinstance(error, FileNotFoundError):
         return UserError("no such file", uri, "Check the key")
-    said = " ".join(str(error).split())[:200] or name
+    said = one_line(error) or name
     return UserError(f"the store failed ({said})", uri, _fix_of_unknown(scheme, text))
 
 

@@ -29,6 +29,9 @@ BASE_FIELDS = (
 )
 """Columns of every catalogue. `source` is `uri#member`: where the record came from; unique."""
 
+MEASURED_FIELDS = (*(one for one in BASE_FIELDS if one.name != "status"), pa.field("shard", pa.string()))
+"""The first columns of what is measured of a source's records, before any of them is judged."""
+
 
 class Counts(BaseModel):
     """How many records went in, and their outcomes."""

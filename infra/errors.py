@@ -28,3 +28,8 @@ class UserError(Exception):
 def is_interrupt(error: BaseException) -> bool:
     """Whether it stands for Ctrl-C. Dagster has an exception of its own, which cannot be imported cheaply."""
     return isinstance(error, KeyboardInterrupt) or type(error).__name__ == "DagsterExecutionInterruptedError"
+
+
+def one_line(error: BaseException) -> str:
+    """An error's message on one line, shortened if it is long."""
+    return " ".join(str(error).split())[:200]

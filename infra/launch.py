@@ -24,7 +24,6 @@ from nextscale.infra import _job_server as server
 from nextscale.infra import storage
 from nextscale.infra._job_server import FINAL as FINAL
 from nextscale.infra._job_server import MISSING as MISSING
-from nextscale.infra._job_server import RECONNECTS as RECONNECTS
 from nextscale.infra._machines import Machine, on_every_node, this_machine, this_node
 from nextscale.infra._out_of_memory import CHECK_VARIABLE
 from nextscale.infra.errors import UserError

@@ -95,7 +95,7 @@ class MemoryCounter(TorchDispatchMode):
         return result
 
 
-class _WithWorkSpace(MemoryCounter):
+class _WithWorkSpace(MemoryCounter):  # type: ignore[no-untyped-call]
     """Assumes that a convolution needs a copy of its input or its output, in another layout."""
 
     def __torch_dispatch__(self, operation: Any, types: Any, args: Any = (), kwargs: Any = None) -> Any:
@@ -125,7 +125,7 @@ class _AsOnGpu(TorchFunctionMode):
                 dtype = self._dtypes.get("matmul", heads[0].dtype)
                 return _ATEN._scaled_dot_product_flash_attention(*(x.to(dtype) for x in heads))[0]
             case "rms_norm":  # a single kernel too
-                return functional.layer_norm(*args, kwargs["weight"])
+                return functional.layer_norm(args[0], args[1], kwargs["weight"])
             case "silu" if self._compiled:
                 return args[0]
             case "nonzero" if args[0].is_meta:  # at most: every position is supervised

@@ -17,7 +17,8 @@ def api_page(root: Path) -> str:
     """Everything in `nextscale.__all__`, with its public methods and attributes."""
     blocks = [
         "# Python API reference",
-        "Everything that `import nextscale` exports. For examples, see [Python](../python.md).",
+        "Everything that `import nextscale` exports. For examples, see [Python](../python.md). "
+        "For other names, see [what is public](../upgrading.md#what-is-public).",
     ]
     for name in sorted(nextscale.__all__, key=lambda name: name[0].isupper()):  # functions first
         module = nextscale._MODULES[name]

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import io
 import json
 import os
 from collections.abc import Mapping
@@ -12,6 +11,7 @@ from typing import Any
 from PIL import Image
 
 from nextscale.infra.plugins._values import BadValueError, shown, text
+from nextscale.jobs.media.encoding import encoded
 
 
 def prompt_row(value: Any) -> tuple[dict[str, Any], list[bytes]]:
@@ -40,5 +40,4 @@ def _file(image: Any) -> bytes:
         return Path(image).read_bytes()
     if not isinstance(image, Image.Image):
         raise BadValueError(f"{shown(image)} in `images`, not a PIL image, a path or bytes")
-    image.convert("RGBA" if image.has_transparency_data else "RGB").save(buffer := io.BytesIO(), "PNG")
-    return buffer.getvalue()
+    return encoded(image.convert("RGBA" if image.has_transparency_data else "RGB"), "PNG")

@@ -13,7 +13,7 @@ from pydantic import Field
 
 from nextscale.infra import storage
 from nextscale.infra.catalogue import Counts
-from nextscale.infra.errors import UserError
+from nextscale.infra.errors import UserError, one_line
 from nextscale.infra.job import JobSpec, commit, only_input
 from nextscale.infra.manifest import FileEntry, Manifest, Output, digest
 from nextscale.infra.plugins._host import Host
@@ -32,7 +32,6 @@ from nextscale.jobs.benchmarks.settings import (
 )
 from nextscale.jobs.benchmarks.suite import OVERALL, Case, Question, load_suite
 from nextscale.jobs.media.images import DecodeError, decode_reduced
-from nextscale.jobs.sources.files import one_line
 
 FILE = "data/prompts.json"
 

@@ -7,8 +7,6 @@ gave the first: another is refused, in this run and for later stages.
 from __future__ import annotations
 
 import asyncio
-import base64
-import io
 import json
 import os
 import subprocess
@@ -42,6 +40,7 @@ from nextscale.jobs.benchmarks.settings import (
 )
 from nextscale.jobs.benchmarks.suite import Question, load_suite
 from nextscale.jobs.fingerprints.places import as_compared, content_of
+from nextscale.jobs.media.encoding import message_part
 from nextscale.jobs.media.images import decode
 from nextscale.jobs.reinforce._plugin import judged
 from nextscale.jobs.reinforce.settings import ObjectsReward
@@ -300,9 +299,7 @@ class _AsPublished(Request[Answer]):
         kind = load_suite(self.query.kind).of(self.query.question).sent_as
         for picture in self.query.images():
             picture.thumbnail((max_side, max_side))
-            picture.save(buffer := io.BytesIO(), kind)
-            url = f"data:image/{kind};base64,{base64.b64encode(buffer.getvalue()).decode()}"
-            parts.append({"type": "image_url", "image_url": {"url": url}})
+            parts.append(message_part(picture, kind))
         system = self.query.question.system
         return [
             *([{"role": "system", "content": system}] if system else []),

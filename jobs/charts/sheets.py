@@ -77,7 +77,7 @@ def contact_sheet(
         for column, (image, label) in enumerate(zip(fitted[row], labels[row], strict=True)):
             x = _MARGIN + column * (cell + _GAP)
             if image:
-                _paste(sheet, image, x, y + (height - cell) // 2, cell)
+                paste_framed(sheet, image, x, y + (height - cell) // 2, cell, None)
             _write(sheet, label, x, y + height + 3, cell, label_lines)
         y += height + _LINE_HEIGHT * count + 2 * _GAP
     return encode_picture(sheet)
@@ -110,7 +110,7 @@ def reconstruction_sheet(
         y = top + row * pitch
         _write(sheet, name, _MARGIN, y + cell // 2 - _LINE_HEIGHT, _SIDE_WIDTH - _GAP, 2)
         for column, image in enumerate(images):
-            _paste(sheet, image, _MARGIN + _SIDE_WIDTH + column * pitch, y, cell)
+            paste_framed(sheet, image, _MARGIN + _SIDE_WIDTH + column * pitch, y, cell, None)
     return sheet
 
 
@@ -145,7 +145,7 @@ def sample_sheet(rows: Sequence[SampleRow], cell: int | None = None, title: str 
             _write(sheet, f"{sum(judged)} of {len(judged)} correct", x, below + 2, _SIDE_WIDTH, 1, MUTED)
         for place, (image, passed) in enumerate(zip(row.images, row.passed, strict=True)):
             left = x + _SIDE_WIDTH + place * pitch
-            _paste(sheet, image, left, y, cell)
+            paste_framed(sheet, image, left, y, cell, None)
             if passed is not None:
                 _mark(sheet, passed, left, y, cell)
     return sheet
@@ -209,13 +209,14 @@ def _new_sheet(width: int, height: int, title: str) -> tuple[Image.Image, int]:
     return sheet, top
 
 
-def _paste(sheet: Image.Image, image: Image.Image, x: int, y: int, cell: int) -> None:
-    """Centre an image in a cell, scaled down if it does not fit, with a hairline border."""
-    scale = min(1.0, cell / max(image.size))
-    size = (max(1, round(image.width * scale)), max(1, round(image.height * scale)))
-    resized = image.convert("RGB").resize(size, Image.Resampling.BICUBIC)
+def paste_framed(
+    sheet: Image.Image, picture: Image.Image, x: int, y: int, cell: int, resampling: Image.Resampling | None
+) -> None:
+    """Centre an image in a cell, as large as fits, with a hairline. Without `resampling`, it only shrinks."""
+    scale = cell / max(cell if resampling is None else 0, *picture.size)
+    size = (max(1, round(picture.width * scale)), max(1, round(picture.height * scale)))
     left, top = x + (cell - size[0]) // 2, y + (cell - size[1]) // 2
-    sheet.paste(resized, (left, top))
+    sheet.paste(picture.convert("RGB").resize(size, resampling), (left, top))
     ImageDraw.Draw(sheet).rectangle((left - 1, top - 1, left + size[0], top + size[1]), outline=LINES)
 
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import functools
-import io
 import math
 import warnings
 from pathlib import Path
@@ -18,6 +17,8 @@ from matplotlib.font_manager import findSystemFonts
 from matplotlib.ft2font import FT2Font
 from matplotlib.layout_engine import ConstrainedLayoutEngine
 from PIL import Image, ImageFont
+
+from nextscale.jobs.media.encoding import encoded
 
 PAPER = "#ffffff"
 INK = "#1f2933"
@@ -119,13 +120,9 @@ def compress(image: Image.Image) -> bytes:
     data = encode_png(image)
     if len(data) <= MAX_BYTES or max(image.size) > _WEBP_SIDE:
         return data
-    buffer = io.BytesIO()
-    image.save(buffer, "WEBP", quality=_QUALITY)
-    return buffer.getvalue()
+    return encoded(image, "WEBP", quality=_QUALITY)
 
 
 def encode_png(image: Image.Image) -> bytes:
     """Encode a picture as PNG, without a size limit."""
-    buffer = io.BytesIO()
-    image.save(buffer, "PNG", compress_level=6)
-    return buffer.getvalue()
+    return encoded(image, "PNG", compress_level=6)

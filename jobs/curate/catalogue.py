@@ -17,9 +17,6 @@ import pyarrow.compute as pc
 from nextscale.infra import storage
 from nextscale.infra.catalogue import BASE_FIELDS, PLUGIN_FAILED
 from nextscale.infra.catalogue import CATALOGUE as CATALOGUE
-from nextscale.infra.catalogue import count_rows as count_rows
-from nextscale.infra.job import commit as commit
-from nextscale.infra.job import only_input as only_input
 from nextscale.infra.manifest import FileEntry, Output, read_manifest, read_table
 from nextscale.jobs.runtime.attempts import UNEXPECTED, WORKER_DIED
 from nextscale.jobs.sources.shards import publish_shards, read_shards

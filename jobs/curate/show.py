@@ -13,14 +13,12 @@ from typing import Any
 
 import pyarrow as pa
 import pyarrow.compute as pc
-from PIL import Image, ImageDraw
 
 from nextscale.infra.document import Document, TextSegment
 from nextscale.infra.manifest import Output
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.charts.bars import FunnelStage, funnel
 from nextscale.jobs.charts.sheets import contact_sheet
-from nextscale.jobs.charts.style import LINES
 from nextscale.jobs.curate.catalogue import kept_rows
 from nextscale.jobs.formats.curated_tars import Media, first_picture, iter_unit
 
@@ -110,18 +108,6 @@ def sample(rows: pa.Table, most: int) -> list[Row]:
     sources = rows["source"].to_pylist()
     lots = sorted(range(len(sources)), key=lambda n: hashlib.sha256(sources[n].encode()).digest())
     return list(rows.take(pa.array(sorted(lots[:most]), pa.int64())).to_pylist())
-
-
-def paste_framed(
-    sheet: Image.Image, picture: Image.Image, x: int, y: int, cell: int, resampling: Image.Resampling
-) -> None:
-    """Centre a picture in a cell, as large as fits, with a hairline around it."""
-    scale = cell / max(picture.size)
-    size = (max(1, round(picture.width * scale)), max(1, round(picture.height * scale)))
-    resized = picture.convert("RGB").resize(size, resampling)
-    left, top = x + (cell - size[0]) // 2, y + (cell - size[1]) // 2
-    sheet.paste(resized, (left, top))
-    ImageDraw.Draw(sheet).rectangle((left - 1, top - 1, left + size[0], top + size[1]), outline=LINES)
 
 
 def title_of(name: str) -> str:

@@ -19,7 +19,6 @@ from torch import Tensor, nn
 from torch.utils.flop_counter import FlopCounterMode
 
 from nextscale.jobs.diffusion.settings import BackboneSettings
-from nextscale.jobs.estimate._shapes import shapes_of as shapes_of
 from nextscale.jobs.estimate.activations import Learner, numbers
 from nextscale.jobs.estimate.training_memory import weights_of
 from nextscale.jobs.media.tensors import computing_on

@@ -15,7 +15,7 @@ import pyarrow.parquet as pq
 from nextscale.infra import storage
 from nextscale.infra.catalogue import BASE_FIELDS, CATALOGUE, Counts
 from nextscale.infra.document import format_id, parse_id
-from nextscale.infra.job import JobSpec
+from nextscale.infra.job import JobSpec, commit
 from nextscale.infra.manifest import Manifest, Output, Receipt, read_manifest
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.encoders._memory import worker_bytes
@@ -69,16 +69,7 @@ def run(spec: JobSpec[TokensSettings], report: Reporter) -> Manifest:
     counts = sum((receipt.counts for receipt in receipts), Counts())
     shown = decoded_back(plan, units, receipts, report)
     again = close_attempts(output, report)
-    manifest = output.commit(
-        Manifest(
-            asset=spec.asset,
-            partition=spec.partition,
-            fingerprint=spec.fingerprint,
-            files=tuple(files),
-            counts=counts,
-            metadata=total_figures(receipts) | sizes | shown | plan.provenance(),
-        )
-    )
+    manifest = commit(spec, files, counts, total_figures(receipts) | sizes | shown | plan.provenance())
     if counts.errored:
         report.log(f"{counts.errored} documents errored; the catalogue says why")
     # Only for display, not published: it depends on what happened, not on content.

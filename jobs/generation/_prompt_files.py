@@ -9,14 +9,14 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
-from nextscale.infra.errors import UserError
+from nextscale.infra.errors import UserError, one_line
 from nextscale.infra.text import decode_file, split_lines
 from nextscale.jobs.sources import is_text
 from nextscale.jobs.sources._columns import column_key, listed
 from nextscale.jobs.sources._text.delimited import is_table, open_table
 from nextscale.jobs.sources._text.json_lines import is_json, iter_lines
 from nextscale.jobs.sources._text.lines import Opener, open_content, require_text
-from nextscale.jobs.sources.files import DAMAGE, one_line
+from nextscale.jobs.sources.files import DAMAGE
 
 MAX_BYTES = 1 << 30
 MAX_DEPTH = 100

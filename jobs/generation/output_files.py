@@ -13,6 +13,7 @@ from PIL import Image
 from PIL.PngImagePlugin import PngInfo
 
 from nextscale.infra.errors import UserError
+from nextscale.jobs.media.encoding import encoded
 
 Written = Sequence[str | Image.Image]
 """Texts and pictures, in order."""
@@ -113,6 +114,4 @@ def png_bytes(image: Image.Image, made_by: Mapping[str, object]) -> bytes:
     """Encode a picture as a PNG that states how it was made."""
     info = PngInfo()
     info.add_itxt(PNG_KEY, json.dumps(dict(made_by), sort_keys=True, ensure_ascii=False))
-    buffer = io.BytesIO()
-    image.save(buffer, "PNG", pnginfo=info)
-    return buffer.getvalue()
+    return encoded(image, "PNG", pnginfo=info)

@@ -21,6 +21,7 @@ import pi_heif
 from PIL import AvifImagePlugin, ExifTags, Image, ImageOps, UnidentifiedImageError
 
 from nextscale.infra._lfs import POINTER
+from nextscale.infra.errors import one_line
 from nextscale.jobs.media.colours import ADOBE_RGB_CURVE, ADOBE_RGB_PRIMARIES, display_profile, to_srgb
 from nextscale.jobs.media.containers import _cicp_profile, take_apart
 from nextscale.model.scales import ScaleSchedule
@@ -265,7 +266,7 @@ def _broken(data: bytes, error: Exception) -> DecodeError:
     if declared > len(data):
         return DecodeError("truncated", f"{len(data)} of {declared} bytes")
     cut_off = "truncated" in str(error) or isinstance(error, EOFError)
-    return DecodeError("truncated" if cut_off else "corrupt", _line(error))
+    return DecodeError("truncated" if cut_off else "corrupt", one_line(error))
 
 
 def _webp_bytes(data: bytes) -> int:
@@ -329,7 +330,7 @@ def _to_srgb(picture: Image.Image) -> Image.Image:
         if picture.mode == "CMYK":
             picture = picture.convert("RGB")
     except ValueError as error:
-        raise DecodeError("unsupported_mode", f"{picture.mode}: {_line(error)}") from error
+        raise DecodeError("unsupported_mode", f"{picture.mode}: {one_line(error)}") from error
     picture.info = {}  # a saved copy must not be converted again
     return picture
 
@@ -343,7 +344,3 @@ def _profile(picture: Image.Image) -> bytes:
     except Exception:
         return b""
     return display_profile(ADOBE_RGB_PRIMARIES, ADOBE_RGB_CURVE) if is_adobe_rgb else b""
-
-
-def _line(error: Exception) -> str:
-    return " ".join(str(error).split())[:200]

@@ -19,7 +19,6 @@ from nextscale.jobs.models._errors import blaming
 from nextscale.jobs.models._node_cache import REBUILD as REBUILD
 from nextscale.jobs.models._node_cache import cached_copy, damaged, temporary_copy
 from nextscale.jobs.models.configuration import UNFIT_EXPERTS, configured
-from nextscale.jobs.models.configuration import with_experts_of as with_experts_of
 from nextscale.jobs.models.resolve import find_export, text_tokenizer_of
 from nextscale.jobs.models.settings import Model
 from nextscale.model._format import FORMAT

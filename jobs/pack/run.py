@@ -18,7 +18,7 @@ import pyarrow as pa
 from nextscale.infra import storage
 from nextscale.infra.catalogue import Counts
 from nextscale.infra.errors import UserError
-from nextscale.infra.job import JobSpec
+from nextscale.infra.job import JobSpec, commit
 from nextscale.infra.manifest import Manifest, Output, Receipt
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.curate.scores.settings import score_name
@@ -61,16 +61,7 @@ def run(spec: JobSpec[PackSettings], report: Reporter) -> Manifest:
             raise
         whole = found
     storage.tidy(storage.join(output.uri, WORK))
-    return output.commit(
-        Manifest(
-            asset=spec.asset,
-            partition=spec.partition,
-            fingerprint=spec.fingerprint,
-            files=whole.files,
-            counts=whole.counts,
-            metadata=whole.metadata,
-        )
-    )
+    return commit(spec, whole.files, whole.counts, whole.metadata)
 
 
 def make_request(settings: PackSettings, inputs: Mapping[str, Sequence[str]], seed: int) -> Request:

@@ -13,7 +13,6 @@ from nextscale.jobs.generation._device import tokenizer_dtype
 from nextscale.jobs.generation.generator import Generator
 from nextscale.jobs.models.load import load_text, load_tokenizer, load_transformer, require_match
 from nextscale.jobs.reinforce.settings import ReinforceSettings
-from nextscale.jobs.train._base import MIN_LIKENESS as MIN_LIKENESS  # public here since 0.1.1
 from nextscale.jobs.train._base import Base, find_base
 from nextscale.jobs.train.loop import Task
 from nextscale.model.scales import nearest

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-import io
 import math
 
 from PIL import Image, ImageChops, ImageDraw
 
+from nextscale.jobs.media.encoding import encoded
 from nextscale.jobs.scenes.world import BACKGROUNDS, COLORS, Scene
 
 MIN_SIZE = 32
@@ -48,9 +48,7 @@ def place(kind: str, x: float, y: float, side: float, pixels: int) -> list[Point
 
 def png_bytes(image: Image.Image) -> bytes:
     """Encode as PNG; equal pictures give equal bytes."""
-    buffer = io.BytesIO()
-    image.save(buffer, "PNG", compress_level=6)
-    return buffer.getvalue()
+    return encoded(image, "PNG", compress_level=6)
 
 
 def _ring(corners: int, *radii: float) -> list[Point]:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import base64
-import io
 import json
 import logging
 import time
@@ -22,6 +21,7 @@ from starlette.types import Receive, Scope, Send
 
 from nextscale.infra.errors import UserError
 from nextscale.jobs.generation.output_files import png_bytes, with_pictures
+from nextscale.jobs.media.encoding import encoded
 from nextscale.jobs.serve._foreign import OPENAI_MODEL
 from nextscale.jobs.serve._size import resized
 from nextscale.jobs.serve._store import ROUTE, SECONDS, MemoryStore, Store
@@ -266,9 +266,7 @@ def _encode(picture: Picture, accepted: Accepted, output_format: str, quality: i
         return base64.b64encode(
             png_bytes(picture.image, {**accepted.made_by, "sample": picture.sample})
         ).decode()
-    buffer = io.BytesIO()
-    picture.image.save(buffer, output_format, quality=quality)
-    return base64.b64encode(buffer.getvalue()).decode()
+    return base64.b64encode(encoded(picture.image, output_format, quality=quality)).decode()
 
 
 class _Events(StreamingResponse):

@@ -15,7 +15,7 @@ from itertools import islice
 from typing import Any
 
 from nextscale.infra import storage
-from nextscale.infra.errors import UserError
+from nextscale.infra.errors import UserError, one_line
 from nextscale.infra.storage import FileInfo
 from nextscale.jobs.sources import MAX_CAPTION_BYTES, is_text, json_caption
 from nextscale.jobs.sources._columns import find_column, listed
@@ -32,7 +32,7 @@ from nextscale.jobs.sources._text.delimited import is_table, open_table
 from nextscale.jobs.sources._text.json_lines import is_json, iter_lines
 from nextscale.jobs.sources._text.lines import packed_copies
 from nextscale.jobs.sources.fetched import Link
-from nextscale.jobs.sources.files import one_line, why_damaged
+from nextscale.jobs.sources.files import why_damaged
 from nextscale.jobs.sources.settings import UrlListSource
 from nextscale.jobs.sources.shards import Shard
 from nextscale.jobs.sources.tables import Lost, count_rows, iter_rows, parquet_files

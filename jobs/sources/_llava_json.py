@@ -17,7 +17,7 @@ from pathlib import PurePosixPath
 from typing import Any, Literal
 
 from nextscale.infra import storage
-from nextscale.infra.errors import UserError
+from nextscale.infra.errors import UserError, one_line
 from nextscale.infra.storage import FileInfo
 from nextscale.jobs.sources import DialogueRecord, Turn, is_text
 from nextscale.jobs.sources._columns import listed
@@ -33,7 +33,6 @@ from nextscale.jobs.sources.edit_files import (
     relative,
     with_pictures,
 )
-from nextscale.jobs.sources.files import one_line
 from nextscale.jobs.sources.json_array import Element
 from nextscale.jobs.sources.shards import Shard
 from nextscale.jobs.sources.tars import is_tar, iter_headers, open_tar

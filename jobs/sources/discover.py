@@ -29,7 +29,6 @@ from nextscale.jobs.sources._entries import without_columns
 from nextscale.jobs.sources._survey.inventory import Entry, Summary, publish_inventory, read_summaries
 from nextscale.jobs.sources._survey.scan import scan, tree_of
 from nextscale.jobs.sources._survey.setting import Setting
-from nextscale.jobs.sources._survey.tree import HOME_AREAS as HOME_AREAS
 from nextscale.jobs.sources.places import Root
 from nextscale.jobs.sources.read import reader_of
 from nextscale.jobs.sources.settings import FolderSource, Listed, Mix, OneSource, Source, part_of

@@ -17,6 +17,8 @@ from typing import IO, cast
 
 import pyarrow as pa
 
+from nextscale.infra.errors import one_line
+
 UNREADABLE = (pa.ArrowException, OSError)
 """What reading a table raises, whether it is damaged or there is trouble."""
 
@@ -67,11 +69,6 @@ def why_damaged(error: Exception, where: str) -> str:
     if not is_plain and not isinstance(error, _OF_THE_BYTES):
         raise error
     return f"not readable {where}: {one_line(error)}"
-
-
-def one_line(error: Exception) -> str:
-    """An error's message on one line, shortened if it is long."""
-    return " ".join(str(error).split())[:200]
 
 
 def codec_of(stream: IO[bytes]) -> str | None:

@@ -12,13 +12,14 @@ from functools import lru_cache, partial
 from itertools import islice
 from typing import Any
 
+from nextscale.infra.errors import one_line
 from nextscale.infra.storage import FileInfo
 from nextscale.jobs.sources import TextRecord
 from nextscale.jobs.sources._columns import column_key
 from nextscale.jobs.sources._listing import Listing
 from nextscale.jobs.sources._text.json_lines import is_json, iter_lines
 from nextscale.jobs.sources._text.lines import packed_copies, read_head, require_text
-from nextscale.jobs.sources.files import is_jsonl, one_line, why_damaged
+from nextscale.jobs.sources.files import is_jsonl, why_damaged
 from nextscale.jobs.sources.settings import NemotronCcSource, TextJsonlSource
 from nextscale.jobs.sources.shards import Shard
 

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Mapping
 
 import torch
 from torch import Tensor
 
 from nextscale.infra import storage
 from nextscale.infra.errors import UserError
+from nextscale.infra.lazy import LazyMapping
 from nextscale.infra.manifest import Output
 from nextscale.jobs.models.stored import StoredTensors
 from nextscale.jobs.train.publish import UNIT
@@ -35,35 +36,22 @@ def as_merged(
         return checkpoint
     if receipt := Output(run).receipts().get(UNIT):
         uris = [storage.join(run, file.path) for file in receipt.files if file.path.endswith(".safetensors")]
-        return _Merged(checkpoint, StoredTensors(uris))
+        return _merged(checkpoint, StoredTensors(uris))
     if start is None:
         raise UserError("its checkpoints hold only a LoRA, and it has not finished", run, "Finish it first")
-    return _Merged(checkpoint, start)
+    return _merged(checkpoint, start)
 
 
-class _Merged(Mapping[str, Tensor]):
+def _merged(checkpoint: Mapping[str, Tensor], weights: Mapping[str, Tensor]) -> Mapping[str, Tensor]:
     """Merges a weight when it is asked for. Factors beside `weights` are already part of them."""
 
-    def __init__(self, checkpoint: Mapping[str, Tensor], weights: Mapping[str, Tensor]) -> None:
-        self._checkpoint, self._weights = checkpoint, weights
-        whole = [name for name in checkpoint if not is_lora(name.partition("/")[0])]
-        self._names = dict.fromkeys([*adapted_weights(checkpoint), *whole])
+    def read(name: str) -> Tensor:
+        if name in checkpoint:
+            return checkpoint[name]
+        change_OE = torch.mm(*update_of(name, checkpoint))
+        if SCALE in weights:
+            change_OE -= torch.mm(*update_of(name, weights))
+        return plus(weights[name], change_OE)
 
-    def __getitem__(self, name: str) -> Tensor:
-        if name not in self._names:
-            raise KeyError(name)
-        if name in self._checkpoint:
-            return self._checkpoint[name]
-        change_OE = torch.mm(*update_of(name, self._checkpoint))
-        if SCALE in self._weights:
-            change_OE -= torch.mm(*update_of(name, self._weights))
-        return plus(self._weights[name], change_OE)
-
-    def __contains__(self, name: object) -> bool:
-        return name in self._names
-
-    def __iter__(self) -> Iterator[str]:
-        return iter(self._names)
-
-    def __len__(self) -> int:
-        return len(self._names)
+    whole = [name for name in checkpoint if not is_lora(name.partition("/")[0])]
+    return LazyMapping([*adapted_weights(checkpoint), *whole], read)

@@ -17,6 +17,7 @@ import zipfile
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, replace
+from functools import partial
 from typing import Any, Self
 
 import pyarrow as pa
@@ -25,6 +26,7 @@ from torch import Tensor
 
 from nextscale.infra import storage
 from nextscale.infra.errors import UserError
+from nextscale.infra.lazy import LazyMapping
 from nextscale.infra.manifest import read_table
 from nextscale.jobs.models.load import model_folder
 from nextscale.jobs.train._checkpoint_files import PT_MARKER
@@ -73,23 +75,8 @@ class _Stored:
         return flat.as_strided(self.shape, self.stride).contiguous()
 
 
-class _Tensors(Mapping[str, Tensor]):
-    """Tensors by name, each read when it is asked for."""
-
-    def __init__(self, stored: dict[str, _Stored]) -> None:
-        self._stored = stored
-
-    def __getitem__(self, name: str) -> Tensor:
-        return self._stored[name].read()
-
-    def __contains__(self, name: object) -> bool:
-        return name in self._stored
-
-    def __iter__(self) -> Iterator[str]:
-        return iter(self._stored)
-
-    def __len__(self) -> int:
-        return len(self._stored)
+def _read_tensor(stored: Mapping[str, _Stored], name: str) -> Tensor:
+    return stored[name].read()
 
 
 def read_pt(
@@ -111,13 +98,14 @@ def read_pt(
     if first := min((uri for share in damaged for uri in share), default=None):
         raise SharedError(*_unreadable(folder, f"{first.rpartition('/')[2]} is missing or damaged").args)
 
-    def read() -> tuple[pa.Table, _Tensors]:
+    def read() -> tuple[pa.Table, Mapping[str, Tensor]]:
         with _explained(folder):
             if zero_stage is None:
                 stored = _from_state_dicts(uris[0])
             else:
                 stored = _from_shards(uris, zero_stage, config or _published_config(run))
-            return read_table(storage.join(folder, "metrics.parquet")), _Tensors(stored)
+            tensors = LazyMapping(stored, partial(_read_tensor, stored))
+            return read_table(storage.join(folder, "metrics.parquet")), tensors
 
     return world.on_first(read)
 

@@ -30,6 +30,7 @@ from torch import Tensor
 from nextscale.infra import storage
 from nextscale.infra.errors import UserError
 from nextscale.infra.formats import NewerFormatError
+from nextscale.infra.lazy import LazyMapping
 from nextscale.infra.manifest import read_table, table_bytes
 from nextscale.jobs.models.stored import StoredTensors, read_many
 from nextscale.jobs.train._checkpoint_files import (
@@ -401,7 +402,7 @@ def read_checkpoints(
     """
     steps = [world.on_first(partial(best_step, run)) if step == BEST else step for step in steps]
     found = [read_checkpoint(run, step, world, config, start) for step in steps]
-    return found[0] if len(found) == 1 else Saved(found[-1].metrics, _Mean([one.tensors for one in found]))
+    return found[0] if len(found) == 1 else Saved(found[-1].metrics, _mean([one.tensors for one in found]))
 
 
 def _open(place: _Place, world: World, config: TransformerConfig | None) -> Saved | None:
@@ -429,25 +430,13 @@ def _is_whole(place: _Place, world: World) -> bool:
     )
 
 
-class _Mean(Mapping[str, Tensor]):
+def _mean(checkpoints: Sequence[Mapping[str, Tensor]]) -> Mapping[str, Tensor]:
     """The mean weights of several checkpoints, in fp32 like these. Moments are left out."""
-
-    def __init__(self, checkpoints: Sequence[Mapping[str, Tensor]]) -> None:
-        self._checkpoints = checkpoints
-        self._names = dict.fromkeys(name for name in checkpoints[0] if "/" not in name)
-
-    def __getitem__(self, name: str) -> Tensor:
+    return LazyMapping(
+        (name for name in checkpoints[0] if "/" not in name),
         # One after another, because each may take gigabytes.
-        return reduce(torch.add, (tensors[name] for tensors in self._checkpoints)) / len(self._checkpoints)
-
-    def __contains__(self, name: object) -> bool:
-        return name in self._names
-
-    def __iter__(self) -> Iterator[str]:
-        return iter(self._names)
-
-    def __len__(self) -> int:
-        return len(self._names)
+        lambda name: reduce(torch.add, (tensors[name] for tensors in checkpoints)) / len(checkpoints),
+    )
 
 
 def _parts(tensors: Iterable[tuple[str, Tensor]]) -> Iterator[list[tuple[str, Tensor]]]:

@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-import base64
 import hashlib
-import io
 import re
 from dataclasses import dataclass, field
 from typing import Any, Generic
@@ -14,6 +12,7 @@ from PIL import Image
 
 from nextscale.infra.manifest import digest
 from nextscale.jobs.fingerprints.places import as_compared
+from nextscale.jobs.media.encoding import message_part
 from nextscale.jobs.media.images import decode, picture_format
 from nextscale.jobs.vlm._faults import EMPTY, MISFIT, fault_of, is_refusal
 from nextscale.jobs.vlm._form import find_answer, instruction, is_free, without_thoughts
@@ -85,11 +84,8 @@ class Request(Generic[A]):
         for number, (data, picture) in enumerate(pictures, start=1):
             if len(self.question.images) > 1:
                 parts.append({"type": "text", "text": f"Picture {number}:"})
-            buffer = io.BytesIO()
             kind = "png" if picture_format(data) in _LOSSLESS else "jpeg"
-            picture.save(buffer, kind.upper(), quality=_QUALITY)
-            url = f"data:image/{kind};base64,{base64.b64encode(buffer.getvalue()).decode()}"
-            parts.append({"type": "image_url", "image_url": {"url": url}})
+            parts.append(message_part(picture, kind, quality=_QUALITY))
         content: Any = [*parts, {"type": "text", "text": self.text}] if parts else self.text
         return [{"role": "user", "content": content}]
 

@@ -16,7 +16,7 @@ import numpy.typing as npt
 
 from nextscale.infra.catalogue import Counts
 from nextscale.infra.errors import UserError
-from nextscale.infra.job import JobSpec
+from nextscale.infra.job import JobSpec, commit
 from nextscale.infra.manifest import Manifest, Output
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.pack.compare import compare
@@ -55,16 +55,8 @@ def run(spec: JobSpec[ComparePackersSettings], report: Reporter) -> Manifest:
     rejected = Counter(reasons[reasons != ""].tolist())
     if others := total - len(documents):
         rejected["not_sampled"] = others
-    return output.commit(
-        Manifest(
-            asset=spec.asset,
-            partition=spec.partition,
-            fingerprint=spec.fingerprint,
-            files=(),
-            counts=Counts(total=total, kept=len(used), rejected=dict(sorted(rejected.items()))),
-            metadata={"packers": by_name, "tokens": int(used.tokens.sum())},
-        )
-    )
+    counts = Counts(total=total, kept=len(used), rejected=dict(sorted(rejected.items())))
+    return commit(spec, (), counts, {"packers": by_name, "tokens": int(used.tokens.sum())})
 
 
 def read_sample(files: Sequence[TokenFile], choice: Choice, report: Reporter, size: int = SAMPLE) -> Records:

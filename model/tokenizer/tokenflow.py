@@ -13,14 +13,8 @@ from functools import partial
 
 from torch import Tensor
 
-from nextscale.model.tokenizer._conversion import OWN as OWN
-from nextscale.model.tokenizer._conversion import PARALLEL as PARALLEL
-from nextscale.model.tokenizer._conversion import SHOWN_PROBLEMS as SHOWN_PROBLEMS
-from nextscale.model.tokenizer._conversion import WRAPPERS as WRAPPERS
-from nextscale.model.tokenizer._conversion import ZIP as ZIP
 from nextscale.model.tokenizer._conversion import Converted as Converted
 from nextscale.model.tokenizer._conversion import Shape as Shape
-from nextscale.model.tokenizer._conversion import SourceTensor as SourceTensor
 from nextscale.model.tokenizer._conversion import assemble, count_of, multipliers_of, shape_of
 from nextscale.model.tokenizer._conversion import read_checkpoint as read_checkpoint
 from nextscale.model.tokenizer.config import TokenizerConfig

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import sys
 from collections import defaultdict
 from collections.abc import Collection, Sequence
 from typing import TYPE_CHECKING, Annotated
@@ -10,7 +9,7 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from nextscale.infra.errors import UserError
-from nextscale.pipelines.cli.options import HomeOption
+from nextscale.pipelines.cli.options import HomeOption, confirmed
 
 if TYPE_CHECKING:
     from nextscale.pipelines.workspace._disk import Usage
@@ -73,7 +72,7 @@ def clean(
         )
         raise UserError(what, needed.name, "Leave it out; `nextscale trace` shows what starts from it")
     _show(workspace.home, found, usage, folders)
-    if not folders or dry_run or not (yes or _agreed()):
+    if not folders or dry_run or not (yes or confirmed("Remove them?", "clean")):
         return
     if not yes and survey()[2] != folders:
         raise UserError(
@@ -82,12 +81,6 @@ def clean(
     for folder in folders:
         _disk.remove(folder)
     print(f"removed {_size(usage.of(folders))}")
-
-
-def _agreed() -> bool:
-    if not sys.stdin.isatty():
-        raise UserError("cannot ask for confirmation", "clean", "Add --yes, or --dry-run to only list")
-    return typer.confirm("Remove them?")
 
 
 def _show(home: str, models: Sequence[StoredModel], usage: Usage, folders: Collection[str]) -> None:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import sys
 from collections.abc import Sequence
 from dataclasses import asdict, dataclass, field
 from typing import TYPE_CHECKING, Annotated, Any
@@ -11,7 +10,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from nextscale.infra.errors import UserError
-from nextscale.pipelines.cli.options import HomeOption, JsonOption
+from nextscale.pipelines.cli.options import HomeOption, JsonOption, confirmed
 
 if TYPE_CHECKING:
     from contextlib import AbstractContextManager
@@ -101,7 +100,7 @@ def forget(
         copies = find_copies(published, plan, forgotten)
         if not as_json:
             _show(plan, entries, copies, purge)
-        if not dry_run and (yes or _agreed(as_json)):
+        if not dry_run and (yes or confirmed("Forget them and rebuild the packs?", "forget", as_json)):
             done = _forget(workspace, instance, entries, purge)
     if as_json:
         print(json.dumps(_to_json(workspace, plan, entries, copies, done)))
@@ -109,17 +108,6 @@ def forget(
         _say(done, workspace, entries)
     if done:
         _require_packed(done)
-
-
-def _agreed(as_json: bool) -> bool:
-    """Ask for confirmation.
-
-    Raises:
-        UserError: there is no terminal to ask on.
-    """
-    if as_json or not sys.stdin.isatty():
-        raise UserError("cannot ask for confirmation", "forget", "Add --yes, or --dry-run to only list")
-    return typer.confirm("Forget them and rebuild the packs?")
 
 
 def _forget(

@@ -16,10 +16,8 @@ from typing import TYPE_CHECKING, Any
 import nextscale
 from nextscale.infra._notices import Notice, warn
 from nextscale.infra.errors import UserError
-from nextscale.jobs.generation.options import MAX_IMAGE_BYTES as MAX_IMAGE_BYTES
 from nextscale.jobs.generation.options import Options, checked
 from nextscale.pipelines.cli import _generate_options as flags
-from nextscale.pipelines.cli._generate_options import RECIPES as RECIPES
 from nextscale.pipelines.cli.options import HomeOption, ModelOption, StageOption
 from nextscale.pipelines.cli.output_file import NothingWritten, require_writable
 

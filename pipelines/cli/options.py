@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import sys
 from typing import Annotated
 
 import typer
 
+from nextscale.infra.errors import UserError
 from nextscale.jobs.fingerprints._shipped import shipped_models
 
 HomeOption = Annotated[
@@ -64,3 +66,10 @@ StageOption = Annotated[
     str | None,
     typer.Option("--stage", help="Training stage whose model to use. Default: the last trained one."),
 ]
+
+
+def confirmed(question: str, command: str, as_json: bool = False) -> bool:
+    """Ask what `--yes` answers. Raises `UserError` if there is no terminal to ask on."""
+    if as_json or not sys.stdin.isatty():
+        raise UserError("cannot ask for confirmation", command, "Add --yes, or --dry-run to only list")
+    return typer.confirm(question)

@@ -14,9 +14,7 @@ import signal
 import subprocess
 import sys
 
-from nextscale.infra.processes import GRACE_SECONDS as GRACE_SECONDS
 from nextscale.infra.processes import adopt_orphans, end_descendants, reap
-from nextscale.infra.processes import kill_descendants as kill_descendants
 
 _POLL_SECONDS = 0.2
 

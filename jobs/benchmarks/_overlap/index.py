@@ -11,7 +11,7 @@ from PIL import ImageOps
 from nextscale.infra import storage
 from nextscale.infra._terminal import printable
 from nextscale.infra.catalogue import Counts
-from nextscale.infra.errors import UserError
+from nextscale.infra.errors import UserError, one_line
 from nextscale.infra.job import JobSpec, commit
 from nextscale.infra.manifest import Manifest, Output
 from nextscale.infra.reporter import Reporter
@@ -22,7 +22,6 @@ from nextscale.jobs.benchmarks.prompts import read_prompts
 from nextscale.jobs.benchmarks.suite import _dataset_folder, dataset_rows
 from nextscale.jobs.curate.pictures.measures import SCORE_SIDE
 from nextscale.jobs.media.images import DecodeError, decode_reduced
-from nextscale.jobs.sources.files import one_line
 
 FILE = "data/index.parquet"
 

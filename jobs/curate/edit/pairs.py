@@ -8,7 +8,6 @@ Shapes: H, W pixels of the copies; 3 is RGB.
 
 from __future__ import annotations
 
-import io
 from dataclasses import dataclass
 
 import cv2
@@ -16,6 +15,8 @@ import imagehash
 import numpy as np
 import numpy.typing as npt
 from PIL import Image
+
+from nextscale.jobs.media.encoding import encoded
 
 SIDE = 256
 """Longer side, in pixels, of the copies that are measured. Smaller pictures are not enlarged."""
@@ -110,6 +111,4 @@ def thumbnail(picture: Image.Image) -> bytes:
     """A small JPEG of a picture."""
     copy = picture.copy()
     copy.thumbnail((THUMBNAIL_SIDE, THUMBNAIL_SIDE))
-    buffer = io.BytesIO()
-    copy.save(buffer, "JPEG", quality=88, subsampling=0)  # small shapes keep their colours
-    return buffer.getvalue()
+    return encoded(copy, "JPEG", quality=88, subsampling=0)  # small shapes keep their colours

@@ -12,7 +12,7 @@ from typing import Any, Final
 
 import pyarrow as pa
 
-from nextscale.infra.catalogue import count_rows
+from nextscale.infra.catalogue import MEASURED_FIELDS, count_rows
 from nextscale.infra.document import sample_id
 from nextscale.infra.job import JobSpec, commit
 from nextscale.infra.manifest import Manifest
@@ -31,11 +31,7 @@ FAMILY: Final = "edit"
 
 SCORES_SCHEMA = pa.schema(
     [
-        pa.field("sample_id", pa.uint64(), nullable=False),
-        pa.field("source", pa.string(), nullable=False),
-        ("reason", pa.string()),
-        ("detail", pa.string()),
-        ("shard", pa.string()),
+        *MEASURED_FIELDS,
         ("subset", pa.string()),
         ("source_task", pa.string()),
         ("instruction", pa.string()),

@@ -10,6 +10,7 @@ from dataclasses import dataclass
 from matplotlib.ticker import PercentFormatter
 from PIL import Image, ImageDraw
 
+from nextscale.jobs.charts.sheets import paste_framed
 from nextscale.jobs.charts.style import (
     BLUE,
     INK,
@@ -23,7 +24,6 @@ from nextscale.jobs.charts.style import (
     font,
     new_figure,
 )
-from nextscale.jobs.curate.show import paste_framed
 
 _COLUMNS, _CELL = 2, 96
 _MARGIN, _GAP, _COLUMN_GAP = 14, 10, 26

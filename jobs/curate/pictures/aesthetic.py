@@ -17,13 +17,12 @@ from PIL import Image
 from safetensors.torch import load_file
 from torch import Tensor, nn
 
-from nextscale.infra.errors import UserError
+from nextscale.infra.errors import UserError, one_line
 from nextscale.jobs.curate.pictures.embedders import LOADING_ERRORS, OpenClip
 from nextscale.jobs.curate.pictures.settings import LaionAesthetic
 from nextscale.jobs.encoders._published_encoder import unit_length
 from nextscale.jobs.runtime._decoding import AnyImage
 from nextscale.jobs.runtime._runner import ON_CPU, Runner
-from nextscale.jobs.sources.files import one_line
 from nextscale.model._hub import UnavailableError, local_file, split_name
 from nextscale.model._lfs import naming_pointers
 

@@ -14,7 +14,7 @@ import torch
 from safetensors import SafetensorError
 from torch import Tensor
 
-from nextscale.infra.errors import UserError
+from nextscale.infra.errors import UserError, one_line
 from nextscale.infra.manifest import digest
 from nextscale.jobs.curate.pictures._thresholds import OTHER, OWN
 from nextscale.jobs.curate.pictures.settings import (
@@ -31,7 +31,6 @@ from nextscale.jobs.models._errors import blaming
 from nextscale.jobs.models.load import model_hash
 from nextscale.jobs.runtime._decoding import AnyImage
 from nextscale.jobs.runtime._runner import ON_CPU, Network, Runner
-from nextscale.jobs.sources.files import one_line
 from nextscale.model._hub import PIN, UnavailableError, commit_of, is_hub_name, open_clip_name, split_name
 
 LOADING_ERRORS = (

@@ -9,7 +9,6 @@ here.
 from __future__ import annotations
 
 import hashlib
-import io
 import math
 from collections.abc import Mapping, Sequence
 from typing import Any, Final
@@ -21,13 +20,14 @@ import numpy.typing as npt
 import pyarrow as pa
 from PIL import Image
 
+from nextscale.infra.catalogue import MEASURED_FIELDS
 from nextscale.infra.document import sample_id
-from nextscale.jobs.curate.pictures.frames import BORDER_TOLERANCE as BORDER_TOLERANCE
 from nextscale.jobs.curate.pictures.frames import border_share, frame_share, subject_box
 from nextscale.jobs.curate.pictures.looks import COLOUR_SIDE as COLOUR_SIDE
 from nextscale.jobs.curate.pictures.looks import LUMINANCE_SIDE as LUMINANCE_SIDE
 from nextscale.jobs.curate.pictures.settings import ScoreSettings
 from nextscale.jobs.curate.stages import SUFFIX, Measures
+from nextscale.jobs.media.encoding import encoded
 from nextscale.jobs.media.images import DecodeError, decode_reduced, picture_format
 from nextscale.jobs.runtime.earlier import Earlier, Row, earlier_rows, key_of
 from nextscale.jobs.sources import Record
@@ -53,11 +53,7 @@ FAMILY: Final = "t2i"
 
 SCORES_SCHEMA = pa.schema(
     [
-        pa.field("sample_id", pa.uint64(), nullable=False),
-        pa.field("source", pa.string(), nullable=False),
-        ("reason", pa.string()),
-        ("detail", pa.string()),
-        ("shard", pa.string()),
+        *MEASURED_FIELDS,
         ("bytes", pa.int64()),
         ("sha256", pa.string()),
         ("caption", pa.string()),
@@ -93,8 +89,7 @@ def measure(picture: Image.Image) -> dict[str, Any]:
     subject_hw = grey_hw[subject_box(pixels_hwc)]
     share_n = np.bincount(subject_hw.ravel()) / subject_hw.size
     present_n = share_n[share_n > 0]
-    thumbnail = io.BytesIO()
-    Image.fromarray(_fit(pixels_hwc, THUMBNAIL_SIDE)).save(thumbnail, "JPEG", quality=80)
+    thumbnail = encoded(Image.fromarray(_fit(pixels_hwc, THUMBNAIL_SIDE)), "JPEG", quality=80)
     return {
         "entropy": float(-(present_n * np.log2(present_n)).sum()),
         "sharpness": _spread(cv2.Laplacian(grey_hw, cv2.CV_16S)) ** 2,
@@ -105,7 +100,7 @@ def measure(picture: Image.Image) -> dict[str, Any]:
         "perceptual_hash": int(str(imagehash.phash(Image.fromarray(grey_hw))), 16),
         "colours": _cells(pixels_hwc, COLOUR_SIDE),
         "luminance": _cells(grey_hw, LUMINANCE_SIDE),
-        "thumbnail": thumbnail.getvalue(),
+        "thumbnail": thumbnail,
     }
 
 

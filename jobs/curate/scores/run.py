@@ -16,7 +16,7 @@ from typing import Any
 import pyarrow as pa
 
 from nextscale.infra import storage
-from nextscale.infra.catalogue import CATALOGUE, PLUGIN_FAILED, count_rows
+from nextscale.infra.catalogue import CATALOGUE, MEASURED_FIELDS, PLUGIN_FAILED, count_rows
 from nextscale.infra.errors import UserError
 from nextscale.infra.job import JobSpec, commit
 from nextscale.infra.manifest import Manifest, Output, Receipt, digest
@@ -97,11 +97,7 @@ def _schema(spec: JobSpec[PerRecordSettings]) -> pa.Schema:
     name, label = score_name(spec.asset), spec.settings.plugin._label
     return pa.schema(
         [
-            pa.field("sample_id", pa.uint64(), nullable=False),
-            pa.field("source", pa.string(), nullable=False),
-            ("reason", pa.string()),
-            ("detail", pa.string()),
-            ("shard", pa.string()),
+            *MEASURED_FIELDS,
             (name, pa.float64()) if name else ("text", pa.string()),
             *([(label, pa.string())] if label else []),
         ]

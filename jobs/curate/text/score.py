@@ -17,7 +17,7 @@ import numpy as np
 import pyarrow as pa
 from datasketch import MinHash
 
-from nextscale.infra.catalogue import count_rows
+from nextscale.infra.catalogue import MEASURED_FIELDS, count_rows
 from nextscale.infra.document import sample_id
 from nextscale.infra.job import JobSpec, commit
 from nextscale.infra.manifest import Manifest
@@ -34,11 +34,7 @@ FAMILY: Final = "text"
 
 SCORES_SCHEMA = pa.schema(
     [
-        pa.field("sample_id", pa.uint64(), nullable=False),
-        pa.field("source", pa.string(), nullable=False),
-        ("reason", pa.string()),
-        ("detail", pa.string()),
-        ("shard", pa.string()),
+        *MEASURED_FIELDS,
         ("subset", pa.string()),
         ("sha256", pa.string()),
         ("opening", pa.string()),  # for people who browse a catalogue

@@ -6,7 +6,6 @@ The texts come from a model, or, for drawn scenes, from their truth. Otherwise, 
 from __future__ import annotations
 
 import hashlib
-import io
 import json
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
@@ -21,6 +20,7 @@ from nextscale.jobs.curate.documents import picture_segment
 from nextscale.jobs.curate.pictures.settings import Captions
 from nextscale.jobs.curate.video.score import FAMILY
 from nextscale.jobs.formats.curated_tars import Media
+from nextscale.jobs.media.encoding import encoded
 from nextscale.jobs.media.videos import Frame
 from nextscale.jobs.vlm.answers import Caption, Transition
 from nextscale.jobs.vlm.question import Question
@@ -44,10 +44,9 @@ class Still:
     @classmethod
     def of(cls, frame: Frame) -> Still:
         """Encode a frame; equal frames give equal bytes."""
-        buffer = io.BytesIO()
-        Image.fromarray(frame.pixels_hw3).save(buffer, "JPEG", quality=_QUALITY, subsampling=0)
+        data = encoded(Image.fromarray(frame.pixels_hw3), "JPEG", quality=_QUALITY, subsampling=0)
         height, width, _ = frame.pixels_hw3.shape
-        return cls(frame.time, buffer.getvalue(), width, height)
+        return cls(frame.time, data, width, height)
 
 
 def questions(clip: Row, stills: Sequence[Still]) -> list[Question[Any]]:

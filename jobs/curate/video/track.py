@@ -5,7 +5,6 @@ Stores the intervals of `motion.py`, and thumbnails of the frames between them, 
 
 from __future__ import annotations
 
-import io
 from collections.abc import Iterator
 from dataclasses import asdict, fields
 from itertools import pairwise
@@ -31,6 +30,7 @@ from nextscale.jobs.curate.video.motion import SIDE, STEP, Interval, Pixels, mea
 from nextscale.jobs.curate.video.originals import UNAVAILABLE, read_again, rows_of
 from nextscale.jobs.curate.video.settings import RaftFlow, TrackSettings
 from nextscale.jobs.curate.video.show import flow_colours, show_flows
+from nextscale.jobs.media.encoding import encoded
 from nextscale.jobs.media.videos import Frame
 from nextscale.jobs.runtime.units import Unit, run_units
 from nextscale.jobs.sources import VideoRecord
@@ -129,6 +129,4 @@ def _flow_picture(intervals: tuple[Interval, ...], seen: dict[float, Pixels], fl
 def _jpeg(pixels_hw3: Pixels, side: int = THUMBNAIL_SIDE) -> bytes:
     picture = Image.fromarray(pixels_hw3)
     picture.thumbnail((side, side))
-    buffer = io.BytesIO()
-    picture.save(buffer, "JPEG", quality=80)
-    return buffer.getvalue()
+    return encoded(picture, "JPEG", quality=80)

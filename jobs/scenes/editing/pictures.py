@@ -15,6 +15,7 @@ from functools import partial
 
 from PIL import Image, ImageDraw, ImageFont, ImageOps
 
+from nextscale.jobs.curate.edit.operations.whole import grayscale
 from nextscale.jobs.scenes.draw import draw
 from nextscale.jobs.scenes.editing.edit import (
     Look,
@@ -196,21 +197,17 @@ def style(scene: Scene, rng: random.Random) -> SceneEdit:
     found.append((say(rng, *_NEGATIVE), truth, partial(_draw_with, effect=ImageOps.invert)))
     wording = say(rng, *_GRAY)
     colors = dict.fromkeys(shape.color for shape in scene.shapes)
-    grays = {nearest_color(_seen(_gray, COLORS[color]), COLORS) for color in colors}
-    if _stays_clear(scene, _gray) and grays.isdisjoint(colors):
+    grays = {nearest_color(_seen(grayscale, COLORS[color]), COLORS) for color in colors}
+    if _stays_clear(scene, grayscale) and grays.isdisjoint(colors):
         colorful = [Clause(color=color) for color in colors]
         truth = claims("style", _without_colors(scene), scene.background, exclude=colorful)
-        found.append((wording, truth, partial(_draw_with, effect=_gray)))
+        found.append((wording, truth, partial(_draw_with, effect=grayscale)))
     wording, truth, paint = rng.choice(found)
     return SceneEdit("style", wording, scene, scene, truth, paint)
 
 
 def _without_colors(scene: Scene) -> list[Look]:
     return [(shape.kind, None, shape.size) for shape in scene.shapes]
-
-
-def _gray(picture: Image.Image) -> Image.Image:
-    return picture.convert("L").convert("RGB")
 
 
 def _draw_with(scene: Scene, size: int, effect: Effect) -> Image.Image:

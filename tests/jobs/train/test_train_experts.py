@@ -17,7 +17,8 @@ from nextscale.infra.errors import UserError
 from nextscale.infra.job import JobSpec
 from nextscale.infra.manifest import Output, read_table
 from nextscale.jobs.fingerprints.places import as_compared, find_weights
-from nextscale.jobs.models.load import load_text, load_transformer, transformer_config, with_experts_of
+from nextscale.jobs.models.configuration import with_experts_of
+from nextscale.jobs.models.load import load_text, load_transformer, transformer_config
 from nextscale.jobs.models.settings import Model
 from nextscale.jobs.train.loop import task_of
 from nextscale.jobs.train.publish import METRICS, publish_folder

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-import io
 from dataclasses import dataclass
 
 from PIL import Image
+
+from nextscale.jobs.media.encoding import encoded
 
 _QUALITY = 95
 
@@ -34,9 +35,6 @@ class CannotEditError(Exception):
 def encode(image: Image.Image, suffix: str = "png") -> bytes:
     """Encode a new picture with little or no loss: as PNG, or as JPEG of quality 95 with full colour
     resolution (4:4:4) if `suffix` says that the original was compressed with loss."""
-    buffer = io.BytesIO()
     if suffix in ("jpg", "webp", "heic"):
-        image.save(buffer, "JPEG", quality=_QUALITY, subsampling=0)
-    else:
-        image.save(buffer, "PNG", compress_level=6)
-    return buffer.getvalue()
+        return encoded(image, "JPEG", quality=_QUALITY, subsampling=0)
+    return encoded(image, "PNG", compress_level=6)

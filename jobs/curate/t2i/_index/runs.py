@@ -32,6 +32,7 @@ import numpy as np
 import numpy.typing as npt
 
 from nextscale.infra import storage
+from nextscale.infra.lazy import LazyMapping
 
 Words = npt.NDArray[np.uint64]
 Ints = npt.NDArray[np.int64]
@@ -54,26 +55,19 @@ _RANDOM = np.frombuffer(hashlib.shake_128(b"marks").digest(5 << 12), np.uint8).r
 _MASKS = np.bitwise_or.reduce(np.uint64(1) << (_RANDOM % 64).astype(np.uint64))
 
 
-class Run(Mapping[str, Words]):
+def _mapped(folder: Path, sizes: dict[str, int], name: str) -> Words:
+    if not sizes[name]:
+        return np.empty(0, np.uint64)
+    with (folder / name).open("rb") as file:
+        return np.frombuffer(mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ), np.uint64)
+
+
+class Run(LazyMapping[Words]):
     """The arrays of some consecutive drops. Each is mapped into memory while the caller holds it."""
 
     def __init__(self, folder: Path, drops: range, sizes: dict[str, int]) -> None:
-        self.folder, self.drops, self._sizes = folder, drops, sizes
-
-    def __getitem__(self, name: str) -> Words:
-        if not self._sizes[name]:
-            return np.empty(0, np.uint64)
-        with (self.folder / name).open("rb") as file:
-            return np.frombuffer(mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ), np.uint64)
-
-    def __contains__(self, name: object) -> bool:
-        return name in self._sizes
-
-    def __iter__(self) -> Iterator[str]:
-        return iter(self._sizes)
-
-    def __len__(self) -> int:
-        return len(self._sizes)
+        super().__init__(sizes, partial(_mapped, folder, sizes))
+        self.folder, self.drops = folder, drops
 
     def may_have(self, table: str, keys_Q: Words) -> npt.NDArray[np.bool_]:
         """False for most keys whose first 32 bits start no key of a table; one read for each."""
