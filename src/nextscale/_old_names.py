@@ -80,6 +80,8 @@ def _forward_names(name: str, module: ModuleType, gone: Collection[str] = ()) ->
         if attribute in homes:
             _warn(f"{name}.{attribute}", f"nextscale.{homes[attribute]}.{attribute}", stacklevel=3)
             return getattr(import_module(f"nextscale.{homes[attribute]}"), attribute)
+        if attribute == "__all__" and homes:  # for `import *`
+            return [one for one in (*vars(module), *homes) if not one.startswith("_")]
         if attribute in gone:
             return sys.modules[f"{name}.{attribute}"]
         if own:

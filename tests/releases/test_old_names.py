@@ -127,6 +127,13 @@ def test_every_name_that_moved_is_found(installed):
                 assert getattr(importlib.import_module(old), name) is new
 
 
+def test_a_star_import_gives_the_names_that_left_and_those_that_stayed():
+    names = {}
+    with pytest.warns(DeprecationWarning, match="use nextscale.infra"):
+        exec("from nextscale.jobs.curate.catalogue import *", names)
+    assert {"commit", "read_catalogue"} <= names.keys()
+
+
 def test_every_module_that_moved_is_the_same_under_both_old_names(installed):
     modules = {old: new for old, homes in MOVED.items() for new, names in homes.items() if names == "*"}
     assert modules["jobs.readers"] == "jobs.formats.token_readers"
