@@ -172,7 +172,7 @@ def test_misfits_are_found_before_anything_trains(tokenizers, other_text, tmp_pa
     start = "stages.alignment.start_from"
     refused = {
         f"{start}={tmp_path}/nothing": rf"^{start}: .*nothing: no such folder",
-        f"{start}=builtin/joint": rf"^{start}: .*unknown keys",
+        f"{start}=builtin/joint": rf"^{start}: builtin/joint is no transformer",
         f"{start}={cut.parent}": "model.safetensors is incomplete",
         f"tokenizer.pretrained={tokenizers['shuffled']}": "Set tokenizer.pretrained to builtin$",
         f"tokenizer.joint.start_from={tokenizers['shuffled']}": "a different image tokenizer",
