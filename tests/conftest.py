@@ -203,7 +203,8 @@ def _databases_are_closed() -> Iterator[None]:
 
 @pytest.fixture(autouse=True)
 def _scripts_find_their_neighbours() -> Iterator[None]:
-    """A command that ran in this process has set this for all later ones."""
+    """A command that ran in this process, or an import during collection, has set this for all later ones."""
+    os.environ.pop("PYTHONSAFEPATH", None)
     yield
     os.environ.pop("PYTHONSAFEPATH", None)
 

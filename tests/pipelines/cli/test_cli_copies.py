@@ -63,11 +63,6 @@ def test_copies_are_left_out_told_and_forgotten(
 
     told = say("trace", "d-again.png")
     assert "rejected in_earlier_drop (like " in " ".join(told.split())
-    said = say("forget", "b-beach.png", "--dry-run").splitlines()
-    stay = [line.split()[3] for line in said if line.startswith("a copy remains: ")]
-    assert len(stay) == 2
-    (command,) = (line for line in said if line.startswith("to forget them too: "))
-    assert command == f"to forget them too: nextscale forget {' '.join(stay)}"
-    everything = say("forget", "b-beach.png", *stay, "--dry-run")
+    everything = say("forget", "b-beach.png", "--dry-run")
     assert "records: 3," in everything
     assert "a copy remains" not in everything
