@@ -37,14 +37,14 @@ def model() -> NextScaleTransformer:
     compiled = make_model()
     compiled.model.set_compilation(True)
     before = graphs()
-    with torch.no_grad():  # as many positions as the model is wide, which the compiler must not confuse
+    with torch.inference_mode():  # as many positions as the model is wide, which the compiler must not confuse
         compiled.hidden(pack([[text(CONFIG.hidden)]], CONFIG))
     generate(compiled, [Request(seed=0, context=(text(3),), schedule=SMALL)], SamplingOptions(guidance=1.0))
     assert graphs() - before == 4
     return compiled
 
 
-@torch.no_grad()
+@torch.inference_mode()
 def logits(model: NextScaleTransformer, schedule: ScaleSchedule) -> Tensor:
     """Of all scales of three images in one batch, after contexts of several lengths, and of text after."""
     rows = range(len(CONTEXTS))
@@ -96,7 +96,7 @@ def test_without_marks_every_length_would_compile_anew(model: NextScaleTransform
     """The count notices: what the compiler does by itself with three lengths."""
     project: Any = torch.compile(DecoderLayer.project, dynamic=False, backend="eager")
     before = graphs()
-    with torch.no_grad():
+    with torch.inference_mode():
         for length in (3, 5, 7):
             angles = torch.ones(length, CONFIG.head_width)
             project(model.model.layers[0], torch.ones(length, CONFIG.hidden), angles, angles)
@@ -140,7 +140,7 @@ def scaled(norm: nn.RMSNorm, x_TE: Tensor) -> Tensor:
     return x_TE * norm.weight
 
 
-@torch.no_grad()
+@torch.inference_mode()
 def test_models_of_other_widths_do_not_use_up_the_versions_that_torch_keeps() -> None:
     """Each model's pieces are counted alone. Counted together, too many are an error, not silently slow."""
     narrow, wide = nn.RMSNorm(4), nn.RMSNorm(5)
