@@ -37,7 +37,7 @@ def model() -> NextScaleTransformer:
     compiled = make_model()
     compiled.model.set_compilation(True)
     before = graphs()
-    with torch.inference_mode():  # as many positions as the model is wide, which the compiler must not confuse
+    with torch.inference_mode():  # as many positions as the model is wide: the compiler must keep them apart
         compiled.hidden(pack([[text(CONFIG.hidden)]], CONFIG))
     generate(compiled, [Request(seed=0, context=(text(3),), schedule=SMALL)], SamplingOptions(guidance=1.0))
     assert graphs() - before == 4
