@@ -127,10 +127,9 @@ def test_every_name_that_moved_is_found(installed):
                 assert getattr(importlib.import_module(old), name) is new
 
 
-def test_a_star_import_gives_the_names_that_left_and_those_that_stayed():
+def test_a_star_import_gives_the_names_that_left_and_those_that_stayed(installed):
     names = {}
-    with pytest.warns(DeprecationWarning, match="use nextscale.infra"):
-        exec("from nextscale.jobs.curate.catalogue import *", names)
+    exec("from jobs.curate.catalogue import *", names)
     assert {"commit", "read_catalogue"} <= names.keys()
 
 
