@@ -10,6 +10,7 @@ from __future__ import annotations
 import re
 from dataclasses import dataclass, replace
 from functools import cached_property
+from os.path import expanduser, isdir
 from pathlib import Path
 from typing import Protocol, Self
 
@@ -222,4 +223,4 @@ def _folder_of(name: str) -> Path:
 
 def _may_exist(name: str) -> bool:
     """Whether a name is worth resolving: a word that is no folder is a mistake, not a repository."""
-    return bool(find_shipped(name)) or Path(name).expanduser().is_dir() or ("/" in name and is_hub_name(name))
+    return bool(find_shipped(name)) or isdir(expanduser(name)) or ("/" in name and is_hub_name(name))

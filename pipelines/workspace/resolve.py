@@ -7,11 +7,11 @@ One of those is named `<stage>/<fingerprint>`, where the first six digits are en
 
 from __future__ import annotations
 
+import os
 import re
 import shlex
 import sys
 from collections.abc import Sequence
-from pathlib import Path
 from typing import TYPE_CHECKING
 
 from nextscale.infra import storage
@@ -76,7 +76,7 @@ def other_shipped(trained: Trained) -> tuple[Trained, ...]:
 def _is_home(name: str) -> bool:
     if find_shipped(name) or _home_of(name):
         return False
-    return storage.is_remote(name) or Path(name, "recipes").expanduser().is_dir()
+    return storage.is_remote(name) or os.path.isdir(os.path.expanduser(f"{name}/recipes"))
 
 
 def _has_model(home: str) -> bool:
