@@ -2,6 +2,7 @@
 
 The release runs `recipe.yaml`, generates an image, and exports its model if it can. Since 0.2.0, it also
 trains a LoRA on that export as a pinned hub model, and fits `folder` to the images, each in its own home.
+Since 0.3.0, it also runs `photos` with a tiny autoencoder, in a home that has forgotten one image.
 The project is stored as `<version>.tar.xz` beside this file. Never make an archive again with newer code.
 """
 
@@ -17,7 +18,8 @@ from tempfile import TemporaryDirectory
 
 import pytest
 import torch
-from old_homes import FITTED, HUB_NAME, PROMPT, TUNED
+from autoencoders import save_autoencoder
+from old_homes import FITTED, FORGOTTEN_PHOTO, HUB_NAME, PHOTOS, PROMPT, TUNED
 from PIL import Image, ImageDraw
 from stand_in_hub import stand_in_hub
 from transformers import Qwen2Config, Qwen2ForCausalLM
@@ -53,6 +55,19 @@ def write_inputs(vocabulary: int) -> None:
     config = Qwen2Config(vocab_size=vocabulary, num_hidden_layers=1, tie_word_embeddings=True, **sizes)
     Qwen2ForCausalLM(config).save_pretrained(PROJECT / "qwen")
     shutil.copy(HERE / "recipe.yaml", PROJECT)
+
+
+def write_photos() -> None:
+    """Write 16 images without captions in two folders, and an autoencoder with random weights."""
+    rng = random.Random(0)
+    for number in range(16):
+        path = PROJECT / "photos" / ("roses" if number % 2 else "tulips") / f"{number:02d}.png"
+        path.parent.mkdir(parents=True, exist_ok=True)
+        Image.frombytes("RGB", (20, 16), rng.randbytes(20 * 16 * 3)).resize((80, 64)).save(path)
+    save_autoencoder(PROJECT / "autoencoder")
+
+
+def fix_modification_times() -> None:
     for path in PROJECT.rglob("*"):
         os.utime(path, (MODIFIED, MODIFIED))
 
@@ -60,6 +75,10 @@ def write_inputs(vocabulary: int) -> None:
 def main(version: str = __version__, nextscale: str = COMMAND) -> None:
     # Only 0.1.0 could generate with a language model that has far more ids than its text tokenizer.
     write_inputs(2176 if version == "0.1.0" else 1088)
+    has_photos = not version.startswith(("0.1.", "0.2."))
+    if has_photos:
+        write_photos()
+    fix_modification_times()
 
     def call(*arguments: str) -> None:
         subprocess.run([nextscale, *arguments], cwd=PROJECT, check=True)
@@ -80,6 +99,12 @@ def main(version: str = __version__, nextscale: str = COMMAND) -> None:
             call("export", "--lora", "-o", "lora", "--home", "tuned")
             call("generate", PROMPT, "--model", "lora", "-o", "lora.png")
         call("run", *FITTED)
+    if has_photos:
+        call("run", *PHOTOS, "--select=t2i/captioned")
+        call("forget", FORGOTTEN_PHOTO, "--yes", "--home=photos-home")
+        call("run", *PHOTOS)
+        call("generate", "roses photo", "-o", "photo.png", "--home=photos-home")
+        call("export", "-o", "photos-exported", "--home=photos-home")
     store(version)
 
 

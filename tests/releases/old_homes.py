@@ -9,7 +9,7 @@ from pathlib import Path
 
 from nextscale.pipelines.cli.main import app
 
-RELEASES = ("0.1.0", "0.1.1", "0.2.0")
+RELEASES = ("0.1.0", "0.1.1", "0.2.0", "0.3.0")
 RECIPE = ("--recipe", "recipe.yaml")
 PROMPT = "a red circle"
 
@@ -31,6 +31,24 @@ FITTED = (
     "max_border: 1, max_frame: 1}",
     "--select=t2i/captioned",
 )
+PHOTOS = (
+    "--home=photos-home",
+    "--recipe=photos",
+    "--set=sources.t2i.uri=./photos",
+    "--set=levels.photo.schedule=[1, 2, 4]",
+    "--set=tokenizer.autoencoder=./autoencoder",
+    "--set=tokenizer.sizes.codebook_size=32",
+    "--set=tokenizer_evaluation.pictures=2",
+    "--set=tokens={views: {count: 4, crop: 0.8}, min_psnr: 0, self_correction: {top_k: 4}}",
+    "--set=model.sizes={hidden: 16, layers: 1, heads: 1, kv_heads: 1, intermediate: 16}",
+    "--set=stages.pretrain.steps=4",
+    "--set=stages.pretrain.checkpoint_every=2",
+    "--set=stages.pretrain.packing.max_tokens=512",
+    "--set=stages.pretrain.packing.held_out=0.25",
+    "--set=evaluation.samples_per_prompt=1",
+    "--set=metrics=null",
+)
+FORGOTTEN_PHOTO = "roses/15.png"
 
 
 @cache

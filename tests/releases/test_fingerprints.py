@@ -27,7 +27,9 @@ from nextscale.pipelines.workspace.home import resume
 HERE = Path(__file__).parent
 RECORDED = {release: json.loads(record(release).read_text()) for release in RELEASES}
 FIRST, SECOND = RECORDED.pop("0.1.0"), RECORDED["0.1.1"]
-KEPT = [(one, name) for one in RECORDED for name in RECORDED[one] if name not in _WATERMARKED]
+KEPT = [
+    (one, name) for one in RECORDED for name in RECORDED[one] if one >= "0.3.0" or name not in _WATERMARKED
+]
 
 
 def changed(recipe, recorded):

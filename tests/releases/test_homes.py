@@ -14,7 +14,17 @@ import dagster as dg
 import pytest
 from fastapi.testclient import TestClient
 from PIL import Image
-from tests.releases.old_homes import FITTED, HUB_NAME, PROMPT, RECIPE, RELEASES, TUNED, OldProject
+from tests.releases.old_homes import (
+    FITTED,
+    FORGOTTEN_PHOTO,
+    HUB_NAME,
+    PHOTOS,
+    PROMPT,
+    RECIPE,
+    RELEASES,
+    TUNED,
+    OldProject,
+)
 
 from nextscale.assets import packing, t2i, training, understanding
 from nextscale.assets.execution.build import build_assets
@@ -69,7 +79,7 @@ def test_a_finished_home_opens_and_no_stored_file_changes(old):
     theirs = (old.home / "recipes/current.yaml").read_text()
     stored, outputs = old.files(), old.status()
     outdated = {key for key, one in outputs.items() if one["state"] == "outdated"}
-    assert outdated == (set(outputs) if old.release == "0.1.0" else {"t2i/scored"})
+    assert outdated == {"0.1.0": set(outputs), "0.3.0": set()}.get(old.release, {"t2i/scored"})
     assert {one["state"] for one in outputs.values()} <= {"outdated", "fresh"}
     (model,) = old.models("pretrain")
     assert (model["recipe"], model["step"], model["folder"]) == ("small", 12, outputs[LAST[0]]["folder"])
@@ -117,7 +127,11 @@ def test_a_finished_home_opens_and_no_stored_file_changes(old):
 @pytest.mark.filterwarnings("ignore:.* use nextscale:DeprecationWarning")
 @pytest.mark.parametrize(
     ("release", "printed"),
-    [("0.1.1", "23 [41, 13, 23, 41, 1] (1, 3, 32, 32)"), ("0.2.0", "23 2 2 (32, 32) True")],
+    [
+        ("0.1.1", "23 [41, 13, 23, 41, 1] (1, 3, 32, 32)"),
+        ("0.2.0", "23 2 2 (32, 32) True"),
+        ("0.3.0", "15 {4} (32, 32) True <class 'str'>"),
+    ],
 )
 def test_a_program_prints_what_it_printed_with_its_release(open_project, capfd, release, printed):
     """`test_old_names.py` runs those of 0.1.0."""
@@ -126,8 +140,9 @@ def test_a_program_prints_what_it_printed_with_its_release(open_project, capfd, 
     assert capfd.readouterr().out == f"{printed}\n"
 
 
-def test_a_lora_and_a_home_keep_the_commit_of_their_base(open_project, hub, monkeypatch, tmp_path):
-    old = open_project("0.2.0")
+@pytest.mark.parametrize("release", ["0.2.0", "0.3.0"])
+def test_a_lora_and_a_home_keep_the_commit_of_their_base(open_project, hub, monkeypatch, tmp_path, release):
+    old = open_project(release)
     monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path / "cache"))
     commit = hub.push(HUB_NAME, Path("exported"))
     hub.push(HUB_NAME, Path("qwen"))  # its owner has replaced it since
@@ -139,12 +154,30 @@ def test_a_lora_and_a_home_keep_the_commit_of_their_base(open_project, hub, monk
     assert (config["base_model_name_or_path"], config["revision"]) == (HUB_NAME, commit)
 
 
-def test_a_home_keeps_its_fit(open_project):
-    old = open_project("0.2.0")
+@pytest.mark.parametrize("release", ["0.2.0", "0.3.0"])
+def test_a_home_keeps_its_fit(open_project, release):
+    old = open_project(release)
     fit = Path("fitted/recipes/fit.json").read_bytes()
     assert all(one["reused"] for one in old.json("run", *FITTED)["assets"])
     assert Path("fitted/recipes/fit.json").read_bytes() == fit
     assert resume("fitted").recipe.levels["256"].cell == 8
+
+
+def test_a_home_of_photos_keeps_its_autoencoder_its_views_and_what_it_forgot(open_project):
+    old = open_project("0.3.0")
+    assert {one["state"] for one in old.json("status", "--home=photos-home")["assets"]} == {"fresh"}
+    assert all(one["reused"] for one in old.json("run", *PHOTOS)["assets"])
+    old("generate", "roses photo", "--home=photos-home", "-o", "now.png")
+    assert pixels("now.png") == pixels("photo.png")
+    old("generate", "roses photo", "--model", "photos-exported", "-o", "exported.png")
+    assert Image.open("exported.png").size == (32, 32)
+
+    # The stored signature of the forgotten image still recognises a copy under another name.
+    Image.open(f"photos/{FORGOTTEN_PHOTO}").save("photos/tulips/copy.png", compress_level=0)
+    Path("photos", FORGOTTEN_PHOTO).unlink()
+    old("run", *PHOTOS, "--select=t2i/captioned")
+    assert "forgotten" in old("trace", "tulips/copy.png", "--home=photos-home")
+    assert "forgotten" not in old("trace", "tulips/00.png", "--home=photos-home")
 
 
 def test_a_home_without_dagsters_history_opens(old):
