@@ -7,10 +7,10 @@ from typing import Any, TypeVar
 
 from pydantic import BaseModel
 
-from nextscale.assets._asking import _resources
 from nextscale.assets.checks import ANSWERED, CONSERVATION, Check, Published, Verdict, no_problems
 from nextscale.assets.job_asset import JobAsset
 from nextscale.assets.training import GPUS
+from nextscale.assets.vlm_stages import _resources
 from nextscale.infra.job import Resources
 from nextscale.infra.manifest import Output
 from nextscale.infra.plugins.settings import Plugin
@@ -40,7 +40,7 @@ def prompt_assets(recipe: Recipe) -> list[JobAsset]:
     made = {
         name: _asset(
             f"samples/{name}",
-            "_canvas.make",
+            "editcanvas.make",
             (),
             benchmark.make,
             f"Your images for {name}, each with an instruction that a model wrote.",

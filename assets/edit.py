@@ -7,9 +7,6 @@ from collections import Counter
 from fractions import Fraction
 from typing import Any
 
-from nextscale.assets._asking import asking
-from nextscale.assets._readers import reading_version
-from nextscale.assets._scores import score_assets
 from nextscale.assets.checks import (
     ANSWERED,
     DECODABLE,
@@ -26,6 +23,9 @@ from nextscale.assets.checks import (
 )
 from nextscale.assets.fetch import records_asset
 from nextscale.assets.job_asset import JobAsset, stage
+from nextscale.assets.plugin_stages import score_assets
+from nextscale.assets.reader_corrections import reading_version
+from nextscale.assets.vlm_stages import asking
 from nextscale.infra import storage
 from nextscale.infra.catalogue import CATALOGUE
 from nextscale.infra.manifest import read_table

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import hashlib
 
-from nextscale.assets._readers import reading_version
 from nextscale.assets.checks import Check, Published, Row, Verdict, no_problems, read_member
 from nextscale.assets.job_asset import JobAsset, stage
-from nextscale.infra._terminal import printable
+from nextscale.assets.reader_corrections import reading_version
 from nextscale.infra.document import Family
 from nextscale.infra.job import Resources
+from nextscale.infra.terminal_text import printable
 from nextscale.jobs.recipe import Recipe
 from nextscale.jobs.sources.discover import raw_asset
 from nextscale.jobs.sources.settings import FetchSettings, Source, _plugins_of, fetch_limits, is_fetched
@@ -26,7 +26,7 @@ def assets(recipe: Recipe) -> list[JobAsset]:
     imported = [
         stage(
             f"{family}/imported",
-            "fetch._import",
+            "fetch.import_plugin",
             (raw_asset(family),),
             FetchSettings(source=source),
             "The records that the source's plug-in yields, stored so that it is called only once.",

@@ -7,18 +7,18 @@ from dataclasses import replace
 from pydantic import BaseModel
 
 from nextscale.assets import (
-    _cards,
-    _in_context,
-    _metrics,
-    _overlap,
-    _replay,
     benchmarks,
+    data_cards,
+    decontamination,
     diffusion,
     edit,
     evaluation,
     fetch,
+    in_context,
+    metrics,
     packing,
     reinforcement,
+    replay,
     subject,
     t2i,
     text,
@@ -33,8 +33,8 @@ from nextscale.assets.job_asset import JobAsset
 from nextscale.assets.partitions import FAMILIES
 from nextscale.assets.selection import select as select
 from nextscale.infra.document import Family
-from nextscale.jobs.curate._faces.settings import Blurring
-from nextscale.jobs.curate._redaction.settings import Redacting
+from nextscale.jobs.curate.faces.settings import Blurring
+from nextscale.jobs.curate.redaction.settings import Redacting
 from nextscale.jobs.recipe import Recipe
 from nextscale.jobs.sources.discover import raw_asset
 
@@ -52,7 +52,7 @@ def job_assets(recipe: Recipe) -> list[JobAsset]:
         *video.assets(recipe),
         *text.assets(recipe),
         *thinking.assets(recipe),
-        *_in_context.assets(recipe),
+        *in_context.assets(recipe),
     ]
     has_semantic = recipe.tokenizer.keep_semantic or "joint" in recipe.tokenizer.trainings
     if not has_semantic and not any(_SEMANTIC in one.inputs for one in curated):
@@ -61,8 +61,8 @@ def job_assets(recipe: Recipe) -> list[JobAsset]:
         curated = [_told(asset, Redacting, redact=redaction) for asset in curated]
     if blur := recipe.curation.blur_faces:
         curated = [_told(_finding_small_faces(one, recipe), Blurring, blur_faces=blur) for one in curated]
-    curated = _overlap.with_indexes(recipe, curated)
-    curated += _replay.assets(recipe)
+    curated = decontamination.with_indexes(recipe, curated)
+    curated += replay.assets(recipe)
     extracted = tokens.assets(recipe, curated)
     packs = {name: packing.assets(recipe, name, extracted) for name in recipe.stages}
     stages = [
@@ -70,11 +70,11 @@ def job_assets(recipe: Recipe) -> list[JobAsset]:
         for name in recipe.stages
         for asset in (
             *packs[name],
-            *_cards.assets(recipe, name, [*curated, *extracted, *packs[name]]),
+            *data_cards.assets(recipe, name, [*curated, *extracted, *packs[name]]),
             *training.assets(recipe, name),
             *evaluation.assets(recipe, name),
-            *_metrics.assets(recipe, name),
-            *_in_context.evaluations(recipe, name),
+            *metrics.assets(recipe, name),
+            *in_context.evaluations(recipe, name),
             *benchmarks.assets(recipe, name),
         )
     ]

@@ -9,9 +9,9 @@ from typing import Any, cast
 from pydantic import BaseModel
 
 from nextscale.assets.checks import CONSERVATION, FILES_HAVE_RECORDS, UNIQUE_SOURCES, Check
-from nextscale.assets.checks._filters import KEEPS_MOST
-from nextscale.assets.checks._kept import KEEPS_RECORDS, NOT_EMPTY
-from nextscale.assets.checks._sizes import LARGE_ENOUGH, MEASURED_BY
+from nextscale.assets.checks.filter_rates import KEEPS_MOST
+from nextscale.assets.checks.image_sizes import LARGE_ENOUGH, MEASURED_BY
+from nextscale.assets.checks.kept_records import KEEPS_RECORDS, NOT_EMPTY
 from nextscale.assets.partitions import SEPARATOR, Partitioning
 from nextscale.infra import storage
 from nextscale.infra.document import Family

@@ -6,7 +6,7 @@ import warnings
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Literal, get_args
 
-from nextscale.assets._namespace import UNPREFIXED, Namespace
+from nextscale.assets.namespace import UNPREFIXED, Namespace
 from nextscale.infra.document import Family
 
 if TYPE_CHECKING:

@@ -6,13 +6,13 @@ from typing import Any
 
 import numpy as np
 
-from nextscale.assets import _in_context, _metrics, benchmarks, evaluation
+from nextscale.assets import benchmarks, evaluation, in_context, metrics
 from nextscale.assets.checks import Check, Published, Verdict
 from nextscale.assets.job_asset import JobAsset
 from nextscale.assets.training import GPUS, METRICS, RESUMABLE, STANDARD_ERRORS
 from nextscale.infra.job import Resources
 from nextscale.jobs.recipe import Recipe
-from nextscale.jobs.reinforce._identity import identity
+from nextscale.jobs.reinforce.judge_identity import identity
 from nextscale.jobs.reinforce.settings import AT_LAUNCH, HOW_IT_RUNS, NAME, ReinforceSettings, VlmReward
 from nextscale.jobs.vlm.settings import SPEED_ONLY
 
@@ -42,8 +42,8 @@ def assets(recipe: Recipe) -> list[JobAsset]:
             resources=Resources(gpus=GPUS[recipe.device]),
         ),
         *evaluation.assets(recipe, NAME),
-        *_metrics.assets(recipe, NAME),
-        *_in_context.evaluations(recipe, NAME),
+        *metrics.assets(recipe, NAME),
+        *in_context.evaluations(recipe, NAME),
         *benchmarks.assets(recipe, NAME),
     ]
 

@@ -4,10 +4,6 @@ from __future__ import annotations
 
 from collections import Counter
 
-from nextscale.assets._asking import asking
-from nextscale.assets._embedding import Encoder
-from nextscale.assets._readers import reading_version
-from nextscale.assets._scores import score_assets
 from nextscale.assets.checks import (
     ANSWERED,
     DECODABLE,
@@ -19,13 +15,17 @@ from nextscale.assets.checks import (
     no_problems,
     thresholds_hold,
 )
+from nextscale.assets.embedding_stages import Encoder
 from nextscale.assets.job_asset import JobAsset, stage
+from nextscale.assets.plugin_stages import score_assets
+from nextscale.assets.reader_corrections import reading_version
+from nextscale.assets.vlm_stages import asking
 from nextscale.infra import storage
 from nextscale.infra.catalogue import CATALOGUE
 from nextscale.infra.manifest import read_table
-from nextscale.jobs.curate.pictures._thresholds import ENCODER, OWN, with_thresholds
 from nextscale.jobs.curate.pictures.rules import RULES as PICTURE_RULES
 from nextscale.jobs.curate.pictures.settings import EmbedSettings, ScoreSettings
+from nextscale.jobs.curate.pictures.thresholds import ENCODER, OWN, with_thresholds
 from nextscale.jobs.curate.scores.settings import bounds_of
 from nextscale.jobs.curate.subject.rules import RULES
 from nextscale.jobs.curate.subject.settings import CandidateSettings, ConfirmSettings, GroupSettings

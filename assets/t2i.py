@@ -7,10 +7,6 @@ from collections import Counter
 
 import pyarrow as pa
 
-from nextscale.assets._asking import asking
-from nextscale.assets._embedding import Encoder
-from nextscale.assets._readers import reading_version
-from nextscale.assets._scores import per_record, score_assets
 from nextscale.assets.checks import (
     ANSWERED,
     DECODABLE,
@@ -26,13 +22,17 @@ from nextscale.assets.checks import (
     stored_embeddings,
     thresholds_hold,
 )
+from nextscale.assets.embedding_stages import Encoder
 from nextscale.assets.job_asset import JobAsset, stage
+from nextscale.assets.plugin_stages import per_record, score_assets
+from nextscale.assets.reader_corrections import reading_version
 from nextscale.assets.tokenizer import semantic_assets
+from nextscale.assets.vlm_stages import asking
 from nextscale.infra import storage
 from nextscale.infra.manifest import read_manifest, read_table
-from nextscale.jobs.curate.pictures._thresholds import with_thresholds
 from nextscale.jobs.curate.pictures.rules import RULES
 from nextscale.jobs.curate.pictures.settings import Captions, EmbedSettings, ScoreSettings
+from nextscale.jobs.curate.pictures.thresholds import with_thresholds
 from nextscale.jobs.curate.scores.settings import CAPTIONER, bounds_of
 from nextscale.jobs.curate.t2i.rules import SELECTION
 from nextscale.jobs.curate.t2i.settings import (

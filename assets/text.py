@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from fractions import Fraction
 
-from nextscale.assets._readers import reading_version
-from nextscale.assets._scores import score_assets
 from nextscale.assets.checks import (
     DOCUMENTS,
     UNIQUE_IDS,
@@ -17,6 +15,8 @@ from nextscale.assets.checks import (
 )
 from nextscale.assets.fetch import records_asset
 from nextscale.assets.job_asset import JobAsset, stage
+from nextscale.assets.plugin_stages import score_assets
+from nextscale.assets.reader_corrections import reading_version
 from nextscale.jobs.curate.scores.settings import bounds_of
 from nextscale.jobs.curate.text.rules import RULES
 from nextscale.jobs.curate.text.settings import TextFilterSettings, TextMixSettings, TextScoreSettings

@@ -2,9 +2,6 @@
 
 from __future__ import annotations
 
-from nextscale.assets._asking import asking
-from nextscale.assets._readers import reading_version
-from nextscale.assets._scores import score_assets
 from nextscale.assets.checks import (
     ANSWERED,
     DECODABLE,
@@ -18,6 +15,9 @@ from nextscale.assets.checks import (
 )
 from nextscale.assets.fetch import records_asset
 from nextscale.assets.job_asset import JobAsset, stage
+from nextscale.assets.plugin_stages import score_assets
+from nextscale.assets.reader_corrections import reading_version
+from nextscale.assets.vlm_stages import asking
 from nextscale.jobs.curate.pictures.settings import Filters, ScoreSettings
 from nextscale.jobs.curate.scores.settings import bounds_of
 from nextscale.jobs.curate.thinking.rules import RULES, TEXT_RULES

@@ -6,15 +6,15 @@ import math
 from functools import partial
 from typing import Literal
 
-from nextscale.assets._tokenizer_imports import copied, imported
 from nextscale.assets.checks import Check, Published, Verdict, no_problems
 from nextscale.assets.job_asset import JobAsset
+from nextscale.assets.tokenizer_imports import copied, imported
 from nextscale.assets.training import GPUS, RESUMABLE
 from nextscale.infra.job import Resources
 from nextscale.infra.manifest import Output, read_manifest
 from nextscale.jobs.recipe import Recipe
 from nextscale.jobs.semantic.settings import SemanticSettings
-from nextscale.jobs.tokenizer._sources import brings_semantic_encoder
+from nextscale.jobs.tokenizer.pretrained_names import brings_semantic_encoder
 from nextscale.jobs.tokenizer.settings import (
     CodebookSettings,
     FaceSettings,

@@ -16,7 +16,7 @@ import numpy as np
 import pyarrow.parquet as pq
 
 from nextscale.assets.checks import Check, Published, Verdict, no_problems
-from nextscale.assets.checks._kept import KEEPS_RECORDS, NOT_EMPTY
+from nextscale.assets.checks.kept_records import KEEPS_RECORDS, NOT_EMPTY
 from nextscale.assets.job_asset import JobAsset
 from nextscale.assets.partitions import level_of
 from nextscale.infra import storage
@@ -58,7 +58,7 @@ def used_assets(recipe: Recipe, curated: Sequence[JobAsset]) -> list[JobAsset]:
         JobAsset(
             key=f"used/{family}",
             group="used",
-            job="nextscale.jobs.extract._find_used:run",
+            job="nextscale.jobs.extract.find_used:run",
             area=f"tokens/used-{family}",
             inputs=tuple(documents.key for documents in datasets),
             settings=partial(_used_settings, family),

@@ -6,9 +6,6 @@ import json
 import math
 from collections import Counter
 
-from nextscale.assets._asking import asking
-from nextscale.assets._readers import reading_version
-from nextscale.assets._scores import score_assets
 from nextscale.assets.checks import (
     ANSWERED,
     DECODABLE,
@@ -22,6 +19,9 @@ from nextscale.assets.checks import (
 )
 from nextscale.assets.fetch import records_asset
 from nextscale.assets.job_asset import JobAsset, stage
+from nextscale.assets.plugin_stages import score_assets
+from nextscale.assets.reader_corrections import reading_version
+from nextscale.assets.vlm_stages import asking
 from nextscale.infra.catalogue import CATALOGUE
 from nextscale.infra.job import Resources
 from nextscale.jobs.curate.scores.settings import bounds_of

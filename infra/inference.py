@@ -6,7 +6,7 @@ from typing import Literal
 
 from pydantic import Field
 
-from nextscale.infra._gpus import may_have_gpu
+from nextscale.infra.gpu_presence import may_have_gpu
 from nextscale.infra.section import Section
 
 

@@ -10,6 +10,7 @@ from typing import Any, Generic, TypeVar, cast
 from pydantic import BaseModel, ConfigDict, field_serializer
 
 from nextscale.infra.catalogue import Counts
+from nextscale.infra.compat.job_names import resolve_job_module
 from nextscale.infra.inference import Inference
 from nextscale.infra.manifest import FileEntry, Manifest, Output
 from nextscale.infra.reporter import Reporter
@@ -103,7 +104,7 @@ def load_job(name: str) -> Job:
     module, _, function = name.partition(":")
     if not module.startswith("nextscale.jobs.") or not function:
         raise ValueError(f"job {name!r} is not of the form nextscale.jobs.module:function")
-    return cast(Job, getattr(importlib.import_module(module), function))
+    return cast(Job, getattr(importlib.import_module(resolve_job_module(module)), function))
 
 
 def spec_type(job: Job) -> type[JobSpec[Any]]:

@@ -20,17 +20,17 @@ from functools import cache
 from itertools import count
 from typing import TYPE_CHECKING, Any, Protocol, cast
 
-from nextscale.infra import _job_server as server
+from nextscale.infra import job_server as server
 from nextscale.infra import storage
-from nextscale.infra._job_server import FINAL as FINAL
-from nextscale.infra._job_server import MISSING as MISSING
-from nextscale.infra._machines import Machine, on_every_node, this_machine, this_node
-from nextscale.infra._out_of_memory import CHECK_VARIABLE
 from nextscale.infra.errors import UserError
 from nextscale.infra.job import JobSpec, load_job
+from nextscale.infra.job_server import FINAL as FINAL
+from nextscale.infra.job_server import MISSING as MISSING
 from nextscale.infra.local_ray import ensure_ray
+from nextscale.infra.machines import Machine, on_every_node, this_machine, this_node
 from nextscale.infra.manifest import Manifest, find_manifest
 from nextscale.infra.messages import deliver
+from nextscale.infra.out_of_memory import CHECK_VARIABLE
 from nextscale.infra.preflight import MARK, VERSION_VARIABLE, Cluster, own_version, require_healthy
 from nextscale.infra.reporter import Reporter
 

@@ -21,9 +21,9 @@ from pathlib import Path
 from pydantic import BaseModel
 
 from nextscale.infra import storage
-from nextscale.infra._machines import Machine, on_every_node, this_node
 from nextscale.infra.errors import UserError
 from nextscale.infra.local_ray import capacity
+from nextscale.infra.machines import Machine, on_every_node, this_node
 from nextscale.infra.manifest import digest
 
 VERSION_VARIABLE = "NEXTSCALE_VERSION"

@@ -17,7 +17,7 @@ from typing import IO, Any
 import psutil
 
 from nextscale.infra import tether
-from nextscale.infra._terminal import printable
+from nextscale.infra.terminal_text import printable
 
 GRACE_SECONDS = 15
 """How long processes may take to end before they are killed."""

@@ -27,10 +27,10 @@ from typing import IO, Any, TypeVar, cast
 
 import fsspec
 
-from nextscale.infra import _stores
-from nextscale.infra._remote_file import RemoteFile
-from nextscale.infra._walk import BROKEN_LINK, walk
+from nextscale.infra import object_stores
 from nextscale.infra.errors import UserError
+from nextscale.infra.remote_file import RemoteFile
+from nextscale.infra.walk import BROKEN_LINK, walk
 
 T = TypeVar("T")
 R = TypeVar("R")
@@ -228,7 +228,7 @@ def list_everything(uri: str) -> tuple[list[FileInfo], dict[str, str]]:
         base, top = path.rstrip("/") + "/", uri.rstrip("/")
         files: list[FileInfo] = []
         left_out: dict[str, str] = {}
-        found = _stores.objects(uri, fs, base) if is_remote(uri) else walk(path, is_leftover, left_out)
+        found = object_stores.objects(uri, fs, base) if is_remote(uri) else walk(path, is_leftover, left_out)
         for place, size, mark in found:
             if not place.startswith(base):
                 continue
@@ -295,7 +295,7 @@ def file_info(uri: str) -> FileInfo:
 
     def find(fs: Any, path: str) -> FileInfo:
         info = fs.info(path)
-        version = _stores.version(info) if is_remote(uri) else str(os.stat(path).st_mtime_ns)
+        version = object_stores.version(info) if is_remote(uri) else str(os.stat(path).st_mtime_ns)
         return FileInfo(uri, int(info["size"]), version)
 
     return _guard(uri, find)
@@ -392,12 +392,12 @@ def _guard(uri: str, act: Callable[[Any, str], T]) -> T:
     """Run a storage action, and turn a failure into one line that says how to fix it."""
     try:
         if is_remote(uri):
-            return act(*_stores.connect(uri, S3_ATTEMPTS))
+            return act(*object_stores.connect(uri, S3_ATTEMPTS))
         return act(fsspec.filesystem("file"), absolute(uri))
     except UserError:
         raise
     except Exception as error:
-        raise (_stores.explain if is_remote(uri) else _explain_local)(uri, error) from error
+        raise (object_stores.explain if is_remote(uri) else _explain_local)(uri, error) from error
 
 
 def _explain_local(uri: str, error: Exception) -> Exception:

@@ -7,7 +7,7 @@ import re
 from collections.abc import Callable
 from contextlib import suppress
 
-from nextscale.infra._code_pages import guess_code_page, is_western
+from nextscale.infra.code_pages import guess_code_page, is_western
 
 _MARKS = {
     codecs.BOM_UTF32_LE: "utf-32",  # starts like the mark of UTF-16

@@ -15,7 +15,7 @@ import yaml
 from pydantic import BaseModel, ValidationError
 from pydantic_core import ErrorDetails
 
-from nextscale.infra import _yaml
+from nextscale.infra import safe_yaml
 from nextscale.infra.errors import UserError
 from nextscale.infra.text import decode_text
 
@@ -74,9 +74,9 @@ def _validated(
 def _parse(text: str, path: str) -> tuple[yaml.Node | None, dict[str, Any]]:
     """A file as nodes, which have line numbers, and as plain values. Callers must change neither."""
     try:
-        node = _yaml.compose(text)
+        node = safe_yaml.compose(text)
         _refuse_bad_keys(node, path)
-        data = _yaml.construct(node)
+        data = safe_yaml.construct(node)
     except yaml.MarkedYAMLError as error:
         raise _not_valid(error, text, path) from error
     if not isinstance(data, dict):
@@ -87,7 +87,7 @@ def _parse(text: str, path: str) -> tuple[yaml.Node | None, dict[str, Any]]:
 def _not_valid(error: yaml.MarkedYAMLError, text: str, path: str) -> UserError:
     number = error.problem_mark.line if error.problem_mark else 0
     place = f"{path}:{number + 1}"
-    if isinstance(error, _yaml.LimitError):
+    if isinstance(error, safe_yaml.LimitError):
         return UserError(str(error.problem), place, "Simplify it, with less nesting and fewer aliases")
     if found := _PLACEHOLDER.search("".join(text.split("\n")[number : number + 1])):
         return UserError(f"{found[0]} is a template placeholder", place, "Fill it in, or use --set")
@@ -117,11 +117,11 @@ def _refuse_bad_keys(node: yaml.Node | None, path: str) -> None:
 def _read(path: str) -> str:
     try:
         with open(path, "rb") as file:
-            data = file.read(_yaml.MAX_BYTES + 1)
-        if len(data) > _yaml.MAX_BYTES:
+            data = file.read(safe_yaml.MAX_BYTES + 1)
+        if len(data) > safe_yaml.MAX_BYTES:
             line = data.count(b"\n") + 1
             raise UserError(
-                f"more than {_yaml.MAX_BYTES:,} bytes", f"{path}:{line}", "Is this the right file?"
+                f"more than {safe_yaml.MAX_BYTES:,} bytes", f"{path}:{line}", "Is this the right file?"
             )
         return decode_text(data)
     except OSError as error:
@@ -143,8 +143,8 @@ def _value(text: str) -> Any:
     """The value of an override: parsed as YAML, or the text itself."""
     if not _is_yaml(text):
         return text  # `*.jpg` and `[draft` can be names
-    value = _yaml.construct(_yaml.compose(text))
-    if isinstance(value, _yaml.Unquoted) and value == text:
+    value = safe_yaml.construct(safe_yaml.compose(text))
+    if isinstance(value, safe_yaml.Unquoted) and value == text:
         return value
     # Outside quotes, YAML would cut off a text at ` #`.
     is_quoted = text.lstrip().startswith(("'", '"'))
@@ -153,8 +153,8 @@ def _value(text: str) -> Any:
 
 def _is_yaml(text: str) -> bool:
     try:
-        _yaml.construct(_yaml.compose(text))
-    except _yaml.LimitError as error:
+        safe_yaml.construct(safe_yaml.compose(text))
+    except safe_yaml.LimitError as error:
         raise UserError(str(error.problem), "--set") from error
     except yaml.YAMLError:
         return False
@@ -216,7 +216,7 @@ def _text(node: yaml.Node | None, typed: dict[str, str], location: list[Key]) ->
         if location == keys:
             return text
         if location[: len(keys)] == keys:
-            node, location = _yaml.compose(text), location[len(keys) :]
+            node, location = safe_yaml.compose(text), location[len(keys) :]
             break
     for part in location:
         child = _child(node, part)

@@ -11,7 +11,7 @@ import torch
 from safetensors import SafetensorError
 from transformers.utils import logging
 
-from nextscale.model._hub import local_folder
+from nextscale.model.hub import local_folder
 
 
 def load_published(

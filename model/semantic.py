@@ -20,7 +20,7 @@ from torch import Tensor, nn
 from torch.nn import functional
 from transformers import Siglip2Config, Siglip2Model
 
-from nextscale.model._hub import local_folder
+from nextscale.model.hub import local_folder
 from nextscale.model.pretrained import load_published, quiet
 from nextscale.model.text import TextTokenizer
 from nextscale.model.tokenizer.config import TokenizerConfig

@@ -9,9 +9,9 @@ from typing import Any, Protocol
 
 from tokenizers import Tokenizer
 
-from nextscale.model._chat_template import around_system, around_turns, processor_template
-from nextscale.model._hub import local_folder
-from nextscale.model._lfs import naming_pointers
+from nextscale.model.chat_template import around_system, around_turns, processor_template
+from nextscale.model.git_lfs import naming_pointers
+from nextscale.model.hub import local_folder
 
 BUILTIN = "builtin"
 BUILTIN_FILE = Path(__file__).with_name("builtin-text-tokenizer.json")

@@ -11,12 +11,12 @@ from collections.abc import Callable, Mapping
 
 import dagster as dg
 
-from nextscale.assets._namespace import UNPREFIXED, Namespace
 from nextscale.assets.execution.killed import end_killed_runs
 from nextscale.assets.execution.pools import ensure_limits
 from nextscale.assets.execution.sources import report_drops
 from nextscale.assets.graph import job_assets
 from nextscale.assets.home.project import Project
+from nextscale.assets.namespace import UNPREFIXED, Namespace
 from nextscale.assets.planner.backlog import Backlog, find_backlog
 from nextscale.assets.planner.grouping import grouped
 from nextscale.infra.errors import UserError

@@ -5,7 +5,7 @@ Importing this loads no torch, ray or cv2.
 
 from __future__ import annotations
 
-from nextscale.pipelines._build_definitions import build_definitions as build_definitions
+from nextscale.pipelines.build_definitions import build_definitions as build_definitions
 from nextscale.pipelines.project import project_from_environment
 
 defs = build_definitions(project_from_environment)

@@ -6,13 +6,13 @@ from collections.abc import Mapping, Sequence
 
 import dagster as dg
 
-from nextscale.assets._namespace import Namespace
 from nextscale.assets.execution.killed import living_executor
 from nextscale.assets.graph import job_assets
 from nextscale.assets.home.project import Project
 from nextscale.assets.job_asset import JobAsset
+from nextscale.assets.namespace import Namespace
 from nextscale.assets.planner.grouping import grouped, narrowed, stage_of
-from nextscale.infra._notices import OldSpelling, warn
+from nextscale.infra.notices import OldSpelling, warn
 
 _ALL_STAGES = "train_and_evaluate"
 

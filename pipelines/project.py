@@ -7,10 +7,10 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
-from nextscale.assets.home._history.recipes import CURRENT
+from nextscale.assets.home.history.recipes import CURRENT
 from nextscale.assets.home.project import Project
 from nextscale.infra import storage
-from nextscale.infra.plugins._trust import trust
+from nextscale.infra.plugins.trust import trust
 from nextscale.infra.settings import RECIPE_VARIABLE, dagster_home, resolve_home
 from nextscale.infra.yaml_model import load_yaml_model
 from nextscale.jobs.recipe import Recipe
@@ -44,8 +44,8 @@ def project_from_environment() -> Project:
 
 
 def _change_stage(stage: str, given: Mapping[str, Any]) -> Recipe:
-    from nextscale.pipelines.workspace._again import overrides_of
-    from nextscale.pipelines.workspace._fit import fitted
+    from nextscale.pipelines.workspace.fit import fitted
+    from nextscale.pipelines.workspace.retrain import overrides_of
 
     workspace = fitted(None, None, overrides_of(load_recipe(), stage, given))
     workspace.keep_recipe()

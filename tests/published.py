@@ -9,7 +9,7 @@ import pytest
 from huggingface_hub import hf_hub_download
 from huggingface_hub.errors import LocalEntryNotFoundError
 
-from nextscale.model._hub import UnavailableError, local_folder
+from nextscale.model.hub import UnavailableError, local_folder
 
 SIGLIP = "google/siglip-base-patch16-224"
 SMOLVLM = "HuggingFaceTB/SmolVLM-256M-Instruct"

@@ -26,26 +26,26 @@ MAY_IMPORT: dict[str, set[str]] = {
         "jobs.*.rules",
         "jobs.*.settings",
         "jobs.curate.forgotten",
-        "jobs.curate.pictures._thresholds",
-        "jobs.curate.scores._builtin_settings",
-        "jobs.curate.scores._licence_settings",
-        "jobs.curate.scores._licences",
+        "jobs.curate.pictures.thresholds",
+        "jobs.curate.scores.builtin_settings",
+        "jobs.curate.scores.licence_settings",
+        "jobs.curate.scores.licences",
         "jobs.fingerprints",
         "jobs.media.images",
         "jobs.media.words",
-        "jobs.preflight._memory",
-        "jobs.preflight._model_checks",
+        "jobs.preflight.memory",
+        "jobs.preflight.model_checks",
         "jobs.recipe",
-        "jobs.reinforce._identity",
-        "jobs.sources._captioned",
-        "jobs.sources._uncounted",
+        "jobs.reinforce.judge_identity",
+        "jobs.sources.caption_probe",
+        "jobs.sources.uncounted_records",
         "jobs.sources.discover",
         "jobs.sources.fetched",
         "jobs.sources.places",
         "jobs.sources.shards",
-        "jobs.tokenizer._sources",
-        "jobs.train._checkpoint_files",
-        "jobs.vlm._review",
+        "jobs.tokenizer.pretrained_names",
+        "jobs.train.checkpoint_files",
+        "jobs.vlm.review",
     },
     "pipelines": {
         "assets",
@@ -59,7 +59,7 @@ MAY_IMPORT: dict[str, set[str]] = {
         "jobs.sources.changes",
         "jobs.sources.discover",
         "jobs.sources.places",
-        "jobs.train._checkpoint_files",
+        "jobs.train.checkpoint_files",
         "jobs.train.progress",
         "jobs.train.so_far",
     },
@@ -89,7 +89,7 @@ JOBS_FLOORS = (
     "curate",
     "scenes",
     "pack",
-    "_cards",
+    "data_cards",
     "train",
     "tokenizer",
     "semantic",
@@ -264,9 +264,15 @@ def uses_dagsters_internals(source: str) -> bool:
 def test_one_file_knows_dagsters_private_modules() -> None:
     files = [path for floor in MAY_IMPORT for path in (ROOT / floor).rglob("*.py")]
     assert [path.name for path in files if uses_dagsters_internals(path.read_text())] == [
-        "_dagster_internals.py"
+        "dagster_internals.py"
     ]
     assert all(map(uses_dagsters_internals, ["from dagster import _check", "import dagster_x.a._b"]))
+
+
+def test_no_file_or_folder_starts_with_an_underscore() -> None:
+    """The API reference, and not a file's name, says what is public."""
+    files = (path.relative_to(ROOT) for floor in MAY_IMPORT for path in (ROOT / floor).rglob("*.py"))
+    assert [path for path in files if any(re.match("_[^_]", part) for part in path.parts)] == []
 
 
 def test_our_code_uses_no_old_name() -> None:

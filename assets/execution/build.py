@@ -12,34 +12,34 @@ from typing import Any
 
 import dagster as dg
 
-from nextscale.assets._namespace import UNPREFIXED
 from nextscale.assets.checks import Check, Verdict
-from nextscale.assets.execution._memory import check_gpus_of, fitted_to_gpus
-from nextscale.assets.execution._models import check_models_of
-from nextscale.assets.execution._old_checks import old_check_results, old_check_specs
-from nextscale.assets.execution._plugins import check_plugins_of, require_named
 from nextscale.assets.execution.at_launch import as_launched, form, with_given
 from nextscale.assets.execution.before_training import WATCHED, describe_data, some_captioned, with_previews
 from nextscale.assets.execution.gpu_setup import check_gpu_setup_of
+from nextscale.assets.execution.memory_check import check_gpus_of, fitted_to_gpus
 from nextscale.assets.execution.metadata import output_metadata, page_description
+from nextscale.assets.execution.model_check import check_models_of
+from nextscale.assets.execution.old_checks import old_check_results, old_check_specs
+from nextscale.assets.execution.plugin_check import check_plugins_of, require_named
 from nextscale.assets.execution.pools import pool_of
 from nextscale.assets.execution.reporter import DagsterReporter
 from nextscale.assets.execution.sources import raw_assets
 from nextscale.assets.graph import job_assets
-from nextscale.assets.home._earlier import earlier_outputs
-from nextscale.assets.home._first_release.adoption import mark_rebuilt
-from nextscale.assets.home._first_release.places import is_settled, is_stand_in
-from nextscale.assets.home._gaps import has_gaps, reopen
-from nextscale.assets.home._history.causes import why_outdated
-from nextscale.assets.home._history.origins import find_origin, record, remember
-from nextscale.assets.home._history.repeats import refuse_repeat
-from nextscale.assets.home._published import published
-from nextscale.assets.home._records import CHECKS_TAG as CHECKS_TAG
-from nextscale.assets.home._records import InstanceRecords
+from nextscale.assets.home.checked_output import published
+from nextscale.assets.home.dagster_records import CHECKS_TAG as CHECKS_TAG
+from nextscale.assets.home.dagster_records import InstanceRecords
+from nextscale.assets.home.earlier_outputs import earlier_outputs
+from nextscale.assets.home.first_release.adoption import mark_rebuilt
+from nextscale.assets.home.first_release.places import is_settled, is_stand_in
 from nextscale.assets.home.forgotten_images import update_signatures
+from nextscale.assets.home.history.causes import why_outdated
+from nextscale.assets.home.history.origins import find_origin, record, remember
+from nextscale.assets.home.history.repeats import refuse_repeat
+from nextscale.assets.home.incomplete_outputs import has_gaps, reopen
 from nextscale.assets.home.locate import Locator, Place, current_drops, describe, input_partitioning
 from nextscale.assets.home.project import Project
 from nextscale.assets.job_asset import JobAsset
+from nextscale.assets.namespace import UNPREFIXED
 from nextscale.assets.partitions import dagster_mapping, partitions_of
 from nextscale.infra import storage
 from nextscale.infra.alive import in_turn
@@ -47,11 +47,11 @@ from nextscale.infra.errors import UserError
 from nextscale.infra.job import JobSpec
 from nextscale.infra.launch import submission_id
 from nextscale.infra.manifest import Manifest, find_manifest
-from nextscale.infra.plugins._archive import shipped
+from nextscale.infra.plugins.archive import shipped
 from nextscale.infra.plugins.settings import plugins_in
 from nextscale.infra.reporter import Reporter, SilentReporter
 from nextscale.infra.settings import dagster_home
-from nextscale.jobs.fingerprints._pins import pin, pinned, revisions
+from nextscale.jobs.fingerprints.pins import pin, pinned, revisions
 from nextscale.jobs.train.settings import TrainSettings
 
 REUSED = "reused"

@@ -5,12 +5,12 @@ from __future__ import annotations
 import socket
 from collections.abc import Sequence
 
-from nextscale.assets.execution._memory import is_cluster, machines_of
+from nextscale.assets.execution.memory_check import is_cluster, machines_of
 from nextscale.assets.home.project import Project
 from nextscale.assets.job_asset import JobAsset
-from nextscale.infra._out_of_memory import refuse
 from nextscale.infra.errors import UserError
 from nextscale.infra.gpu_setup import Problem
+from nextscale.infra.out_of_memory import refuse
 from nextscale.jobs.recipe import Recipe
 
 

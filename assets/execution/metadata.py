@@ -13,7 +13,7 @@ from nextscale.assets.columns import describe_column
 from nextscale.infra import storage
 from nextscale.infra.catalogue import Counts
 from nextscale.infra.manifest import Manifest, Output
-from nextscale.jobs._cards.settings import MARKDOWN
+from nextscale.jobs.data_cards.settings import MARKDOWN
 
 INLINE_CHARACTERS = 1000
 """Dagster hides Markdown of this length or more behind a link."""

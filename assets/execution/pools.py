@@ -9,8 +9,8 @@ from __future__ import annotations
 
 import dagster as dg
 
-from nextscale.assets._namespace import UNPREFIXED, Namespace
 from nextscale.assets.job_asset import JobAsset
+from nextscale.assets.namespace import UNPREFIXED, Namespace
 
 CORES = "cores"
 """Runs that use all cores of a machine, such as curation and packing."""

@@ -7,7 +7,7 @@ from typing import Any
 
 import dagster as dg
 
-from nextscale.assets.execution._dagster_internals import listing_runs_under
+from nextscale.assets.execution.dagster_internals import listing_runs_under
 from nextscale.assets.execution.killed import living
 
 LOCATION = "nextscale.pipelines.definitions"

@@ -7,11 +7,11 @@ from typing import Any
 
 import dagster as dg
 
-from nextscale.assets._namespace import UNPREFIXED, Namespace
 from nextscale.assets.execution.metadata import output_metadata, page_description
-from nextscale.assets.home._records import drops_of_home
+from nextscale.assets.home.dagster_records import drops_of_home
 from nextscale.assets.home.locate import current_drops, latest, latest_by_partition
 from nextscale.assets.home.project import Project
+from nextscale.assets.namespace import UNPREFIXED, Namespace
 from nextscale.assets.partitions import FAMILIES, Drops, partitions_of
 from nextscale.infra.document import Family
 from nextscale.infra.manifest import read_manifest

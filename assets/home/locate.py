@@ -15,17 +15,17 @@ from functools import cached_property
 from itertools import takewhile
 from typing import TYPE_CHECKING
 
-from nextscale.assets._namespace import UNPREFIXED, Namespace
 from nextscale.assets.graph import job_assets
-from nextscale.assets.home import _first_release
-from nextscale.assets.home._chains import Link, cut_chain, read_chain, write_chain
-from nextscale.assets.home._first_release.adoption import adopt
-from nextscale.assets.home._inputs import NotReadyError as NotReadyError
-from nextscale.assets.home._inputs import input_partitioning as input_partitioning
-from nextscale.assets.home._inputs import partitions_read
-from nextscale.assets.home._inputs import raw_family as raw_family
+from nextscale.assets.home import first_release
+from nextscale.assets.home.drop_chains import Link, cut_chain, read_chain, write_chain
+from nextscale.assets.home.first_release.adoption import adopt
+from nextscale.assets.home.input_partitions import NotReadyError as NotReadyError
+from nextscale.assets.home.input_partitions import input_partitioning as input_partitioning
+from nextscale.assets.home.input_partitions import partitions_read
+from nextscale.assets.home.input_partitions import raw_family as raw_family
 from nextscale.assets.home.project import Project
 from nextscale.assets.job_asset import JobAsset
+from nextscale.assets.namespace import UNPREFIXED, Namespace
 from nextscale.assets.partitions import FAMILIES, Drops, partition_keys
 from nextscale.assets.selection import select
 from nextscale.infra import storage
@@ -157,7 +157,7 @@ class Locator:
         find = self.project.find_manifest
         if old := self._adopted.get((asset.key, partition)):
             name = old.folder.rpartition("/")[2]
-            return Place(asset, partition, old.folder, name, old.upstream, find, older=_first_release.VERSION)
+            return Place(asset, partition, old.folder, name, old.upstream, find, older=first_release.VERSION)
         found: dict[str, list[tuple[str, str]]] = {}
         for key in asset.inputs:
             keys = self._partitions(asset, partition, key)

@@ -8,11 +8,11 @@ from dataclasses import dataclass, field
 from functools import cached_property
 from typing import Any
 
-from nextscale.assets._namespace import UNPREFIXED, Namespace
-from nextscale.assets.home._first_release.fingerprints import OldHome, find_old_home
-from nextscale.assets.home._history.recipes import CURRENT
-from nextscale.assets.home._reviews import merge_reviews
+from nextscale.assets.home.first_release.fingerprints import OldHome, find_old_home
 from nextscale.assets.home.forgotten import merge_forgotten, read_forgotten
+from nextscale.assets.home.history.recipes import CURRENT
+from nextscale.assets.home.reviews import merge_reviews
+from nextscale.assets.namespace import UNPREFIXED, Namespace
 from nextscale.infra import storage
 from nextscale.infra.launch import InProcessLauncher, Launcher, RayJobsLauncher
 from nextscale.infra.manifest import MANIFEST, Manifest, find_manifest

@@ -9,7 +9,7 @@ from typing import Literal
 from nextscale.assets.home.locate import Place
 from nextscale.assets.lineage.home import Home, input_folders
 from nextscale.jobs.recipe import Recipe
-from nextscale.jobs.train._checkpoint_files import files_by_step
+from nextscale.jobs.train.checkpoint_files import files_by_step
 
 TRAINING = "training/"
 

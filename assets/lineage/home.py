@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 
-from nextscale.assets.home._first_release.names import new_name, old_names
-from nextscale.assets.home._first_release.places import is_stand_in
+from nextscale.assets.home.first_release.names import new_name, old_names
+from nextscale.assets.home.first_release.places import is_stand_in
 from nextscale.assets.home.locate import Place, raw_family
 from nextscale.assets.lineage.match import Condition, Row, matching
 from nextscale.infra import storage

@@ -10,25 +10,25 @@ from itertools import groupby
 
 import dagster as dg
 
-from nextscale.assets.checks._captionless import require_captions
-from nextscale.assets.checks._kept import KEEPS_RECORDS, all_empty, is_derived, is_needed, why_empty
+from nextscale.assets.checks.kept_records import KEEPS_RECORDS, all_empty, is_derived, is_needed, why_empty
+from nextscale.assets.checks.missing_captions import require_captions
 from nextscale.assets.execution.build import REUSED, _build_assets, run_checks
 from nextscale.assets.execution.killed import end_killed_runs
 from nextscale.assets.execution.runs import execute
 from nextscale.assets.execution.sources import report_drops
 from nextscale.assets.graph import families_read, job_assets
-from nextscale.assets.home._first_release import VERSION as FIRST_RELEASE
-from nextscale.assets.home._gaps import has_gaps
-from nextscale.assets.home._published import published
-from nextscale.assets.home._records import CHECKS_TAG, InstanceRecords, Records
+from nextscale.assets.home.checked_output import published
+from nextscale.assets.home.dagster_records import CHECKS_TAG, InstanceRecords, Records
+from nextscale.assets.home.first_release import VERSION as FIRST_RELEASE
+from nextscale.assets.home.incomplete_outputs import has_gaps
 from nextscale.assets.home.locate import Locator, Place, current_drops, describe
 from nextscale.assets.home.project import Project
 from nextscale.assets.job_asset import JobAsset
 from nextscale.assets.partitions import Drops, partition_keys
-from nextscale.assets.planner._status import StageStatus as StageStatus
-from nextscale.assets.planner._status import State as State
-from nextscale.assets.planner._status import all_statuses, status_of
 from nextscale.assets.planner.grouping import grouped, narrowed
+from nextscale.assets.planner.status import StageStatus as StageStatus
+from nextscale.assets.planner.status import State as State
+from nextscale.assets.planner.status import all_statuses, status_of
 from nextscale.assets.selection import select
 from nextscale.infra.catalogue import Counts
 from nextscale.infra.errors import UserError

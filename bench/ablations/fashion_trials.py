@@ -27,7 +27,7 @@ from bench.baselines.race_data import load, to_bytes, to_rgb
 from bench.baselines.race_judges import PER_CLASS, SEARCH_REFERENCE, Judges
 from bench.data.fashion_data import CLASSES
 from bench.harness import kept, write_result
-from nextscale.jobs.train._allocator import keep_freed_memory
+from nextscale.jobs.train.allocator import keep_freed_memory
 from nextscale.model.scales import square
 from nextscale.model.tokenizer import ImageTokenizer
 from nextscale.model.tokenizer.losses import LossWeights, TokenizerLoss

@@ -14,8 +14,8 @@ import numpy as np
 from PIL import Image
 
 from bench.harness import write_result
-from nextscale.jobs.charts._bands import band_chart
-from nextscale.pipelines.workspace._comparison import compare
+from nextscale.jobs.charts.bands import band_chart
+from nextscale.pipelines.workspace.comparison import compare
 from nextscale.pipelines.workspace.home import resume
 
 PICTURES = Path(__file__).parents[2] / "docs/pictures"

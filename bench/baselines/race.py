@@ -28,7 +28,7 @@ from bench.baselines.race_search import HELD_OUT, Settings, search
 from bench.harness import kept, write_result
 from bench.peers import minimal, unet, var
 from bench.peers.timed_training import held_out_loss, train
-from nextscale.jobs.train._allocator import keep_freed_memory
+from nextscale.jobs.train.allocator import keep_freed_memory
 
 PICTURES = Path(__file__).parents[2] / "docs" / "pictures"
 SAMPLES, BATCH = {"search": 200, "test": 500}, 50

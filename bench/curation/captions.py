@@ -31,7 +31,7 @@ from nextscale.infra.manifest import read_manifest
 from nextscale.jobs.curate.catalogue import read_catalogue
 from nextscale.jobs.media.images import decode
 from nextscale.jobs.vlm.settings import SUGGESTED_MODEL
-from nextscale.model._hub import local_folder
+from nextscale.model.hub import local_folder
 from nextscale.model.pretrained import load_published, quiet
 
 JUDGE = "google/siglip-base-patch16-224"

@@ -23,10 +23,10 @@ import torch
 from PIL import Image, ImageDraw, ImageEnhance, ImageOps
 
 from bench.harness import write_result
-from nextscale.jobs.encoders._published_encoder import PublishedEncoder
+from nextscale.jobs.encoders.transformers_encoder import PublishedEncoder
 from nextscale.jobs.media.images import decode
-from nextscale.jobs.runtime._runner import Runner
-from nextscale.model._encoder_config import read_encoder_config
+from nextscale.jobs.runtime.batch_runner import Runner
+from nextscale.model.encoder_config import read_encoder_config
 
 EDITED = 24
 """Images of which copies are made."""

@@ -30,7 +30,7 @@ from nextscale.jobs.curate.pictures.embedders import open_embedder
 from nextscale.jobs.curate.pictures.settings import Embedding, Topics, TransformersEmbedder
 from nextscale.jobs.curate.t2i.zero_shot import PictureClassifier
 from nextscale.jobs.media.images import decode
-from nextscale.model._hub import local_folder
+from nextscale.model.hub import local_folder
 from nextscale.model.pretrained import quiet
 
 PROMPT = "This is a photo of {}."

@@ -25,10 +25,10 @@ import huggingface_hub.constants
 from PIL import Image, ImageDraw, ImageFont, ImageOps
 
 from bench.harness import RESULTS, peak_mib, write_result
-from nextscale.jobs.curate._faces.blur import blur
-from nextscale.jobs.curate._faces.detect import detector
-from nextscale.jobs.curate._faces.settings import FaceBlur
-from nextscale.jobs.curate.scores._hashes import BlockedHashes, perceptual_hash
+from nextscale.jobs.curate.faces.blur import blur
+from nextscale.jobs.curate.faces.detect import detector
+from nextscale.jobs.curate.faces.settings import FaceBlur
+from nextscale.jobs.curate.scores.blocked_hashes import BlockedHashes, perceptual_hash
 from nextscale.jobs.media.images import decode
 
 Figures = dict[str, Any]
@@ -73,7 +73,7 @@ def _rejections(
     clean: list[Path],
     options: argparse.Namespace,
 ) -> Figures:
-    from nextscale.jobs.curate.scores._classifier import Classifier
+    from nextscale.jobs.curate.scores.classifier import Classifier
 
     classifier, images = Classifier(model, forbidden, allowed, "cpu"), [*planted, *map(_image, clean)]
     scores = [classifier([image], [[]])[0] for image in images]

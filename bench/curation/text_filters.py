@@ -23,13 +23,13 @@ import numpy as np
 from PIL import Image, ImageOps
 
 from bench.harness import write_result
-from nextscale.jobs.benchmarks._overlap.images import looks_of, original_of, reduced
-from nextscale.jobs.benchmarks._overlap.texts import PromptIndex
-from nextscale.jobs.curate._redaction.apply import redact
-from nextscale.jobs.curate._redaction.settings import Redaction
+from nextscale.jobs.benchmarks.decontamination.images import looks_of, original_of, reduced
+from nextscale.jobs.benchmarks.decontamination.texts import PromptIndex
 from nextscale.jobs.curate.pictures.looks import Looks
-from nextscale.jobs.curate.scores._builtin_settings import Language, Overlap
-from nextscale.jobs.curate.scores._language import Identifier
+from nextscale.jobs.curate.redaction.apply import redact
+from nextscale.jobs.curate.redaction.settings import Redaction
+from nextscale.jobs.curate.scores.builtin_settings import Language, Overlap
+from nextscale.jobs.curate.scores.language import Identifier
 
 LOCALES = ("de", "es", "fr", "it", "ja", "nl", "pl", "pt", "ru", "tr", "zh_CN")
 LENGTHS = {"under 20 characters": range(20), "20 to 39": range(20, 40), "40 or more": range(40, 10_000)}

@@ -22,7 +22,7 @@ from torch import Tensor
 from torch.nn.functional import conv2d, one_hot
 
 from bench.data.flowers_data import KINDS, SIGLIP, closeness, embed, labels_of
-from nextscale.jobs.encoders._published_encoder import PublishedEncoder
+from nextscale.jobs.encoders.transformers_encoder import PublishedEncoder
 
 CANDIDATES = 200
 """Of each kind, so many crops with the best contrast are labelled."""

@@ -25,7 +25,7 @@ from PIL import Image
 from safetensors.torch import load_file, save_file
 from torch import Tensor
 
-from nextscale.jobs.encoders._published_encoder import PublishedEncoder
+from nextscale.jobs.encoders.transformers_encoder import PublishedEncoder
 
 SIGLIP = "google/siglip-base-patch16-224"
 KINDS = {

@@ -23,10 +23,10 @@ from torch.utils._python_dispatch import TorchDispatchMode
 from torch.utils._pytree import tree_leaves
 
 from nextscale.jobs.evaluate.settings import Sampling
-from nextscale.jobs.generation._device import tokenizer_dtype
+from nextscale.jobs.generation.device import tokenizer_dtype
 from nextscale.jobs.generation.generator import Ask, Generator
-from nextscale.model._memory import GIB, MemoryCounter
-from nextscale.model._unallocated import allocate, unallocated
+from nextscale.model.memory import GIB, MemoryCounter
+from nextscale.model.meta_init import allocate, unallocated
 from nextscale.model.scales import nearest, table14
 from nextscale.model.text import load_text_tokenizer
 from nextscale.model.tokenizer import ImageTokenizer, TokenizerConfig

@@ -24,7 +24,7 @@ from nextscale.jobs.extract.prepare import Picture
 from nextscale.jobs.generation.model import Model
 from nextscale.jobs.media.tensors import to_tensor
 from nextscale.jobs.models.load import load_text
-from nextscale.jobs.runtime._runner import Runner
+from nextscale.jobs.runtime.batch_runner import Runner
 from nextscale.jobs.train.run import how_to_compute
 from nextscale.model.scales import ScaleSchedule, square
 from nextscale.model.transformer.layout import ImagePart, Part, TextPart, pack

@@ -19,20 +19,20 @@ import torch.distributed as dist
 
 from bench.harness import timed
 from bench.training import train_step
-from nextscale.infra._transport import nccl_transport
-from nextscale.jobs.estimate._cards import CARDS
-from nextscale.jobs.estimate._loads import USABLE
+from nextscale.infra.nccl import nccl_transport
 from nextscale.jobs.estimate.activations import Learner, coding, generating, weights
+from nextscale.jobs.estimate.gpu_cards import CARDS
 from nextscale.jobs.estimate.hours import ASSUMED_TFLOPS
+from nextscale.jobs.estimate.loads import USABLE
 from nextscale.jobs.estimate.training_memory import TransformerTraining, weights_of
 from nextscale.jobs.evaluate.settings import Sampling
-from nextscale.jobs.generation._device import tokenizer_dtype
+from nextscale.jobs.generation.device import tokenizer_dtype
 from nextscale.jobs.generation.generator import Ask, Generator
 from nextscale.jobs.train.engine import start_engine
 from nextscale.jobs.train.run import how_to_compute
 from nextscale.jobs.train.world import World
-from nextscale.model._memory import GIB
-from nextscale.model._unallocated import allocate, unallocated
+from nextscale.model.memory import GIB
+from nextscale.model.meta_init import allocate, unallocated
 from nextscale.model.scales import nearest, square, table14
 from nextscale.model.text import load_text_tokenizer
 from nextscale.model.tokenizer import ImageTokenizer, TokenizerConfig

@@ -23,7 +23,7 @@ from typing import Any
 import psutil
 
 from bench.harness import RESULTS, write_result
-from nextscale.infra._machines import local_gpus
+from nextscale.infra.machines import local_gpus
 
 RECIPE = Path(__file__).with_suffix(".yaml")
 PARTS = ("networks", "training", "reduction", "generation", "pipeline")

@@ -23,7 +23,7 @@ from bench.data.hearts_data import LOOKS, caption, write_hearts
 from bench.harness import write_result
 from bench.orchestration.demo import nextscale
 from nextscale.jobs.charts.sheets import SampleRow, sample_grid
-from nextscale.jobs.fingerprints._shipped import export_part
+from nextscale.jobs.fingerprints.shipped_models import export_part
 from nextscale.jobs.generation.generator import Ask, Generator, of_images
 from nextscale.jobs.generation.output_files import images
 from nextscale.jobs.media.tensors import to_tensor

@@ -31,8 +31,8 @@ from bench.data.flowers_data import KINDS, SIGLIP, choose, colours_of
 from bench.harness import kept, write_result
 from bench.quality.flowers_train import CURATION, LEAST_TYPICAL
 from nextscale.jobs.charts.sheets import reconstruction_sheet
-from nextscale.jobs.encoders._published_encoder import PublishedEncoder
-from nextscale.jobs.evaluate._embed import _Thumbnails
+from nextscale.jobs.encoders.transformers_encoder import PublishedEncoder
+from nextscale.jobs.evaluate.embed import _Thumbnails
 from nextscale.jobs.evaluate.scores import find_copies, frechet_distance, nearest_neighbours, precision_recall
 from nextscale.jobs.media.images import decode, fit, fit_to
 from nextscale.jobs.media.tensors import to_images, to_tensor

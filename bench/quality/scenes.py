@@ -17,7 +17,7 @@ from typing import Any
 from scipy.stats import binomtest
 
 from bench.harness import write_result
-from nextscale.jobs.fingerprints._shipped import export_part
+from nextscale.jobs.fingerprints.shipped_models import export_part
 from nextscale.jobs.generation.generator import Ask, Generator
 from nextscale.jobs.generation.output_files import images, texts
 from nextscale.jobs.media.tensors import to_images, to_tensor

@@ -23,7 +23,7 @@ from nextscale.jobs.extract.codes import AS_IT_IS, PictureEncoder, to_pixels
 from nextscale.jobs.extract.prepare import Picture
 from nextscale.jobs.media.images import decode, fit_to
 from nextscale.jobs.models.load import load_tokenizer
-from nextscale.jobs.runtime._runner import Runner
+from nextscale.jobs.runtime.batch_runner import Runner
 from nextscale.jobs.scenes.sample import make_sample
 from nextscale.jobs.tokenizer.settings import Level
 from nextscale.model.scales import ScaleSchedule

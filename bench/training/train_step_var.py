@@ -33,7 +33,7 @@ from torch.utils._python_dispatch import TorchDispatchMode
 
 from bench.generation.generate_var import CODE_WIDTH, HEAD_WIDTH, Case, cpu_seconds
 from bench.harness import timed, write_result
-from nextscale.jobs.train._allocator import keep_freed_memory
+from nextscale.jobs.train.allocator import keep_freed_memory
 from nextscale.jobs.train.engine import GRADIENT_CLIP, start_engine
 from nextscale.jobs.train.world import ALONE
 from nextscale.model.scales import square

@@ -8,7 +8,7 @@ from pathlib import Path
 from docs.tools.api import api_page
 from docs.tools.commands import commands_page
 from docs.tools.recipe import recipe_page
-from nextscale.jobs.recipe._schema import editor_schema, recipe_schema
+from nextscale.jobs.recipe.schema import editor_schema, recipe_schema
 from nextscale.pipelines.cli.main import app
 
 ROOT = Path(__file__).parents[2]

@@ -1,5 +1,5 @@
 """Plug-ins: the user's own functions and classes, which a recipe names by `target`.
 
-`settings` is their section of a recipe. `_source` finds and hashes their files without importing them, and
-`_archive` takes the files to other machines. `_host` runs a plug-in in a process of its own, `_child`.
+`settings` is their section of a recipe. `source` finds and hashes their files without importing them, and
+`archive` takes the files to other machines. `host` runs a plug-in in a process of its own, `child`.
 """

@@ -8,8 +8,8 @@ from typing import Any, Self, TypeVar, cast
 
 from pydantic import BaseModel, Field, JsonValue, ValidationInfo, field_validator, model_validator
 
-from nextscale.infra._yaml import with_types
-from nextscale.infra.plugins._source import Source, find_source, is_file, split_target
+from nextscale.infra.plugins.source import Source, find_source, is_file, split_target
+from nextscale.infra.safe_yaml import with_types
 from nextscale.infra.section import Section, is_none
 
 T = TypeVar("T")

@@ -22,7 +22,7 @@ from nextscale.jobs.benchmarks.settings import DrawSettings, _AnyKind
 from nextscale.jobs.benchmarks.suite import Case, load_suite
 from nextscale.jobs.curate.captions import normalise
 from nextscale.jobs.diffusion.settings import Refiner
-from nextscale.jobs.generation._device import device_of
+from nextscale.jobs.generation.device import device_of
 from nextscale.jobs.generation.generator import Ask, Generator, refined_by, sample_seeds
 from nextscale.jobs.generation.output_files import images, png_bytes, texts
 from nextscale.jobs.media.images import decode

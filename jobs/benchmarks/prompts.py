@@ -16,12 +16,12 @@ from nextscale.infra.catalogue import Counts
 from nextscale.infra.errors import UserError, one_line
 from nextscale.infra.job import JobSpec, commit, only_input
 from nextscale.infra.manifest import FileEntry, Manifest, Output, digest
-from nextscale.infra.plugins._host import Host
+from nextscale.infra.plugins.host import Host
 from nextscale.infra.reporter import Reporter
 from nextscale.infra.section import Section, is_none
-from nextscale.jobs.benchmarks._canvas.cases import read_cases
-from nextscale.jobs.benchmarks._downloads import dataset_missing, require_downloaded
-from nextscale.jobs.benchmarks._row import prompt_row
+from nextscale.jobs.benchmarks.downloads import dataset_missing, require_downloaded
+from nextscale.jobs.benchmarks.editcanvas.cases import read_cases
+from nextscale.jobs.benchmarks.plugin_prompts import prompt_row
 from nextscale.jobs.benchmarks.scorers import Query, ask_once
 from nextscale.jobs.benchmarks.settings import (
     CanvasPromptSettings,

@@ -26,7 +26,7 @@ from nextscale.infra.errors import UserError
 from nextscale.infra.formats import require_json_format
 from nextscale.infra.job import JobSpec
 from nextscale.infra.manifest import digest
-from nextscale.infra.plugins._host import Host, PluginError
+from nextscale.infra.plugins.host import Host, PluginError
 from nextscale.infra.processes import Child
 from nextscale.infra.reporter import Reporter
 from nextscale.infra.section import Section
@@ -42,17 +42,17 @@ from nextscale.jobs.benchmarks.suite import Question, load_suite
 from nextscale.jobs.fingerprints.places import as_compared, content_of
 from nextscale.jobs.media.encoding import message_part
 from nextscale.jobs.media.images import decode
-from nextscale.jobs.reinforce._plugin import judged
+from nextscale.jobs.reinforce.judge_plugin import judged
 from nextscale.jobs.reinforce.settings import ObjectsReward
 from nextscale.jobs.runtime.ahead import Load, ahead
 from nextscale.jobs.scenes.find import find_shapes
 from nextscale.jobs.scenes.truth import Truth
 from nextscale.jobs.scenes.verify import judge
 from nextscale.jobs.vlm import question as vlm
-from nextscale.jobs.vlm._faults import ECHO, EMPTY, is_copied
-from nextscale.jobs.vlm._form import without_thoughts
-from nextscale.jobs.vlm._watch import Watch
+from nextscale.jobs.vlm.answer_format import without_thoughts
+from nextscale.jobs.vlm.answer_monitor import Watch
 from nextscale.jobs.vlm.client import Client
+from nextscale.jobs.vlm.invalid_answers import ECHO, EMPTY, is_copied
 from nextscale.jobs.vlm.request import Message, Request
 from nextscale.jobs.vlm.server import read_key
 from nextscale.jobs.vlm.settings import SPEED_ONLY
@@ -196,7 +196,7 @@ def _ask_detector(
     detector, version, size = None, "verifier", 1
     if isinstance(settings, ObjectsReward):
         from nextscale.jobs.reinforce.detector import Detector  # loads torch
-        from nextscale.jobs.runtime._runner import Runner
+        from nextscale.jobs.runtime.batch_runner import Runner
 
         detector = Detector(settings, "scorer", Runner.of(spec))
         version, size = f"detector {content_of(settings.detector)}", detector.batch_size

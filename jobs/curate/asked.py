@@ -16,18 +16,18 @@ from nextscale.infra.document import Document, Family, format_id, sample_id
 from nextscale.infra.job import JobSpec, only_input
 from nextscale.infra.manifest import FileEntry, Output, Receipt
 from nextscale.infra.reporter import Reporter
-from nextscale.jobs.curate._redaction.apply import redacted
-from nextscale.jobs.curate._redaction.settings import Redaction
 from nextscale.jobs.curate.catalogue import CATALOGUE, read_parts, unanswered
 from nextscale.jobs.curate.originals import tar_units
+from nextscale.jobs.curate.redaction.apply import redacted
+from nextscale.jobs.curate.redaction.settings import Redaction
 from nextscale.jobs.formats.curated_tars import Media, iter_unit, tar_bytes
 from nextscale.jobs.runtime.units import Unit, run_units
-from nextscale.jobs.vlm._transcript import Transcript
-from nextscale.jobs.vlm._workers import within_memory
 from nextscale.jobs.vlm.open import open_vlm
 from nextscale.jobs.vlm.question import Question
 from nextscale.jobs.vlm.settings import VlmSettings
+from nextscale.jobs.vlm.transcript import Transcript
 from nextscale.jobs.vlm.usage import merge_usage
+from nextscale.jobs.vlm.worker_count import within_memory
 
 Row = dict[str, Any]
 

@@ -20,9 +20,9 @@ from nextscale.infra.catalogue import CATALOGUE as CATALOGUE
 from nextscale.infra.manifest import FileEntry, Output, read_manifest, read_table
 from nextscale.jobs.runtime.attempts import UNEXPECTED, WORKER_DIED
 from nextscale.jobs.sources.shards import publish_shards, read_shards
-from nextscale.jobs.vlm._transcript import REPLIES
-from nextscale.jobs.vlm._watch import excerpt
+from nextscale.jobs.vlm.answer_monitor import excerpt
 from nextscale.jobs.vlm.question import Reply
+from nextscale.jobs.vlm.transcript import REPLIES
 
 EARLIER = "data/earlier.parquet"
 

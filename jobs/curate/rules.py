@@ -19,7 +19,7 @@ from pydantic import create_model
 
 from nextscale.infra.catalogue import PLUGIN_FAILED
 from nextscale.infra.section import Section
-from nextscale.jobs.curate.scores._builtin_settings import BUILTINS
+from nextscale.jobs.curate.scores.builtin_settings import BUILTINS
 from nextscale.jobs.curate.scores.settings import Bounds
 
 Verdicts = tuple[list[str | None], list[str | None]]

@@ -25,10 +25,6 @@ from nextscale.infra.errors import UserError
 from nextscale.infra.job import JobSpec, commit
 from nextscale.infra.manifest import FileEntry, Manifest, Output, Receipt, read_manifest, read_table
 from nextscale.infra.reporter import Reporter
-from nextscale.jobs.curate._faces.blur import FACES, blurred, earlier_blurred
-from nextscale.jobs.curate._faces.settings import FaceBlur
-from nextscale.jobs.curate._redaction.apply import redacted
-from nextscale.jobs.curate._redaction.settings import Redaction
 from nextscale.jobs.curate.catalogue import (
     CATALOGUE,
     EARLIER,
@@ -43,9 +39,13 @@ from nextscale.jobs.curate.catalogue import (
     set_column,
     with_stage,
 )
+from nextscale.jobs.curate.faces.blur import FACES, blurred, earlier_blurred
+from nextscale.jobs.curate.faces.settings import FaceBlur
 from nextscale.jobs.curate.forgotten import REASON, ForgottenImages, read_signatures
 from nextscale.jobs.curate.once import once
 from nextscale.jobs.curate.originals import ShardRows, plan_units
+from nextscale.jobs.curate.redaction.apply import redacted
+from nextscale.jobs.curate.redaction.settings import Redaction
 from nextscale.jobs.formats.curated_tars import Media, tar_bytes
 from nextscale.jobs.runtime.attempts import (
     DEATHS_OF_ONE,

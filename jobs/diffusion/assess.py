@@ -37,7 +37,7 @@ from nextscale.jobs.diffusion.settings import UPSCALE, Denoising, DiffusionEvalu
 from nextscale.jobs.media.images import fit_to
 from nextscale.jobs.media.tensors import computing_on, to_images, to_tensor
 from nextscale.jobs.models.load import load_tokenizer
-from nextscale.jobs.runtime._runner import Runner
+from nextscale.jobs.runtime.batch_runner import Runner
 from nextscale.jobs.scenes.truth import Truth
 from nextscale.jobs.scenes.verify import verify
 from nextscale.jobs.tokenizer.dataset import Pictures, find_documents, hold_out

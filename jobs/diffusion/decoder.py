@@ -20,14 +20,14 @@ from safetensors.torch import load_file, save_file
 from torch import Tensor, nn
 from torch.nn import functional
 
-from nextscale.infra._out_of_memory import refuse
 from nextscale.infra.errors import UserError
+from nextscale.infra.out_of_memory import refuse
 from nextscale.jobs.diffusion.backbones import CONDITION_WIDTH, build_backbone
 from nextscale.jobs.diffusion.published import WHERE
 from nextscale.jobs.diffusion.settings import BackboneSettings, Denoising
 from nextscale.jobs.media.tensors import mixed_precision
 from nextscale.jobs.models.load import published_folder
-from nextscale.model._lfs import naming_pointers
+from nextscale.model.git_lfs import naming_pointers
 from nextscale.model.scales import ScaleSchedule
 from nextscale.model.transformer.checkpoint import WEIGHTS_FILE
 

@@ -16,11 +16,11 @@ from huggingface_hub import hf_hub_download
 from safetensors import SafetensorError, safe_open
 from transformers import AutoTokenizer
 
-from nextscale.infra._lfs import refuse_pointers
 from nextscale.infra.errors import UserError
+from nextscale.infra.git_lfs import refuse_pointers
 from nextscale.infra.storage import file_info
 from nextscale.jobs.diffusion.settings import Flux, Unet
-from nextscale.model._hub import PIN, split_name
+from nextscale.model.hub import PIN, split_name
 from nextscale.model.pretrained import load_published, quiet
 
 WHERE = "diffusion.backbone"

@@ -34,11 +34,11 @@ from nextscale.jobs.tokenizer.dataset import (
     Batch,
     decoding_workers,
 )
-from nextscale.jobs.train._shortage import for_batches
 from nextscale.jobs.train.checkpoints import Checkpoints
 from nextscale.jobs.train.harness import run_loop
 from nextscale.jobs.train.loop import Task, is_sound, learning_rate, task_of, train_to_end
 from nextscale.jobs.train.moments import moments, restore_moments
+from nextscale.jobs.train.out_of_memory import for_batches
 from nextscale.jobs.train.publish import Row, commit_training, finish_training, is_trained, to_rows
 from nextscale.jobs.train.world import Ending, SharedError, World
 from nextscale.model.tokenizer import TokenizerConfig

@@ -19,11 +19,11 @@ import torch
 from torch import Tensor, nn
 
 from nextscale.jobs.diffusion.settings import UPSCALE, BackboneSettings, StageName
-from nextscale.model._memory import counting
-from nextscale.model._unallocated import unallocated
+from nextscale.model.memory import counting
+from nextscale.model.meta_init import unallocated
 from nextscale.model.scales import ScaleSchedule, square
 from nextscale.model.tokenizer import ImageTokenizer, TokenizerConfig
-from nextscale.model.tokenizer._checkpointing import checkpoint_blocks
+from nextscale.model.tokenizer.gradient_checkpointing import checkpoint_blocks
 from nextscale.model.tokenizer.losses import DiscriminatorLoss, PatchDiscriminator, semantic_loss
 from nextscale.model.tokenizer.vision import build_vision_tower
 from nextscale.model.transformer.attention import dot_product_attention

@@ -24,8 +24,8 @@ from nextscale.jobs.estimate.training_memory import weights_of
 from nextscale.jobs.media.tensors import computing_on
 from nextscale.jobs.models.load import load_text, preset_config
 from nextscale.jobs.recipe import Recipe
-from nextscale.model._encoder_config import read_encoder_config
-from nextscale.model._memory import KnownShapes
+from nextscale.model.encoder_config import read_encoder_config
+from nextscale.model.memory import KnownShapes
 from nextscale.model.scales import ScaleSchedule
 from nextscale.model.semantic import CONTEXT, embed_texts, new_semantic_encoder
 from nextscale.model.tokenizer import ImageTokenizer, TokenizerConfig

@@ -46,7 +46,9 @@ def survey(recipe: Recipe, family: Family) -> Records:
     Raises:
         UserError: the source has nothing to read, or cannot be reached.
     """
-    from nextscale.jobs.estimate._shapes import counting_text  # torch, which `shorter_sides` does not need
+    from nextscale.jobs.estimate.network_sizes import (
+        counting_text,  # torch, which `shorter_sides` does not need
+    )
 
     if family in recipe.expected:
         return recipe.expected[family]

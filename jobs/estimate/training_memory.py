@@ -11,8 +11,8 @@ from torch import Tensor
 
 from nextscale.jobs.estimate import activations
 from nextscale.jobs.estimate.activations import Learner, numbers
-from nextscale.jobs.train._deepspeed import MOST_IN_BUCKET
-from nextscale.model._unallocated import unallocated
+from nextscale.jobs.train.deepspeed_setup import MOST_IN_BUCKET
+from nextscale.model.meta_init import unallocated
 from nextscale.model.scales import ScaleSchedule
 from nextscale.model.tokenizer import TokenizerConfig
 from nextscale.model.tokenizer.losses import PatchDiscriminator

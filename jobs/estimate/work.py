@@ -11,11 +11,11 @@ from typing import Any
 import numpy as np
 
 from nextscale.infra.document import Family
-from nextscale.jobs.benchmarks._canvas.tasks import CATEGORIES
+from nextscale.jobs.benchmarks.editcanvas.tasks import CATEGORIES
 from nextscale.jobs.benchmarks.settings import EditCanvas, LmmsEval, PluginBenchmark
 from nextscale.jobs.benchmarks.suite import load_suite
 from nextscale.jobs.diffusion.settings import UPSCALE, StageName
-from nextscale.jobs.estimate._shapes import shapes_of, tokenizer_shapes
+from nextscale.jobs.estimate.network_sizes import shapes_of, tokenizer_shapes
 from nextscale.jobs.estimate.networks import (
     Pass,
     diffusion_pass,
@@ -28,8 +28,8 @@ from nextscale.jobs.estimate.rates import Rates
 from nextscale.jobs.estimate.settings import Records
 from nextscale.jobs.estimate.sources import merged
 from nextscale.jobs.evaluate.settings import CAPTIONS, ENCODER, FID, LEAST_IMAGES, TEXT_ENCODER
-from nextscale.jobs.extract._used import share_for
 from nextscale.jobs.extract.settings import StageUse
+from nextscale.jobs.extract.used_documents import share_for
 from nextscale.jobs.extract.views import canvas
 from nextscale.jobs.pack.mixture import wanted_tokens
 from nextscale.jobs.recipe import Recipe
@@ -55,7 +55,7 @@ PUBLISHED_ENCODER = Pass(flops=162e9)
 """Embedding one picture with a ViT-L/14, which stands for an encoder of unknown size."""
 _JUDGE_FLOPS = {ENCODER: 14e9, TEXT_ENCODER: 45e9, FID: 11e9}
 """For one image: DINOv2-S and SigLIP-B at 224 pixels, the latter with its share of the texts; Inception."""
-_COPY_PICTURES = ("fetch.run", "fetch._import", "curate.edit.synthetic", "curate.edit.audit")
+_COPY_PICTURES = ("fetch.run", "fetch.import_plugin", "curate.edit.synthetic", "curate.edit.audit")
 _SCENE_TAGS, _SCENE_PROMPTS = 6, 100
 
 
@@ -114,26 +114,26 @@ def work_of(
     ways: dict[str, Callable[[Step], Work]] = {
         "semantic.train": flow.semantic,
         "tokenizer.train": flow.tokenizer,
-        "tokenizer._pretrained": Work,
-        "tokenizer._copy": Work,
+        "tokenizer.pretrained": Work,
+        "tokenizer.copy_stage": Work,
         "tokenizer.fit": flow.codebook,
         "tokenizer.assess": flow.assess,
         "diffusion.train": flow.diffusion,
         "diffusion.assess": flow.assess_diffusion,
         "replay.run": flow.replay,
-        "extract._find_used": Work,
+        "extract.find_used": Work,
         "extract.run": flow.extract,
         "pack.run": flow.pack,
-        "_cards.run": Work,
+        "data_cards.run": Work,
         "train.run": flow.train,
         "reinforce.run": flow.reinforce,
         "evaluate.run": flow.evaluate,
-        "evaluate._metrics": flow.metrics,
-        "evaluate._in_context": flow.in_context,
+        "evaluate.metrics_job": flow.metrics,
+        "evaluate.in_context": flow.in_context,
         "benchmarks.draw": flow.benchmark,
-        "benchmarks._canvas.make": lambda step: Work(step, answers=2 * step.settings.size),
+        "benchmarks.editcanvas.make": lambda step: Work(step, answers=2 * step.settings.size),
         "benchmarks.prompts": Work,
-        "benchmarks._overlap.index": Work,
+        "benchmarks.decontamination.index": Work,
         "benchmarks.score": Work,
         "benchmarks.lmms": partial(Work, note="not included: lmms-eval's tasks"),
     }
@@ -159,7 +159,7 @@ class _Flow:
         if step.writes_documents or step.job in _COPY_PICTURES:
             made_from_one = step.job in ("curate.edit.synthetic", "curate.subject.confirm")
             size += kept.count * kept.kilobytes * 1e3 * (2 if made_from_one else 1)
-        if step.job == "curate.edit._in_context":
+        if step.job == "curate.edit.in_context":
             size += kept.count * kept.kilobytes * 1e3 * step.settings.examples
         jobs = found.drops if step.by_drop else 1
         searches = step.job == "curate.t2i.deduplicate" and self._recipe.curation.t2i.across_drops
@@ -171,7 +171,9 @@ class _Flow:
             embedding.encoder.kind != "semantic" or self._recipe.tokenizer.semantic.pretrained
         )
         name = embedding.encoder.model if embedding and embedding.encoder.kind == "transformers" else None
-        own_code = "not included: the plug-in" if step.job in ("curate.scores.run", "fetch._import") else ""
+        own_code = (
+            "not included: the plug-in" if step.job in ("curate.scores.run", "fetch.import_plugin") else ""
+        )
         encoder = (encoder_pass(name) if name else None) or PUBLISHED_ENCODER
         return Work(
             step,
@@ -476,7 +478,7 @@ def _chosen_share(step: Step) -> float | None:
     settings = step.settings
     if step.job == "curate.understanding.write":
         return float(settings.rewritten + settings.knowledge + settings.inverted)
-    if step.job in ("curate.thinking.write", "curate.edit._in_context"):
+    if step.job in ("curate.thinking.write", "curate.edit.in_context"):
         return float(settings.share)
     return float(settings.synthetic.per_picture) if step.job == "curate.edit.synthetic" else None
 

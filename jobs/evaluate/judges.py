@@ -14,12 +14,12 @@ from PIL import Image
 from torch import Tensor
 
 from nextscale.infra.inference import Inference
-from nextscale.jobs.encoders._published_encoder import CPU_BATCH, PublishedEncoder
+from nextscale.jobs.encoders.transformers_encoder import CPU_BATCH, PublishedEncoder
 from nextscale.jobs.evaluate.settings import FID, INCEPTION, TEXT_ENCODER, is_inception
-from nextscale.jobs.models._errors import blaming
-from nextscale.jobs.runtime._runner import Network, Runner
-from nextscale.model._encoder_config import read_encoder_config
-from nextscale.model._hub import local_file
+from nextscale.jobs.models.errors import blaming
+from nextscale.jobs.runtime.batch_runner import Network, Runner
+from nextscale.model.encoder_config import read_encoder_config
+from nextscale.model.hub import local_file
 
 _FIX = "Use a folder or hub name of DINOv2, SigLIP, SigLIP 2 or CLIP, or `inception`"
 

@@ -14,15 +14,15 @@ from huggingface_hub import ModelCard, ModelCardData
 
 from nextscale import __version__
 from nextscale.infra.manifest import read_manifest
-from nextscale.jobs.evaluate._report import as_markdown
-from nextscale.jobs.fingerprints._shipped import find_shipped
-from nextscale.jobs.models._card_settings import Card
+from nextscale.jobs.evaluate.metrics_table import as_markdown
+from nextscale.jobs.fingerprints.shipped_models import find_shipped
+from nextscale.jobs.models.card_settings import Card
 from nextscale.jobs.models.exported import Exported, Training
 from nextscale.jobs.recipe import Recipe
 from nextscale.jobs.train.checkpoints import continued_runs
 from nextscale.jobs.train.progress import read_progress
 from nextscale.jobs.train.so_far import measurements
-from nextscale.model._hub import is_hub_name, split_name
+from nextscale.model.hub import is_hub_name, split_name
 
 PICTURES = ("tokens/scale_1", "pictures")
 """What counts the pictures of a step, each of which has one token of the first scale."""

@@ -31,7 +31,7 @@ from nextscale.jobs.charts.sheets import SampleRow, contact_sheet, sample_grid
 from nextscale.jobs.curate.catalogue import kept_rows
 from nextscale.jobs.diffusion.settings import Refiner
 from nextscale.jobs.evaluate.settings import CAPTIONS, EvaluateSettings, Prompts
-from nextscale.jobs.generation._device import device_of
+from nextscale.jobs.generation.device import device_of
 from nextscale.jobs.generation.generator import Generator, sample_seeds
 from nextscale.jobs.generation.output_files import png_bytes
 from nextscale.jobs.scenes.prompts import chance, evaluated_prompts

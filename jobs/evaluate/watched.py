@@ -9,7 +9,7 @@ from nextscale.infra.job import JobSpec
 from nextscale.infra.manifest import Manifest
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.evaluate.run import cases_of
-from nextscale.jobs.generation._device import tokenizer_dtype
+from nextscale.jobs.generation.device import tokenizer_dtype
 from nextscale.jobs.generation.generator import Generator, sample_seeds
 from nextscale.jobs.generation.output_files import png_bytes
 from nextscale.jobs.models.load import load_text, load_tokenizer

@@ -24,8 +24,8 @@ from nextscale.infra.errors import UserError
 from nextscale.jobs.extract.prepare import Picture
 from nextscale.jobs.extract.settings import Device, Views
 from nextscale.jobs.extract.views import encode_views
-from nextscale.jobs.runtime._runner import Network, Runner
 from nextscale.jobs.runtime.attempts import die
+from nextscale.jobs.runtime.batch_runner import Network, Runner
 from nextscale.model.scales import ScaleSchedule
 from nextscale.model.tokenizer import Correction, ImageTokenizer
 

@@ -22,9 +22,9 @@ from nextscale.jobs.extract.settings import Views
 from nextscale.jobs.formats.curated_tars import Media
 from nextscale.jobs.formats.schemas import TOKENS_SCHEMA, DocumentTokens, SegmentTokens, to_row
 from nextscale.jobs.formats.sequences import LINE_BREAK, as_dialogue, to_parts
-from nextscale.jobs.runtime._decoding import decoding_threads
 from nextscale.jobs.runtime.ahead import ahead
 from nextscale.jobs.runtime.attempts import die
+from nextscale.jobs.runtime.decoding import decoding_threads
 from nextscale.model.scales import ScaleSchedule
 from nextscale.model.text import TextTokenizer
 from nextscale.model.transformer.config import ContextMode

@@ -14,8 +14,8 @@ from nextscale.infra.document import Document, ImageSegment
 from nextscale.infra.errors import UserError
 from nextscale.infra.inference import Inference
 from nextscale.infra.manifest import FileEntry, Output, read_manifest
-from nextscale.jobs.extract._used import Share, is_used
 from nextscale.jobs.extract.settings import TokensSettings
+from nextscale.jobs.extract.used_documents import Share, is_used
 from nextscale.jobs.fingerprints.places import as_compared
 from nextscale.jobs.formats.curated_tars import Media, iter_unit
 from nextscale.jobs.runtime.attempts import Span

@@ -10,18 +10,18 @@ import torch
 from nextscale.infra.catalogue import count
 from nextscale.infra.document import Document
 from nextscale.infra.manifest import Receipt
-from nextscale.jobs.extract._reuse import KEYS, content_key
-from nextscale.jobs.extract._used import UNUSED
 from nextscale.jobs.extract.codes import PictureEncoder
 from nextscale.jobs.extract.encode import Encoder, Piece, described, join
 from nextscale.jobs.extract.figures import unit_figures
 from nextscale.jobs.extract.plan import Plan, Tar, iter_span
 from nextscale.jobs.extract.prepare import Refusal
+from nextscale.jobs.extract.reuse import KEYS, content_key
+from nextscale.jobs.extract.used_documents import UNUSED
 from nextscale.jobs.formats.curated_tars import Media
 from nextscale.jobs.formats.schemas import TOKENS_SCHEMA, with_metadata
 from nextscale.jobs.models.load import load_text, load_tokenizer
-from nextscale.jobs.runtime._runner import Runner
 from nextscale.jobs.runtime.attempts import DEATHS_OF_ONE, WORKER_DIED, Attempts, Parts, Span, check_deaths
+from nextscale.jobs.runtime.batch_runner import Runner
 from nextscale.jobs.runtime.earlier import Earlier, Row, key_of
 from nextscale.jobs.runtime.units import Unit
 from nextscale.jobs.tokenizer.latents import cache_latents

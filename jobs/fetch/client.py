@@ -20,8 +20,7 @@ from yarl import URL
 
 from nextscale import __version__
 from nextscale.infra.errors import UserError
-from nextscale.jobs.fetch import _robots
-from nextscale.jobs.fetch._domains import BlockedDomains
+from nextscale.jobs.fetch import robots
 from nextscale.jobs.fetch.addresses import Address, PrivateAddressError, guarded_sockets, is_public
 from nextscale.jobs.fetch.answers import (
     AGENT,
@@ -32,6 +31,7 @@ from nextscale.jobs.fetch.answers import (
     header_text,
     suffix_of,
 )
+from nextscale.jobs.fetch.domains import BlockedDomains
 from nextscale.jobs.fetch.hosts import MAX_WAIT, Hosts
 from nextscale.jobs.fetch.outcome import Outcome, RefusedError, TroubleError
 from nextscale.jobs.sources.settings import Fetch
@@ -58,7 +58,7 @@ class Client:
         self._permits = permits or (lambda address: limits.private_addresses or is_public(address))
         self._hosts = Hosts(limits.connections, limits.per_host)
         self._blocked = BlockedDomains(limits.blocked_domains) if limits.blocked_domains else None
-        self._robots = _robots.Robots(self._robots_txt, limits.robots_agents)
+        self._robots = robots.Robots(self._robots_txt, limits.robots_agents)
 
     async def __aenter__(self) -> Self:
         # Names of dead hosts take long to resolve, and each occupies a thread.
@@ -128,7 +128,7 @@ class Client:
 
     async def _robots_txt(self, url: URL) -> str:
         """Follow the URL of a robots.txt to its text, under the same guards as that of a picture."""
-        for _ in range(_robots.REDIRECTS + 1):
+        for _ in range(robots.REDIRECTS + 1):
             self._check_domain(url)
             async with self._hosts.turn(str(url.host)):
                 options = {"headers": {"Accept": "text/plain,*/*;q=0.1"}, "auto_decompress": True}
@@ -225,7 +225,7 @@ class Client:
 async def _rules_or_redirect(response: aiohttp.ClientResponse) -> str | URL:
     if response.status in _REDIRECTS and "Location" in response.headers:
         return parse_url(response.headers["Location"], response.url)
-    return await _robots.read_rules(response)
+    return await robots.read_rules(response)
 
 
 def user_agent(contact: str = "") -> str:

@@ -17,8 +17,8 @@ from nextscale.infra.checksums import checksum
 from nextscale.infra.manifest import digest
 from nextscale.infra.plugins.settings import map_plugins
 from nextscale.infra.section import Weights
-from nextscale.jobs.fingerprints._new_settings import without_new_defaults
-from nextscale.jobs.fingerprints._shipped import find_shipped, is_shipped_model
+from nextscale.jobs.fingerprints.new_settings import without_new_defaults
+from nextscale.jobs.fingerprints.shipped_models import find_shipped, is_shipped_model
 from nextscale.jobs.sources.settings import Listed
 
 T = TypeVar("T")
@@ -85,7 +85,7 @@ def content_of(name: str) -> str:
     """A checksum of the files at a local path; the name itself if there are none."""
     place = find_weights(name)
     if is_shipped_model(name) or not place.exists():
-        return name.partition("@@")[0]  # without the commit that a job is told: see `_hub.PIN`
+        return name.partition("@@")[0]  # without the commit that a job is told: see `hub.PIN`
     below = sorted(file.relative_to(place) for file in place.rglob("*")) if place.is_dir() else [Path()]
     # Tools that download weights keep timestamps and locks in hidden folders next to them.
     shown = [path for path in below if not any(part.startswith(".") for part in path.parts)]

@@ -9,11 +9,11 @@ from functools import cache, partial
 from PIL import Image
 from torch import Tensor
 
-from nextscale.infra._notices import Notice
-from nextscale.jobs.fingerprints._shipped import find_shipped, is_shipped_model, shipped_models
-from nextscale.jobs.generation._frame import Frame
-from nextscale.jobs.generation._within_memory import within_memory
+from nextscale.infra.notices import Notice
+from nextscale.jobs.fingerprints.shipped_models import find_shipped, is_shipped_model, shipped_models
 from nextscale.jobs.generation.generator import Generator
+from nextscale.jobs.generation.input_frame import Frame
+from nextscale.jobs.generation.out_of_memory import within_memory
 from nextscale.jobs.generation.output_files import Mode
 from nextscale.jobs.media.tensors import to_images, to_tensor
 from nextscale.jobs.models.exported import read_exported, unknown_words, words_in

@@ -19,8 +19,8 @@ from nextscale.infra.errors import UserError
 from nextscale.jobs.diffusion.settings import Denoising, Refiner
 from nextscale.jobs.evaluate.settings import Sampling
 from nextscale.jobs.formats.sequences import LINE_BREAK
-from nextscale.jobs.generation._device import choose_device, choose_dtype, to_fit, tokenizer_dtype
-from nextscale.jobs.generation._within_memory import generate_within_memory, in_batches, within_memory
+from nextscale.jobs.generation.device import choose_device, choose_dtype, to_fit, tokenizer_dtype
+from nextscale.jobs.generation.out_of_memory import generate_within_memory, in_batches, within_memory
 from nextscale.jobs.generation.output_files import (
     Generation,
     Mode,

@@ -14,12 +14,12 @@ from typing import Any, Unpack, get_args
 import torch
 from PIL import Image
 
-from nextscale.infra._notices import Notice, warn
 from nextscale.infra.errors import UserError
+from nextscale.infra.notices import Notice, warn
 from nextscale.jobs.generation import cautions, output_files
-from nextscale.jobs.generation._folder import OutputFolder
-from nextscale.jobs.generation._inputs import ImageInput, normalised, read_images, read_mask
 from nextscale.jobs.generation.generator import Ask, Generator, _Whole, refined_by, sample_seeds
+from nextscale.jobs.generation.image_folder import OutputFolder
+from nextscale.jobs.generation.inputs import ImageInput, normalised, read_images, read_mask
 from nextscale.jobs.generation.options import Options, checked
 from nextscale.jobs.generation.output_files import IMAGE_MARK, Generation, Mode, Written, with_pictures
 from nextscale.jobs.generation.task import Task

@@ -14,16 +14,16 @@ from PIL import Image
 
 from nextscale.infra.errors import UserError
 from nextscale.jobs.evaluate.settings import Sampling
-from nextscale.jobs.generation._frame import Frame, on_white
-from nextscale.jobs.generation._inputs import normalised
-from nextscale.jobs.generation._mask_prompts import guess_kind
-from nextscale.jobs.generation._within_memory import within_memory
 from nextscale.jobs.generation.generator import Ask, Generator, of_images
+from nextscale.jobs.generation.input_frame import Frame, on_white
+from nextscale.jobs.generation.inputs import normalised
+from nextscale.jobs.generation.mask_prompts import guess_kind
 from nextscale.jobs.generation.options import Options
+from nextscale.jobs.generation.out_of_memory import within_memory
 from nextscale.jobs.generation.output_files import Mode, Written, images, texts
 from nextscale.jobs.media.tensors import to_tensor
 from nextscale.model.scales import nearest
-from nextscale.model.tokenizer._inpainting import Inpainting
+from nextscale.model.tokenizer.inpainting import Inpainting
 from nextscale.model.transformer.generate import Progress
 from nextscale.model.transformer.writer import Request
 

@@ -6,7 +6,7 @@ from dataclasses import replace
 from typing import TYPE_CHECKING
 
 from nextscale.infra.errors import UserError
-from nextscale.jobs.models._errors import blaming
+from nextscale.jobs.models.errors import blaming
 from nextscale.jobs.models.settings import Model
 from nextscale.model.transformer.config import TransformerConfig
 

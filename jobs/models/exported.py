@@ -9,7 +9,7 @@
 
 `joint` and `decoder` are the image tokenizer after the two trainings with these names. `semantic` is missing
 if the recipe names a published encoder. A tokenizer with the pixel branch alone and no separate decoder
-has only `joint`. For an export that is a LoRA alone, see `_lora_export`.
+has only `joint`. For an export that is a LoRA alone, see `lora_export`.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ from nextscale.infra.text import decode_text
 from nextscale.jobs.diffusion.settings import Refinement
 from nextscale.jobs.evaluate.settings import Sampling
 from nextscale.jobs.extract.settings import FrameLevel
-from nextscale.jobs.fingerprints._shipped import SETTINGS as SETTINGS
+from nextscale.jobs.fingerprints.shipped_models import SETTINGS as SETTINGS
 from nextscale.jobs.media.words import fold, words
 
 LORA_CONFIG = "adapter_config.json"

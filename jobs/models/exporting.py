@@ -8,9 +8,9 @@ from pathlib import Path
 
 from safetensors.torch import load_file, save
 
-from nextscale.jobs.fingerprints._shipped import export_part
 from nextscale.jobs.fingerprints.places import content_of
-from nextscale.jobs.models._errors import blaming
+from nextscale.jobs.fingerprints.shipped_models import export_part
+from nextscale.jobs.models.errors import blaming
 from nextscale.jobs.models.exported import OWN_TEXT, SETTINGS, Exported
 from nextscale.jobs.models.load import model_folder
 from nextscale.jobs.models.resolve import text_tokenizer_of

@@ -13,16 +13,16 @@ from nextscale.infra import storage
 from nextscale.infra.errors import UserError
 from nextscale.infra.formats import require_json_format
 from nextscale.infra.manifest import Output, find_manifest, read_manifest
-from nextscale.jobs.fingerprints._shipped import find_shipped
 from nextscale.jobs.fingerprints.places import content_of
-from nextscale.jobs.models._errors import blaming
-from nextscale.jobs.models._node_cache import REBUILD as REBUILD
-from nextscale.jobs.models._node_cache import cached_copy, damaged, temporary_copy
+from nextscale.jobs.fingerprints.shipped_models import find_shipped
 from nextscale.jobs.models.configuration import UNFIT_EXPERTS, configured
+from nextscale.jobs.models.errors import blaming
+from nextscale.jobs.models.node_cache import REBUILD as REBUILD
+from nextscale.jobs.models.node_cache import cached_copy, damaged, temporary_copy
 from nextscale.jobs.models.resolve import find_export, text_tokenizer_of
 from nextscale.jobs.models.settings import Model
-from nextscale.model._format import FORMAT
-from nextscale.model._hub import UnavailableError, local_folder
+from nextscale.model.folder_format import FORMAT
+from nextscale.model.hub import UnavailableError, local_folder
 from nextscale.model.text import TextTokenizer, begin_id_of, load_text_tokenizer, without_added_markers
 from nextscale.model.tokenizer import ImageTokenizer, TokenizerConfig
 from nextscale.model.transformer.backbone import backbone_config, load_backbone

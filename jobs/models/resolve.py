@@ -17,11 +17,11 @@ from typing import Protocol, Self
 from nextscale.infra.errors import UserError
 from nextscale.infra.manifest import find_manifest
 from nextscale.jobs.diffusion.settings import Refiner
-from nextscale.jobs.fingerprints._shipped import export_part, find_shipped, shipped_models
-from nextscale.jobs.models._errors import blaming
+from nextscale.jobs.fingerprints.shipped_models import export_part, find_shipped, shipped_models
+from nextscale.jobs.models.errors import blaming
 from nextscale.jobs.models.exported import LORA_CONFIG, SETTINGS, Exported, read_exported
 from nextscale.jobs.serve.settings import Trained
-from nextscale.model._hub import UnavailableError, is_hub_name, local_folder
+from nextscale.model.hub import UnavailableError, is_hub_name, local_folder
 
 _PARTS = ("transformer", "joint", "decoder", "semantic", "diffusion")
 _ON_THE_HUB = re.compile(rf"([^/@]+/[^@]+)/({'|'.join(_PARTS)})(@.*)?")
@@ -128,7 +128,7 @@ class Export(Found):
         is_on_hub = is_hub_name(self.name) and not find_shipped(self.name)
         folder = local_folder(self.name) if is_on_hub else Path(self.folder)
         if (folder / LORA_CONFIG).is_file():
-            from nextscale.jobs.models._lora_export import whole_export  # loads torch
+            from nextscale.jobs.models.lora_export import whole_export  # loads torch
 
             folder = whole_export(folder)
         return replace(self, folder=str(folder))

@@ -19,7 +19,7 @@ from nextscale.infra.errors import UserError
 from nextscale.infra.manifest import _read_manifests
 from nextscale.jobs.formats.schemas import TOKENS_SCHEMA, lacking_columns, read_provenance, read_token_columns
 from nextscale.jobs.formats.token_readers import damage_named
-from nextscale.jobs.pack._scores import StoredScores, with_scores
+from nextscale.jobs.pack.plugin_scores import StoredScores, with_scores
 from nextscale.jobs.pack.portions import NONE, Mixture
 from nextscale.jobs.pack.records import (
     DOCUMENT,

@@ -15,8 +15,8 @@ import numpy.typing as npt
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from nextscale.jobs.curate.scores._licence_settings import COLUMN
-from nextscale.jobs.curate.scores._licences import is_among
+from nextscale.jobs.curate.scores.licence_settings import COLUMN
+from nextscale.jobs.curate.scores.licences import is_among
 from nextscale.jobs.pack.records import Ints, make_salt, shuffle_keys
 from nextscale.jobs.pack.settings import Portion
 

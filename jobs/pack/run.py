@@ -25,9 +25,9 @@ from nextscale.jobs.curate.scores.settings import score_name
 from nextscale.jobs.fingerprints.places import as_compared
 from nextscale.jobs.formats.schemas import PACKS_SCHEMA, SCHEDULES_KEY, read_provenance, with_metadata
 from nextscale.jobs.models.load import load_text, require_markers, tokenizer_config, transformer_config
-from nextscale.jobs.pack._forgotten import with_composed, with_derived
 from nextscale.jobs.pack.exchange import WORK
 from nextscale.jobs.pack.figures import compare_packers, comparison, pack_figures, sample_packs
+from nextscale.jobs.pack.forgotten import with_composed, with_derived
 from nextscale.jobs.pack.inputs import count_documents, find_files
 from nextscale.jobs.pack.plan import Plan, Request, make_plan
 from nextscale.jobs.pack.portions import Mixture

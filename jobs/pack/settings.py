@@ -8,7 +8,7 @@ from pydantic import Field
 
 from nextscale.infra.document import Family
 from nextscale.infra.section import Section, _is_empty
-from nextscale.jobs.curate.scores._licence_settings import Licence
+from nextscale.jobs.curate.scores.licence_settings import Licence
 from nextscale.jobs.curate.scores.settings import Bounds
 from nextscale.jobs.models.settings import Model
 

@@ -11,17 +11,17 @@ from typing import Annotated, Any, Literal, Self
 
 from pydantic import Field, ModelWrapValidatorHandler, ValidationInfo, model_validator
 
-from nextscale.infra._notices import warn
 from nextscale.infra.document import Family
 from nextscale.infra.inference import Inference
+from nextscale.infra.notices import warn
 from nextscale.infra.section import Section, _is_empty, is_none
 from nextscale.infra.yaml_model import load_yaml_model
-from nextscale.jobs.benchmarks._overlap.settings import Dataset
+from nextscale.jobs.benchmarks.decontamination.settings import Dataset
 from nextscale.jobs.benchmarks.settings import Benchmarks
-from nextscale.jobs.curate._faces.settings import FaceBlur
-from nextscale.jobs.curate._redaction.settings import Redaction
 from nextscale.jobs.curate.edit.settings import EditCuration
-from nextscale.jobs.curate.scores._builtin_settings import Overlap
+from nextscale.jobs.curate.faces.settings import FaceBlur
+from nextscale.jobs.curate.redaction.settings import Redaction
+from nextscale.jobs.curate.scores.builtin_settings import Overlap
 from nextscale.jobs.curate.scores.settings import Score
 from nextscale.jobs.curate.subject.settings import SubjectCuration
 from nextscale.jobs.curate.t2i.settings import T2ICuration
@@ -33,11 +33,11 @@ from nextscale.jobs.diffusion.settings import Diffusion
 from nextscale.jobs.estimate.settings import Records
 from nextscale.jobs.evaluate.settings import Evaluation, Metrics
 from nextscale.jobs.extract.settings import FrameLevel, Tokens
-from nextscale.jobs.models._card_settings import Card
+from nextscale.jobs.models.card_settings import Card
 from nextscale.jobs.models.settings import Model
-from nextscale.jobs.recipe._formats import FORMAT, upgrade
-from nextscale.jobs.recipe._inherited import inherit
-from nextscale.jobs.recipe._variants import Seeds, Variants
+from nextscale.jobs.recipe.formats import FORMAT, upgrade
+from nextscale.jobs.recipe.inherited import inherit
+from nextscale.jobs.recipe.variants_section import Seeds, Variants
 from nextscale.jobs.reinforce.settings import NAME as RL
 from nextscale.jobs.reinforce.settings import Reinforcement
 from nextscale.jobs.replay.settings import Replay

@@ -38,7 +38,7 @@ from nextscale.jobs.reinforce.settings import (
     _reward_gpus,
     _with_networks,
 )
-from nextscale.jobs.runtime._runner import ON_CPU, Runner
+from nextscale.jobs.runtime.batch_runner import ON_CPU, Runner
 from nextscale.jobs.train.loop import Task
 
 ATTEMPTS = 4

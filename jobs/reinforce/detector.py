@@ -12,12 +12,12 @@ from PIL import Image
 
 from nextscale.infra.errors import UserError, one_line
 from nextscale.jobs.curate.pictures.embedders import LOADING_ERRORS, OpenClip
-from nextscale.jobs.models._errors import blaming
+from nextscale.jobs.models.errors import blaming
 from nextscale.jobs.reinforce.settings import ObjectsReward
-from nextscale.jobs.runtime._runner import ON_CPU, Network, Runner
+from nextscale.jobs.runtime.batch_runner import ON_CPU, Network, Runner
 from nextscale.jobs.scenes.find import Found, Region
 from nextscale.jobs.scenes.truth import Truth
-from nextscale.model._hub import PIN, local_folder
+from nextscale.model.hub import PIN, local_folder
 
 COLOURS = ("red", "orange", "yellow", "green", "blue", "purple", "pink", "brown", "black", "white")
 """GenEval's."""

@@ -25,8 +25,8 @@ from nextscale.infra.errors import UserError
 from nextscale.infra.formats import require_format
 from nextscale.infra.manifest import Output
 from nextscale.jobs.formats.schemas import read_format
-from nextscale.jobs.generation._within_memory import generate_within_memory
 from nextscale.jobs.generation.generator import Ask, Generator, of_images, sample_seeds
+from nextscale.jobs.generation.out_of_memory import generate_within_memory
 from nextscale.jobs.generation.output_files import images
 from nextscale.jobs.reinforce.prompts import Prompt, open_picture
 from nextscale.jobs.reinforce.rewards import Score, missing

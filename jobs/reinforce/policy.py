@@ -9,11 +9,11 @@ import torch
 from torch import Tensor, nn
 
 from nextscale.infra.errors import UserError
-from nextscale.jobs.generation._device import tokenizer_dtype
+from nextscale.jobs.generation.device import tokenizer_dtype
 from nextscale.jobs.generation.generator import Generator
 from nextscale.jobs.models.load import load_text, load_tokenizer, load_transformer, require_match
 from nextscale.jobs.reinforce.settings import ReinforceSettings
-from nextscale.jobs.train._base import Base, find_base
+from nextscale.jobs.train.base_model import Base, find_base
 from nextscale.jobs.train.loop import Task
 from nextscale.model.scales import nearest
 from nextscale.model.transformer.model import NextScaleTransformer

@@ -11,7 +11,7 @@ from pydantic import BaseModel, Field, ValidationError
 
 from nextscale.infra.errors import UserError
 from nextscale.jobs.curate.captions import normalise
-from nextscale.jobs.generation._prompt_files import read_prompt_file
+from nextscale.jobs.generation.prompt_files import read_prompt_file
 from nextscale.jobs.media.images import DecodeError, decode
 from nextscale.jobs.reinforce.settings import OwnPrompts, ReinforceSettings, SceneEdits
 from nextscale.jobs.scenes.draw import png_bytes
@@ -20,8 +20,8 @@ from nextscale.jobs.scenes.find import SIDE, Found
 from nextscale.jobs.scenes.prompts import HELD_OUT, TAGS, evaluated_prompts, random_prompts
 from nextscale.jobs.scenes.truth import Clause, Truth
 from nextscale.jobs.scenes.verify import judge
-from nextscale.jobs.sources._text.delimited import is_table
-from nextscale.jobs.sources._text.json_lines import is_json
+from nextscale.jobs.sources.text_files.delimited import is_table
+from nextscale.jobs.sources.text_files.json_lines import is_json
 
 MAX_IMAGE_BYTES = 50_000_000
 

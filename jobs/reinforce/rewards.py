@@ -20,16 +20,16 @@ import numpy as np
 from PIL import Image, ImageDraw, ImageOps
 from pydantic import BaseModel, Field, ValidationError
 
-from nextscale.infra._out_of_memory import OutOfMemoryError
 from nextscale.infra.errors import UserError
-from nextscale.infra.plugins._host import Host, PluginError
+from nextscale.infra.out_of_memory import OutOfMemoryError
+from nextscale.infra.plugins.host import Host, PluginError
 from nextscale.jobs.charts.style import font
 from nextscale.jobs.curate.pictures.aesthetic import LaionScorer
 from nextscale.jobs.curate.pictures.embedders import OpenClip
 from nextscale.jobs.curate.understanding.read import Recogniser
 from nextscale.jobs.generation.output_files import png_bytes
-from nextscale.jobs.reinforce._plugin import judged
 from nextscale.jobs.reinforce.detector import Detector
+from nextscale.jobs.reinforce.judge_plugin import judged
 from nextscale.jobs.reinforce.prompts import Prompt, open_picture
 from nextscale.jobs.reinforce.settings import (
     AnyReward,
@@ -41,7 +41,7 @@ from nextscale.jobs.reinforce.settings import (
     ServedReward,
     TextReward,
 )
-from nextscale.jobs.runtime._runner import ON_CPU, Runner
+from nextscale.jobs.runtime.batch_runner import ON_CPU, Runner
 from nextscale.jobs.scenes.find import find_shapes
 from nextscale.jobs.scenes.sample import make_sample
 from nextscale.jobs.scenes.truth import Truth

@@ -19,14 +19,14 @@ from torch import Tensor
 from nextscale.infra.errors import UserError
 from nextscale.jobs.generation.generator import Ask, Generator
 from nextscale.jobs.generation.output_files import IMAGE_MARK
-from nextscale.jobs.reinforce._identity import addresses, identity, note_asked
 from nextscale.jobs.reinforce.actors import Actors, publish
 from nextscale.jobs.reinforce.groups import Group, Order, Panel, draw, order_of, record, recorded
+from nextscale.jobs.reinforce.judge_identity import addresses, identity, note_asked
 from nextscale.jobs.reinforce.policy import Weights, snapshot, trained, with_weights
 from nextscale.jobs.reinforce.prompts import Prompt, open_picture, read_prompts
 from nextscale.jobs.reinforce.rewards import Judge, open_judge, score, try_judge
 from nextscale.jobs.reinforce.settings import PluginReward, ReinforceSettings
-from nextscale.jobs.runtime._runner import Runner
+from nextscale.jobs.runtime.batch_runner import Runner
 from nextscale.jobs.train.loader import PackOrder
 from nextscale.jobs.train.loop import Task
 from nextscale.jobs.train.world import World

@@ -44,16 +44,16 @@ from nextscale.jobs.reinforce.settings import (
     ReinforceSettings,
     _reward_gpus,
 )
-from nextscale.jobs.train._shortage import for_batches
 from nextscale.jobs.train.engine import start_engine
 from nextscale.jobs.train.harness import run_loop
 from nextscale.jobs.train.loop import Task, learning_rate, shared_checkpoints, sharing_task, train_to_end
+from nextscale.jobs.train.out_of_memory import for_batches
 from nextscale.jobs.train.publish import REWARD, Row, commit_training, finish_training, is_trained, to_rows
 from nextscale.jobs.train.run import how_to_compute
 from nextscale.jobs.train.world import Ending, SharedError, World
 from nextscale.jobs.vlm.settings import SPEED_ONLY
-from nextscale.model._hub import PIN
 from nextscale.model.grpo import Objective, PolicyLoss, combined_advantages, policy_loss
+from nextscale.model.hub import PIN
 from nextscale.model.transformer.adapter import adapted
 from nextscale.model.transformer.layout import scale_weights
 from nextscale.model.transformer.model import NextScaleTransformer

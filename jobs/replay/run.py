@@ -24,11 +24,11 @@ from nextscale.jobs.charts.sheets import contact_sheet
 from nextscale.jobs.curate.captions import normalise
 from nextscale.jobs.curate.documents import caption_of, drawing_document
 from nextscale.jobs.formats.curated_tars import Media, first_picture, iter_unit, tar_bytes
-from nextscale.jobs.generation._device import device_of
-from nextscale.jobs.generation._prompt_files import read_prompt_file
-from nextscale.jobs.generation._within_memory import generate_within_memory
+from nextscale.jobs.generation.device import device_of
 from nextscale.jobs.generation.generator import Ask, Generator, of_images, sample_seeds
+from nextscale.jobs.generation.out_of_memory import generate_within_memory
 from nextscale.jobs.generation.output_files import images
+from nextscale.jobs.generation.prompt_files import read_prompt_file
 from nextscale.jobs.models.resolve import require_export
 from nextscale.jobs.reinforce.settings import OwnPrompts
 from nextscale.jobs.replay.settings import SOURCE, ReplaySettings

@@ -26,14 +26,14 @@ from typing import Any, Generic, TypeVar
 import ray
 from ray import cloudpickle
 
-from nextscale.infra._gpus import may_have_gpu
 from nextscale.infra.errors import UserError
+from nextscale.infra.gpu_presence import may_have_gpu
 from nextscale.infra.job import Resources
 from nextscale.infra.local_ray import capacity, ensure_ray, own_ray
 from nextscale.infra.manifest import Output, Receipt
 from nextscale.infra.preflight import require_version
 from nextscale.infra.reporter import Reporter
-from nextscale.jobs.runtime._lone_worker import LoneWorker, WorkerDiedError
+from nextscale.jobs.runtime.single_worker import LoneWorker, WorkerDiedError
 
 P = TypeVar("P")
 

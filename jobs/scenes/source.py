@@ -64,7 +64,7 @@ def read(
 ) -> Iterator[Record | EditRecord | VideoRecord | TextRecord]:
     """Draw the records of a shard; only those in `wanted`, if given. The group of a picture is its album."""
     # Imported here: discovery lists records without drawing any.
-    from nextscale.jobs.scenes import _first
+    from nextscale.jobs.scenes import first_generator
     from nextscale.jobs.scenes.albums import make_album_sample
     from nextscale.jobs.scenes.captions import caption
     from nextscale.jobs.scenes.sample import make_sample
@@ -72,8 +72,8 @@ def read(
     from nextscale.jobs.scenes.world import sample_scene
 
     is_first = source.generator == 1
-    scenes = _first.sample_scene if is_first else sample_scene
-    captions = _first.caption if is_first else caption
+    scenes = first_generator.sample_scene if is_first else sample_scene
+    captions = first_generator.caption if is_first else caption
     records = shard.records or min(source.shard_records, source.count - shard.start)
     for index in range(shard.start, shard.start + records):
         place = f"{shard.files[0].uri}#{index:09d}"
@@ -93,7 +93,7 @@ def read(
             yield Record(place, sample.png, sample.caption, truth=sample.truth, group=group)
         else:
             sample = (
-                _first.make_sample(source.seed, index, source.size)
+                first_generator.make_sample(source.seed, index, source.size)
                 if is_first
                 else make_sample(_seed(source, index), index, source.size, source.groups or 0)
             )
@@ -119,7 +119,7 @@ def dialogues(
 
     With `listing`, the only question is where each shape is.
     """
-    from nextscale.jobs.scenes._dialogues import dialogue
+    from nextscale.jobs.scenes.dialogues import dialogue
 
     return (dialogue(seed, index, size, listing) for index in range(shard, count, shards))
 
@@ -132,7 +132,7 @@ def wrong_shares(wrong: float) -> tuple[float, float]:
 
 def _draw_edit(place: str, index: int, source: SceneEditsSource, scenes: Scenes) -> EditRecord:
     from nextscale.jobs.curate.edit.settings import TASKS
-    from nextscale.jobs.scenes import _first
+    from nextscale.jobs.scenes import first_generator
     from nextscale.jobs.scenes.edits import make_edit, sample_edit
     from nextscale.jobs.scenes.world import random_for
 
@@ -141,7 +141,7 @@ def _draw_edit(place: str, index: int, source: SceneEditsSource, scenes: Scenes)
     wrong = rng.random() < wrong_shares(source.wrong)[0 if careless else 1]
     seed = _seed(source, index)
     edit = (
-        _first.sample_edit(seed, index)
+        first_generator.sample_edit(seed, index)
         if source.generator == 1
         else sample_edit(seed, index, source.tasks, source.crowded)
     )

@@ -7,7 +7,7 @@ from typing import Annotated
 from pydantic import Field
 
 from nextscale.infra.section import Section, Weights, is_none
-from nextscale.jobs.curate._redaction.settings import Redacting
+from nextscale.jobs.curate.redaction.settings import Redacting
 
 
 class SemanticEncoder(Section):

@@ -25,20 +25,20 @@ from nextscale.infra.job import JobSpec
 from nextscale.infra.manifest import Manifest, Output
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.charts.sheets import contact_sheet
-from nextscale.jobs.curate._redaction.apply import redact
 from nextscale.jobs.curate.catalogue import set_column
+from nextscale.jobs.curate.redaction.apply import redact
 from nextscale.jobs.encoders.encoder import TrainedOn
 from nextscale.jobs.media.tensors import computing_on, mixed_precision, to_images
 from nextscale.jobs.models.load import load_text, preset_config, published_folder
 from nextscale.jobs.semantic.dataset import Captioned, Drop, Pairs, batches, find_captioned, read_pairs
 from nextscale.jobs.semantic.settings import SemanticSettings
 from nextscale.jobs.tokenizer.dataset import hold_out
-from nextscale.jobs.train._shortage import for_whole_batch
 from nextscale.jobs.train.checkpoints import Checkpoints
 from nextscale.jobs.train.harness import run_loop
 from nextscale.jobs.train.loop import Task, is_sound, learning_rate, task_of, train_to_end
 from nextscale.jobs.train.moments import moments, restore_moments
 from nextscale.jobs.train.muon import Muon
+from nextscale.jobs.train.out_of_memory import for_whole_batch
 from nextscale.jobs.train.publish import Row, commit_training, finish_training, is_trained, to_rows
 from nextscale.jobs.train.world import Ending, World
 from nextscale.model.semantic import (

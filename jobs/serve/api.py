@@ -22,11 +22,11 @@ from starlette.types import Receive, Scope, Send
 from nextscale.infra.errors import UserError
 from nextscale.jobs.generation.output_files import png_bytes, with_pictures
 from nextscale.jobs.media.encoding import encoded
-from nextscale.jobs.serve._foreign import OPENAI_MODEL
-from nextscale.jobs.serve._size import resized
-from nextscale.jobs.serve._store import ROUTE, SECONDS, MemoryStore, Store
 from nextscale.jobs.serve.bodies import Body, Chat, Drawing, Editing
+from nextscale.jobs.serve.foreign_parameters import OPENAI_MODEL
+from nextscale.jobs.serve.image_store import ROUTE, SECONDS, MemoryStore, Store
 from nextscale.jobs.serve.order import Accepted, Ended, Event, Models, Order, Picture, Text, _NoMemoryError
+from nextscale.jobs.serve.resize import resized
 
 Json = dict[str, Any]
 

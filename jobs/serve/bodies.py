@@ -13,12 +13,12 @@ from PIL import Image, ImageOps
 from pydantic import AfterValidator, BaseModel, ConfigDict, Field, model_validator
 
 from nextscale.infra.errors import UserError
-from nextscale.jobs.generation._inputs import normalised
+from nextscale.jobs.generation.inputs import normalised
 from nextscale.jobs.generation.options import PromptKind
 from nextscale.jobs.generation.output_files import IMAGE_MARK, Mode, Written, with_pictures
 from nextscale.jobs.media.images import DecodeError, decode, decode_rgba
-from nextscale.jobs.serve._conversation import Said, verbatim
-from nextscale.jobs.serve._foreign import OF_CHATS, OF_IMAGES, Foreign, mapped
+from nextscale.jobs.serve.conversation import Said, verbatim
+from nextscale.jobs.serve.foreign_parameters import OF_CHATS, OF_IMAGES, Foreign, mapped
 from nextscale.jobs.serve.order import Order
 
 MAX_PICTURES = 16

@@ -18,12 +18,12 @@ from starlette.types import ASGIApp
 from nextscale.infra.errors import UserError
 from nextscale.infra.local_ray import ensure_ray
 from nextscale.infra.web import Guard
-from nextscale.jobs.serve._shared import Shared
-from nextscale.jobs.serve._store import ROUTE
 from nextscale.jobs.serve.api import create_api
 from nextscale.jobs.serve.engine import Engine
+from nextscale.jobs.serve.image_store import ROUTE
 from nextscale.jobs.serve.order import Order
 from nextscale.jobs.serve.settings import Serving, Trained
+from nextscale.jobs.serve.shared_actor import Shared
 
 NAME = "nextscale"
 

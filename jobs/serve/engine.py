@@ -11,20 +11,20 @@ from typing import Any
 import numpy.typing as npt
 from PIL import Image
 
-from nextscale.infra._out_of_memory import OutOfMemoryError
 from nextscale.infra.errors import UserError
+from nextscale.infra.out_of_memory import OutOfMemoryError
 from nextscale.jobs.generation import cautions
-from nextscale.jobs.generation._within_memory import within_memory
 from nextscale.jobs.generation.generator import sample_seeds
 from nextscale.jobs.generation.model import Model
+from nextscale.jobs.generation.out_of_memory import within_memory
 from nextscale.jobs.generation.output_files import Written, images, texts
 from nextscale.jobs.generation.task import Task
 from nextscale.jobs.models.exported import unknown_words
 from nextscale.jobs.models.load import load_text
 from nextscale.jobs.models.resolve import text_tokenizer_of
-from nextscale.jobs.serve._conversation import as_trained
-from nextscale.jobs.serve._size import level_for, needs_padding, resizing
+from nextscale.jobs.serve.conversation import as_trained
 from nextscale.jobs.serve.order import Accepted, Ended, Order, Picture, Text, _NoMemoryError
+from nextscale.jobs.serve.resize import level_for, needs_padding, resizing
 from nextscale.jobs.serve.settings import Trained
 from nextscale.model.scales import ScaleSchedule, nearest
 from nextscale.model.text import BUILTIN

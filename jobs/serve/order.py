@@ -11,7 +11,7 @@ from PIL import Image
 
 from nextscale.infra.errors import UserError
 from nextscale.jobs.generation.output_files import Mode, Written
-from nextscale.jobs.serve._conversation import Said
+from nextscale.jobs.serve.conversation import Said
 
 
 class _NoMemoryError(UserError):

@@ -6,8 +6,8 @@ from dataclasses import dataclass
 
 from nextscale.infra.document import Family
 from nextscale.jobs.recipe import Recipe
-from nextscale.jobs.sources._entries import facts_of
 from nextscale.jobs.sources.discover import list_drops, raw_outputs
+from nextscale.jobs.sources.entries import facts_of
 from nextscale.jobs.sources.shards import Shard, read_shards
 
 _Files = dict[str, object]

@@ -17,22 +17,22 @@ from dataclasses import dataclass, field, replace
 from functools import lru_cache
 
 from nextscale.infra import storage
-from nextscale.infra._terminal import printable
 from nextscale.infra.catalogue import Counts
 from nextscale.infra.document import Family
 from nextscale.infra.errors import UserError
 from nextscale.infra.formats import require_json_format
 from nextscale.infra.manifest import MANIFEST, Manifest, Output, digest, fingerprint, read_manifest
+from nextscale.infra.terminal_text import printable
 from nextscale.jobs.fingerprints.places import as_compared
 from nextscale.jobs.recipe import Recipe
-from nextscale.jobs.sources._entries import without_columns
-from nextscale.jobs.sources._survey.inventory import Entry, Summary, publish_inventory, read_summaries
-from nextscale.jobs.sources._survey.scan import scan, tree_of
-from nextscale.jobs.sources._survey.setting import Setting
+from nextscale.jobs.sources.entries import without_columns
 from nextscale.jobs.sources.places import Root
 from nextscale.jobs.sources.read import reader_of
 from nextscale.jobs.sources.settings import FolderSource, Listed, Mix, OneSource, Source, part_of
 from nextscale.jobs.sources.shards import Shard, publish_shards
+from nextscale.jobs.sources.survey.inventory import Entry, Summary, publish_inventory, read_summaries
+from nextscale.jobs.sources.survey.scan import scan, tree_of
+from nextscale.jobs.sources.survey.setting import Setting
 
 VERSION = "2"
 

@@ -19,7 +19,7 @@ from nextscale.infra import storage
 from nextscale.infra.errors import UserError
 from nextscale.infra.storage import FileInfo
 from nextscale.jobs.sources import EditRecord, is_text
-from nextscale.jobs.sources._image_folders import find_folders
+from nextscale.jobs.sources.image_folders import find_folders
 from nextscale.jobs.sources.json_array import DamagedError, Element, iter_elements
 from nextscale.jobs.sources.shards import Shard, in_parts
 

@@ -1,7 +1,7 @@
 """A folder of pictures with captions: in a `.txt` or `.json` of the same name, a list, or a folder's name.
 
 Every picture is a record, whatever its extension (see `names`), also inside zip files; a `.txt` without a
-picture is not. What lists say is stored with the listing (see `_layouts.lists`).
+picture is not. What lists say is stored with the listing (see `layouts.lists`).
 """
 
 from __future__ import annotations
@@ -11,18 +11,18 @@ import math
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 
-from nextscale.infra._lfs import POINTER, pointer_error
+from nextscale.infra.git_lfs import POINTER, pointer_error
 from nextscale.infra.storage import FileInfo
 from nextscale.jobs.sources import MAX_CAPTION_BYTES, UNREADABLE, Record, json_caption
-from nextscale.jobs.sources._entries import facts_of
-from nextscale.jobs.sources._layouts.caption_files import decode_caption
-from nextscale.jobs.sources._layouts.folder_listing import recognise
-from nextscale.jobs.sources._layouts.groups import Group, folder_of, groups_of
-from nextscale.jobs.sources._layouts.kohya import captions_in, is_kohya
-from nextscale.jobs.sources._layouts.lists import OTHER_CAPTIONS
-from nextscale.jobs.sources._layouts.sidecars import parse_sidecar
-from nextscale.jobs.sources._layouts.zips import DamagedZipError, name_in_archive, read_file, with_content
-from nextscale.jobs.sources._listing import Listing
+from nextscale.jobs.sources.entries import facts_of
+from nextscale.jobs.sources.layouts.caption_files import decode_caption
+from nextscale.jobs.sources.layouts.folder_listing import recognise
+from nextscale.jobs.sources.layouts.groups import Group, folder_of, groups_of
+from nextscale.jobs.sources.layouts.kohya import captions_in, is_kohya
+from nextscale.jobs.sources.layouts.lists import OTHER_CAPTIONS
+from nextscale.jobs.sources.layouts.sidecars import parse_sidecar
+from nextscale.jobs.sources.layouts.zips import DamagedZipError, name_in_archive, read_file, with_content
+from nextscale.jobs.sources.listing import Listing
 from nextscale.jobs.sources.names import PICTURES, split
 from nextscale.jobs.sources.settings import FolderSource
 from nextscale.jobs.sources.shards import Shard

@@ -17,18 +17,18 @@ from typing import Any
 from unicodedata import normalize
 
 from nextscale.infra import storage
-from nextscale.infra._lfs import refuse_pointers
 from nextscale.infra.errors import UserError
+from nextscale.infra.git_lfs import refuse_pointers
 from nextscale.infra.manifest import digest
 from nextscale.infra.storage import FileInfo
 from nextscale.jobs.sources import MAX_CAPTION_BYTES, Record, json_caption
-from nextscale.jobs.sources._columns import listed
-from nextscale.jobs.sources._listing import Listing
-from nextscale.jobs.sources._text.json_lines import iter_lines
+from nextscale.jobs.sources.columns import listed
 from nextscale.jobs.sources.files import is_jsonl, why_damaged
+from nextscale.jobs.sources.listing import Listing
 from nextscale.jobs.sources.names import PICTURES, split
 from nextscale.jobs.sources.settings import JsonlSource
 from nextscale.jobs.sources.shards import Shard
+from nextscale.jobs.sources.text_files.json_lines import iter_lines
 from nextscale.jobs.sources.values import canonical, json_value
 
 WANTED = ".jsonl files"

@@ -12,11 +12,11 @@ from nextscale.infra.errors import UserError
 from nextscale.infra.storage import FileInfo
 from nextscale.infra.text import decode_text
 from nextscale.jobs.sources import EditRecord
-from nextscale.jobs.sources._listing import Listing
-from nextscale.jobs.sources._survey.file_types import FileType, file_type
 from nextscale.jobs.sources.edit_files import Entry, Files, by_path, leaves, read_entries
+from nextscale.jobs.sources.listing import Listing
 from nextscale.jobs.sources.settings import PairsSource
 from nextscale.jobs.sources.shards import Shard
+from nextscale.jobs.sources.survey.file_types import FileType, file_type
 
 WANTED = "images in a folder of inputs and in a folder of outputs"
 

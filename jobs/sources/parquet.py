@@ -6,7 +6,7 @@
   kept as metadata: the licence, author and address of each picture.
 - LLaVA-OneVision: `image` is a struct with `bytes`, or null for dialogues without a picture. `conversations`
   is a list of structs with `from` (`human` or `gpt`) and `value`, in which `<image>` marks the position of
-  the picture. `data_source` is the subset. `_llava_json` reads the subsets that are not in Parquet.
+  the picture. `data_source` is the subset. `llava_json` reads the subsets that are not in Parquet.
 - MegaMath: `text`, which the files in `megamath-code` lack.
 - Triplets: like any schema. The caption is an instruction; the reasoning is kept as metadata, like all other
   columns.
@@ -26,11 +26,10 @@ import pyarrow as pa
 from nextscale.infra import storage
 from nextscale.infra.manifest import digest
 from nextscale.infra.storage import FileInfo
-from nextscale.jobs.sources import DialogueRecord, Record, TextRecord, _llava_json
-from nextscale.jobs.sources._columns import column_key, find_column
-from nextscale.jobs.sources._guesses import SAMPLE_ROWS, guess_caption_column, only_candidate
-from nextscale.jobs.sources._listing import Listing
+from nextscale.jobs.sources import DialogueRecord, Record, TextRecord, llava_json
+from nextscale.jobs.sources.columns import column_key, find_column
 from nextscale.jobs.sources.jsonl import read_named
+from nextscale.jobs.sources.listing import Listing
 from nextscale.jobs.sources.names import PICTURES, split
 from nextscale.jobs.sources.settings import (
     CommonCatalogSource,
@@ -42,6 +41,7 @@ from nextscale.jobs.sources.settings import (
 from nextscale.jobs.sources.shards import NAMES_FILES, Shard
 from nextscale.jobs.sources.tables import Column, Lost, count_rows, iter_rows, parquet_files, read_schema
 from nextscale.jobs.sources.texts import checked
+from nextscale.jobs.sources.url_columns import SAMPLE_ROWS, guess_caption_column, only_candidate
 from nextscale.jobs.sources.values import (
     Row,
     holds_captions,
@@ -70,7 +70,7 @@ def list_shards(source: AnyTable, files: Sequence[FileInfo]) -> Listing:
     """
     tables, listing = parquet_files(files), Listing()
     if isinstance(source, LlavaOneVisionSource):
-        listing = _llava_json.list_shards(source.uri, files)
+        listing = llava_json.list_shards(source.uri, files)
     elif isinstance(source, MegaMathSource):
         listing.ignored = _without_text(tables)
     elif isinstance(source, ParquetSource) and tables:
@@ -95,7 +95,7 @@ def read(
         UserError: a column is missing or has the wrong type.
     """
     if not parquet_files(shard.files[:1]):
-        yield from _llava_json.read(source.uri, shard, max_bytes, wanted)
+        yield from llava_json.read(source.uri, shard, max_bytes, wanted)
         return
     columns = _columns(source, shard.files[0])
     counted = isinstance(source, CommonCatalogSource)
@@ -256,7 +256,7 @@ def _dialogue(place: str, scalars: Row | Lost, max_bytes: int) -> DialogueRecord
         detail = f"{len(image)} bytes, the limit is {max_bytes}"
         return DialogueRecord(place, subset=subset, reason="too_many_bytes", detail=detail)
     try:
-        turns = _llava_json.parse_turns(row["conversations"])
+        turns = llava_json.parse_turns(row["conversations"])
     except ValueError as error:
         return DialogueRecord(place, subset=subset, reason="no_dialogue", detail=str(error))
     return DialogueRecord(place, () if image is None else (image,), turns, subset)

@@ -32,7 +32,7 @@ _MODULES: dict[str, type[Any] | tuple[type[Any], ...]] = {
         kinds.MegaMathSource,
     ),
     "sources.url_lists": kinds.UrlSource,
-    "sources._imported": kinds.PluginSource,
+    "sources.plugin_reader": kinds.PluginSource,
     "scenes.source": (kinds.Drawn, kinds.SceneTextsSource),
     "sources.video_lists": kinds.VideoListSource,
     "sources.uniworld": kinds.UniWorldSource,
@@ -40,7 +40,7 @@ _MODULES: dict[str, type[Any] | tuple[type[Any], ...]] = {
     "sources.pairs": kinds.PairsSource,
     "sources.sharegpt4o": kinds.ShareGpt4oSource,
     "sources.texts": (kinds.TextJsonlSource, kinds.NemotronCcSource),
-    "sources._messages": kinds.MessagesSource,
+    "sources.messages": kinds.MessagesSource,
 }
 """By the reader's module below `jobs`, which is imported only for a source of its kind."""
 

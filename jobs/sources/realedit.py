@@ -19,10 +19,6 @@ from itertools import islice
 from nextscale.infra.errors import UserError
 from nextscale.infra.storage import FileInfo
 from nextscale.jobs.sources import EditRecord, is_text
-from nextscale.jobs.sources._image_folders import SAMPLE_ENTRIES, find_folders
-from nextscale.jobs.sources._known_tables import MissingColumnError, choose_tables
-from nextscale.jobs.sources._listing import Listing
-from nextscale.jobs.sources._text.delimited import Table, open_table
 from nextscale.jobs.sources.edit_files import (
     Entry,
     Files,
@@ -34,8 +30,12 @@ from nextscale.jobs.sources.edit_files import (
     require_inside,
     with_pictures,
 )
+from nextscale.jobs.sources.image_folders import SAMPLE_ENTRIES, find_folders
+from nextscale.jobs.sources.known_tables import MissingColumnError, choose_tables
+from nextscale.jobs.sources.listing import Listing
 from nextscale.jobs.sources.settings import RealEditSource
 from nextscale.jobs.sources.shards import Shard
+from nextscale.jobs.sources.text_files.delimited import Table, open_table
 
 WANTED = ".csv files"
 

@@ -18,7 +18,6 @@ from nextscale.infra import storage
 from nextscale.infra.errors import UserError
 from nextscale.infra.storage import FileInfo
 from nextscale.jobs.sources import EditRecord
-from nextscale.jobs.sources._listing import Listing
 from nextscale.jobs.sources.edit_files import (
     Entry,
     below,
@@ -34,6 +33,7 @@ from nextscale.jobs.sources.edit_files import (
 )
 from nextscale.jobs.sources.files import codec_of
 from nextscale.jobs.sources.json_array import Element
+from nextscale.jobs.sources.listing import Listing
 from nextscale.jobs.sources.settings import ShareGpt4oSource
 from nextscale.jobs.sources.shards import Shard
 from nextscale.jobs.sources.tars import is_tar, iter_headers, open_tar

@@ -13,7 +13,7 @@ import pyarrow.parquet as pq
 from nextscale.infra import storage
 from nextscale.infra.errors import UserError
 from nextscale.infra.storage import FileInfo
-from nextscale.jobs.sources._columns import listed
+from nextscale.jobs.sources.columns import listed
 from nextscale.jobs.sources.files import UNREADABLE, why_damaged
 from nextscale.jobs.sources.values import Row
 

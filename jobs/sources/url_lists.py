@@ -1,5 +1,5 @@
 """Lists of URLs in Parquet: Megalith-10M, Re-LAION, COYO-700M, and OmniCorpus-CC with a page per row.
-Lists of any other schema or format are read by `_any_urls`.
+Lists of any other schema or format are read by `url_tables`.
 
 A raw shard is a span of a file's rows, whose links are fetched; the shards that fetching publishes have
 tars instead, from which pictures are read. All columns except the caption are kept as metadata.
@@ -16,11 +16,10 @@ from collections.abc import Iterator, Sequence
 from typing import Any
 
 from nextscale.infra.storage import FileInfo
-from nextscale.jobs.sources import Record, _any_urls
-from nextscale.jobs.sources._columns import find_column
-from nextscale.jobs.sources._listing import Listing
-from nextscale.jobs.sources._text.delimited import is_table
+from nextscale.jobs.sources import Record, url_tables
+from nextscale.jobs.sources.columns import find_column
 from nextscale.jobs.sources.fetched import Link, iter_pictures
+from nextscale.jobs.sources.listing import Listing
 from nextscale.jobs.sources.settings import (
     CoyoSource,
     MegalithSource,
@@ -31,6 +30,7 @@ from nextscale.jobs.sources.settings import (
 )
 from nextscale.jobs.sources.shards import Shard
 from nextscale.jobs.sources.tables import Column, Lost, count_rows, iter_rows, parquet_files, read_schema
+from nextscale.jobs.sources.text_files.delimited import is_table
 from nextscale.jobs.sources.values import (
     Row,
     canonical,
@@ -59,7 +59,7 @@ def list_shards(source: UrlSource, files: Sequence[FileInfo]) -> Listing:
     How many pictures there are on pages is unknown until they are read.
     """
     if isinstance(source, UrlListSource):
-        return _any_urls.list_shards(source, files)
+        return url_tables.list_shards(source, files)
     shards = Listing(
         ignored={file.uri: "not Parquet; `kind: urls` reads it" for file in files if is_table(file.uri)}
     )
@@ -83,7 +83,7 @@ def links(source: UrlSource, shard: Shard) -> Iterator[Link]:
         UserError: a column is missing, or has the wrong type.
     """
     if isinstance(source, UrlListSource):
-        yield from _any_urls.links(source, shard)
+        yield from url_tables.links(source, shard)
         return
     (file,) = shard.files
     if isinstance(source, OmniCorpusSource):

@@ -12,7 +12,7 @@ from dataclasses import replace
 
 from nextscale.infra.storage import FileInfo
 from nextscale.jobs.sources import Record, VideoRecord, folder, webdataset
-from nextscale.jobs.sources._layouts.zips import name_in_archive, with_content
+from nextscale.jobs.sources.layouts.zips import name_in_archive, with_content
 from nextscale.jobs.sources.names import VIDEOS
 from nextscale.jobs.sources.settings import VideoFolderSource, VideoWebDatasetSource
 from nextscale.jobs.sources.shards import Shard

@@ -29,7 +29,7 @@ from nextscale.jobs.charts.sheets import reconstruction_grid
 from nextscale.jobs.charts.style import encode_png
 from nextscale.jobs.media.tensors import to_images
 from nextscale.jobs.models.load import load_tokenizer
-from nextscale.jobs.runtime._runner import Runner
+from nextscale.jobs.runtime.batch_runner import Runner
 from nextscale.jobs.tokenizer.dataset import Pictures, find_pictures, hold_out
 from nextscale.jobs.tokenizer.garbling import is_garbled
 from nextscale.jobs.tokenizer.metrics import ALL, ReconstructionMetrics, load_judges, reconstruct

@@ -21,8 +21,8 @@ from torch import Tensor
 from nextscale.infra import storage
 from nextscale.infra.document import Document
 from nextscale.infra.errors import UserError
-from nextscale.jobs.curate.t2i._offsets import PictureRef as PictureRef
-from nextscale.jobs.curate.t2i._offsets import documents_in, images_in
+from nextscale.jobs.curate.t2i.tar_offsets import PictureRef as PictureRef
+from nextscale.jobs.curate.t2i.tar_offsets import documents_in, images_in
 from nextscale.jobs.media.images import DecodeError, decode, fit_to
 from nextscale.jobs.media.tensors import to_floats
 from nextscale.jobs.runtime.prefetch import load_ahead, spare_cores

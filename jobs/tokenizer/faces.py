@@ -23,12 +23,12 @@ from cv2.data import haarcascades
 from PIL import Image, ImageDraw
 
 from nextscale.infra import storage
-from nextscale.infra._out_of_memory import enough_memory
 from nextscale.infra.catalogue import Counts, count
 from nextscale.infra.document import ImageSegment
 from nextscale.infra.errors import UserError
 from nextscale.infra.job import JobSpec, Resources, commit
 from nextscale.infra.manifest import FileEntry, Manifest, Output, Receipt, read_manifest, read_table
+from nextscale.infra.out_of_memory import enough_memory
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.charts.sheets import contact_sheet
 from nextscale.jobs.charts.style import ORANGE

@@ -18,8 +18,8 @@ from nextscale.infra.job import JobSpec, commit
 from nextscale.infra.manifest import Manifest, Output
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.media.tensors import computing_on
-from nextscale.jobs.models._errors import blaming
-from nextscale.jobs.runtime._runner import Runner
+from nextscale.jobs.models.errors import blaming
+from nextscale.jobs.runtime.batch_runner import Runner
 from nextscale.jobs.tokenizer.dataset import Batch, Pictures, find_pictures, hold_out
 from nextscale.jobs.tokenizer.latents import cache_latents
 from nextscale.jobs.tokenizer.settings import CodebookSettings

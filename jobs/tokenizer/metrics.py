@@ -19,7 +19,7 @@ from torchmetrics.functional.image import peak_signal_noise_ratio, structural_si
 from torchmetrics.image.fid import FrechetInceptionDistance, NoTrainInceptionV3
 
 from nextscale.infra.errors import UserError
-from nextscale.jobs.models._state_dicts import load_weights
+from nextscale.jobs.models.state_dicts import load_weights
 from nextscale.jobs.tokenizer.perceptual import LEAST_SIDE as LPIPS_LEAST_SIDE
 from nextscale.jobs.tokenizer.perceptual import Lpips
 from nextscale.jobs.tokenizer.settings import TokenizerEvaluation

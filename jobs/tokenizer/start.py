@@ -10,19 +10,19 @@ import torch
 from torch import Tensor, nn
 
 from nextscale.infra.errors import UserError
-from nextscale.jobs.encoders._published import FIX, SEMANTIC_SETTING
-from nextscale.jobs.models._errors import blaming
+from nextscale.jobs.encoders.encoder_kind import FIX, SEMANTIC_SETTING
+from nextscale.jobs.models.errors import blaming
 from nextscale.jobs.models.load import load_tokenizer, published_folder
-from nextscale.jobs.tokenizer._sizes import sized_preset
 from nextscale.jobs.tokenizer.settings import TokenizerSettings
+from nextscale.jobs.tokenizer.sizes import sized_preset
 from nextscale.jobs.train.loop import Task
-from nextscale.model._encoder_config import read_encoder_config
+from nextscale.model.encoder_config import read_encoder_config
 from nextscale.model.scales import ScaleSchedule
 from nextscale.model.tokenizer import ImageTokenizer, TokenizerConfig
-from nextscale.model.tokenizer._dictionary import fit_dictionary
-from nextscale.model.tokenizer._teacher_size import sized_for
 from nextscale.model.tokenizer.codebook import initialize_codebook
+from nextscale.model.tokenizer.dictionary import fit_dictionary
 from nextscale.model.tokenizer.losses import _LEAST_SIDE, LossWeights, Perceptual, TokenizerLoss
+from nextscale.model.tokenizer.teacher_size import sized_for
 from nextscale.model.tokenizer.vision import VisionTower, frozen_teacher, load_vision_tower
 from nextscale.model.tokenizer.warm_start import enhanced_tokenizer, start_joint, take_pixel_branch
 

@@ -24,7 +24,6 @@ from nextscale.infra.reporter import Reporter
 from nextscale.jobs.formats.curated_tars import LARGEST_SQUARE
 from nextscale.jobs.media.images import MAX_ENLARGEMENT
 from nextscale.jobs.media.tensors import computing_on, mixed_precision
-from nextscale.jobs.tokenizer._gradient import Gradient
 from nextscale.jobs.tokenizer.dataset import (
     Batch,
     BatchOrder,
@@ -36,19 +35,20 @@ from nextscale.jobs.tokenizer.dataset import (
     to_buckets,
 )
 from nextscale.jobs.tokenizer.faces import faces_by_member
+from nextscale.jobs.tokenizer.gradient import Gradient
 from nextscale.jobs.tokenizer.settings import TokenizerSettings
 from nextscale.jobs.tokenizer.start import build, configure, require_start, start
-from nextscale.jobs.train._shortage import for_batches
 from nextscale.jobs.train.checkpoints import Checkpoints
 from nextscale.jobs.train.harness import run_loop
 from nextscale.jobs.train.loop import Task, is_sound, learning_rate, task_of, train_to_end
 from nextscale.jobs.train.moments import moments, restore_moments
+from nextscale.jobs.train.out_of_memory import for_batches
 from nextscale.jobs.train.publish import Row, commit_training, finish_training, is_trained, to_rows
 from nextscale.jobs.train.world import Ending, World
 from nextscale.model.scales import ScaleSchedule, nearest
 from nextscale.model.tokenizer import ImageTokenizer
-from nextscale.model.tokenizer._checkpointing import checkpoint_blocks
 from nextscale.model.tokenizer.codebook import revive_dead_codes
+from nextscale.model.tokenizer.gradient_checkpointing import checkpoint_blocks
 from nextscale.model.tokenizer.losses import DiscriminatorLoss, PatchDiscriminator
 
 BETAS = (0.9, 0.95)

@@ -33,7 +33,7 @@ from nextscale.infra.formats import NewerFormatError
 from nextscale.infra.lazy import LazyMapping
 from nextscale.infra.manifest import read_table, table_bytes
 from nextscale.jobs.models.stored import StoredTensors, read_many
-from nextscale.jobs.train._checkpoint_files import (
+from nextscale.jobs.train.checkpoint_files import (
     PT_MARKER,
     Receipt,
     files_by_step,
@@ -43,13 +43,13 @@ from nextscale.jobs.train._checkpoint_files import (
     read_receipt,
     receipt_name,
 )
-from nextscale.jobs.train._merged import as_merged
+from nextscale.jobs.train.merged_lora import as_merged
 from nextscale.jobs.train.publish import METRICS, to_rows
 from nextscale.jobs.train.settings import BEST
 from nextscale.jobs.train.so_far import measurements
 from nextscale.jobs.train.world import ALONE, SharedError, World
-from nextscale.model.transformer._lora import is_lora
 from nextscale.model.transformer.config import TransformerConfig
+from nextscale.model.transformer.lora import is_lora
 
 KEPT = 2
 """Number of newest checkpoints to keep; the previous one is used if the newest is unreadable."""
@@ -413,7 +413,7 @@ def _open(place: _Place, world: World, config: TransformerConfig | None) -> Save
     if not place.receipts or not world.all(_is_whole(place, world)):
         if not place.has_pt:
             return None
-        from nextscale.jobs.train._pt_checkpoints import read_pt  # imports transformers, which takes seconds
+        from nextscale.jobs.train.pt_checkpoints import read_pt  # imports transformers, which takes seconds
 
         return Saved(*read_pt(place.run, place.folder, world, config))
     names = [name for receipt in place.receipts for name in receipt.sha256 if name != _METRICS]

@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from pydantic import BaseModel
 
 from nextscale.infra.reporter import Reporter
-from nextscale.jobs.train._checkpoint_files import files_by_step
+from nextscale.jobs.train.checkpoint_files import files_by_step
 from nextscale.jobs.train.curves import curves
 from nextscale.jobs.train.progress import shown_progress
 from nextscale.jobs.train.world import Past, Samples

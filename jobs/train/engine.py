@@ -17,15 +17,20 @@ import torch
 from torch import Tensor, nn
 from torch.nn import functional
 
-from nextscale.jobs.train._deepspeed import MOST_IN_BUCKET, import_deepspeed, initialize, overlapped_bucket
-from nextscale.jobs.train._optimizer import BETAS, MOMENTS, AdamWAndMuon, parameter_groups, set_rates
+from nextscale.jobs.train.deepspeed_setup import (
+    MOST_IN_BUCKET,
+    import_deepspeed,
+    initialize,
+    overlapped_bucket,
+)
 from nextscale.jobs.train.loop import is_sound
+from nextscale.jobs.train.optimizer import BETAS, MOMENTS, AdamWAndMuon, parameter_groups, set_rates
 from nextscale.jobs.train.world import World
-from nextscale.model._unallocated import allocate
-from nextscale.model.transformer._lora import merged
+from nextscale.model.meta_init import allocate
 from nextscale.model.transformer.checkpoint import save_model
 from nextscale.model.transformer.decoder import DecoderLayer
 from nextscale.model.transformer.experts import Experts
+from nextscale.model.transformer.lora import merged
 from nextscale.model.transformer.model import NextScaleTransformer
 
 GRADIENT_CLIP = 1.0

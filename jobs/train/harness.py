@@ -21,14 +21,14 @@ import torch
 from pyarrow.fs import FSSpecHandler, PyFileSystem
 
 from nextscale.infra import storage
-from nextscale.infra._out_of_memory import OutOfMemoryError, is_out_of_memory, oom_kills
 from nextscale.infra.errors import UserError
 from nextscale.infra.job import Resources
 from nextscale.infra.local_ray import ensure_ray
+from nextscale.infra.out_of_memory import OutOfMemoryError, is_out_of_memory, oom_kills
 from nextscale.infra.preflight import require_version
 from nextscale.infra.reporter import Reporter
-from nextscale.jobs.train._shortage import Advice, explained, more_memory
 from nextscale.jobs.train.display import displayed
+from nextscale.jobs.train.out_of_memory import Advice, explained, more_memory
 from nextscale.jobs.train.stopping import StopRequest, stoppable
 from nextscale.jobs.train.world import Ending, Log, Past, Pause, Samples, World
 
@@ -180,7 +180,7 @@ def _run_on_ray(loop: Loop[T], task: T, team: Team, output: str, here: World) ->
     from ray.util.queue import Queue
     from ray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
 
-    from nextscale.jobs.train._loopback import LoopbackConfig
+    from nextscale.jobs.train.loopback import LoopbackConfig
 
     # The queue stays on this node, for another may be lost.
     this_node = NodeAffinitySchedulingStrategy(ray.get_runtime_context().get_node_id(), soft=False)

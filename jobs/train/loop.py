@@ -20,7 +20,7 @@ from nextscale.infra.errors import UserError
 from nextscale.infra.inference import Inference
 from nextscale.infra.job import JobSpec
 from nextscale.infra.manifest import digest, input_hashes
-from nextscale.jobs.train._allocator import keep_freed_memory
+from nextscale.jobs.train.allocator import keep_freed_memory
 from nextscale.jobs.train.ceiling import Ceiling
 from nextscale.jobs.train.checkpoints import Checkpoints
 from nextscale.jobs.train.publish import Row, loss_names, to_table

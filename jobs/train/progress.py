@@ -24,7 +24,7 @@ from pydantic import BaseModel, ValidationError
 from nextscale.infra import storage
 from nextscale.infra.alive import SILENCE_SECONDS, machine_id
 from nextscale.infra.formats import require_json_format
-from nextscale.jobs.train._checkpoint_files import files_by_step, is_finished
+from nextscale.jobs.train.checkpoint_files import files_by_step, is_finished
 
 FILE = "progress.json"
 """Below the output of a training."""

@@ -23,9 +23,6 @@ from nextscale.jobs.formats.token_readers import PackReader
 from nextscale.jobs.media.tensors import computing_on
 from nextscale.jobs.pack.records import FAMILIES
 from nextscale.jobs.runtime.prefetch import load_ahead, spare_cores
-from nextscale.jobs.train._merged import FACTORS
-from nextscale.jobs.train._modalities import by_modality
-from nextscale.jobs.train._shortage import for_stage
 from nextscale.jobs.train.ceiling import Ceiling
 from nextscale.jobs.train.checkpoints import KEPT
 from nextscale.jobs.train.engine import original_linear, start_engine
@@ -39,6 +36,9 @@ from nextscale.jobs.train.loop import (
     sharing_task,
     train_to_end,
 )
+from nextscale.jobs.train.merged_lora import FACTORS
+from nextscale.jobs.train.modality_losses import by_modality
+from nextscale.jobs.train.out_of_memory import for_stage
 from nextscale.jobs.train.publish import (
     METRICS,
     OF_FAMILY,
@@ -60,10 +60,10 @@ from nextscale.jobs.train.settings import (
 from nextscale.jobs.train.so_far import measurements, name_of, publish_samples, training_of
 from nextscale.jobs.train.start import continues_first_release, first_checkpoint, start_model
 from nextscale.jobs.train.world import Ending, Past, Samples, SharedError, World
-from nextscale.model._hub import PIN
-from nextscale.model.transformer._lora import SCALE, is_lora
+from nextscale.model.hub import PIN
 from nextscale.model.transformer.experts import load_figures
 from nextscale.model.transformer.layout import IGNORED
+from nextscale.model.transformer.lora import SCALE, is_lora
 from nextscale.model.transformer.loss import LossReport
 from nextscale.model.transformer.model import NextScaleTransformer
 

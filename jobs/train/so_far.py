@@ -12,7 +12,7 @@ import pyarrow as pa
 from nextscale.infra import storage
 from nextscale.infra.errors import UserError
 from nextscale.infra.manifest import read_table
-from nextscale.jobs.train._checkpoint_files import files_by_step, folder_of, is_finished
+from nextscale.jobs.train.checkpoint_files import files_by_step, folder_of, is_finished
 
 METRICS = "data/metrics.parquet"
 """The measurements of each step."""

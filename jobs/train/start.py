@@ -32,16 +32,16 @@ from nextscale.jobs.models.load import (
 )
 from nextscale.jobs.models.settings import Model
 from nextscale.jobs.models.stored import StoredTensors
-from nextscale.jobs.train._base import Base, base_of
-from nextscale.jobs.train._checkpoint_files import PT_MARKER, files_by_step
-from nextscale.jobs.train._merged import FACTORS
+from nextscale.jobs.train.base_model import Base, base_of
+from nextscale.jobs.train.checkpoint_files import PT_MARKER, files_by_step
 from nextscale.jobs.train.checkpoints import Saved, read_checkpoints
 from nextscale.jobs.train.loop import Task, task_of
+from nextscale.jobs.train.merged_lora import FACTORS
 from nextscale.jobs.train.publish import publish_folder
 from nextscale.jobs.train.settings import Stage, TrainSettings
 from nextscale.jobs.train.so_far import export_folder
 from nextscale.jobs.train.world import ALONE, World
-from nextscale.model._unallocated import allocate, unallocated
+from nextscale.model.meta_init import allocate, unallocated
 from nextscale.model.text import without_added_markers
 from nextscale.model.transformer.config import TransformerConfig
 from nextscale.model.transformer.model import NextScaleTransformer

@@ -14,7 +14,7 @@ from pydantic import BaseModel, ConfigDict, ValidationError
 from nextscale.infra import storage
 from nextscale.infra.errors import UserError
 from nextscale.infra.formats import NewerFormatError, require_json_format
-from nextscale.jobs.vlm._faults import fault_of
+from nextscale.jobs.vlm.invalid_answers import fault_of
 from nextscale.jobs.vlm.question import A, Question, Reply
 from nextscale.jobs.vlm.request import Request
 

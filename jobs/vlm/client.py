@@ -22,11 +22,11 @@ from pydantic import BaseModel, ValidationError
 
 from nextscale.infra.errors import UserError
 from nextscale.jobs.media.images import DecodeError
-from nextscale.jobs.vlm._faults import CUT_OFF, THINKING
-from nextscale.jobs.vlm._form import without_thoughts
-from nextscale.jobs.vlm._shutdowns import shutdown_of
+from nextscale.jobs.vlm.answer_format import without_thoughts
+from nextscale.jobs.vlm.invalid_answers import CUT_OFF, THINKING
 from nextscale.jobs.vlm.question import A, Problem, Reply
 from nextscale.jobs.vlm.request import Message, Request
+from nextscale.jobs.vlm.retired_models import shutdown_of
 from nextscale.jobs.vlm.settings import OpenAiEndpoint
 
 MAX_REPLY = 4 << 20

@@ -36,11 +36,11 @@ def open_vlm(settings: VlmSettings, cache: str | None) -> Vlm:
 
         return ServerVlm(settings, cache)
     if isinstance(settings, TransformersModel):
-        from nextscale.jobs.vlm._local import LocalVlm
+        from nextscale.jobs.vlm.local_client import LocalVlm
 
         return LocalVlm(settings, cache)
     if settings.command is not None:
-        from nextscale.jobs.vlm._started import StartedVlm
+        from nextscale.jobs.vlm.vllm_process import StartedVlm
 
         return StartedVlm(settings, cache)
     from nextscale.jobs.vlm.engine import EngineVlm, vllm_processor

@@ -18,7 +18,7 @@ from concurrent.futures import Future
 from contextlib import contextmanager
 
 from nextscale.infra.errors import UserError
-from nextscale.jobs.vlm._watch import Watch
+from nextscale.jobs.vlm.answer_monitor import Watch
 from nextscale.jobs.vlm.cache import recall, store_answer
 from nextscale.jobs.vlm.client import Client
 from nextscale.jobs.vlm.prompts import check_prompts

@@ -18,8 +18,8 @@ from typing import Any
 import torch
 from torch import Tensor, nn
 
-from nextscale.model._hub import PIN, UnavailableError, commit_of, is_hub_name, local_file, split_name
-from nextscale.model._unallocated import allocate, unallocated
+from nextscale.model.hub import PIN, UnavailableError, commit_of, is_hub_name, local_file, split_name
+from nextscale.model.meta_init import allocate, unallocated
 from nextscale.model.tokenizer.config import CONFIG_FILE, TokenizerConfig
 from nextscale.model.transformer.checkpoint import check_tensors, copy_tensors, list_tensors
 

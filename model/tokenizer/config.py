@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Literal, Self
 
-from nextscale.model._format import read_config
+from nextscale.model.folder_format import read_config
 
 CONFIG_FILE = "config.json"
 

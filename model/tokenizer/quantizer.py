@@ -27,7 +27,7 @@ import torch
 from torch import Tensor, nn
 from torch.nn import functional
 
-from nextscale.model._residual import convolve, filter_width
+from nextscale.model.residual_convolutions import convolve, filter_width
 from nextscale.model.scales import Grid
 from nextscale.model.tokenizer.config import TokenizerConfig
 

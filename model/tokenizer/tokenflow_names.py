@@ -13,8 +13,8 @@ from collections.abc import Callable
 import torch
 from torch import Tensor
 
-from nextscale.model.tokenizer._conversion import match_name
 from nextscale.model.tokenizer.config import TokenizerConfig
+from nextscale.model.tokenizer.conversion import match_name
 
 Make = Callable[..., Tensor]
 

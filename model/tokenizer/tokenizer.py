@@ -16,7 +16,7 @@ from safetensors.torch import save_model
 from torch import Tensor, nn
 from torch.nn import functional
 
-from nextscale.model._unallocated import allocate, unallocated
+from nextscale.model.meta_init import allocate, unallocated
 from nextscale.model.scales import ScaleSchedule
 from nextscale.model.tokenizer.autoencoder import build_networks, load_networks
 from nextscale.model.tokenizer.branches import PixelDecoder, PixelEncoder, SemanticDecoder

@@ -16,9 +16,9 @@ import torch
 from torch import Tensor, nn
 from torch.nn import functional
 
-from nextscale.model.tokenizer._siglip2 import ACTIVATION, Siglip2Vision
 from nextscale.model.tokenizer.branches import learned_positions
 from nextscale.model.tokenizer.config import TokenizerConfig
+from nextscale.model.tokenizer.siglip2 import ACTIVATION, Siglip2Vision
 
 
 class VisionTower(nn.Module):
@@ -223,7 +223,7 @@ class ClipTeacher(nn.Module):
     def __init__(self, tower: ClipTower, name: str) -> None:
         import transformers
 
-        from nextscale.model._encoder_config import read_encoder_config
+        from nextscale.model.encoder_config import read_encoder_config
         from nextscale.model.pretrained import load_published
 
         super().__init__()

@@ -19,10 +19,10 @@ import torch
 from torch import Tensor
 from torch.nn.functional import scaled_dot_product_attention
 
-from nextscale.model.transformer._cpu_training import trains_on_cpu
-from nextscale.model.transformer._tiled_attention import LONGEST_TILED, Tile, TiledAttention, tiles
+from nextscale.model.transformer.cpu_training import trains_on_cpu
 from nextscale.model.transformer.kernels import compiled_on_gpu
 from nextscale.model.transformer.layout import PADDING, PackedBatch, allowed
+from nextscale.model.transformer.tiled_attention import LONGEST_TILED, Tile, TiledAttention, tiles
 
 if TYPE_CHECKING:  # importing FlexAttention loads SymPy, which generation does without
     from torch.nn.attention.flex_attention import BlockMask

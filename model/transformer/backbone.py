@@ -15,8 +15,8 @@ import torch
 from torch import Tensor, nn
 from torch.nn.functional import gelu
 
-from nextscale.model._hub import local_folder
-from nextscale.model.transformer._architectures import decoder_fields
+from nextscale.model.hub import local_folder
+from nextscale.model.transformer.architectures import decoder_fields
 from nextscale.model.transformer.checkpoint import (
     StoredTensor,
     check_tensors,

@@ -18,8 +18,8 @@ from safetensors import SafetensorError, safe_open
 from safetensors.torch import save_file
 from torch import Tensor, nn
 
-from nextscale.model._lfs import naming_pointers
-from nextscale.model._unallocated import allocate
+from nextscale.model.git_lfs import naming_pointers
+from nextscale.model.meta_init import allocate
 from nextscale.model.transformer.config import TransformerConfig, write_atomically
 
 WEIGHTS_FILE = "model.safetensors"

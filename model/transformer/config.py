@@ -9,7 +9,7 @@ from dataclasses import MISSING, asdict, dataclass, fields
 from pathlib import Path
 from typing import Annotated, Any, Literal, TypeVar, get_args, get_origin, get_type_hints
 
-from nextscale.model._format import read_config
+from nextscale.model.folder_format import read_config
 
 CONFIG_FILE = "config.json"
 

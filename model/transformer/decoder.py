@@ -19,10 +19,10 @@ from torch import Tensor, nn
 from torch.nn.functional import silu
 from torch.utils.checkpoint import checkpoint
 
-from nextscale.model.transformer._cpu_training import IN_LOSS, Normalisation, in_loss, trains_on_cpu
 from nextscale.model.transformer.adapter import AdaptedLinear, adapted
 from nextscale.model.transformer.attention import Attend
 from nextscale.model.transformer.config import TransformerConfig
+from nextscale.model.transformer.cpu_training import IN_LOSS, Normalisation, in_loss, trains_on_cpu
 from nextscale.model.transformer.experts import Experts
 from nextscale.model.transformer.kernels import compiled_for_any_length
 from nextscale.model.transformer.positions import rotate

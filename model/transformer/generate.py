@@ -23,10 +23,10 @@ import torch
 from torch import Tensor
 
 from nextscale.model.scales import ScaleSchedule
-from nextscale.model.transformer._guided import GuidedStates, draw_scale
 from nextscale.model.transformer.adapter import adapted
 from nextscale.model.transformer.attention import without_cudnn_attention
 from nextscale.model.transformer.config import TransformerConfig
+from nextscale.model.transformer.guided_sampling import GuidedStates, draw_scale
 from nextscale.model.transformer.layout import ImagePart, Part, TextPart, position_count
 from nextscale.model.transformer.model import NextScaleTransformer
 from nextscale.model.transformer.sampling import (

@@ -15,17 +15,17 @@ from typing import Any, Self
 import torch
 from torch import Tensor, nn
 
-from nextscale.model._unallocated import unallocated
-from nextscale.model.transformer._cpu_training import in_loss
-from nextscale.model.transformer._extra_inputs import ExtraInputs
-from nextscale.model.transformer._lora import add_factors, merged
+from nextscale.model.meta_init import unallocated
 from nextscale.model.transformer.adapter import AdaptedLinear, adapted, adapter_parameters
 from nextscale.model.transformer.attention import pack_attention
 from nextscale.model.transformer.checkpoint import MAX_FILE_BYTES, load_weights, save_model
 from nextscale.model.transformer.config import ExtraInput, TransformerConfig
+from nextscale.model.transformer.cpu_training import in_loss
 from nextscale.model.transformer.decoder import Decoder
 from nextscale.model.transformer.experts import BALANCE_WEIGHT, balance, upcycled
+from nextscale.model.transformer.extra_inputs import ExtraInputs
 from nextscale.model.transformer.layout import IGNORED, PADDING, PackedBatch
+from nextscale.model.transformer.lora import add_factors, merged
 from nextscale.model.transformer.loss import LossReport, OutputHead, weighted_loss
 from nextscale.model.transformer.positions import rotations
 from nextscale.model.transformer.visual import VisualEmbedding

@@ -16,8 +16,8 @@ import numpy.typing as npt
 import torch
 from torch import Tensor
 
-from nextscale.model.transformer._cpu_training import Rotation, trains_on_cpu
 from nextscale.model.transformer.config import TransformerConfig
+from nextscale.model.transformer.cpu_training import Rotation, trains_on_cpu
 
 Positions = npt.NDArray[np.float32]
 

@@ -16,9 +16,9 @@ import torch
 from torch import Tensor
 
 from nextscale.model.scales import ScaleSchedule
-from nextscale.model.transformer._cache import KeyValueCache
-from nextscale.model.transformer._chunks import row_chunks
 from nextscale.model.transformer.attention import PackedAttention
+from nextscale.model.transformer.chunks import row_chunks
+from nextscale.model.transformer.kv_cache import KeyValueCache
 from nextscale.model.transformer.layout import ImagePart, Part, duration, pack, position_count, with_begin
 from nextscale.model.transformer.model import NextScaleTransformer
 from nextscale.model.transformer.positions import Positions, grid_positions, rotations, text_positions

@@ -13,10 +13,10 @@ import torch
 from torch import Tensor, nn
 from torch.nn.functional import gelu, interpolate, pad
 
-from nextscale.model._residual import convolve, filter_width
+from nextscale.model.residual_convolutions import convolve, filter_width
 from nextscale.model.scales import ScaleSchedule
-from nextscale.model.transformer._extra_inputs import ExtraInputs, source_features, source_features_of_some
 from nextscale.model.transformer.config import ContextMode, TransformerConfig
+from nextscale.model.transformer.extra_inputs import ExtraInputs, source_features, source_features_of_some
 from nextscale.model.transformer.layout import ImageGroup
 
 Blocks = dict[int, Tensor]

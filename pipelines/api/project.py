@@ -11,8 +11,8 @@ from typing import TYPE_CHECKING, Any
 from nextscale.infra import storage
 from nextscale.infra.errors import UserError
 from nextscale.infra.settings import resolve_home
-from nextscale.pipelines.workspace._fit import FITTED, fitted
 from nextscale.pipelines.workspace.drafting import shipped_recipes
+from nextscale.pipelines.workspace.fit import FITTED, fitted
 from nextscale.pipelines.workspace.home import Workspace, was_begun
 
 if TYPE_CHECKING:
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from nextscale.assets.planner.plan import StageStatus
     from nextscale.jobs.train.dataset import PackDataset
     from nextscale.model.transformer.config import TransformerConfig
-    from nextscale.pipelines.api._build import RunResult
+    from nextscale.pipelines.api.build import RunResult
 
 Selection = str | Sequence[str]
 """Keys (`t2i/captioned`), patterns (`packs/*`) or groups (`group:curation_t2i`); `key+` adds all after it."""
@@ -73,7 +73,7 @@ class Project:
                 adds everything downstream. Default: all assets.
             rebuild: assets to recompute if older code made them.
         """
-        from nextscale.pipelines.api._guest import as_guest
+        from nextscale.pipelines.api.host_process import as_guest
 
         with as_guest():
             result = self.build(select, rebuild=rebuild)
@@ -86,20 +86,20 @@ class Project:
         It neither protects the process's state nor stops Ray after an interrupt, and leaves lost records to
         the result's `require_whole`.
         """
-        from nextscale.pipelines.api._build import build
+        from nextscale.pipelines.api.build import build
 
         workspace = fitted(self.home, self._recipe, self._overrides, self._fit, downloads=select is None)
         return build(_with_selected(workspace, _joined(select)), _joined(select), _joined(rebuild))
 
     def status(self) -> list[StageStatus]:
         """The state of every output, upstream first: `fresh`, `outdated`, `stale`, `missing` or `failed`."""
-        from nextscale.pipelines.workspace._changed import statuses_now
+        from nextscale.pipelines.workspace.source_changes import statuses_now
 
         return statuses_now(self._workspace())[0]
 
     def compare(self, *models: str) -> dict[str, Any]:
         """The results of some models, or of the recipe's variants, as `nextscale compare --json`."""
-        from nextscale.pipelines.workspace._comparison import compare
+        from nextscale.pipelines.workspace.comparison import compare
 
         return compare(self._workspace(), models).as_json()
 
@@ -144,7 +144,7 @@ class Project:
             caption_dropout: the probability of dropping a caption, for classifier-free guidance.
             config: the configuration of the transformer that reads them. Default: the recipe's `model`.
         """
-        from nextscale.jobs.fingerprints._pins import pinned
+        from nextscale.jobs.fingerprints.pins import pinned
         from nextscale.jobs.models.load import load_text, tokenizer_config, transformer_config
         from nextscale.jobs.train.dataset import PackDataset
 
@@ -186,7 +186,7 @@ class Project:
                 group, sensor, schedule, pool and set of partitions (`cats_curate_t2i`).
             pools: other names for the concurrency pools `cores` and `gpu`, to share them with other work.
         """
-        from nextscale.pipelines.api._definitions import definitions
+        from nextscale.pipelines.api.definitions import definitions
 
         return definitions(
             lambda: fitted(self.home, self._recipe, self._overrides, self._fit), key_prefix, pools

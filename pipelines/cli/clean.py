@@ -12,8 +12,8 @@ from nextscale.infra.errors import UserError
 from nextscale.pipelines.cli.options import HomeOption, confirmed
 
 if TYPE_CHECKING:
-    from nextscale.pipelines.workspace._disk import Usage
-    from nextscale.pipelines.workspace._stored_model import StoredModel
+    from nextscale.pipelines.workspace.disk_usage import Usage
+    from nextscale.pipelines.workspace.stored_model import StoredModel
 
 
 def clean(
@@ -46,7 +46,7 @@ def clean(
     - `nextscale clean finetune/4f0c2a19`: also this model, and what only it needs
     - `nextscale clean --stale --checkpoints`: as much as possible
     """
-    from nextscale.pipelines.workspace import _disk
+    from nextscale.pipelines.workspace import disk_usage
     from nextscale.pipelines.workspace.home import resume
     from nextscale.pipelines.workspace.resolve import choose_model, stored_models
 
@@ -59,11 +59,11 @@ def clean(
 
     def survey() -> tuple[list[StoredModel], Usage, list[str]]:
         if not dry_run:
-            _disk.require_idle(workspace)
+            disk_usage.require_idle(workspace)
         now = resume(home)
-        found, usage = stored_models(now), _disk.usage_of(now.home)
+        found, usage = stored_models(now), disk_usage.usage_of(now.home)
         unwanted = {one.place.folder for one in (found if stale else named)}
-        return found, usage, _disk.removable(now, usage, found, unwanted, checkpoints)
+        return found, usage, disk_usage.removable(now, usage, found, unwanted, checkpoints)
 
     found, usage, folders = survey()
     if needed := next((one for one in named if one.place.folder not in folders), None):
@@ -79,7 +79,7 @@ def clean(
             "the home has changed since the list was made", workspace.home, "Run the command again"
         )
     for folder in folders:
-        _disk.remove(folder)
+        disk_usage.remove(folder)
     print(f"removed {_size(usage.of(folders))}")
 
 

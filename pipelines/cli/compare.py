@@ -11,7 +11,7 @@ import typer
 from nextscale.pipelines.cli.options import HomeOption, JsonOption
 
 if TYPE_CHECKING:
-    from nextscale.pipelines.workspace._comparison import Comparison
+    from nextscale.pipelines.workspace.comparison import Comparison
 
 
 def compare(
@@ -31,12 +31,12 @@ def compare(
     - `nextscale run --set 'variants.two_heads={model.separate_heads: true}' --set 'seeds=[0, 1, 2]'`
     - `nextscale compare --json`: also the value of each seed, and the names of the models
     """
-    from nextscale.pipelines.api._commands import command
-    from nextscale.pipelines.workspace import _comparison
+    from nextscale.pipelines.api.suggested_commands import command
+    from nextscale.pipelines.workspace import comparison
     from nextscale.pipelines.workspace.home import resume
 
     workspace = resume(home)
-    found = _comparison.compare(workspace, models or ())
+    found = comparison.compare(workspace, models or ())
     if as_json:
         print(json.dumps(found.as_json()))
         return
@@ -49,7 +49,7 @@ def _print_comparison(found: Comparison) -> None:
     """Print the variants, then a table for each asset with a row for each metric and variant."""
     from rich.markup import escape
 
-    from nextscale.infra._terminal import printable
+    from nextscale.infra.terminal_text import printable
     from nextscale.pipelines.api.console import make_console, start_table
 
     seeds, console = len(found.seeds), make_console()

@@ -33,8 +33,8 @@ def continue_training(
     - `nextscale continue --steps 500`
     - `nextscale continue --model finetune/4f0c2a19`: resume a stopped training of an earlier recipe
     """
-    from nextscale.pipelines.workspace._again import continuing, selection_of
     from nextscale.pipelines.workspace.resolve import find_stored
+    from nextscale.pipelines.workspace.retrain import continuing, selection_of
 
     stored = find_stored(model, home, stage, finished=False)
     if stored.step:

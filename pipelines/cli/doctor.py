@@ -89,9 +89,9 @@ def _software() -> Iterator[Finding]:
 
 
 def _gpus() -> Iterator[Finding]:
-    from nextscale.infra._machines import gpu_problem, local_gpus
     from nextscale.infra.errors import UserError
     from nextscale.infra.gpu_setup import Problem, triton_problems
+    from nextscale.infra.machines import gpu_problem, local_gpus
 
     try:
         gpus = local_gpus()

@@ -6,7 +6,7 @@ from typing import Annotated
 
 import typer
 
-from nextscale.pipelines.cli._generate_options import Step
+from nextscale.pipelines.cli.generate_options import Step
 from nextscale.pipelines.cli.options import HomeOption, StageOption
 from nextscale.pipelines.cli.run import _pictures, _print_benchmarks
 
@@ -36,8 +36,8 @@ def evaluate(
     """
     from nextscale.infra.manifest import read_manifest
     from nextscale.pipelines.api.console import make_view
-    from nextscale.pipelines.cli._metrics import print_metrics, read_metrics
-    from nextscale.pipelines.workspace._evaluate_model import evaluate_model
+    from nextscale.pipelines.cli.metrics_table import print_metrics, read_metrics
+    from nextscale.pipelines.workspace.evaluate_model import evaluate_model
     from nextscale.pipelines.workspace.resolve import find_stored
 
     stored = find_stored(model, home, stage, step)

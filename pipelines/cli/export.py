@@ -12,13 +12,13 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from nextscale.infra.errors import UserError
-from nextscale.jobs.fingerprints._shipped import SETTINGS, is_shipped_model, shipped_models
-from nextscale.pipelines.cli._generate_options import Step
+from nextscale.jobs.fingerprints.shipped_models import SETTINGS, is_shipped_model, shipped_models
+from nextscale.pipelines.cli.generate_options import Step
 from nextscale.pipelines.cli.options import HomeOption
 from nextscale.pipelines.cli.output_file import UNFINISHED, require_new_folder
 
 if TYPE_CHECKING:
-    from nextscale.pipelines.workspace._stored_model import StoredModel
+    from nextscale.pipelines.workspace.stored_model import StoredModel
 
 
 def export(
@@ -75,13 +75,13 @@ def export(
 
 
 def _write(out: Path, stored: StoredModel, lora: bool, base: str | None) -> None:
-    from nextscale.jobs._cards.markdown import as_markdown
+    from nextscale.jobs.data_cards.markdown import as_markdown
     from nextscale.jobs.evaluate.model_card import model_card
-    from nextscale.jobs.models._lora_export import reduce_to_lora  # loads torch, which takes seconds
     from nextscale.jobs.models.exporting import write_exported
     from nextscale.jobs.models.load import tokenizer_config
-    from nextscale.pipelines.cli._export_contents import base_of, described_recipe, factors_of
-    from nextscale.pipelines.workspace._data_cards import cards_of
+    from nextscale.jobs.models.lora_export import reduce_to_lora  # loads torch, which takes seconds
+    from nextscale.pipelines.cli.export_contents import base_of, described_recipe, factors_of
+    from nextscale.pipelines.workspace.data_cards import cards_of
 
     factors, base = (factors_of(stored), base_of(stored, base)) if lora else ([], None)
     parts, settings, recipe = stored.parts, stored.settings, described_recipe(stored)

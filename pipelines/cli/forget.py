@@ -80,9 +80,9 @@ def forget(
     - `nextscale forget ./holiday/beach.jpg --purge`: and delete it from the home
     - `nextscale forget 4f0c2a19b5d0e7c3 91e2...`: several at once; if one is unknown, none is forgotten
     """
-    from nextscale.assets.lineage._whole import whole_home
     from nextscale.assets.lineage.forget import find_copies, plan_forgetting, to_forget
-    from nextscale.pipelines.workspace._disk import require_idle
+    from nextscale.assets.lineage.stale_outputs import whole_home
+    from nextscale.pipelines.workspace.disk_usage import require_idle
     from nextscale.pipelines.workspace.home import resume
 
     workspace = resume(home)
@@ -125,7 +125,7 @@ def _forget(
     from nextscale.assets.lineage.purge import remove_unfinished
     from nextscale.assets.planner.plan import materialize_stale
     from nextscale.pipelines.api.console import make_view
-    from nextscale.pipelines.workspace._purge import purge_home
+    from nextscale.pipelines.workspace.purge import purge_home
 
     workspace.remember_outputs()
     done = Done(add_forgotten(workspace.home, entries))

@@ -14,10 +14,10 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import nextscale
-from nextscale.infra._notices import Notice, warn
 from nextscale.infra.errors import UserError
+from nextscale.infra.notices import Notice, warn
 from nextscale.jobs.generation.options import Options, checked
-from nextscale.pipelines.cli import _generate_options as flags
+from nextscale.pipelines.cli import generate_options as flags
 from nextscale.pipelines.cli.options import HomeOption, ModelOption, StageOption
 from nextscale.pipelines.cli.output_file import NothingWritten, require_writable
 
@@ -94,7 +94,7 @@ def generate(
     - `nextscale generate --interleaved "a story about a red circle on a white background" -o story.md`
     - `nextscale generate --interleaved "<image> It rises. <image>" -i 1.png -i 2.png`: what happens next
     """
-    from nextscale.jobs.generation._inputs import read_images
+    from nextscale.jobs.generation.inputs import read_images
 
     mode = _mode(text, think, interleaved)
     options = Options(n=samples, seed=seed, aspect=aspect, level=level, negative_prompt=negative_prompt)
@@ -219,7 +219,7 @@ def read_prompts(prompts: list[str], file: Path | None, *, needed: bool) -> list
     Raises:
         UserError: a prompt is needed but there is none, or the file cannot be read.
     """
-    from nextscale.jobs.generation._inputs import normalised
+    from nextscale.jobs.generation.inputs import normalised
 
     texts = [text for text in normalised([*prompts, *(_read_file(file) if file else ())]) if text]
     if not texts and needed:
@@ -228,7 +228,7 @@ def read_prompts(prompts: list[str], file: Path | None, *, needed: bool) -> list
 
 
 def _read_file(file: Path) -> Iterator[str]:
-    from nextscale.jobs.generation._prompt_files import read_prompt_file
+    from nextscale.jobs.generation.prompt_files import read_prompt_file
 
     for place, entry in read_prompt_file(file):
         if not isinstance(prompt := entry if isinstance(entry, str) else entry.get("prompt"), str):

@@ -57,8 +57,8 @@ def import_tokenizer(
 
     from safetensors import SafetensorError  # torch, too, is loaded here, not earlier
 
-    from nextscale.model.tokenizer._conversion import read_checkpoint
-    from nextscale.model.tokenizer._published import convert
+    from nextscale.model.tokenizer.conversion import read_checkpoint
+    from nextscale.model.tokenizer.detect_format import convert
     from nextscale.pipelines.api.console import make_console, make_view, start_table
 
     path = _local(file)
@@ -106,8 +106,8 @@ def import_tokenizer(
 
 def _local(file: Path) -> Path:
     """The file itself, the weights in a downloaded repository, or a file from the hub."""
-    from nextscale.jobs.models._errors import blaming
-    from nextscale.model._hub import is_hub_name, local_file, split_name
+    from nextscale.jobs.models.errors import blaming
+    from nextscale.model.hub import is_hub_name, local_file, split_name
     from nextscale.model.transformer.checkpoint import WEIGHTS_FILE
 
     if is_hub_name(str(file)) and split_name(str(file))[1]:

@@ -10,15 +10,15 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from nextscale.infra._terminal import printable
 from nextscale.infra.errors import UserError
+from nextscale.infra.terminal_text import printable
 from nextscale.pipelines.cli.options import JsonOption
 
 if TYPE_CHECKING:
-    from nextscale.jobs.sources._survey.inventory import Summary
-    from nextscale.jobs.sources._survey.preview import Preview
-    from nextscale.jobs.sources._survey.proposal import Proposal
-    from nextscale.jobs.sources._survey.setting import Setting
+    from nextscale.jobs.sources.survey.inventory import Summary
+    from nextscale.jobs.sources.survey.preview import Preview
+    from nextscale.jobs.sources.survey.proposal import Proposal
+    from nextscale.jobs.sources.survey.setting import Setting
 
 _RECIPE = Path(__file__).parents[1] / "recipes" / "folder.yaml"
 
@@ -71,10 +71,10 @@ def inspect(
     - `nextscale inspect ./holiday --family video`: the videos, although there are more images
     - `nextscale inspect s3://data/tables --kind parquet --set image_column=jpg --set caption_column=alt`
     """
-    from nextscale.jobs.sources._survey.preview import preview
-    from nextscale.jobs.sources._survey.proposal import propose
-    from nextscale.jobs.sources._survey.scan import scan, tree_of
-    from nextscale.jobs.sources._survey.setting import flow_yaml, set_option
+    from nextscale.jobs.sources.survey.preview import preview
+    from nextscale.jobs.sources.survey.proposal import propose
+    from nextscale.jobs.sources.survey.scan import scan, tree_of
+    from nextscale.jobs.sources.survey.setting import flow_yaml, set_option
     from nextscale.jobs.vlm.settings import SUGGESTED_MODEL
 
     if family is not None and family not in _CURATED:
@@ -110,8 +110,8 @@ def inspect(
 def _setting(proposal: Proposal, overrides: list[str]) -> Setting:
     """The proposed source with the user's settings, read as `nextscale run` reads it."""
     from nextscale.jobs.recipe import read_recipe
-    from nextscale.jobs.sources._survey.setting import Setting, flow_yaml
     from nextscale.jobs.sources.settings import Listed
+    from nextscale.jobs.sources.survey.setting import Setting, flow_yaml
 
     key = f"sources.{proposal.family}"
     own = [f"{key}.{override.removeprefix(f'{key}.')}" for override in overrides]

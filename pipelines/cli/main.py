@@ -24,12 +24,10 @@ import typer
 from typer.exceptions import TyperException
 
 from nextscale import __version__
-from nextscale.infra._notices import Notice
-from nextscale.infra._terminal import printable
 from nextscale.infra.errors import UserError, is_interrupt
+from nextscale.infra.notices import Notice
+from nextscale.infra.terminal_text import printable
 from nextscale.pipelines.cli import (
-    _export_dataset,
-    _schema,
     clean,
     compare,
     continue_training,
@@ -37,6 +35,7 @@ from nextscale.pipelines.cli import (
     evaluate,
     evaluate_tokenizer,
     export,
+    export_dataset,
     flops,
     forget,
     generate,
@@ -45,6 +44,7 @@ from nextscale.pipelines.cli import (
     models,
     plan,
     run,
+    schema,
     serve,
     status,
     trace,
@@ -89,7 +89,7 @@ app = typer.Typer(
 )
 _GROUPS: dict[str, list[Callable[..., None]]] = {
     "Run": [run.demo, plan.plan, run.run, continue_training.continue_training, up.up, status.status],
-    "Data": [inspect.inspect, trace.trace, forget.forget, _export_dataset.export_dataset],
+    "Data": [inspect.inspect, trace.trace, forget.forget, export_dataset.export_dataset],
     "Models": [
         models.models,
         compare.compare,
@@ -99,7 +99,7 @@ _GROUPS: dict[str, list[Callable[..., None]]] = {
         export.export,
     ],
     "Tokenizers": [import_tokenizer.import_tokenizer, evaluate_tokenizer.evaluate_tokenizer],
-    "Tools": [clean.clean, flops.flops, _schema.schema, doctor.doctor],
+    "Tools": [clean.clean, flops.flops, schema.schema, doctor.doctor],
 }
 for _group, _commands in _GROUPS.items():
     for _command in _commands:

@@ -6,11 +6,11 @@ import json
 import shlex
 from typing import TYPE_CHECKING, Any
 
-from nextscale.jobs.fingerprints._shipped import shipped_models
+from nextscale.jobs.fingerprints.shipped_models import shipped_models
 from nextscale.pipelines.cli.options import HomeOption, JsonOption
 
 if TYPE_CHECKING:
-    from nextscale.pipelines.workspace._stored_model import StoredModel
+    from nextscale.pipelines.workspace.stored_model import StoredModel
 
 
 def models(home: HomeOption = None, as_json: JsonOption = False) -> None:
@@ -60,7 +60,7 @@ def models(home: HomeOption = None, as_json: JsonOption = False) -> None:
 
 
 def _describe(model: StoredModel) -> dict[str, Any]:
-    from nextscale.assets.home._history.recipes import archived_uri, is_archived, recipe_id
+    from nextscale.assets.home.history.recipes import archived_uri, is_archived, recipe_id
 
     place, recipe, home = model.place, model.stored.recipe, model.workspace.home
     steps = model.steps

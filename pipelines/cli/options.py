@@ -8,7 +8,7 @@ from typing import Annotated
 import typer
 
 from nextscale.infra.errors import UserError
-from nextscale.jobs.fingerprints._shipped import shipped_models
+from nextscale.jobs.fingerprints.shipped_models import shipped_models
 
 HomeOption = Annotated[
     str | None,

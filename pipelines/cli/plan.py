@@ -10,13 +10,13 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from nextscale.pipelines.cli._plan_memory import Memory, hardware_for, plan_memory
 from nextscale.pipelines.cli.options import FitOption, HomeOption, JsonOption, RecipeOption, SetOption
-from nextscale.pipelines.workspace._work import recipe_work as recipe_work
+from nextscale.pipelines.cli.plan_memory import Memory, hardware_for, plan_memory
+from nextscale.pipelines.workspace.work_estimate import recipe_work as recipe_work
 
 if TYPE_CHECKING:
     from nextscale.assets.job_asset import JobAsset
-    from nextscale.jobs.estimate._cards import Hardware
+    from nextscale.jobs.estimate.gpu_cards import Hardware
     from nextscale.jobs.estimate.hours import Cluster, Estimate
     from nextscale.jobs.estimate.rates import Rates
     from nextscale.jobs.estimate.work import Work
@@ -98,14 +98,14 @@ def plan(
     """
     from rich.console import Console
 
-    from nextscale.jobs.estimate._cards import card_named
+    from nextscale.jobs.estimate.gpu_cards import card_named
 
     named = None if card is None else card_named(card, "--card")
     workspace, guesses = _with_images(home, recipe, settings or [], fit)
     with Console(stderr=True).status("listing the sources and timing the networks"):
         from nextscale.jobs.estimate.hours import Cluster, estimate
         from nextscale.jobs.estimate.rates import RATES, Rates
-        from nextscale.jobs.fingerprints._pins import pinned
+        from nextscale.jobs.fingerprints.pins import pinned
 
         unchecked = _check_models(workspace)
         rates = Rates.model_validate_json(RATES.read_text())
@@ -147,7 +147,7 @@ def _with_images(
     home: str | None, recipe: str | None, settings: list[str], fit: str | None
 ) -> tuple[Workspace, list[str]]:
     """What to plan; if a shipped recipe is given no images, with assumed ones and a warning that says so."""
-    from nextscale.pipelines.workspace._fit import fitted
+    from nextscale.pipelines.workspace.fit import fitted
 
     workspace = fitted(home, recipe, settings, fit)
     if not (folder := _missing_example_folder(recipe, workspace.recipe)):
@@ -180,8 +180,8 @@ def _estimate_runs(
     if not workspace.recipe.has_several_runs:
         return []
     from nextscale.jobs.estimate.hours import estimate
-    from nextscale.jobs.fingerprints._pins import pinned
-    from nextscale.pipelines.workspace._variants import own_assets, runs_of
+    from nextscale.jobs.fingerprints.pins import pinned
+    from nextscale.pipelines.workspace.variants import own_assets, runs_of
 
     runs = runs_of(workspace.recipe, workspace.home)
     by_variant, found = {runs[0].variant: rows}, []
@@ -203,7 +203,7 @@ def _total(rows: Sequence[Estimate]) -> dict[str, float]:
 
 def _assumed_tflops(memory: Memory | None) -> float:
     """What a training reaches on an H100, in proportion to the peak of the planned card."""
-    from nextscale.jobs.estimate._cards import H100
+    from nextscale.jobs.estimate.gpu_cards import H100
     from nextscale.jobs.estimate.hours import ASSUMED_TFLOPS
 
     peak = memory.hardware.card.peak_tflops if memory else None
@@ -212,7 +212,7 @@ def _assumed_tflops(memory: Memory | None) -> float:
 
 def _check_models(workspace: Workspace) -> list[str]:
     """Refuse models that a run would refuse; return a warning for each that cannot be checked here."""
-    from nextscale.assets.execution._models import check_models_of
+    from nextscale.assets.execution.model_check import check_models_of
     from nextscale.assets.graph import job_assets
     from nextscale.pipelines.workspace.home import was_begun
 
@@ -257,9 +257,9 @@ def _took(workspace: Workspace) -> dict[str, float]:
 
 def _warnings(workspace: Workspace) -> list[str]:
     """The warnings about what the home has made, limits that admit too small images, and unused families."""
-    from nextscale.assets.checks._sizes import admitted
+    from nextscale.assets.checks.image_sizes import admitted
     from nextscale.assets.graph import job_assets
-    from nextscale.pipelines.api._warnings import Warnings
+    from nextscale.pipelines.api.check_warnings import Warnings
     from nextscale.pipelines.workspace.home import was_begun
 
     warnings = Warnings(workspace.project())

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 import nextscale
-from nextscale.pipelines.api._conservation import broken_links as broken_links
+from nextscale.pipelines.api.conservation import broken_links as broken_links
 from nextscale.pipelines.cli.compare import _print_comparison
 from nextscale.pipelines.cli.options import FitOption, HomeOption, JsonOption, RecipeOption, SetOption
 
@@ -20,8 +20,8 @@ if TYPE_CHECKING:
     from nextscale.assets.job_asset import JobAsset
     from nextscale.assets.planner.plan import StageResult
     from nextscale.jobs.recipe import Recipe
-    from nextscale.pipelines.api._build import RunResult
-    from nextscale.pipelines.workspace._comparison import Comparison
+    from nextscale.pipelines.api.build import RunResult
+    from nextscale.pipelines.workspace.comparison import Comparison
 
 EVALUATION, TRAINING = "evaluation/", "training/"
 
@@ -130,7 +130,7 @@ def _run(
     if as_json:
         print(json.dumps(_to_json(made)))
     else:
-        from nextscale.pipelines.cli._summary import print_summary
+        from nextscale.pipelines.cli.summary import print_summary
 
         if verbose:
             _print_everything(made)
@@ -140,7 +140,7 @@ def _run(
 
 def _print_everything(made: RunResult) -> None:
     from nextscale.pipelines.api.console import make_console, stage_table
-    from nextscale.pipelines.cli._metrics import print_metrics, read_metrics
+    from nextscale.pipelines.cli.metrics_table import print_metrics, read_metrics
 
     results = made.outputs
     make_console().print(stage_table(results))
@@ -155,7 +155,7 @@ def _print_everything(made: RunResult) -> None:
 
 
 def _compared(made: RunResult) -> Comparison:
-    from nextscale.pipelines.workspace._comparison import compare
+    from nextscale.pipelines.workspace.comparison import compare
     from nextscale.pipelines.workspace.home import Workspace
 
     return compare(Workspace(made.home, made.recipe))

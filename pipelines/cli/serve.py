@@ -12,7 +12,7 @@ from typing import Annotated, NoReturn
 
 import typer
 
-from nextscale.pipelines.cli._generate_options import Dtype, Step
+from nextscale.pipelines.cli.generate_options import Dtype, Step
 from nextscale.pipelines.cli.options import HomeOption, ModelOption, StageOption
 from nextscale.pipelines.cli.up import LOOPBACK, require_free, share_token
 
@@ -77,7 +77,7 @@ def serve(
 
 def _print_log() -> NoReturn:
     """Print why requests are refused, and each adjustment once: clients such as Open WebUI show neither."""
-    from nextscale.jobs.serve._shared import Shared
+    from nextscale.jobs.serve.shared_actor import Shared
 
     def show(line: str) -> None:
         # Lines quote what clients have sent, which must not control the terminal.

@@ -9,12 +9,12 @@ from dataclasses import asdict, replace
 from datetime import timedelta
 from typing import TYPE_CHECKING, Any
 
-from nextscale.pipelines.api._commands import command
+from nextscale.pipelines.api.suggested_commands import command
 from nextscale.pipelines.cli.options import HomeOption, JsonOption
 
 if TYPE_CHECKING:
     from nextscale.assets.home.project import Project
-    from nextscale.assets.planner._status import StageStatus
+    from nextscale.assets.planner.status import StageStatus
     from nextscale.pipelines.workspace.home import Workspace
 
 ROOM_FOR_SIZES = 110
@@ -35,10 +35,10 @@ def status(home: HomeOption = None, as_json: JsonOption = False) -> None:
     Local sources are checked for added, removed and resized files. This changes nothing.
     """
     from nextscale.jobs.sources.discover import inventories
-    from nextscale.pipelines.api._announce import cautions, explain
-    from nextscale.pipelines.cli._metrics import print_metrics, read_metrics
-    from nextscale.pipelines.workspace._changed import statuses_now
+    from nextscale.pipelines.api.announcements import cautions, explain
+    from nextscale.pipelines.cli.metrics_table import print_metrics, read_metrics
     from nextscale.pipelines.workspace.home import resume
+    from nextscale.pipelines.workspace.source_changes import statuses_now
 
     workspace = resume(home)
     project = workspace.project()
@@ -106,7 +106,7 @@ def _runs(workspace: Workspace) -> list[dict[str, Any]]:
     if not workspace.recipe.has_several_runs:
         return []
     from nextscale.assets.graph import job_assets
-    from nextscale.pipelines.workspace._variants import runs_of
+    from nextscale.pipelines.workspace.variants import runs_of
 
     found = []
     for run in runs_of(workspace.recipe, workspace.home):

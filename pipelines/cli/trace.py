@@ -46,8 +46,8 @@ def trace(
     from nextscale.assets.lineage.forget import checkpoints_before
     from nextscale.pipelines.api.console import make_console
     from nextscale.pipelines.cli.lineage import to_json, to_trees
-    from nextscale.pipelines.workspace._lineage import follow
     from nextscale.pipelines.workspace.home import resume
+    from nextscale.pipelines.workspace.lineage import follow
 
     workspace = resume(home)
     project = workspace.project()

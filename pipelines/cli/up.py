@@ -175,7 +175,7 @@ def _environment(home: str, folder: Path, recipe: str | None, settings: list[str
     """Environment variables that tell Dagster's processes which project to load."""
     from nextscale.infra import storage
     from nextscale.infra.settings import DAGSTER_VARIABLE, HOME_VARIABLE, RECIPE_VARIABLE
-    from nextscale.pipelines.workspace._fit import fitted
+    from nextscale.pipelines.workspace.fit import fitted
     from nextscale.pipelines.workspace.home import CURRENT
 
     new = not storage.exists(storage.join(home, CURRENT))

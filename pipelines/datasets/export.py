@@ -8,14 +8,14 @@ from collections import Counter, defaultdict
 from collections.abc import Callable, Collection, Mapping, Sequence
 from pathlib import Path
 
-from nextscale.assets._cards import dataset_settings
+from nextscale.assets.data_cards import dataset_settings
 from nextscale.assets.graph import job_assets
-from nextscale.infra._terminal import printable
 from nextscale.infra.errors import UserError
-from nextscale.jobs._cards.card import make_card
-from nextscale.jobs._cards.contents import Licensed
-from nextscale.jobs._cards.licences import published
-from nextscale.jobs._cards.markdown import of_dataset
+from nextscale.infra.terminal_text import printable
+from nextscale.jobs.data_cards.card import make_card
+from nextscale.jobs.data_cards.contents import Licensed
+from nextscale.jobs.data_cards.licences import published
+from nextscale.jobs.data_cards.markdown import of_dataset
 from nextscale.jobs.sources.changes import changes_of
 from nextscale.pipelines.datasets.records import ASSET, Records
 from nextscale.pipelines.datasets.writers import DATA, IMAGES, METADATA, WRITERS

@@ -15,9 +15,9 @@ from nextscale.infra.catalogue import CATALOGUE
 from nextscale.infra.document import Document, ImageSegment, TextSegment, format_id
 from nextscale.infra.errors import UserError
 from nextscale.infra.manifest import read_manifest, read_table
-from nextscale.jobs.curate._redaction.apply import redact
-from nextscale.jobs.curate.scores._licence_settings import COLUMN, UNKNOWN
-from nextscale.jobs.curate.scores._licences import Unlicensed, values_of
+from nextscale.jobs.curate.redaction.apply import redact
+from nextscale.jobs.curate.scores.licence_settings import COLUMN, UNKNOWN
+from nextscale.jobs.curate.scores.licences import Unlicensed, values_of
 from nextscale.jobs.formats.curated_tars import Media, iter_unit
 from nextscale.jobs.media.portable import portable
 from nextscale.jobs.recipe import Recipe

@@ -18,15 +18,15 @@ from starlette.types import ASGIApp, Message, Receive, Scope, Send
 from nextscale.infra.errors import UserError
 from nextscale.jobs.serve.api import create_api
 from nextscale.pipelines.pages import (
-    _cards,
-    _review,
     benchmarks,
     composition,
     data,
+    data_cards,
     draw,
     launch,
     overview,
     pictures,
+    review,
     thresholds,
     training,
     variants,
@@ -70,12 +70,12 @@ def create_app(site: Site) -> ASGIApp:
         data,
         composition,
         thresholds,
-        _cards,
+        data_cards,
         training,
         watching,
         variants,
         benchmarks,
-        _review,
+        review,
         pictures,
     ):
         app.include_router(module.routes)

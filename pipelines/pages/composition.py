@@ -13,7 +13,7 @@ from typing import Any
 from fastapi import APIRouter, HTTPException, Response
 
 from nextscale.jobs.curate.edit.settings import TASKS
-from nextscale.pipelines.pages._chart_lock import CHART_LOCK
+from nextscale.pipelines.pages.chart_lock import CHART_LOCK
 from nextscale.pipelines.pages.home import Snapshot
 from nextscale.pipelines.pages.site import Here, link
 
@@ -84,7 +84,7 @@ def composition(site: Here) -> Response:
 @routes.get("/composition/{key:path}")
 def chart(site: Here, key: str) -> Response:
     """Rings for topics on two levels, else bars."""
-    from nextscale.jobs.charts._shares import grouped_bars, rings  # matplotlib is slow to import
+    from nextscale.jobs.charts.fractions_chart import grouped_bars, rings  # matplotlib is slow to import
 
     if key not in _PARTS or not (groups := _groups(site.home.last_look(), key)):
         raise HTTPException(404, f"There is no chart for {key}.")

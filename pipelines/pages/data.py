@@ -24,8 +24,8 @@ from nextscale.pipelines.pages.home import Made, Snapshot, Stage
 from nextscale.pipelines.pages.pictures import address, cards, segments
 from nextscale.pipelines.pages.site import Here, Site, link
 from nextscale.pipelines.pages.thresholds import limits_of
-from nextscale.pipelines.workspace._lineage import follow
 from nextscale.pipelines.workspace.home import Workspace
+from nextscale.pipelines.workspace.lineage import follow
 
 PAGE = 60
 """Records on a page; "looks like this" finds two pages of them."""

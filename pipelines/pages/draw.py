@@ -8,13 +8,13 @@ from typing import TYPE_CHECKING
 
 from fastapi import APIRouter, Response
 
-from nextscale.jobs.fingerprints._shipped import shipped_models
+from nextscale.jobs.fingerprints.shipped_models import shipped_models
 from nextscale.jobs.serve.order import Order
 from nextscale.pipelines.pages.home import Home
 from nextscale.pipelines.pages.site import Here
-from nextscale.pipelines.workspace._stored_model import StoredModel
 from nextscale.pipelines.workspace.home import Workspace
 from nextscale.pipelines.workspace.resolve import find_model, stored_models
+from nextscale.pipelines.workspace.stored_model import StoredModel
 
 if TYPE_CHECKING:
     from nextscale.jobs.serve.engine import Engine

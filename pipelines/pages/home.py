@@ -13,10 +13,10 @@ from fastapi import HTTPException
 
 from nextscale.assets.execution.sources import restore_drops
 from nextscale.assets.graph import job_assets
-from nextscale.assets.home._reviews import REVIEWS
 from nextscale.assets.home.forgotten import LIST
 from nextscale.assets.home.locate import Place, all_places, current_drops
 from nextscale.assets.home.project import Project
+from nextscale.assets.home.reviews import REVIEWS
 from nextscale.assets.job_asset import JobAsset
 from nextscale.assets.partitions import Drops
 from nextscale.assets.planner.plan import StageStatus, State, statuses
@@ -24,9 +24,9 @@ from nextscale.infra import storage
 from nextscale.infra.catalogue import CATALOGUE, Counts
 from nextscale.infra.document import Family
 from nextscale.infra.manifest import Manifest, digest
-from nextscale.jobs.sources._survey.inventory import Summary
 from nextscale.jobs.sources.discover import inventories
-from nextscale.pipelines.workspace._comparison import Comparison, compare
+from nextscale.jobs.sources.survey.inventory import Summary
+from nextscale.pipelines.workspace.comparison import Comparison, compare
 from nextscale.pipelines.workspace.home import CURRENT, Workspace, resume
 
 MOST_RECORDS = 2_000_000

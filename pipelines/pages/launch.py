@@ -21,14 +21,14 @@ from nextscale.jobs.train.so_far import name_of, weights_name
 from nextscale.jobs.train.stopping import ask_to_stop
 from nextscale.pipelines.pages.site import Here, Site
 from nextscale.pipelines.pages.thresholds import _form
-from nextscale.pipelines.workspace._again import continuing, overrides_of, selection_of
-from nextscale.pipelines.workspace._comparison import Variant
-from nextscale.pipelines.workspace._fit import fitted
-from nextscale.pipelines.workspace._stored_model import StoredModel
-from nextscale.pipelines.workspace._variants import differences
-from nextscale.pipelines.workspace._work import duration, seconds_of
+from nextscale.pipelines.workspace.comparison import Variant
+from nextscale.pipelines.workspace.fit import fitted
 from nextscale.pipelines.workspace.home import Workspace, resume
 from nextscale.pipelines.workspace.resolve import choose_model, is_stored_model, without_step
+from nextscale.pipelines.workspace.retrain import continuing, overrides_of, selection_of
+from nextscale.pipelines.workspace.stored_model import StoredModel
+from nextscale.pipelines.workspace.variants import differences
+from nextscale.pipelines.workspace.work_estimate import duration, seconds_of
 
 _SHARE = "mixture."
 

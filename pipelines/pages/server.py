@@ -23,7 +23,7 @@ import dagster as dg
 import uvicorn
 from starlette.types import ASGIApp, Receive, Scope, Send
 
-from nextscale.assets.execution._dagster_internals import code_server, daemon_command
+from nextscale.assets.execution.dagster_internals import code_server, daemon_command
 from nextscale.assets.execution.runs import LOCATION
 from nextscale.infra.processes import Child
 from nextscale.infra.settings import resolve_home

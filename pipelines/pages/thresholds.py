@@ -26,7 +26,7 @@ from nextscale.assets.checks import ThresholdCheck
 from nextscale.infra.catalogue import Counts
 from nextscale.infra.errors import UserError
 from nextscale.infra.section import Section
-from nextscale.jobs.curate.pictures._thresholds import with_thresholds
+from nextscale.jobs.curate.pictures.thresholds import with_thresholds
 from nextscale.jobs.curate.rules import Rule, _score_rules, _with_bounds
 from nextscale.jobs.curate.scores.settings import Bounds, score_key, score_name
 from nextscale.jobs.recipe import Recipe

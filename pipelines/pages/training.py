@@ -9,22 +9,22 @@ from typing import Annotated, Any
 from fastapi import APIRouter, Query, Response
 from fastapi.responses import RedirectResponse
 
-from nextscale.assets.home._history.recipes import recipe_id
+from nextscale.assets.home.history.recipes import recipe_id
 from nextscale.infra import storage
 from nextscale.infra.manifest import Output, digest, read_table
-from nextscale.jobs.evaluate._report import tabulate
+from nextscale.jobs.evaluate.metrics_table import tabulate
 from nextscale.jobs.train.progress import CURVES, running_trainings
 from nextscale.pipelines.pages.home import Snapshot
 from nextscale.pipelines.pages.launch import fields_of, find_model
 from nextscale.pipelines.pages.pictures import address
 from nextscale.pipelines.pages.site import Here, Site
 from nextscale.pipelines.pages.watching import Watched
-from nextscale.pipelines.workspace._comparison import as_written
-from nextscale.pipelines.workspace._measures import ends_of
-from nextscale.pipelines.workspace._stored_model import StoredModel
-from nextscale.pipelines.workspace._variants import differences
+from nextscale.pipelines.workspace.comparison import as_written
 from nextscale.pipelines.workspace.home import Workspace
 from nextscale.pipelines.workspace.resolve import stored_models
+from nextscale.pipelines.workspace.run_metrics import ends_of
+from nextscale.pipelines.workspace.stored_model import StoredModel
+from nextscale.pipelines.workspace.variants import differences
 
 PAGE = 24
 """Prompts on a page."""

@@ -7,10 +7,10 @@ from typing import Annotated
 from fastapi import APIRouter, HTTPException, Query, Response
 
 from nextscale.infra import storage
-from nextscale.pipelines.pages._chart_lock import CHART_LOCK
+from nextscale.pipelines.pages.chart_lock import CHART_LOCK
 from nextscale.pipelines.pages.launch import find_model
 from nextscale.pipelines.pages.site import Here, Site
-from nextscale.pipelines.workspace._comparison import Comparison, compare
+from nextscale.pipelines.workspace.comparison import Comparison, compare
 from nextscale.pipelines.workspace.home import Workspace
 from nextscale.pipelines.workspace.resolve import stored_models
 
@@ -38,7 +38,7 @@ def variants(site: Here, models: Models = ()) -> Response:
 def curve(site: Here, asset: str, name: str, models: Models = ()) -> Response:
     """One curve of a training, for all variants."""
     # Not when the server starts: it loads matplotlib.
-    from nextscale.jobs.charts._bands import band_chart
+    from nextscale.jobs.charts.bands import band_chart
 
     found = _comparison(site, models)
     curves = found.curves_by_variant(asset, name) if found else {}

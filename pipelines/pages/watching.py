@@ -11,7 +11,7 @@ from fastapi import APIRouter, HTTPException, Query, Response
 from nextscale.infra import storage
 from nextscale.jobs.train.progress import CURVES, Standing, read_progress, read_standing
 from nextscale.jobs.train.so_far import METRICS, measurements, name_of, sampled_steps, samples_at
-from nextscale.pipelines.pages._chart_lock import CHART_LOCK
+from nextscale.pipelines.pages.chart_lock import CHART_LOCK
 from nextscale.pipelines.pages.site import Here, link
 
 _STEPS_SHOWN = 6
@@ -93,7 +93,7 @@ def folder_of(site: Here, run: str) -> str:
 @routes.get("/curve")
 def curve(site: Here, run: Run) -> Response:
     """The losses of a training."""
-    from nextscale.jobs.charts._bands import band_chart  # not when the server starts: it loads matplotlib
+    from nextscale.jobs.charts.bands import band_chart  # not when the server starts: it loads matplotlib
 
     watched = Watched(folder_of(site, run))
     if not watched.curves:

@@ -8,10 +8,10 @@ from collections.abc import Iterator
 from operator import attrgetter
 from pathlib import Path
 
-from nextscale.assets.home._history.trained import was_trained
+from nextscale.assets.home.history.text_tokenizers import was_trained
 from nextscale.infra import storage
 from nextscale.infra.errors import UserError
-from nextscale.infra.plugins._trust import trust
+from nextscale.infra.plugins.trust import trust
 from nextscale.infra.settings import resolve_home
 from nextscale.jobs.fingerprints.places import is_own_path, map_places
 from nextscale.jobs.recipe import Recipe, read_recipe
@@ -63,7 +63,7 @@ def draft(home: str | None, recipe: str | None, overrides: list[str] | None = No
 
     model = anchored(model)
     if model.variants:
-        from nextscale.pipelines.workspace._variants import runs_of, with_checked_variants
+        from nextscale.pipelines.workspace.variants import runs_of, with_checked_variants
 
         model = with_checked_variants(model, path, resolve_home(home), anchored)
         if recipe is not None:

@@ -15,10 +15,10 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import TYPE_CHECKING
 
-from nextscale.assets.home._history.fit import Fit, find_fit, store_fit
-from nextscale.assets.home._history.moved import follow_move
-from nextscale.assets.home._history.recipes import CURRENT as CURRENT
-from nextscale.assets.home._history.recipes import (
+from nextscale.assets.home.history.fit import Fit, find_fit, store_fit
+from nextscale.assets.home.history.moved_paths import follow_move
+from nextscale.assets.home.history.recipes import CURRENT as CURRENT
+from nextscale.assets.home.history.recipes import (
     _leaves_other_keys_open,
     is_archived,
     replace_current,
@@ -29,8 +29,8 @@ from nextscale.infra import storage
 from nextscale.infra.alive import in_turn
 from nextscale.infra.errors import UserError
 from nextscale.infra.formats import NewerFormatError
-from nextscale.infra.plugins._trust import is_trusted, trust
 from nextscale.infra.plugins.settings import Plugin, map_plugins, plugins_in
+from nextscale.infra.plugins.trust import is_trusted, trust
 from nextscale.infra.settings import dagster_home, prepare_dagster_home, resolve_home
 from nextscale.jobs.recipe import Recipe, read_recipe
 
@@ -39,12 +39,12 @@ if TYPE_CHECKING:
 
     from dagster import DagsterInstance
 
-    from nextscale.assets.home._history.stored import Stored
-    from nextscale.assets.home._records import Records
+    from nextscale.assets.home.dagster_records import Records
+    from nextscale.assets.home.history.stored import Stored
     from nextscale.assets.home.locate import Place
     from nextscale.assets.home.project import Project, Watch
     from nextscale.assets.partitions import Drops
-    from nextscale.assets.planner._status import StageStatus
+    from nextscale.assets.planner.status import StageStatus
 
 LAY = "recipes/home"
 """The location of the home when its recipe was written: paths in the recipe may have moved with it."""
@@ -68,7 +68,7 @@ class Workspace:
 
     def stored(self, areas: Sequence[str] | None = None) -> list[Stored]:
         """Every output in the home, or in some of its folders, whatever its recipe; inputs first."""
-        from nextscale.assets.home._history.stored import AREAS, stored_outputs
+        from nextscale.assets.home.history.stored import AREAS, stored_outputs
 
         return stored_outputs(self.project(), self.places(), areas or AREAS)
 
@@ -86,15 +86,15 @@ class Workspace:
 
     def drops(self) -> Drops:
         """The drops of every family's last discovery, in order."""
-        from nextscale.assets.home._records import drops_of_home
+        from nextscale.assets.home.dagster_records import drops_of_home
 
         with self._records() as records:
             return drops_of_home(self.project(), records.drops())
 
     def statuses(self) -> list[StageStatus]:
         """The state of every output of the recipe, inputs first."""
-        from nextscale.assets.home._records import drops_of_home
-        from nextscale.assets.planner._status import all_statuses
+        from nextscale.assets.home.dagster_records import drops_of_home
+        from nextscale.assets.planner.status import all_statuses
 
         with self._records() as records:
             project = self.project()
@@ -103,7 +103,7 @@ class Workspace:
     @contextmanager
     def _records(self) -> Iterator[Records]:
         """What Dagster has recorded of this home; if possible, without the time that importing it takes."""
-        from nextscale.assets.home._records import InstanceRecords, read_records
+        from nextscale.assets.home.dagster_records import InstanceRecords, read_records
 
         if not self.is_read_only and (records := read_records(self.project())):
             yield records
@@ -137,7 +137,7 @@ class Workspace:
         """
         from dagster import DagsterInstance
 
-        from nextscale.assets.execution._dagster_internals import reuse_sqlite_engines
+        from nextscale.assets.execution.dagster_internals import reuse_sqlite_engines
 
         reuse_sqlite_engines()
         if self.is_read_only:
@@ -231,7 +231,7 @@ class Workspace:
         stored = _find_stored(self.home)
         if stored is None or is_archived(self.home, stored.recipe):
             return
-        from nextscale.assets.home._history.origins import remember
+        from nextscale.assets.home.history.origins import remember
         from nextscale.assets.home.locate import current_drops
 
         with stored.open_instance() as instance:

@@ -18,14 +18,14 @@ from nextscale.infra import storage
 from nextscale.infra.errors import UserError
 from nextscale.infra.manifest import MANIFEST
 from nextscale.infra.settings import resolve_home
-from nextscale.jobs.fingerprints._shipped import DEFAULT_MODEL, find_shipped, shipped_models
+from nextscale.jobs.fingerprints.shipped_models import DEFAULT_MODEL, find_shipped, shipped_models
 from nextscale.jobs.models.resolve import Description, Export, require_export
 from nextscale.jobs.serve.settings import Trained
 
 if TYPE_CHECKING:
     from nextscale.assets.home.locate import Place
-    from nextscale.pipelines.workspace._stored_model import StoredModel
     from nextscale.pipelines.workspace.home import Workspace
+    from nextscale.pipelines.workspace.stored_model import StoredModel
 
 _ID = re.compile(r"(?:(?P<home>.*/)?checkpoints/|training/)?(?P<stage>[^/]+)/(?P<digits>[0-9a-f]{6,16})/?")
 
@@ -121,8 +121,8 @@ def _is_in_home(home: str, text: str) -> bool:
 
 def stored_models(workspace: Workspace, places: Sequence[Place] | None = None) -> list[StoredModel]:
     """Every model in a home, the oldest first; `places` are those of its recipe, if they are at hand."""
-    from nextscale.assets.home._history.stored import stored_outputs
-    from nextscale.pipelines.workspace._stored_model import StoredModel  # loads every section of a recipe
+    from nextscale.assets.home.history.stored import stored_outputs
+    from nextscale.pipelines.workspace.stored_model import StoredModel  # loads every section of a recipe
 
     checkpoints = stored_outputs(workspace.project(), places or workspace.places(), ["checkpoints"])
     trainings = (one for one in checkpoints if one.place.asset.group == "training")

@@ -33,7 +33,7 @@ _MODULES = {
     "Pack": "jobs.train.dataset",
     "PackDataset": "jobs.train.dataset",
     "Project": "pipelines.api.project",
-    "RunResult": "pipelines.api._build",
+    "RunResult": "pipelines.api.build",
     "UserError": "infra.errors",
     "load": "pipelines.api.load",
 }
@@ -44,7 +44,7 @@ if TYPE_CHECKING:
     from nextscale.jobs.generation.model import Model
     from nextscale.jobs.generation.options import Options
     from nextscale.jobs.train.dataset import Pack, PackDataset
-    from nextscale.pipelines.api._build import RunResult
+    from nextscale.pipelines.api.build import RunResult
     from nextscale.pipelines.api.load import load
     from nextscale.pipelines.api.project import Project
 else:

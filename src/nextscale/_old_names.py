@@ -1,7 +1,7 @@
 """The import names of earlier releases give the very same modules as today's, with a warning.
 
 `jobs.readers` (0.1.0) and `nextscale.jobs.readers` (0.1.1) are both `nextscale.jobs.formats.token_readers`.
-`_moved.json` lists what has moved, as `{old module: {new module: [names]}}`; `"*"` is the module itself.
+`moved.json` lists what has moved, as `{old module: {new module: [names]}}`; `"*"` is the module itself.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from pathlib import Path
 from types import CodeType, ModuleType
 from typing import Any, cast
 
-_TABLE = json.loads(Path(__file__).with_name("_moved.json").read_bytes())
+_TABLE = json.loads(Path(__file__).with_name("moved.json").read_bytes())
 _MODULES = {old: new for old, homes in _TABLE.items() for new, names in homes.items() if names == "*"}
 _NAMES = {
     old: {name: new for new, names in homes.items() if names != "*" for name in names}

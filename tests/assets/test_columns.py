@@ -18,7 +18,7 @@ from nextscale.jobs.curate.understanding import check, read
 from nextscale.jobs.curate.video import interleave, motion
 from nextscale.jobs.curate.video import score as video_score
 from nextscale.jobs.diffusion.assess import QUALITY_SCHEMA
-from nextscale.jobs.evaluate._metrics import IMAGES_SCHEMA
+from nextscale.jobs.evaluate.metrics_job import IMAGES_SCHEMA
 from nextscale.jobs.evaluate.run import SCORES_SCHEMA
 from nextscale.jobs.fetch.outcome import LEDGER_SCHEMA
 from nextscale.jobs.tokenizer import assess, faces

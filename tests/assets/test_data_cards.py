@@ -16,18 +16,18 @@ from small_project import small_recipe
 from stage_outputs import folder_recipe
 from support import commit, iter_documents
 
-from nextscale.assets._cards import card_asset
+from nextscale.assets.data_cards import card_asset
 from nextscale.assets.graph import job_assets, select
 from nextscale.assets.planner.plan import materialize_stale
 from nextscale.infra.document import format_id
 from nextscale.infra.errors import UserError
 from nextscale.infra.manifest import Output
-from nextscale.jobs._cards.card import make_card, read_card
-from nextscale.jobs._cards.markdown import as_markdown
+from nextscale.jobs.data_cards.card import make_card, read_card
+from nextscale.jobs.data_cards.markdown import as_markdown
 from nextscale.jobs.media.videos import Frame, encode
 from nextscale.jobs.models.load import load_text
 from nextscale.pipelines.pages.app import create_app, open_site
-from nextscale.pipelines.workspace._data_cards import card_of
+from nextscale.pipelines.workspace.data_cards import card_of
 from nextscale.pipelines.workspace.drafting import begin
 
 MINE = """\

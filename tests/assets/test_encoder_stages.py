@@ -8,7 +8,7 @@ from nextscale.assets.graph import job_assets
 from nextscale.infra.catalogue import Counts
 from nextscale.infra.errors import UserError
 from nextscale.infra.manifest import Manifest
-from nextscale.jobs.preflight._model_checks import check_models
+from nextscale.jobs.preflight.model_checks import check_models
 from nextscale.jobs.recipe import read_recipe
 from nextscale.pipelines.workspace.drafting import SHIPPED, begin, draft
 

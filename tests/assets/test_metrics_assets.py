@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 import yaml
 
-from nextscale.assets.execution._models import check_models_of
+from nextscale.assets.execution.model_check import check_models_of
 from nextscale.assets.graph import job_assets
 from nextscale.infra.errors import UserError
 from nextscale.jobs.recipe import Recipe, read_recipe
@@ -17,7 +17,7 @@ KEY = "evaluation/pretrain_256/metrics"
 
 
 def measured(recipe):
-    return {one.key: one for one in job_assets(recipe) if one.job.endswith("_metrics:run")}
+    return {one.key: one for one in job_assets(recipe) if one.job.endswith("metrics_job:run")}
 
 
 @pytest.mark.parametrize(

@@ -10,12 +10,12 @@ import nextscale
 from docs.tools.markdown import anchor
 from docs.tools.recipe import COMMON, recipe_page, undescribed
 from docs.tools.reference import ROOT, generated
-from nextscale.infra import _yaml
+from nextscale.infra import safe_yaml
 from nextscale.infra.errors import UserError
 from nextscale.infra.section import Section
 from nextscale.infra.yaml_model import _models_in
 from nextscale.jobs.recipe import Recipe, read_recipe
-from nextscale.jobs.recipe._schema import TAGS, recipe_schema
+from nextscale.jobs.recipe.schema import TAGS, recipe_schema
 
 RECIPES = ROOT / "pipelines/recipes"
 SCHEMA = json.loads((RECIPES / "recipe.schema.json").read_text())
@@ -52,7 +52,7 @@ class Extended(Recipe):
 
 
 def as_in_an_editor(text):
-    return _yaml.with_types(_yaml.construct(_yaml.compose(text)))
+    return safe_yaml.with_types(safe_yaml.construct(safe_yaml.compose(text)))
 
 
 def test_the_committed_files_are_current():

@@ -15,7 +15,7 @@ AVOIDED = re.compile(
 )
 
 MODEL_INPUTS = (
-    "jobs/benchmarks/_canvas/tasks.py",
+    "jobs/benchmarks/editcanvas/tasks.py",
     "jobs/curate/edit/operations/",
     "jobs/curate/subject/documents.py",
     "jobs/curate/understanding/tasks.py",
@@ -33,7 +33,7 @@ STORED = {
     "jobs/curate/subject/candidates.py": "a picture stands in ",
     "jobs/curate/subject/group.py": " pictures, the limit is ",
     "jobs/sources/uniworld.py": "picture ",
-    "jobs/vlm/_faults.py": "Is there readable text in the picture?",
+    "jobs/vlm/invalid_answers.py": "Is there readable text in the picture?",
     "jobs/vlm/request.py": "Picture ",
     "pipelines/compare_packers.py": "picture: ",
 }

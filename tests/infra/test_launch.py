@@ -22,9 +22,9 @@ from tests.forked_workers import warm_python
 
 from nextscale.assets.graph import job_assets
 from nextscale.infra import storage
-from nextscale.infra._job_server import connect
 from nextscale.infra.errors import UserError
 from nextscale.infra.job import JobSpec, load_job, spec_type
+from nextscale.infra.job_server import connect
 from nextscale.infra.launch import InProcessLauncher, RayJobsLauncher, submission_id
 from nextscale.infra.manifest import find_manifest
 from nextscale.infra.messages import deliver

@@ -7,7 +7,7 @@ from itertools import count
 import pytest
 from aiohttp import web
 
-from nextscale.infra import _job_server
+from nextscale.infra import job_server
 from nextscale.infra.catalogue import Counts
 from nextscale.infra.errors import UserError
 from nextscale.infra.job import JobSpec
@@ -56,8 +56,8 @@ class Cluster:
 
 @pytest.fixture
 def cluster(monkeypatch):
-    monkeypatch.setattr(_job_server, "FIRST_WAIT", 0.001)
-    monkeypatch.setattr(_job_server, "STOP_SECONDS", 0.1)
+    monkeypatch.setattr(job_server, "FIRST_WAIT", 0.001)
+    monkeypatch.setattr(job_server, "STOP_SECONDS", 0.1)
     monkeypatch.delenv("RAY_ADDRESS", raising=False)
     found, loop = Cluster(), asyncio.new_event_loop()
 

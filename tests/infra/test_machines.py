@@ -6,12 +6,12 @@ from types import SimpleNamespace
 import pytest
 import torch
 
-from nextscale.infra import _machines, _transport
-from nextscale.infra._gpu_checks import mixed_gpus, require_bf16, transport_report
-from nextscale.infra._machines import Gpu, Machine
-from nextscale.infra._transport import Transport, nccl_transport
+from nextscale.infra import machines, nccl
 from nextscale.infra.errors import UserError
+from nextscale.infra.gpu_checks import mixed_gpus, require_bf16, transport_report
 from nextscale.infra.launch import InProcessLauncher
+from nextscale.infra.machines import Gpu, Machine
+from nextscale.infra.nccl import Transport, nccl_transport
 
 H100 = Gpu(name="NVIDIA H100", gib=79.1, capability=(9, 0))
 T4 = Gpu(name="Tesla T4", gib=14.6, capability=(7, 5))
@@ -35,7 +35,7 @@ def root(tmp_path, monkeypatch):
         (tmp_path / name).write_text(text)
     for name in ("NET", "NET_PLUGIN", "IB_DISABLE", "IB_HCA"):
         monkeypatch.delenv(f"NCCL_{name}", raising=False)
-    monkeypatch.setattr(_transport, "_loads", {"libibverbs.so.1", "libnccl-net-ofi.so"}.__contains__)
+    monkeypatch.setattr(nccl, "_loads", {"libibverbs.so.1", "libnccl-net-ofi.so"}.__contains__)
     monkeypatch.setattr(resource, "getrlimit", lambda _: (resource.RLIM_INFINITY,) * 2)
     return tmp_path
 
@@ -63,7 +63,7 @@ def test_each_thing_that_a_container_may_lack_is_named(root, monkeypatch):
     assert nccl_transport(root).problem == "it is allowed to lock only 64 KiB of memory"
     (root / "proc/self/status").write_text("CapEff:\t4000\n")
     assert not nccl_transport(root).problem
-    monkeypatch.setattr(_transport, "_loads", lambda _: False)
+    monkeypatch.setattr(nccl, "_loads", lambda _: False)
     assert nccl_transport(root).detail == "libibverbs is not installed"
     (root / "dev/infiniband/uverbs0").unlink()
     assert "/dev/infiniband" in nccl_transport(root).detail
@@ -102,14 +102,14 @@ def test_cards_are_those_of_torch(monkeypatch):
     card = SimpleNamespace(name="NVIDIA L4", total_memory=22 << 30, major=8, minor=9)
     for name, value in {"is_available": True, "device_count": 2, "get_device_properties": card}.items():
         monkeypatch.setattr(torch.cuda, name, lambda *_, value=value: value)
-    assert _machines._ask_torch() == [Gpu(name="NVIDIA L4", gib=22, capability=(8, 9))] * 2
+    assert machines._ask_torch() == [Gpu(name="NVIDIA L4", gib=22, capability=(8, 9))] * 2
 
 
 @pytest.mark.chaos
 def test_a_driver_without_cards_gives_none(monkeypatch):
-    monkeypatch.setattr(_machines, "may_have_gpu", lambda: True)
+    monkeypatch.setattr(machines, "may_have_gpu", lambda: True)
     monkeypatch.setenv("CUDA_VISIBLE_DEVICES", "")
-    assert _machines.local_gpus.__wrapped__() == []
+    assert machines.local_gpus.__wrapped__() == []
 
 
 def test_every_node_of_a_ray_is_described(ray_session, monkeypatch):

@@ -7,8 +7,8 @@ import pytest
 from tests.stand_in_stores import ROOTS, stand_in_stores
 
 from nextscale.infra import storage
-from nextscale.infra._stores import connect
 from nextscale.infra.errors import UserError
+from nextscale.infra.object_stores import connect
 from nextscale.infra.settings import resolve_home
 
 FILES = {"set/a b+é.txt": b"a cat", "set/deep/b.bin": bytes(range(256)) * 8, "set/empty.txt": b""}

@@ -14,7 +14,7 @@ from tests.model.pretend_cuda import pretend_cuda
 from tokenizer_images import random_images
 from torch.utils._python_dispatch import TorchDispatchMode
 
-from nextscale.model._memory import MemoryCounter
+from nextscale.model.memory import MemoryCounter
 from nextscale.model.scales import square
 from nextscale.model.tokenizer import ImageTokenizer, TokenizerConfig
 

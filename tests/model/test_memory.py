@@ -4,8 +4,8 @@ import torch
 from torch import nn
 from torch._subclasses import FakeTensorMode
 
-from nextscale.model._memory import GIB, MemoryCounter
-from nextscale.model._unallocated import allocate
+from nextscale.model.memory import GIB, MemoryCounter
+from nextscale.model.meta_init import allocate
 
 
 def test_views_count_once_and_freed_tensors_only_in_the_peak():

@@ -8,26 +8,26 @@ from unittest.mock import Mock
 
 import pytest
 
-from nextscale.assets.execution._memory import check_gpus_of, fitted_to_gpus
-from nextscale.assets.execution._models import settings_of
 from nextscale.assets.execution.at_launch import form, with_given
 from nextscale.assets.execution.build import spec_of
+from nextscale.assets.execution.memory_check import check_gpus_of, fitted_to_gpus
+from nextscale.assets.execution.model_check import settings_of
 from nextscale.assets.graph import job_assets
 from nextscale.assets.home.locate import Place
 from nextscale.assets.home.project import Project
-from nextscale.assets.planner._status import StageStatus
-from nextscale.infra._machines import Gpu, Machine
+from nextscale.assets.planner.status import StageStatus
 from nextscale.infra.catalogue import Counts
 from nextscale.infra.errors import UserError
 from nextscale.infra.launch import InProcessLauncher
+from nextscale.infra.machines import Gpu, Machine
 from nextscale.infra.manifest import Manifest, Output
 from nextscale.infra.reporter import SilentReporter
-from nextscale.jobs.estimate._cards import Hardware, card_named
-from nextscale.jobs.estimate._fit import Fitter
+from nextscale.jobs.estimate.gpu_cards import Hardware, card_named
+from nextscale.jobs.estimate.memory_fit import Fitter
 from nextscale.jobs.fingerprints.places import as_compared
-from nextscale.jobs.generation._device import device_of
-from nextscale.pipelines.api._announce import cautions
-from nextscale.pipelines.api._build import build
+from nextscale.jobs.generation.device import device_of
+from nextscale.pipelines.api.announcements import cautions
+from nextscale.pipelines.api.build import build
 from nextscale.pipelines.cli.plan import plan
 from nextscale.pipelines.workspace.drafting import draft
 from nextscale.pipelines.workspace.home import resume
@@ -47,7 +47,7 @@ def machine(monkeypatch):
 
     def give(*cards, gib=1024, capability=(8, 6)):
         gpus = [Gpu(name=f"card of {size}", gib=size, capability=capability) for size in cards]
-        monkeypatch.setattr("nextscale.assets.execution._memory.may_have_gpu", lambda: True)
+        monkeypatch.setattr("nextscale.assets.execution.memory_check.may_have_gpu", lambda: True)
         found = [Machine(address="here", gib=gib, gpus=gpus)]
         monkeypatch.setattr(InProcessLauncher, "machines", lambda *_: found)
 
@@ -153,7 +153,7 @@ def test_what_no_setting_helps_is_refused_unless_the_check_is_off(project_of, ma
 @pytest.mark.parametrize("error", [UserError("no such model"), ImportError("no such library"), KeyError(1)])
 def test_a_job_whose_memory_cannot_be_counted_runs_with_a_warning(project_of, machine, monkeypatch, error):
     machine(8)
-    monkeypatch.setattr("nextscale.jobs.estimate._loads.shapes_of", Mock(side_effect=error))
+    monkeypatch.setattr("nextscale.jobs.estimate.loads.shapes_of", Mock(side_effect=error))
     project = project_of("one-gpu", "tokens.device=cpu")
     assert any("training/alignment: its memory is not checked" in line for line in check(project))
     asset, settings = told(project, "training/alignment")

@@ -14,11 +14,11 @@ from typer.testing import CliRunner
 from nextscale.assets.execution.gpu_setup import check_gpu_setup_of
 from nextscale.assets.graph import job_assets
 from nextscale.assets.home.project import Project
-from nextscale.infra import _machines, gpu_setup
-from nextscale.infra._machines import Gpu, Machine
+from nextscale.infra import gpu_setup, machines
 from nextscale.infra.errors import UserError
 from nextscale.infra.launch import RayJobsLauncher
-from nextscale.pipelines.api._build import build
+from nextscale.infra.machines import Gpu, Machine
+from nextscale.pipelines.api.build import build
 from nextscale.pipelines.cli.main import app
 from nextscale.pipelines.workspace.drafting import draft
 
@@ -49,7 +49,7 @@ def machine(tmp_path, monkeypatch):
             program("gcc", gcc)
         paths = sysconfig.get_paths() | {"include": str(tmp_path if headers else programs)}
         monkeypatch.setattr(sysconfig, "get_paths", lambda *_, **__: paths)
-        monkeypatch.setattr(_machines, "local_gpus", lambda: list(gpus))
+        monkeypatch.setattr(machines, "local_gpus", lambda: list(gpus))
         monkeypatch.setattr(gpu_setup, "torch_cuda", lambda: cuda)
 
     return give
@@ -167,7 +167,7 @@ def test_on_a_cluster_its_nodes_count_and_not_this_machine(machine, check, monke
     nodes = [Machine(address="head", gib=8)]
     monkeypatch.setattr(RayJobsLauncher, "machines", lambda *_: nodes)
     assert check("launcher=ray_jobs") == []
-    nodes.append(Machine.model_validate_json(_machines.this_machine().model_dump_json()))
+    nodes.append(Machine.model_validate_json(machines.this_machine().model_dump_json()))
     with pytest.raises(UserError, match=r"^node .*too old"):
         check("launcher=ray_jobs")
 
@@ -185,7 +185,7 @@ def test_the_cards_that_a_build_has_kernels_for(monkeypatch, built, runs, fails)
     for name, value in {"is_available": True, "device_count": len(cards), "get_arch_list": built}.items():
         monkeypatch.setattr(torch.cuda, name, lambda value=value: value)
     monkeypatch.setattr(torch.cuda, "get_device_properties", cards.__getitem__)
-    assert [gpu.capability for gpu in _machines._ask_torch() if gpu.has_kernels] == runs
+    assert [gpu.capability for gpu in machines._ask_torch() if gpu.has_kernels] == runs
 
 
 def test_the_build_is_that_of_the_real_torch():

@@ -11,14 +11,14 @@ from scipy.stats import ttest_rel
 import nextscale
 from nextscale import UserError
 from nextscale.assets.graph import job_assets
-from nextscale.infra.plugins._trust import is_trusted
+from nextscale.infra.plugins.trust import is_trusted
 from nextscale.pipelines.cli.plan import plan
 from nextscale.pipelines.cli.run import run as run_command
 from nextscale.pipelines.cli.status import status
-from nextscale.pipelines.workspace._comparison import Metric, Sample
-from nextscale.pipelines.workspace._variants import differences, own_assets, runs_of
+from nextscale.pipelines.workspace.comparison import Metric, Sample
 from nextscale.pipelines.workspace.drafting import begin, draft
 from nextscale.pipelines.workspace.home import resume
+from nextscale.pipelines.workspace.variants import differences, own_assets, runs_of
 
 TINY = (Path(__file__).parent / "cli/tiny.yaml").read_text()
 ROOT = Path(__file__).parents[2]

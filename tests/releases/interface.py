@@ -10,6 +10,7 @@ import ast
 import importlib
 import inspect
 import json
+import re
 import shutil
 import tempfile
 from collections import defaultdict
@@ -332,6 +333,15 @@ def _routes(app: FastAPI, server: str, prefix: str) -> Entries:
                 yield from _routes(mount.app, server, prefix + mount.path)
 
 
+def job_names(package: Path) -> Interface:
+    """The names that `nextscale.jobs.main --job` takes: every function `run(spec, ...)` in `jobs/`."""
+    found: Interface = {}
+    for file in (package / "jobs").rglob("*.py"):
+        if re.search(r"^def run\(\s*spec\b", file.read_text(encoding="utf-8"), re.MULTILINE):
+            found[".".join(["nextscale", *file.relative_to(package).with_suffix("").parts]) + ":run"] = []
+    return found
+
+
 def read_record() -> dict[str, Interface]:
     """The interface of the last release, part by part."""
     return json.loads(RECORD.read_text(encoding="utf-8"))
@@ -341,12 +351,14 @@ def write_record() -> None:
     """Record the interface of the imported `nextscale`, one name on each line."""
     with tempfile.TemporaryDirectory() as scratch:
         folder = Path(scratch)
+        package, recorded = copy_source(folder), read_record()
         parts = {
-            "python": offered_names(copy_source(folder), read_record()["python"]),
+            "python": offered_names(package, recorded["python"]),
             "commands": commands(),
             "recipe": recipe_keys(),
             "dagster": dagster_names(folder),
             "routes": routes(folder),
+            "jobs": recorded["jobs"] | job_names(package),
         }
     blocks = []
     for part, names in parts.items():

@@ -12,12 +12,12 @@ from tests.releases.fingerprints import of_asset, of_sources, record
 from tests.releases.old_homes import RELEASES
 
 from nextscale.assets.graph import job_assets
-from nextscale.assets.home._first_release.fingerprints import BEFORE_IT, LATER_STAGE, OldHome
-from nextscale.assets.home._first_release.settings import settings_of, version_of
+from nextscale.assets.home.first_release.fingerprints import BEFORE_IT, LATER_STAGE, OldHome
+from nextscale.assets.home.first_release.settings import settings_of, version_of
 from nextscale.assets.partitions import partition_keys
 from nextscale.infra.manifest import fingerprint
 from nextscale.infra.section import Section
-from nextscale.jobs.fingerprints._new_settings import FINGERPRINTED
+from nextscale.jobs.fingerprints.new_settings import FINGERPRINTED
 from nextscale.jobs.fingerprints.places import as_compared
 from nextscale.jobs.recipe import read_recipe
 from nextscale.jobs.train.settings import Stage

@@ -11,6 +11,7 @@ from pydantic import create_model
 from tests.releases import interface
 from tests.releases.interface import breaks
 
+from nextscale.infra.job import JobSpec, load_job, spec_type
 from nextscale.jobs.recipe import Recipe
 from nextscale.pipelines.cli.main import app
 
@@ -44,6 +45,14 @@ def test_assets_checks_jobs_sensors_and_schedules(tmp_path):
 
 def test_routes(tmp_path):
     require_kept("routes", interface.routes(tmp_path))
+
+
+def test_every_job_name_resolves():
+    assert "nextscale.jobs._cards.run:run" in RELEASE["jobs"]  # its module has been renamed since
+    for name in RELEASE["jobs"]:
+        assert issubclass(spec_type(load_job(name)), JobSpec), name
+    with pytest.raises(ModuleNotFoundError):
+        load_job("nextscale.jobs._cards.missing:run")
 
 
 SOURCE = """

@@ -31,7 +31,7 @@ ROOT = Path(__file__).parents[2]
 SOURCE = ROOT / "src"
 LIBRARIES = f"import sys; sys.path += {[str(SOURCE), sysconfig.get_path('purelib')]!r}"
 LAYERS = ("assets", "infra", "jobs", "model", "pipelines")
-MOVED = json.loads((SOURCE / "nextscale/_moved.json").read_text())
+MOVED = json.loads((SOURCE / "nextscale/moved.json").read_text())
 EXAMPLES = dict(
     re.findall(
         r"## (\w+)\n\n```python\n(.*?)```", Path(__file__).with_name("examples-0.1.0.md").read_text(), re.S

@@ -8,7 +8,7 @@ import sys
 gc.set_threshold(50_000)
 
 FORKED = (
-    "/_lone_worker.py ",
+    "/single_worker.py ",
     "-m nextscale.jobs.main ",
     "-m nextscale.jobs.what_if.recount ",
     "/ray/_private/workers/",

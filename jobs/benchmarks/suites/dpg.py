@@ -25,7 +25,7 @@ from nextscale.jobs.benchmarks.suite import (
     Values,
     mean_of,
 )
-from nextscale.jobs.sources._text.delimited import open_table
+from nextscale.jobs.sources.text_files.delimited import open_table
 
 BRIEFLY = "Answer with yes or no."
 """For a judge in place of the official VQA model."""

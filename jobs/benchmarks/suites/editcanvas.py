@@ -11,7 +11,7 @@ import math
 from collections.abc import Iterator, Sequence
 from typing import Any
 
-from nextscale.jobs.benchmarks._canvas.tasks import CATEGORIES
+from nextscale.jobs.benchmarks.editcanvas.tasks import CATEGORIES
 from nextscale.jobs.benchmarks.suite import GPT_4_1, OVERALL, Answers, Case, Means, Suite, mean_of
 from nextscale.jobs.benchmarks.suites import gedit, omnicontext
 
@@ -39,7 +39,7 @@ def _columns(means: Means, groups: Sequence[str]) -> Means:
 
 
 SUITE = Suite(
-    read=lambda *_: (),  # it needs two repositories: see `_canvas.cases`
+    read=lambda *_: (),  # it needs two repositories: see `editcanvas.cases`
     parse=gedit.SUITE.parse,
     tally=_tally,
     columns=_columns,

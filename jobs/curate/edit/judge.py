@@ -32,14 +32,14 @@ from nextscale.jobs.curate.edit.tasks import task_by_words
 from nextscale.jobs.curate.originals import Row, ShardRows, plan_units
 from nextscale.jobs.runtime.units import Unit, run_units
 from nextscale.jobs.sources.shards import read_shards
-from nextscale.jobs.vlm._transcript import Transcript
-from nextscale.jobs.vlm._workers import within_memory
 from nextscale.jobs.vlm.answers import EditTask, EditVerdict
 from nextscale.jobs.vlm.open import open_vlm
 from nextscale.jobs.vlm.question import A, Question, Reply, Vlm
 from nextscale.jobs.vlm.settings import SourceText, VlmSettings
+from nextscale.jobs.vlm.transcript import Transcript
 from nextscale.jobs.vlm.usage import merge_usage
-from nextscale.model._hub import PIN
+from nextscale.jobs.vlm.worker_count import within_memory
+from nextscale.model.hub import PIN
 
 OTHER = "other"
 """The task of edits whose task is unknown."""

@@ -19,7 +19,7 @@ from nextscale.jobs.curate.edit.rules import RULES
 from nextscale.jobs.curate.edit.settings import EditFilters, EditMatchSettings
 from nextscale.jobs.curate.edit.show import show_matched
 from nextscale.jobs.curate.rules import judge
-from nextscale.jobs.curate.scores._join import with_scores
+from nextscale.jobs.curate.scores.join import with_scores
 from nextscale.jobs.curate.scores.settings import Bounds
 from nextscale.jobs.curate.stages import publish_decided
 

@@ -10,8 +10,8 @@ from __future__ import annotations
 import json
 from typing import Any
 
-from nextscale.jobs.curate._oracle import Truth, oracle
 from nextscale.jobs.curate.edit.settings import TASKS
+from nextscale.jobs.curate.oracle import Truth, oracle
 from nextscale.jobs.media.images import DecodeError, decode
 from nextscale.jobs.sources import EditRecord
 from nextscale.jobs.vlm.answers import EditVerdict

@@ -22,7 +22,6 @@ from nextscale.infra.document import Document, format_id
 from nextscale.infra.job import JobSpec, commit, only_input
 from nextscale.infra.manifest import Manifest, Output, Receipt
 from nextscale.infra.reporter import Reporter
-from nextscale.jobs.curate._oracle import oracle
 from nextscale.jobs.curate.catalogue import CATALOGUE, kept_rows, read_parts
 from nextscale.jobs.curate.documents import drawing_document
 from nextscale.jobs.curate.edit.operations.cutouts import make_cutout_edit
@@ -35,6 +34,7 @@ from nextscale.jobs.curate.edit.quotas import Quota
 from nextscale.jobs.curate.edit.score import FAMILY, edit_id
 from nextscale.jobs.curate.edit.settings import TASKS, SyntheticSettings
 from nextscale.jobs.curate.edit.show import show_mixed
+from nextscale.jobs.curate.oracle import oracle
 from nextscale.jobs.curate.originals import UNIT_BYTES, cut, tar_units
 from nextscale.jobs.formats.curated_tars import Media, tar_bytes
 from nextscale.jobs.media.images import DecodeError, decode, picture_format

@@ -20,11 +20,11 @@ from torch import Tensor, nn
 from nextscale.infra.errors import UserError, one_line
 from nextscale.jobs.curate.pictures.embedders import LOADING_ERRORS, OpenClip
 from nextscale.jobs.curate.pictures.settings import LaionAesthetic
-from nextscale.jobs.encoders._published_encoder import unit_length
-from nextscale.jobs.runtime._decoding import AnyImage
-from nextscale.jobs.runtime._runner import ON_CPU, Runner
-from nextscale.model._hub import UnavailableError, local_file, split_name
-from nextscale.model._lfs import naming_pointers
+from nextscale.jobs.encoders.transformers_encoder import unit_length
+from nextscale.jobs.runtime.batch_runner import ON_CPU, Runner
+from nextscale.jobs.runtime.decoding import AnyImage
+from nextscale.model.git_lfs import naming_pointers
+from nextscale.model.hub import UnavailableError, local_file, split_name
 
 _HUB = "hf-hub:"
 _SETTING = "curation.t2i.embedding.aesthetic"

@@ -26,19 +26,19 @@ from nextscale.jobs.charts.bars import histogram
 from nextscale.jobs.charts.sheets import contact_sheet
 from nextscale.jobs.curate.catalogue import CATALOGUE, kept_rows, quantiles, read_catalogue, read_parts
 from nextscale.jobs.curate.originals import Row, ShardRows, plan_units, read_originals
-from nextscale.jobs.curate.pictures._embedding_cache import EmbeddingCache
-from nextscale.jobs.curate.pictures._thresholds import ENCODER, OWN
 from nextscale.jobs.curate.pictures.aesthetic import LaionScorer
 from nextscale.jobs.curate.pictures.embedders import Embedder, _identify, _weights_of, open_embedder
+from nextscale.jobs.curate.pictures.embedding_cache import EmbeddingCache
 from nextscale.jobs.curate.pictures.embeddings import SCHEMA, SUFFIX, Halves
 from nextscale.jobs.curate.pictures.measures import RATED, measured_score
 from nextscale.jobs.curate.pictures.settings import EmbedSettings, LaionAesthetic, SemanticEmbedder
+from nextscale.jobs.curate.pictures.thresholds import ENCODER, OWN
 from nextscale.jobs.curate.pictures.thumbnails import thumbnails_of
 from nextscale.jobs.curate.show import show
-from nextscale.jobs.encoders._memory import worker_bytes
+from nextscale.jobs.encoders.memory import worker_bytes
 from nextscale.jobs.media.images import decode
-from nextscale.jobs.runtime._decoding import LazyImage
-from nextscale.jobs.runtime._runner import ON_CPU, Runner
+from nextscale.jobs.runtime.batch_runner import ON_CPU, Runner
+from nextscale.jobs.runtime.decoding import LazyImage
 from nextscale.jobs.runtime.earlier import Earlier, earlier_rows
 from nextscale.jobs.runtime.units import Unit, run_units
 from nextscale.jobs.sources.shards import read_shards

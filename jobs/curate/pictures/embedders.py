@@ -16,22 +16,22 @@ from torch import Tensor
 
 from nextscale.infra.errors import UserError, one_line
 from nextscale.infra.manifest import digest
-from nextscale.jobs.curate.pictures._thresholds import OTHER, OWN
 from nextscale.jobs.curate.pictures.settings import (
     Embedding,
     OpenClipEmbedder,
     SemanticEmbedder,
     TransformersEmbedder,
 )
-from nextscale.jobs.encoders._published import FIX, SEMANTIC_SETTING, published_config
-from nextscale.jobs.encoders._published_encoder import PublishedEncoder, Tower, unit_length
+from nextscale.jobs.curate.pictures.thresholds import OTHER, OWN
 from nextscale.jobs.encoders.encoder import DualEncoder, load_encoder
-from nextscale.jobs.fingerprints._shipped import find_shipped
-from nextscale.jobs.models._errors import blaming
+from nextscale.jobs.encoders.encoder_kind import FIX, SEMANTIC_SETTING, published_config
+from nextscale.jobs.encoders.transformers_encoder import PublishedEncoder, Tower, unit_length
+from nextscale.jobs.fingerprints.shipped_models import find_shipped
+from nextscale.jobs.models.errors import blaming
 from nextscale.jobs.models.load import model_hash
-from nextscale.jobs.runtime._decoding import AnyImage
-from nextscale.jobs.runtime._runner import ON_CPU, Network, Runner
-from nextscale.model._hub import PIN, UnavailableError, commit_of, is_hub_name, open_clip_name, split_name
+from nextscale.jobs.runtime.batch_runner import ON_CPU, Network, Runner
+from nextscale.jobs.runtime.decoding import AnyImage
+from nextscale.model.hub import PIN, UnavailableError, commit_of, is_hub_name, open_clip_name, split_name
 
 LOADING_ERRORS = (
     OSError,
@@ -120,7 +120,7 @@ class OpenClip:
         Raises:
             UserError: it cannot be loaded.
         """
-        from nextscale.jobs.encoders._open_clip import Towers  # takes seconds; other encoders do without
+        from nextscale.jobs.encoders.open_clip_model import Towers  # takes seconds; other encoders do without
 
         self._shown, self._setting, self._runner = name.partition(PIN)[0], setting, runner
         with self._loading():

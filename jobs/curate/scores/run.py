@@ -20,20 +20,20 @@ from nextscale.infra.catalogue import CATALOGUE, MEASURED_FIELDS, PLUGIN_FAILED,
 from nextscale.infra.errors import UserError
 from nextscale.infra.job import JobSpec, commit
 from nextscale.infra.manifest import Manifest, Output, Receipt, digest
-from nextscale.infra.plugins import _values
-from nextscale.infra.plugins._host import Host, PluginError
+from nextscale.infra.plugins import return_values
+from nextscale.infra.plugins.host import Host, PluginError
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.charts.bars import histogram
 from nextscale.jobs.curate.catalogue import in_order, kept_rows, quantiles, read_catalogue, read_parts, reject
 from nextscale.jobs.curate.once import _once_at
 from nextscale.jobs.curate.originals import Row, ShardRows, cut, plan_units
-from nextscale.jobs.curate.scores._inputs import OTHER_FRAMES, Item, read_items
+from nextscale.jobs.curate.scores.inputs import OTHER_FRAMES, Item, read_items
 from nextscale.jobs.curate.scores.settings import PerRecordSettings, score_name
 from nextscale.jobs.curate.show import show
 from nextscale.jobs.fingerprints.places import as_compared
 from nextscale.jobs.media.images import DecodeError
-from nextscale.jobs.runtime._decoding import decoding_threads
 from nextscale.jobs.runtime.ahead import Load, ahead
+from nextscale.jobs.runtime.decoding import decoding_threads
 from nextscale.jobs.runtime.earlier import Earlier, earlier_rows
 from nextscale.jobs.runtime.units import Unit, _require_gpus, run_units
 from nextscale.jobs.sources import UNREADABLE
@@ -164,7 +164,7 @@ class Caller:
             return None
         return found if found["source"] == row["source"] or "names" not in self._asked else None
 
-    def _values(self, part: ShardRows) -> Iterator[tuple[Row, Any]]:
+    def return_values(self, part: ShardRows) -> Iterator[tuple[Row, Any]]:
         """Each row with its value or error; None for a dialogue without an image to score."""
         items = read_items(self._family, part, self._spec.settings, self._first in ("image", "file"))
         batches = (
@@ -210,9 +210,9 @@ class Caller:
 
     def _call(self, inputs: list[dict[str, Any]]) -> list[Any]:
         columns = {name: [one[name] for one in inputs] for name in inputs[0]}
-        check: Any = _values.number if score_name(self._spec.asset) else _values.text
+        check: Any = return_values.number if score_name(self._spec.asset) else return_values.text
         if self._plugin._label:
-            check = _values.labelled
+            check = return_values.labelled
         return self._host.each(columns.pop(self._first), check=check, keywords=columns)
 
     def _pixels(self, item: Item) -> int:

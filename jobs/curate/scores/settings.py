@@ -18,7 +18,7 @@ from pydantic import (
 
 from nextscale.infra.plugins.settings import Plugin
 from nextscale.infra.section import Section
-from nextscale.jobs.curate.scores._builtin_settings import Builtin, Input, builtin_of
+from nextscale.jobs.curate.scores.builtin_settings import Builtin, Input, builtin_of
 from nextscale.jobs.sources.settings import Source
 
 CAPTIONER = "t2i/described"

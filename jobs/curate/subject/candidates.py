@@ -26,8 +26,8 @@ from nextscale.infra.job import JobSpec, commit, only_input
 from nextscale.infra.manifest import Manifest, Output
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.curate.catalogue import CATALOGUE, in_order, kept_rows, read_catalogue, reject
-from nextscale.jobs.curate.pictures._thresholds import encoder_figures, with_thresholds
 from nextscale.jobs.curate.pictures.embeddings import read_embeddings
+from nextscale.jobs.curate.pictures.thresholds import encoder_figures, with_thresholds
 from nextscale.jobs.curate.rules import Verdicts, judge
 from nextscale.jobs.curate.subject import JOINT as JOINT
 from nextscale.jobs.curate.subject.rules import RULES

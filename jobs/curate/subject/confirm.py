@@ -22,8 +22,6 @@ from nextscale.infra.document import format_id
 from nextscale.infra.job import JobSpec, commit, only_input
 from nextscale.infra.manifest import Manifest, Output, Receipt, read_manifest
 from nextscale.infra.reporter import Reporter
-from nextscale.jobs.curate._faces.blur import blurred
-from nextscale.jobs.curate._redaction.apply import redacted
 from nextscale.jobs.curate.captions import judge_caption, normalise
 from nextscale.jobs.curate.catalogue import (
     CATALOGUE,
@@ -36,9 +34,11 @@ from nextscale.jobs.curate.catalogue import (
     unanswered,
     with_stage,
 )
+from nextscale.jobs.curate.faces.blur import blurred
 from nextscale.jobs.curate.originals import UNIT_BYTES, ShardRows, read_originals
-from nextscale.jobs.curate.pictures._thresholds import ENCODER, OWN, thresholds_of
 from nextscale.jobs.curate.pictures.settings import Captions
+from nextscale.jobs.curate.pictures.thresholds import ENCODER, OWN, thresholds_of
+from nextscale.jobs.curate.redaction.apply import redacted
 from nextscale.jobs.curate.subject.documents import SIDES, Likeness, instruction, pair_document
 from nextscale.jobs.curate.subject.own import Own, SubjectWords, Told, own_verdict
 from nextscale.jobs.curate.subject.settings import ConfirmSettings
@@ -46,13 +46,13 @@ from nextscale.jobs.curate.subject.show import show_confirmed
 from nextscale.jobs.formats.curated_tars import tar_bytes
 from nextscale.jobs.runtime.units import Unit, run_units
 from nextscale.jobs.sources.shards import Shard, read_shards
-from nextscale.jobs.vlm._transcript import Transcript
-from nextscale.jobs.vlm._workers import within_memory
 from nextscale.jobs.vlm.answers import SubjectVerdict
 from nextscale.jobs.vlm.open import open_vlm
 from nextscale.jobs.vlm.question import Question, Reply
 from nextscale.jobs.vlm.settings import SourceText
+from nextscale.jobs.vlm.transcript import Transcript
 from nextscale.jobs.vlm.usage import merge_usage
+from nextscale.jobs.vlm.worker_count import within_memory
 
 Row = dict[str, Any]
 

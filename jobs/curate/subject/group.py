@@ -20,7 +20,7 @@ from nextscale.jobs.curate.pictures.decisions import decide
 from nextscale.jobs.curate.pictures.measures import HIDDEN
 from nextscale.jobs.curate.pictures.settings import Captions
 from nextscale.jobs.curate.quotas import by_lot
-from nextscale.jobs.curate.scores._join import with_scores
+from nextscale.jobs.curate.scores.join import with_scores
 from nextscale.jobs.curate.stages import publish_decided, read_scores
 from nextscale.jobs.curate.subject.score import SCHEMA
 from nextscale.jobs.curate.subject.settings import GroupSettings

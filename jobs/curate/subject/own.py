@@ -16,7 +16,7 @@ from typing import get_args
 
 from PIL import Image
 
-from nextscale.jobs.curate._oracle import oracle
+from nextscale.jobs.curate.oracle import oracle
 from nextscale.jobs.curate.subject.settings import SubjectType
 from nextscale.jobs.media.images import decode
 from nextscale.jobs.media.words import fold, whole_words

@@ -7,8 +7,7 @@ from typing import Annotated, Literal
 from pydantic import Field
 
 from nextscale.infra.section import Section, _is_empty, is_none
-from nextscale.jobs.curate._faces.settings import Blurring
-from nextscale.jobs.curate._redaction.settings import Redacting
+from nextscale.jobs.curate.faces.settings import Blurring
 from nextscale.jobs.curate.pictures.settings import (
     AnyEmbedder,
     Duplicates,
@@ -16,6 +15,7 @@ from nextscale.jobs.curate.pictures.settings import (
     Filters,
     TransformersEmbedder,
 )
+from nextscale.jobs.curate.redaction.settings import Redacting
 from nextscale.jobs.curate.scores.settings import Bounds, Scores, scores_of
 from nextscale.jobs.sources.settings import Source
 from nextscale.jobs.vlm.settings import VlmSettings

@@ -23,7 +23,6 @@ from nextscale.infra.document import Document, ImageSegment, format_id
 from nextscale.infra.job import JobSpec, commit, only_input
 from nextscale.infra.manifest import FileEntry, Manifest, Output, Receipt
 from nextscale.infra.reporter import Reporter
-from nextscale.jobs.curate._redaction.apply import redact
 from nextscale.jobs.curate.captions import Verdict, fallback_caption, judge_caption, templated
 from nextscale.jobs.curate.catalogue import (
     kept_rows,
@@ -36,23 +35,24 @@ from nextscale.jobs.curate.catalogue import (
 )
 from nextscale.jobs.curate.originals import Row, ShardRows, cut, plan_units, read_originals
 from nextscale.jobs.curate.pictures.settings import Captions
-from nextscale.jobs.curate.scores._join import rows_for
+from nextscale.jobs.curate.redaction.apply import redact
+from nextscale.jobs.curate.scores.join import rows_for
 from nextscale.jobs.curate.scores.settings import CAPTIONER
 from nextscale.jobs.curate.stages import write
-from nextscale.jobs.curate.t2i._offsets import document_of, with_offsets
 from nextscale.jobs.curate.t2i.settings import CaptionSettings
 from nextscale.jobs.curate.t2i.show import show_captioned
+from nextscale.jobs.curate.t2i.tar_offsets import document_of, with_offsets
 from nextscale.jobs.formats.curated_tars import LARGEST_SQUARE, Media
 from nextscale.jobs.runtime.units import Unit, run_units
 from nextscale.jobs.sources.settings import Source
 from nextscale.jobs.sources.shards import read_shards
-from nextscale.jobs.vlm._transcript import Transcript
-from nextscale.jobs.vlm._workers import within_memory
 from nextscale.jobs.vlm.answers import Caption
 from nextscale.jobs.vlm.open import open_vlm
 from nextscale.jobs.vlm.question import Question, Reply
 from nextscale.jobs.vlm.settings import TransformersModel, VlmSettings, fills_captions
+from nextscale.jobs.vlm.transcript import Transcript
 from nextscale.jobs.vlm.usage import merge_usage
+from nextscale.jobs.vlm.worker_count import within_memory
 
 _UNITS, _FEWEST = 64, 16
 """A local model gets a drop in about this many units or more, split into multiples of this many images."""

@@ -20,20 +20,20 @@ from nextscale.infra.job import JobSpec, only_input
 from nextscale.infra.manifest import FileEntry, Manifest, Output
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.curate.catalogue import kept_rows, read_catalogue, reject, set_column
-from nextscale.jobs.curate.pictures._thresholds import encoder_figures, with_thresholds
 from nextscale.jobs.curate.pictures.decisions import with_usable_caption
 from nextscale.jobs.curate.pictures.duplicates import HashIndex
 from nextscale.jobs.curate.pictures.embeddings import read_embeddings
 from nextscale.jobs.curate.pictures.looks import COLUMNS, Looks
 from nextscale.jobs.curate.pictures.measures import COLOUR_SIDE, LUMINANCE_SIDE, SCORES_SCHEMA
 from nextscale.jobs.curate.pictures.settings import Duplicates
+from nextscale.jobs.curate.pictures.thresholds import encoder_figures, with_thresholds
 from nextscale.jobs.curate.stages import publish_decided, read_scores
-from nextscale.jobs.curate.t2i._index.earlier import LOOKS as LOOKS
-from nextscale.jobs.curate.t2i._index.earlier import names_in, open_earlier
-from nextscale.jobs.curate.t2i._index.hashes import HashSearch
-from nextscale.jobs.curate.t2i._similar import Embedded, find_similar
+from nextscale.jobs.curate.t2i.index.earlier import LOOKS as LOOKS
+from nextscale.jobs.curate.t2i.index.earlier import names_in, open_earlier
+from nextscale.jobs.curate.t2i.index.hashes import HashSearch
 from nextscale.jobs.curate.t2i.settings import DeduplicateSettings
 from nextscale.jobs.curate.t2i.show import show_decided
+from nextscale.jobs.curate.t2i.similar_images import Embedded, find_similar
 
 GROUP_ROWS = 1 << 14
 """Pictures of earlier drops held in memory at a time: 20 MB."""

@@ -12,7 +12,7 @@ from nextscale.infra.reporter import Reporter
 from nextscale.jobs.curate.catalogue import in_order, kept_rows
 from nextscale.jobs.curate.pictures.decisions import decide
 from nextscale.jobs.curate.pictures.measures import HIDDEN, SCORES_SCHEMA
-from nextscale.jobs.curate.scores._join import with_scores
+from nextscale.jobs.curate.scores.join import with_scores
 from nextscale.jobs.curate.stages import publish_decided, read_scores
 from nextscale.jobs.curate.t2i.score import score_quantiles
 from nextscale.jobs.curate.t2i.settings import FilterSettings

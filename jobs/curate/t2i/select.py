@@ -14,10 +14,10 @@ from nextscale.infra.job import JobSpec, only_input
 from nextscale.infra.manifest import Manifest, Output
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.curate.catalogue import kept_rows, quantiles, read_catalogue, reject, set_column
-from nextscale.jobs.curate.pictures._thresholds import encoder_figures, with_thresholds
 from nextscale.jobs.curate.pictures.decisions import by_worth
 from nextscale.jobs.curate.pictures.duplicates import embedding_duplicates
 from nextscale.jobs.curate.pictures.embeddings import Halves, read_embeddings
+from nextscale.jobs.curate.pictures.thresholds import encoder_figures, with_thresholds
 from nextscale.jobs.curate.rules import judge
 from nextscale.jobs.curate.stages import publish_decided
 from nextscale.jobs.curate.t2i.rules import SELECTION

@@ -16,8 +16,8 @@ import pyarrow as pa
 from nextscale.infra.job import JobSpec, only_input
 from nextscale.infra.manifest import Manifest, Output
 from nextscale.infra.reporter import Reporter
-from nextscale.jobs.charts._shares import rings
 from nextscale.jobs.charts.bars import bar_chart
+from nextscale.jobs.charts.fractions_chart import rings
 from nextscale.jobs.curate.catalogue import kept_rows, read_catalogue, set_column
 from nextscale.jobs.curate.pictures.settings import Topics
 from nextscale.jobs.curate.show import ranked, show

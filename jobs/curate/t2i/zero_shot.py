@@ -23,7 +23,7 @@ from nextscale.jobs.curate.pictures.embeddings import read_embeddings
 from nextscale.jobs.curate.pictures.settings import Topics
 from nextscale.jobs.curate.t2i.settings import TopicSettings
 from nextscale.jobs.media.tensors import computing_on
-from nextscale.jobs.models._errors import blaming
+from nextscale.jobs.models.errors import blaming
 
 
 @dataclass(frozen=True)

@@ -19,7 +19,7 @@ from nextscale.jobs.charts.bars import histogram
 from nextscale.jobs.charts.sheets import text_sheet
 from nextscale.jobs.curate.catalogue import exact_duplicates, kept_rows, read_catalogue, reject, set_column
 from nextscale.jobs.curate.rules import judge
-from nextscale.jobs.curate.scores._join import with_scores
+from nextscale.jobs.curate.scores.join import with_scores
 from nextscale.jobs.curate.scores.settings import Bounds
 from nextscale.jobs.curate.show import by_reason, show
 from nextscale.jobs.curate.stages import publish_decided

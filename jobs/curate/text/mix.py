@@ -21,7 +21,6 @@ from nextscale.infra.job import JobSpec, commit
 from nextscale.infra.manifest import FileEntry, Manifest, Output, Receipt, read_manifest
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.charts.bars import bar_chart
-from nextscale.jobs.curate._redaction.apply import redacted
 from nextscale.jobs.curate.catalogue import (
     CATALOGUE,
     exact_duplicates,
@@ -34,6 +33,7 @@ from nextscale.jobs.curate.catalogue import (
 )
 from nextscale.jobs.curate.originals import UNIT_BYTES, Row, ShardRows, cut, match
 from nextscale.jobs.curate.quotas import choose
+from nextscale.jobs.curate.redaction.apply import redacted
 from nextscale.jobs.curate.show import show, show_stages
 from nextscale.jobs.curate.text.score import FAMILY, _is_same
 from nextscale.jobs.curate.text.settings import TextMixSettings

@@ -14,10 +14,10 @@ from nextscale.infra.document import Document, ImageSegment, format_id
 from nextscale.infra.job import JobSpec, commit
 from nextscale.infra.manifest import Manifest, Output
 from nextscale.infra.reporter import Reporter
-from nextscale.jobs.curate._oracle import oracle
 from nextscale.jobs.curate.asked import Asker, Plan, Row, ask_about_pictures
 from nextscale.jobs.curate.catalogue import with_stage
 from nextscale.jobs.curate.documents import caption_of
+from nextscale.jobs.curate.oracle import oracle
 from nextscale.jobs.curate.quotas import fraction
 from nextscale.jobs.curate.rules import judge
 from nextscale.jobs.curate.thinking import FAMILY

@@ -19,7 +19,7 @@ from nextscale.jobs.curate.catalogue import kept_rows, read_catalogue, reject_wi
 from nextscale.jobs.curate.documents import picture_segment
 from nextscale.jobs.curate.originals import ShardRows, match
 from nextscale.jobs.curate.rules import judge
-from nextscale.jobs.curate.scores._join import with_scores
+from nextscale.jobs.curate.scores.join import with_scores
 from nextscale.jobs.curate.scores.settings import Bounds
 from nextscale.jobs.curate.stages import write
 from nextscale.jobs.curate.understanding import FAMILY

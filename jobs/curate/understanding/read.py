@@ -17,18 +17,18 @@ import numpy.typing as npt
 import pyarrow as pa
 from PIL import Image
 
-from nextscale.infra._out_of_memory import enough_memory
 from nextscale.infra.catalogue import BASE_FIELDS, Counts, count_rows
 from nextscale.infra.document import Document, ImageSegment
 from nextscale.infra.errors import UserError
 from nextscale.infra.job import JobSpec, Resources, commit, only_input
 from nextscale.infra.manifest import Manifest, Output, Receipt
+from nextscale.infra.out_of_memory import enough_memory
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.curate.catalogue import CATALOGUE, read_parts
 from nextscale.jobs.curate.originals import tar_units
 from nextscale.jobs.curate.understanding.settings import ReadTextSettings
 from nextscale.jobs.formats.curated_tars import Media, first_picture, iter_unit
-from nextscale.jobs.runtime._decoding import AnyImage, LazyImage, prepared_ahead
+from nextscale.jobs.runtime.decoding import AnyImage, LazyImage, prepared_ahead
 from nextscale.jobs.runtime.units import Unit, run_units
 
 _CUDA = "CUDAExecutionProvider"

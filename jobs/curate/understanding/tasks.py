@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import Any, Literal
 
 from nextscale.infra.document import Document, format_id
-from nextscale.jobs.curate._oracle import oracle
 from nextscale.jobs.curate.documents import caption_of
+from nextscale.jobs.curate.oracle import oracle
 from nextscale.jobs.curate.quotas import fraction
 from nextscale.jobs.curate.understanding import FAMILY
 from nextscale.jobs.curate.understanding.read import FoundText

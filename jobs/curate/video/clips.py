@@ -15,7 +15,7 @@ from dataclasses import dataclass, replace
 from itertools import pairwise
 
 from nextscale.infra import storage
-from nextscale.jobs.curate.video._bars import find_content
+from nextscale.jobs.curate.video.black_bars import find_content
 from nextscale.jobs.curate.video.cuts import SHORT_SIDE, find_scenes
 from nextscale.jobs.media.images import DecodeError
 from nextscale.jobs.media.videos import Box, Video

@@ -14,9 +14,9 @@ from typing import Any
 from PIL import Image
 
 from nextscale.infra.document import Document, Segment, TextSegment, format_id
-from nextscale.jobs.curate._oracle import oracle
 from nextscale.jobs.curate.captions import judge_caption
 from nextscale.jobs.curate.documents import picture_segment
+from nextscale.jobs.curate.oracle import oracle
 from nextscale.jobs.curate.pictures.settings import Captions
 from nextscale.jobs.curate.video.score import FAMILY
 from nextscale.jobs.formats.curated_tars import Media

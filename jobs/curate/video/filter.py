@@ -26,7 +26,7 @@ from nextscale.jobs.curate.pictures.measures import HIDDEN
 from nextscale.jobs.curate.pictures.settings import Captions, Duplicates
 from nextscale.jobs.curate.quotas import choose
 from nextscale.jobs.curate.rules import judge
-from nextscale.jobs.curate.scores._join import with_scores
+from nextscale.jobs.curate.scores.join import with_scores
 from nextscale.jobs.curate.stages import publish_decided, read_scores
 from nextscale.jobs.curate.video.originals import CROP
 from nextscale.jobs.curate.video.rules import RULES

@@ -20,7 +20,7 @@ from nextscale.jobs.curate.video.settings import DisFlow, RaftFlow
 if TYPE_CHECKING:
     from torch import Tensor
 
-    from nextscale.jobs.runtime._runner import Network
+    from nextscale.jobs.runtime.batch_runner import Network
 
 Frames = npt.NDArray[np.uint8]
 Flows = npt.NDArray[np.float32]
@@ -66,7 +66,7 @@ class Raft:
         """
         from torchvision.models import optical_flow
 
-        from nextscale.jobs.runtime._runner import Runner
+        from nextscale.jobs.runtime.batch_runner import Runner
 
         # The 8 bits of bf16 would round a displacement of 100 pixels to half a pixel.
         inference = (inference or Inference()).model_copy(update={"precision": "fp32"})
@@ -91,7 +91,7 @@ class Raft:
         """
         import torch
 
-        from nextscale.jobs.runtime._runner import Network
+        from nextscale.jobs.runtime.batch_runner import Network
 
         height, width = size = before_NHW3.shape[1:3]
         if size not in self._networks:
@@ -127,8 +127,8 @@ def _weights(method: RaftFlow) -> dict[str, Tensor]:
     from safetensors.torch import load_file
     from torchvision.models import optical_flow
 
-    from nextscale.jobs.models._state_dicts import load_weights
-    from nextscale.model._lfs import naming_pointers
+    from nextscale.jobs.models.state_dicts import load_weights
+    from nextscale.model.git_lfs import naming_pointers
 
     fix = f"Specify a file with the weights of torchvision's raft_{method.model}, or use `kind: dis`"
     if method.weights is None or Path(method.weights).suffix != ".safetensors":

@@ -15,8 +15,6 @@ from nextscale.infra.catalogue import count_rows
 from nextscale.infra.job import JobSpec, commit, only_input
 from nextscale.infra.manifest import Manifest, Output, Receipt
 from nextscale.infra.reporter import Reporter
-from nextscale.jobs.curate._faces.blur import blurred
-from nextscale.jobs.curate._redaction.apply import redacted
 from nextscale.jobs.curate.catalogue import (
     CATALOGUE,
     in_order,
@@ -29,7 +27,9 @@ from nextscale.jobs.curate.catalogue import (
     unanswered,
     with_stage,
 )
+from nextscale.jobs.curate.faces.blur import blurred
 from nextscale.jobs.curate.originals import Row, ShardRows, plan_units
+from nextscale.jobs.curate.redaction.apply import redacted
 from nextscale.jobs.curate.video.clips import open_video
 from nextscale.jobs.curate.video.documents import Still, interleave, questions
 from nextscale.jobs.curate.video.originals import UNAVAILABLE, read_again, rows_of
@@ -39,11 +39,11 @@ from nextscale.jobs.formats.curated_tars import tar_bytes
 from nextscale.jobs.runtime.units import Unit, run_units
 from nextscale.jobs.sources import VideoRecord
 from nextscale.jobs.sources.shards import read_shards
-from nextscale.jobs.vlm._transcript import Transcript
-from nextscale.jobs.vlm._workers import within_memory
 from nextscale.jobs.vlm.open import open_vlm
 from nextscale.jobs.vlm.question import Reply
+from nextscale.jobs.vlm.transcript import Transcript
 from nextscale.jobs.vlm.usage import merge_usage
+from nextscale.jobs.vlm.worker_count import within_memory
 
 OUTCOMES = pa.schema([(name, pa.string()) for name in ("source", "status", "reason", "detail", "unit")])
 """One row per clip; `unit` names the tar with its document."""

@@ -7,9 +7,9 @@ from typing import Annotated, Any, Literal
 from pydantic import Field, field_validator
 
 from nextscale.infra.section import Section, Weights, _is_empty
-from nextscale.jobs.curate._faces.settings import Blurring
-from nextscale.jobs.curate._redaction.settings import Redacting
+from nextscale.jobs.curate.faces.settings import Blurring
 from nextscale.jobs.curate.pictures.settings import Duplicates
+from nextscale.jobs.curate.redaction.settings import Redacting
 from nextscale.jobs.curate.scores.settings import Bounds, Scores, scores_of
 from nextscale.jobs.sources.settings import VideoSource
 from nextscale.jobs.vlm.settings import VlmSettings

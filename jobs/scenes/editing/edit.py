@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 
 from PIL import Image
 
-from nextscale.jobs.curate.edit.operations._wording import say as say
+from nextscale.jobs.curate.edit.operations.wording import say as say
 from nextscale.jobs.scenes.draw import draw
 from nextscale.jobs.scenes.truth import RELATIONS, Clause, Relation, Truth, offsets
 from nextscale.jobs.scenes.world import Scene, Shape, too_close

@@ -6,7 +6,7 @@ import tarfile
 import pytest
 from PIL import Image
 
-from nextscale.assets.checks._captionless import require_captions
+from nextscale.assets.checks.missing_captions import require_captions
 from nextscale.infra.errors import UserError
 from nextscale.jobs.sources.discover import discover
 from nextscale.pipelines.project import DEMO_RECIPE, load_recipe

@@ -5,7 +5,7 @@ import re
 import pytest
 from stage_outputs import folder_recipe, output_of, verdict_of
 
-from nextscale.assets.checks._advice import _HINTS
+from nextscale.assets.checks.advice import _HINTS
 from nextscale.assets.graph import job_assets
 from nextscale.pipelines.project import DEMO_RECIPE, load_recipe
 

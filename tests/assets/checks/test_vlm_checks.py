@@ -14,11 +14,11 @@ from nextscale.jobs.curate.pictures.settings import Captions
 from nextscale.jobs.curate.t2i.settings import CaptionSettings
 from nextscale.jobs.recipe import Recipe
 from nextscale.jobs.sources.settings import FolderSource
-from nextscale.jobs.vlm._transcript import Transcript
 from nextscale.jobs.vlm.answers import Caption
 from nextscale.jobs.vlm.open import SourceVlm
 from nextscale.jobs.vlm.question import Question
 from nextscale.jobs.vlm.settings import OpenAiEndpoint, SourceText, VlmSettings
+from nextscale.jobs.vlm.transcript import Transcript
 from nextscale.pipelines.project import DEMO_RECIPE, load_recipe
 
 ASKING = ["t2i/captioned", "understanding/written", "thinking/written", "edit/judged", "subject/confirmed"]

@@ -13,8 +13,8 @@ import pytest
 from tests.dagster_databases import close_connections
 
 from nextscale.assets.execution.build import asset_key
-from nextscale.assets.home._records import CHECKS_TAG, InstanceRecords, read_records
-from nextscale.assets.planner._status import all_statuses
+from nextscale.assets.home.dagster_records import CHECKS_TAG, InstanceRecords, read_records
+from nextscale.assets.planner.status import all_statuses
 from nextscale.pipelines.workspace.home import Workspace
 
 

@@ -13,10 +13,10 @@ import psutil
 import pytest
 
 from nextscale.infra.errors import UserError
-from nextscale.infra.plugins import _host
-from nextscale.infra.plugins._archive import shipped
-from nextscale.infra.plugins._host import Host, PluginError
-from nextscale.infra.plugins._values import number
+from nextscale.infra.plugins import host as host_module
+from nextscale.infra.plugins.archive import shipped
+from nextscale.infra.plugins.host import Host, PluginError
+from nextscale.infra.plugins.return_values import number
 from nextscale.infra.plugins.settings import Plugin
 
 
@@ -64,7 +64,7 @@ def test_a_hang_is_stopped_with_the_line_also_if_it_holds_the_lock(tmp_path):
 
 @pytest.mark.chaos
 def test_what_always_hangs_or_hangs_while_loading_ends_the_run(tmp_path, monkeypatch):
-    monkeypatch.setattr(_host, "LEAST_LOADING_SECONDS", 3)
+    monkeypatch.setattr(host_module, "LEAST_LOADING_SECONDS", 3)
     with pytest.raises(PluginError, match=r"mine\.py:2: cannot load .* no answer"):
         Host(plugin(tmp_path, "import time\ntime.sleep(999)", timeout=0.5))
     with Host(plugin(tmp_path, EVALUATES, timeout=0.5)) as host, pytest.raises(PluginError, match="timeout"):
@@ -186,7 +186,7 @@ def test_a_machine_without_the_files_runs_their_copy(tmp_path):
 def test_its_processes_end_when_the_worker_is_killed(tmp_path):
     text = f"import ctypes, os\ndef f():\n    open({str(tmp_path / 'pid')!r}, 'w').write(str(os.getpid()))\n"
     one = plugin(tmp_path, text + "    ctypes.PyDLL(None).sleep(999)")
-    code = "from nextscale.infra.plugins._host import *; "
+    code = "from nextscale.infra.plugins.host import *; "
     code += "list(Host(Plugin.model_validate_json(sys.argv[1])).stream(check=str))"
     worker = subprocess.Popen([sys.executable, "-c", code, one.model_dump_json()])
     while not ((tmp_path / "pid").exists() and (pid := (tmp_path / "pid").read_text())):
@@ -215,7 +215,7 @@ def f(items):
 
 
 def test_memory_that_runs_out_halves_the_lists_and_blames_no_record(tmp_path, monkeypatch):
-    monkeypatch.setattr("nextscale.infra._out_of_memory._VMSTAT", tmp_path / "vmstat")
+    monkeypatch.setattr("nextscale.infra.out_of_memory._VMSTAT", tmp_path / "vmstat")
     with Host(plugin(tmp_path, CROWDED, gpus=0.5)) as host:
         assert host.each(list("abcdefghi"), check=number) == [2] * 8 + [1]
         for record, line in (("huge", 8), ("killed", 3)):

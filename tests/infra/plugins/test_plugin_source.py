@@ -7,9 +7,9 @@ import sys
 
 import pytest
 
-from nextscale.infra._yaml import dump
 from nextscale.infra.errors import UserError
 from nextscale.infra.plugins.settings import Plugin
+from nextscale.infra.safe_yaml import dump
 from nextscale.infra.yaml_model import load_yaml_model
 from nextscale.jobs.fingerprints.places import as_compared
 

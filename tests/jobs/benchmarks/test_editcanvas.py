@@ -24,9 +24,9 @@ from nextscale.infra.errors import UserError
 from nextscale.infra.manifest import read_manifest
 from nextscale.infra.reporter import SilentReporter
 from nextscale.jobs.benchmarks import draw, prompts
-from nextscale.jobs.benchmarks._canvas import make
-from nextscale.jobs.benchmarks._canvas.images import choose
-from nextscale.jobs.benchmarks._canvas.tasks import CATEGORIES, PARADIGMS, TASKS, Balancer
+from nextscale.jobs.benchmarks.editcanvas import make
+from nextscale.jobs.benchmarks.editcanvas.images import choose
+from nextscale.jobs.benchmarks.editcanvas.tasks import CATEGORIES, PARADIGMS, TASKS, Balancer
 from nextscale.jobs.benchmarks.score import aggregate
 from nextscale.jobs.benchmarks.settings import Benchmarks, CanvasSamples, EditCanvas, _Category
 from nextscale.jobs.benchmarks.suite import Case, Question, load_suite

@@ -16,7 +16,7 @@ from nextscale.infra.errors import UserError
 from nextscale.jobs.benchmarks.prompts import read_prompts
 from nextscale.jobs.benchmarks.scorers import Query
 from nextscale.jobs.benchmarks.settings import Benchmark, Judge, PromptSettings, ScoreSettings
-from nextscale.jobs.preflight._benchmarks import require_benchmarks, retired_models
+from nextscale.jobs.preflight.benchmarks import require_benchmarks, retired_models
 from nextscale.jobs.vlm.answers import Caption
 from nextscale.jobs.vlm.open import open_vlm
 from nextscale.jobs.vlm.question import Question

@@ -13,14 +13,14 @@ from nextscale.infra.errors import UserError
 from nextscale.infra.job import JobSpec
 from nextscale.infra.manifest import read_table
 from nextscale.infra.reporter import SilentReporter
-from nextscale.jobs.benchmarks._overlap import index
-from nextscale.jobs.benchmarks._overlap._cells import images_in
-from nextscale.jobs.benchmarks._overlap.images import looks_of, original_of, reduced
-from nextscale.jobs.benchmarks._overlap.settings import Dataset, IndexSettings
-from nextscale.jobs.benchmarks._overlap.texts import PromptIndex
+from nextscale.jobs.benchmarks.decontamination import index
+from nextscale.jobs.benchmarks.decontamination.image_cells import images_in
+from nextscale.jobs.benchmarks.decontamination.images import looks_of, original_of, reduced
+from nextscale.jobs.benchmarks.decontamination.settings import Dataset, IndexSettings
+from nextscale.jobs.benchmarks.decontamination.texts import PromptIndex
 from nextscale.jobs.benchmarks.settings import Benchmark, LmmsEval
 from nextscale.jobs.curate.pictures.looks import Looks
-from nextscale.jobs.curate.scores._builtin_settings import Overlap
+from nextscale.jobs.curate.scores.builtin_settings import Overlap
 from nextscale.jobs.recipe import read_recipe
 from nextscale.pipelines.workspace.drafting import SHIPPED
 

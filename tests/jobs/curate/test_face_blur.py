@@ -13,10 +13,10 @@ from small_project import small_recipe
 
 from nextscale.assets.graph import job_assets
 from nextscale.infra.errors import UserError
-from nextscale.jobs.curate._faces.blur import blur, blurred
-from nextscale.jobs.curate._faces.detect import detector
-from nextscale.jobs.curate._faces.settings import FaceBlur
 from nextscale.jobs.curate.documents import drawing_document
+from nextscale.jobs.curate.faces.blur import blur, blurred
+from nextscale.jobs.curate.faces.detect import detector
+from nextscale.jobs.curate.faces.settings import FaceBlur
 from nextscale.jobs.media.images import decode, decode_rgba
 
 CASCADES = FaceBlur(model=None)

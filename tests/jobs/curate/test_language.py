@@ -3,8 +3,8 @@
 import pytest
 
 from nextscale.infra.errors import UserError
-from nextscale.jobs.curate.scores._builtin_settings import Language
-from nextscale.jobs.curate.scores._language import Identifier
+from nextscale.jobs.curate.scores.builtin_settings import Language
+from nextscale.jobs.curate.scores.language import Identifier
 
 FOREIGN = {
     "de": "Ein kleiner Hund läuft über die Wiese.",

@@ -7,8 +7,8 @@ from pydantic import ValidationError
 
 from nextscale.assets.graph import job_assets
 from nextscale.infra.document import Document, TextSegment
-from nextscale.jobs.curate._redaction.apply import count_personal, redact, redacted
-from nextscale.jobs.curate._redaction.settings import REGIONS, Redaction
+from nextscale.jobs.curate.redaction.apply import count_personal, redact, redacted
+from nextscale.jobs.curate.redaction.settings import REGIONS, Redaction
 from nextscale.jobs.recipe import read_recipe
 from nextscale.pipelines.workspace.drafting import SHIPPED
 

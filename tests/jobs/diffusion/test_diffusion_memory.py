@@ -8,7 +8,7 @@ import torch
 from nextscale.jobs.diffusion.decoder import DecoderConfig, DiffusionDecoder
 from nextscale.jobs.estimate.activations import diffusion_step
 from nextscale.jobs.tokenizer.settings import Level
-from nextscale.model._memory import MemoryCounter
+from nextscale.model.memory import MemoryCounter
 from nextscale.model.tokenizer import TokenizerConfig
 
 CONFIG = DecoderConfig(features=8, cell=16, upscale=1)

@@ -12,13 +12,13 @@ from tests.published import DINOV2, SIGLIP, published
 from tiny_encoders import FAMILIES, publish_encoder
 from torch.nn.functional import normalize
 
-from nextscale.jobs.curate.pictures._thresholds import thresholds_of
-from nextscale.jobs.encoders._published_encoder import PublishedEncoder
+from nextscale.jobs.curate.pictures.thresholds import thresholds_of
+from nextscale.jobs.encoders.transformers_encoder import PublishedEncoder
 from nextscale.jobs.media.images import fit
-from nextscale.jobs.runtime._runner import Runner
-from nextscale.model._encoder_config import read_encoder_config
+from nextscale.jobs.runtime.batch_runner import Runner
+from nextscale.model.encoder_config import read_encoder_config
 from nextscale.model.tokenizer import ImageTokenizer, TokenizerConfig
-from nextscale.model.tokenizer._teacher_size import sized_for
+from nextscale.model.tokenizer.teacher_size import sized_for
 from nextscale.model.tokenizer.vision import frozen_teacher, load_vision_tower
 from nextscale.model.tokenizer.warm_start import take_pixel_branch
 

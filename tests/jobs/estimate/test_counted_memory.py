@@ -14,23 +14,23 @@ import torch
 from tests.model.tokenizer import var_reference
 
 from nextscale.jobs.estimate import activations
-from nextscale.jobs.estimate._cards import H100, Hardware
-from nextscale.jobs.estimate._inference_loads import generating
-from nextscale.jobs.estimate._loads import Setup
-from nextscale.jobs.estimate._shapes import shapes_of, tokenizer_shapes
 from nextscale.jobs.estimate.activations import Learner, coding, transformer_step
+from nextscale.jobs.estimate.gpu_cards import H100, Hardware
+from nextscale.jobs.estimate.inference_loads import generating
+from nextscale.jobs.estimate.loads import Setup
+from nextscale.jobs.estimate.network_sizes import shapes_of, tokenizer_shapes
 from nextscale.jobs.estimate.training_memory import TokenizerTraining, TransformerTraining, weights_of
 from nextscale.jobs.evaluate.settings import Sampling
 from nextscale.jobs.recipe import read_recipe
-from nextscale.jobs.tokenizer._gradient import Gradient
+from nextscale.jobs.tokenizer.gradient import Gradient
 from nextscale.jobs.tokenizer.settings import Level
 from nextscale.jobs.train.engine import start_engine
 from nextscale.jobs.train.world import ALONE
-from nextscale.model._memory import GIB
+from nextscale.model.memory import GIB
 from nextscale.model.scales import nearest, table14
 from nextscale.model.tokenizer import ImageTokenizer, TokenizerConfig
-from nextscale.model.tokenizer._checkpointing import checkpoint_blocks
-from nextscale.model.tokenizer._published import convert
+from nextscale.model.tokenizer.detect_format import convert
+from nextscale.model.tokenizer.gradient_checkpointing import checkpoint_blocks
 from nextscale.model.tokenizer.losses import DiscriminatorLoss, LossWeights, PatchDiscriminator, TokenizerLoss
 from nextscale.model.transformer.config import ExtraInput, TransformerConfig
 from nextscale.model.transformer.layout import ImagePart, TextPart, pack

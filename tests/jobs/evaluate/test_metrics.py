@@ -25,10 +25,10 @@ from nextscale.infra.job import JobSpec
 from nextscale.infra.manifest import UNAVAILABLE, Output, read_manifest, read_table
 from nextscale.infra.reporter import SilentReporter
 from nextscale.jobs.curate.documents import caption_of
-from nextscale.jobs.evaluate import _metrics, _sets
-from nextscale.jobs.evaluate._real_images import read_split
-from nextscale.jobs.evaluate._report import as_markdown
+from nextscale.jobs.evaluate import image_sets, metrics_job
 from nextscale.jobs.evaluate.judges import load_judge
+from nextscale.jobs.evaluate.metrics_table import as_markdown
+from nextscale.jobs.evaluate.real_images import read_split
 from nextscale.jobs.evaluate.settings import Metrics, MetricsSettings, Sampling
 from nextscale.jobs.formats.curated_tars import tar_bytes
 from nextscale.jobs.pack.inputs import _held_out
@@ -39,7 +39,7 @@ LEAST, SCENES = 8, 40
 
 @pytest.fixture(autouse=True)
 def cheap(monkeypatch):
-    for module in (_metrics, _sets):
+    for module in (metrics_job, image_sets):
         monkeypatch.setattr(module, "LEAST_IMAGES", LEAST)
     monkeypatch.setattr("nextscale.jobs.charts.sheets.encode_picture", lambda sheet: sheet.tobytes()[:99])
 
@@ -98,7 +98,7 @@ def make_spec(home, output, share=0.3, **metrics):
 
 
 def measure(spec, report=None):
-    return _metrics.run(spec, report or SilentReporter()).metadata
+    return metrics_job.run(spec, report or SilentReporter()).metadata
 
 
 def contents(folder):
@@ -110,7 +110,7 @@ def no_model(monkeypatch):
     """Replace what the model generates by a function of the real images whose captions are its prompts."""
 
     def replace_with(make):
-        monkeypatch.setattr(_sets, "_generate", lambda model, reals, **_: make(model.schedule, reals))
+        monkeypatch.setattr(image_sets, "_generate", lambda model, reals, **_: make(model.schedule, reals))
 
     return replace_with
 
@@ -226,7 +226,7 @@ def test_a_damaged_tar_is_named(home, tmp_path):
     spec.inputs["t2i/captioned"] = [str(tmp_path / "captioned")]
     real = read_split(spec, SilentReporter()).training[0]
     with pytest.raises(UserError, match=r"0\.tar: image .* is damaged"):
-        replace(real, offset=0).load(_sets.schedule_of(spec.settings))
+        replace(real, offset=0).load(image_sets.schedule_of(spec.settings))
     tar.write_bytes(tar.read_bytes()[:3000])
     with pytest.raises(UserError, match=r"0\.tar: the tar is damaged"):
         measure(spec)

@@ -11,9 +11,9 @@ from tests.jobs.support import LEVEL
 import nextscale
 from nextscale.infra.job import JobSpec
 from nextscale.infra.reporter import SilentReporter
-from nextscale.jobs.extract import _find_used
-from nextscale.jobs.extract._used import is_read, is_used, read_used, share_for
+from nextscale.jobs.extract import find_used
 from nextscale.jobs.extract.settings import StageUse, UsedSettings
+from nextscale.jobs.extract.used_documents import is_read, is_used, read_used, share_for
 from nextscale.jobs.train.settings import Stage
 
 LENGTH = LEVEL.schedules()[0].tokens
@@ -38,7 +38,7 @@ def curated(tmp_path_factory):
 @pytest.fixture
 def find(curated, tmp_path_factory, monkeypatch):
     """For stages: the hash of the output, and the large documents that will be encoded."""
-    monkeypatch.setattr(_find_used, "run_units", lambda _, units, work, *__, **___: list(map(work, units)))
+    monkeypatch.setattr(find_used, "run_units", lambda _, units, work, *__, **___: list(map(work, units)))
 
     def found(*stages):
         usual = {"level": "a", "learning_rate": 1, "packing": {"max_tokens": 256}}
@@ -48,7 +48,7 @@ def find(curated, tmp_path_factory, monkeypatch):
         )
         output, inputs = str(tmp_path_factory.mktemp("used")), {"t2i/captioned": curated[0]}
         spec = JobSpec(asset="used/t2i", fingerprint="f", inputs=inputs, output=output, settings=settings)
-        made, shares = _find_used.run(spec, SilentReporter()), read_used(output).shares
+        made, shares = find_used.run(spec, SilentReporter()), read_used(output).shares
         return made.hash, [one for one in curated[1] if is_used(one, shares, 0)]
 
     return found
@@ -72,7 +72,7 @@ def test_epochs_need_all_that_the_stage_selects(find):
 
 
 def test_a_sample_of_the_tars_errs_towards_more(find, monkeypatch):
-    monkeypatch.setattr(_find_used, "SAMPLED_TARS", 5)
+    monkeypatch.setattr(find_used, "SAMPLED_TARS", 5)
     _, used = find({"tokens": 40 * LENGTH, "select": {"t2i": {"min_aesthetic": 6}}})
     assert len(used) == 100
 

@@ -11,9 +11,9 @@ from pydantic import ValidationError
 
 from nextscale.infra.errors import UserError
 from nextscale.jobs.curate.catalogue import read_catalogue
-from nextscale.jobs.fetch._domains import BlockedDomains
-from nextscale.jobs.fetch._robots import MAX_BYTES
 from nextscale.jobs.fetch.client import Client, parse_url
+from nextscale.jobs.fetch.domains import BlockedDomains
+from nextscale.jobs.fetch.robots import MAX_BYTES
 from nextscale.jobs.fingerprints.places import as_compared
 from nextscale.jobs.sources.read import read_pictures
 from nextscale.jobs.sources.settings import Fetch, UrlListSource

@@ -12,7 +12,7 @@ from support import commit
 from nextscale.assets.graph import job_assets
 from nextscale.infra.errors import UserError
 from nextscale.infra.manifest import Output
-from nextscale.jobs.fingerprints import _shipped
+from nextscale.jobs.fingerprints import shipped_models
 from nextscale.jobs.fingerprints.places import content_of, find_weights, is_own_path
 from nextscale.jobs.models.exported import read_exported
 from nextscale.jobs.models.exporting import write_exported
@@ -21,7 +21,7 @@ from nextscale.jobs.models.resolve import exported_with, find_exported
 from nextscale.jobs.serve.deployment import Replica
 from nextscale.jobs.serve.order import Order
 from nextscale.jobs.serve.settings import Serving
-from nextscale.jobs.tokenizer._pretrained import config_of
+from nextscale.jobs.tokenizer.pretrained import config_of
 from nextscale.model.tokenizer import ImageTokenizer, TokenizerConfig
 from nextscale.pipelines.cli.models import models
 from nextscale.pipelines.workspace import resolve
@@ -56,7 +56,7 @@ def package(tmp_path_factory):
 
 @pytest.fixture(autouse=True)
 def _with_icons(package, tmp_path, monkeypatch):
-    monkeypatch.setattr(_shipped, "_FOLDER", package)
+    monkeypatch.setattr(shipped_models, "_FOLDER", package)
     monkeypatch.setenv("NEXTSCALE_HOME", str(tmp_path / "home"))
     monkeypatch.chdir(tmp_path)
 
@@ -133,7 +133,7 @@ def test_a_home_or_images_with_the_name_hide_nothing(package):
     "name", ["icons/a-hub-model", "icons/4f0c2a19", "icons/..", "./icons", "__pycache__", ""]
 )
 def test_other_names_are_not_shipped(name):
-    assert _shipped.find_shipped(name) is None
+    assert shipped_models.find_shipped(name) is None
 
 
 def test_they_are_listed_without_a_home(capsys):
@@ -146,7 +146,7 @@ def one_by_one(write):
 
 
 def test_a_server_of_another_default_still_serves_builtin(monkeypatch):
-    for module in (_shipped, resolve):
+    for module in (shipped_models, resolve):
         monkeypatch.setattr(module, "DEFAULT_MODEL", "icons")
     monkeypatch.setattr("ray.serve.batch", lambda **_: one_by_one)  # Ray's works only in a running deployment
     default = find_trained(None, None, None, None)

@@ -15,8 +15,8 @@ from nextscale.jobs.formats.sequences import as_dialogue, to_parts
 from nextscale.jobs.generation.generator import Generator
 from nextscale.jobs.models.load import load_text, load_tokenizer, new_transformer
 from nextscale.jobs.models.settings import Model
-from nextscale.jobs.serve._conversation import Said, as_trained
-from nextscale.model._hub import local_folder
+from nextscale.jobs.serve.conversation import Said, as_trained
+from nextscale.model.hub import local_folder
 from nextscale.model.text import BUILTIN_FILE, begin_id_of, save_text_tokenizer
 from nextscale.model.transformer.config import TransformerConfig
 from nextscale.model.transformer.layout import TextPart, pack

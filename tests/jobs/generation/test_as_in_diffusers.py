@@ -7,7 +7,7 @@ from PIL import Image
 
 import nextscale
 from nextscale.infra.errors import UserError
-from nextscale.jobs.generation._inputs import read_image, read_mask
+from nextscale.jobs.generation.inputs import read_image, read_mask
 from nextscale.jobs.generation.options import checked
 
 PIXELS = np.random.default_rng(0).integers(0, 256, (6, 8, 3), np.uint8)

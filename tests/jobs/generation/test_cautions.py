@@ -7,7 +7,7 @@ import pytest
 from PIL import Image
 
 import nextscale
-from nextscale.jobs.encoders._int8 import probe_images
+from nextscale.jobs.encoders.int8 import probe_images
 from nextscale.jobs.generation.cautions import GarbledImage, of_words
 from nextscale.jobs.media.images import decode
 from nextscale.jobs.scenes.sample import make_sample

@@ -15,8 +15,8 @@ from tests.model.pretend_cuda import pretend_cuda
 
 import nextscale
 from nextscale import UserError
-from nextscale.infra._notices import Notice
-from nextscale.model.transformer import _chunks, checkpoint
+from nextscale.infra.notices import Notice
+from nextscale.model.transformer import checkpoint, chunks
 from nextscale.pipelines.cli.generate import generate as command
 
 QUICK = {"level": "small", "n": 3}
@@ -52,8 +52,8 @@ def room_for(rows, module):
 def test_a_seed_keeps_its_pixels_whatever_the_chunks(model, monkeypatch):
     options = QUICK | {"temperature": 1.0, "final_temperature": 1.0, "top_p": 0.95}
     expected = pixels(model.generate("two red circles", **options))
-    monkeypatch.setattr(_chunks, "POSITIONS_AT_ONCE", 1)
-    monkeypatch.setitem(_chunks.LOGITS_AT_ONCE, "cpu", 1)
+    monkeypatch.setattr(chunks, "POSITIONS_AT_ONCE", 1)
+    monkeypatch.setitem(chunks.LOGITS_AT_ONCE, "cpu", 1)
     assert pixels(model.generate("two red circles", **options)) == expected
     assert len(set(expected)) == 3
 
@@ -152,5 +152,5 @@ def test_images_of_the_7b_model_at_1024_fit_a_gpu(images, limit):
 
 @pytest.mark.chaos
 def test_without_chunks_four_such_images_do_not_fit(monkeypatch):
-    monkeypatch.setitem(_chunks.LOGITS_AT_ONCE, "cuda", 2**40)
+    monkeypatch.setitem(chunks.LOGITS_AT_ONCE, "cuda", 2**40)
     assert gibibytes(4)["peak"] > 24

@@ -6,10 +6,10 @@ import numpy as np
 import pytest
 from PIL import Image
 
-from nextscale.infra._notices import Notice
 from nextscale.infra.errors import UserError
-from nextscale.jobs.generation._inputs import read_image, read_mask
-from nextscale.jobs.generation._mask_prompts import guess_kind
+from nextscale.infra.notices import Notice
+from nextscale.jobs.generation.inputs import read_image, read_mask
+from nextscale.jobs.generation.mask_prompts import guess_kind
 from nextscale.jobs.generation.output_files import with_pictures
 
 PHOTO = Image.fromarray(np.random.default_rng(0).integers(0, 256, (32, 48, 3), np.uint8))

@@ -11,8 +11,8 @@ from PIL import Image, ImageDraw
 import nextscale
 from nextscale import UserError
 from nextscale.infra import storage
-from nextscale.infra._notices import Notice
 from nextscale.infra.alive import show_life
+from nextscale.infra.notices import Notice
 from nextscale.jobs.generation.generator import Ask, Generator, sample_seeds
 from nextscale.jobs.generation.output_files import images
 from nextscale.jobs.scenes.draw import draw

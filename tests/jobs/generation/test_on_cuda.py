@@ -19,7 +19,7 @@ from nextscale.jobs.extract.codes import Codes, PictureEncoder
 from nextscale.jobs.extract.prepare import Picture
 from nextscale.jobs.generation.generator import Ask, Generator
 from nextscale.jobs.generation.output_files import images
-from nextscale.jobs.runtime._runner import Runner
+from nextscale.jobs.runtime.batch_runner import Runner
 from nextscale.model.tokenizer import Correction, ImageTokenizer, TokenizerConfig
 
 (SCHEDULE,) = LEVEL.schedules()

@@ -16,20 +16,20 @@ from nextscale.infra.errors import UserError
 from nextscale.infra.job import JobSpec
 from nextscale.infra.manifest import Output
 from nextscale.infra.reporter import SilentReporter
-from nextscale.jobs.models._lora_export import reduce_to_lora
 from nextscale.jobs.models.exported import read_exported
 from nextscale.jobs.models.exporting import write_exported
 from nextscale.jobs.models.load import load_text, load_transformer, new_transformer
+from nextscale.jobs.models.lora_export import reduce_to_lora
 from nextscale.jobs.models.resolve import exported_with, find_exported
 from nextscale.jobs.models.settings import Model
-from nextscale.jobs.tokenizer import _pretrained
-from nextscale.jobs.tokenizer._sources import ImportSettings
-from nextscale.jobs.train._base import find_base
+from nextscale.jobs.tokenizer import pretrained
+from nextscale.jobs.tokenizer.pretrained_names import ImportSettings
+from nextscale.jobs.train.base_model import find_base
 from nextscale.jobs.train.publish import publish_folder
 from nextscale.model.tokenizer import ImageTokenizer, TokenizerConfig
-from nextscale.model.transformer._lora import SCALE, is_lora
 from nextscale.model.transformer.backbone import backbone_config, load_backbone
 from nextscale.model.transformer.config import TransformerConfig
+from nextscale.model.transformer.lora import SCALE, is_lora
 from nextscale.model.transformer.model import NextScaleTransformer
 
 SIZES = {"text_vocabulary": 1026, "codebook_size": 16, "codebook_width": 8, "end_id": 0}
@@ -113,7 +113,7 @@ def test_it_is_the_merged_export_to_every_reader(lora, tmp_path):
     spec = JobSpec(
         asset="tokenizer/joint", fingerprint="f", seed=0, inputs={}, output=str(output), settings=settings
     )
-    _pretrained.run(spec, SilentReporter())
+    pretrained.run(spec, SilentReporter())
     assert (output / "model/model.safetensors").read_bytes() == (
         tmp_path / "base/joint/model.safetensors"
     ).read_bytes()

@@ -36,7 +36,7 @@ nextscale.model.transformer.__path__.insert(0, str(folder))
 from nextscale.jobs.fingerprints.places import as_compared
 from nextscale.jobs.models.configuration import configured
 from nextscale.jobs.recipe import read_recipe
-from nextscale.jobs.recipe._schema import recipe_schema
+from nextscale.jobs.recipe.schema import recipe_schema
 from nextscale.model.transformer.config import TransformerConfig
 
 found = {"keys": recipe_schema()["$defs"]["Model"]["properties"]}

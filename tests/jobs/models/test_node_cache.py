@@ -15,7 +15,7 @@ from nextscale.infra import alive, storage
 from nextscale.infra.catalogue import Counts
 from nextscale.infra.errors import UserError
 from nextscale.infra.manifest import Manifest, Output
-from nextscale.jobs.models import _node_cache
+from nextscale.jobs.models import node_cache
 from nextscale.jobs.models.load import model_folder
 
 SIZE = 3000
@@ -55,8 +55,8 @@ def downloads(s3_root, monkeypatch):
 
 
 def test_concurrent_loads_share_one_download_and_only_damage_is_repaired(s3_root, downloads, monkeypatch):
-    monkeypatch.setattr(_node_cache, "_BLOCK_BYTES", 400)
-    monkeypatch.setattr(_node_cache, "_READERS", 3)
+    monkeypatch.setattr(node_cache, "_BLOCK_BYTES", 400)
+    monkeypatch.setattr(node_cache, "_READERS", 3)
     output, files = publish(s3_root, 0)
     with ThreadPoolExecutor(4) as pool:  # locks belong to open files, so threads compete as processes do
         assert list(pool.map(read, [output] * 4)) == [files] * 4
@@ -108,7 +108,7 @@ KILLED = """
 import os, sys
 from nextscale.infra import storage
 from nextscale.infra.manifest import read_manifest
-from nextscale.jobs.models._node_cache import cached_copy
+from nextscale.jobs.models.node_cache import cached_copy
 
 def die(): os.kill(os.getpid(), 9)
 read_range = storage.read_range

@@ -18,7 +18,7 @@ from nextscale.jobs.models.load import (
     transformer_config,
 )
 from nextscale.jobs.models.settings import Model
-from nextscale.jobs.preflight._transformer import check_transformer
+from nextscale.jobs.preflight.transformer import check_transformer
 from nextscale.jobs.recipe import read_recipe
 from nextscale.model.text import BUILTIN_FILE, END_TOKEN
 from nextscale.model.tokenizer import TokenizerConfig

@@ -9,7 +9,7 @@ from PIL import Image
 from tests.jobs.reinforce.reward_server import Listener
 
 from nextscale.assets.graph import job_assets
-from nextscale.assets.home._history.judges import describe_judges
+from nextscale.assets.home.history.judges import describe_judges
 from nextscale.assets.home.project import Project
 from nextscale.infra.errors import UserError
 from nextscale.jobs.reinforce.prompts import Prompt

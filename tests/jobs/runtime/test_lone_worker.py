@@ -131,7 +131,7 @@ def test_anything_else_goes_to_ray_and_ends_the_waiting_worker(tmp_path, monkeyp
 def test_work_ends_with_a_caller_that_is_killed(tmp_path):
     work = f"import os, time; open({str(tmp_path / 'pid')!r}, 'w').write(str(os.getpid())); time.sleep(3600)"
     code = f"""import functools, pickle
-from nextscale.jobs.runtime._lone_worker import LoneWorker
+from nextscale.jobs.runtime.single_worker import LoneWorker
 LoneWorker().call(pickle.dumps(functools.partial(exec, {work!r})))"""
     with subprocess.Popen([sys.executable, "-c", code]) as caller:
         while not (tmp_path / "pid").exists() or not Path(tmp_path / "pid").read_text():

@@ -22,11 +22,11 @@ from torch import nn
 from torch.nn.modules.module import register_module_forward_hook
 
 from nextscale.assets.graph import job_assets
-from nextscale.infra._out_of_memory import OutOfMemoryError, is_out_of_memory
 from nextscale.infra.errors import UserError
 from nextscale.infra.inference import Inference
 from nextscale.infra.job import JobSpec, Resources
 from nextscale.infra.manifest import Output
+from nextscale.infra.out_of_memory import OutOfMemoryError, is_out_of_memory
 from nextscale.infra.reporter import SilentReporter
 from nextscale.jobs.benchmarks.scorers import _ask_detector
 from nextscale.jobs.curate.pictures import embed
@@ -41,9 +41,9 @@ from nextscale.jobs.curate.pictures.settings import (
 )
 from nextscale.jobs.curate.t2i import score as scoring
 from nextscale.jobs.curate.understanding import read
-from nextscale.jobs.encoders._memory import _vision_bytes
-from nextscale.jobs.encoders._published_encoder import PublishedEncoder
 from nextscale.jobs.encoders.encoder import load_encoder
+from nextscale.jobs.encoders.memory import _vision_bytes
+from nextscale.jobs.encoders.transformers_encoder import PublishedEncoder
 from nextscale.jobs.extract.codes import PictureEncoder
 from nextscale.jobs.extract.encode import Encoder
 from nextscale.jobs.recipe import read_recipe
@@ -51,8 +51,8 @@ from nextscale.jobs.reinforce.prompts import Prompt
 from nextscale.jobs.reinforce.rewards import open_judge, score
 from nextscale.jobs.reinforce.settings import ClipReward, ObjectsReward, Reinforcement, _gpus_of_rewards
 from nextscale.jobs.runtime import units
-from nextscale.jobs.runtime._decoding import LazyImage
-from nextscale.jobs.runtime._runner import ON_CPU, Network, Runner
+from nextscale.jobs.runtime.batch_runner import ON_CPU, Network, Runner
+from nextscale.jobs.runtime.decoding import LazyImage
 from nextscale.jobs.runtime.units import _within_memory
 from nextscale.jobs.scenes.truth import Clause, Truth
 from nextscale.jobs.sources.discover import list_shards

@@ -16,8 +16,8 @@ from PIL import Image
 from tests.jobs.serve.support import PROMPT, SEED, Together, about, opened, shows
 
 import nextscale
-from nextscale.jobs.serve import _store
 from nextscale.jobs.serve import engine as serving
+from nextscale.jobs.serve import image_store
 from nextscale.jobs.serve.bodies import Chat, Drawing, Editing
 from nextscale.jobs.serve.order import Order
 
@@ -252,11 +252,11 @@ def test_an_edit_keeps_its_frame_and_a_stream_ends_with_a_url(client, circle):
 
 def test_the_oldest_images_make_room_and_all_expire(monkeypatch):
     async def kept():
-        store = _store.MemoryStore()
+        store = image_store.MemoryStore()
         names = [await store.put(bytes(4), "png") for _ in range(3)]
         return [await store.get(name) is not None for name in names]
 
-    monkeypatch.setattr(_store, "MAX_BYTES", 10)
+    monkeypatch.setattr(image_store, "MAX_BYTES", 10)
     assert asyncio.run(kept()) == [False, True, True]
-    monkeypatch.setattr(_store, "SECONDS", 0)
+    monkeypatch.setattr(image_store, "SECONDS", 0)
     assert asyncio.run(kept()) == [False] * 3

@@ -20,7 +20,7 @@ from made_videos import make_video
 from s3fs import S3FileSystem
 from tests.stand_in_stores import FAULTS, stand_in_stores
 
-from nextscale.infra import _remote_file, storage
+from nextscale.infra import remote_file, storage
 from nextscale.infra.errors import UserError
 from nextscale.jobs.curate.video.clips import split
 from nextscale.jobs.sources import files, read
@@ -195,7 +195,7 @@ def test_nor_does_any_other_fault_under_any_reader(stores, reader):
 
 
 def test_a_failure_that_looks_like_damage_would_be_noticed(stores, monkeypatch):
-    monkeypatch.setattr(_remote_file, "explain", lambda uri, error: OSError("no number"))
+    monkeypatch.setattr(remote_file, "explain", lambda uri, error: OSError("no number"))
     with pytest.raises(AssertionError, match="denied"):
         check_every_request(stores, "megamath", lambda _: ["denied"])
 

@@ -18,11 +18,11 @@ from nextscale.jobs.extract.encode import Encoder
 from nextscale.jobs.formats.schemas import from_row
 from nextscale.jobs.formats.sequences import as_dialogue
 from nextscale.jobs.models.load import load_text
-from nextscale.jobs.sources._survey.contents import contents_of
 from nextscale.jobs.sources.discover import list_shards
 from nextscale.jobs.sources.read import read_texts
 from nextscale.jobs.sources.settings import MessagesSource, Mix, TextJsonlSource
-from nextscale.model._hub import local_folder
+from nextscale.jobs.sources.survey.contents import contents_of
+from nextscale.model.hub import local_folder
 
 SYSTEM, USER, ASSISTANT = ("system", "Be brief."), ("user", "2 + 2?"), ("assistant", "4")
 TURNS = [SYSTEM, USER, ASSISTANT, ("user", "Is it 4?"), ("assistant", "Yes, it is.")]

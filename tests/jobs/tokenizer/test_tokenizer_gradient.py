@@ -8,10 +8,10 @@ from dataclasses import replace
 import pytest
 import torch
 
-from nextscale.jobs.tokenizer._gradient import Gradient
+from nextscale.jobs.tokenizer.gradient import Gradient
 from nextscale.jobs.tokenizer.settings import Level, TokenizerShared
 from nextscale.model.tokenizer import ImageTokenizer, TokenizerConfig
-from nextscale.model.tokenizer._checkpointing import checkpoint_blocks
+from nextscale.model.tokenizer.gradient_checkpointing import checkpoint_blocks
 from nextscale.model.tokenizer.losses import LossWeights, PatchDiscriminator, TokenizerLoss
 
 (SCHEDULE,) = Level(schedule=[1, 1, 1, 2], cell=16).schedules()

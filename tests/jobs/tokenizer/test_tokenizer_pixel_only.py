@@ -16,8 +16,8 @@ from nextscale.infra.reporter import SilentReporter
 from nextscale.jobs.media.tensors import to_tensor
 from nextscale.jobs.models.load import load_tokenizer
 from nextscale.jobs.recipe import Recipe
-from nextscale.jobs.tokenizer._check import check_tokenizer
-from nextscale.jobs.tokenizer._pretrained import config_of
+from nextscale.jobs.tokenizer.check import check_tokenizer
+from nextscale.jobs.tokenizer.pretrained import config_of
 
 SIZES = {"codebook_size": 50, "pixel_width": 4, "stem": 4, "multipliers": [1, 2], "decoder_blocks": 0}
 STEPS = {"steps": 1}

@@ -16,18 +16,18 @@ from tokenflow_weights import SMALL_SIGLIP, random_weights
 from nextscale.assets.checks import Published
 from nextscale.assets.graph import job_assets
 from nextscale.assets.planner.grouping import grouped
-from nextscale.infra._notices import Notice
 from nextscale.infra.errors import UserError
 from nextscale.infra.job import JobSpec, load_job
 from nextscale.infra.manifest import read_manifest
+from nextscale.infra.notices import Notice
 from nextscale.infra.reporter import SilentReporter
-from nextscale.jobs.fingerprints._pins import pinned
+from nextscale.jobs.fingerprints.pins import pinned
 from nextscale.jobs.fingerprints.places import find_weights
 from nextscale.jobs.models.load import load_tokenizer, load_transformer, new_transformer
-from nextscale.jobs.preflight._model_checks import check_models
+from nextscale.jobs.preflight.model_checks import check_models
 from nextscale.jobs.recipe import Recipe, read_recipe
-from nextscale.jobs.tokenizer._check import check_tokenizer
-from nextscale.jobs.tokenizer._pretrained import config_of
+from nextscale.jobs.tokenizer.check import check_tokenizer
+from nextscale.jobs.tokenizer.pretrained import config_of
 from nextscale.pipelines.workspace.drafting import SHIPPED
 
 BUILTIN = find_weights("builtin/")

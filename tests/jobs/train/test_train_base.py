@@ -14,13 +14,13 @@ from support import commit
 from tokenizers import Tokenizer, models
 from transformers import PreTrainedTokenizerFast
 
-from nextscale.infra._notices import Notice
 from nextscale.infra.errors import UserError
 from nextscale.infra.manifest import Output
+from nextscale.infra.notices import Notice
 from nextscale.jobs.fingerprints.places import find_weights
 from nextscale.jobs.models.load import load_tokenizer, load_transformer
 from nextscale.jobs.models.settings import Model
-from nextscale.jobs.preflight._start_models import check_starts
+from nextscale.jobs.preflight.start_models import check_starts
 from nextscale.jobs.recipe import read_recipe
 from nextscale.jobs.train.loop import task_of
 from nextscale.jobs.train.publish import publish_folder

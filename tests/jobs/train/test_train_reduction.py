@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 from tests.jobs.train.conftest import run_two
 
-from nextscale.jobs.train._deepspeed import overlapped_bucket
-from nextscale.model._unallocated import unallocated
+from nextscale.jobs.train.deepspeed_setup import overlapped_bucket
+from nextscale.model.meta_init import unallocated
 from nextscale.model.transformer.config import TransformerConfig
 from nextscale.model.transformer.model import NextScaleTransformer
 

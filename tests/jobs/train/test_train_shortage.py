@@ -8,12 +8,12 @@ import pytest
 import torch
 from tests.jobs.short_of_memory import advised, run_out_and_resume
 
-from nextscale.infra._out_of_memory import OutOfMemoryError
 from nextscale.infra.errors import UserError
 from nextscale.infra.job import Resources
+from nextscale.infra.out_of_memory import OutOfMemoryError
 from nextscale.infra.reporter import SilentReporter
 from nextscale.jobs.train import harness
-from nextscale.jobs.train._shortage import Shortage, for_batches, for_stage
+from nextscale.jobs.train.out_of_memory import Shortage, for_batches, for_stage
 from nextscale.jobs.train.run import run
 from nextscale.jobs.train.settings import HOW_IT_RUNS, Stage
 

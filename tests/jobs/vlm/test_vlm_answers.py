@@ -10,7 +10,6 @@ from vlm.server import Body, Message, Status, VlmServer
 
 from nextscale.infra.errors import UserError
 from nextscale.infra.manifest import Output, read_table
-from nextscale.jobs.vlm._transcript import Transcript
 from nextscale.jobs.vlm.answers import (
     Caption,
     EditTask,
@@ -24,6 +23,7 @@ from nextscale.jobs.vlm.open import open_vlm
 from nextscale.jobs.vlm.question import Question, Reply
 from nextscale.jobs.vlm.request import prepare
 from nextscale.jobs.vlm.settings import Asked
+from nextscale.jobs.vlm.transcript import Transcript
 
 VALUES = {"caption": "a cat that sits on a mat", "instruction": "Remove the cat", "seconds": "2"}
 CAPTION = Question("k", "caption", Caption, values=VALUES)

@@ -15,14 +15,14 @@ from vlm.questions import picture
 
 from nextscale.infra.errors import UserError
 from nextscale.jobs.vlm import answers
-from nextscale.jobs.vlm._decoding import Style, Vocabulary, Writer
-from nextscale.jobs.vlm._model import Model
 from nextscale.jobs.vlm.cache import store_answer
+from nextscale.jobs.vlm.decoding import Style, Vocabulary, Writer
 from nextscale.jobs.vlm.open import open_vlm
 from nextscale.jobs.vlm.question import Question, Reply
 from nextscale.jobs.vlm.request import prepare
 from nextscale.jobs.vlm.settings import TransformersModel
-from nextscale.model._hub import local_folder
+from nextscale.jobs.vlm.transformers_model import Model
+from nextscale.model.hub import local_folder
 
 TINY = {"hidden_size": 16, "intermediate_size": 16, "num_hidden_layers": 1, "num_attention_heads": 2}
 VISION = TINY | {"image_size": 64, "patch_size": 16}

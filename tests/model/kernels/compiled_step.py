@@ -12,7 +12,7 @@ import torch
 from fake_gpu import CARDS, fake_gpu
 from torch._dynamo.utils import counters
 
-from nextscale.model._unallocated import allocate, unallocated
+from nextscale.model.meta_init import allocate, unallocated
 from nextscale.model.scales import nearest, table14
 from nextscale.model.transformer.config import TransformerConfig
 from nextscale.model.transformer.layout import IGNORED, ImagePart, TextPart, pack

@@ -11,8 +11,8 @@ from compiled_step import CONFIG, make_pack, step
 from fake_gpu import CARDS, fake_gpu
 
 from nextscale.jobs.estimate.activations import Learner, transformer_step
-from nextscale.model._memory import GIB, MemoryCounter
-from nextscale.model._unallocated import allocate, unallocated
+from nextscale.model.memory import GIB, MemoryCounter
+from nextscale.model.meta_init import allocate, unallocated
 from nextscale.model.transformer.layout import IGNORED
 from nextscale.model.transformer.model import NextScaleTransformer
 

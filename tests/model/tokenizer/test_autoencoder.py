@@ -10,15 +10,15 @@ from safetensors.torch import load_file, save_file
 from tests.autoencoders import KINDS, save_autoencoder
 from tests.published import SD_VAE, published
 
-from nextscale.jobs.encoders._int8 import probe_images
+from nextscale.jobs.encoders.int8 import probe_images
 from nextscale.jobs.media.images import fit
 from nextscale.jobs.media.tensors import to_tensor
 from nextscale.jobs.tokenizer.garbling import is_garbled
 from nextscale.model.scales import square, table14
 from nextscale.model.tokenizer import Correction, ImageTokenizer
-from nextscale.model.tokenizer._inpainting import Inpainting
 from nextscale.model.tokenizer.autoencoder import config_for, load_networks
 from nextscale.model.tokenizer.codebook import initialize_codebook
+from nextscale.model.tokenizer.inpainting import Inpainting
 
 SCHEDULE = square([1, 2, 4], cell=8)
 WEIGHTS = "diffusion_pytorch_model.safetensors"

@@ -7,7 +7,7 @@ import torch
 
 from nextscale.model.scales import ScaleSchedule
 from nextscale.model.tokenizer import ImageTokenizer, TokenizerConfig
-from nextscale.model.tokenizer._inpainting import Inpainting
+from nextscale.model.tokenizer.inpainting import Inpainting
 
 TINY = TokenizerConfig.preset("tiny")
 SCHEDULE = ScaleSchedule("wide", ((1, 1), (1, 2), (2, 3)), TINY.stride)

@@ -13,7 +13,7 @@ from torch.nn.functional import adaptive_avg_pool2d
 
 from nextscale.model.scales import ScaleSchedule, square, var
 from nextscale.model.tokenizer import Correction, ImageTokenizer, TokenizerConfig
-from nextscale.model.tokenizer._published import convert
+from nextscale.model.tokenizer.detect_format import convert
 from nextscale.model.transformer.layout import ImageGroup
 from nextscale.model.transformer.visual import VisualEmbedding
 

@@ -13,9 +13,9 @@ from torch import Tensor
 from torch.utils._python_dispatch import TorchDispatchMode
 from torch.utils._pytree import tree_leaves
 
-from nextscale.model._memory import MemoryCounter
+from nextscale.model.memory import MemoryCounter
 from nextscale.model.scales import square
-from nextscale.model.transformer import _cache, _chunks, _guided
+from nextscale.model.transformer import chunks, guided_sampling, kv_cache
 from nextscale.model.transformer.generate import generate, generate_images
 from nextscale.model.transformer.model import NextScaleTransformer
 from nextscale.model.transformer.sampling import SamplingOptions
@@ -38,8 +38,8 @@ def scored(model, sampling=SAMPLING, schedule=WIDE):
 
 
 def in_smallest_chunks(monkeypatch):
-    monkeypatch.setattr(_chunks, "POSITIONS_AT_ONCE", 1)
-    monkeypatch.setitem(_chunks.LOGITS_AT_ONCE, "cpu", 1)
+    monkeypatch.setattr(chunks, "POSITIONS_AT_ONCE", 1)
+    monkeypatch.setitem(chunks.LOGITS_AT_ONCE, "cpu", 1)
 
 
 @pytest.mark.parametrize("guides_first", [False, True])
@@ -50,7 +50,7 @@ def test_chunks_sample_the_distribution_of_one_full_pass(guides_first, sampling,
     model = make_model(input_features="accumulated", residual_convolutions=2)
     whole, _ = scored(model, sampling)
     in_smallest_chunks(monkeypatch)
-    monkeypatch.setattr(_guided, "_SMALL_CODEBOOK", 0 if guides_first else 1024)
+    monkeypatch.setattr(guided_sampling, "_SMALL_CODEBOOK", 0 if guides_first else 1024)
     codes, found = scored(model, sampling)
     with torch.no_grad():
         all_BNV = code_log_probabilities(model, CONTEXTS, codes, WIDE, sampling).numpy()
@@ -62,7 +62,7 @@ def test_the_logits_of_a_scale_never_exist_at_once(monkeypatch):
     model, schedule = NextScaleTransformer(replace(CONFIG, codebook_size=4096)), square([1, 16], cell=4)
 
     def peak(logits):
-        monkeypatch.setitem(_chunks.LOGITS_AT_ONCE, "cpu", logits)
+        monkeypatch.setitem(chunks.LOGITS_AT_ONCE, "cpu", logits)
         with MemoryCounter("cpu") as memory:
             generate(model, [Request(seed=0, context=CONTEXTS[1], schedule=schedule)])
         return memory.peak
@@ -120,14 +120,14 @@ def test_a_step_on_a_gpu_is_the_same_graph_for_any_prompts_and_any_token(monkeyp
     assert scales == steps_on_a_gpu(9, 9, schedule=SMALL)
     first, second = steps_on_a_gpu(3, images=0, text_first=True, max_text=2)
     assert first == second
-    monkeypatch.setattr(_cache, "WINDOW", 1)
+    monkeypatch.setattr(kv_cache, "WINDOW", 1)
     first, second = steps_on_a_gpu(3, images=0, text_first=True, max_text=2)
     assert first != second
 
 
 def test_windows_and_exact_slices_on_a_gpu_give_the_codes_of_the_cpu(monkeypatch):
     codes, expected = scored(make_model(layers=1))
-    monkeypatch.setattr(_cache, "WINDOW", 4)  # two scales are smaller, and two larger
+    monkeypatch.setattr(kv_cache, "WINDOW", 4)  # two scales are smaller, and two larger
     with pretend_cuda():
         found = scored(make_model(layers=1).to("cuda"))
     assert np.array_equal(found[0], codes)

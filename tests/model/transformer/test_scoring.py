@@ -12,7 +12,7 @@ from documents import CODES, SMALL, WIDE, image, make_model, text
 from torch import Tensor
 
 from nextscale.model.scales import ScaleSchedule
-from nextscale.model.transformer import _guided
+from nextscale.model.transformer import guided_sampling
 from nextscale.model.transformer.generate import Request, generate
 from nextscale.model.transformer.layout import ImagePart, Part, pack
 from nextscale.model.transformer.model import NextScaleTransformer
@@ -34,13 +34,13 @@ def drawn(
 ) -> tuple[np.ndarray, Tensor]:
     """Codes [B, N] as `generate` draws them, and the log-probabilities [B, N, V] that it drew them with."""
     seen = []
-    pick = _guided._pick
+    pick = guided_sampling._pick
 
     def watch(logits_BLV: Tensor, uniforms_BL: Tensor, temperature: float, *others: Any) -> Tensor:
         seen.append((logits_BLV / temperature).log_softmax(-1))
         return pick(logits_BLV, uniforms_BL, temperature, *others)
 
-    monkeypatch.setattr(_guided, "_pick", watch)
+    monkeypatch.setattr(guided_sampling, "_pick", watch)
     requests = [Request(seed=n, context=context, schedule=schedule) for n, context in enumerate(CONTEXTS)]
     written = [part for parts in generate(model, requests, SAMPLING) for part in parts]
     codes = [part.targets for part in written if isinstance(part, ImagePart)]

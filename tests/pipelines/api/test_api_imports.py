@@ -20,7 +20,7 @@ loaded("torch", "pydantic", "numpy")
 nextscale.load
 loaded("torch", "nextscale.pipelines.cli")
 
-from nextscale.jobs.fingerprints._shipped import shipped_models
+from nextscale.jobs.fingerprints.shipped_models import shipped_models
 from nextscale.pipelines.cli.main import main
 
 for model in [[], *(["--model", name] for name in shipped_models() if name not in ("emoji", "flowers"))]:

@@ -18,8 +18,8 @@ import nextscale
 from nextscale import UserError
 from nextscale.infra.manifest import read_manifest
 from nextscale.jobs.models.load import load_transformer
-from nextscale.pipelines.api import _guest
-from nextscale.pipelines.api._guest import as_guest
+from nextscale.pipelines.api import host_process
+from nextscale.pipelines.api.host_process import as_guest
 
 
 @pytest.fixture(scope="module")
@@ -96,6 +96,6 @@ def test_a_run_neither_minds_nor_changes_the_state_of_its_process(monkeypatch):
 
 
 def test_an_interrupt_is_python_s_own(monkeypatch):
-    monkeypatch.setattr(_guest, "own_ray", lambda: None)  # other tests share this process's Ray
+    monkeypatch.setattr(host_process, "own_ray", lambda: None)  # other tests share this process's Ray
     with pytest.raises(KeyboardInterrupt), as_guest():
         raise DagsterExecutionInterruptedError

@@ -7,13 +7,13 @@ from PIL import Image
 from nextscale.assets.graph import job_assets
 from nextscale.infra.errors import UserError
 from nextscale.jobs.recipe import read_recipe
-from nextscale.jobs.tokenizer._check import check_tokenizer
-from nextscale.model import _hub
-from nextscale.pipelines.api._first_samples import in_turn
+from nextscale.jobs.tokenizer.check import check_tokenizer
+from nextscale.model import hub
+from nextscale.pipelines.api.first_samples import in_turn
 from nextscale.pipelines.api.project import _with_selected
 from nextscale.pipelines.workspace import home as workspace_module
-from nextscale.pipelines.workspace._fit import fitted
 from nextscale.pipelines.workspace.drafting import SHIPPED, begin, draft
+from nextscale.pipelines.workspace.fit import fitted
 from nextscale.pipelines.workspace.home import Workspace
 
 SAMPLES = "evaluation/pretrain_256/fixed_prompts"
@@ -23,7 +23,7 @@ SAMPLES = "evaluation/pretrain_256/fixed_prompts"
 def _machine(monkeypatch):
     """No GPU, a hub that has every model, and homes without outputs to remember, which takes Dagster."""
     monkeypatch.setattr(torch.cuda, "is_available", lambda: False)
-    monkeypatch.setattr(_hub, "local_folder", lambda name, weights: None)
+    monkeypatch.setattr(hub, "local_folder", lambda name, weights: None)
     monkeypatch.setattr(Workspace, "remember_outputs", lambda self: None)
 
 
@@ -191,10 +191,10 @@ def test_every_asset_of_the_written_recipe_can_be_selected(home, images):
 @pytest.mark.parametrize("is_offline", [False, True])
 def test_samples_come_before_all_that_they_do_not_need(home, images, monkeypatch, is_offline):
     def unreachable(name, weights):
-        raise _hub.UnreachableError("offline", "Connect")
+        raise hub.UnreachableError("offline", "Connect")
 
     if is_offline:
-        monkeypatch.setattr(_hub, "local_folder", unreachable)
+        monkeypatch.setattr(hub, "local_folder", unreachable)
     workspace = fitted(home, "folder", [images((400, 300))])
     assert (workspace.recipe.curation.subject.encoder is None) == is_offline
     parts = [part.split(",") for part in in_turn(job_assets(workspace.recipe), SAMPLES)]

@@ -16,10 +16,10 @@ from tests.pipelines.cli.conftest import COMMAND
 from tests.published import SD_VAE, published
 
 import nextscale
-from nextscale.infra._notices import Notice
+from nextscale.infra.notices import Notice
 from nextscale.jobs.formats.schemas import read_format
-from nextscale.model._hub import commit_of
-from nextscale.pipelines.workspace._fit import fitted
+from nextscale.model.hub import commit_of
+from nextscale.pipelines.workspace.fit import fitted
 from nextscale.pipelines.workspace.home import Workspace
 from nextscale.pipelines.workspace.trained import find_trained
 

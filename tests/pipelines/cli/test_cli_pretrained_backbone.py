@@ -9,7 +9,7 @@ from tests.published import SMOLLM, published
 from transformers import AutoModelForCausalLM, AutoTokenizer
 
 from nextscale.jobs.models.load import load_transformer
-from nextscale.model._hub import local_folder
+from nextscale.model.hub import local_folder
 from nextscale.model.transformer.layout import TextPart, pack
 
 RECIPE = """

@@ -5,7 +5,7 @@ import sys
 
 import pytest
 
-from nextscale.pipelines.api._commands import command
+from nextscale.pipelines.api.suggested_commands import command
 
 
 @pytest.fixture(autouse=True)

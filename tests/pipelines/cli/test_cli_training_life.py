@@ -18,15 +18,15 @@ from nextscale.assets.graph import job_assets
 from nextscale.infra import storage
 from nextscale.jobs.train.progress import shown_progress
 from nextscale.jobs.train.so_far import measurements, name_of, sampled_steps, samples_at
-from nextscale.pipelines._build_definitions import build_definitions
-from nextscale.pipelines.api._announce import unread_sources
+from nextscale.pipelines.api.announcements import unread_sources
+from nextscale.pipelines.build_definitions import build_definitions
 from nextscale.pipelines.project import project_from_environment
-from nextscale.pipelines.workspace import _disk
-from nextscale.pipelines.workspace._fit import fitted
-from nextscale.pipelines.workspace._variants import differences
+from nextscale.pipelines.workspace import disk_usage
 from nextscale.pipelines.workspace.drafting import begin
+from nextscale.pipelines.workspace.fit import fitted
 from nextscale.pipelines.workspace.home import resume
 from nextscale.pipelines.workspace.resolve import stored_models
+from nextscale.pipelines.workspace.variants import differences
 
 pytestmark = pytest.mark.usefixtures("ray_session")
 
@@ -213,7 +213,7 @@ def test_clean_removes_only_what_nothing_needs_also_after_a_kill(trained, home, 
     with monkeypatch.context() as killed:
         remove = storage.remove
         killed.setattr(
-            _disk.storage, "remove", lambda uri: remove(uri) if uri.endswith(".parquet") else 1 / 0
+            disk_usage.storage, "remove", lambda uri: remove(uri) if uri.endswith(".parquet") else 1 / 0
         )
         assert in_process("clean", "--yes").returncode == 1
     assert in_process("clean", "--yes").returncode == 0
@@ -232,7 +232,7 @@ def test_a_linked_output_is_only_unlinked(tmp_path):
     (tmp_path / "theirs").mkdir()
     (tmp_path / "theirs/manifest.parquet").touch()
     (tmp_path / "ours").symlink_to(tmp_path / "theirs")
-    _disk.remove(str(tmp_path / "ours"))
+    disk_usage.remove(str(tmp_path / "ours"))
     assert [one.name for one in sorted(tmp_path.rglob("*"))] == ["theirs", "manifest.parquet"]
 
 

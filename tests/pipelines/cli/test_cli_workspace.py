@@ -14,7 +14,7 @@ from nextscale.assets.home.locate import current_drops
 from nextscale.infra.errors import UserError
 from nextscale.infra.storage import list_files, publish_bytes, read_bytes
 from nextscale.infra.yaml_model import load_yaml_model
-from nextscale.jobs.estimate._shapes import tokenizer_shapes
+from nextscale.jobs.estimate.network_sizes import tokenizer_shapes
 from nextscale.jobs.fingerprints.places import content_of
 from nextscale.jobs.models.exported import read_exported
 from nextscale.jobs.models.exporting import write_exported

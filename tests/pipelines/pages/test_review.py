@@ -10,7 +10,7 @@ from tests.jobs.benchmarks import canvas_files
 from tests.jobs.vlm.server import VlmServer
 from tests.pipelines.pages.test_pages import addresses, visit
 
-from nextscale.assets.home._reviews import REVIEWS, decide, read_decisions
+from nextscale.assets.home.reviews import REVIEWS, decide, read_decisions
 from nextscale.assets.planner.plan import materialize_stale
 from nextscale.infra.errors import UserError
 from nextscale.jobs.benchmarks.prompts import read_prompts

@@ -11,7 +11,6 @@ from contextlib import suppress
 from dataclasses import dataclass, replace
 
 from nextscale.jobs.curate.edit.operations import colours
-from nextscale.jobs.curate.edit.operations._wording import say
 from nextscale.jobs.curate.edit.operations.compose import (
     COLORS,
     Box,
@@ -28,6 +27,7 @@ from nextscale.jobs.curate.edit.operations.compose import (
 from nextscale.jobs.curate.edit.operations.made import CannotEditError, Made, encode
 from nextscale.jobs.curate.edit.operations.material import Material
 from nextscale.jobs.curate.edit.operations.names import NAMELESS
+from nextscale.jobs.curate.edit.operations.wording import say
 from nextscale.jobs.curate.edit.settings import SyntheticSettings
 from nextscale.jobs.media.images import fit
 from nextscale.jobs.sources.settings import EditTask

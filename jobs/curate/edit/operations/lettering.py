@@ -7,9 +7,9 @@ import random
 import numpy as np
 from PIL import Image, ImageDraw, ImageFont
 
-from nextscale.jobs.curate.edit.operations._wording import say
 from nextscale.jobs.curate.edit.operations.made import CannotEditError
 from nextscale.jobs.curate.edit.operations.names import Name
+from nextscale.jobs.curate.edit.operations.wording import say
 
 COLORS = {
     "white": (255, 255, 255),

@@ -12,8 +12,8 @@ from typing import Any, Literal
 from PIL import Image
 
 from nextscale.infra.document import Document, ImageSegment, TextSegment
-from nextscale.jobs.curate._oracle import oracle
 from nextscale.jobs.curate.edit.operations.names import Name, name_of
+from nextscale.jobs.curate.oracle import oracle
 from nextscale.jobs.formats.curated_tars import iter_unit
 from nextscale.jobs.media.images import DecodeError, decode, decode_rgba, picture_format
 

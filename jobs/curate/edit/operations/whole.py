@@ -16,12 +16,12 @@ import numpy as np
 import numpy.typing as npt
 from PIL import Image, ImageOps
 
-from nextscale.jobs.curate.edit.operations._wording import say
 from nextscale.jobs.curate.edit.operations.compose import Box, closer
 from nextscale.jobs.curate.edit.operations.lettering import write
 from nextscale.jobs.curate.edit.operations.made import Made, encode
 from nextscale.jobs.curate.edit.operations.material import Material
 from nextscale.jobs.curate.edit.operations.names import Name
+from nextscale.jobs.curate.edit.operations.wording import say
 from nextscale.jobs.curate.edit.settings import SyntheticSettings
 from nextscale.jobs.media.images import picture_format
 from nextscale.jobs.sources.settings import EditTask

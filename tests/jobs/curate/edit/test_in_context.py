@@ -17,8 +17,8 @@ from nextscale.infra.manifest import Output
 from nextscale.infra.reporter import SilentReporter
 from nextscale.jobs.curate.catalogue import read_catalogue
 from nextscale.jobs.curate.documents import drawing_document
-from nextscale.jobs.curate.edit import _in_context
-from nextscale.jobs.evaluate import _in_context as evaluation
+from nextscale.jobs.curate.edit import in_context
+from nextscale.jobs.evaluate import in_context as evaluation
 from nextscale.jobs.evaluate.settings import InContextSettings, Sampling
 from nextscale.jobs.formats.curated_tars import tar_bytes
 from nextscale.jobs.models.settings import Model
@@ -69,7 +69,7 @@ def compose(mixed, folder, *overrides):
         asset=asset.key, fingerprint="f", output=str(folder), resources=Resources(workers=1), **given
     )
     return asset, Published(
-        str(folder), _in_context.run(spec, SilentReporter()), **given, records_from=asset.inputs
+        str(folder), in_context.run(spec, SilentReporter()), **given, records_from=asset.inputs
     )
 
 
@@ -91,7 +91,7 @@ def test_examples_show_the_edit_of_the_query_and_only_its_result_is_learnt(mixed
     edits = {document.sample_id: document for document, _ in iter_documents(mixed)}
     parents = {row["sample_id"]: row["parents"] for row in read_catalogue(output.folder).to_pylist()}
     for document, media in iter_documents(output.folder):
-        *shown, prompt, result = _in_context.parts_of(document, media)
+        *shown, prompt, result = in_context.parts_of(document, media)
         grays = [gray(image) for image in (*shown, result)]
         shift = SHIFTS[document.metadata["instruction"].capitalize()][1]
         assert (np.subtract(grays[1::2], grays[::2]).tolist(), len(set(grays))) == ([shift] * 3, 6)
@@ -109,7 +109,7 @@ def test_by_task_every_pair_keeps_its_instruction_and_a_resumed_run_is_the_same(
     _, output = compose(mixed, tmp_path, *settings)
     assert output.manifest.counts.rejected.keys() == {"few_examples", "several_inputs", "not_chosen"}
     for document, media in iter_documents(output.folder):
-        texts = _in_context.parts_of(document, media)[1::3]
+        texts = in_context.parts_of(document, media)[1::3]
         assert [SHIFTS[text.capitalize()][0] for text in texts] == [document.metadata["task"]] * 4
     for path in ("manifest.parquet", "units/000000.json", "units/index-1.json"):
         (tmp_path / path).unlink()

@@ -15,7 +15,7 @@ from nextscale.jobs.curate.edit.operations.material import Material, read_materi
 from nextscale.jobs.curate.edit.synthetic import make_unit
 from nextscale.jobs.media.images import DecodeError, decode, decode_rgba
 from nextscale.jobs.runtime.units import Unit
-from nextscale.jobs.scenes import _first
+from nextscale.jobs.scenes import first_generator
 from nextscale.jobs.scenes.world import sample_scene
 
 
@@ -32,8 +32,8 @@ def test_a_scene_is_one_only_with_its_own_bytes(tmp_path: Path) -> None:
 
 
 def test_a_scene_of_the_first_generator_is_one_too(tmp_path: Path) -> None:
-    first = curated("scenes:5/64#000000004", "a shape", _first.make_sample(5, 4, 64).png, (64, 64))
-    assert kind_of(tmp_path, first).scene == _first.sample_scene(5, 4) != sample_scene(5, 4)
+    first = curated("scenes:5/64#000000004", "a shape", first_generator.make_sample(5, 4, 64).png, (64, 64))
+    assert kind_of(tmp_path, first).scene == first_generator.sample_scene(5, 4) != sample_scene(5, 4)
 
 
 def test_a_rounded_photo_is_no_cutout(tmp_path: Path) -> None:

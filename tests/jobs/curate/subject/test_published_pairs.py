@@ -9,7 +9,6 @@ from nextscale.infra.manifest import Output, read_manifest
 from nextscale.infra.reporter import SilentReporter
 from nextscale.jobs.curate.catalogue import read_catalogue
 from nextscale.jobs.curate.pictures import embed
-from nextscale.jobs.curate.pictures._thresholds import thresholds_of
 from nextscale.jobs.curate.pictures.embeddings import read_embeddings
 from nextscale.jobs.curate.pictures.settings import (
     Embedding,
@@ -17,11 +16,12 @@ from nextscale.jobs.curate.pictures.settings import (
     ScoreSettings,
     TransformersEmbedder,
 )
+from nextscale.jobs.curate.pictures.thresholds import thresholds_of
 from nextscale.jobs.curate.subject import score
 from nextscale.jobs.curate.subject.own import SubjectWords, Told, own_verdict
 from nextscale.jobs.curate.subject.settings import WORDS
 from nextscale.jobs.curate.t2i import score as t2i_score
-from nextscale.jobs.runtime._runner import Runner
+from nextscale.jobs.runtime.batch_runner import Runner
 from nextscale.jobs.sources.discover import list_shards
 from nextscale.jobs.sources.settings import FolderSource
 from nextscale.jobs.sources.shards import publish_shards

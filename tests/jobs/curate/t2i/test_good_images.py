@@ -13,10 +13,10 @@ from nextscale.infra.errors import UserError
 from nextscale.jobs.curate.pictures.decisions import decide
 from nextscale.jobs.curate.pictures.measures import SCORES_SCHEMA, score_row
 from nextscale.jobs.curate.pictures.settings import Duplicates, Filters
-from nextscale.jobs.curate.scores._hashes import BlockedHashes
-from nextscale.jobs.curate.scores._language import Identifier
-from nextscale.jobs.curate.scores._licence_settings import normalised
-from nextscale.jobs.generation._prompt_files import read_prompt_file
+from nextscale.jobs.curate.scores.blocked_hashes import BlockedHashes
+from nextscale.jobs.curate.scores.language import Identifier
+from nextscale.jobs.curate.scores.licence_settings import normalised
+from nextscale.jobs.generation.prompt_files import read_prompt_file
 from nextscale.jobs.media.colours import ADOBE_RGB_CURVE, ADOBE_RGB_PRIMARIES, display_profile
 from nextscale.jobs.media.images import decode
 from nextscale.jobs.media.portable import portable

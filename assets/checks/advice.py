@@ -1,0 +1,222 @@
+"""The likeliest fix for a stage that kept nothing: a setting with a value, or what to look at in the data."""
+
+from __future__ import annotations
+
+import json
+import math
+import re
+import shlex
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from decimal import ROUND_CEILING, ROUND_FLOOR, Context, Decimal
+from typing import Any
+
+import numpy as np
+import numpy.typing as npt
+import pyarrow as pa
+import pyarrow.compute as pc
+from pydantic import BaseModel, ValidationError
+
+from nextscale.assets.checks import Published, ThresholdCheck
+from nextscale.jobs.curate.pictures.thresholds import with_thresholds
+from nextscale.jobs.curate.rules import Rule
+from nextscale.jobs.curate.video.rules import SOURCE_RULES
+from nextscale.jobs.media.words import letters
+from nextscale.jobs.recipe import Recipe
+from nextscale.jobs.sources.settings import Listed, Mix
+from nextscale.jobs.vlm.settings import SUGGESTED_MODEL, Asked
+
+
+def _each(column: str, measure: Callable[[str], float]) -> Callable[[pa.Table], list[float]]:
+    return lambda rows: [measure(text or "") for text in rows[column].to_pylist()]
+
+
+def _stated(pattern: str) -> Callable[[pa.Table], list[float]]:
+    """A measure that only a row's `detail` has: the product of the pattern's groups."""
+
+    def measure(detail: str) -> float:
+        found = re.search(pattern, detail)
+        return math.prod(map(int, found.groups())) if found else math.nan
+
+    return _each("detail", measure)
+
+
+def _source_score(rule: Rule) -> Rule:
+    def measure(metadata: str) -> float:
+        score = json.loads(metadata or "{}").get(rule.measure, math.inf)
+        return score if isinstance(score, int | float) else math.nan
+
+    return Rule(rule.reason, rule.setting, _each("metadata", measure), rule.about)
+
+
+_BYTES = Rule("too_many_bytes", "max_bytes", _stated(r"(\d+) bytes, the limit"), "bytes")
+_PIXELS = Rule("too_many_pixels", "max_pixels", _stated(r"(\d+)x(\d+) pixels"), "pixels")
+_IMAGES = Rule("too_many_pictures", "max_pictures", _stated(r"(\d+) \w+, the limit"), "images")
+_CAPTIONS = (
+    Rule("caption_short", "min_characters", _each("caption", letters), "letters"),
+    Rule("caption_long", "max_characters", _stated(r"(\d+) characters, the limit"), "characters"),
+)
+
+_OTHER_RULES: dict[str, dict[str, Sequence[Rule]]] = {
+    "t2i/scored": {"filters": (_BYTES, _PIXELS)},
+    "t2i/captioned": {"captions": _CAPTIONS},
+    "understanding/checked": {"dialogues": (_BYTES, _PIXELS)},
+    "edit/scored": {"limits": (_BYTES, _PIXELS, _IMAGES)},
+    "edit/synthetic": {
+        "synthetic": (Rule("nothing_changed", "min_changed", "changed", "share of the pixels"),)
+    },
+    "subject/scored": {"filters": (_BYTES, _PIXELS)},
+    "video/scored": {"": (_BYTES,), "source_scores": tuple(map(_source_score, SOURCE_RULES))},
+    "text/scored": {"": (_BYTES,)},
+    "thinking/scored": {"filters": (_BYTES, _PIXELS)},
+}
+"""Limits that no `ThresholdCheck` has, by asset and by section below `curation.<family>`."""
+
+_MODEL = (
+    f"Set {{vlm.kind=transformers}} and vlm.model={SUGGESTED_MODEL} or a larger model; or, for a server, "
+    "vlm.kind=openai with its vlm.base_url and vlm.model"
+)
+_SHARES = "Set {curation.understanding.rewritten=1}, and the shares knowledge and inverted to 0"
+_TASKS = "Give a weight in curation.edit.target to a task that these images allow, such as lighting"
+_HINTS = {
+    "caption_not_utf8": "Save the captions as UTF-8",
+    "in_earlier_drop": "Nothing is wrong if this drop repeats earlier ones; to keep such copies, set "
+    "{curation.t2i.across_drops=false}",
+    "t2i/balanced over_quota": "Give these topics a weight, or set {curation.t2i.balance.target=even}",
+    "no_caption": "Add captions, or name their column or key in {source}: {inspect}",
+    "no_answer": _MODEL,
+    "plugin_failed": "Fix the plug-in",
+    "vlm_": "Check the model that the recipe's section vlm names, and its limit on tokens",
+    "understanding/written not_chosen": _SHARES,
+    "thinking/written not_chosen": "Set {curation.thinking.share=1}",
+    "in_context/composed not_chosen": "Set {curation.edit.in_context.share=1}",
+    "few_examples": "If instructions do not repeat, set {curation.edit.in_context.match=task}",
+    "several_inputs": "Use edits of one image each",
+    "alone": "Put images of one subject into one folder; each needs at least two that pass the filters",
+    "no_group": "Use a source whose images come in groups, such as folders",
+    "subject/confirmed": "Name the subject in both captions with a word of curation.subject.words. Or let a "
+    "model check: " + _MODEL.replace("Set", "set"),
+    "no_shared_subject": "Put images of the same person, animal or thing into one folder",
+    "bad_edit": "Check that images and instructions belong together: {inspect}. The limits are "
+    "{curation.edit.min_score} and {curation.edit.max_changed}",
+    "bad_subset": "Set {curation.edit.max_bad=1}",
+    "edit/mixed over_quota": "Give these tasks a weight in curation.edit.target; unknown tasks are `other`",
+    "edit/synthetic None": "Set {curation.edit.synthetic.per_picture=1} or more. " + _TASKS,
+    "object_too_small": "Set {curation.edit.synthetic.min_object=1}",
+    "edit/synthetic": _TASKS,
+    "text/mixed over_quota": "Add texts to the scarcest subset, or set {curation.text.weights={}}",
+    "unavailable": "The videos can no longer be fetched: download them, and set their folder in {source}",
+    "private_address": "If these servers are your own, set {source}.fetch.private_addresses=true",
+    "unused": "No stage selects them; to encode all documents, set {tokens.only_used=false}",
+    "too_small": "Use larger images, or a smaller level in the section levels",
+}
+"""By asset and reason, else by reason, else by asset. `{path=value}` and `{path}` get the present value."""
+
+_DATA = "Correct the data or {source}: {inspect}"
+_PLACEHOLDER = re.compile(r"\{(?P<path>[\w.]+)(?:=(?P<value>\{\}|[^}]+))?\}")
+
+
+def advise(output: Published, reason: str | None) -> str:
+    """How to keep records that an output rejected for a reason; without one, how to get any record."""
+    assert output.context is not None
+    recipe, asset = output.context.recipe, output.context.asset
+    rows = output.catalogue()
+    rows = rows.filter(pc.equal(rows["reason"], pa.scalar(reason, pa.string())))
+    sections = {one.section: one.rules for one in asset.checks if isinstance(one, ThresholdCheck)}
+    for section, rules in (*sections.items(), *_OTHER_RULES.get(asset.key, {}).items()):
+        if any(rule.reason == reason for rule in rules):
+            path = f"curation.{asset.key.partition('/')[0]}.{section}".removesuffix(".")
+            limits = with_thresholds(present(recipe, path), output.manifest.metadata)
+            if changes := _limits_for(rows, reason, rules, limits):
+                return "Set " + " and ".join(change(recipe, f"{path}.{k}", v) for k, v in changes.items())
+    if reason in getattr(output.settings, "scores", {}):
+        return _for_score(recipe, f"curation.{asset.key.partition('/')[0]}.scores.{reason}", rows[reason])
+    if reason == "no_caption" and asset.key == "t2i/captioned":
+        return for_captions(recipe, rows["source"][0].as_py())
+    keys = (f"{asset.key} {reason}", re.sub("(?<=^vlm_).*", "", reason or ""), asset.key)
+    setting, inspect = _source(recipe, asset.family, rows["source"][0].as_py() if len(rows) else "")
+
+    def fill(found: re.Match[str]) -> str:
+        words = {"source": setting, "inspect": inspect}
+        return words.get(found["path"]) or change(recipe, found["path"], found["value"])
+
+    return _PLACEHOLDER.sub(fill, next((_HINTS[key] for key in keys if key in _HINTS), _DATA))
+
+
+def _for_score(recipe: Recipe, path: str, rejected: pa.ChunkedArray) -> str:
+    values, least = rejected.to_numpy(), present(recipe, f"{path}.min")
+    is_low = least is not None and bool(values[0] < least)
+    return "Set " + change(recipe, f"{path}.{'min' if is_low else 'max'}", _admitting(values, is_low, 0.0))
+
+
+def for_captions(recipe: Recipe, record: str = "") -> str:
+    """How to get captions for text-to-image records that have none, such as the one with this name."""
+    setting, inspect = _source(recipe, "t2i", record)
+    model = f"--set vlm.kind=transformers --set vlm.model={SUGGESTED_MODEL}"
+    if isinstance(recipe.vlm, Asked):
+        model = "--set vlm.fill_captions=true"
+    existing = f"If there are captions, name their column or key in {setting}: {inspect}"
+    return f"Let a model write them: {model}. {existing}"
+
+
+def change(recipe: Recipe, path: str, value: object = None) -> str:
+    """A setting as `--set` takes it, with its present value: `curation.t2i.filters.min_side=32 (now 64)`."""
+    now = present(recipe, path)
+    shown = now if isinstance(now, str) else json.dumps(now).removesuffix(".0")
+    return f"{path}{'' if value is None else f'={value}'} (now {shown})"
+
+
+def present(recipe: Recipe, path: str) -> Any:
+    """The value of a setting or section, by its dotted path."""
+    node: Any = recipe
+    for key in path.split("."):
+        node = node[key] if isinstance(node, dict) else getattr(node, key)
+    return node
+
+
+def _limits_for(
+    rows: pa.Table, reason: str | None, rules: Sequence[Rule], limits: BaseModel
+) -> dict[str, float]:
+    """Limits with which some of the rows meet all rules; none if the settings allow no such values.
+
+    A limit changes only if it lets no row through, and then as far as it takes for half of them.
+    """
+    changes: dict[str, float] = {}
+    left = np.ones(len(rows), bool)
+    for rule in rules:
+        limit, values = changes.get(rule.setting, getattr(limits, rule.setting)), rule.values(rows)
+        measured = left & ~np.isnan(values)
+        if limit is None or not (measured.any() or rule.reason == reason):
+            continue
+        if rule.beyond(values[measured], limit).all():
+            if not (finite := values[measured & np.isfinite(values)]).size:
+                return {}
+            limit = changes[rule.setting] = _admitting(finite, rule.setting.startswith("min_"), limit)
+        left &= ~rule.beyond(values, limit)
+    with suppress(ValidationError):
+        type(limits).model_validate(dict(limits) | changes)
+        return changes
+    return {}
+
+
+def _admitting(values: npt.NDArray[np.float64], is_minimum: bool, like: float) -> float:
+    """A limit that half of the values meet: a whole number if `like` is one, else with two digits."""
+    middle = float(np.quantile(values, 0.5, method="lower" if is_minimum else "higher"))
+    rounding = ROUND_FLOOR if is_minimum else ROUND_CEILING
+    limit = Decimal(repr(middle))
+    limit = limit.to_integral_value(rounding) if isinstance(like, int) else Context(2, rounding).plus(limit)
+    return int(limit) if limit == int(limit) else float(limit)
+
+
+def _source(recipe: Recipe, family: str, record: str) -> tuple[str, str]:
+    """The setting of the source that a record comes from, and how to look at that source."""
+    family = "edit" if family == "in_context" else family
+    family = "t2i" if getattr(recipe.sources, family) in (None, "t2i") else family
+    setting, source = f"sources.{family}", getattr(recipe.sources, family)
+    if isinstance(source, Mix):
+        named = record.partition("/")[0]
+        part = named if named in source.parts else next(iter(source.parts))
+        setting, source = f"{setting}.parts.{part}", source.parts[part]
+    if not isinstance(source, Listed):
+        return setting, "the stage's catalogue shows what is generated"
+    return setting, f"`nextscale inspect {shlex.quote(source.uri)}` shows what is found"

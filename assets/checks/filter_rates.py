@@ -1,0 +1,64 @@
+"""Warnings that a filter does far more or far less than its user is likely to expect."""
+
+from __future__ import annotations
+
+import json
+from collections import Counter
+
+from nextscale.assets.checks import Check, Published, Verdict
+from nextscale.assets.checks.advice import advise
+from nextscale.infra import storage
+from nextscale.infra.catalogue import CATALOGUE
+from nextscale.infra.manifest import read_table
+from nextscale.infra.terminal_text import printable
+from nextscale.jobs.curate.scores.builtin_settings import Licences
+from nextscale.jobs.curate.scores.licence_settings import UNKNOWN
+from nextscale.jobs.curate.scores.licences import stated
+from nextscale.jobs.curate.scores.settings import score_name
+
+_TEXTS = ("caption", "instruction", "reasoning")
+
+
+def _keeps_most(output: Published) -> Verdict:
+    counts = output.manifest.counts
+    reason, number = next(iter(Counter(counts.rejected).most_common(1)), ("", 0))
+    # If nothing is kept, `not_empty` says so.
+    if output.context is None or not counts.kept or 2 * number <= counts.total or reason == "alone":
+        return Verdict(True, counts.describe())
+    why = f"{number:,} of {counts.total:,} records are rejected as {reason}. If that is not intended: "
+    return Verdict(False, printable(why + advise(output, reason)))
+
+
+def _has_input(output: Published) -> Verdict:
+    plugin, family = output.settings.plugin, output.manifest.asset.partition("/")[0]
+    if plugin.of not in ("metadata", "text") or (plugin.of == "text" and family in ("text", "understanding")):
+        return Verdict(True, "every record has its input")
+    folder, *_ = next(iter(output.inputs.values()))
+    columns = ["metadata"] if plugin.of == "metadata" else list(_TEXTS)
+    rows = read_table(storage.join(folder, CATALOGUE), ["status", *columns]).to_pylist()
+    found = [one for row in rows if row["status"] == "kept" for one in map(row.get, columns) if one]
+    problem = _missing(output, found) if output.manifest.counts.total else None
+    return Verdict(not problem, printable(problem or f"{len(found)} records have its input"))
+
+
+def _missing(output: Published, found: list[str]) -> str | None:
+    plugin, total = output.settings.plugin, output.manifest.counts.total
+    keys = sorted({key for one in found[:100] for key in json.loads(one)}) if plugin.of == "metadata" else []
+    hint = f"Their metadata has the keys {', '.join(keys)[:200]}" if keys else "See `nextscale inspect`"
+    if isinstance(options := plugin._builtin, Licences):
+        if options.declared or any(stated(json.loads(one), options.key) != UNKNOWN for one in found):
+            return None
+        return f"none of {total:,} records states a licence, so all count as {options.default}. {hint}"
+    if not found:
+        return f"none of {total:,} records has {'metadata' if plugin.of == 'metadata' else 'a text'} to score"
+    name = score_name(output.manifest.asset)
+    values = output.kept()[name].unique().to_pylist() if name and plugin.of == "metadata" else []
+    if len(values) == 1 < len(found):
+        return f"all {total:,} records have the score {values[0]}, as if its key were missing. {hint}"
+    return None
+
+
+KEEPS_MOST = Check("keeps_most", "No single filter rejects most records.", _keeps_most, blocks=False)
+HAS_INPUT = Check(
+    "has_input", "Some records have the text or metadata that it reads.", _has_input, blocks=False
+)

@@ -1,0 +1,117 @@
+"""Warn of images that pass curation but are too small for a level, as soon as their sizes are measured.
+
+Extraction leaves them out as `too_small`, but only after the tokenizer was trained. Images that a model only
+reads, as in dialogues, can have any size.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterable, Iterator, Sequence
+
+import numpy as np
+import numpy.typing as npt
+import pyarrow as pa
+
+from nextscale.assets.checks import Check, Published, Verdict
+from nextscale.assets.checks.advice import change, present
+from nextscale.infra.document import Family
+from nextscale.jobs.recipe import Recipe
+from nextscale.jobs.tokenizer.settings import Level
+
+Sizes = npt.NDArray[np.float64]
+"""Width and height in pixels, a row for each image or schedule."""
+
+MEASURED_BY: dict[str, tuple[Family, str]] = {
+    "t2i/filtered": ("t2i", "curation.t2i.filters.min_side"),
+    "edit/synthetic": ("edit", "curation.t2i.filters.min_side"),
+    "edit/size_matched": ("edit", "curation.edit.filters.min_side"),
+    "subject/grouped": ("subject", "curation.subject.filters.min_side"),
+    "video/filtered": ("video", "curation.video.filters.min_side"),
+    "thinking/triplets": ("thinking", "curation.thinking.filters.min_side"),
+}
+"""The stages that first know the sizes of a family's usable images, with the setting that admits them."""
+
+
+def admitted(keys: Iterable[str], recipe: Recipe) -> Iterator[str]:
+    """For stages that have not run yet: a line for each that admits images which no level can use."""
+    for key in (key for key in keys if key in MEASURED_BY):
+        sides, setting = (
+            {name: _side_needed(recipe.levels[name]) for name in _levels(key, recipe)},
+            MEASURED_BY[key][1],
+        )
+        name = min(sides, key=sides.__getitem__, default=None)
+        if name is not None and (least := present(recipe, setting)) < sides[name]:
+            what = f"{setting}: {least} admits images that level {name} may leave out as too_small"
+            yield f"{what}, below {sides[name]} pixels. `nextscale run --select {key}` counts them"
+
+
+def _levels(key: str, recipe: Recipe) -> list[str]:
+    """The levels at which a training generates the images of one of these stages."""
+    levels = recipe.levels_of(MEASURED_BY[key][0])
+    # Reasoning is written about the text-to-image data, and measures no size of its own.
+    if key == "t2i/filtered" and recipe.curation.thinking and recipe.curation.thinking.share:
+        levels += recipe.levels_of("thinking")
+    return list(dict.fromkeys(levels))
+
+
+def _side_needed(level: Level) -> int:
+    """The shorter side in pixels from which an image of any shape is large enough for a level."""
+    from nextscale.jobs.media.images import MAX_ENLARGEMENT
+
+    return math.ceil(float(_sizes_of(level).min(axis=1).max()) / MAX_ENLARGEMENT)
+
+
+def _too_small(images: Sizes, level: Level) -> int:
+    """How many images extraction will leave out; it fits each to the schedule of the nearest aspect ratio."""
+    from nextscale.jobs.media.images import MAX_ENLARGEMENT
+
+    schedules = _sizes_of(level)
+    own, offered = (np.log(sizes[:, 0] / sizes[:, 1]) for sizes in (images, schedules))
+    nearest = schedules[np.abs(offered - own[:, None]).argmin(axis=1)]
+    return int(((nearest / images).max(axis=1) > MAX_ENLARGEMENT).sum())
+
+
+def _sizes_of(level: Level) -> Sizes:
+    return np.array([(schedule.width, schedule.height) for schedule in level.schedules()], np.float64)
+
+
+def _generated(rows: pa.Table) -> Sizes:
+    """The sizes in a catalogue; of an edit, which has several, that of its result."""
+    sides: list[Sequence[int | list[int]]] = [rows[name].to_pylist() for name in ("width", "height")]
+    return np.array(
+        [[one[-1] if isinstance(one, list) else one for one in side] for side in sides], np.float64
+    ).T
+
+
+def _large_enough(output: Published) -> Verdict:
+    if output.context is None:
+        return Verdict(True, "no level is known")
+    recipe, key = output.context.recipe, output.context.asset.key
+    if not (levels := _levels(key, recipe)) or not output.manifest.counts.kept:
+        return Verdict(True, "no stage trains on generating these images")
+    images = _generated(output.kept())
+    counts = {name: number for name in levels if (number := _too_small(images, recipe.levels[name]))}
+    if not counts:
+        return Verdict(True, f"{len(images):,} records are large enough for level {', '.join(levels)}")
+    name = min(counts, key=lambda one: recipe.levels[one].pixels)
+    level, side = recipe.levels[name], _side_needed(recipe.levels[name])
+    others = "".join(f", {number:,} at level {one}" for one, number in counts.items() if one != name)
+    share = f"{counts[name]:,} of {len(images):,} records"
+    what = f"training will leave out {share} as too_small at level {name}{others}"
+    fixes = [f"Use images with a shorter side of {side} pixels or more"]
+    smaller = (n for n in range((level.scales or 1) - 1, 0, -1) if level.schedule == "table14")
+    if scales := next(
+        (n for n in smaller if not _too_small(images, level.model_copy(update={"scales": n}))), None
+    ):
+        fixes.append(
+            f"or train on all at a lower resolution with levels.{name}.scales={scales} (now {level.scales})"
+        )
+    if len(counts) == len(levels) and counts[name] < len(images):  # no other level has a use for them
+        fixes.append(f"or reject them in curation with {change(recipe, MEASURED_BY[key][1], side)}")
+    return Verdict(False, f"{what}. {', '.join(fixes)}", {f"too_small/{one}": n for one, n in counts.items()})
+
+
+LARGE_ENOUGH = Check(
+    "large_enough", "No kept image is too small for a level that trains on it.", _large_enough, blocks=False
+)

@@ -1,0 +1,100 @@
+"""The checks that a stage keeps something: a warning for one drop, a failure for all drops together."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Sequence
+
+from nextscale.assets.checks import Check, Checked, Published, Verdict
+from nextscale.assets.checks.advice import advise
+from nextscale.infra.catalogue import Counts
+from nextscale.infra.manifest import read_manifest
+from nextscale.infra.terminal_text import printable
+from nextscale.jobs.recipe import Recipe
+
+_MOST_REASONS = 3
+
+
+def is_derived(asset: Checked, recipe: Recipe) -> bool:
+    """Whether a stage makes more of the text-to-image data, instead of curating a source of its own."""
+    family = _family(asset)
+    return asset.family != family or not _has_source(family, recipe)
+
+
+def is_needed(asset: Checked, recipe: Recipe) -> bool:
+    """Whether a stage must keep something: it curates a source, or is all that a mixed family has."""
+    family = _family(asset)
+    mixed = {portion.family for stage in recipe.stages.values() for portion in stage.portions.values()}
+    return not is_derived(asset, recipe) or (family in mixed and not _has_source(family, recipe))
+
+
+def _family(asset: Checked) -> str:
+    return (asset.inputs[0] if asset.group == "tokens" else asset.key).partition("/")[0]
+
+
+def _has_source(family: str, recipe: Recipe) -> bool:
+    return getattr(recipe.sources, family, None) not in (None, "t2i")
+
+
+def all_empty(output: Published) -> list[Published]:
+    """The outputs of an asset for all drops, if all are finished and none kept a record; else none."""
+    if output.manifest.counts.kept or output.context is None:
+        return []
+    found = []
+    for other in output.context.all_drops():
+        if other is None or other.manifest.counts.kept:
+            return []
+        found.append(other)
+    return found[::-1]
+
+
+def why_empty(outputs: Sequence[Published]) -> str:
+    """Why outputs of a stage kept nothing, and the likeliest fix; empty if an earlier stage is to blame."""
+    if not (fed := [output for output in outputs if _was_fed(output)]):
+        return ""
+    counts = sum((output.manifest.counts for output in fed), Counts())
+    drops = f" in {len(outputs):,} drops" if len(outputs) > 1 else ""
+    if not counts.total:
+        return f"there is no record{drops}. {advise(fed[0], None)}"
+    reasons = Counter(counts.rejected) + Counter(errored=counts.errored)
+    most = ", ".join(f"{reason} {number:,}" for reason, number in reasons.most_common(_MOST_REASONS))
+    # Most records are not chosen even when all goes well, so that explains least.
+    cause = max(reasons, key=lambda reason: (reason != "not_chosen", reasons[reason]))
+    output = max(fed, key=lambda one: one.manifest.counts.rejected.get(cause, one.manifest.counts.errored))
+    rows = output.catalogue().select(["source", "status", "reason", "detail"]).to_pylist()
+    first = next(row for row in rows if cause in (row["reason"], row["status"]))
+    example = f"{first['source']} ({': '.join(filter(None, [first['reason'], first['detail']]))})"
+    fix = advise(output, first["reason"])
+    none = f"none of its {counts.total:,} records" if counts.total > 1 else "nothing of its only record"
+    return printable(f"kept {none}{drops}: {most}; for example {example}. {fix}")
+
+
+def _was_fed(output: Published) -> bool:
+    """Whether the stage had anything to work on."""
+    assert output.context is not None
+    first = output.context.asset.inputs[0]
+    if output.manifest.counts.total or first.startswith("raw/"):
+        return True
+    return any(read_manifest(folder).counts.kept for folder in output.inputs[first])
+
+
+def _keeps_records(output: Published) -> Verdict:
+    counts, context = output.manifest.counts, output.context
+    if counts.kept or context is None:
+        return Verdict(True, counts.describe())
+    if not is_needed(context.asset, context.recipe):
+        return Verdict(True, "nothing is kept, but no training needs this stage")
+    why = why_empty(all_empty(output))
+    return Verdict(not why, why or "nothing is kept here, but another drop may keep something")
+
+
+def _not_empty(output: Published) -> Verdict:
+    counts = output.manifest.counts
+    why = "" if counts.kept or output.context is None else why_empty([output])
+    return Verdict(not why, why or counts.describe())
+
+
+KEEPS_RECORDS = Check(
+    "keeps_records", "If the project needs this stage, at least one drop keeps a record.", _keeps_records
+)
+NOT_EMPTY = Check("not_empty", "If records went in, at least one is kept.", _not_empty, blocks=False)

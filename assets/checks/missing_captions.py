@@ -1,0 +1,31 @@
+"""Refuse a source without captions before it is curated, unless a model is to write them."""
+
+from __future__ import annotations
+
+from nextscale.assets.checks.advice import for_captions
+from nextscale.infra.errors import UserError
+from nextscale.jobs.recipe import Recipe
+from nextscale.jobs.sources.caption_probe import count_captionless
+from nextscale.jobs.sources.discover import raw_outputs
+from nextscale.jobs.vlm.settings import Asked
+
+
+def require_captions(recipe: Recipe, home: str) -> None:
+    """Look for a caption in the discovered text-to-image source. Usually, the first record has one.
+
+    Raises:
+        UserError: there are images, but no caption, and no model writes any.
+    """
+    model, captions = recipe.vlm, recipe.curation.t2i.captions
+    if (
+        recipe.curation.t2i.captioner
+        or captions.fallback
+        or "{caption}" not in (captions.template or "{caption}")
+    ):
+        return
+    if isinstance(model, Asked) and (model.fill_captions or recipe.curation.t2i.captions.by == "vlm"):
+        return
+    drops = list(raw_outputs(recipe, home, "t2i").values())
+    if images := count_captionless(recipe.sources.t2i, drops, recipe.curation.t2i.filters.max_bytes):
+        what = f"no caption was found for any of {images:,} images"
+        raise UserError(what, "sources.t2i", for_captions(recipe))

@@ -1,0 +1,46 @@
+"""Decontamination: the index of each benchmark that a score `builtin:benchmarks` compares records with."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from nextscale.assets.benchmarks import GROUP, INTACT
+from nextscale.assets.job_asset import JobAsset
+from nextscale.jobs.benchmarks.decontamination.settings import INDEX, Dataset, IndexSettings
+from nextscale.jobs.curate.scores.settings import score_name
+from nextscale.jobs.recipe import Recipe
+
+
+def with_indexes(recipe: Recipe, curated: list[JobAsset]) -> list[JobAsset]:
+    """The indexes, then the stages of curation, of which the scores of overlap read them."""
+    indexes: dict[str, JobAsset] = {}
+    stages = []
+    for asset in curated:
+        name, family = score_name(asset.key), asset.key.partition("/")[0]
+        if name and (compared := recipe._compared_with(getattr(recipe.curation, family).scores[name])):
+            own = {one.key: one for one in map(_index, compared, compared.values())}
+            indexes |= own
+            asset = replace(
+                asset,
+                job="nextscale.jobs.benchmarks.decontamination.run:run",
+                inputs=(*asset.inputs, *sorted(own)),
+                description="The overlap of each usable record with benchmark items, before thresholds.",
+            )
+        stages.append(asset)
+    return [*indexes.values(), *stages]
+
+
+def _index(name: str, dataset: Dataset | None) -> JobAsset:
+    return JobAsset(
+        key=f"{INDEX}{name}",
+        group=GROUP,
+        job="nextscale.jobs.benchmarks.decontamination.index:run",
+        area=f"{GROUP}/{INDEX}{name}",
+        inputs=() if dataset else (f"prompts/{name}",),
+        settings=lambda *_: IndexSettings(dataset=dataset),
+        description=f"The prompts of {name} and the hashes of its images, for decontamination.",
+        checks=(INTACT,),
+        # Only the reading of datasets has changed.
+        version="2" if dataset else "1",
+        corrections={"2": "images in base64, in nested columns or in files were ignored"} if dataset else {},
+    )

@@ -1,0 +1,81 @@
+"""What the stages of text-to-image data and of subject pairs that use an encoder have in common."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import Any
+
+from nextscale.assets.checks import EMBEDDINGS, Check, Published, Verdict, no_problems
+from nextscale.assets.job_asset import JobAsset, stage
+from nextscale.assets.tokenizer import semantic_assets
+from nextscale.infra.job import Resources
+from nextscale.jobs.curate.pictures.settings import AUTO, Embedding, EmbedSettings
+from nextscale.jobs.curate.pictures.thresholds import ENCODER, OWN, thresholds_of, with_thresholds
+from nextscale.jobs.fingerprints.shipped_models import find_shipped
+from nextscale.jobs.recipe import Recipe
+
+_MARGIN = 0.1
+"""How far a threshold may lie below the encoder's own without a warning."""
+
+
+@dataclass(frozen=True)
+class Encoder:
+    """Where the encoder of a stage comes from."""
+
+    inputs: tuple[str, ...] = ()
+    """The asset that makes it, if any."""
+    pretrained: str | None = None
+    """`tokenizer.semantic.pretrained`, if it is that one."""
+    resources: Resources = Resources()  # noqa: RUF009  (frozen)
+
+    @classmethod
+    def of(cls, recipe: Recipe, embedding: Embedding | None) -> Encoder:
+        """The encoder of a section."""
+        if embedding is None:
+            return cls()
+        inference, is_semantic = recipe._inference, embedding.encoder.kind == "semantic"
+        resources = Resources(workers=inference.workers, gpus=inference.gpus)
+        if is_semantic and (made := semantic_assets(recipe)):
+            # One that a project trains is usually small: all cores are faster than one worker on a GPU.
+            if inference.device == "auto" and embedding.aesthetic.kind == "measures":
+                resources = Resources(workers=inference.workers)
+            return cls(inputs=tuple(asset.key for asset in made), resources=resources)
+        return cls(
+            pretrained=recipe.tokenizer.semantic.pretrained if is_semantic else None, resources=resources
+        )
+
+    def embed(
+        self, family: str, settings: EmbedSettings, about: str, before: str, corrected: str
+    ) -> JobAsset:
+        """The stage that embeds; its version is `corrected` where 0.1.1 embedded wrongly."""
+        more: dict[str, Any] = {"resources": self.resources, "version": before}
+        if self.pretrained is not None and not find_shipped(self.pretrained):
+            correction = "images are preprocessed by the pretrained encoder's own processor, not cropped"
+            more |= {"version": corrected, "corrections": {corrected: correction}}
+        key, inputs = f"{family}/embedded", (f"{family}/scored", *self.inputs)
+        settings = settings.model_copy(update={"pretrained": self.pretrained})
+        return stage(key, "curate.pictures.embed", inputs, settings, about, (EMBEDDINGS,), **more)
+
+    def threshold_checks(self, section: str) -> tuple[Check, ...]:
+        """For a published encoder, the warning about a `min_similarity` at this path of the recipe."""
+
+        def run(output: Published) -> Verdict:
+            limits = getattr(output.settings, "selection", output.settings)
+            return _fits(limits, output.manifest.metadata, f"{section}.min_similarity")
+
+        check = Check("threshold_fits", "The similarity threshold suits the encoder.", run, blocks=False)
+        return () if self.inputs else (check,)
+
+
+def _fits(limits: Any, metadata: dict[str, Any], setting: str) -> Verdict:
+    encoder, given = metadata.get(ENCODER, OWN), limits.min_similarity
+    own = with_thresholds(limits.model_copy(update={"min_similarity": AUTO}), metadata).min_similarity
+    is_measured = thresholds_of(encoder).is_measured
+    problems = []
+    if given == AUTO and not is_measured and encoder != OWN:
+        guess = f"{setting}=auto is {own:g}, but was not measured for this encoder"
+        problems.append(f"{guess}. Check the stage's contact sheets, then set a number")
+    elif given not in (AUTO, None) and is_measured and given < own - _MARGIN:
+        low = f"with this encoder, unrelated images reach a cosine similarity of {given:g}"
+        problems.append(f"{low}. Set {setting}=auto, which is {own:g}")
+    return no_problems(problems, f"{setting} is {own if given == AUTO else given}")

@@ -1,0 +1,76 @@
+"""The check of the GPUs before some assets are made, and the settings that make a training fit them."""
+
+from __future__ import annotations
+
+import os
+import shutil
+from collections.abc import Sequence
+from typing import Any
+
+from nextscale.assets.execution.model_check import settings_of
+from nextscale.assets.home.project import Project
+from nextscale.assets.job_asset import JobAsset
+from nextscale.infra.errors import UserError
+from nextscale.infra.gpu_checks import mixed_gpus, require_bf16, transport_report
+from nextscale.infra.gpu_presence import may_have_gpu
+from nextscale.infra.job import JobSpec
+from nextscale.infra.machines import Machine
+from nextscale.infra.out_of_memory import refuse
+from nextscale.infra.reporter import Reporter
+from nextscale.jobs.fingerprints.pins import pinned
+from nextscale.jobs.preflight.memory import check_memory, fit_job, hardware_of
+
+
+def check_gpus_of(project: Project, assets: Sequence[JobAsset], but: JobAsset | None = None) -> list[str]:
+    """Refuse GPUs that the assets' jobs cannot run on; return lines for the user.
+
+    The memory of `but` is left to `fitted_to_gpus`.
+
+    Raises:
+        UserError: a job cannot fit, or a card cannot train.
+    """
+    assets = [asset for asset in assets if asset.resources.gpus != 0]
+    machines = machines_of(project) if assets else []
+    hardware = hardware_of(project.recipe, machines, is_cluster(project)) if assets else None
+    if hardware is None:
+        return []
+    lines, warnings = [], []
+    if any(asset.is_training for asset in assets):
+        lines, warnings = transport_report(machines), [mixed_gpus(machines)]
+        try:
+            require_bf16(machines)
+        except UserError as problem:  # torch emulates bf16, Muon needs none, and the card may not be used
+            refuse(problem)
+            warnings.append(str(problem))
+    jobs = {key: pinned(project.home, one) for key, one in settings_of(project, assets).items()}
+    jobs.pop(but.key if but else "", None)
+    warnings += check_memory(pinned(project.home, project.recipe), jobs, hardware)
+    return [*lines, *(f"warning: {line}" for line in warnings if line)]
+
+
+def fitted_to_gpus(project: Project, asset: JobAsset, spec: JobSpec[Any], report: Reporter) -> JobSpec[Any]:
+    """What a training is told, with the settings that the recipe leaves to its GPUs; on CPUs, the same.
+
+    Raises:
+        UserError: it cannot fit.
+    """
+    if not asset.is_training or asset.resources.gpus == 0:
+        return spec
+    hardware = hardware_of(project.recipe, machines_of(project), is_cluster(project))
+    if hardware is None:
+        return spec
+    settings, lines, _ = fit_job(pinned(project.home, project.recipe), asset.key, spec.settings, hardware)
+    for line in lines:
+        report.log(line)
+    return spec.model_copy(update={"settings": settings})
+
+
+def machines_of(project: Project) -> list[Machine]:
+    """Those that the jobs run on; none if that is one without a GPU, since asking takes seconds."""
+    is_worth_asking = is_cluster(project) or may_have_gpu() or shutil.which("nvidia-smi")
+    return project.launcher.machines(project.home) if is_worth_asking else []
+
+
+def is_cluster(project: Project) -> bool:
+    """Whether the jobs may run on other machines than this one."""
+    return project.recipe.launcher != "in_process" or bool(os.environ.get("RAY_ADDRESS"))

@@ -1,0 +1,28 @@
+"""The check of all models before some assets are made."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any
+
+from nextscale.assets.home.history.text_tokenizers import was_trained
+from nextscale.assets.home.project import Project
+from nextscale.assets.job_asset import JobAsset
+from nextscale.assets.partitions import SEPARATOR
+from nextscale.jobs.preflight.model_checks import check_models
+
+
+def check_models_of(project: Project, assets: Sequence[JobAsset], runs: bool) -> list[str]:
+    """Check the models that the assets' jobs will load; see `check_models`."""
+    home, recipe = project.home, project.recipe
+    jobs = settings_of(project, assets)
+    is_replaced = recipe.model.pretrained not in (None, recipe.model.text_tokenizer)
+    return check_models(home, recipe, jobs, runs, is_replaced and was_trained(home, recipe))
+
+
+def settings_of(project: Project, assets: Sequence[JobAsset]) -> dict[str, Any]:
+    """The settings of each asset's job, for any one of its partitions."""
+    return {
+        asset.key: asset.settings(project.recipe, f"{SEPARATOR}{asset.levels[0]}" if asset.levels else None)
+        for asset in assets
+    }

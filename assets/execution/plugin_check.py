@@ -1,0 +1,41 @@
+"""What is asked of plug-ins before their stages start."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Sequence
+from itertools import dropwhile
+from typing import Any
+
+from nextscale.assets.execution.model_check import settings_of
+from nextscale.assets.home.history.recipes import CURRENT
+from nextscale.assets.home.project import Project
+from nextscale.assets.job_asset import JobAsset
+from nextscale.infra import storage
+from nextscale.infra.plugins.host import Host
+from nextscale.infra.plugins.settings import plugins_in
+from nextscale.infra.plugins.trust import require_trusted
+
+
+def require_named(project: Project, settings: Any) -> None:
+    """Raise a `UserError` for a plug-in of a job's settings that only the home's stored recipe names."""
+    if storage.exists(stored := storage.join(project.home, CURRENT)):  # else the user has given the recipe
+        require_trusted(settings, stored)
+
+
+def check_plugins_of(project: Project, assets: Sequence[JobAsset]) -> None:
+    """Import the plug-ins that would otherwise fail only after a training, such as rewards.
+
+    Not for a cluster, whose libraries this machine may lack. Classes are not built: they may need a GPU.
+
+    Raises:
+        UserError: one is not the user's own, does not import, or refuses an option.
+    """
+    late = [one for one in dropwhile(lambda one: not one.is_training, assets) if one is not assets[0]]
+    plugins = [plugin for _, plugin in plugins_in(settings_of(project, late))]
+    if not plugins:
+        return
+    require_named(project, plugins)
+    if project.recipe.launcher == "in_process" and not os.environ.get("RAY_ADDRESS"):
+        for plugin in {one.model_dump_json(): one for one in plugins}.values():
+            Host(plugin, only_imports=True).close()

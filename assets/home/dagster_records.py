@@ -1,0 +1,144 @@
+"""What Dagster has recorded of a project: its drops, and the latest materialization of each output.
+
+`nextscale status` reads a home's SQLite files directly, because Dagster's public API (`InstanceRecords`)
+costs over 2 s of CPU time with one drop, imports included, and about 10 s with a thousand drops of ten
+outputs each, which SQL reads in 0.5 s. Dagster's version is pinned, and a test compares the two ways.
+"""
+
+from __future__ import annotations
+
+import json
+import sqlite3
+from collections import defaultdict
+from collections.abc import Iterable, Mapping
+from contextlib import closing
+from dataclasses import dataclass
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Protocol
+
+from nextscale.assets.home.locate import _in_order, current_drops, latest, latest_by_partition
+from nextscale.assets.home.project import Project
+from nextscale.assets.partitions import FAMILIES, Drops
+from nextscale.infra.settings import default_history
+from nextscale.jobs.sources.discover import raw_outputs
+
+if TYPE_CHECKING:
+    import dagster as dg
+
+CHECKS_TAG = "nextscale/checks"
+"""Tag of a materialization: `passed` or `failed`."""
+
+_FINGERPRINT = "fingerprint"
+
+_LATEST = """
+SELECT asset_key, partition, event FROM event_logs WHERE id IN (
+    SELECT max(id) FROM event_logs WHERE dagster_event_type = 'ASSET_MATERIALIZATION'
+    GROUP BY asset_key, partition
+) ORDER BY id
+"""
+
+
+@dataclass(frozen=True)
+class Record:
+    """A materialization, without its pictures and figures."""
+
+    partition: str | None
+    tags: Mapping[str, str]
+    fingerprint: str | None
+
+
+class Records(Protocol):
+    """Dagster's records of one project; assets are named without a prefix."""
+
+    def drops(self) -> Drops:
+        """The drops of every family's last discovery, in order."""
+
+    def latest(self, asset: str, partition: str | None) -> Record | None:
+        """The latest materialization of a partition; without one, of the asset."""
+
+    def latest_by_partition(self, asset: str) -> Iterable[Record]:
+        """The latest materialization of each partition."""
+
+
+class InstanceRecords:
+    """`Records` of any Dagster instance, as they are at each call."""
+
+    def __init__(self, project: Project, instance: dg.DagsterInstance) -> None:
+        self._namespace, self._instance = project.namespace, instance
+
+    def drops(self) -> Drops:
+        """Return the drops of every family's last discovery, in order."""
+        return current_drops(self._instance, self._namespace)
+
+    def latest(self, asset: str, partition: str | None) -> Record | None:
+        """Return the latest materialization of a partition, or of the asset if `partition` is None."""
+        event = latest(self._instance, self._namespace.key(asset), partition)
+        return _of_event(event) if event else None
+
+    def latest_by_partition(self, asset: str) -> Iterable[Record]:
+        """Return the latest materialization of each partition."""
+        return map(_of_event, latest_by_partition(self._instance, self._namespace.key(asset)))
+
+
+def _of_event(event: dg.AssetMaterialization) -> Record:
+    name = event.metadata.get(_FINGERPRINT)
+    return Record(event.partition, event.tags or {}, str(name.value) if name else None)
+
+
+@dataclass(frozen=True)
+class _FileRecords:
+    """`Records` as they were when the files were read."""
+
+    _drops: Drops
+    _made: Mapping[str, Mapping[str | None, Record]]
+    """By asset and partition, the oldest first."""
+
+    def drops(self) -> Drops:
+        return self._drops
+
+    def latest(self, asset: str, partition: str | None) -> Record | None:
+        made = self._made.get(asset, {})
+        return made.get(partition) if partition else next(reversed([*made.values()]), None)
+
+    def latest_by_partition(self, asset: str) -> Iterable[Record]:
+        return [one for one in self._made.get(asset, {}).values() if one.partition]
+
+
+def read_records(project: Project) -> Records | None:
+    """The records in a home's own SQLite files; None if it takes Dagster to read them, or to create them."""
+    if (folder := default_history(project.home)) is None:
+        return None
+    made: dict[str, dict[str | None, Record]] = defaultdict(dict)
+    try:
+        with _open(folder / "runs/index.db") as events:
+            if events.execute("SELECT 1 FROM asset_keys WHERE wipe_timestamp IS NOT NULL").fetchone():
+                return None
+            known = events.execute("SELECT partitions_def_name, partition FROM dynamic_partitions").fetchall()
+            for key, partition, event in events.execute(_LATEST):
+                made["/".join(json.loads(key))][partition] = _of_json(partition, json.loads(event))
+    except sqlite3.Error:
+        return None
+    names = {family: project.namespace.drops(family) for family in FAMILIES}
+    drops = {family: _in_order(drop for name, drop in known if name == names[family]) for family in names}
+    return _FileRecords(drops, made)
+
+
+def drops_of_home(project: Project, known: Drops) -> Drops:
+    """The drops that the home itself has listed, for any Dagster; where it has none, those that one knows."""
+    given, old = project.recipe.sources.given(), project.old_home
+    found = {}
+    for family in given:
+        listed = raw_outputs(project.recipe, project.home, family)
+        found[family] = _in_order(listed or known[family] or (old.drops[family] if old else []))
+    return {**known, **found}
+
+
+def _open(file: Path) -> closing[sqlite3.Connection]:
+    # Not `ro`, which would leave the files of the write-ahead log behind; `rw` creates no database.
+    return closing(sqlite3.connect(f"{file.as_uri()}?mode=rw", uri=True))
+
+
+def _of_json(partition: str | None, event: dict[str, Any]) -> Record:
+    made = event["dagster_event"]["event_specific_data"]["materialization"]
+    names = [one["entry_data"] for one in made["metadata_entries"] if one["label"] == _FINGERPRINT]
+    return Record(partition, made.get("tags") or {}, names[0].get("text") if names else None)

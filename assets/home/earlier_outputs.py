@@ -1,0 +1,75 @@
+"""The outputs from which a job may take the results of records that have not changed."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from itertools import islice
+
+from nextscale.assets.home.history.origins import Origin, content_at, find_origin, origin_of
+from nextscale.assets.home.locate import Place
+from nextscale.assets.home.project import Project
+from nextscale.assets.partitions import SEPARATOR
+from nextscale.infra import storage
+from nextscale.infra.manifest import MANIFEST
+
+_REACH = 8
+"""By how many drops a record may have moved."""
+
+_NEWEST = 2
+"""Outputs of each drop. The drops before this one were made again just now."""
+
+_MODELS = "tokenizer/"
+"""Inputs on which the result of every record depends."""
+
+
+def earlier_outputs(place: Place, project: Project, revisions: Mapping[str, str]) -> tuple[str, ...]:
+    """Finished outputs of an asset with the same code, settings and models; those of the nearest drops first.
+
+    Args:
+        revisions: the commits of the models on the hub that its job will load.
+    """
+    asset = place.asset
+    if (
+        asset.only_decides
+        or asset.key in project.rebuild
+        or not asset.area.startswith(("curated/", "tokens/"))
+    ):
+        return ()
+    own, *others = (asset.folder(project.home, one, "") for one in _nearby(place))
+    # On a first run, no drop has an output but its latest.
+    if not _outputs(own, place) and (not others or len(storage.list_folders(others[0])) < _NEWEST):
+        return ()
+    now = origin_of(place, project.recipe, project.home)
+    wanted = _made_by(now, project)
+
+    def fits(folder: str) -> bool:
+        then = find_origin(project, folder)
+        return then is not None and _made_by(then, project) == wanted and then.models in ({}, revisions)
+
+    return tuple(
+        one for area in (own, *others) for one in islice(filter(fits, _outputs(area, place)), _NEWEST)
+    )
+
+
+def _nearby(place: Place) -> list[str | None]:
+    """A partition, then those of the drop before it, the drop after it, and so on."""
+    if not place.asset.partitioning.startswith("drop"):
+        return [place.partition]
+    drop, separator, level = str(place.partition).partition(SEPARATOR)
+    family, _, number = drop.rpartition("-")
+    numbers = (int(number) + step for step in sorted(range(-_REACH, _REACH + 1), key=abs))
+    return [f"{family}-{one:04d}{separator}{level}" for one in numbers if one >= 0]
+
+
+def _outputs(area: str, but: Place) -> list[str]:
+    """The finished outputs in a folder, the newest first."""
+    folders = (storage.join(area, name) for name in storage.list_folders(area))
+    manifests = {one: storage.join(one, MANIFEST) for one in folders if one != but.folder}
+    dated = [(storage.modified(uri), one) for one, uri in manifests.items() if storage.exists(uri)]
+    return [one for _, one in sorted(dated, reverse=True)]
+
+
+def _made_by(origin: Origin, project: Project) -> object:
+    models = {key: some for key, some in origin.inputs.items() if key.startswith(_MODELS)}
+    contents = {key: [content_at(project, one) for one in some] for key, some in models.items()}
+    return origin.version, origin.settings, contents

@@ -1,0 +1,160 @@
+"""The outputs that release 0.1.0 made for the recipe that it stored in a home."""
+
+from __future__ import annotations
+
+import json
+import warnings
+from collections.abc import Sequence
+from contextlib import suppress
+from dataclasses import dataclass, field
+from functools import cached_property
+
+from nextscale.assets.graph import job_assets
+from nextscale.assets.home.first_release import KEPT_RECIPE, is_old_recipe
+from nextscale.assets.home.first_release.settings import Values, settings_of, source_of, version_of
+from nextscale.assets.home.input_partitions import NotReadyError, partitions_read
+from nextscale.assets.job_asset import JobAsset
+from nextscale.assets.partitions import FAMILIES, Drops, partition_keys
+from nextscale.infra import storage
+from nextscale.infra.manifest import digest, find_manifest, fingerprint
+from nextscale.infra.safe_yaml import load_stored
+from nextscale.jobs.fingerprints.places import BUILTIN, is_own_path, map_places
+from nextscale.jobs.recipe import Recipe
+from nextscale.jobs.sources.discover import raw_asset
+
+LATER_STAGE, BEFORE_IT = "t2i/deduplicated", "t2i/balanced"
+"""The release lacked the first, so the output of the second stands for it."""
+
+Key = tuple[str, str | None]
+"""An asset's key and a partition."""
+
+
+@dataclass(frozen=True)
+class OldOutput:
+    """An output, or a training that has begun."""
+
+    folder: str
+    content: str | None
+    """The hash of its manifest; None while it is not finished."""
+    partitions: dict[str, list[str | None]] = field(default_factory=dict)
+    """Those that it read, by today's input."""
+    upstream: dict[str, list[str]] = field(default_factory=dict)
+    """Their folders."""
+
+
+@dataclass(frozen=True)
+class OldHome:
+    """A home with a recipe of release 0.1.0."""
+
+    home: str
+    values: Values
+    """Of the recipe, as they were stored."""
+    weights: Sequence[str] = ()
+    """The names of the weights in the home's present recipe."""
+
+    def locate(self, name: str) -> str:
+        """Where weights are. The release stored relative paths, but not the folder that it ran in."""
+        if storage.is_absolute(name) or f"{name}/".startswith(BUILTIN):
+            return name
+        ending = "/" + "/".join(part for part in name.split("/") if part.strip("."))
+        places = [name, *(one for one in self.weights if one.endswith(ending)), f"{self.home}/../{name}"]
+        return next((storage.absolute(one) for one in places if is_own_path(one)), name)
+
+    @cached_property
+    def recipe(self) -> Recipe:
+        """The recipe in today's terms."""
+        return map_places(self.stored_recipe, str, self.locate)
+
+    @cached_property
+    def stored_recipe(self) -> Recipe:
+        """The same with its paths as they were stored."""
+        with warnings.catch_warnings():
+            warnings.simplefilter("ignore")  # old spellings in a file that nobody should edit
+            return Recipe.model_validate(self.values | {"format": 1})
+
+    @cached_property
+    def assets(self) -> dict[str, JobAsset]:
+        """Today's assets of the recipe, by key."""
+        return {asset.key: asset for asset in job_assets(self.recipe)}
+
+    @cached_property
+    def listings(self) -> dict[Key, OldOutput]:
+        """The raw data of every drop."""
+        found: dict[Key, OldOutput] = {}
+        for family in self.recipe.sources.given():
+            area = storage.join(self.home, raw_asset(family))
+            pointer = storage.join(area, "current", f"{digest(source_of(self.values, family))[:16]}.json")
+            for drop, name in json.loads(storage.find_bytes(pointer) or b"{}").items():
+                if manifest := find_manifest(folder := storage.join(area, drop, name)):
+                    found[raw_asset(family), drop] = OldOutput(folder, manifest.hash)
+        return found
+
+    @cached_property
+    def drops(self) -> Drops:
+        """The drops of every family, in order."""
+        return {
+            family: sorted(str(drop) for key, drop in self.listings if key == raw_asset(family))
+            for family in FAMILIES
+        }
+
+    @cached_property
+    def outputs(self) -> dict[Key, OldOutput]:
+        """The listings, and everything that was made from them."""
+        found = dict(self.listings)
+        for asset in self.assets.values():
+            for partition in partition_keys(asset.partitioning, asset.levels, self.drops[asset.family]):
+                with suppress(KeyError, NotReadyError):  # an input was never made
+                    if output := self._find(asset, partition, found):
+                        found[asset.key, partition] = output
+        return found
+
+    @cached_property
+    def keys(self) -> dict[str, Key]:
+        """The asset and partition of each folder that a job made."""
+        made = (key for key in self.outputs if key[0] in self.assets and key[0] != LATER_STAGE)
+        return {self.outputs[key].folder: key for key in made}
+
+    def _find(self, asset: JobAsset, partition: str | None, made: dict[Key, OldOutput]) -> OldOutput | None:
+        parts = {key: partitions_read(asset, partition, key, self.assets, self.drops) for key in asset.inputs}
+        inputs = {key: [made[key, part] for part in some] for key, some in parts.items()}
+        if asset.key == LATER_STAGE:
+            (before,) = inputs[BEFORE_IT]
+            return OldOutput(before.folder, before.content, parts)
+        inputs = {BEFORE_IT if key == LATER_STAGE else key: outputs for key, outputs in inputs.items()}
+        hashes = {key: [one.content or "" for one in outputs] for key, outputs in inputs.items()}
+        settings = settings_of(self.values, asset.key, partition, self.locate)
+        name = fingerprint(asset.key, version_of(asset.key), settings, hashes)
+        folder = asset.folder(self.home, partition, name)
+        manifest = find_manifest(folder)
+        if manifest is None and not (asset.is_training and storage.is_there(folder)):
+            return None
+        upstream = {key: [one.folder for one in outputs] for key, outputs in inputs.items()}
+        return OldOutput(folder, manifest.hash if manifest else None, parts, upstream)
+
+
+def find_old_home(home: str, current: str, recipe: Recipe, forgotten: list[str]) -> OldHome | None:
+    """The home as release 0.1.0 left it; None if that release never ran in it.
+
+    Args:
+        home: a folder or `s3://bucket/prefix`.
+        current: the path of its current recipe below it.
+        recipe: the one that it is opened with.
+        forgotten: the ids on its list of forgotten documents.
+    """
+    for path in (current, KEPT_RECIPE):
+        if is_old_recipe(stored := storage.find_bytes(storage.join(home, path)) or b""):
+            values = load_stored(stored)
+            values["forgotten"] = sorted({*values["forgotten"], *forgotten})
+            return OldHome(home, values, _weights_in(recipe))
+    return None
+
+
+def _weights_in(recipe: Recipe) -> list[str]:
+    names: list[str] = []
+
+    def note(name: str) -> str:
+        names.append(name)
+        return name
+
+    map_places(recipe, str, note)
+    return names

@@ -1,0 +1,90 @@
+"""Why an output is stale or outdated, in words."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator
+from typing import Any
+
+from nextscale.assets.home import first_release
+from nextscale.assets.home.first_release.places import is_stand_in
+from nextscale.assets.home.history.origins import Origin, content_at, find_origin, origin_of
+from nextscale.assets.home.locate import Locator, NotReadyError, Place, raw_family
+from nextscale.assets.home.project import Project
+from nextscale.assets.job_asset import JobAsset
+
+_MOST_CAUSES = 3
+_LONGEST_VALUE = 40
+_DEFAULT = object()
+
+_CORRECTED_IN_0_1_1 = {"training": ["the loss now includes the first token after a conditioning image"]}
+"""By group."""
+
+
+def why_outdated(place: Place) -> str:
+    """Which code made an output, and what was corrected since."""
+    if is_stand_in(place):
+        return f"nextscale {first_release.VERSION} had no such stage"
+    return _older_code(place.asset, place.version)
+
+
+def why_stale(locator: Locator, asset: JobAsset, partition: str | None, earlier: str | None) -> str:
+    """What has changed since the output in the folder `earlier` was made: settings, inputs or the version."""
+    project = locator.project
+    then = find_origin(project, earlier) if earlier else None
+    causes = list(_changes(then.settings, asset.compared_settings(project.recipe, partition))) if then else []
+    older = (
+        [_older_code(asset, then.version)] if then and then.version != asset.version and not causes else []
+    )
+    try:
+        place = locator.place(asset.key, partition)
+    except NotReadyError as error:
+        causes.append(f"input {error.where} {error.what}" if error.where != asset.key else error.what)
+    else:
+        if place.folder == earlier:
+            return "its folder was removed"
+        if then is None:
+            return "made with other settings or inputs, before nextscale 0.2.0 recorded them"
+        causes += _changed_inputs(project, then, origin_of(place, project.recipe, project.home))
+    causes += older
+    more = [f"and {len(causes) - _MOST_CAUSES} more"] if len(causes) > _MOST_CAUSES else []
+    return "; ".join(causes[:_MOST_CAUSES] + more) or "an input was rebuilt"
+
+
+def _older_code(asset: JobAsset, version: str) -> str:
+    if version == first_release.VERSION:
+        made = f"made by nextscale {version}"
+        corrected = [*_CORRECTED_IN_0_1_1.get(asset.group, ()), *asset.corrections.values()]
+    else:
+        made = f"made by version {version} of its job, now {asset.version}"
+        corrected = [text for since, text in asset.corrections.items() if int(since) > int(version)]
+    return f"{made}; since then: {'; '.join(corrected)}" if corrected else made
+
+
+def _changes(then: Any, now: Any, path: str = "") -> Iterator[str]:
+    """Each setting that differs, such as `stage.steps: 12 -> 20`."""
+    if isinstance(then, dict) and isinstance(now, dict):
+        for name in {**then, **now}:
+            below = f"{path}.{name}" if path else name
+            yield from _changes(then.get(name, _DEFAULT), now.get(name, _DEFAULT), below)
+    elif then != now and path.endswith("code.checksum"):
+        yield "its plug-in was edited"
+    elif then != now:
+        shown = ["unset" if one is _DEFAULT else json.dumps(one, ensure_ascii=False) for one in (then, now)]
+        is_short = max(map(len, shown)) <= _LONGEST_VALUE and path != "forgotten"
+        yield f"setting {path}: {' -> '.join(shown)}" if is_short else f"setting {path} changed"
+
+
+def _changed_inputs(project: Project, then: Origin, now: Origin) -> Iterator[str]:
+    for key in {**then.inputs, **now.inputs}:
+        before, after = (
+            [content_at(project, one) for one in side.inputs.get(key, [])] for side in (then, now)
+        )
+        if not before or not after:
+            yield f"input {key} was {'removed' if before else 'added'}"
+        elif len(before) != len(after):
+            yield f"input {key} has {len(after)} partitions, not {len(before)}"
+        elif raw_family(key) and then.version == first_release.VERSION:
+            yield f"{key} was listed again"  # in another form, whether its files changed or not
+        elif before != after:
+            yield f"the files of {key} changed" if raw_family(key) else f"input {key} changed"

@@ -1,0 +1,157 @@
+"""The recipes of a home: the current one, and every earlier one under `recipes/history/`."""
+
+from __future__ import annotations
+
+import hashlib
+import json
+import re
+from contextlib import suppress
+from typing import Any
+
+import yaml
+
+from nextscale import __version__
+from nextscale.assets.home.first_release import KEPT_RECIPE, is_old_recipe
+from nextscale.assets.home.history.moved_paths import follow_move
+from nextscale.infra import storage
+from nextscale.infra.formats import NewerFormatError, require_format
+from nextscale.infra.manifest import digest
+from nextscale.infra.safe_yaml import dump, load_stored
+from nextscale.infra.section import Section
+from nextscale.jobs.recipe import Recipe
+from nextscale.jobs.recipe.formats import FORMAT
+
+CURRENT = "recipes/current.yaml"
+_HISTORY = "recipes/history"
+_FITTED = frozenset({"gradient_checkpointing", "zero_stage", "pictures_per_batch"})
+"""Keys that default to what fits the GPUs, though they have a value of their own on CPUs."""
+
+_LINE_BREAKS = re.compile("[\x85\u2028\u2029]")
+_FORMAT = re.compile(rb"^format: (\d{1,9})$", re.MULTILINE)
+_WRITER = re.compile(rb"# Stored by nextscale (\d+(?:\.\d+)*)")
+
+
+def recipe_bytes(recipe: Recipe) -> bytes:
+    """A recipe as YAML, with every key but those that it leaves to the GPUs."""
+    values = recipe.model_dump(mode="json", exclude=_left_open(recipe))
+    return f"# Stored by nextscale {__version__}\n{_as_yaml(values)}".encode()
+
+
+def _left_open(node: Any) -> dict[str, Any]:
+    """The keys of `_FITTED` that a section does not set, at any depth, as pydantic's `exclude`."""
+    parts = dict(node) if isinstance(node, Section | dict) else {}
+    unset = _FITTED & parts.keys() - node.model_fields_set if isinstance(node, Section) else ()
+    return {key: found for key, part in parts.items() if (found := key in unset or _left_open(part))}
+
+
+def _leaves_other_keys_open(home: str, stored: Recipe, recipe: Recipe) -> bool:
+    """Whether equal recipes differ in what they leave to the GPUs. A file of 0.1.1 does not say."""
+    if _left_open(stored) == _left_open(recipe):
+        return False
+    return _WRITER.match(storage.read_bytes(storage.join(home, CURRENT))) is not None
+
+
+def _as_yaml(values: Any) -> str:
+    # YAML reads Unicode's own line breaks as spaces, unless they are escaped.
+    readable = not _LINE_BREAKS.search(json.dumps(values, ensure_ascii=False))
+    return dump(values, allow_unicode=readable)
+
+
+def replace_current(home: str, recipe: Recipe) -> None:
+    """Make a recipe the current one. The file that it replaces is kept, also if it is unreadable."""
+    before = storage.find_bytes(storage.join(home, CURRENT)) or b""
+    if is_old_recipe(before):
+        storage.publish_bytes(storage.join(home, KEPT_RECIPE), before)
+    elif before and not ((known := _parsed(before)) and is_archived(home, known)):
+        storage.publish_bytes(archived_uri(home, hashlib.sha256(before).hexdigest()[:16]), before)
+    storage.publish_bytes(storage.join(home, CURRENT), recipe_bytes(recipe))
+
+
+def update_paths(home: str, recipe: Recipe) -> None:
+    """Store the current recipe with its paths after a move, readable by the release that wrote it."""
+    before = storage.read_bytes(storage.join(home, CURRENT))
+    if _WRITER.match(before) or is_old_recipe(before):  # whose paths are part of its fingerprints
+        replace_current(home, recipe)
+    else:
+        values = _with_keys_of(load_stored(before), recipe.model_dump(mode="json"))
+        storage.publish_bytes(storage.join(home, CURRENT), _as_yaml(values).encode())
+
+
+def _with_keys_of(stored: Any, values: Any) -> Any:
+    if not (isinstance(stored, dict) and isinstance(values, dict)):
+        return values
+    return {key: _with_keys_of(stored[key], value) for key, value in values.items() if key in stored}
+
+
+def require_not_newer(uri: str) -> None:
+    """For a stored recipe that cannot be read: say so if a newer release wrote it.
+
+    Raises:
+        NewerFormatError: it did.
+    """
+    stored = storage.find_bytes(uri) or b""
+    if stated := _FORMAT.search(stored):
+        require_format(int(stated[1]), FORMAT, "the recipe", uri)
+    found = _WRITER.match(stored)
+    if found and _numbers(found[1].decode()) > _numbers(__version__):
+        what = f"nextscale {found[1].decode()} stored this recipe, which {__version__} cannot read"
+        raise NewerFormatError(what, uri, "Upgrade nextscale")
+
+
+def recipe_id(recipe: Recipe) -> str:
+    """16 hex digits that name a recipe in the history."""
+    return digest(recipe.model_dump_json(exclude={"forgotten"}))[:16]  # as text: the order of stages counts
+
+
+def recipe_names(home: str) -> set[str]:
+    """The names of the current recipe and of all earlier ones, except damaged files."""
+    history = storage.join(home, _HISTORY)
+    earlier = [file.uri for file in storage.list_files(history)] if storage.is_there(history) else []
+    uris = [storage.join(home, CURRENT), storage.join(home, KEPT_RECIPE), *earlier]
+    names = set()
+    for uri in (uri for uri in uris if uri.endswith(".yaml")):
+        with suppress(yaml.YAMLError, ValueError, KeyError, TypeError):
+            names.add(load_stored(storage.find_bytes(uri) or b"")["name"])
+    return names
+
+
+def is_archived(home: str, recipe: Recipe) -> bool:
+    """Whether a recipe is in the history."""
+    return storage.exists(archived_uri(home, recipe_id(recipe)))
+
+
+def archive(home: str, recipe: Recipe) -> None:
+    """Add a recipe to the history, after the location of the home, with which its paths may move."""
+    uri = archived_uri(home, recipe_id(recipe))
+    storage.publish_bytes(f"{uri}.home", home.encode())
+    storage.publish_bytes(uri, recipe_bytes(recipe))
+
+
+def archived_uri(home: str, name: str) -> str:
+    """The file of the recipe with an id."""
+    return storage.join(home, _HISTORY, f"{name}.yaml")
+
+
+def read_archived(home: str, name: str) -> Recipe | None:
+    """The recipe with an id, with its paths as they are now; None if it is gone or no longer valid.
+
+    Raises:
+        NewerFormatError: a newer release stored it.
+    """
+    uri = archived_uri(home, name)
+    recipe = _parsed(storage.find_bytes(uri) or b"")
+    if recipe is None:
+        require_not_newer(uri)
+        return None
+    return follow_move(recipe, (storage.find_bytes(f"{uri}.home") or home.encode()).decode(), home)
+
+
+def _parsed(stored: bytes) -> Recipe | None:
+    try:
+        return Recipe.model_validate(load_stored(stored))
+    except (ValueError, yaml.YAMLError):
+        return None
+
+
+def _numbers(version: str) -> list[int]:
+    return [int(number) for number in re.findall(r"\d+", version)[:3]]

@@ -1,0 +1,100 @@
+"""No training, and no question to a model, is repeated only because the software has changed."""
+
+from __future__ import annotations
+
+from nextscale.assets.graph import job_assets
+from nextscale.assets.home import first_release
+from nextscale.assets.home.first_release.adoption import read_rebuilt
+from nextscale.assets.home.history.origins import Origin, content_at, find_origin, origin_of
+from nextscale.assets.home.locate import Place, describe
+from nextscale.assets.home.project import Project
+from nextscale.assets.job_asset import JobAsset
+from nextscale.assets.selection import select
+from nextscale.infra import storage
+from nextscale.infra.errors import UserError
+from nextscale.jobs.sources.shards import read_shards, without_versions
+
+
+def refuse_repeat(project: Project, place: Place) -> None:
+    """Refuse to repeat a training, or questions to a model, only because the software has changed.
+
+    Raises:
+        UserError: an output with the same settings and data is stored; says how to ask for a new one.
+    """
+    asset = place.asset
+    if asset.key in project.rebuild or not asset.is_costly(project.recipe, place.partition):
+        return
+    area = asset.folder(project.home, place.partition, "")
+    stored = [storage.join(area, name) for name in storage.list_folders(area)]
+    if place.folder in stored:  # it has begun
+        return
+    now = origin_of(place, project.recipe, project.home)
+    for folder in stored:
+        then = find_origin(project, folder)
+        if then is None or then.version == first_release.VERSION:
+            is_repeat = _is_old_recipe_of(project, asset) and not (
+                then and _has_forgotten(project, then, now)
+            )
+            why = f"nextscale {first_release.VERSION} made it" if is_repeat else ""
+        else:
+            remade = (_newer_code(project, then, now) or set()) - {asset.key}
+            why = f"newer code rebuilt {', '.join(sorted(remade))}" if remade else ""
+        if why:
+            cost = "be trained" if asset.is_training else "query its model"
+            what = f"would {cost} again with the same settings, as {why}; {folder} stays usable"
+            fix = f"To proceed, add --rebuild {asset.key}+"
+            raise UserError(what, describe(asset.key, place.partition), fix)
+
+
+def _newer_code(project: Project, then: Origin, now: Origin) -> set[str] | None:
+    """The assets whose version differs between two outputs or their inputs; None if anything else differs."""
+    remade: set[str] = set()
+    pairs, seen = [(then, now)], set[tuple[str, str]]()
+    while pairs:
+        then, now = pairs.pop()
+        sizes = [{key: len(folders) for key, folders in one.inputs.items()} for one in (then, now)]
+        if then.settings != now.settings or sizes[0] != sizes[1]:
+            return None
+        remade |= {now.asset} if then.version != now.version else set()
+        inputs = {pair for key in then.inputs for pair in zip(then.inputs[key], now.inputs[key], strict=True)}
+        for pair in inputs - seen:
+            if not _is_same(project, *pair):
+                before, after = (find_origin(project, storage.join(project.home, one)) for one in pair)
+                if before is None or after is None:  # raw data has none
+                    return None
+                pairs.append((before, after))
+        seen |= inputs
+    return remade
+
+
+def _is_same(project: Project, one: str, other: str) -> bool:
+    """Whether two outputs have the same content; for listings, files of the same names and sizes.
+
+    Copying a source changes the times of its files, and the latest code then measures them again.
+    """
+    if one == other or content_at(project, one) == content_at(project, other):
+        return True
+    folders = [storage.join(project.home, path) for path in (one, other)]
+    if not one.startswith("raw/") or not all(map(project.find_manifest, folders)):
+        return False
+    return without_versions(read_shards(folders[0])) == without_versions(read_shards(folders[1]))
+
+
+def _is_old_recipe_of(project: Project, asset: JobAsset) -> bool:
+    """Whether release 0.1.0 had these settings for an asset and all before it, and it was never rebuilt."""
+    old = project.old_home
+    if old is None or asset.key in read_rebuilt(project.home):
+        return False
+    return all(
+        one.key in old.assets
+        and old.assets[one.key].code_version(old.recipe) == one.code_version(project.recipe)
+        for one in select(job_assets(project.recipe), f"+{asset.key}")
+    )
+
+
+def _has_forgotten(project: Project, then: Origin, now: Origin) -> bool:
+    """Whether documents were forgotten between two trainings, which the recipe does not show."""
+    key = now.asset.replace("training/", "packs/", 1)
+    packs = [storage.join(project.home, folder) for one in (then, now) for folder in one.inputs.get(key, ())]
+    origins = filter(None, (find_origin(project, folder) for folder in packs))
+    return len({tuple(origin.settings["forgotten"]) for origin in origins}) > 1

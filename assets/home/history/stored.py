@@ -1,0 +1,181 @@
+"""Every output in a home, whatever the recipe or the release that made it."""
+
+from __future__ import annotations
+
+import re
+from collections import defaultdict
+from collections.abc import Collection, Iterable, Iterator, Sequence
+from dataclasses import dataclass, replace
+from fnmatch import fnmatchcase
+from functools import cache, partial
+from graphlib import TopologicalSorter
+
+from nextscale.assets.graph import job_assets
+from nextscale.assets.home.first_release.places import is_stand_in
+from nextscale.assets.home.history.origins import find_origin
+from nextscale.assets.home.history.recipes import read_archived, recipe_id
+from nextscale.assets.home.locate import Place
+from nextscale.assets.home.project import Project
+from nextscale.assets.job_asset import JobAsset, stage
+from nextscale.assets.partitions import SEPARATOR
+from nextscale.infra import storage
+from nextscale.infra.errors import UserError
+from nextscale.infra.manifest import INPUTS, MANIFEST
+from nextscale.jobs.recipe import Recipe
+
+AREAS = ("curated", "tokens", "packs", "checkpoints", "evals")
+
+_ALSO_READ = {
+    "t2i/topics": ("t2i/filtered", "t2i/selected"),
+    "t2i/captioned": ("t2i/balanced",),
+    "edit/mixed": ("edit/audited", "edit/synthetic"),
+    "packing": ("tokens/*",),
+}
+"""Inputs that an asset or a group has with other recipes, or had in release 0.1.0."""
+
+_OUTPUT = re.compile(rf"(.+?/[0-9a-f]{{16}})/(?:{MANIFEST}|checkpoints/step-.+)")
+
+
+@dataclass(frozen=True)
+class Stored:
+    """A finished output, or a training with a checkpoint."""
+
+    place: Place
+    recipe: Recipe | None
+    """None if it was already stale before origins were recorded. Then the inputs of `place` are all outputs
+    that it may have been made from."""
+    is_current: bool = False
+
+
+def stored_outputs(project: Project, current: Iterable[Place], areas: Sequence[str] = AREAS) -> list[Stored]:
+    """The outputs in some areas of a home, inputs first. This lists all their files.
+
+    Args:
+        project: the home and its recipe.
+        current: the places of that recipe.
+        areas: folders of the home.
+    """
+    places = {place.folder: place for place in current if not is_stand_in(place)}
+    finder = _Finder(project)
+    found = {
+        folder: Stored(places[folder], project.recipe, True) if folder in places else finder.find(folder)
+        for folder in _folders(project.home, areas)
+        if folder in places or _is_readable(project, folder)
+    }
+    by_asset = defaultdict(list)
+    for one in found.values():
+        by_asset[one.place.asset.key].append(one.place)
+    for folder, one in found.items():
+        if one.recipe is None and not one.place.upstream:
+            found[folder] = Stored(replace(one.place, upstream=_possible_inputs(one.place, by_asset)), None)
+    found = {folder: _with_start(one, found) for folder, one in found.items()}
+    graph = {
+        folder: found.keys() & set().union(*one.place.upstream.values()) for folder, one in found.items()
+    }
+    order = TopologicalSorter({folder: sorted(inputs) for folder, inputs in graph.items()})
+    return [found[folder] for folder in order.static_order()]
+
+
+def _is_readable(project: Project, folder: str) -> bool:
+    """One damaged manifest of an earlier recipe must not hide all other outputs."""
+    try:
+        project.find_manifest(folder)
+    except UserError as error:
+        if not error.what.startswith("the manifest is damaged"):
+            raise
+        storage.warn_once(f"{folder} is skipped: {error.what}")
+        return False
+    return True
+
+
+def _with_start(stored: Stored, folders: Collection[str]) -> Stored:
+    """A training with one more input, if its `start_from` is a path into another training of the home."""
+    place, recipe = stored.place, stored.recipe
+    if recipe is None or place.asset.group != "training":
+        return stored
+    start = f"{recipe.training(place.asset.key.partition('/')[2]).start_from}/"
+    if within := [folder for folder in folders if start.startswith(f"{folder}/")]:
+        return replace(stored, place=replace(place, upstream=place.upstream | {"start_from": within}))
+    return stored
+
+
+def _folders(home: str, areas: Sequence[str]) -> Iterator[str]:
+    for area in areas:
+        paths = (file.uri.removeprefix(f"{home}/") for file in storage.list_files(storage.join(home, area)))
+        outputs = dict.fromkeys(found[1] for path in paths if (found := _OUTPUT.fullmatch(path)))
+        yield from (storage.join(home, path) for path in outputs)
+
+
+class _Finder:
+    """Describes outputs that do not belong to the current recipe."""
+
+    def __init__(self, project: Project) -> None:
+        self._project = project
+        self._assets = job_assets(project.recipe)
+        self._archived = cache(partial(read_archived, project.home))
+
+    def find(self, folder: str) -> Stored:
+        project, name = self._project, folder.rpartition("/")[2]
+        origin, old = find_origin(project, folder), project.old_home
+        if origin is None:
+            key, partition = self._identify(folder)
+            return Stored(
+                Place(self._like(key, folder), partition, folder, name, {}, project.find_manifest), None
+            )
+        recipe = (
+            old.recipe if old and origin.recipe == recipe_id(old.recipe) else self._archived(origin.recipe)
+        )
+        assets = {asset.key: asset for asset in job_assets(recipe)} if recipe else {}
+        asset = assets.get(origin.asset) or self._like(origin.asset, folder)
+        inputs = {
+            key: [storage.join(project.home, one) for one in some] for key, some in origin.inputs.items()
+        }
+        older = None if origin.version == asset.version else origin.version
+        place = Place(asset, origin.partition, folder, name, inputs, project.find_manifest, older=older)
+        return Stored(place, recipe)
+
+    def _identify(self, folder: str) -> tuple[str, str | None]:
+        if manifest := self._project.find_manifest(folder):
+            return manifest.asset, manifest.partition
+        name = folder.removeprefix(f"{self._project.home}/checkpoints/").rpartition("/")[0]
+        return name if "/" in name else f"training/{name}", None
+
+    def _like(self, key: str, folder: str) -> JobAsset:
+        """The current recipe's asset with a key; if it has none, one that reads what such assets read."""
+        if own := next((asset for asset in self._assets if asset.key == key), None):
+            return own
+        kind, _, name = key.partition("/")
+        area = folder.removeprefix(f"{self._project.home}/").rpartition("/")[0]
+        group, inputs = {
+            "tokens": ("tokens", (f"{name}/*", "understanding/dialogues")),
+            "packs": ("packing", ()),
+            "training": ("training", (f"packs/{name}", "tokenizer/joint")),
+            "evaluation": ("evaluation", (f"training/{name.partition('/')[0]}",)),
+        }.get(kind, (kind, ()))
+        if not area.startswith("curated/"):
+            return replace(self._assets[0], key=key, group=group, area=area, inputs=inputs, tokens="")
+        manifest = self._project.find_manifest(folder)
+        tokens = kind if manifest and manifest.paths(".tar") else ""
+        return stage(key, "", (f"raw/{kind}", "t2i/captioned"), self._project.recipe, "", tokens=tokens)
+
+
+def _possible_inputs(place: Place, by_asset: dict[str, list[Place]]) -> dict[str, list[str]]:
+    """The finished outputs that one without an origin may have been made from; exact if its manifest says."""
+    hashes: dict[str, list[str]] = place.manifest.metadata.get(INPUTS, {}) if place.manifest else {}
+    patterns = [*place.asset.inputs, *_ALSO_READ.get(place.asset.key, _ALSO_READ.get(place.asset.group, ()))]
+    found = {}
+    for key, candidates in by_asset.items():
+        is_input = key in hashes if hashes else any(fnmatchcase(key, one) for one in patterns)
+        if is_input and key != place.asset.key:
+            found[key] = [
+                one.folder
+                for one in candidates
+                if one.content and one.content in hashes.get(key, [one.content]) and _same_drop(place, one)
+            ]
+    return found
+
+
+def _same_drop(one: Place, other: Place) -> bool:
+    drops = [place.partition.split(SEPARATOR)[0] for place in (one, other) if place.partition]
+    by_drop = all(place.asset.partitioning.startswith("drop") for place in (one, other))
+    return not by_drop or len(set(drops)) < 2

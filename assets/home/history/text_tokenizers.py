@@ -1,0 +1,38 @@
+"""Whether a home has already trained a pretrained model with some text tokenizer."""
+
+from __future__ import annotations
+
+import json
+from pathlib import PurePath
+
+import yaml
+
+from nextscale.assets.home.history.recipes import CURRENT
+from nextscale.infra import storage
+from nextscale.infra.safe_yaml import load_stored
+from nextscale.jobs.fingerprints.places import as_compared
+from nextscale.jobs.recipe import Recipe
+
+_KEYS = ("pretrained", "text_tokenizer")
+
+
+def was_trained(home: str, recipe: Recipe) -> bool:
+    """Whether one of the recipe's stages has begun with the same model and the same text tokenizer."""
+    begun = [
+        name for name in storage.list_folders(storage.join(home, "checkpoints")) if name in recipe.stages
+    ]
+    folders = (storage.join(home, "recipes/outputs/checkpoints", name) for name in begun)
+    try:
+        if origins := [
+            file for folder in folders if storage.is_there(folder) for file in storage.list_files(folder)
+        ]:
+            wanted = as_compared(recipe.model)
+            models = (json.loads(storage.read_bytes(file.uri))["settings"]["model"] for file in origins)
+            return any(all(model[key] == wanted[key] for key in _KEYS) for model in models)
+        # Until this release writes to it, a home has only its recipe, whose paths may have moved.
+        stored = load_stored(storage.find_bytes(storage.join(home, CURRENT)) or b"")["model"]
+        return bool(begun) and all(
+            PurePath(stored[key]).name == PurePath(getattr(recipe.model, key)).name for key in _KEYS
+        )
+    except (yaml.YAMLError, ValueError, KeyError, TypeError):
+        return False

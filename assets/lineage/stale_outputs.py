@@ -1,0 +1,34 @@
+"""A home with its stale outputs, as lineage sees it."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import replace
+
+from nextscale.assets.home.history.origins import find_origin
+from nextscale.assets.home.history.stored import Stored
+from nextscale.assets.home.project import Project
+from nextscale.assets.lineage.home import Home, input_folders
+
+
+def whole_home(stored: Sequence[Stored], project: Project) -> Home:
+    """The published outputs of all recipes and releases, and unfinished trainings with a checkpoint."""
+    return Home(
+        [one.place for one in stored if one.place.manifest or one.place.asset.group == "training"],
+        project.recipe.sources.given(),
+        stale={one.place.folder: one.recipe for one in stored if not one.is_current},
+        old_sources=project.old_home.recipe.sources.given() if project.old_home else {},
+        models=lambda folder: origin.models if (origin := find_origin(project, folder)) else {},
+        plugins=lambda folder: origin.plugins if (origin := find_origin(project, folder)) else (),
+    )
+
+
+def behind_models(home: Home) -> Home:
+    """A home without the stale outputs that led to no model, such as those of thresholds that were tried."""
+    wanted = {place.folder for place in home.made("training")}
+    for place in reversed(home.places):
+        if place.folder in wanted:
+            wanted.update(input_folders(place))
+    wanted.update(place.folder for place in home.places if place.folder not in home.stale)
+    wanted.update(place.folder for place in home.made("evaluation"))
+    return replace(home, places=[place for place in home.places if place.folder in wanted])

@@ -1,0 +1,78 @@
+"""Group `evaluation`: scores of a training's images by published encoders, for any data."""
+
+from __future__ import annotations
+
+from nextscale.assets import training
+from nextscale.assets.checks import Check, Published, Verdict, no_problems
+from nextscale.assets.job_asset import JobAsset
+from nextscale.infra.job import Resources
+from nextscale.jobs.evaluate.settings import INCEPTION, MetricsSettings
+from nextscale.jobs.recipe import Recipe
+
+
+def assets(recipe: Recipe, stage: str) -> list[JobAsset]:
+    """The metrics of a training, if the recipe asks for them."""
+    if stage not in _measured(recipe):
+        return []
+    evaluation = recipe.evaluation
+    has_own = isinstance(evaluation.prompts, list) or evaluation.prompts == "captions"
+    own = [f"evaluation/{stage}/fixed_prompts"] if has_own and stage in evaluation.stages else []
+    packs = [f"packs/{name}" for name in _with_captions(recipe, stage)]
+    return [
+        JobAsset(
+            key=f"evaluation/{stage}/metrics",
+            group="evaluation",
+            job="nextscale.jobs.evaluate.metrics_job:run",
+            area=f"evals/{stage}/metrics",
+            inputs=(f"training/{stage}", "tokenizer/decoder", "t2i/captioned", *packs, *own),
+            settings=lambda recipe, _: _settings(recipe, stage),
+            description=f"Fréchet distance, CLIP score and memorisation after stage {stage}.",
+            checks=(_EVERY_SCORE,),
+            thresholds={"metrics": {"stages"}},
+            resources=Resources(gpus=training.GPUS[recipe.device], without_workers=True),
+        )
+    ]
+
+
+def _measured(recipe: Recipe) -> list[str]:
+    if recipe.metrics is None:
+        return []
+    if recipe.metrics.stages is not None:
+        return recipe.metrics.stages
+    evaluated = [name for name in recipe.trainings if name in recipe.evaluation.stages]
+    return [name for name in (evaluated or recipe.trainings)[-1:] if _with_captions(recipe, name)]
+
+
+def _lineage(recipe: Recipe, stage: str) -> list[str]:
+    """A stage and those that it continues, the latest first; for reinforcement, those of the last stage."""
+    if stage not in recipe.stages and recipe.reinforcement and recipe.reinforcement.start_from:
+        return []  # what that model was trained on is not known
+    stage = stage if stage in recipe.stages else list(recipe.stages)[-1]
+    before = [key for key in training.assets(recipe, stage)[0].inputs if key.startswith("training/")]
+    return [stage, *(_lineage(recipe, before[0].removeprefix("training/")) if before else ())]
+
+
+def _with_captions(recipe: Recipe, stage: str) -> list[str]:
+    return [name for name in _lineage(recipe, stage) if recipe.stages[name].levels_of("t2i")]
+
+
+def _settings(recipe: Recipe, stage: str) -> MetricsSettings:
+    assert recipe.metrics is not None
+    tokenizer = recipe.tokenizer_evaluation
+    return MetricsSettings(
+        metrics=recipe.metrics,
+        sampling=recipe.evaluation.sampling,
+        level=recipe.levels[recipe.training(stage).level],
+        model=recipe.model,
+        trained_on=_with_captions(recipe, stage),
+        held_out=min((recipe.stages[name].packing.held_out for name in _lineage(recipe, stage)), default=0.0),
+        inception=(tokenizer.inception or INCEPTION) if tokenizer.rfid else None,
+    )
+
+
+def _every_score(output: Published) -> Verdict:
+    missing = output.manifest.metadata["missing"]
+    return no_problems([" ".join(missing)] if missing else [], "no score is missing")
+
+
+_EVERY_SCORE = Check("every_score", "Every metric could be computed.", _every_score, blocks=False)

@@ -1,0 +1,100 @@
+"""The state of each output. Loads no Dagster.
+
+An output is fresh if its folder is finished, Dagster has a materialization of exactly that content
+and code version, and its checks passed. It is outdated if older code made it, and is then used all the same.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, replace
+from typing import Literal
+
+from nextscale.assets.graph import job_assets
+from nextscale.assets.home.dagster_records import CHECKS_TAG, Record, Records
+from nextscale.assets.home.first_release.places import is_settled
+from nextscale.assets.home.history.causes import why_outdated, why_stale
+from nextscale.assets.home.locate import Locator
+from nextscale.assets.home.project import Project
+from nextscale.assets.job_asset import JobAsset
+from nextscale.assets.partitions import Drops, partition_keys
+from nextscale.infra.catalogue import Counts
+
+State = Literal["fresh", "outdated", "stale", "missing", "failed"]
+
+
+@dataclass(frozen=True)
+class StageStatus:
+    """The state of one output.
+
+    `missing`: never made. `stale`: made from something else. `failed`: made, but a check failed. `outdated`:
+    made from the same settings and inputs by older code, and still in use.
+    """
+
+    asset: str
+    partition: str | None
+    state: State
+    counts: Counts | None
+    folder: str | None
+    earlier: str | None = None
+    """While `folder` is not finished: the one that was made last."""
+    why: str = ""
+    """For a stale or outdated one: which setting, input or version differs."""
+
+    @property
+    def is_usable(self) -> bool:
+        """Whether a run reuses it as it is."""
+        return self.state in ("fresh", "outdated")
+
+
+def all_statuses(project: Project, records: Records, drops: Drops | None = None) -> list[StageStatus]:
+    """The state of every output, inputs first; by default, of the drops in the records. Read-only."""
+    drops = drops or records.drops()
+    locator = Locator(project, drops)
+    assets = {asset.key: asset for asset in job_assets(project.recipe)}
+    locator.read_ahead(assets.values())
+    found = []
+    for asset in assets.values():
+        if asset.partitioning == "none":
+            found.append(status_of(records, locator, asset, None))
+            continue
+        made = {event.partition: event for event in records.latest_by_partition(asset.key)}
+        wanted = partition_keys(asset.partitioning, asset.levels, drops[asset.family])
+        found += [_status_after(made.get(one), locator, asset, one) for one in wanted]
+    return [_explained(status, locator, assets[status.asset]) for status in found]
+
+
+def status_of(records: Records, locator: Locator, asset: JobAsset, partition: str | None) -> StageStatus:
+    """The state of one output, without the reason."""
+    return _status_after(records.latest(asset.key, partition), locator, asset, partition)
+
+
+def _explained(status: StageStatus, locator: Locator, asset: JobAsset) -> StageStatus:
+    if status.state == "outdated":
+        return replace(status, why=why_outdated(locator.place(asset.key, status.partition)))
+    if status.state != "stale":
+        return status
+    if status.counts is not None:
+        return replace(status, why="finished, but not yet checked with the current recipe")
+    return replace(status, why=why_stale(locator, asset, status.partition, status.earlier))
+
+
+def _status_after(
+    event: Record | None, locator: Locator, asset: JobAsset, partition: str | None
+) -> StageStatus:
+    place = locator.find(asset.key, partition)
+    if place and place.manifest and is_settled(place, event):
+        return StageStatus(asset.key, partition, "outdated", place.manifest.counts, place.folder)
+    if event is None or place is None or place.manifest is None:
+        folder = place.folder if place else None
+        name = event.fingerprint if event else None
+        earlier = asset.folder(locator.project.home, partition, name) if name else None
+        return StageStatus(asset.key, partition, "stale" if event else "missing", None, folder, earlier)
+    tags = event.tags
+    # Whichever version last checked an output of older code, from the one that made it to today's.
+    versions = (asset.version, *(asset.earlier_versions if place.older else ()))
+    checked = (replace(asset, version=one).code_version(locator.project.recipe) for one in versions)
+    state: State = "stale"
+    is_same_code = any(one == tags.get("dagster/code_version") for one in checked)
+    if tags.get("dagster/data_version") == place.content and is_same_code:
+        state = "failed" if tags.get(CHECKS_TAG) != "passed" else "outdated" if place.older else "fresh"
+    return StageStatus(asset.key, partition, state, place.manifest.counts, place.folder)

@@ -1,0 +1,55 @@
+"""The stages that run the user's own scores and captioner: one asset each, so each is computed on its own."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+import pyarrow.compute as pc
+
+from nextscale.assets.checks import Check, Published, Verdict
+from nextscale.assets.checks.filter_rates import HAS_INPUT
+from nextscale.assets.job_asset import JobAsset, stage
+from nextscale.infra.job import Resources
+from nextscale.infra.terminal_text import printable
+from nextscale.jobs.curate.scores.settings import PerRecord, PerRecordSettings, Score, score_key
+from nextscale.jobs.sources.settings import Source
+
+
+def score_assets(
+    measured: str, scores: Mapping[str, Score], source: Source, max_bytes: int
+) -> list[JobAsset]:
+    """A stage for each score of a family, on the records that the asset `measured` keeps."""
+    family = measured.partition("/")[0]
+    return [
+        per_record(score_key(family, name), measured, score.without_limits, source, max_bytes)
+        for name, score in sorted(scores.items())
+    ]
+
+
+def per_record(key: str, measured: str, plugin: PerRecord, source: Source, max_bytes: int) -> JobAsset:
+    """The stage that stores a plug-in's value for each record."""
+    corrected = plugin._builtin and plugin._builtin.corrected
+    return stage(
+        key,
+        "curate.scores.run",
+        (measured,),
+        PerRecordSettings(source=source, max_bytes=max_bytes, plugin=plugin),
+        f"The score from `{plugin.target}` for each usable record, before thresholds.",
+        (NONE_FAILED, HAS_INPUT),
+        version="2" if corrected else "1",
+        corrections={"2": corrected} if corrected else {},
+        resources=Resources(workers=plugin.workers, gpus=plugin.gpus),
+    )
+
+
+def _none_failed(output: Published) -> Verdict:
+    counts = output.manifest.counts
+    if not counts.errored:
+        return Verdict(True, counts.describe())
+    rows = output.catalogue()
+    (first,) = rows.filter(pc.equal(rows["status"], "errored")).slice(0, 1).to_pylist()
+    why = f"{counts.errored} of {counts.total} records errored, first {first['source']}: {first['detail']}"
+    return Verdict(False, printable(why), {"errored": counts.errored})
+
+
+NONE_FAILED = Check("none_failed", "The plug-in succeeds for every record.", _none_failed, blocks=False)

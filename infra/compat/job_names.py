@@ -1,0 +1,26 @@
+"""The names that jobs had in earlier releases.
+
+A job's name outlives the code that wrote it: it is in Dagster's history, and in the command line of each
+job that was submitted to a Ray cluster.
+"""
+
+_RENAMED_MODULES = {
+    "_cards.run": "data_cards.run",
+    "benchmarks._canvas.make": "benchmarks.editcanvas.make",
+    "benchmarks._overlap.index": "benchmarks.decontamination.index",
+    "benchmarks._overlap.run": "benchmarks.decontamination.run",
+    "curate.edit._in_context": "curate.edit.in_context",
+    "evaluate._in_context": "evaluate.in_context",
+    "evaluate._metrics": "evaluate.metrics_job",
+    "extract._find_used": "extract.find_used",
+    "fetch._import": "fetch.import_plugin",
+    "tokenizer._copy": "tokenizer.copy_stage",
+    "tokenizer._pretrained": "tokenizer.pretrained",
+}
+"""From the name up to 0.3.0 to the current name, both relative to `nextscale.jobs`."""
+
+
+def resolve_job_module(module: str) -> str:
+    """Return the current name of a job's module, given its full name in any release."""
+    name = module.removeprefix("nextscale.jobs.")
+    return f"nextscale.jobs.{_RENAMED_MODULES.get(name, name)}"

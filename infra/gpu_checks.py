@@ -1,0 +1,60 @@
+"""Whether the machines' GPUs can train together."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Sequence
+
+from nextscale.infra.errors import UserError
+from nextscale.infra.machines import Machine
+
+
+def require_bf16(machines: Sequence[Machine]) -> None:
+    """Raise a UserError if a training, which computes in bfloat16 on GPUs, may get a card without it."""
+    for machine in machines:
+        for gpu in machine.gpus:
+            if not gpu.has_bf16:
+                what = f"its {gpu.name} has no bfloat16, which training needs (Ampere or later)"
+                fix = "Exclude this GPU with CUDA_VISIBLE_DEVICES, or set `device: cpu`"
+                raise UserError(what, f"node {machine.address}", fix)
+
+
+def mixed_gpus(machines: Sequence[Machine]) -> str | None:
+    """A warning if the cards differ: Ray gives a worker any of them, and each step waits for the slowest."""
+    places = defaultdict(list)
+    for machine in machines:
+        for gpu in machine.gpus:
+            places[f"{gpu.name} ({gpu.gib:.0f} GiB)"].append(machine.address)
+    if len(places) < 2:
+        return None
+    kinds = "; ".join(f"{len(where)} x {kind} on {_some(where)}" for kind, where in places.items())
+    return (
+        f"the GPUs differ: {kinds}. Training must fit the smallest and waits for the slowest. "
+        "Select one kind with CUDA_VISIBLE_DEVICES where Ray starts"
+    )
+
+
+def transport_report(machines: Sequence[Machine]) -> list[str]:
+    """A line for each way in which NCCL will connect the machines that have GPUs; none for a single one."""
+    connected = [(one.address, one.transport) for one in machines if one.gpus and one.transport]
+    places = defaultdict(list)
+    for address, transport in connected if len(connected) > 1 else ():
+        places[transport].append(address)
+    lines = []
+    for transport, where in places.items():
+        if transport.name == "TCP":
+            note = f", as {transport.detail}; that slows down training at scale"
+        else:
+            note = f" ({transport.detail})" + (f", but {transport.problem}" if transport.problem else "")
+        advice = ". See docs/gpus.md#the-network" if transport.name == "TCP" or transport.problem else ""
+        lines.append(f"NCCL on {_some(where)}: {transport.name}{note}{advice}")
+    if len({transport.name for transport in places}) > 1:
+        lines.append(
+            "NCCL cannot connect nodes with different transports: fix them, or set NCCL_NET=Socket on all"
+        )
+    return lines
+
+
+def _some(addresses: Sequence[str]) -> str:
+    first, *others = dict.fromkeys(addresses)
+    return f"{first} and {len(others)} more" if others else first

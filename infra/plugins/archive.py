@@ -1,0 +1,100 @@
+"""Takes a plug-in's files to the workers, as a zip file under `recipes/plugins/` of the home.
+
+The copies stay: they are the source that each output was made with.
+"""
+
+from __future__ import annotations
+
+import ast
+import hashlib
+import io
+import os
+import zipfile
+from collections.abc import Iterator
+from functools import partial
+from pathlib import Path
+from typing import TypeVar
+
+from nextscale.infra import storage
+from nextscale.infra.errors import UserError
+from nextscale.infra.plugins.settings import Plugin, map_plugins
+from nextscale.infra.plugins.source import Source, is_file
+from nextscale.infra.plugins.source_slice import parsed
+
+T = TypeVar("T")
+
+MOST_DATA_BYTES = 10_000_000
+"""Of other files than Python's that travel with a plug-in."""
+
+
+def shipped(home: str, settings: T) -> T:
+    """The same settings for a job on any machine that can read the home.
+
+    Raises:
+        UserError: the files of a plug-in are gone, or were edited after the recipe was read.
+    """
+    return map_plugins(settings, partial(_shipped, home))
+
+
+def _shipped(home: str, plugin: Plugin) -> Plugin:
+    if plugin.code is None:
+        return plugin  # only the workers have it
+    name = hashlib.sha256(plugin.target.encode()).hexdigest()[:8]
+    uri = storage.join(home, "recipes/plugins", f"{plugin.code.checksum}-{name}.zip")
+    source = plugin.source()
+    if source and source.checksum == plugin.code.checksum:
+        if storage.find_bytes(uri) != (data := _zipped(source)):
+            storage.publish_bytes(uri, data)
+    elif source is None or not storage.exists(uri):
+        where = os.path.join(plugin.code.folder or "", plugin.target)
+        if source is None:
+            raise UserError("the plug-in is missing", where, "Restore it, or name the recipe with --recipe")
+        raise UserError("the plug-in was edited after the recipe was read", where, "Run the command again")
+    return plugin.model_copy(update={"code": plugin.code.model_copy(update={"archive": uri})})
+
+
+def root_here(plugin: Plugin, spare: Path) -> Path | None:
+    """The folder to import a plug-in from; None for the installed packages.
+
+    Its own files are used if this machine has the same source, since it may read large files next to them.
+    Otherwise the archive is unpacked into `spare`.
+
+    Raises:
+        UserError: there is neither.
+    """
+    source, code = plugin.source(), plugin.code
+    if source and (code is None or source.checksum == code.checksum):
+        return None if source.is_installed else source.root
+    if code and code.archive:
+        with zipfile.ZipFile(io.BytesIO(storage.read_bytes(code.archive))) as archive:
+            archive.extractall(spare)
+        return spare
+    if code is None and not is_file(plugin.target):
+        return None
+    what = "was edited after the recipe was read" if source else "is missing"
+    raise UserError(f"the plug-in {what}", plugin.target, "Check the file, and run the command again")
+
+
+def _zipped(source: Source) -> bytes:
+    files, room = dict(source.files), MOST_DATA_BYTES
+    for path in sorted(set(_data_files(source)), key=lambda one: (one.stat().st_size, one)):
+        if (room := room - path.stat().st_size) >= 0 and os.access(path, os.R_OK):
+            files.setdefault(path.relative_to(source.root).as_posix(), path.read_bytes())
+    buffer = io.BytesIO()
+    with zipfile.ZipFile(buffer, "w") as archive:
+        for name, data in sorted(files.items()):
+            archive.writestr(zipfile.ZipInfo(name), data)  # without a date
+    return buffer.getvalue()
+
+
+def _data_files(source: Source) -> Iterator[Path]:
+    """Files that the source names in quotes, in or below the folder of the module; none that are hidden."""
+    for name, data in source.files.items():
+        tree = parsed(data.decode(errors="replace").removeprefix("\ufeff"))
+        nodes = ast.walk(tree) if tree else ()
+        texts = {one.value for one in nodes if isinstance(one, ast.Constant) and isinstance(one.value, str)}
+        below = [text for text in texts if all(part and part[0] != "." for part in text.split("/"))]
+        here = (source.root / name).parent
+        # One level of folders that are named apart, as in `here / "data" / "words.txt"`.
+        folders = [here, *(here / text for text in below if os.path.isdir(here / text))]
+        yield from (folder / text for folder in folders for text in below if os.path.isfile(folder / text))

@@ -1,0 +1,230 @@
+"""The process in which a plug-in runs. It answers each message of `host` with one of its own."""
+
+from __future__ import annotations
+
+import difflib
+import faulthandler
+import importlib
+import inspect
+import os
+import pickle
+import random
+import signal
+import sys
+import traceback
+import zlib
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from dataclasses import dataclass
+from functools import partial
+from importlib.machinery import SourceFileLoader
+from importlib.util import module_from_spec, spec_from_file_location
+from multiprocessing.connection import Connection
+from types import CodeType, ModuleType
+from typing import Any, NoReturn
+
+from nextscale.infra.errors import UserError
+from nextscale.infra.out_of_memory import is_out_of_memory
+from nextscale.infra.plugins.return_values import BadValueError, as_list, shown
+
+Frames = tuple[tuple[str, int], ...]
+"""Files and lines, the innermost first."""
+
+
+@dataclass(frozen=True)
+class Problem:
+    """What went wrong in place of an answer, or of one of its values."""
+
+    what: str
+    frames: Frames = ()
+    is_misshapen: bool = False
+    """Whether a call returned something else than one value for each input."""
+    is_out_of_memory: bool = False
+    refusal: tuple[str, str, str] | None = None
+    """What, where and how to fix it, if the plug-in said so with a `UserError`."""
+
+
+class _Loaded:
+    """The plug-in. Its public methods are the requests."""
+
+    def __init__(self) -> None:
+        self._call: Any = None
+        self._options: dict[str, Any] = {}
+        self._stream: Iterator[Any] = iter(())
+
+    def find(self, root: str | None, place: str, name: str) -> Frames:
+        """Import the target; return where it is defined."""
+        _without_bytecode(root, place.partition(".")[0])
+        if root:
+            sys.path.insert(0, root)
+        is_file = place.endswith(".py")
+        module = _run_file(os.path.join(root or "", place)) if is_file else importlib.import_module(place)
+        self._call = module
+        for part in name.split("."):
+            if not hasattr(self._call, part):
+                close = difflib.get_close_matches(part, dir(self._call), n=1)
+                raise LookupError(
+                    f"{place} has no {name!r}" + (f" (did you mean {close[0]!r}?)" if close else "")
+                )
+            self._call = getattr(self._call, part)
+        return (*_definition(self._call), (module.__file__ or place, 1))
+
+    def bind(self, options: dict[str, Any], device: str) -> None:
+        """Check the options, and keep them."""
+        if not callable(self._call):
+            raise TypeError(f"the target is {shown(self._call)}, not a function or a class")
+        if "device" in _parameters(self._call):
+            options = {"device": device} | options
+        _require_accepted(self._call, options)
+        self._options = options
+
+    def build(self) -> None:
+        """Build a class with the options; a function gets them with each call."""
+        if inspect.isclass(self._call):
+            self._call, self._options = self._call(**self._options), {}
+
+    def has(self, method: str) -> bool:
+        """Whether the object has a method."""
+        return callable(getattr(self._call, method, None))
+
+    def parameters(self, method: str | None) -> list[str]:
+        """The names of the parameters that no option fills."""
+        return [name for name in _parameters(self._function(method)) if name not in self._options]
+
+    def each(self, method: str | None, arguments: Any, keywords: Any, check: Callable[[Any], Any]) -> Any:
+        """Call it with lists, for a list."""
+        count = len(arguments[0])  # before the plug-in can change it
+        values = self._function(method)(*arguments, **keywords)
+        try:
+            return [_checked(check, value) for value in as_list(values, count)]
+        except BadValueError as error:
+            return Problem(f"returned {error}", is_misshapen=True)
+
+    def begin(self, method: str | None, arguments: Any, keywords: Any, check: Callable[[Any], Any]) -> None:
+        """Call it for values that `advance` fetches one by one."""
+        values = self._function(method)(*arguments, **keywords)
+        if isinstance(values, str | bytes | Mapping) or not isinstance(values, Iterable):
+            raise BadValueError(f"{shown(values)}, not a list or a generator")
+        self._stream = (_checked(check, value, values) for value in values)
+
+    def advance(self) -> list[Any]:
+        """The next value in a list; an empty one at the end."""
+        return next(([value] for value in self._stream), [])
+
+    def _function(self, method: str | None) -> Any:
+        function = getattr(self._call, method) if method else self._call
+        return partial(function, **self._options) if self._options else function
+
+
+def _without_bytecode(root: str | None, package: str) -> None:
+    """Compile the user's files anew: Python misses an edit that keeps a file's size and second."""
+    cached = SourceFileLoader.get_code
+
+    def get_code(loader: SourceFileLoader, name: str) -> CodeType | None:
+        is_own = loader.path.startswith(f"{root}/") and "site-packages/" not in loader.path
+        if is_own or name.partition(".")[0] == package:
+            return loader.source_to_code(loader.get_data(loader.path), loader.path)
+        return cached(loader, name)
+
+    SourceFileLoader.get_code = get_code  # type: ignore[method-assign, assignment]
+
+
+def _run_file(path: str) -> ModuleType:
+    """Import a file under its own name, unless that is the name of a module which Python has."""
+    name = os.path.basename(path).removesuffix(".py")
+    if name in sys.modules or name in sys.stdlib_module_names or not name.isidentifier():
+        name = "nextscale_plugin"
+    spec = spec_from_file_location(name, path)
+    assert spec is not None
+    assert spec.loader is not None
+    module = sys.modules[name] = module_from_spec(spec)
+    spec.loader.exec_module(module)
+    return module
+
+
+def _definition(target: Any) -> Frames:
+    try:
+        target = inspect.unwrap(target)
+        return ((inspect.getfile(target), inspect.getsourcelines(target)[1]),)
+    except (TypeError, OSError, ValueError):
+        return ()
+
+
+def _parameters(function: Any) -> list[str]:
+    try:
+        return list(inspect.signature(function).parameters)
+    except (TypeError, ValueError):
+        return []
+
+
+def _require_accepted(function: Any, options: dict[str, Any]) -> None:
+    """Raise TypeError for a misspelt option now, instead of for every record."""
+    if _parameters(function) or inspect.isfunction(function):
+        inspect.signature(function).bind_partial(**options)
+
+
+def _checked(check: Callable[[Any], Any], value: Any, generator: Any = None) -> Any:
+    try:
+        return check(value)
+    except BadValueError as error:
+        if frame := getattr(generator, "gi_frame", None):
+            return Problem(f"yielded {error}", ((frame.f_code.co_filename, frame.f_lineno),))
+        return Problem(f"returned {error}")
+
+
+def _problem(error: BaseException) -> Problem:
+    frames = [(frame.filename, frame.lineno or 1) for frame in traceback.extract_tb(error.__traceback__)]
+    if isinstance(error, BadValueError):
+        what = f"returned {error}"
+    elif isinstance(error, SystemExit):
+        what = f"called sys.exit({'' if error.code is None else shown(error.code)})"
+    elif isinstance(error, SyntaxError) and error.filename:
+        what = f"{type(error).__name__}: {error.msg}"
+        frames.append((error.filename, error.lineno or 1))
+    else:
+        what = f"{type(error).__name__}: {error}".removesuffix(": ")
+    refusal = (error.what, error.where, error.fix) if isinstance(error, UserError) else None
+    return Problem(what, tuple(reversed(frames)), is_out_of_memory=is_out_of_memory(error), refusal=refusal)
+
+
+def _seed(seed: int) -> None:
+    """Make random numbers depend on the request alone, and not on what was asked before a kill."""
+    random.seed(seed)
+    if numpy := sys.modules.get("numpy"):
+        numpy.random.seed(seed)
+    if torch := sys.modules.get("torch"):
+        torch.manual_seed(seed)
+
+
+def _leave_traces(descriptor: int) -> None:
+    """Write the stack to a file when this process crashes, exits at once, or is asked for it."""
+    faulthandler.enable(descriptor, all_threads=False)
+    faulthandler.register(signal.SIGUSR1, descriptor, all_threads=False)
+    real_exit, own = os._exit, os.getpid()
+
+    def traced_exit(status: int) -> NoReturn:
+        if os.getpid() == own:  # the workers of a process pool end like this, too
+            faulthandler.dump_traceback(descriptor, all_threads=False)
+        real_exit(status)
+
+    os._exit = traced_exit
+
+
+def serve(channel: int, traces: int) -> None:
+    """Answer requests until the host closes the channel. The arguments are file descriptors."""
+    _leave_traces(traces)
+    os.set_inheritable(channel, False)
+    host, loaded = Connection(channel), _Loaded()
+    host.send(None)
+    while True:
+        try:
+            message = host.recv_bytes()
+        except (EOFError, OSError):
+            return
+        try:
+            request, *arguments = pickle.loads(message)
+            # What is asked while loading holds paths, which must not matter.
+            _seed(0 if request in ("find", "bind", "build") else zlib.crc32(message))
+            answer = pickle.dumps(getattr(loaded, request)(*arguments))
+        except BaseException as error:
+            answer = pickle.dumps(_problem(error))
+        host.send_bytes(answer)

@@ -1,0 +1,188 @@
+"""Finds and hashes the source of a plug-in by reading it. Nothing is imported.
+
+The source is the target's module, and whatever that imports from its own folder or package, at any depth.
+"""
+
+from __future__ import annotations
+
+import ast
+import os
+import sys
+from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import dataclass
+from functools import lru_cache
+from importlib.util import decode_source, find_spec
+from pathlib import Path
+
+from nextscale.infra.manifest import digest
+from nextscale.infra.plugins.source_slice import parsed, used_by, wanted_by
+
+MOST_FILES = 200
+"""More are a library, which takes too long to read for every command."""
+
+
+@dataclass(frozen=True)
+class Source:
+    """The files of a plug-in."""
+
+    target: str
+    """Without folders, which are in `root`."""
+    root: Path
+    """The folder that imports start from."""
+    is_installed: bool
+    files: dict[str, bytes]
+    """All that it may import, by their paths below `root`."""
+    checksum: str
+    """Of what the target uses: other definitions of its module, and their imports, do not count."""
+
+
+def is_file(target: str) -> bool:
+    """Whether a target names a file, as opposed to a module."""
+    return target.rpartition(":")[0].endswith(".py")
+
+
+def split_target(target: str) -> tuple[str, str]:
+    """The file or module, and the name in it.
+
+    Raises:
+        ValueError: the target is malformed.
+    """
+    place, _, name = target.rpartition(":")
+    names = name.split(".") + ([] if is_file(target) else place.split("."))
+    if not all(one.isidentifier() for one in names) or "://" in place:
+        raise ValueError(f"{target!r} is not of the form mine.py:name or my_package.module:name")
+    return place, name
+
+
+def find_source(target: str, folders: Sequence[str | None], has_version: bool = False) -> Source | None:
+    """The source of a target in the first folder that has it; None stands for the installed packages.
+
+    Raises:
+        ValueError: the target is malformed, or has too many files and no version.
+    """
+    place, name = split_target(target)
+    for folder in folders:
+        if is_file(target):
+            path = Path(os.path.abspath(os.path.join(folder or "", os.path.expanduser(place))))
+            if folder is not None and os.path.isfile(path):
+                return _read(f"{path.name}:{name}", path.parent, [path.name], None, has_version)
+            continue
+        top = place.partition(".")[0]
+        installed = _installed_roots(top)
+        for root in installed if folder is None else [Path(os.path.abspath(folder))]:
+            if _file_of(root, place):
+                entry = list(_files_of(root, place))
+                return _read(target, root, entry, top if folder is None else None, has_version)
+    return None
+
+
+def _installed_roots(top: str) -> list[Path]:
+    try:
+        spec = find_spec(top)  # of a name without a dot, this imports nothing
+    except (ImportError, ValueError):
+        return []
+    if spec is None:
+        return []
+    places = spec.submodule_search_locations or ([str(spec.origin)] if spec.has_location else [])
+    return [Path(place).parent for place in places]
+
+
+def _read(target: str, root: Path, entry: list[str], package: str | None, has_version: bool) -> Source | None:
+    """`entry` ends with the target's module. Of an installed `package`, no neighbours are followed."""
+    try:
+        files = _closure(root, entry, package, {})
+        if len(files) > MOST_FILES:
+            if has_version:
+                return None
+            raise ValueError(f"{target} imports more than {MOST_FILES} files. Declare a `version` for it")
+        used = _used(root, entry, package, _text(files[entry[-1]]), split_target(target)[1].partition(".")[0])
+    except OSError:
+        return None
+    checksum = digest({path: _text(data) for path, data in used.items()})[:16]
+    return Source(target, root, package is not None, files, checksum)
+
+
+def _used(root: Path, entry: list[str], package: str | None, text: str, name: str) -> dict[str, bytes]:
+    """What a name of a module needs. Files that import that module in turn may need more of it."""
+    own, names = entry[-1], frozenset({name})
+    while True:
+        used = _closure(root, entry, package, {own: used_by(text, names).encode()})
+        more = names.union(
+            *(
+                wanted_by(_text(data))
+                for path, data in used.items()
+                if any(own in _files_of(root, module) for module in _imported(_text(data), path))
+            )
+        )
+        if more == names:
+            return used
+        names = more
+
+
+def _closure(root: Path, entry: list[str], package: str | None, given: dict[str, bytes]) -> dict[str, bytes]:
+    """Some files and all that they import; `given` has contents that replace those on disk."""
+    found: dict[str, bytes] = {}
+    waiting = list(entry)
+    while waiting and len(found) <= MOST_FILES:
+        if (path := waiting.pop()) in found:
+            continue
+        found[path] = given[path] if path in given else (root / path).read_bytes()
+        for module in _imported(_text(found[path]), path):
+            top = module.partition(".")[0]
+            if package in (None, top) and top not in sys.builtin_module_names:
+                waiting += _files_of(root, module)
+    return dict(sorted(found.items()))
+
+
+def _text(data: bytes) -> str:
+    """With the same line ends on every system."""
+    try:
+        return decode_source(data)
+    except (SyntaxError, ValueError):
+        return data.decode(errors="replace")
+
+
+@lru_cache(maxsize=2 * MOST_FILES)
+def _imported(text: str, path: str) -> tuple[str, ...]:
+    """The absolute names of all that may be modules among a file's imports, also inside functions."""
+    tree = parsed(text)
+    return tuple(name for node in (ast.walk(tree) if tree else ()) for name in _names(node, path))
+
+
+def _names(node: ast.AST, path: str) -> Iterable[str]:
+    if isinstance(node, ast.Import):
+        return [alias.name for alias in node.names]
+    if isinstance(node, ast.ImportFrom):
+        start = "." * node.level + (f"{node.module}." if node.module else "")
+        return [_absolute(start + alias.name, path) for alias in node.names]
+    if isinstance(node, ast.Call) and ast.unparse(node.func).endswith(("import_module", "__import__")):
+        return [_absolute(str(one.value), path) for one in node.args[:1] if isinstance(one, ast.Constant)]
+    if (
+        isinstance(node, ast.Assign)
+        and path.endswith("__init__.py")
+        and ast.unparse(node.targets[0]) == "__all__"
+    ):
+        listed = (one.value for one in ast.walk(node) if isinstance(one, ast.Constant))
+        return [_absolute(f".{name!s}", path) for name in listed]  # `*` imports the modules among them
+    return []
+
+
+def _absolute(name: str, path: str) -> str:
+    """The name of a module as a file imports it, without leading dots."""
+    level = len(name) - len(name.lstrip("."))
+    return ".".join([*path.split("/")[:-level], name[level:]]) if level else name
+
+
+def _files_of(root: Path, module: str) -> Iterator[str]:
+    """The files that importing a name runs: those of its packages, then its own."""
+    parts = module.split(".")
+    for end in range(1, len(parts) + 1):
+        if path := _file_of(root, ".".join(parts[:end])):
+            yield path
+
+
+def _file_of(root: Path, module: str) -> str | None:
+    if not all(part.isidentifier() for part in module.split(".")):
+        return None
+    stem = module.replace(".", "/")
+    return next((path for path in (f"{stem}/__init__.py", f"{stem}.py") if os.path.isfile(root / path)), None)

@@ -1,0 +1,104 @@
+"""<family>/score_<name> for `builtin:benchmarks`: how much each record overlaps an item of a benchmark.
+
+It is published like any score. But it has the indexes as further inputs, and uses the stored measures of
+images where there are some, so it runs in the workers themselves.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any
+
+import pyarrow as pa
+
+from nextscale.infra import storage
+from nextscale.infra.job import JobSpec, only_input
+from nextscale.infra.manifest import Manifest, Receipt, read_table
+from nextscale.infra.reporter import Reporter
+from nextscale.jobs.benchmarks.decontamination.images import looks_of, original_of, reduced
+from nextscale.jobs.benchmarks.decontamination.index import FILE
+from nextscale.jobs.benchmarks.decontamination.settings import INDEX
+from nextscale.jobs.benchmarks.decontamination.texts import PromptIndex
+from nextscale.jobs.curate.originals import Row, ShardRows
+from nextscale.jobs.curate.pictures.looks import COLUMNS, Looks
+from nextscale.jobs.curate.scores.builtin_settings import Overlap
+from nextscale.jobs.curate.scores.inputs import Item, read_items
+from nextscale.jobs.curate.scores.run import Caller, _score
+from nextscale.jobs.curate.scores.settings import PerRecordSettings
+from nextscale.jobs.curate.stages import SUFFIX
+from nextscale.jobs.media.images import DecodeError
+from nextscale.jobs.runtime.units import Unit
+
+_WITH_LOOKS = ("t2i", "subject", "thinking")
+"""Families whose records are one image each, whose look is stored with its measures."""
+
+
+def run(spec: JobSpec[PerRecordSettings], report: Reporter) -> Manifest:
+    """Compare every record that was measured with the benchmarks; publish the values as a catalogue."""
+    return _score(spec, report, _measured(spec), _Matcher)
+
+
+def _measured(spec: JobSpec[Any]) -> str:
+    return only_input(spec, next(key for key in spec.inputs if not key.startswith(INDEX)))
+
+
+class _Matcher(Caller):
+    """A worker that holds the indexes."""
+
+    def __init__(self, spec: JobSpec[PerRecordSettings], _earlier: object = None) -> None:
+        super().__init__(spec)  # comparing is as fast as looking up
+        options = self._plugin._builtin
+        assert isinstance(options, Overlap)
+        self._options = options
+        index = pa.concat_tables(_index(spec, key) for key in sorted(spec.inputs) if key.startswith(INDEX))
+        self._prompts = index.filter(index["prompt"].is_valid()).slice(0, None if options.prompts else 0)
+        self._images = index.filter(index["prompt"].is_null()).slice(0, None if options.images else 0)
+        self._texts = PromptIndex(self._prompts["prompt"].to_pylist(), options.ngram)
+        self._originals = Looks.of(self._images)
+
+    def __call__(self, unit: Unit[ShardRows]) -> Receipt:
+        """Without the cache of plug-ins, which knows nothing of the indexes."""
+        return self._publish(unit)
+
+    def _values(self, part: ShardRows) -> Iterator[tuple[Row, Any]]:
+        has_images = bool(len(self._originals)) and self._family != "text"
+        stored = self._stored_copies(part) if has_images and self._family in _WITH_LOOKS else None
+        decodes = has_images and stored is None
+        for item in read_items(self._family, part, self._spec.settings, decodes):
+            try:
+                copy = self._decoded_copy(item) if decodes else (stored or {}).get(item.row["source"])
+            except DecodeError as error:
+                yield item.row, error
+                continue
+            if copy is not None:
+                yield item.row, (1.0, _named(self._images, copy, "image"))
+                continue
+            share, number = self._texts.best(item.text)
+            yield item.row, (share, None if number is None else _named(self._prompts, number, "prompt"))
+
+    def _stored_copies(self, part: ShardRows) -> dict[str, int | None]:
+        uri = storage.join(_measured(self._spec), f"data/{part.shard.name}{SUFFIX}")
+        table = read_table(uri, ["source", *COLUMNS])
+        table = table.filter(table["perceptual_hash"].is_valid())
+        return dict(zip(table["source"].to_pylist(), self._copies(Looks.of(table)), strict=True))
+
+    def _decoded_copy(self, item: Item) -> int | None:
+        if self._family == "video":
+            looks = looks_of([item.images["image"](), *item.images["others"]()])
+        else:
+            looks = looks_of(reduced(data) for data in item.files() if isinstance(data, bytes))
+        return next((copy for copy in self._copies(looks) if copy is not None), None)
+
+    def _copies(self, looks: Looks) -> Iterator[int | None]:
+        return (
+            original_of(self._originals, looks, one, self._options.max_distance) for one in range(len(looks))
+        )
+
+
+def _index(spec: JobSpec[Any], key: str) -> pa.Table:
+    table = read_table(storage.join(only_input(spec, key), FILE))
+    return table.append_column("benchmark", pa.array([key.removeprefix(INDEX)] * len(table), pa.string()))
+
+
+def _named(index: pa.Table, row: int, what: str) -> str:
+    return f"{index['benchmark'][row].as_py()}: {what} of {index['item'][row].as_py()}"

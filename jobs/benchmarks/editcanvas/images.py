@@ -1,0 +1,82 @@
+"""Chooses the images of a benchmark: large ones without a plain background (paper, appendix B).
+
+Shapes: H rows and W columns of pixels, N pixels, C channels.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Iterator
+from typing import Any
+
+import numpy as np
+import pyarrow as pa
+from PIL import Image
+
+from nextscale.infra import storage
+from nextscale.infra.catalogue import BASE_FIELDS
+from nextscale.infra.document import sample_id
+from nextscale.jobs.benchmarks.editcanvas.samples import MAX_BYTES
+from nextscale.jobs.benchmarks.settings import CanvasSamples
+from nextscale.jobs.curate.quotas import lot
+from nextscale.jobs.media.images import DecodeError, decode_reduced, picture_format
+
+Row = dict[str, Any]
+
+SCHEMA = pa.schema(
+    [
+        *BASE_FIELDS,
+        *((name, pa.int32()) for name in ("width", "height")),
+        ("plain", pa.float64()),
+        *((name, pa.string()) for name in ("image", "category", "task", "instruction")),
+    ]
+)
+"""A row for each file of the folder."""
+
+_SIDE = 128
+_TOLERANCE = 6
+"""Steps of 0..255 within which two pixels have the same colour, despite JPEG's noise."""
+
+
+def plain_share(image: Image.Image) -> float:
+    """The share of an RGB image's outline that has the outline's median colour, from 0 to 1."""
+    pixels_HWC = np.asarray(image.resize((_SIDE, _SIDE), Image.Resampling.BOX), np.int16)
+    outline_NC = np.concatenate([pixels_HWC[0], pixels_HWC[-1], pixels_HWC[:, 0], pixels_HWC[:, -1]])
+    return float((abs(outline_NC - np.median(outline_NC, axis=0)).max(axis=1) <= _TOLERANCE).mean())
+
+
+def choose(settings: CanvasSamples, seed: int) -> Iterator[tuple[Row, bytes]]:
+    """A row for each file, with the bytes of those that are kept; one file in memory at a time.
+
+    Files are opened in the order of a hash of their names, and only until `size` of them are kept.
+    """
+    folder = storage.absolute(settings.images)
+    files = {file.uri.removeprefix(f"{folder}/"): file for file in storage.list_files(folder)}
+    kept: dict[str, str] = {}
+    for source in sorted(files, key=lambda source: lot(seed, "editcanvas", source)):
+        row: Row = {"sample_id": sample_id("edit", [b"", source.encode()]), "source": source}
+        data = b""
+        if len(kept) == settings.size:
+            row["reason"] = "not_chosen"
+        elif files[source].bytes > MAX_BYTES:
+            row |= {"reason": "too_many_bytes", "detail": f"the limit is {MAX_BYTES:,}"}
+        else:
+            row |= _measure(data := storage.read_bytes(files[source].uri), settings)
+        if "image" in row and kept.setdefault(row["image"], source) != source:
+            row |= {"reason": "exact_duplicate", "detail": f"of {kept[row.pop('image')]}"}
+        yield (row | {"status": "rejected"}, b"") if "reason" in row else (row | {"status": "kept"}, data)
+
+
+def _measure(data: bytes, settings: CanvasSamples) -> Row:
+    """With a `reason` if the image is of no use, else with its path as `image`."""
+    try:
+        image, width, height = decode_reduced(data, _SIDE)
+    except DecodeError as error:
+        return {"reason": error.reason, "detail": error.detail}
+    row: Row = {"width": width, "height": height, "plain": plain_share(image)}
+    if min(width, height) < settings.min_side:
+        return row | {"reason": "too_small", "detail": f"{width}x{height}, min_side is {settings.min_side}"}
+    if row["plain"] > settings.max_plain:
+        detail = f"{row['plain']:.2f}, max_plain is {settings.max_plain:g}"
+        return row | {"reason": "plain_background", "detail": detail}
+    return row | {"image": f"images/{hashlib.sha256(data).hexdigest()[:24]}.{picture_format(data)}"}

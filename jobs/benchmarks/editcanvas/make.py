@@ -1,0 +1,151 @@
+"""samples/<benchmark>: EditCanvas samples from a folder of images (paper, appendix B).
+
+A vision-language model says what each image shows, which decides the tasks that fit it, and then writes the
+instruction. The output's folder `data` is a `dataset` that other recipes can name.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Sequence
+from typing import Any
+
+import pyarrow as pa
+
+from nextscale.infra import storage
+from nextscale.infra.catalogue import CATALOGUE, count_rows
+from nextscale.infra.document import format_id
+from nextscale.infra.errors import UserError
+from nextscale.infra.job import JobSpec, commit
+from nextscale.infra.manifest import FileEntry, Manifest, Output, Receipt
+from nextscale.infra.reporter import Reporter
+from nextscale.infra.terminal_text import printable
+from nextscale.jobs.benchmarks.editcanvas.images import SCHEMA, Row, choose
+from nextscale.jobs.benchmarks.editcanvas.samples import INDEX, Sample, id_of
+from nextscale.jobs.benchmarks.editcanvas.tasks import CATEGORIES, Balancer, Need
+from nextscale.jobs.benchmarks.settings import CanvasSamples
+from nextscale.jobs.charts.sheets import contact_sheet
+from nextscale.jobs.curate.catalogue import kept_rows, merge, read_parts, unanswered
+from nextscale.jobs.curate.show import SHEET_DOCUMENTS, sample, show
+from nextscale.jobs.media.images import decode_reduced
+from nextscale.jobs.runtime.units import Unit, run_units
+from nextscale.jobs.vlm.answers import Contents, Instruction
+from nextscale.jobs.vlm.open import open_vlm
+from nextscale.jobs.vlm.question import A, Question
+from nextscale.jobs.vlm.transcript import Transcript
+from nextscale.jobs.vlm.usage import merge_usage
+from nextscale.jobs.vlm.worker_count import within_memory
+
+_UNIT = 280
+"""Images. Tasks are balanced within a unit, and so many give every task some."""
+
+_FIXES = {
+    "too_small": "Lower `min_side`, or add larger images",
+    "plain_background": "Raise `max_plain`, or add images of whole scenes",
+    "no_fitting_task": "Add more `categories`",
+}
+
+
+def run(spec: JobSpec[CanvasSamples], report: Reporter) -> Manifest:
+    """Publish the samples, and a catalogue with a row for each file.
+
+    Raises:
+        UserError: no sample can be made, or the model fails.
+    """
+    settings, output = spec.settings, Output(spec.output)
+    chosen, rejected, files = list[Row](), list[Row](), list[FileEntry]()
+    for row, data in choose(settings, spec.seed):
+        (chosen if data else rejected).append(row)
+        if data:
+            files.append(output.publish(f"data/{row['image']}", data))
+            report.progress(len(chosen), settings.size, "images chosen")
+    if not chosen:
+        raise _nothing_made(rejected, settings)
+    parts = (chosen[start : start + _UNIT] for start in range(0, len(chosen), _UNIT))
+    units = [Unit(f"{number:05d}", rows, len(rows)) for number, rows in enumerate(parts)]
+    resources = within_memory(spec.resources, settings.vlm) if len(units) > 1 else spec.resources
+    arguments = (output, settings, spec.cache)
+    receipts = run_units(output, units, _Writer, report, resources, arguments=arguments, noun="images")
+    written = [file for receipt in receipts for file in receipt.files]
+    asked = read_parts(spec.output, written, SCHEMA)
+    if not (kept := kept_rows(asked)):
+        raise _nothing_made(asked.to_pylist(), settings)
+    catalogue = merge([asked, pa.Table.from_pylist(rejected, SCHEMA)])
+    lines = (Sample(**row, id=format_id(row["sample_id"])).model_dump_json() for row in kept.to_pylist())
+    files.append(output.publish(f"data/{INDEX}", "".join(f"{line}\n" for line in lines).encode(), len(kept)))
+    _show(output, report, sample(kept, SHEET_DOCUMENTS))
+    figures = {
+        "categories": Counter(kept["category"].to_pylist()),
+        "vlm": merge_usage(receipt.metadata["vlm"] for receipt in receipts),
+    }
+    published = [output.publish_table(CATALOGUE, catalogue), *files, *written]
+    return commit(spec, published, count_rows(catalogue), figures)
+
+
+class _Writer:
+    """A worker that keeps its model between units."""
+
+    def __init__(self, output: Output, settings: CanvasSamples, cache: str | None) -> None:
+        self._output, self._settings, self._vlm = output, settings, open_vlm(settings.vlm, cache)
+
+    def __call__(self, unit: Unit[list[Row]]) -> Receipt:
+        rows, transcript = [dict(row) for row in unit.payload], Transcript(self._output, unit.name)
+        balancer, values = Balancer(self._settings.categories or CATEGORIES), []
+        for row, contents in self._ask(transcript, "canvas_contents", Contents, [(row, {}) for row in rows]):
+            shown: dict[Need, bool] = {"text": contents.text, "person": contents.person}
+            if task := balancer.assign([need for need in shown if shown[need]]):
+                row |= {"category": task.category, "task": task.name}
+                values.append((row, {"goal": task.goal, "opening": task.opening}))
+            else:
+                row |= {"status": "rejected", "reason": "no_fitting_task"}
+        for row, answer in self._ask(transcript, "canvas_instruction", Instruction, values):
+            row["instruction"] = answer.instruction
+            row["sample_id"] = int(id_of(Sample(**row), _image(self._output, row)), 16)
+        table = pa.Table.from_pylist(rows, SCHEMA)
+        files = (self._output.publish_table(f"rows/{unit.name}.parquet", table), *transcript.publish())
+        counts, figures = count_rows(table), {"vlm": transcript.usage}
+        return Receipt(unit=unit.name, files=files, counts=counts, metadata=figures)
+
+    def _ask(
+        self,
+        transcript: Transcript,
+        prompt: str,
+        answer: type[A],
+        asked: Sequence[tuple[Row, dict[str, str]]],
+    ) -> list[tuple[Row, A]]:
+        """The rows that get an answer, each with it; the others get their reason."""
+        questions = (
+            Question(f"{prompt}/{row['source']}", prompt, answer, (_image(self._output, row),), values)
+            for row, values in asked
+        )
+        answered = []
+        replies = transcript.ask(self._vlm, self._settings.vlm, questions)
+        for (row, _), reply in zip(asked, replies, strict=True):
+            if reply.answer is None:
+                row |= unanswered(reply)
+            else:
+                answered.append((row, reply.answer))
+        return answered
+
+
+def _image(output: Output, row: Row) -> bytes:
+    return storage.read_bytes(storage.join(output.uri, "data", row["image"]))
+
+
+def _show(output: Output, report: Reporter, rows: Sequence[Row]) -> None:
+    images = [decode_reduced(_image(output, row), 256)[0] for row in rows]
+    labels = [f"{row['category']}, {row['task']}: {row['instruction']}" for row in rows]
+    show(output, report, "samples", contact_sheet(images, labels, 4, 224, label_lines=4))
+
+
+def _nothing_made(rows: Sequence[dict[str, Any]], settings: CanvasSamples) -> UserError:
+    if not rows:
+        return UserError("has no files", settings.images, "Specify a folder of images")
+    reasons = Counter(row["reason"] for row in rows).most_common()
+    # Captions may outnumber their images, and explain nothing.
+    cause = next((reason for reason, _ in reasons if reason in _FIXES), reasons[0][0])
+    first = next(row for row in rows if row["reason"] == cause)
+    what = f"no sample can be made ({', '.join(f'{reason} {number:,}' for reason, number in reasons[:4])})"
+    example = printable(f"{first['source']}: {first.get('detail') or cause}")
+    fix = _FIXES.get(cause, "Check the images and the model")
+    return UserError(f"{what}, for example of {example}", settings.images, fix)

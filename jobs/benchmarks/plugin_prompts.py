@@ -1,0 +1,43 @@
+"""Checks a prompt that a user's benchmark returns. This runs in the plug-in's process."""
+
+from __future__ import annotations
+
+import json
+import os
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Any
+
+from PIL import Image
+
+from nextscale.infra.plugins.return_values import BadValueError, shown, text
+from nextscale.jobs.media.encoding import encoded
+
+
+def prompt_row(value: Any) -> tuple[dict[str, Any], list[bytes]]:
+    """Its keys as JSON values, and the files of its `images`; from a text, or a dict with a `prompt`.
+
+    Raises:
+        BadValueError: it is neither.
+    """
+    row = dict(value) if isinstance(value, Mapping) else {"prompt": value}
+    if not isinstance(row.get("prompt"), str) or not text(row["prompt"]).strip():
+        raise BadValueError(f"{shown(value)}, not a prompt or a dict with a `prompt`")
+    if "group" in row and not text(row["group"]).strip():
+        raise BadValueError("a prompt whose `group` is empty")
+    images = row.pop("images", None) or []
+    files = [_file(image) for image in (images if isinstance(images, list | tuple) else [images])]
+    try:
+        return json.loads(json.dumps(row, allow_nan=False, ensure_ascii=False).encode()), files
+    except (TypeError, ValueError) as error:
+        raise BadValueError(f"a prompt whose keys are not JSON: {error}") from None
+
+
+def _file(image: Any) -> bytes:
+    if isinstance(image, bytes):
+        return image
+    if isinstance(image, str | os.PathLike):
+        return Path(image).read_bytes()
+    if not isinstance(image, Image.Image):
+        raise BadValueError(f"{shown(image)} in `images`, not a PIL image, a path or bytes")
+    return encoded(image.convert("RGBA" if image.has_transparency_data else "RGB"), "PNG")

@@ -1,0 +1,123 @@
+"""Applies `curation.blur_faces` to documents. An image without a face keeps its bytes."""
+
+from __future__ import annotations
+
+import hashlib
+import sys
+from collections import defaultdict
+from collections.abc import Iterable, Iterator, Sequence
+
+from PIL import Image, ImageDraw, ImageFilter
+
+from nextscale.infra import storage
+from nextscale.infra.catalogue import CATALOGUE
+from nextscale.infra.document import Document, ImageSegment
+from nextscale.infra.manifest import read_table
+from nextscale.jobs.curate.faces.detect import Box, Detector, detector
+from nextscale.jobs.curate.faces.settings import FaceBlur
+from nextscale.jobs.formats.curated_tars import Media, iter_unit
+from nextscale.jobs.media.images import decode, decode_rgba
+from nextscale.jobs.media.portable import encoded
+from nextscale.jobs.runtime.earlier import Earlier
+
+FACES = "blurred_faces"
+"""The key of a document's metadata, and the column of a catalogue, with the number of blurred faces."""
+
+_CELLS = 5
+"""A face and its margins are reduced to this many pixels a side, so no deconvolution brings it back."""
+
+_MARGIN = 0.3
+"""On each side, as a share of the face's size. The blur fades out in its outer half."""
+
+_SAME_SHAPE = 0.05
+"""By how much the aspect ratios of an edit's images may differ for their faces to be at the same places."""
+
+
+def blurred(
+    documents: Iterable[tuple[Document, Media]],
+    settings: FaceBlur | None,
+    earlier: Earlier[tuple[Document, Media]] | None = None,
+) -> Iterator[tuple[Document, Media]]:
+    """The documents with blurred faces. Their ids stay, so that what was forgotten stays forgotten.
+
+    Raises:
+        UserError: the detector cannot be loaded.
+    """
+    detect = detector(settings) if settings else None
+    for document, media in documents:
+        if earlier and (found := earlier.get(document.sample_id)):
+            (*_, image), faces = found[0].segments, found[0].metadata.get(FACES)
+            metadata = document.metadata | ({FACES: faces} if faces else {})
+            update = {"segments": (*document.segments[:-1], image), "metadata": metadata}
+            yield document.model_copy(update=update), found[1]
+        else:
+            yield _blurred(document, media, detect) if detect else (document, media)
+
+
+def earlier_blurred(folders: Sequence[str]) -> Earlier[tuple[Document, Media]]:
+    """The documents in outputs of `t2i/captioned`. Each ends with its only image, which its id determines."""
+    ids = defaultdict[str, list[int]](list)
+    for folder in folders:
+        for row in read_table(storage.join(folder, CATALOGUE), ["sample_id", "unit"]).to_pylist():
+            if row["unit"]:
+                ids[storage.join(folder, f"data/{row['unit']}.tar")].append(row["sample_id"])
+    return Earlier(ids, _documents_in, held=2)
+
+
+def _documents_in(tar: str) -> dict[int, tuple[Document, Media]]:
+    folder, _, name = tar.rpartition("/")
+    return {document.sample_id: (document, media) for document, media in iter_unit(folder, name)}
+
+
+def blur(image: Image.Image, boxes: Sequence[Box]) -> Image.Image:
+    """A copy of an image in which nothing but coarse colours is left in some boxes."""
+    image = image.copy()
+    for x, y, width, height in boxes:
+        dx, dy = _MARGIN * width, _MARGIN * height
+        left, top = max(0, round(x - dx)), max(0, round(y - dy))
+        right, bottom = min(image.width, round(x + width + dx)), min(image.height, round(y + height + dy))
+        if right <= left or bottom <= top:
+            continue
+        size = (right - left, bottom - top)
+        cells = image.crop((left, top, right, bottom)).resize((_CELLS, _CELLS), Image.Resampling.BOX)
+        mask = Image.new("L", size)
+        face = (x - left, y - top, x + width - left, y + height - top)
+        around = (face[0] - dx / 2, face[1] - dy / 2, face[2] + dx / 2, face[3] + dy / 2)
+        ImageDraw.Draw(mask).rectangle(around, fill=255)
+        mask = mask.filter(ImageFilter.GaussianBlur(min(dx, dy) / 5))
+        ImageDraw.Draw(mask).rectangle(face, fill=255)
+        image.paste(cells.resize(size, Image.Resampling.BICUBIC), (left, top), mask)
+    return image
+
+
+def _blurred(document: Document, media: Media, detect: Detector) -> tuple[Document, Media]:
+    images = {one.member: one for one in document.segments if isinstance(one, ImageSegment)}
+    found = {member: detect(decode(media[member], sys.maxsize)) for member in images}
+    if not (faces := sum(map(len, found.values()))):
+        return document, media
+    if document.family == "edit":  # a face that is found on one side only must not become the edit
+        found = {member: _of_all(image, images, found) for member, image in images.items()}
+    written: Media = {}
+    for member, image in images.items():
+        data = media[member]
+        if found[member]:
+            stem, _, suffix = member.rpartition(".")
+            suffix, data = encoded(blur(decode_rgba(data, sys.maxsize), found[member]), suffix)
+            changed = {"member": f"{stem}.{suffix}", "sha256": hashlib.sha256(data).hexdigest()}
+            images[member] = image.model_copy(update=changed)
+        written[images[member].member] = data
+    segments = tuple(
+        images[one.member] if isinstance(one, ImageSegment) else one for one in document.segments
+    )
+    metadata = document.metadata | {FACES: faces}
+    return document.model_copy(update={"segments": segments, "metadata": metadata}), written
+
+
+def _of_all(image: ImageSegment, images: dict[str, ImageSegment], found: dict[str, list[Box]]) -> list[Box]:
+    """The faces of an edit's images that have the shape of one of them, in its pixels."""
+    boxes = []
+    for member, other in images.items():
+        sx, sy = image.width / other.width, image.height / other.height
+        if abs(sx / sy - 1) < _SAME_SHAPE:
+            boxes += [(x * sx, y * sy, width * sx, height * sy) for x, y, width, height in found[member]]
+    return boxes

@@ -1,0 +1,52 @@
+"""Applies `curation.redact` to texts and documents; and the score `builtin:personal`."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Sequence
+
+from nextscale.infra.document import Document, TextSegment
+from nextscale.jobs.curate.redaction.find import Span, emails, phones
+from nextscale.jobs.curate.redaction.settings import Redaction
+from nextscale.jobs.formats.curated_tars import Media
+
+
+def redact(text: str, settings: Redaction | None) -> str:
+    """The text with placeholders for its e-mail addresses and phone numbers."""
+    if settings and settings.email:
+        text = _replaced(text, emails(text), settings.email)
+    if settings and settings.phone:
+        text = _replaced(text, phones(text, settings.regions), settings.phone)
+    return text
+
+
+def redacted(
+    documents: Iterable[tuple[Document, Media]], settings: Redaction | None
+) -> Iterator[tuple[Document, Media]]:
+    """The documents with redacted texts. Their ids stay, so that what was forgotten stays forgotten."""
+    for document, media in documents:
+        if settings is not None:
+            segments = tuple(
+                one.model_copy(update={"text": redact(one.text, settings)})
+                if isinstance(one, TextSegment)
+                else one
+                for one in document.segments
+            )
+            document = document.model_copy(update={"segments": segments})
+        yield document, media
+
+
+def count_personal(texts: Sequence[str], regions: Sequence[str]) -> list[int]:
+    """The number of e-mail addresses and phone numbers in each text."""
+    counts = []
+    for text in texts:
+        addresses = list(emails(text))
+        counts.append(len(addresses) + sum(1 for _ in phones(_replaced(text, addresses, "\n"), regions)))
+    return counts
+
+
+def _replaced(text: str, spans: Iterable[Span], placeholder: str) -> str:
+    kept, position = [], 0
+    for start, end in spans:
+        kept.append(text[position:start])
+        position = end
+    return placeholder.join([*kept, text[position:]])

@@ -1,0 +1,101 @@
+"""`builtin:hashes`: whether a file of a record is on a block list, by its checksum or its perceptual hash.
+
+Shapes: N perceptual hashes.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import io
+import re
+import sys
+from functools import lru_cache
+from typing import IO
+
+import numpy as np
+
+from nextscale.infra import storage
+from nextscale.jobs.fetch.block_list import BlockList
+
+_ALGORITHMS = {32: "md5", 40: "sha1", 64: "sha256"}
+"""By the number of hex digits."""
+
+_PERCEPTUAL = "phash:"
+_LINE = re.compile(r'["\\]?(?:(md5|sha-?1|sha-?256|phash):)?([0-9a-f]+)"?(?:[\s,;].*)?')
+_CHUNK = 1 << 20
+
+
+def hashes_in(line: str) -> list[str]:
+    """The hash that a line of a list starts with, as `md5sum` and the first column of a CSV file have it.
+
+    Raises:
+        ValueError: it has none.
+    """
+    if found := _LINE.fullmatch(line.lower()):
+        kind, digits = (found[1] or "").replace("-", ""), found[2]
+        if kind == "phash" and len(digits) == 16:
+            return [_PERCEPTUAL + digits]
+        if len(digits) in _ALGORITHMS and kind in ("", _ALGORITHMS[len(digits)]):
+            return [digits]
+    raise ValueError("is not an MD5, SHA-1 or SHA-256 in hex, nor `phash:` and 16 hex digits")
+
+
+def perceptual_hash(data: bytes) -> int:
+    """The column `perceptual_hash` of an image file.
+
+    Raises:
+        DecodeError: it is no image.
+    """
+    from nextscale.jobs.curate.pictures.measures import SCORE_SIDE, measure
+    from nextscale.jobs.media.images import decode_reduced
+
+    return int(measure(decode_reduced(data, SCORE_SIDE, sys.maxsize)[0])["perceptual_hash"])
+
+
+class BlockedHashes:
+    """The plug-in; see `Hashes` for its options.
+
+    Raises:
+        UserError: the list is missing or malformed.
+    """
+
+    def __init__(self, path: str, max_distance: int) -> None:
+        self._list, self._max_distance = BlockList(path, hashes_in), max_distance
+        digits = self._list.starting_with(_PERCEPTUAL)
+        self._perceptual_N = np.fromiter((int(one, 16) for one in digits), np.uint64)
+
+    def __call__(self, files: list[list[bytes | str]]) -> list[bool]:
+        """For each record, whether one of its files is listed. A string is the location of a large file."""
+        return [any(map(self._is_listed, record)) for record in files]
+
+    def _is_listed(self, file: bytes | str) -> bool:
+        checksums = _checksums_at(file) if isinstance(file, str) else _checksums(io.BytesIO(file))
+        return any(one in self._list for one in checksums) or (
+            isinstance(file, bytes) and self._looks_listed(file)
+        )
+
+    def _looks_listed(self, data: bytes) -> bool:
+        if not len(self._perceptual_N):
+            return False
+        from nextscale.jobs.media.images import DecodeError
+
+        try:
+            own = np.uint64(perceptual_hash(data))
+        except DecodeError:
+            return False  # a text or a video: a record with a damaged image does not get here
+        parts = np.split(self._perceptual_N, range(_CHUNK, len(self._perceptual_N), _CHUNK))
+        return any(np.bitwise_count(part ^ own).min() <= self._max_distance for part in parts)
+
+
+@lru_cache(maxsize=16)  # the clips of one video follow each other
+def _checksums_at(uri: str) -> list[str]:
+    with storage.open_input(uri) as stream:
+        return _checksums(stream)
+
+
+def _checksums(stream: IO[bytes]) -> list[str]:
+    hashes = [hashlib.new(name, usedforsecurity=False) for name in _ALGORITHMS.values()]
+    while chunk := stream.read(_CHUNK):
+        for one in hashes:
+            one.update(chunk)
+    return [one.hexdigest() for one in hashes]

@@ -1,0 +1,103 @@
+"""The earlier drops as one collection, in which an image has a *place*: its drop's number << 32 | its row."""
+
+from __future__ import annotations
+
+import os
+import posixpath
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import ExitStack, contextmanager
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import Any
+
+import numpy as np
+import pyarrow as pa
+import pyarrow.parquet as pq
+
+from nextscale.infra import storage
+from nextscale.infra.alive import in_turn
+from nextscale.infra.manifest import digest, read_manifest, read_table
+from nextscale.infra.reporter import Reporter
+from nextscale.jobs.curate.pictures.looks import _as_matrix
+from nextscale.jobs.curate.t2i.index.rows import Rows, publish_rows, read_rows
+from nextscale.jobs.curate.t2i.index.runs import Arrays, Run, Runs, Words
+
+LOOKS = "data/looks.parquet"
+
+_FOLDER = "copies-2"
+"""In the cache. The number is the format."""
+
+_NAMES = "names"
+
+
+class Earlier:
+    """Finished outputs of `t2i/deduplicated`, and the cache that holds their index."""
+
+    def __init__(self, folders: Sequence[str], cache: str, report: Reporter) -> None:
+        self.folders, self._report = folders, report
+        self._home, self._cache = f"{posixpath.dirname(cache)}/", storage.join(cache, _FOLDER)
+        caches = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache", "nextscale", _FOLDER)
+        # A search jumps to millions of places in the runs, which is too many requests for a store.
+        self.local = caches / digest(cache)[:16] if storage.is_remote(cache) else Path(self._cache)
+
+    def runs(self, kind: str, column: str, arrays: Callable[[pa.ChunkedArray, Words], Arrays]) -> list[Run]:
+        """The runs of all drops. `arrays` makes those of a drop from a column and the places of its rows."""
+
+        def of_drop(number: int) -> Arrays:
+            self._report.progress(number, len(self.folders), "earlier drops")
+            values = read_table(storage.join(self.folders[number], LOOKS), [column])[column]
+            places = np.arange(len(values), dtype=np.uint64) | np.uint64(number << 32)
+            line = f"{read_manifest(self.folders[number]).partition}\n".encode()
+            return {_NAMES: np.frombuffer(line + bytes(-len(line) % 8), np.uint64), **arrays(values, places)}
+
+        def name(drops: range) -> str:
+            folders = [self._within_home(self.folders[number]) for number in drops]
+            content = digest([folders, read_manifest(self.folders[drops[-1]]).hash])[:16]
+            return f"{drops.start}-{drops.stop}-{content}"
+
+        runs = Runs(self.local / kind, name, of_drop).of_first(len(self.folders))
+        self._report.progress(len(self.folders), len(self.folders), "earlier drops")
+        return runs
+
+    def rows(self, places: Words, kind: np.dtype[Any]) -> Rows:
+        """The images at some places, which ascend; each field of `kind` is a column of their looks."""
+        drops, firsts = np.unique(places >> 32, return_index=True)
+        folders = {self._rows_of(folder, kind): folder for folder in (self.folders[drop] for drop in drops)}
+        rows = np.split((places & 0xFFFFFFFF).astype(np.int64), firsts[1:])
+        wanted = dict(zip(folders, rows, strict=True))
+        return read_rows(wanted, kind, lambda uri: publish_rows(uri, _groups(folders[uri], kind)))
+
+    def _rows_of(self, folder: str, kind: np.dtype[Any]) -> str:
+        return storage.join(self._cache, "rows", digest([self._within_home(folder), kind.names])[:32])
+
+    def _within_home(self, folder: str) -> str:
+        """So that a home that was moved keeps its index."""
+        return folder.removeprefix(self._home)
+
+
+@contextmanager
+def open_earlier(folders: Sequence[str], cache: str | None, report: Reporter) -> Iterator[Earlier]:
+    """The drops, for this process alone. Without a cache, their index is made for one search."""
+    with ExitStack() as stack:
+        earlier = Earlier(folders, cache or stack.enter_context(TemporaryDirectory()), report)
+        if folders:
+            waiting = "another process is using the index of earlier drops; waiting for it"
+            stack.enter_context(in_turn(earlier.local / "in_use", lambda: report.log(waiting)))
+        yield earlier
+
+
+def names_in(runs: Sequence[Run]) -> list[str]:
+    """The names of the drops, by their number."""
+    return b"".join(run[_NAMES].tobytes() for run in runs).replace(b"\0", b"").decode().split("\n")[:-1]
+
+
+def _groups(folder: str, kind: np.dtype[Any]) -> Iterator[Rows]:
+    """Some columns of a drop's looks, a thousand rows at a time."""
+    names = list(kind.names or ())
+    with storage.open_input(storage.join(folder, LOOKS)) as stream:
+        for batch in pq.ParquetFile(stream).iter_batches(1024, columns=names, use_threads=False):
+            rows = np.empty(len(batch), kind)
+            for name in names:
+                field, column = kind[name], batch[name]
+                rows[name] = _as_matrix(column, field.itemsize).view(field.base) if field.shape else column
+            yield rows

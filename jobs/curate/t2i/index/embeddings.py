@@ -1,0 +1,172 @@
+"""Find similar embeddings with a fixed amount of work for each, and with nothing to train.
+
+An embedding gets *digits*: of 16 random directions, the one that it points along most, and which way
+(cross-polytope hashing, Andoni et al., arXiv 1509.02897). A table is sorted by twelve digits, and similar
+embeddings stand side by side in some of the tables (Bawa et al., "LSH Forest", 2005). Only a few neighbours
+in each table are looked at, so a large cluster costs no more time than a small one. A *sketch*, the signs of
+2,048 directions, tells which of them are worth reading.
+
+All products are of small integers, and exact in single precision: every machine finds the same.
+
+Shapes: N embeddings, Q queries, D their width, C bytes of a code, S words of a sketch, P pairs.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import math
+from collections.abc import Iterator, Sequence
+from functools import cache
+
+import numpy as np
+import numpy.typing as npt
+
+from nextscale.jobs.curate.pictures.duplicates import Halves, Ints, Singles
+from nextscale.jobs.curate.t2i.index.runs import Run, Words, with_values
+
+Bytes = npt.NDArray[np.uint8]
+
+_TABLES, _OWN_DIGITS, _KEY_DIGITS = 48, 6, 12
+"""A key starts with the table's own digits. The rest, which only crowds need, are those of the next table."""
+
+_DIRECTIONS, _DIGIT_BITS = 16, 5
+_DIGITS = _TABLES * _OWN_DIGITS
+_SKETCH_WORDS, _SHORT_WORDS = 32, 8
+"""The first words rank the neighbours; only the nearest are compared in all."""
+CODE_BYTES = _DIGITS + 8 * _SKETCH_WORDS
+
+_NEIGHBOURS = 5
+"""On each side, in the largest run; in the others, fewer in proportion."""
+_CANDIDATES = 4
+"""Of each query."""
+
+_SCALE = 2048
+_BLOCK = 512
+_MOST_PAIRS = 1 << 21
+
+NAME = "embeddings"
+
+
+def centre_of(vectors_ND: Halves) -> Halves:
+    """About the mean of some embeddings; of very few, nearer to zero.
+
+    An encoder's embeddings all lean one way (SigLIP's unrelated images have a cosine of 0.6), and would share
+    digits for that alone.
+    """
+    blocks = (vectors_ND[start : start + _BLOCK] for start in range(0, len(vectors_ND), _BLOCK))
+    total_D = sum(_integers(block).sum(0, dtype=np.float64) for block in blocks)
+    return np.asarray(total_D / _SCALE / (len(vectors_ND) + 16), np.float16)
+
+
+def codes_of(vectors_ND: Halves, centre_D: Halves) -> Bytes:
+    """The digits and the sketch of each embedding, as [N, C]."""
+    directions = _directions(vectors_ND.shape[1])
+    centre = _integers(centre_D) @ directions
+    codes_NC = np.empty((len(vectors_ND), CODE_BYTES), np.uint8)
+    for block in (slice(start, start + _BLOCK) for start in range(0, len(vectors_ND), _BLOCK)):
+        along = _integers(vectors_ND[block]) @ directions
+        codes_NC[block, _DIGITS:] = np.packbits(along[:, : 64 * _SKETCH_WORDS] > 0, axis=1)
+        along -= centre
+        # The digit rides in the lowest bits of the length, so that a plain maximum finds it.
+        whole = along.astype(np.int32).reshape(len(along), _DIRECTIONS, _DIGITS)
+        ranked = np.abs(whole) << _DIGIT_BITS | (whole < 0)
+        ranked |= np.arange(0, 2 * _DIRECTIONS, 2, dtype=np.int32)[:, None]
+        codes_NC[block, :_DIGITS] = ranked.max(1) & (2 * _DIRECTIONS - 1)
+    return codes_NC
+
+
+def arrays(codes_NC: Bytes, places_N: Words) -> dict[str, Words]:
+    """What a run stores of one drop."""
+    sketches_NS = _sketches(codes_NC)
+    found = {"sketches": sketches_NS.ravel(), "short": sketches_NS[:, :_SHORT_WORDS].ravel()}
+    for table, keys_N in enumerate(_keys(codes_NC)):
+        found |= with_values(str(table), keys_N, places_N)
+    return found | {"counts": np.array([len(codes_NC)], np.uint64)}
+
+
+def candidates(runs: Sequence[Run], codes_QC: Bytes, min_similarity: float) -> tuple[Ints, Words]:
+    """Pairs that may be similar: the number of a query, and the place of an image in the runs."""
+    sketches_QS = _sketches(codes_QC)
+    short_QS = sketches_QS[:, :_SHORT_WORDS].copy()
+    queries = [(order_Q := np.argsort(keys_Q), keys_Q[order_Q]) for keys_Q in _keys(codes_QC)]
+    sizes = [int(run["counts"].sum()) for run in runs]
+    pairs = [np.empty((3, 0), np.int64)]
+    for run, size in (pair for pair in zip(runs, sizes, strict=True) if pair[1]):
+        reach = math.ceil(_NEIGHBOURS * size / max(sizes))
+        for some in _in_run(run, queries, short_QS, reach, min_similarity):
+            pairs.append(some)
+            if sum(one.shape[1] for one in pairs[1:]) > _MOST_PAIRS:
+                pairs = [_nearest(pairs)]
+    numbers_P, _, places_P = _nearest(pairs)
+    kept_P = np.zeros(len(places_P), np.bool_)
+    for run in runs:
+        own = np.flatnonzero((run.drops.start <= places_P >> 32) & (places_P >> 32 < run.drops.stop))
+        theirs = run["sketches"].reshape(-1, _SKETCH_WORDS)[_rows(run, places_P[own])]
+        distances = _distances(theirs, sketches_QS[numbers_P[own]])
+        kept_P[own] = distances <= _most_different(_SKETCH_WORDS, min_similarity)
+    return numbers_P[kept_P], places_P[kept_P].astype(np.uint64)
+
+
+def _in_run(
+    run: Run, queries: Sequence[tuple[Ints, Words]], short_QS: Words, reach: int, min_similarity: float
+) -> Iterator[Ints]:
+    """For each table, [3, P]: a query, the distance of the short sketches, and the place of a neighbour."""
+    short_NS = run["short"].reshape(-1, _SHORT_WORDS)
+    for table, (order_Q, keys_Q) in enumerate(queries):
+        near = np.searchsorted(run[f"{table}.keys"], keys_Q) + np.arange(-reach, reach)[:, None]
+        places = run[f"{table}.values"].view(np.int64).take(near, mode="clip")
+        distances = _distances(short_NS.take(_rows(run, places), axis=0), short_QS.take(order_Q, axis=0))
+        kept = np.nonzero(distances <= _most_different(_SHORT_WORDS, min_similarity))
+        yield np.stack([order_Q[kept[1]], distances[kept], places[kept]])
+
+
+def _rows(run: Run, places: Ints) -> Ints:
+    """The rows of some images among all of a run."""
+    counts = run["counts"].astype(np.int64)
+    return np.asarray(
+        (np.cumsum(counts) - counts).take((places >> 32) - run.drops.start) + (places & 0xFFFFFFFF)
+    )
+
+
+def _distances(theirs: Words, own: Words) -> npt.NDArray[np.int16]:
+    """In how many bits sketches differ, which are along the last axis."""
+    return np.asarray(np.einsum("...s->...", np.bitwise_count(theirs ^ own), dtype=np.int16))
+
+
+def _nearest(pairs: Sequence[Ints]) -> Ints:
+    """The `_CANDIDATES` nearest different pairs of each query; of equally near ones, the oldest."""
+    all_3P = np.concatenate(pairs, axis=1)
+    all_3P = all_3P[:, np.lexsort((all_3P[2], all_3P[0] << 16 | all_3P[1]))]
+    all_3P = all_3P[:, np.diff(all_3P, axis=1, prepend=-1).any(0)]
+    ranks_P = np.arange(all_3P.shape[1]) - np.searchsorted(all_3P[0], all_3P[0])
+    return np.asarray(all_3P[:, ranks_P < _CANDIDATES])
+
+
+def _most_different(words: int, min_similarity: float) -> int:
+    """How many signs of two similar embeddings differ at most: three deviations above the mean."""
+    bits, share = 64 * words, math.acos(min_similarity) / math.pi
+    return math.ceil(bits * share + 3 * math.sqrt(bits * share * (1 - share)))
+
+
+def _keys(codes_NC: Bytes) -> Iterator[Words]:
+    digits = np.ascontiguousarray(codes_NC[:, :_DIGITS].T)
+    for first in range(0, _DIGITS, _OWN_DIGITS):
+        keys_N = np.zeros(len(codes_NC), np.uint64)
+        for digit in range(first, first + _KEY_DIGITS):
+            keys_N = keys_N << np.uint64(_DIGIT_BITS) | digits[digit % _DIGITS]
+        yield keys_N
+
+
+def _sketches(codes_NC: Bytes) -> Words:
+    return np.ascontiguousarray(codes_NC[:, _DIGITS:]).view(np.uint64)
+
+
+def _integers(vectors: Halves) -> Singles:
+    return np.asarray(np.rint(vectors.astype(np.float32) * _SCALE))
+
+
+@cache
+def _directions(width: int) -> Singles:
+    """Odd numbers from -15 to 15, from a hash: numpy's generators may change between its releases."""
+    random = np.frombuffer(hashlib.shake_128(b"directions").digest(width * _DIRECTIONS * _DIGITS), np.uint8)
+    return np.asarray((random % 16).astype(np.float32).reshape(width, -1) * 2 - 15)

@@ -1,0 +1,185 @@
+"""Where each image of `t2i/captioned` is in its tar, so that readers need not walk the tars.
+
+The catalogue has everything that a document holds, and the `offset` of its image. For a catalogue of release
+0.1.1, the offsets are computed from the sizes of the members. Only the tars of other outputs are walked.
+"""
+
+from __future__ import annotations
+
+import json
+import tarfile
+from collections import defaultdict
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from typing import Any
+
+import pyarrow as pa
+import pyarrow.compute as pc
+import pyarrow.parquet as pq
+
+from nextscale.infra import storage
+from nextscale.infra.catalogue import CATALOGUE
+from nextscale.infra.document import Document, ImageSegment, TextSegment, format_id
+from nextscale.infra.manifest import read_manifest
+from nextscale.jobs.curate.documents import picture_segment
+from nextscale.jobs.curate.faces.blur import FACES
+from nextscale.jobs.formats.token_readers import damage_named
+
+Row = Mapping[str, Any]
+
+_IMAGE = ("sample_id", "format", "unit", "offset", "bytes", "width", "height")
+_DOCUMENT = ("sha256", "text", "source", "topic", "truth")
+
+
+@dataclass(frozen=True, slots=True)
+class PictureRef:
+    """Where a picture's bytes are in a tar."""
+
+    sample_id: int
+    member: str
+    tar: str
+    offset: int
+    bytes: int
+    width: int
+    height: int
+    """Curation accepted this size; it replaces the default limit when decoding."""
+
+
+def document_of(row: Row) -> Document:
+    """The document of a kept row of the catalogue."""
+    return Document(
+        sample_id=row["sample_id"],
+        family="t2i",
+        segments=(TextSegment(text=row["text"]), picture_segment(row["sample_id"], 0, row, loss=True)),
+        metadata={
+            "source": row["source"],
+            "topic": row["topic"],
+            "aesthetic": row.get("aesthetic"),
+            "truth": json.loads(row["truth"]) if row["truth"] else None,
+        },
+    )
+
+
+def with_offsets(catalogue: pa.Table) -> pa.Table:
+    """Add the column `offset`: the first byte of each kept image in the tar of its `unit`.
+
+    Not if faces were blurred, since the rows have the sizes of the originals.
+    """
+    if FACES in catalogue.column_names:
+        return catalogue
+    rows = catalogue.select(_readable(catalogue.column_names)).to_pylist()
+    ends: defaultdict[str, int] = defaultdict(int)
+    offsets: dict[int, int] = {}
+    # The layout of `tar_bytes`: by sample id, each image before its document.
+    for row in sorted((row for row in rows if row["unit"]), key=lambda row: row["sample_id"]):
+        offsets[row["sample_id"]] = ends[row["unit"]] + tarfile.BLOCKSIZE
+        ends[row["unit"]] += _in_tar(row["bytes"]) + _in_tar(len(_json(row)))
+    column = [offsets[row["sample_id"]] if row["unit"] else None for row in rows]
+    return catalogue.append_column("offset", pa.array(column, pa.int64()))
+
+
+def images_in(folder: str) -> list[PictureRef]:
+    """The images of a finished folder, in any order.
+
+    Raises:
+        UserError: its catalogue, or a tar that had to be walked, is damaged.
+    """
+    rows = _kept(folder, documents=False)
+    return _refs(folder, rows) if rows is not None else [ref for ref, _ in _walked(folder)]
+
+
+def documents_in(
+    folder: str, ids: Collection[int] | None = None, tars: Sequence[str] | None = None
+) -> Iterator[tuple[PictureRef, Document]]:
+    """The same, each with its document; or only those with some `ids`, which are in some of the `tars`."""
+    rows = _kept(folder, documents=True)
+    if rows is None:
+        yield from (pair for pair in _walked(folder, tars) if ids is None or pair[0].sample_id in ids)
+        return
+    if ids is not None:
+        rows = rows.filter(pc.is_in(rows["sample_id"], pa.array(ids, pa.uint64())))
+    yield from zip(_refs(folder, rows), map(document_of, rows.to_pylist()), strict=True)
+
+
+def _kept(folder: str, documents: bool) -> pa.Table | None:
+    """The kept rows with their offsets, or None if the catalogue cannot tell them."""
+    if CATALOGUE not in read_manifest(folder).paths(".parquet"):
+        return None
+    uri = storage.join(folder, CATALOGUE)
+    with storage.open_input(uri) as stream, damage_named("the catalogue", uri):
+        file = pq.ParquetFile(stream)
+        names = file.schema_arrow.names
+        if FACES in names or not {*_IMAGE, *_DOCUMENT} <= {*names, "offset"}:
+            return None
+        is_stored = "offset" in names
+        rows = file.read(_IMAGE if is_stored and not documents else _readable(names), use_threads=False)
+    rows = rows.filter(rows["unit"].is_valid())
+    if is_stored:
+        return rows
+    rows = with_offsets(rows)
+    return rows if _match_tars(folder, rows) else None
+
+
+def _match_tars(folder: str, rows: pa.Table) -> bool:
+    """Whether the last document of each tar is where the offsets say; a wrong size would have moved it."""
+    last = {row["unit"]: row for row in rows.sort_by("offset").to_pylist()}
+
+    def matches(row: Row) -> bool:
+        start, expected = row["offset"] + _in_tar(row["bytes"]), _json(row)
+        return storage.read_range(_tar(folder, row["unit"]), start, len(expected)) == expected
+
+    return all(storage._concurrently(matches, last.values(), folder))
+
+
+def _refs(folder: str, rows: pa.Table) -> list[PictureRef]:
+    tars = {unit: _tar(folder, unit) for unit in rows["unit"].unique().to_pylist()}
+    columns = zip(*(rows[name].to_pylist() for name in _IMAGE), strict=True)
+    return [
+        PictureRef(id_, f"{format_id(id_)}.0.{kind}", tars[unit], *rest) for id_, kind, unit, *rest in columns
+    ]
+
+
+def _walked(folder: str, tars: Sequence[str] | None = None) -> Iterator[tuple[PictureRef, Document]]:
+    uris = [storage.join(folder, path) for path in tars or read_manifest(folder).paths(".tar")]
+    for found in storage._concurrently(_walk, uris, folder):
+        yield from found
+
+
+def _walk(uri: str) -> list[tuple[PictureRef, Document]]:
+    """The images of one tar with their documents; their bytes are skipped."""
+    found = []
+    with storage.open_input(uri) as stream, damage_named("the tar", uri):
+        try:
+            with tarfile.open(fileobj=stream, mode="r:") as tar:
+                places: dict[str, tuple[int, int]] = {}
+                for member in tar:
+                    content = tar.extractfile(member) if member.name.endswith(".json") else None
+                    if content is None:
+                        places[member.name] = (member.offset_data, member.size)
+                        continue
+                    document = Document.model_validate_json(content.read())
+                    for image in (one for one in document.segments if isinstance(one, ImageSegment)):
+                        place, size = places[image.member], (image.width, image.height)
+                        found.append(
+                            (PictureRef(document.sample_id, image.member, uri, *place, *size), document)
+                        )
+        except tarfile.TarError as error:
+            raise ValueError(error) from error
+    return found
+
+
+def _readable(names: Collection[str]) -> list[str]:
+    return [name for name in (*_IMAGE, *_DOCUMENT, "aesthetic") if name in names]
+
+
+def _tar(folder: str, unit: str) -> str:
+    return storage.join(folder, f"data/{unit}.tar")
+
+
+def _json(row: Row) -> bytes:
+    return document_of(row).model_dump_json().encode()
+
+
+def _in_tar(size: int) -> int:
+    """The bytes that a member takes: a header, and its content in whole blocks."""
+    return tarfile.BLOCKSIZE + size + -size % tarfile.BLOCKSIZE

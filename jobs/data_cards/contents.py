@@ -1,0 +1,146 @@
+"""Counts the documents in a stage's packs: by portion, and by source and licence of their records.
+
+The ids of the packed documents are kept in a temporary file, 9 bytes each; memory holds one drop at a time.
+"""
+
+from __future__ import annotations
+
+import json
+from collections import Counter
+from collections.abc import Iterator, Mapping, Sequence
+from tempfile import TemporaryFile
+from typing import Any
+
+import numpy as np
+import numpy.typing as npt
+import pyarrow as pa
+import pyarrow.compute as pc
+import pyarrow.parquet as pq
+
+from nextscale.infra import storage
+from nextscale.infra.catalogue import CATALOGUE
+from nextscale.infra.document import parse_id
+from nextscale.infra.manifest import read_manifest
+from nextscale.infra.section import Section
+from nextscale.jobs.curate.scores.licence_settings import COLUMN, UNKNOWN
+from nextscale.jobs.curate.scores.licences import joined, stated
+from nextscale.jobs.data_cards.licences import published
+from nextscale.jobs.data_cards.settings import CardSettings
+
+Row = dict[str, Any]
+
+
+class Packed(Section):
+    """A portion of the mixture."""
+
+    portion: str
+    documents: int
+    tokens: int
+    """Of all packs: a document counts as often as it is repeated."""
+
+
+class Licensed(Section):
+    """The packed documents of one family that come from one source and have one licence."""
+
+    family: str
+    source: str | None
+    """`<family>` or `<family>/<part>`; null if they are not traced to one, such as replayed samples."""
+    licence: str
+    documents: int
+
+
+def count_contents(
+    settings: CardSettings, packs: str, inputs: Mapping[str, Sequence[str]]
+) -> tuple[list[Packed], list[Licensed]]:
+    """Both counts; each adds up to the documents that the packing kept.
+
+    Args:
+        packs: the folder of the finished packs.
+        inputs: finished folders by asset. Documents of those that are missing have no source.
+    """
+    documents, tokens, families = Counter[str](), Counter[str](), Counter[str]()
+    found = Counter[tuple[str, str | None, str]]()
+    with TemporaryFile() as id_file, TemporaryFile() as seen_file:
+        for table in _packed(packs):
+            id_file.write(table["sample_id"].to_numpy().tobytes())
+            sums = table.group_by(["family", "portion"]).aggregate([([], "count_all"), ("tokens", "sum")])
+            for row in sums.to_pylist():
+                documents[row["portion"]] += row["count_all"]
+                families[row["family"]] += row["count_all"]
+                tokens[row["portion"]] += row["tokens_sum"]
+        id_file.flush()
+        ids = np.memmap(id_file, np.uint64, "r+")
+        ids.sort()
+        seen = np.memmap(seen_file, np.bool_, "w+", shape=len(ids))
+        for key, licensor in settings.licensed_by.items():
+            records = {read_manifest(folder).partition: folder for folder in inputs.get(licensor, ())}
+            parts = {one.part for one in settings.sources if one.part and one.family == _family(licensor)}
+            for folder in inputs.get(key, ()):
+                drop = records.get(read_manifest(folder).partition)
+                for name, licence in _origins(_newly_seen(folder, ids, seen), drop) if drop else ():
+                    part, told = name.partition("/")[0], published(licence, settings.named_licences)
+                    found[_family(key), _family(licensor) + f"/{part}" * (part in parts), told] += 1
+    for (family, *_), number in found.items():
+        families[family] -= number
+    found.update({(family, None, UNKNOWN): number for family, number in families.items() if number})
+    ordered = sorted(found.items(), key=lambda pair: (-pair[1], str(pair[0])))
+    return (
+        [Packed(portion=name, documents=documents[name], tokens=tokens[name]) for name in sorted(documents)],
+        [Licensed(family=one[0], source=one[1], licence=one[2], documents=n) for one, n in ordered],
+    )
+
+
+def _family(key: str) -> str:
+    return key.partition("/")[0]
+
+
+def _read(uri: str, *wanted: str) -> pa.Table:
+    """The kept rows of a catalogue, with those of some columns that it has."""
+    with storage.open_input(uri) as stream:
+        file = pq.ParquetFile(stream)
+        table = file.read([name for name in ("status", *wanted) if name in file.schema_arrow.names])
+    return table.filter(pc.equal(table["status"], "kept"))
+
+
+def _packed(folder: str) -> Iterator[pa.Table]:
+    for path in read_manifest(folder).paths(".parquet"):
+        if path.startswith(CATALOGUE.removesuffix(".parquet")):
+            table = _read(storage.join(folder, path), "sample_id", "family", "portion", "tokens", "packs")
+            columns = {name: table[name] for name in table.column_names}
+            columns.setdefault("portion", table["family"])  # release 0.1.0 had no portions
+            yield pa.table(
+                columns | {"tokens": pc.multiply(table["tokens"], pc.list_value_length(table["packs"]))}
+            )
+
+
+def _newly_seen(folder: str, ids: npt.NDArray[np.uint64], seen: npt.NDArray[np.bool_]) -> list[Row]:
+    """The rows of the packed documents of a folder, without those that an earlier folder has too."""
+    table = _read(storage.join(folder, CATALOGUE), "sample_id", "source", "parents", "reference", "target")
+    own = table["sample_id"].to_numpy()
+    places = np.searchsorted(ids, own).clip(max=len(ids) - 1)
+    is_new = (ids[places] == own) & ~seen[places]
+    seen[places[is_new]] = True
+    rows: list[Row] = table.filter(pa.array(is_new)).to_pylist()
+    return rows
+
+
+def _origins(documents: Sequence[Row], folder: str) -> Iterator[tuple[str, str]]:
+    """For each document, the name of the record that it teaches, and the licences of all its records."""
+    if not documents:
+        return
+    records = _read(storage.join(folder, CATALOGUE), "sample_id", "source", COLUMN, "metadata").to_pylist()
+    by_name = {row["source"]: row for row in records}
+    by_id = {row["sample_id"]: row for row in reversed(records)}
+    for document in documents:
+        if "target" in document:
+            used = [by_name.get(document[side], {}) for side in ("reference", "target")]
+        elif document.get("parents"):
+            used = [by_id.get(parse_id(parent), {}) for parent in document["parents"]]
+        else:
+            used = [by_name.get(document["source"], {})]
+        yield used[-1].get("source", ""), joined(map(_licence, used))
+
+
+def _licence(record: Row) -> str:
+    metadata = json.loads(record.get("metadata") or "{}")
+    return str(record.get(COLUMN) or (stated(metadata) if isinstance(metadata, dict) else UNKNOWN))

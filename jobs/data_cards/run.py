@@ -1,0 +1,23 @@
+"""cards/<stage>: the data card of a stage, as JSON and as Markdown."""
+
+from __future__ import annotations
+
+from nextscale.infra.catalogue import Counts
+from nextscale.infra.job import JobSpec, commit
+from nextscale.infra.manifest import Manifest, Output
+from nextscale.infra.reporter import Reporter
+from nextscale.jobs.data_cards.card import JSON, make_card
+from nextscale.jobs.data_cards.markdown import as_markdown
+from nextscale.jobs.data_cards.settings import MARKDOWN, CardSettings
+
+
+def run(spec: JobSpec[CardSettings], report: Reporter) -> Manifest:
+    """Publish the card; its counts are the documents that it describes."""
+    output, card = Output(spec.output), make_card(spec.settings, spec.inputs)
+    files = [
+        output.publish(JSON, card.model_dump_json(indent=1).encode()),
+        output.publish(MARKDOWN, as_markdown(card).encode()),
+    ]
+    documents = sum(one.documents for one in card.portions)
+    report.progress(documents, documents, "documents")
+    return commit(spec, files, Counts(total=documents, kept=documents), {})

@@ -1,0 +1,57 @@
+"""The memory that a worker needs to embed images on a CPU, from the headers of the weights' files."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterable
+from contextlib import suppress
+from pathlib import Path
+
+from safetensors import SafetensorError, safe_open
+
+from nextscale.infra.errors import UserError
+from nextscale.infra.manifest import find_manifest
+from nextscale.jobs.models.load import published_folder
+from nextscale.model.hub import local_folder, open_clip_name
+
+_BARE_WORKER = 512 << 20
+"""Bytes for the libraries and a unit's images."""
+
+_WITH_ACTIVATIONS = 1.5
+"""As a multiple of the weights."""
+
+_OF_TEXT_TOWERS = ("text.", "text_model.", "transformer.", "token_embedding.")
+
+
+def worker_bytes(names: Iterable[str]) -> int:
+    """Bytes for the vision towers of these encoders, in float32, and for working with them.
+
+    One that cannot be read counts as nothing: the worker that loads it says what is wrong.
+    """
+    total = 0
+    for name in names:
+        with suppress(OSError, ValueError, UserError, SafetensorError):
+            total += _vision_bytes(name)
+    return _BARE_WORKER + int(_WITH_ACTIVATIONS * total)
+
+
+def _vision_bytes(name: str) -> int:
+    if name.startswith(("hf-hub:", "local-dir:")):
+        return _in_folder(Path(open_clip_name(name).removeprefix("local-dir:")))
+    if manifest := find_manifest(name):
+        return sum(file.bytes for file in manifest.files if file.path.endswith(".safetensors"))
+    with published_folder(name) as place:
+        return _in_folder(local_folder(place))
+
+
+def _in_folder(folder: Path) -> int:
+    # A repository may hold the same weights for open_clip and for transformers.
+    files = list(folder.glob("open_clip*.safetensors")) or list(folder.glob("*.safetensors"))
+    if not files:
+        return max((file.stat().st_size for file in folder.glob("*.bin")), default=0)
+    weights = 0
+    for file in files:
+        with safe_open(file, "pt") as tensors:
+            names = [name for name in tensors.keys() if not name.startswith(_OF_TEXT_TOWERS)]  # noqa: SIM118
+            weights += sum(math.prod(tensors.get_slice(name).get_shape()) for name in names)
+    return 4 * weights

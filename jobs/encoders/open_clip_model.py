@@ -1,0 +1,80 @@
+"""A model of open_clip whose towers take memory only once they are used.
+
+open_clip itself builds both towers with random weights, and then reads both. The text tower of SigLIP 2
+is larger than its vision tower.
+"""
+
+from __future__ import annotations
+
+import logging
+import warnings
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Any
+
+import open_clip
+import torch
+from open_clip.factory import _find_checkpoint_in_dir
+from torch import nn
+from torch.nn.modules.module import register_module_parameter_registration_hook
+
+from nextscale.jobs.encoders.transformers_encoder import Tower
+from nextscale.model.git_lfs import naming_pointers
+
+
+class Towers:
+    """The model in a `local-dir:`. Raises what open_clip does for files that cannot be used."""
+
+    def __init__(self, name: str, device: str) -> None:
+        self._folder, self._device = Path(name.removeprefix("local-dir:")), device
+        self._loaded: set[Tower] = set()
+        with naming_pointers(self._folder), _without_weights():
+            model, _, self.prepare = open_clip.create_model_and_transforms(
+                name, load_weights=False, pretrained_text=False, device=None
+            )
+        self._model: Any = model.eval()
+        text = (open_clip.get_model_config(name) or {}).get("text_cfg", {})
+        # A model's own configuration may ask for a tokenizer with code to run. Models that name none use
+        # open_clip's built-in one, which runs no such code and lacks the option.
+        options = {"trust_remote_code": False} if text.get("hf_tokenizer_name") else {}
+        self.tokenize = open_clip.get_tokenizer(name, **options)
+
+    def with_tower(self, tower: Tower) -> Any:
+        """The model, with this tower's weights on the device. `text` is all that is not `visual`."""
+        if tower not in self._loaded:
+            if (checkpoint := _find_checkpoint_in_dir(self._folder)) is None:
+                raise FileNotFoundError("its folder has no weights")
+            self._allocate(tower)
+            with naming_pointers(self._folder), warnings.catch_warnings():
+                warnings.filterwarnings("ignore", "for .*: copying from a non-meta parameter")
+                open_clip.load_checkpoint(self._model, checkpoint)
+            self._loaded.add(tower)
+        return self._model
+
+    def _allocate(self, tower: Tower) -> None:
+        made: dict[nn.Parameter, nn.Parameter] = {}  # shared ones stay shared
+        for path, module in self._model.named_modules():
+            if (path.partition(".")[0] == "visual") != (tower == "vision"):
+                continue
+            for name, old in list(module.named_parameters(recurse=False)):
+                new = nn.Parameter(torch.empty(old.shape, dtype=old.dtype, device=self._device), False)
+                setattr(module, name, made.setdefault(old, new))
+            for name, buffer in list(module.named_buffers(recurse=False)):
+                setattr(module, name, buffer.to(self._device))
+
+
+@contextmanager
+def _without_weights() -> Iterator[None]:
+    """Build parameters without memory. Buffers keep their values: masks and tables are in no checkpoint."""
+
+    def emptied(_module: nn.Module, _name: str, parameter: nn.Parameter) -> Any:
+        return parameter if parameter.is_meta else nn.Parameter(parameter.to("meta"))
+
+    disabled = logging.root.manager.disable
+    logging.disable(logging.WARNING)  # "No pretrained weights loaded"
+    try:
+        with register_module_parameter_registration_hook(emptied):
+            yield
+    finally:
+        logging.disable(disabled)

@@ -1,0 +1,177 @@
+"""The memory of the jobs that run trained networks."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import suppress
+from functools import partial
+
+from pydantic import BaseModel
+
+from nextscale.infra.inference import Inference
+from nextscale.jobs.benchmarks.settings import DrawSettings, LmmsEval
+from nextscale.jobs.benchmarks.suite import load_suite
+from nextscale.jobs.curate.pictures.settings import EmbedSettings
+from nextscale.jobs.curate.t2i.settings import TopicSettings
+from nextscale.jobs.diffusion.settings import DiffusionEvaluationSettings, Refinement
+from nextscale.jobs.estimate import activations
+from nextscale.jobs.estimate.activations import Learner, coding
+from nextscale.jobs.estimate.loads import Load, Need, Setup, largest
+from nextscale.jobs.estimate.training_memory import weights_of
+from nextscale.jobs.evaluate.settings import EvaluateSettings, InContextSettings, MetricsSettings, Sampling
+from nextscale.jobs.extract.codes import batch_size
+from nextscale.jobs.extract.settings import Tokens, TokensSettings
+from nextscale.jobs.extract.views import canvas
+from nextscale.jobs.generation.generator import PIXELS_AT_ONCE
+from nextscale.jobs.models.load import preset_config
+from nextscale.jobs.replay.settings import ReplaySettings
+from nextscale.jobs.tokenizer.settings import CodebookSettings, Level, TokenizerEvaluationSettings
+from nextscale.model.encoder_config import read_encoder_config
+from nextscale.model.memory import GIB
+from nextscale.model.scales import ScaleSchedule
+
+_SO400M, _VIT_L = (1152, 4304, 27, 729), (1024, 4096, 24, 257)
+"""open_clip's default, which stands for any encoder of unknown size, and that of LAION's aesthetic score."""
+_EMBEDDED_AT_ONCE = 64
+_MEASURED_IMAGES, _MEASURED_TOKENS, _REPLAYED_TOKENS = 16, 2**14, 2**13
+"""Limits of the batches of `metrics` and of `replay`."""
+_JUDGES_BYTES = 2 * GIB
+"""Assumed for the default judges of `metrics`."""
+
+
+def inference_loads(setup: Setup, key: str, settings: BaseModel) -> Iterator[Load]:
+    """Those of an asset's job; none if it is not known what it loads, as with plug-ins."""
+    recipe = setup.recipe
+    match settings:
+        case TokensSettings():
+            yield _extraction(setup)
+        case EmbedSettings() | TopicSettings():
+            yield _embedding(setup, settings)
+        case EvaluateSettings(evaluation=own):
+            yield _generation(
+                setup, settings.level, own.samples_per_prompt, own.sampling, settings.refinement
+            )
+        case MetricsSettings():
+            images = min(_MEASURED_IMAGES, _MEASURED_TOKENS // largest(settings.level).tokens)
+            refinement = getattr(settings, "refinement", None)
+            yield _generation(
+                setup, settings.level, images, settings.sampling, refinement, more=_JUDGES_BYTES
+            )
+        case InContextSettings():
+            assert recipe.curation.edit is not None
+            assert recipe.curation.edit.in_context is not None
+            # At most: every image that is read takes as much of the cache as one that is generated.
+            read = 2 * recipe.curation.edit.in_context.examples + 1
+            rows = read * rows_of(settings.sampling)
+            cache = activations.generating(setup.transformer, largest(settings.level), rows)
+            yield _generation(setup, settings.level, 1, settings.sampling, None, more=cache)
+        case DrawSettings():
+            benchmark = recipe.benchmarks[key.rpartition("/")[2]]
+            assert not isinstance(benchmark, LmmsEval)
+            images = settings.samples or load_suite(benchmark.kind).samples
+            yield _generation(setup, settings.level, images, settings.sampling, settings.refinement, None)
+        case ReplaySettings():
+            level = recipe.levels[next(iter(recipe.stages.values())).level]
+            images = _REPLAYED_TOKENS // largest(level).tokens
+            yield _generation(setup, level, images, recipe.evaluation.sampling, None, None)
+        case TokenizerEvaluationSettings():
+            yield _reconstruction(setup, largest(*settings.levels.values()), None)
+        case DiffusionEvaluationSettings() | CodebookSettings():
+            yield _reconstruction(setup, largest(settings.level), getattr(settings, "refinement", None))
+
+
+def generating(setup: Setup, schedule: ScaleSchedule, sampling: Sampling, images: int) -> float:
+    """Bytes in bf16, without the transformer's weights. Images are decoded once the cache is freed."""
+    codes = activations.generating(setup.transformer, schedule, images * rows_of(sampling))
+    decoded = coding("decode", setup.decoder, schedule, min(images, together(schedule))) / 2
+    return max(codes + 2 * activations.weights(setup.decoder), decoded)
+
+
+def together(schedule: ScaleSchedule) -> int:
+    """The most images that codes are fitted to, or that are decoded, together."""
+    return max(1, min(256, PIXELS_AT_ONCE // (schedule.width * schedule.height)))
+
+
+def rows_of(sampling: Sampling) -> int:
+    """How many documents the transformer computes for one image."""
+    is_guided = {sampling.guidance, sampling.final_guidance} - {None} != {1}
+    return 1 + is_guided + (sampling.image_guidance is not None)
+
+
+def _generation(
+    setup: Setup,
+    level: Level,
+    images: int,
+    sampling: Sampling,
+    refinement: Refinement | None,
+    workers: int | None = 1,
+    more: float = 0,
+) -> Load:
+    schedule = largest(level)
+    held = 2 * weights_of(Learner(setup.transformer)).whole + _refining(setup, refinement, schedule) + more
+    need = setup.of_batches(lambda n: held + generating(setup, schedule, sampling, n), images, workers)
+    return Load(lambda _: need)
+
+
+def _reconstruction(setup: Setup, schedule: ScaleSchedule, refinement: Refinement | None) -> Load:
+    peak = max(coding("encode", setup.decoder, schedule, 1), coding("decode", setup.decoder, schedule, 1))
+    need = setup.of_batches(lambda _: peak + _refining(setup, refinement, schedule), 1)
+    return Load(lambda _: need)
+
+
+def _refining(setup: Setup, refinement: Refinement | None, schedule: ScaleSchedule) -> int:
+    if refinement is None or setup.recipe.diffusion is None:
+        return 0
+    stage = list(setup.recipe.diffusion.stages)[-1]
+    step = activations.diffusion_step(refinement.backbone, setup.encoder, schedule, stage)
+    return step.weights + step.image
+
+
+def _extraction(setup: Setup) -> Load:
+    recipe = setup.recipe
+    schedules = [largest(recipe.levels[name]) for name in recipe.image_levels or recipe.levels]
+
+    def at_level(tokens: Tokens, schedule: ScaleSchedule) -> Need:
+        size = tokens.batch_size or batch_size("cuda")(schedule)
+        return setup.of_batches(
+            partial(coding, "encode", setup.encoder, canvas(schedule, tokens.views)),
+            min(size, recipe.inference.batch_size or size),
+            tokens.workers or recipe.inference.workers,
+            tokens.gpus_per_worker,
+        )
+
+    def need(tokens: Tokens) -> Need:
+        return max((at_level(tokens, schedule) for schedule in schedules), key=lambda one: one.gpu)
+
+    return Load(need, recipe.tokens, "tokens", remedies=[{"gpus_per_worker": 1}])
+
+
+def _embedding(setup: Setup, settings: EmbedSettings | TopicSettings) -> Load:
+    towers = [_tower(setup, settings)]
+    if isinstance(settings, EmbedSettings) and settings.embedding.aesthetic.kind == "laion":
+        towers.append(_VIT_L)
+    weights, image = zip(*(activations.embedding(*tower) for tower in towers), strict=True)
+
+    def peak(images: int) -> float:
+        return float(sum(weights) + images * max(image))
+
+    def need(own: Inference) -> Need:
+        return setup.of_batches(peak, own.batch_size or _EMBEDDED_AT_ONCE, own.workers, own.gpus_per_worker)
+
+    return Load(need, setup.recipe.inference, "inference", remedies=[{"gpus_per_worker": 1}])
+
+
+def _tower(setup: Setup, settings: EmbedSettings | TopicSettings) -> tuple[int, int, int, int]:
+    """The width, feed-forward width, layers and tokens of the vision transformer."""
+    encoder = settings.embedding.encoder if settings.embedding else None
+    name = encoder.model if encoder and encoder.kind != "semantic" else settings.pretrained
+    if name is None:
+        own = preset_config(setup.recipe.tokenizer.semantic_preset)
+        return own.vision_width, own.vision_intermediate, own.vision_layers, own.vision_patches
+    if encoder is None or encoder.kind != "open_clip":
+        with suppress(ValueError):
+            vision = read_encoder_config(name).vision
+            width, tokens = vision.hidden_size, (getattr(vision, "image_size", 256) // vision.patch_size) ** 2
+            wide = getattr(vision, "intermediate_size", 4 * width)
+            return width, wide, vision.num_hidden_layers, tokens
+    return _SO400M

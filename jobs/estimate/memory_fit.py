@@ -1,0 +1,135 @@
+"""Choose the settings that a recipe leaves open so that its jobs fit the GPUs, or say which would."""
+
+from __future__ import annotations
+
+import json
+from dataclasses import dataclass
+from functools import reduce
+from typing import Any, TypeVar
+
+from pydantic import BaseModel
+from pydantic_core import to_jsonable_python
+
+from nextscale.infra.errors import UserError
+from nextscale.jobs.estimate.gpu_cards import Hardware
+from nextscale.jobs.estimate.inference_loads import inference_loads
+from nextscale.jobs.estimate.loads import USABLE, Changes, Load, Need, Setup
+from nextscale.jobs.estimate.training_loads import training_loads
+from nextscale.jobs.recipe import Recipe
+from nextscale.jobs.train.settings import HOW_IT_RUNS
+
+S = TypeVar("S", bound=BaseModel)
+
+
+@dataclass(frozen=True)
+class Fit:
+    """How one kind of a job's processes will run."""
+
+    name: str
+    """The asset's key, with the role of the processes if it has several kinds."""
+    need: Need
+    chosen: list[str]
+    """What was chosen in place of a default, as for `--set`."""
+    problem: UserError | None
+    """If it needs more than there is."""
+    warning: str | None
+    """The same, or that it fits only narrowly."""
+
+
+class Fitter:
+    """Fits a recipe's jobs to some hardware."""
+
+    def __init__(self, recipe: Recipe, hardware: Hardware) -> None:
+        self._setup, self._hardware = Setup(recipe, hardware), hardware
+
+    def fit(self, key: str, settings: S) -> tuple[S, list[Fit]]:
+        """An asset's settings with those that were open, and what it then needs; nothing if that is unknown.
+
+        No choice changes a fingerprint.
+
+        Raises:
+            UserError: the sizes of a model cannot be had.
+        """
+        fits = []
+        for load in [*training_loads(self._setup, settings), *inference_loads(self._setup, key, settings)]:
+            chosen = _different(load.section, self._choose(load))
+            fits.append(self._describe(f"{key}, {load.role}" if load.role else key, load, chosen))
+            if chosen:
+                settings = settings.model_copy(update={load.attribute: _changed(load.section, chosen)})
+        return settings, fits
+
+    def _choose(self, load: Load) -> Changes:
+        """The fastest way that fits, or else the smallest."""
+        ways = [{k: v for k, v in way.items() if _is_open(load.section, k)} for way in load.defaults]
+        room = USABLE * self._hardware.card.gib
+        found = next((way for way in ways if _need(load, way).gpu <= room), None)
+        return min(ways, key=lambda way: _need(load, way).gpu) if found is None else found
+
+    def _describe(self, name: str, load: Load, changes: Changes) -> Fit:
+        need, chosen = _need(load, changes), _as_options(load, changes)
+        if self._fits(need, USABLE):
+            return Fit(name, need, chosen, None, None)
+        card, host, fix = self._hardware.card, self._hardware.host_gib, self._remedy(load, need)
+        what = f"needs about {need.gpu:,.1f} GiB on each GPU"
+        if self._fits(need, 1):
+            return Fit(name, need, chosen, None, f"{name}: {what}, nearly all of the {card}. {fix}")
+        what += f", more than the {card}"
+        if need.gpu <= card.gib:
+            what = f"needs about {need.host:,.0f} GiB of main memory, more than the machine's {host:,.0f}"
+        problem = UserError(what, name, fix)
+        return Fit(name, need, chosen, problem, str(problem))
+
+    def _remedy(self, load: Load, need: Need) -> str:
+        section = load.section
+        for remedy in sorted([{}, *load.remedies], key=_changes_the_result):
+            options = []
+            for way in load.defaults:
+                if self._fits(found := _need(load, {**way, **remedy}), USABLE):
+                    written = {k: v for k, v in way.items() if not _is_open(section, k)}
+                    options.append((_as_options(load, _different(section, {**written, **remedy})), found))
+            if options:
+                changes, found = min(options, key=lambda option: len(option[0]))
+                note = ", which changes the result" if _changes_the_result(remedy) else ""
+                return f"It fits in {found.gpu:.1f} GiB with --set {' --set '.join(changes)}{note}"
+        is_host = need.gpu <= USABLE * self._hardware.card.gib
+        return (
+            f"No setting leaves enough room: use larger {'hosts' if is_host else 'GPUs'}, or a smaller model"
+        )
+
+    def _fits(self, need: Need, share: float) -> bool:
+        host = self._hardware.host_gib
+        return need.gpu <= share * self._hardware.card.gib and (host is None or need.host <= host)
+
+
+def _need(load: Load, changes: Changes) -> Need:
+    return load.need(_changed(load.section, changes))
+
+
+def _changes_the_result(changes: Changes) -> bool:
+    return bool(changes.keys() - HOW_IT_RUNS - {"gpus_per_worker"})
+
+
+def _is_open(section: BaseModel, key: str) -> bool:
+    return key not in section.model_fields_set or getattr(section, key) is None
+
+
+def _different(section: BaseModel, changes: Changes) -> Changes:
+    return {key: new for key, new in changes.items() if reduce(getattr, key.split("."), section) != new}
+
+
+def _changed(section: S, changes: Changes) -> S:
+    for key, value in changes.items():
+        name, _, inner = key.partition(".")
+        new: Any = _changed(getattr(section, name), {inner: value}) if inner else value
+        section = section.model_copy(update={name: new})
+    return section
+
+
+def _as_options(load: Load, changes: Changes) -> list[str]:
+    options = []
+    for key, value in changes.items():
+        if isinstance(value, BaseModel):  # a section that was null: its first key stands for it
+            (name, value), *_ = value
+            key = f"{key}.{name}"
+        options.append(f"{load.where}.{key}={json.dumps(to_jsonable_python(value)).strip(chr(34))}")
+    return options

@@ -1,0 +1,204 @@
+"""The memory of the trainings, and the settings that change it."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterator
+from itertools import product
+
+from pydantic import BaseModel
+
+from nextscale.jobs.diffusion.settings import DiffusionSettings, DiffusionStage
+from nextscale.jobs.estimate import activations
+from nextscale.jobs.estimate.activations import PROMPT_TOKENS, Learner, coding
+from nextscale.jobs.estimate.inference_loads import generating, rows_of, together
+from nextscale.jobs.estimate.loads import Changes, Load, Need, Setup, halves, largest
+from nextscale.jobs.estimate.network_sizes import known_backbone
+from nextscale.jobs.estimate.networks import semantic_step
+from nextscale.jobs.estimate.training_memory import TokenizerTraining, TransformerTraining, weights_of
+from nextscale.jobs.models.resolve import find_export
+from nextscale.jobs.reinforce.settings import Reinforcement, ReinforceSettings, SceneEdits, _with_networks
+from nextscale.jobs.semantic.settings import SemanticEncoder, SemanticSettings
+from nextscale.jobs.tokenizer.settings import TokenizerSettings, TokenizerShared
+from nextscale.jobs.train.run import PADDED_TO
+from nextscale.jobs.train.settings import Lora, Stage, TrainSettings
+from nextscale.model.memory import GIB
+
+_REWARD_BYTES = 5 * GIB
+"""Assumed for the networks of a reward, such as both towers of SigLIP2-SO400M in fp32."""
+
+
+def training_loads(setup: Setup, settings: BaseModel) -> Iterator[Load]:
+    """Those of a job; none if it is no training."""
+    match settings:
+        case TrainSettings():
+            yield _stage(setup, settings)
+        case ReinforceSettings():
+            yield _reinforcement(setup, settings)
+            yield from [_rollouts(setup, settings)] if settings.reinforcement.rollout_actors else []
+        case TokenizerSettings():
+            yield _tokenizer(setup, settings)
+        case SemanticSettings():
+            yield _semantic(setup, settings)
+        case DiffusionSettings():
+            yield _diffusion(setup, settings)
+
+
+def _stage(setup: Setup, settings: TrainSettings) -> Load:
+    config, own, start = setup.transformer, settings.stage, setup.recipe.model.pretrained
+    is_first = settings.stage_name == next(iter(setup.recipe.stages)) and not own.start_from
+    knows_images = not is_first or bool(start and not known_backbone(start) and find_export(start))
+
+    def need(stage: Stage) -> Need:
+        lora, muon = stage.lora, stage.optimizer == "muon"
+        workers = setup.workers(stage.min_workers or stage.workers)
+        learner = Learner(
+            config,
+            frozen=stage.trainable != "all" or lora is not None,
+            images_learn=stage.trainable != "all" or not knows_images,
+            rank=lora.rank if lora else 0,
+            targets=tuple((lora or Lora()).targets),
+        )
+        training = TransformerTraining(
+            learner,
+            positions=_padded(stage.packing.max_tokens),
+            checkpointing=stage.gradient_checkpointing,
+            zero_stage=None if muon else stage.zero_stage,
+            offload=stage.offload_optimizer and not muon,
+            muon=muon,
+            workers=workers,
+            batches=math.ceil(stage.packs_per_step / workers),
+        )
+        return setup.of_training(training.peak, workers, *training.host)
+
+    ways = [(1, False), (2, False), (1, True), (2, True), (3, False), (3, True)]
+    defaults = [{"zero_stage": zero, "gradient_checkpointing": on} for zero, on in ways]
+    return Load(need, own, f"stages.{settings.stage_name}", "stage", defaults, _stage_remedies(setup, own))
+
+
+def _stage_remedies(setup: Setup, stage: Stage) -> list[Changes]:
+    optimizers: list[Changes] = [{}, {"optimizer": "adamw"}] if stage.optimizer == "muon" else [{}]
+    states: list[Changes] = [{}, {"offload_optimizer": True}, {"lora": stage.lora or Lora()}]
+    batches: list[Changes] = [{}]
+    most = min(max(setup.hardware.gpus, stage.workers), stage.packs_per_step)
+    if most > (stage.min_workers or stage.workers):
+        batches.append({"workers": most, "min_workers": most if stage.min_workers else None})
+    shortest = 2 * largest(*(setup.recipe.levels[name] for name in stage.levels)).tokens
+    batches += [{"packing.max_tokens": n} for n in halves(stage.packing.max_tokens)[1:] if n >= shortest]
+    return [
+        {**optimizer, **state, **batch} for state, optimizer, batch in product(states, optimizers, batches)
+    ]
+
+
+def _reinforcement(setup: Setup, settings: ReinforceSettings) -> Load:
+    schedule, own = largest(settings.level), settings.reinforcement
+    context = PROMPT_TOKENS + schedule.tokens * isinstance(own.prompts, SceneEdits)
+    workers, scored = setup.workers(own.workers), sum(schedule.lengths[: own.scales])
+
+    def need(section: Reinforcement) -> Need:
+        images = min(section.pictures_per_batch, section.pictures_per_prompt)
+        rows = images * rows_of(section.sampling)
+        rank = section.adapter_rank
+        learner = Learner(setup.transformer, frozen=bool(rank), images_learn=False, rank=rank)
+        training = TransformerTraining(
+            learner,
+            positions=_padded(rows * (context + scored)),
+            checkpointing=section.gradient_checkpointing,
+            workers=workers,
+            batches=math.ceil(own.prompts_per_step / workers) * math.ceil(own.pictures_per_prompt / images),
+            compiled=False,
+            scored=rows * scored,
+        )
+        weights, peak = weights_of(learner), training.peak + 2 * activations.weights(setup.decoder)
+        if not section.rollout_actors:
+            peak = max(peak, training.state + generating(setup, schedule, section.sampling, images))
+            peak += _REWARD_BYTES * len(_with_networks(section, setup.recipe.inference))
+        reference = 2 * weights.whole * bool(section.kl_weight and not rank)
+        each, first = training.host
+        snapshots = 2 * weights.learning * (section.lag + 1) * bool(section.lag or section.rollout_actors)
+        return setup.of_training(peak + reference, workers, each + snapshots, first)
+
+    ways = product((False, True), halves(own.pictures_per_batch))
+    defaults = [{"gradient_checkpointing": on, "pictures_per_batch": n} for on, n in ways]
+    remedies = [{"adapter_rank": own.adapter_rank or 16}]
+    return Load(need, own, "reinforcement", "reinforcement", defaults, remedies)
+
+
+def _rollouts(setup: Setup, settings: ReinforceSettings) -> Load:
+    schedule, own = largest(settings.level), settings.reinforcement
+    model = 2 * weights_of(Learner(setup.transformer)).whole
+    need = setup.of_batches(
+        lambda images: model + generating(setup, schedule, own.sampling, images),
+        min(own.pictures_per_batch, own.pictures_per_prompt),
+        own.rollout_actors,
+    )
+    return Load(lambda _: need, role="rollouts")
+
+
+def _tokenizer(setup: Setup, settings: TokenizerSettings) -> Load:
+    name, own = settings.stage_name, settings.tokenizer
+    config = setup.decoder if name == "decoder" else setup.encoder
+    config = config.pixel_branch() if name == "pixel" else config
+    steps = list(zip(map(largest, settings.levels), own.batch_sizes(settings.levels), strict=True))
+    fitting_codes = max(coding("encode", config, one, together(one)) for one, _ in steps)
+
+    def need(shared: TokenizerShared) -> Need:
+        workers = setup.workers(shared.workers)
+        training = TokenizerTraining(
+            config,
+            decoder_alone=name == "decoder",
+            perceptual=bool(shared.losses.perceptual),
+            judged=settings.stage.adversarial_start is not None,
+            averaged=shared.ema is not None,
+            checkpointing=bool(shared.gradient_checkpointing),
+            workers=workers,
+        )
+        peaks = [training.peak(one, max(1, n // workers), shared.at_once(n, workers)) for one, n in steps]
+        # Each process builds the tokenizer and its teacher, and later holds its part of a checkpoint.
+        host = max(8 * activations.weights(config), training.state / workers)
+        return setup.of_training(max(*peaks, training.state + fitting_codes), workers, host)
+
+    sizes = [None, *halves(own.batch_size // setup.workers(own.workers))[1:]]
+    defaults = [{"gradient_checkpointing": on, "micro_batch": n} for on, n in product((None, True), sizes)]
+    # The discriminator sees a worker's whole share, which only more workers make smaller.
+    twice = 2 * own.workers
+    can_double = twice <= setup.hardware.gpus and not any(images % twice for _, images in steps)
+    return Load(need, own, "tokenizer", "tokenizer", defaults, [{"workers": twice}] * can_double)
+
+
+def _semantic(setup: Setup, settings: SemanticSettings) -> Load:
+    step = semantic_step(setup.recipe)
+    assert step.build is not None
+    pair = activations.training(step.build) / setup.recipe.tokenizer.semantic.batch_size
+
+    def need(own: SemanticEncoder) -> Need:
+        peak = 16 * step.weights + own.batch_size * pair
+        return setup.of_training(peak, 1, 12 * step.weights + 3 * own.pictures * own.side**2)
+
+    # Every pair is a negative for all others, so there are no micro-batches.
+    remedies = [{"batch_size": n} for n in halves(settings.semantic.batch_size)[1:-1]]
+    return Load(need, settings.semantic, "tokenizer.semantic", remedies=remedies)
+
+
+def _diffusion(setup: Setup, settings: DiffusionSettings) -> Load:
+    name, schedule = settings.stage_name, largest(settings.level)
+    workers = setup.workers(settings.stage.workers)
+    share = max(1, settings.stage.batch_size // workers)
+
+    def need(stage: DiffusionStage) -> Need:
+        step = activations.diffusion_step(
+            settings.backbone, setup.encoder, schedule, name, True, stage.gradient_checkpointing
+        )
+        images = min(share, stage.pictures_at_once or share)
+        encoding = coding("encode", setup.encoder, schedule, images)
+        learning = 4 * activations.weights(setup.encoder) + images * step.image
+        peak = step.weights + 3 * step.learning + max(encoding, learning)
+        return setup.of_training(peak, workers, max(step.weights, 3 * step.learning / workers))
+
+    ways = product((False, True), [None, *halves(share)[1:]])
+    defaults = [{"gradient_checkpointing": on, "pictures_at_once": n} for on, n in ways]
+    return Load(need, settings.stage, f"diffusion.{name}", "stage", defaults)
+
+
+def _padded(positions: int) -> int:
+    return -(-positions // PADDED_TO) * PADDED_TO

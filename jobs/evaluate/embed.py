@@ -1,0 +1,148 @@
+"""Embed sets of images and their prompts with every judge that can be had, in units of work with receipts.
+
+A unit is a fixed range of one set for one judge. So a judge that comes later adds only its own units, and
+gives the bytes that it would have given at once.
+
+Shapes: N images or prompts, D width of an embedding, H W pixels.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass, field
+from functools import partial
+from typing import Any
+
+import numpy as np
+import safetensors.torch
+import torch
+from PIL import Image
+from torch import Tensor
+from torch.nn import functional
+
+from nextscale.infra import storage
+from nextscale.infra.catalogue import Counts
+from nextscale.infra.errors import UserError
+from nextscale.infra.manifest import FileEntry, Output, Receipt
+from nextscale.infra.out_of_memory import OutOfMemoryError
+from nextscale.infra.reporter import Reporter
+from nextscale.jobs.evaluate.image_sets import SEARCHED, Sets
+from nextscale.jobs.evaluate.judges import load_judge
+from nextscale.jobs.evaluate.metrics_table import OWN, SHUFFLED, TRAINING
+from nextscale.jobs.evaluate.settings import FID, TEXT_ENCODER, MetricsSettings
+from nextscale.jobs.runtime.ahead import Load, ahead
+from nextscale.jobs.runtime.batch_runner import Runner
+
+PIXELS = "pixels"
+"""The judge that is always there: it sees thumbnails, which the tokenizer's errors hardly change."""
+
+PROMPTS = "prompts"
+"""What the text encoder's embeddings of texts are stored as, beside those of the sets."""
+
+_THUMBNAIL = 16
+_UNIT = 32
+
+
+class _Thumbnails:
+    """Without their mean colour and contrast: else every pale image would be a copy of the palest."""
+
+    size = _THUMBNAIL
+
+    def images(self, images: Iterable[Image.Image]) -> Tensor:
+        small = [np.asarray(image.resize((self.size, self.size), Image.Resampling.BOX)) for image in images]
+        values_NHW3 = torch.from_numpy(np.stack(small)).float()
+        return functional.normalize((values_NHW3 - values_NHW3.mean((1, 2), keepdim=True)).flatten(1))
+
+
+@dataclass
+class Embedded:
+    """What the judges made of the sets. A judge is called by the setting that names it."""
+
+    embeddings: dict[str, dict[str, Tensor]] = field(default_factory=dict)
+    """[N, D] by judge and set."""
+    sizes: dict[str, int] = field(default_factory=dict)
+    """Pixels per side that each saw."""
+    failures: dict[str, UserError] = field(default_factory=dict)
+    files: list[FileEntry] = field(default_factory=list)
+
+
+def embed(
+    sets: Sets,
+    prompts: Sequence[str],
+    settings: MetricsSettings,
+    output: Output,
+    report: Reporter,
+    runner: Runner,
+) -> Embedded:
+    """Embed what earlier runs did not. A judge is loaded only if it has work left."""
+    sources: dict[str, Sequence[Any]] = {**sets, PROMPTS: prompts}
+    units = {judge: _units(judge, sets, len(prompts)) for judge in (PIXELS, *settings.judges)}
+    receipts, found = output.receipts(), Embedded()
+    pending, judges = defaultdict(list), dict[str, Any]()
+    for judge, own in units.items():
+        left = [unit for unit in own if _name(judge, *unit) not in receipts]
+        try:
+            judges[judge] = _load(judge, settings, runner) if left else None
+        except OutOfMemoryError:
+            raise
+        except UserError as error:
+            found.failures[judge] = error
+            continue
+        for unit in left:
+            pending[unit].append(judge)
+    total, done = sum(stop - start for _, start, stop in pending), 0
+    # Decoded once for all judges, while they work on the unit before.
+    loaded = ahead(pending, partial(_load_unit, sources), lambda _: Load(1, 0), 2, threads=1)
+    for ((name, start, stop), waiting), some in zip(pending.items(), loaded, strict=True):
+        for judge in waiting:
+            embeddings_ND = judges[judge].texts(some) if name == PROMPTS else judges[judge].images(some)
+            key = _name(judge, name, start, stop)
+            receipts[key] = _publish(output, key, embeddings_ND, judges[judge].size)
+        report.progress(done := done + len(some), total, "images and prompts judged")
+    for judge in judges:
+        parts = defaultdict(list)
+        for name, *span in units[judge]:
+            receipt = receipts[_name(judge, name, *span)]
+            data = storage.read_bytes(storage.join(output.uri, receipt.files[0].path))
+            parts[name].append(safetensors.torch.load(data)["embeddings"])
+            found.files += receipt.files
+            found.sizes[judge] = receipt.metadata["size"]
+        found.embeddings[judge] = {name: torch.cat(tensors) for name, tensors in parts.items()}
+    return found
+
+
+def _units(judge: str, sets: Sets, prompts: int) -> list[tuple[str, int, int]]:
+    """The ranges of sets that a judge's scores need."""
+    counts = {name: len(items) for name, items in sets.items()}
+    if judge == TEXT_ENCODER:
+        counts |= {SEARCHED: 0, SHUFFLED: 0, PROMPTS: prompts}
+    elif judge == FID:
+        counts |= {SEARCHED: counts.get(TRAINING, 0), OWN: 0}
+    return [
+        (name, start, min(start + _UNIT, count))
+        for name, count in counts.items()
+        for start in range(0, count, _UNIT)
+    ]
+
+
+def _name(judge: str, name: str, start: int, stop: int) -> str:
+    return f"{judge.rpartition('.')[2]}-{name}-{start:06d}-{stop:06d}"
+
+
+def _load(judge: str, settings: MetricsSettings, runner: Runner) -> Any:
+    if judge == PIXELS:
+        return _Thumbnails()
+    return load_judge(*settings.judges[judge], runner.device, judge, runner.settings)
+
+
+def _load_unit(sources: Mapping[str, Sequence[Any]], unit: tuple[str, int, int]) -> list[Any]:
+    """The prompts or the decoded images of a unit."""
+    name, start, stop = unit
+    return [one if name == PROMPTS else one.load() for one in sources[name][start:stop]]
+
+
+def _publish(output: Output, unit: str, embeddings_ND: Tensor, size: int) -> Receipt:
+    data = safetensors.torch.save({"embeddings": embeddings_ND.contiguous()})
+    file = output.publish(f"data/embeddings/{unit}.safetensors", data, len(embeddings_ND))
+    return output.finish_unit(Receipt(unit=unit, files=(file,), counts=Counts(), metadata={"size": size}))

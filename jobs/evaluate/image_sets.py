@@ -1,0 +1,169 @@
+"""The sets of images that metrics compare, all at the size that the model generates."""
+
+from __future__ import annotations
+
+import io
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass
+from functools import cache, partial
+
+import numpy as np
+import torch
+from PIL import Image
+
+from nextscale.infra import storage
+from nextscale.infra.catalogue import Counts
+from nextscale.infra.errors import UserError
+from nextscale.infra.job import JobSpec
+from nextscale.infra.manifest import Output, Receipt, read_table
+from nextscale.infra.reporter import Reporter
+from nextscale.jobs.evaluate.metrics_table import HELD_OUT, OWN, REAL, RECONSTRUCTED, SHUFFLED, TRAINING
+from nextscale.jobs.evaluate.real_images import Real, Split
+from nextscale.jobs.evaluate.settings import LEAST_IMAGES, MetricsSettings, Sampling
+from nextscale.jobs.generation.device import device_of
+from nextscale.jobs.generation.generator import Ask, Generator, of_images, sample_seeds
+from nextscale.jobs.generation.out_of_memory import generate_within_memory
+from nextscale.jobs.generation.output_files import images, png_bytes
+from nextscale.jobs.media.images import fit
+from nextscale.jobs.media.tensors import to_images, to_tensor
+from nextscale.model.scales import ScaleSchedule, nearest
+
+SEARCHED = "searched"
+"""The set of training images."""
+
+_BATCH, _BATCH_TOKENS = 16, 1 << 14
+"""The most images that are generated together, and their most tokens. A batch is a unit of work."""
+
+
+@dataclass(frozen=True)
+class Item:
+    """An image of a set; it is loaded only when it is needed."""
+
+    prompt: str
+    load: Callable[[], Image.Image]
+    sample_id: str | None = None
+    """Of the real image that has this prompt."""
+    path: str | None = None
+
+
+Sets = dict[str, list[Item]]
+
+
+def schedule_of(settings: MetricsSettings) -> ScaleSchedule:
+    """That of the images that are generated: the level's most nearly square one."""
+    return nearest(settings.level.schedules(), 1, 1)
+
+
+def make_sets(spec: JobSpec[MetricsSettings], split: Split, report: Reporter) -> tuple[Sets, list[Receipt]]:
+    """Generate and reconstruct what earlier runs did not; return the sets that have images, and receipts.
+
+    Raises:
+        UserError: an input holds no model, or the model has diverged.
+    """
+    settings, schedule = spec.settings, schedule_of(spec.settings)
+    size = schedule.width, schedule.height
+    held_out = split.held_out[: len(split.training)]
+    count = len(held_out) if len(held_out) >= LEAST_IMAGES else settings.metrics.samples
+    (checkpoint,), (tokenizer,) = (
+        spec.inputs[key] for key in (_key(spec, "training/{}"), "tokenizer/decoder")
+    )
+    load = cache(
+        partial(
+            Generator.load,
+            checkpoint,
+            tokenizer,
+            settings.level,
+            settings.model.text_tokenizer,
+            device=device_of(spec),
+        )
+    )
+    sample = partial(_generate, sampling=settings.sampling, seed=spec.seed)
+    # From the end: the first are what distances are measured to, and should not share the prompts.
+    prompted = split.training[: 2 * count][-count:]
+    made: dict[str, tuple[list[Real], Callable[..., list[Image.Image]]]] = {
+        HELD_OUT: (held_out, sample),
+        TRAINING: (prompted, sample),
+        RECONSTRUCTED: (held_out, _reconstruct),
+    }
+    output, at_once = Output(spec.output), max(1, min(_BATCH, _BATCH_TOKENS // schedule.tokens))
+    finished, receipts, sets = output.receipts(), [], Sets()
+    total, done = sum(len(reals) for reals, _ in made.values()), 0
+    for name, (reals, make) in made.items():
+        sets[name] = []
+        for start in range(0, len(reals), at_once):
+            unit, batch = f"{name}-{start:06d}", reals[start : start + at_once]
+            receipts.append(finished.get(unit) or _publish(output, unit, name, batch, make(load(), batch)))
+            for real, file in zip(batch, receipts[-1].files, strict=True):
+                read = partial(_read, spec.output, file.path, size)
+                sets[name].append(Item(real.caption, read, real.sample_id, file.path))
+            report.progress(done := done + len(batch), total, "images generated")
+    sets[OWN] = list(_own(spec, size))
+    for name, reals in {REAL: held_out, SEARCHED: split.training}.items():
+        sets[name] = [Item(one.caption, partial(one.load, schedule), one.sample_id) for one in reals]
+    sets[SHUFFLED] = [Item(one.caption, partial(_shuffled, one, schedule), one.sample_id) for one in prompted]
+    return {name: items for name, items in sets.items() if items}, receipts
+
+
+def _key(spec: JobSpec[MetricsSettings], pattern: str) -> str:
+    return pattern.format(spec.asset.split("/")[1])
+
+
+def _generate(
+    generator: Generator, reals: Sequence[Real], sampling: Sampling, seed: int
+) -> list[Image.Image]:
+    """An image for each caption, seeded by its real image: many may have the same caption."""
+    asks = [(Ask(one.caption), sample_seeds(seed, one.sample_id, 1)[0]) for one in reals]
+    requests = [
+        generator.request(generator.context(ask), own, ask.mode, ask.max_text, 1) for ask, own in asks
+    ]
+    try:
+        documents = generate_within_memory(
+            generator.transformer, requests, of_images(sampling), generator.of_texts(sampling)
+        )
+    except FloatingPointError as error:
+        raise UserError(str(error), generator.where, "Train it again with a lower learning_rate") from error
+    except ValueError as error:
+        raise UserError(
+            str(error), "metrics", "Change the captions or the sampling, or set metrics to null"
+        ) from error
+    return [image for parts in generator.decode(documents) for image in images(parts)]
+
+
+@torch.no_grad()
+def _reconstruct(generator: Generator, reals: Sequence[Real]) -> list[Image.Image]:
+    tokenizer, schedule, found = generator.tokenizer, generator.schedule, []
+    for real in reals:  # one at a time, as large images take gigabytes
+        pixels_13HW = to_tensor([real.load(schedule)]).to(tokenizer.code_use.device)
+        found += to_images(tokenizer.decode(tokenizer.encode(pixels_13HW, schedule), schedule))
+    return found
+
+
+def _publish(
+    output: Output, unit: str, name: str, reals: Sequence[Real], made: Sequence[Image.Image]
+) -> Receipt:
+    files = tuple(
+        output.publish(f"data/{name}/{real.sample_id}.png", png_bytes(image, {"prompt": real.caption}))
+        for real, image in zip(reals, made, strict=True)
+    )
+    return output.finish_unit(
+        Receipt(unit=unit, files=files, counts=Counts(total=len(files), kept=len(files)))
+    )
+
+
+def _own(spec: JobSpec[MetricsSettings], size: tuple[int, int]) -> Iterator[Item]:
+    """The images of the recipe's own prompts from the finished training."""
+    for folder in spec.inputs.get(_key(spec, "evaluation/{}/fixed_prompts"), ()):
+        for row in read_table(storage.join(folder, "data/scores.parquet")).to_pylist():
+            if row.get("step") is None:  # release 0.1.0 has no such column
+                yield Item(row["prompt"], partial(_read, folder, row["path"], size), path=row["path"])
+
+
+def _read(folder: str, path: str, size: tuple[int, int]) -> Image.Image:
+    return fit(Image.open(io.BytesIO(storage.read_bytes(storage.join(folder, path)))).convert("RGB"), *size)
+
+
+def _shuffled(real: Real, schedule: ScaleSchedule) -> Image.Image:
+    """The colours of an image, and nothing else of it."""
+    pixels_HW3 = np.asarray(real.load(schedule))
+    mixed = np.random.default_rng(int(real.sample_id, 16)).permutation(pixels_HW3.reshape(-1, 3))
+    return Image.fromarray(mixed.reshape(pixels_HW3.shape))

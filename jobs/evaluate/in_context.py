@@ -1,0 +1,226 @@
+"""evaluation/<stage>/in_context: whether a model infers an edit from example pairs (paper 6.5).
+
+Each held-out query is answered three times with the same seed: after its own examples, after those of another
+task, and without any. A model that reads the examples is nearer to the true result with its own.
+
+Shapes: H W pixels, 3 channels.
+"""
+
+from __future__ import annotations
+
+import io
+from collections import defaultdict
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, replace
+from functools import cache, partial
+from statistics import fmean
+from typing import Any
+
+import numpy as np
+import pyarrow as pa
+import pyarrow.compute as pc
+from PIL import Image
+from scipy.stats import binomtest
+
+from nextscale.infra import storage
+from nextscale.infra.catalogue import CATALOGUE, Counts
+from nextscale.infra.document import format_id
+from nextscale.infra.job import JobSpec, commit, only_input
+from nextscale.infra.manifest import Manifest, Output, Receipt, read_table
+from nextscale.infra.reporter import Reporter
+from nextscale.jobs.charts.bars import bar_chart
+from nextscale.jobs.charts.sheets import SampleRow, sample_grid
+from nextscale.jobs.curate.catalogue import kept_rows
+from nextscale.jobs.curate.edit.in_context import Pair, parts_of
+from nextscale.jobs.curate.quotas import lot
+from nextscale.jobs.curate.show import show
+from nextscale.jobs.evaluate.settings import InContextSettings
+from nextscale.jobs.formats.curated_tars import iter_unit
+from nextscale.jobs.generation.device import device_of
+from nextscale.jobs.generation.generator import Generator, sample_seeds
+from nextscale.jobs.generation.output_files import images, png_bytes
+from nextscale.jobs.media.images import fit_to
+from nextscale.jobs.pack.inputs import _held_out
+from nextscale.jobs.scenes.truth import Truth
+from nextscale.jobs.scenes.verify import verify
+from nextscale.model.scales import nearest
+
+OWN, OTHER, NONE, COPY = "own examples", "other examples", "no examples", "unchanged query"
+"""The conditions. The last needs no model: it is the score of doing nothing."""
+
+_SCHEMA = pa.schema(
+    [
+        *((name, pa.string()) for name in ("query", "task", "instruction", "condition", "path")),
+        ("error", pa.float64()),
+        ("passed", pa.bool_()),
+    ]
+)
+_QUERY_SEGMENTS = 3
+"""At the end of a document: the query's image, its text, and its result."""
+_SHOWN = 10
+
+Row = dict[str, Any]
+
+
+@dataclass(frozen=True)
+class _Case:
+    """A held-out document, and one whose examples show another edit, if there is any."""
+
+    own: Pair
+    other: Pair | None
+
+    @property
+    def name(self) -> str:
+        return format_id(self.own[0].sample_id)
+
+
+def run(spec: JobSpec[InContextSettings], report: Reporter) -> Manifest:
+    """Answer the queries under each condition; a query is a unit of work.
+
+    Raises:
+        UserError: an input holds no model, or the model has diverged.
+    """
+    output, settings, stage = Output(spec.output), spec.settings, spec.asset.split("/")[1]
+    cases = _cases(only_input(spec, "in_context/composed"), settings, spec.seed)
+    folders = only_input(spec, f"training/{stage}"), only_input(spec, "tokenizer/decoder")
+    load = cache(
+        partial(
+            Generator.load, *folders, settings.level, settings.model.text_tokenizer, device=device_of(spec)
+        )
+    )
+    done, receipts = output.receipts(), []
+    for number, case in enumerate(cases, 1):
+        receipts.append(done.get(case.name) or _answer(case, load(), spec, output))
+        report.progress(number, len(cases), "queries")
+    rows = [row for receipt in receipts for row in receipt.metadata["rows"]]
+    found = figures(rows)
+    if rows:
+        _show(output, report, cases, rows, found)
+    table = output.publish_table("data/scores.parquet", pa.Table.from_pylist(rows, _SCHEMA))
+    files = [table, *(file for receipt in receipts for file in receipt.files)]
+    return commit(spec, files, Counts(total=len(cases), kept=len(cases)), found)
+
+
+def _cases(folder: str, settings: InContextSettings, seed: int) -> list[_Case]:
+    """Queries whose results no stage has trained on, as an edit or as an example."""
+    columns = ["sample_id", "status", "task", "instruction", "unit", "origin"]
+    table = kept_rows(read_table(storage.join(folder, CATALOGUE), columns)).sort_by("sample_id")
+    origins = pa.ListArray.from_arrays(np.arange(len(table) + 1), table["origin"].combine_chunks())
+    # Tars are in the order of sample ids, which are hashes: the first ones are a random sample, in few tars.
+    held = table.filter(pa.array(_held_out(origins, settings.held_out, seed) > 0))[: settings.queries]
+    queries = held.to_pylist()
+    pool = table.filter(pc.is_in(table["unit"], held["unit"].unique()))[:10_000].to_pylist()
+    others = [_control(query, pool, seed) for query in queries]
+    wanted: dict[str, set[int]] = defaultdict(set)
+    for row in filter(None, (*queries, *others)):
+        wanted[row["unit"]].add(row["sample_id"])
+    found = {
+        document.sample_id: (document, media)
+        for unit, ids in wanted.items()
+        for document, media in iter_unit(folder, f"data/{unit}.tar")
+        if document.sample_id in ids
+    }
+    return [
+        _Case(found[query["sample_id"]], found[other["sample_id"]] if other else None)
+        for query, other in zip(queries, others, strict=True)
+    ]
+
+
+def _control(query: Row, pool: Sequence[Row], seed: int) -> Row | None:
+    """A random document of another task; if there is only one task, with another instruction."""
+    for column in ("task", "instruction"):
+        if others := [row for row in pool if row[column] != query[column]]:
+            return others[int.from_bytes(lot(seed, "control", query["sample_id"])) % len(others)]
+    return None
+
+
+def _answer(case: _Case, generator: Generator, spec: JobSpec[InContextSettings], output: Output) -> Receipt:
+    """Generate and score the result of a query under each condition."""
+    parts, metadata = parts_of(*case.own), case.own[0].metadata
+    examples, query = parts[:-_QUERY_SEGMENTS], parts[-_QUERY_SEGMENTS:-1]
+    *_, before, after = images(parts)
+    generator = replace(generator, schedule=nearest(generator.schedules, *after.size))
+    contexts = {OWN: examples, NONE: []}
+    if case.other:
+        contexts[OTHER] = parts_of(*case.other)[:-_QUERY_SEGMENTS]
+    (seed,) = sample_seeds(spec.seed, case.name, 1)
+    results = {COPY: fit_to(before, generator.schedule)}
+    for condition, shown in contexts.items():
+        request = generator.request(generator.read([[*shown, *query]], "picture"), seed, "picture", 0, 1)
+        (written,) = generator.complete([request], spec.settings.sampling, "")
+        (results[condition],) = images(written)
+    true_HW3 = np.asarray(fit_to(after, generator.schedule), np.float64)
+    truth = _truth(metadata.get("truth"))
+    files, rows = [], []
+    for condition, image in results.items():
+        path = f"data/{case.name}/{condition.replace(' ', '-')}.png"
+        files.append(output.publish(path, png_bytes(image, {"seed": seed})))
+        error = float(np.abs(np.asarray(image, np.float64) - true_HW3).mean() / 255)
+        rows.append(
+            {name: metadata[name] for name in ("task", "instruction")}
+            | {"query": case.name, "condition": condition, "path": path, "error": error}
+            | {"passed": verify(image, truth).passed if truth else None}
+        )
+    counts = Counts(total=1, kept=1)
+    return output.finish_unit(
+        Receipt(unit=case.name, files=tuple(files), counts=counts, metadata={"rows": rows})
+    )
+
+
+def _truth(stated: Any) -> Truth | None:
+    """What must be true of the result of an edit of a scene; a plug-in's `truth` may be anything else."""
+    try:
+        return Truth.model_validate(stated["after"])
+    except (TypeError, KeyError, ValueError):
+        return None
+
+
+def figures(rows: Sequence[Row]) -> dict[str, Any]:
+    """The mean error and, if there is a ground truth, the accuracy of each condition, also by task.
+
+    `nearer` is the share of queries whose error is lower after their own examples than after the others, with
+    its 95% interval. A tie counts half, so a model that ignores examples has 0.5.
+    """
+    errors: dict[str, dict[str, float]] = defaultdict(dict)
+    for row in rows:
+        errors[row["query"]][row["condition"]] = row["error"]
+    found: dict[str, Any] = {"queries": len(errors), "error": _means(rows, "error")}
+    if accuracy := _means(rows, "passed"):
+        tasks = sorted({row["task"] for row in rows})
+        by_task = {task: _means([row for row in rows if row["task"] == task], "passed") for task in tasks}
+        found |= {"accuracy": accuracy, "accuracy_by_task": by_task}
+    if wins := [(1 + np.sign(one[OTHER] - one[OWN])) / 2 for one in errors.values() if OTHER in one]:
+        interval = binomtest(round(sum(wins)), len(wins)).proportion_ci(method="wilson")
+        found |= {"nearer": fmean(wins), "nearer_interval": [float(interval.low), float(interval.high)]}
+    return found
+
+
+def _means(rows: Sequence[Row], column: str) -> dict[str, float]:
+    values = {
+        condition: [row[column] for row in rows if row["condition"] == condition and row[column] is not None]
+        for condition in (OWN, OTHER, NONE, COPY)
+    }
+    return {condition: fmean(some) for condition, some in values.items() if some}
+
+
+def _show(
+    output: Output, report: Reporter, cases: Sequence[_Case], rows: Sequence[Row], found: dict[str, Any]
+) -> None:
+    title = f"Error against the ground truth, {found['queries']} queries"
+    show(output, report, "error", bar_chart(found["error"], title, "mean absolute pixel error, 0 to 1"))
+    if "accuracy" in found:
+        show(output, report, "accuracy", bar_chart(found["accuracy"], "Correct results", "share of queries"))
+    title = "Examples, query, ground truth; generated with own, other and no examples"
+    show(output, report, "queries", sample_grid(list(_strips(output, cases[:_SHOWN], rows)), title))
+
+
+def _strips(output: Output, cases: Sequence[_Case], rows: Sequence[Row]) -> Iterator[SampleRow]:
+    for case in cases:
+        own = {row["condition"]: row for row in rows if row["query"] == case.name}
+        made = [own[condition] for condition in (OWN, OTHER, NONE) if condition in own]
+        given = images(parts_of(*case.own))
+        stored = (storage.read_bytes(storage.join(output.uri, row["path"])) for row in made)
+        strip = [*given, *(Image.open(io.BytesIO(data)) for data in stored)]
+        for image in strip:
+            image.thumbnail((128, 128))
+        yield SampleRow(own[OWN]["instruction"], strip, [None] * len(given) + [row["passed"] for row in made])

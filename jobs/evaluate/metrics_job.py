@@ -1,0 +1,202 @@
+"""The job of evaluation/<stage>/metrics; docs/evaluation.md has the protocol.
+
+What cannot be measured is named in the figure `missing`, and everything else is still measured.
+
+Shapes: N images, P prompts, D width of an embedding.
+"""
+
+from __future__ import annotations
+
+import re
+from collections import defaultdict
+from collections.abc import Callable, Iterator, Mapping
+from pathlib import PurePath
+from statistics import fmean, median
+from typing import Any
+
+import pyarrow as pa
+import torch
+from torch import Tensor
+from torch.nn import functional
+
+from nextscale.infra.catalogue import Counts
+from nextscale.infra.job import JobSpec, commit
+from nextscale.infra.manifest import UNAVAILABLE, Manifest, Output, digest
+from nextscale.infra.reporter import Reporter
+from nextscale.jobs.evaluate.embed import PIXELS, PROMPTS, Embedded, embed
+from nextscale.jobs.evaluate.image_sets import SEARCHED, Sets, make_sets, schedule_of
+from nextscale.jobs.evaluate.metrics_table import CHANCE, OWN, REAL, SHUFFLED, TRAINING, as_markdown
+from nextscale.jobs.evaluate.real_images import Split, read_split
+from nextscale.jobs.evaluate.scores import find_copies, frechet_distance, precision_recall, prompt_agreement
+from nextscale.jobs.evaluate.settings import ENCODER, FID, LEAST_IMAGES, TEXT_ENCODER, MetricsSettings
+from nextscale.jobs.evaluate.sheets import Rows, sheets
+from nextscale.jobs.media.tensors import computing_on
+from nextscale.jobs.runtime.batch_runner import Runner
+from nextscale.model.hub import PIN
+
+IMAGES_SCHEMA = pa.schema(
+    [
+        *((name, pa.string()) for name in ("set", "prompt", "sample_id", "path")),
+        *((name, pa.float64()) for name in ("cosine", "picked", "pixel_distance", "encoder_distance")),
+        *((name, pa.string()) for name in ("pixel_nearest", "encoder_nearest")),
+        ("copy", pa.bool_()),
+    ]
+)
+
+_AMONG = 100
+"""The most prompts that compete for an image."""
+
+_SUMMARIES: dict[str, Callable[[list[float]], float]] = {
+    "cosine": fmean,
+    "picked": fmean,
+    "copy": fmean,
+    "pixel_distance": median,
+    "encoder_distance": median,
+}
+
+_OF_SETS = "Fréchet distance, precision and recall"
+_SCORES_OF = {
+    ENCODER: f"{_OF_SETS}, and nearest neighbours by the encoder",
+    TEXT_ENCODER: "CLIP score and retrieval accuracy",
+    FID: "FID",
+}
+
+
+def run(spec: JobSpec[MetricsSettings], report: Reporter) -> Manifest:
+    """Generate from held-out and training captions, and score the images beside real ones.
+
+    Raises:
+        UserError: an input is damaged, or the model has diverged.
+    """
+    settings, output = spec.settings, Output(spec.output)
+    with computing_on(settings.metrics.threads):
+        split = read_split(spec, report)
+        sets, receipts = make_sets(spec, split, report)
+        prompts = _distinct_prompts(sets)
+        judged = embed(sets, list(prompts.values()), settings, output, report, Runner.of(spec))
+        rows = _score_images(sets, list(prompts), judged.embeddings)
+        scores = _score_sets(rows, judged.embeddings)
+    schedule = schedule_of(settings)
+    figures = {
+        "scores": scores,
+        "missing": list(_missing(split, sets, judged, settings)),
+        UNAVAILABLE: list(judged.failures),
+        "size": f"{schedule.width}x{schedule.height}",
+        "among": min(_AMONG, len(prompts)),
+        "searched": len(split.training),
+        "trained": split.trained,
+        **_judges(settings, judged),
+    }
+    for name, sheet in sheets(sets, rows):
+        report.picture(name, output.picture(name, sheet))
+    table = pa.Table.from_pylist([row for some in rows.values() for row in some], schema=IMAGES_SCHEMA)
+    files = [
+        output.publish_table("data/images.parquet", table),
+        output.publish("data/report.md", as_markdown(figures).encode()),
+        *(file for receipt in receipts for file in receipt.files),
+        *judged.files,
+    ]
+    return commit(spec, files, sum((receipt.counts for receipt in receipts), Counts()), figures)
+
+
+def _plain(prompt: str) -> str:
+    """What `A bear.` and `a  bear` have in common."""
+    return re.sub(r"\s+", " ", prompt.casefold()).strip(" .!")
+
+
+def _distinct_prompts(sets: Sets) -> dict[str, str]:
+    """The prompts of all sets by their plain form, in random order."""
+    found = {_plain(one.prompt): one.prompt for name in sets if name != SEARCHED for one in sets[name]}
+    return {plain: found[plain] for plain in sorted(found, key=digest)}
+
+
+def _score_images(sets: Sets, prompts: list[str], embeddings: Mapping[str, Mapping[str, Tensor]]) -> Rows:
+    """A row for each image, by set."""
+    rows, numbers = Rows(), {prompt: number for number, prompt in enumerate(prompts)}
+    texts = embeddings.get(TEXT_ENCODER, {})
+    spaces = {"pixel": embeddings[PIXELS]}
+    if ENCODER in embeddings:
+        spaces["encoder"] = {name: functional.normalize(one) for name, one in embeddings[ENCODER].items()}
+    for name in (name for name in sets if name != SEARCHED):
+        own = rows[name] = [
+            dict[str, Any](set=name, prompt=one.prompt, sample_id=one.sample_id, path=one.path)
+            for one in sets[name]
+        ]
+        if name in texts:
+            own_N = torch.tensor([numbers[_plain(one.prompt)] for one in sets[name]])
+            agreement = prompt_agreement(texts[name], texts[PROMPTS], own_N, _AMONG)
+            for row, cosine, picked in zip(own, *agreement, strict=True):
+                row.update(cosine=float(cosine), picked=float(picked) if len(prompts) > 1 else None)
+        for space, found in spaces.items() if SEARCHED in sets else ():
+            for row, distance, nearest, is_copy in zip(
+                own, *find_copies(found[name], found[SEARCHED]), strict=True
+            ):
+                row[f"{space}_distance"] = float(distance)
+                row[f"{space}_nearest"] = sets[SEARCHED][int(nearest)].sample_id
+                row["copy"] = row.get("copy") or bool(is_copy)
+    return rows
+
+
+def _score_sets(rows: Rows, embeddings: Mapping[str, Mapping[str, Tensor]]) -> dict[str, dict[str, float]]:
+    """The scores by column of the report."""
+    scores = defaultdict[str, dict[str, float]](dict)
+    for name, own in rows.items():
+        column, count = scores[CHANCE if name == SHUFFLED else name], len(own)
+        column["images"] = count
+        for score, summarise in _SUMMARIES.items():
+            if own[0].get(score) is not None:
+                column[score] = summarise([row[score] for row in own])
+        if name == OWN or count < LEAST_IMAGES:  # own prompts need not be about what the data shows
+            continue
+        if found := embeddings.get(ENCODER):
+            pair = found[name], found[SEARCHED][:count]
+            column["frechet_distance"] = frechet_distance(*pair)
+            column["precision"], column["recall"] = precision_recall(*pair)
+        if found := embeddings.get(FID):
+            column["fid"] = frechet_distance(found[name], found[SEARCHED][:count])
+    texts = embeddings.get(TEXT_ENCODER, {})
+    if (count := len(texts.get(PROMPTS, ()))) > 1:
+        name = next(name for name in (REAL, TRAINING, OWN) if name in texts)
+        # The mean cosine with all prompts, less each image's own.
+        every = float(functional.normalize(texts[name]).mean(0) @ texts[PROMPTS].sum(0))
+        scores[CHANCE]["cosine"] = (every - scores[name]["cosine"]) / (count - 1)
+        scores[CHANCE]["picked"] = 1 / min(_AMONG, count)
+    return dict(scores)
+
+
+def _missing(split: Split, sets: Sets, judged: Embedded, settings: MetricsSettings) -> Iterator[str]:
+    """Sentences on each missing score: why, and how to get it."""
+    for judge, error in judged.failures.items():
+        yield f"Missing: {_SCORES_OF[judge]}. {str(error).rstrip('.')}. The next run tries again."
+    if len(judged.embeddings.get(TEXT_ENCODER, {}).get(PROMPTS, ())) == 1:
+        yield "Missing: retrieval accuracy. All captions are the same."
+    held_out, hold_more = (
+        len(sets.get(REAL, ())),
+        "Raise packing.held_out, which retrains the model, or add images.",
+    )
+    if not split.training:
+        yield "Missing: every score that needs real images. The model was not trained on captioned images."
+    elif not held_out:
+        yield f"Missing: the ceilings and held-out captions. No image is held out. {hold_more}"
+    if not split.training or not settings.judges.keys() & {ENCODER, FID}:
+        return
+    needed = f"They need {LEAST_IMAGES} images"
+    if settings.metrics.samples < LEAST_IMAGES:
+        yield f"Missing: {_OF_SETS}. {needed}. Raise metrics.samples."
+    elif len(split.training) < LEAST_IMAGES:
+        yield f"Missing: {_OF_SETS}. {needed} in the training set, not {len(split.training)}. Add images."
+    elif 0 < held_out < LEAST_IMAGES:
+        yield f"Missing: {_OF_SETS} of held-out images. {needed}, not {held_out}. {hold_more}"
+
+
+def _judges(settings: MetricsSettings, judged: Embedded) -> dict[str, str]:
+    """The judges that were there, without paths of this machine, which would reach a model card."""
+    names = {judge: name.partition(PIN)[0] for judge, (name, _) in settings.judges.items()}
+    names = {
+        judge: PurePath(name).name if PurePath(name).is_absolute() else name for judge, name in names.items()
+    }
+    return {
+        judge.rpartition(".")[2]: f"{name} at {judged.sizes[judge]} pixels"
+        for judge, name in names.items()
+        if judge in judged.sizes
+    }

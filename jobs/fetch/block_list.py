@@ -1,0 +1,118 @@
+"""A block list of any length: text files, indexed once per machine in SQLite and searched on disk."""
+
+from __future__ import annotations
+
+import fcntl
+import gzip
+import os
+import sqlite3
+import weakref
+import zlib
+from collections.abc import Callable, Iterator
+from contextlib import closing, suppress
+from functools import partial
+from pathlib import Path
+
+from nextscale.infra.errors import UserError
+from nextscale.infra.manifest import digest
+from nextscale.infra.notices import Notice, warn
+from nextscale.infra.terminal_text import printable
+from nextscale.infra.text import wide_encoding
+from nextscale.jobs.fingerprints.places import content_of
+
+Parse = Callable[[str], list[str]]
+"""From a line without its comment to its entries. The message of its `ValueError` follows the line."""
+
+_LONGEST_LINE = 4096
+_FORMAT = 1
+"""Raise it when a parser gives other entries."""
+
+
+class BlockList:
+    """The entries of a file, or of all files in a folder that are not hidden; `.gz` is unpacked.
+
+    Raises:
+        UserError: a file is missing or damaged, or has a malformed line, which it names.
+    """
+
+    def __init__(self, path: str, parse: Parse) -> None:
+        if not Path(path).expanduser().exists():
+            raise UserError("no such block list", path, "Check the path; every worker needs the file")
+        caches = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache").absolute()
+        folder = caches / "nextscale" / "block-lists" / digest([os.path.abspath(path), parse.__name__])[:16]
+        try:
+            folder.mkdir(parents=True, exist_ok=True)
+            with (folder / "lock").open("w") as lock:
+                fcntl.flock(lock, fcntl.LOCK_EX)  # one worker indexes, the others wait
+                index = folder / f"{_FORMAT}-{content_of(path)}.sqlite"
+                if not index.exists():
+                    _write_index(index, _entries(Path(path).expanduser(), parse))
+                self._index = sqlite3.connect(
+                    f"{index.as_uri()}?immutable=1", uri=True, check_same_thread=False
+                )
+        except (OSError, sqlite3.Error) as error:
+            fix = f"Check that it can be read, and that {folder} can be written, or set XDG_CACHE_HOME"
+            raise UserError(f"the block list cannot be indexed ({error})", path, fix) from error
+        weakref.finalize(self, self._index.close)
+
+    def __contains__(self, entry: str) -> bool:
+        return self._index.execute("select 1 from entries where entry = ?", (entry,)).fetchone() is not None
+
+    def starting_with(self, prefix: str) -> Iterator[str]:
+        """What follows the prefix in the entries that have it."""
+        query = "select entry from entries where entry between ? and ?"
+        return (one[len(prefix) :] for (one,) in self._index.execute(query, (prefix, f"{prefix}\U0010ffff")))
+
+
+def warn_if_empty(path: str, parse: Parse) -> None:
+    """Warn of a list without entries, as a failed download leaves one. Only its first entry is read.
+
+    Raises:
+        UserError: it is malformed up to there.
+    """
+    place = Path(path).expanduser()
+    with suppress(OSError):  # `BlockList` reports that, on the machines that need the list
+        if place.exists() and next(_entries(place, parse), None) is None:
+            warn(Notice(f"{path}: the block list has no entries, so it blocks nothing. Check its download"))
+
+
+def _write_index(index: Path, entries: Iterator[str]) -> None:
+    """Publish an index in place of those of earlier versions of the list."""
+    for old in index.parent.glob("*.sqlite"):
+        old.unlink()
+    unfinished = index.with_name("unfinished.sqlite")
+    with closing(sqlite3.connect(unfinished)) as database, database:
+        database.execute("pragma journal_mode = off")
+        database.execute("pragma temp_store = file")
+        # Sorting first is several times faster than inserting at random places.
+        database.execute("create temp table unsorted (entry text)")
+        database.executemany("insert into unsorted values (?)", zip(entries))
+        database.execute("create table entries (entry text primary key) without rowid")
+        database.execute("insert or ignore into entries select entry from unsorted order by entry")
+    unfinished.replace(index)
+
+
+def _entries(place: Path, parse: Parse) -> Iterator[str]:
+    below = [one.relative_to(place) for one in sorted(place.rglob("*"))] if place.is_dir() else [Path()]
+    shown = [place / one for one in below if not any(part.startswith(".") for part in one.parts)]
+    for file in filter(Path.is_file, shown):
+        for number, line in enumerate(_lines(file), 1):
+            try:
+                if len(line) > _LONGEST_LINE:
+                    raise ValueError(f"is longer than {_LONGEST_LINE} characters")
+                if text := line.partition("#")[0].strip():
+                    yield from parse(text)
+            except ValueError as error:
+                what = printable(f"{line.strip()[:70]!r} {error}")
+                raise UserError(what, f"{file}:{number}", "Correct the line, or put # before it") from None
+
+
+def _lines(file: Path) -> Iterator[str]:
+    opened = gzip.open if file.suffix == ".gz" else open
+    try:
+        with opened(file, "rb") as stream:
+            encoding = wide_encoding(stream.read(1024)) or "utf-8-sig"  # PowerShell writes UTF-16
+        with opened(file, "rt", encoding=encoding, errors="replace") as stream:
+            yield from iter(partial(stream.readline, _LONGEST_LINE + 1), "")
+    except (gzip.BadGzipFile, EOFError, zlib.error) as error:
+        raise UserError(f"the block list is damaged ({error})", str(file), "Download it again") from error

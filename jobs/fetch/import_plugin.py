@@ -1,0 +1,134 @@
+"""<family>/imported: call a source plug-in, once for each shard, and store the records that it yields.
+
+The catalogue lists every record. One that is unusable is stored with its reason, and the stage that measures
+the records counts it as errored. In a mix, the shards of other parts are passed on unchanged.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import replace
+from functools import partial
+from typing import Any, cast
+
+import pyarrow as pa
+
+from nextscale.infra import storage
+from nextscale.infra.catalogue import BASE_FIELDS, CATALOGUE, PLUGIN_FAILED, Counts, count_rows
+from nextscale.infra.document import Family, sample_id
+from nextscale.infra.errors import UserError
+from nextscale.infra.job import JobSpec, commit
+from nextscale.infra.manifest import FileEntry, Manifest, Output, Receipt, read_table
+from nextscale.infra.plugins.host import Host, PluginError
+from nextscale.infra.reporter import Reporter
+from nextscale.infra.storage import FileInfo
+from nextscale.jobs.runtime.units import Unit, _require_gpus, run_units
+from nextscale.jobs.sources import AnyRecord
+from nextscale.jobs.sources.plugin_reader import SUFFIX, as_table, sizes
+from nextscale.jobs.sources.plugin_records import RECORD_TYPES, as_record
+from nextscale.jobs.sources.settings import FetchSettings, PluginSource, Source, part_of
+from nextscale.jobs.sources.shards import Shard, publish_shards, read_shards, without_versions
+from nextscale.jobs.sources.uncounted_records import records_of
+
+FILE_BYTES = 128 << 20
+"""A stored shard ends at this size, however few records it has: a worker holds it in memory."""
+
+_LISTED = ".listed.parquet"
+_SCHEMA = pa.schema([*BASE_FIELDS, ("shard", pa.string())])
+
+
+def run(spec: JobSpec[FetchSettings], report: Reporter) -> Manifest:
+    """Import the drop's shards; publish their records, the catalogue and the new listing.
+
+    Raises:
+        UserError: the plug-in cannot be loaded, stops before its end, or yields only unusable records.
+    """
+    output, source, ((folder,),) = Output(spec.output), spec.settings.source, spec.inputs.values()
+    family, shards = cast(Family, spec.asset.partition("/")[0]), read_shards(folder)
+    _require_gpus(spec.resources, spec.asset)
+    work = partial(_import, output=output, source=source, family=family)
+    units = [Unit(shard.name, shard) for shard in shards]
+    receipts = run_units(output, units, work, report, spec.resources, noun="shards")
+    published = [file for receipt in receipts for file in receipt.files]
+    lists = [
+        read_table(storage.join(output.uri, one.path)) for one in published if one.path.endswith(_LISTED)
+    ]
+    catalogue = pa.concat_tables(lists).sort_by("source")
+    made = [one for pair in zip(shards, receipts, strict=True) for one in _stored(output, source, *pair)]
+    files = [output.publish_table(CATALOGUE, catalogue), publish_shards(output, without_versions(made))]
+    failed = [receipt.metadata for receipt in receipts if receipt.metadata["unusable"]]
+    figures = {"unusable": sum(one["unusable"] for one in failed)}
+    figures |= {"first_unusable": failed[0]["first"]} if failed else {}
+    return commit(spec, files + published, count_rows(catalogue), figures)
+
+
+def _stored(output: Output, source: Source, shard: Shard, receipt: Receipt) -> Iterator[Shard]:
+    """What later stages read for a shard: each of its files, or the shard itself if it is no plug-in's."""
+    if not isinstance(part_of(source, shard.part), PluginSource):
+        yield shard
+    for number, file in enumerate(file for file in receipt.files if file.path.endswith(SUFFIX)):
+        stored = FileInfo(storage.join(output.uri, file.path), file.bytes, "")
+        yield Shard(f"{shard.name}-{number:06d}", (stored,), file.rows, part=shard.part)
+
+
+def _import(unit: Unit[Shard], output: Output, source: Source, family: Family) -> Receipt:
+    shard, plugin = unit.payload, part_of(source, unit.payload.part)
+    names: list[str] = []
+    unusable: list[str] = []
+    files: list[FileEntry] = []
+    if isinstance(plugin, PluginSource):
+        for records in _in_files(_records(plugin, shard, family), plugin.shard_records):
+            names += (record.source for record in records)
+            unusable += (f"{record.source}: {record.detail}" for record in records if record.reason)
+            path = f"data/{unit.name}-{len(files):06d}{SUFFIX}"
+            files.append(output.publish_table(path, as_table(family, records)))
+            if len(unusable) == len(names) > 1:
+                what = f"its first {len(names)} records are unusable, such as {unusable[0]}"
+                raise UserError(what, plugin.target, "Fix the plug-in")
+    else:
+        names = [record.source for record in records_of(family, source, shard, None)]
+    rows = [
+        {
+            "sample_id": sample_id(family, [name.encode()]),
+            "source": name,
+            "status": "kept",
+            "shard": shard.name,
+        }
+        for name in names
+    ]
+    listed = output.publish_table(f"data/{unit.name}{_LISTED}", pa.Table.from_pylist(rows, _SCHEMA))
+    metadata: dict[str, Any] = {"unusable": len(unusable), "first": next(iter(unusable), None)}
+    counts = Counts(total=len(names), kept=len(names))
+    return Receipt(unit=unit.name, files=(listed, *files), counts=counts, metadata=metadata)
+
+
+def _records(plugin: PluginSource, shard: Shard, family: Family) -> Iterator[AnyRecord]:
+    """What the plug-in yields for a shard, with the names of its part of a mix."""
+    prefix = f"{shard.part}/" if shard.part else ""
+    with Host(plugin) as host:
+        method = None if host.has("__call__") else "__iter__"
+        asked = {"shard": shard.start, "shards": plugin.shards}
+        keywords = {name: value for name, value in asked.items() if name in host.parameters(method)}
+        if plugin.shards > 1 and "shard" not in keywords:
+            fix = "Give it the parameters `shard` and `shards`, or remove `shards` from the recipe"
+            raise UserError(f"it would yield every record {plugin.shards} times", plugin.target, fix)
+        values = host.stream_each(check=partial(as_record, family), method=method, keywords=keywords)
+        for number, value in enumerate(values):
+            place = f"{shard.start:06d}#{number:09d}"
+            if isinstance(value, PluginError):
+                yield RECORD_TYPES[family](prefix + place, reason=PLUGIN_FAILED, detail=value.detail)
+            else:
+                yield replace(value, source=prefix + (value.source or place))
+
+
+def _in_files(records: Iterator[AnyRecord], most: int) -> Iterator[list[AnyRecord]]:
+    held: list[AnyRecord] = []
+    size = 0
+    for record in records:
+        held.append(record)
+        size += sum(sizes(vars(record)))
+        if len(held) >= most or size >= FILE_BYTES:
+            yield held
+            held, size = [], 0
+    if held:
+        yield held

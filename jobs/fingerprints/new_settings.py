@@ -1,0 +1,51 @@
+"""Keeps new settings out of fingerprints while they have their default: adding one makes nothing stale.
+
+Release 0.1.1 hashed every setting, also at its default. `fingerprinted.json` lists those settings by class,
+and never grows. The default of a field must therefore never change: see `_recipe_formats`.
+"""
+
+from __future__ import annotations
+
+import json
+from functools import cache
+from pathlib import Path
+from typing import Any
+
+from pydantic import BaseModel
+
+FINGERPRINTED: dict[str, str] = json.loads(Path(__file__).with_name("fingerprinted.json").read_text())
+"""The names of fields, separated by spaces, by the module below `jobs` and the class that declares them."""
+
+
+def without_new_defaults(settings: Any, dumped: Any) -> Any:
+    """The JSON values `dumped` of `settings` without new fields that have their default, at any depth."""
+    if isinstance(settings, BaseModel):
+        unset = {name for name in _new_fields(type(settings)) if _has_default(settings, name)}
+        return {
+            name: without_new_defaults(getattr(settings, name), value)
+            for name, value in dumped.items()
+            if name not in unset
+        }
+    if isinstance(settings, dict):
+        # By position, because JSON turns keys into strings.
+        return dict(zip(dumped, without_new_defaults([*settings.values()], [*dumped.values()]), strict=True))
+    if isinstance(settings, list | tuple):
+        return [without_new_defaults(one, value) for one, value in zip(settings, dumped, strict=True)]
+    return dumped
+
+
+@cache
+def _new_fields(section: type[BaseModel]) -> list[str]:
+    classes = (
+        f"{base.__module__.removeprefix('nextscale.jobs.')}.{base.__name__}" for base in section.__mro__
+    )
+    old = {name for key in classes for name in FINGERPRINTED.get(key, "").split()}
+    return [
+        name for name, field in section.model_fields.items() if name not in old and not field.is_required()
+    ]
+
+
+def _has_default(section: BaseModel, name: str) -> bool:
+    field = type(section).model_fields[name]
+    default = field.get_default(call_default_factory=True, validated_data=dict(section))
+    return bool(getattr(section, name) == default)

@@ -1,0 +1,61 @@
+"""The commit that each model on the hub had when a home first used it, under `recipes/models/`.
+
+Jobs load that commit from then on, so one home never mixes two versions of a model. Fingerprints cover the
+name as the recipe has it, which needs no network: to move on, a recipe names `owner/name@commit`.
+"""
+
+from __future__ import annotations
+
+import re
+from contextlib import suppress
+from typing import TypeVar
+from urllib.parse import quote
+
+from pydantic import BaseModel
+
+from nextscale.infra import storage
+from nextscale.infra.errors import UserError
+from nextscale.jobs.fingerprints.named_models import named_models
+from nextscale.jobs.fingerprints.places import map_places
+from nextscale.model.hub import PIN, UnavailableError, commit_of
+
+S = TypeVar("S", bound=BaseModel)
+
+
+def pin(home: str, settings: BaseModel) -> None:
+    """Record today's commit of each model that has none yet. One that cannot be found is left to its job."""
+    for model in named_models(settings):
+        if model.hub_name and find_pin(home, model.hub_name) is None:
+            with suppress(UnavailableError):
+                storage.publish_bytes(_uri(home, model.hub_name), commit_of(model.hub_name).encode())
+
+
+def find_pin(home: str, hub_name: str) -> str | None:
+    """The commit that a home has recorded for a name.
+
+    Raises:
+        UserError: the record is damaged.
+    """
+    uri = _uri(home, hub_name)
+    data = storage.find_bytes(uri)
+    if data is not None and not re.fullmatch(rb"[0-9a-f]{40}", data.strip()):
+        raise UserError("not a commit hash", uri, "Remove the file to use the model's latest commit")
+    return None if data is None else data.decode().strip()
+
+
+def revisions(home: str, settings: BaseModel) -> dict[str, str]:
+    """The recorded commit of each model on the hub, by its name in the settings."""
+    found = ((one.name, find_pin(home, one.hub_name)) for one in named_models(settings) if one.hub_name)
+    return {name: commit for name, commit in found if commit}
+
+
+def pinned(home: str, settings: S) -> S:
+    """The same settings with the recorded commit after each name, as loaders read it."""
+    commits = revisions(home, settings)
+    if not commits:
+        return settings
+    return map_places(settings, str, lambda name: f"{name}{PIN}{commits[name]}" if name in commits else name)
+
+
+def _uri(home: str, hub_name: str) -> str:
+    return storage.join(home, "recipes/models", quote(hub_name, safe="@"))

@@ -1,0 +1,153 @@
+"""Prompts, images and masks as users have them, in the form that generation needs. Loads no torch."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterable, Sequence
+from pathlib import Path
+from typing import Any, Protocol, runtime_checkable
+
+import numpy as np
+from PIL import Image
+
+from nextscale.infra.errors import UserError
+from nextscale.infra.notices import Notice, warn
+from nextscale.jobs.curate.captions import normalise
+from nextscale.jobs.generation.options import MAX_IMAGE_BYTES
+from nextscale.jobs.generation.output_files import is_sheet
+from nextscale.jobs.media.images import DecodeError, decode_rgba, to_upright_rgba
+
+
+@runtime_checkable
+class _Array(Protocol):
+    def __array__(self) -> Any: ...
+
+
+ImageInput = Image.Image | str | os.PathLike[str] | bytes | _Array
+"""An image, the path of its file, that file's content, or its pixels as a numpy array or a tensor."""
+
+_CHANNELS = (1, 3, 4)
+_HALF = 128
+_GREY = 16
+"""How far, of 255, the channels of a grey pixel may differ."""
+
+
+def normalised(prompts: str | Iterable[str]) -> list[str]:
+    """One prompt or several, each normalised like the captions that models are trained on.
+
+    Raises:
+        UserError: one is no string.
+    """
+    found = list(prompts) if isinstance(prompts, Iterable) and not isinstance(prompts, str) else [prompts]
+    for prompt in found:
+        if not isinstance(prompt, str):
+            raise UserError(
+                f"expected text, got {type(prompt).__name__}", "prompt", "Give a string or a list"
+            )
+    # Bytes of another encoding on a command line are lone surrogates, which no tokenizer reads.
+    encodable = (prompt.encode("utf-8", "replace").decode() for prompt in found)
+    return ["\n".join(map(normalise, prompt.splitlines())).strip() for prompt in encodable]
+
+
+def read_images(images: ImageInput | Sequence[ImageInput]) -> list[Image.Image]:
+    """`read_image` of one image or several."""
+    return [read_image(one) for one in images] if isinstance(images, list | tuple) else [read_image(images)]
+
+
+def read_image(image: object, name: str = "image") -> Image.Image:
+    """A new upright sRGB image: RGBA if any of it is transparent, else RGB. `name` is for errors.
+
+    Raises:
+        UserError: it is no `ImageInput`, cannot be read, or is a sheet of several generated images.
+    """
+    try:
+        if isinstance(image, str | os.PathLike):
+            name = os.fspath(image)
+            image = _read_file(Path(image).expanduser(), name)
+        if isinstance(image, bytes) and is_sheet(image):
+            fix = "Generate it with --n 1 and a single prompt"
+            raise UserError("a grid of several images, not a single image", name, fix)
+        if isinstance(image, _Array) and not isinstance(image, Image.Image):
+            image = _from_array(image, name)
+        if not isinstance(image, bytes | Image.Image):
+            fix = "Give a PIL image, an array or the path of a file"
+            raise UserError(f"expected an image, got {type(image).__name__}", name, fix)
+        found = decode_rgba(image) if isinstance(image, bytes) else to_upright_rgba(image)
+    except DecodeError as error:
+        raise UserError(f"not a usable image: {error.detail}", name, "Check the file") from error
+    if 0 in found.size:
+        raise UserError(f"has {found.width}x{found.height} pixels", name, "Give a larger one")
+    return found.convert("RGB") if found.getchannel("A").getextrema()[0] == 255 else found
+
+
+def _from_array(given: Any, name: str) -> Image.Image:
+    """[H, W], [H, W, C] or [C, H, W], also in a batch of one: 0 to 255 if whole, else 0 or -1 to 1."""
+    if is_tensor := hasattr(given, "detach"):
+        given = given.detach().cpu()
+        given = given.float() if given.is_floating_point() else given
+    pixels = np.asarray(given)
+    pixels = pixels[0] if pixels.ndim == 4 and len(pixels) == 1 else pixels
+    if pixels.ndim == 3 and len(pixels) in _CHANNELS and (is_tensor or pixels.shape[2] not in _CHANNELS):
+        pixels = np.moveaxis(pixels, 0, 2)
+    pixels = pixels[..., None] if pixels.ndim == 2 else pixels
+    if (
+        pixels.ndim != 3
+        or pixels.shape[2] not in _CHANNELS
+        or not pixels.size
+        or pixels.dtype.kind not in "buif"
+    ):
+        what = f"an array of {pixels.dtype} with shape {tuple(given.shape)} is no image"
+        raise UserError(what, name, "Give [height, width, 3] or [3, height, width]; for several, a list")
+    low, high = float(pixels.min()), float(pixels.max())
+    least, most = (0, 255) if pixels.dtype.kind in "ui" else (-1 if low < 0 else 0, 1)
+    if not (least <= low and high <= most):
+        fix = "Give whole numbers from 0 to 255, or floats from 0 or -1 to 1"
+        raise UserError(f"its values are from {low:g} to {high:g}", name, fix)
+    scaled = np.rint((pixels.astype(np.float32) - least) * (255 / (most - least))).astype(np.uint8)
+    return Image.fromarray(scaled[..., 0] if scaled.shape[2] == 1 else scaled)
+
+
+def _read_file(path: Path, name: str) -> bytes:
+    try:
+        with path.open("rb") as stream:
+            data = stream.read(MAX_IMAGE_BYTES + 1)
+    except OSError as error:
+        raise UserError(f"cannot read the image ({error.strerror})", name, "Check the path") from error
+    if len(data) > MAX_IMAGE_BYTES:
+        raise UserError(f"over {MAX_IMAGE_BYTES:,} bytes", name, "Make the image smaller")
+    return data
+
+
+def read_mask(mask: ImageInput, image: Image.Image) -> Image.Image:
+    """The mask of an image, in its size and in mode `1`: set where it is to be redrawn.
+
+    Raises:
+        UserError: as `read_image`, or it selects nothing.
+    """
+    given = read_image(mask, "mask")
+    if abs(given.width * image.height - given.height * image.width) > 2 * max(*given.size, *image.size):
+        sizes = f"{given.width}x{given.height} is stretched to the image's {image.width}x{image.height}"
+        warn(Notice(f"the mask has a different aspect ratio: its {sizes}"))
+    found = _selected(given, image).resize(image.size, Image.Resampling.NEAREST)
+    if found.getbbox() is None:
+        raise UserError(
+            "no part of it is white", "mask", "Paint the region to regenerate white, and the rest black"
+        )
+    return found
+
+
+def _selected(mask: Image.Image, image: Image.Image) -> Image.Image:
+    """What is white in a mask; in a copy of the image or a black mask, what was erased."""
+    grey_HW = np.asarray(mask.convert("L"))
+    visible_HW = np.asarray(mask.convert("RGBA").getchannel("A")) >= _HALF
+    white_HW = visible_HW & (grey_HW >= _HALF)
+    if not visible_HW.all():
+        pixels_PC = np.asarray(mask.convert("RGB"))[visible_HW]
+        is_painted = white_HW.any() and np.ptp(pixels_PC, axis=1).max() <= _GREY
+        # White strokes on a white image also equal it, but are the smaller part.
+        may_be_copy = mask.size == image.size and visible_HW.mean() > 0.5
+        is_copy = may_be_copy and np.array_equal(pixels_PC, np.asarray(image.convert("RGB"))[visible_HW])
+        return Image.fromarray(white_HW if is_painted and not is_copy else ~visible_HW)
+    if not white_HW.any() and grey_HW.min() == 0 and len(mask.convert("L").getcolors() or ()) == 2:
+        return Image.fromarray(grey_HW > 0)  # a map of the labels 0 and 1, or a dark colour of a palette
+    return Image.fromarray(white_HW)

@@ -1,0 +1,298 @@
+"""An export that holds only what a model has beyond its base, and the whole export that it stands for.
+
+    adapter_config.json          as in PEFT; `nextscale.base_sha256` identifies the base's weights
+    adapter_model.safetensors    LoRA's factors by PEFT's names, and whole weights that were trained or added
+
+The rest is as in any export, but a part has no weights if they are the base's. The base is another export or
+a language model.
+
+Shapes: E inputs, O outputs, R rank.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import shutil
+from collections.abc import Mapping, Sequence
+from dataclasses import replace
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import Any
+
+import torch
+from pydantic import BaseModel, Field, FiniteFloat, ValidationError
+from safetensors.torch import load_file, save
+from torch import Tensor
+
+from nextscale.infra.checksums import checksum
+from nextscale.infra.errors import UserError
+from nextscale.infra.formats import require_format
+from nextscale.infra.manifest import digest
+from nextscale.jobs.fingerprints.places import content_of, find_weights
+from nextscale.jobs.fingerprints.shipped_models import find_shipped, is_shipped_model
+from nextscale.jobs.models.errors import blaming
+from nextscale.jobs.models.exported import LORA_CONFIG, LORA_WEIGHTS, SETTINGS
+from nextscale.jobs.models.stored import StoredTensors, halved
+from nextscale.model.hub import UnavailableError, commit_of, is_hub_name, local_folder, split_name
+from nextscale.model.transformer.backbone import load_backbone
+from nextscale.model.transformer.checkpoint import save_model
+from nextscale.model.transformer.config import TransformerConfig
+from nextscale.model.transformer.lora import A, B, Update, adapted_weights, plus, update_of
+from nextscale.model.transformer.model import NextScaleTransformer
+
+_FORMAT = 1
+_PREFIX = "base_model.model."
+"""Before every name in PEFT's files."""
+_TRANSFORMER = "transformer"
+_PARTS = ("joint", "decoder", "semantic", "diffusion")
+_WEIGHTS = "model*.safetensors"
+_MOST_BASES = 16
+"""A base may be a LoRA itself, and so on up to this depth, which ends a cycle."""
+_ROUNDING = 2**-10
+"""The relative distance of neighbours in fp16."""
+
+
+class _Identity(BaseModel):
+    format: int = _FORMAT
+    base_sha256: str
+    borrowed: list[str]
+    """The parts whose weights are the base's."""
+
+
+class _Config(BaseModel):
+    """What is read of `adapter_config.json`."""
+
+    base_model_name_or_path: str
+    """A shipped model, a hub name, or a path, which may be relative to the export."""
+    revision: str | None = None
+    r: int = Field(ge=1)
+    lora_alpha: FiniteFloat
+    """Written as `r`, because each training's scale is a part of its factors."""
+    nextscale: _Identity
+
+
+def reduce_to_lora(folder: Path, base: str, factors: Sequence[Mapping[str, Tensor]], target: Path) -> None:
+    """Remove from a whole export what its base has, and add the LoRA that makes up the difference.
+
+    Args:
+        folder: the export.
+        base: the name of an export or a language model.
+        factors: of each training with LoRA, in order. Those that the base has already are left out.
+        target: where the export will be; a base on disk is named relative to it.
+
+    Raises:
+        UserError: there is no such base, or the model is not the base with these factors.
+    """
+    with blaming("--base", "Specify the export or the language model that the LoRA was trained on"):
+        stored = _folder_of(base)
+        whole = whole_export(stored)
+        start = _weights_of(whole, TransformerConfig.load(folder / _TRANSFORMER))
+        end = _read(folder / _TRANSFORMER)
+        others = {
+            name: end[name] for name in end if name not in start or not _is_same(start[name], end[name])
+        }
+        updates = _explaining(factors, start, others)
+    borrowed = [
+        p for p in _PARTS if (folder / p).is_dir() and _are_equal(_read(folder / p), _read(whole / p))
+    ]
+    for path in [path for part in (_TRANSFORMER, *borrowed) for path in (folder / part).glob("model*")]:
+        path.unlink()
+    rank = max(len(a_RE) for _, a_RE in updates.values())
+    tensors = {name: weight for name, weight in others.items() if name not in updates}
+    for name, (b_OR, a_RE) in updates.items():
+        # Stages may have adapted different layers, but PEFT has one rank for all.
+        layer, missing = name.removesuffix(".weight"), rank - len(a_RE)
+        tensors[f"{layer}{A}.weight"] = torch.nn.functional.pad(a_RE, (0, 0, 0, missing))
+        tensors[f"{layer}{B}.weight"] = torch.nn.functional.pad(b_OR, (0, missing))
+    data = save({_PREFIX + name: tensor for name, tensor in tensors.items()}, {"format": "pt"})
+    (folder / LORA_WEIGHTS).write_bytes(data)
+    config = _named(base, target) | {
+        "peft_type": "LORA",
+        "r": rank,
+        "lora_alpha": rank,
+        "target_modules": sorted({name.split(".")[-2] for name in updates}),
+        "nextscale": _Identity(base_sha256=_checksum(stored), borrowed=borrowed).model_dump(),
+    }
+    (folder / LORA_CONFIG).write_text(json.dumps(config, indent=2) + "\n", encoding="utf-8")
+
+
+def whole_export(folder: Path, depth: int = 0) -> Path:
+    """The folder itself, or for a LoRA alone, its merger with its base, which is kept in the user's cache.
+
+    Raises:
+        UserError: the base is missing or has other weights, or the LoRA is damaged.
+    """
+    if not ((folder / LORA_CONFIG).is_file() and (folder / SETTINGS).is_file()):
+        return folder
+    if depth >= _MOST_BASES:
+        raise UserError(
+            f"it is stacked on more than {_MOST_BASES} other LoRAs", str(folder), "Export it merged"
+        )
+    lora = _read_config(folder)
+    base = whole_export(_verified_base(folder, lora), depth + 1)
+    caches = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache")
+    place = caches / "nextscale" / "merged" / content_of(str(folder.absolute()))
+    if (place / SETTINGS).is_file():
+        return place
+    try:
+        place.parent.mkdir(parents=True, exist_ok=True)
+        with TemporaryDirectory(prefix=".", dir=place.parent) as temporary:
+            with blaming(str(folder), "Export or download the model again"):
+                _merge(folder, lora, base, Path(temporary, "export"))
+            Path(temporary, "export").rename(place)
+    except OSError as error:
+        if not (place / SETTINGS).is_file():  # or another process was faster
+            fix = f"Check its files and {caches}, or set XDG_CACHE_HOME"
+            raise UserError(f"the LoRA cannot be merged ({error})", str(folder), fix) from error
+    return place
+
+
+def _merge(folder: Path, lora: _Config, base: Path, place: Path) -> None:
+    """Write the whole export into a new folder."""
+    stored = load_file(local_folder(folder) / LORA_WEIGHTS)
+    tensors = {name.removeprefix(_PREFIX): tensor for name, tensor in stored.items()}
+    config = TransformerConfig.load(folder / _TRANSFORMER)
+    start = _weights_of(base, config)
+    weights: dict[str, Tensor] = {}
+    with torch.device("meta"):
+        parameters = dict(NextScaleTransformer(config).named_parameters())
+    for name, parameter in parameters.items():
+        weight = tensors.pop(name) if name in tensors else start.get(name)
+        if weight is None or weight.shape != parameter.shape:
+            raise ValueError(f"neither the LoRA nor its base has a matching {name}")
+        keys = [f"{name.removesuffix('.weight')}{factor}.weight" for factor in (B, A)]
+        if all(key in tensors for key in keys):
+            b_OR, a_RE = map(tensors.pop, keys)
+            if not _fits(b_OR, a_RE, weight):
+                raise ValueError(f"the LoRA matrices of {name} do not match its shape")
+            weight = plus(weight.float(), b_OR.float() * (lora.lora_alpha / lora.r) @ a_RE.float())
+        weights |= halved({name: weight})
+    if tensors:
+        raise ValueError(f"the model has no parameter for {min(tensors)}")
+    save_model(weights, config, place / _TRANSFORMER)
+    shutil.copyfile(folder / SETTINGS, place / SETTINGS)
+    for part in (name for name in (*_PARTS, "text") if (folder / name).is_dir()):
+        borrowed = (base / part).glob("model*") if part in lora.nextscale.borrowed else ()
+        (place / part).mkdir()
+        for path in filter(Path.is_file, [*borrowed, *(folder / part).iterdir()]):
+            shutil.copyfile(path, place / part / path.name)
+
+
+def _read_config(folder: Path) -> _Config:
+    where = str(folder / LORA_CONFIG)
+    try:
+        config = _Config.model_validate_json((folder / LORA_CONFIG).read_bytes())
+    except ValidationError as error:
+        first = error.errors()[0]
+        what = f"cannot be read ({'.'.join(map(str, first['loc']))}: {first['msg']})"
+        raise UserError(what, where, "Export or download the model again") from error
+    require_format(config.nextscale.format, _FORMAT, "the LoRA", where)
+    return config
+
+
+def _verified_base(folder: Path, config: _Config) -> Path:
+    """The folder of a LoRA's base, which has the weights that it was exported with."""
+    name, where = config.base_model_name_or_path, str(folder / LORA_CONFIG)
+    fix = "Set base_model_name_or_path to the model that the LoRA was trained on"
+    if name.startswith("."):
+        name = str((folder / name).resolve())
+    elif config.revision and is_hub_name(name):
+        name = f"{name}@{config.revision}"
+    try:
+        base = _folder_of(name)
+    except UnavailableError as error:
+        fix = error.fix if is_hub_name(name) else fix
+        raise UserError(f"its base model is missing ({error.what})", where, fix) from error
+    if _checksum(base) != config.nextscale.base_sha256:
+        raise UserError(f"{name} has different weights from the LoRA's base model", where, fix)
+    return base
+
+
+def _named(base: str, target: Path) -> dict[str, Any]:
+    """The keys by which a LoRA names its base."""
+    if is_shipped_model(base):
+        return {"base_model_name_or_path": base}
+    if is_hub_name(base):
+        name = "/".join(filter(None, split_name(base)[:2]))
+        return {"base_model_name_or_path": name, "revision": commit_of(base)}
+    return {"base_model_name_or_path": os.path.relpath(find_weights(base).resolve(), target)}  # as ../name
+
+
+def _folder_of(base: str) -> Path:
+    return find_shipped(base) or local_folder(base)
+
+
+def _checksum(base: Path) -> str:
+    """Of all weights of an export or a language model."""
+    patterns = [_WEIGHTS, LORA_WEIGHTS, *(f"{part}/{_WEIGHTS}" for part in (_TRANSFORMER, *_PARTS))]
+    files = sorted(file for pattern in patterns for file in base.glob(pattern))
+    return digest([(file.relative_to(base).as_posix(), checksum(file)) for file in files])
+
+
+def _weights_of(base: Path, config: TransformerConfig) -> Mapping[str, Tensor]:
+    """The transformer's weights in a whole export, or the text weights of a language model, by our names."""
+    if (base / SETTINGS).is_file():
+        return _read(base / _TRANSFORMER)
+    plain = replace(config, experts=0, active_experts=0, prefix_scales=0, prefix_rank=0)
+    with torch.random.fork_rng(devices=[]):
+        model = load_backbone(base, plain, torch.ones(config.codebook_size, config.codebook_width))
+    return {name: p.detach() for name, p in model.named_parameters() if name not in model.new_parameters()}
+
+
+def _read(part: Path) -> StoredTensors:
+    return StoredTensors([str(file) for file in sorted(part.glob(_WEIGHTS))])
+
+
+def _explaining(
+    factors: Sequence[Mapping[str, Tensor]], start: Mapping[str, Tensor], changed: Mapping[str, Tensor]
+) -> dict[str, Update]:
+    """The joined factors of the fewest last trainings that turn the base's text weights into the model's.
+
+    Raises:
+        ValueError: none do.
+    """
+    # Weights for images, and those of reinforcement's adapter, are stored whole.
+    needed = [
+        n for n in changed if n in start and not n.startswith("visual") and not n.endswith(("_RE", "_OR"))
+    ]
+    for first in reversed(range(len(factors))):
+        updates = _joined(factors[first:])
+        if {*needed} <= updates.keys() <= start.keys() and all(
+            _fits(b_OR, a_RE, start[name])
+            and _is_near(start[name].float() + b_OR @ a_RE, changed.get(name, start[name]), start[name])
+            for name, (b_OR, a_RE) in updates.items()
+        ):
+            return updates
+    raise ValueError("the model differs from this base by more than its LoRA")
+
+
+def _joined(factors: Sequence[Mapping[str, Tensor]]) -> dict[str, Update]:
+    """The updates of several trainings as one, whose rank is the sum of theirs."""
+    found: dict[str, list[Update]] = {}
+    for tensors in factors:
+        for name in adapted_weights(tensors):
+            found.setdefault(name, []).append(update_of(name, tensors))
+    return {
+        n: (torch.cat([b for b, _ in one], 1), torch.cat([a for _, a in one])) for n, one in found.items()
+    }
+
+
+def _fits(b_OR: Tensor, a_RE: Tensor, weight_OE: Tensor) -> bool:
+    are_matrices = b_OR.ndim == a_RE.ndim == 2
+    return are_matrices and b_OR.shape[1] == len(a_RE) and (len(b_OR), a_RE.shape[1]) == weight_OE.shape
+
+
+def _is_near(found: Tensor, wanted: Tensor, start: Tensor) -> bool:
+    """Whether two weights differ only by rounding to fp16, of themselves and of the one they started as."""
+    limit = _ROUNDING * (start.float().abs() + wanted.float().abs()) + 1e-7
+    return bool(((found - wanted.float()).abs() <= limit).all())
+
+
+def _is_same(start: Tensor, end: Tensor) -> bool:
+    """Whether an exported weight is the base's, rounded."""
+    return start.to(end.dtype).equal(end)
+
+
+def _are_equal(one: Mapping[str, Tensor], other: Mapping[str, Tensor]) -> bool:
+    return one.keys() == other.keys() and all(one[name].equal(other[name]) for name in one)

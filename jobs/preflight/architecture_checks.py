@@ -1,0 +1,137 @@
+"""The checks of architectures and sizes that some jobs need. They load torch, so each is imported late."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Iterator, Mapping
+from functools import partial
+
+from pydantic import BaseModel
+
+from nextscale.infra.errors import UserError
+from nextscale.infra.notices import Notice, warn
+from nextscale.jobs.curate.pictures.settings import EmbedSettings
+from nextscale.jobs.curate.t2i.settings import TopicSettings
+from nextscale.jobs.diffusion.settings import DiffusionSettings, Small
+from nextscale.jobs.preflight.filters import filter_checks
+from nextscale.jobs.recipe import Recipe
+from nextscale.jobs.reinforce.settings import ObjectsReward
+from nextscale.jobs.replay.settings import ReplaySettings
+from nextscale.jobs.tokenizer.pretrained_names import ImportSettings
+from nextscale.jobs.tokenizer.settings import CodebookSettings, TokenizerSettings
+from nextscale.jobs.vlm.settings import TransformersModel
+from nextscale.model.scales import nearest
+
+Check = Callable[[], object]
+
+
+def fit_checks(
+    recipe: Recipe, jobs: Mapping[str, BaseModel], runs_here: bool, was_trained: bool
+) -> Iterator[Check]:
+    """Checks that raise `UserError`, for the settings of jobs by their assets' keys.
+
+    Args:
+        runs_here: whether the jobs run now on this machine, so that its memory counts.
+        was_trained: see `check_transformer`.
+    """
+    yield from _of_recipe(recipe, jobs, was_trained)
+    if runs_here and any(key.startswith(("tokenizer/", "tokens/", "evaluation/")) for key in jobs):
+        yield partial(_fetch_autoencoder, recipe)
+    for settings in jobs.values():
+        yield from _of_job(recipe, settings, runs_here)
+    yield from filter_checks(recipe, jobs, runs_here)
+    yield from _detectors(recipe, jobs)
+
+
+def _of_recipe(recipe: Recipe, keys: Collection[str], was_trained: bool) -> Iterator[Check]:
+    areas = {key.partition("/")[0] for key in keys}
+    if "packs" in areas or "tokenizer/pixel" in keys or "tokenizer/joint" in keys:
+        from nextscale.jobs.tokenizer.check import check_tokenizer
+
+        yield partial(check_tokenizer, recipe)
+    if areas & {"packs", "training"}:
+        from nextscale.jobs.preflight.transformer import check_transformer
+
+        yield partial(check_transformer, recipe, was_trained)
+    if "training" in areas:
+        from nextscale.jobs.preflight.start_models import check_starts
+
+        yield partial(check_starts, recipe)
+        if recipe.replay and recipe.replay.share and not recipe.replay.prompts:
+            fix = "Set it to prompts that the model must keep following, or replay.share to 0"
+            yield partial(warn, Notice(f"replay.prompts: there are none, so the model may forget. {fix}"))
+
+
+def _of_job(recipe: Recipe, settings: BaseModel, runs_here: bool) -> Iterator[Check]:
+    if isinstance(settings, ImportSettings):
+        from nextscale.jobs.tokenizer.pretrained import require_part
+
+        yield partial(require_part, settings)
+    if isinstance(settings, CodebookSettings):
+        yield partial(_codebook, recipe, settings)
+    if isinstance(settings, EmbedSettings | TopicSettings) and _is_published(settings):
+        from nextscale.jobs.semantic.check import check_encoder
+
+        yield partial(check_encoder, recipe, settings)
+    if isinstance(settings, TokenizerSettings) and settings.pretrained:
+        from nextscale.jobs.tokenizer.start import configure
+
+        yield partial(configure, settings, recipe.seed)
+    for model in {value.model for _, value in settings if isinstance(value, TransformersModel)}:
+        from nextscale.jobs.vlm.transformers_model import require_supported
+
+        yield partial(require_supported, model)
+    if isinstance(settings, ReplaySettings):
+        from nextscale.jobs.replay.run import read_prompts
+
+        yield partial(read_prompts, settings, recipe.seed)
+    if isinstance(settings, DiffusionSettings) and runs_here and not isinstance(settings.backbone, Small):
+        yield partial(_diffusion_backbone, recipe, settings)
+
+
+def _is_published(settings: EmbedSettings | TopicSettings) -> bool:
+    return bool(
+        settings.pretrained or (settings.embedding and settings.embedding.encoder.kind == "transformers")
+    )
+
+
+def _fetch_autoencoder(recipe: Recipe) -> None:
+    section = recipe.tokenizer
+    if section.is_frozen:
+        from nextscale.jobs.tokenizer.pretrained import fetch_autoencoder
+
+        fetch_autoencoder(section)
+
+
+def _codebook(recipe: Recipe, settings: CodebookSettings) -> None:
+    from nextscale.jobs.estimate.sources import survey
+    from nextscale.jobs.tokenizer.fit import autoencoder_config, require_images
+
+    config = autoencoder_config(settings.autoencoder, settings.codebook_size)
+    try:
+        images = survey(recipe, "t2i").count
+    except UserError:  # its size is not known before it is read
+        return
+    require_images(round(images), config, nearest(settings.level.schedules(), 1, 1))
+
+
+def _diffusion_backbone(recipe: Recipe, settings: DiffusionSettings) -> None:
+    import torch
+
+    from nextscale.jobs.diffusion.train import require_backbone
+    from nextscale.jobs.tokenizer.pretrained import config_of
+
+    device = torch.device("cuda" if recipe.device != "cpu" and torch.cuda.is_available() else "cpu")
+    require_backbone(settings, config_of(recipe.tokenizer), device, settings.stage.workers)
+
+
+def _detectors(recipe: Recipe, jobs: Mapping[str, BaseModel]) -> Iterator[Check]:
+    rewards = recipe.reinforcement.rewards if recipe.reinforcement and "training/rl" in jobs else {}
+    judges: dict[str, object] = {f"reinforcement.rewards.{name}": one for name, one in rewards.items()}
+    for name, benchmark in recipe.benchmarks.items():
+        if any(key.startswith("evaluation/") and key.endswith(f"/{name}") for key in jobs):
+            judges[f"benchmarks.{name}.scorer"] = getattr(benchmark, "scorer", None)
+    for where, judge in judges.items():
+        if isinstance(judge, ObjectsReward):
+            from nextscale.jobs.reinforce.detector import require_detector
+
+            yield partial(require_detector, judge, where)

@@ -1,0 +1,79 @@
+"""The checks of built-in scores, block lists and face detectors, before a run starts."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Mapping
+from functools import partial
+
+from pydantic import BaseModel
+
+from nextscale.infra.notices import Notice, warn
+from nextscale.jobs.curate.faces.detect import detector
+from nextscale.jobs.curate.faces.settings import Blurring
+from nextscale.jobs.curate.scores.builtin_settings import Hashes, Licences, Overlap, _Classifier
+from nextscale.jobs.curate.scores.settings import PerRecordSettings, Score, score_name
+from nextscale.jobs.fetch.block_list import BlockList, Parse, warn_if_empty
+from nextscale.jobs.recipe import Recipe
+from nextscale.jobs.sources.settings import FetchSettings, Mix, UrlSource
+
+
+def filter_checks(
+    recipe: Recipe, jobs: Mapping[str, BaseModel], runs_here: bool
+) -> Iterator[Callable[[], object]]:
+    """Checks that raise `UserError`; see `fit_checks`. A list is indexed only where it will be used."""
+    for key, settings in jobs.items():
+        options = settings.plugin._builtin if isinstance(settings, PerRecordSettings) else None
+        if isinstance(options, _Classifier):
+            from nextscale.jobs.curate.scores.classifier import forbidden_positions
+
+            yield partial(forbidden_positions, options.model, options.forbidden, options.allowed)
+        if isinstance(options, Hashes):
+            from nextscale.jobs.curate.scores.blocked_hashes import hashes_in
+
+            yield from _list_checks(options.path, hashes_in, runs_here)
+        if key.startswith("t2i/") and _keeps_images_out(options):
+            yield partial(_warn_of_other_families, recipe, str(score_name(key)))
+        if isinstance(settings, Blurring) and settings.blur_faces and runs_here:
+            yield partial(detector, settings.blur_faces)
+        if isinstance(settings, FetchSettings):
+            yield from _domain_lists(settings, runs_here)
+
+
+def _keeps_images_out(options: object) -> bool:
+    if isinstance(options, Licences):
+        return options.allow is not None
+    return isinstance(options, _Classifier | Hashes | Overlap)
+
+
+def _list_checks(path: str, parse: Parse, runs_here: bool) -> Iterator[Callable[[], object]]:
+    if runs_here:
+        yield partial(BlockList, path, parse)
+    yield partial(warn_if_empty, path, parse)
+
+
+def _domain_lists(settings: FetchSettings, runs_here: bool) -> Iterator[Callable[[], object]]:
+    source = settings.source
+    for part in source.parts.values() if isinstance(source, Mix) else (source,):
+        if isinstance(part, UrlSource) and part.fetch.blocked_domains:
+            from nextscale.jobs.fetch.domains import domains_in
+
+            yield from _list_checks(part.fetch.blocked_domains, domains_in, runs_here)
+
+
+def _warn_of_other_families(recipe: Recipe, name: str) -> None:
+    """A filter of t2i is easily taken for one of all images, above all with `sources.subject: t2i`."""
+    wanted = _purpose(recipe.curation.t2i.scores[name])
+    sections = {one: getattr(recipe.curation, one) for one in recipe.sources.given() if one != "text"}
+    lacking = [
+        family
+        for family, section in sections.items()
+        if section and wanted not in map(_purpose, section.scores.values())
+    ]
+    if lacking:
+        what = f"curation.t2i.scores.{name} does not see the images of {', '.join(lacking)}"
+        warn(Notice(f"{what}. Add it to curation.{lacking[0]}.scores, too"))
+
+
+def _purpose(score: Score) -> tuple[str, set[str]]:
+    """Two classifiers of one target are two filters if they forbid different things."""
+    return score.target, set(getattr(score._builtin, "forbidden", ()))

@@ -1,0 +1,71 @@
+"""Fit jobs to the GPUs that they will get, and refuse those that cannot fit.
+
+Importing this module loads no torch: only a run on GPUs does.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Mapping, Sequence
+from typing import TypeVar
+
+from pydantic import BaseModel
+
+from nextscale.infra.errors import UserError
+from nextscale.infra.machines import Machine
+from nextscale.infra.out_of_memory import refuse
+from nextscale.jobs.estimate.gpu_cards import H100, Card, Hardware, card_named
+from nextscale.jobs.recipe import Recipe
+
+S = TypeVar("S", bound=BaseModel)
+
+CARD_VARIABLE = "NEXTSCALE_CARD"
+
+
+def hardware_of(recipe: Recipe, machines: Sequence[Machine], is_cluster: bool) -> Hardware | None:
+    """What to fit a recipe to; None if it runs on CPUs.
+
+    Raises:
+        UserError: the environment names an unknown card.
+    """
+    name = os.environ.get(CARD_VARIABLE)
+    named = card_named(name, CARD_VARIABLE) if name else None
+    if hosts := [machine for machine in machines if machine.gpus]:
+        gpus = [gpu for host in hosts for gpu in host.gpus]
+        smallest, host = (
+            min(gpus, key=lambda gpu: gpu.gib),
+            min(hosts, key=lambda one: one.gib / len(one.gpus)),
+        )
+        return Hardware(named or Card(smallest.name, smallest.gib), len(gpus), len(host.gpus), host.gib)
+    if recipe.device == "cuda" and (named or is_cluster):  # an autoscaler may start them
+        return Hardware(named or H100, gpus=0, is_assumed=not named)
+    return None
+
+
+def check_memory(recipe: Recipe, jobs: Mapping[str, BaseModel], hardware: Hardware) -> list[str]:
+    """Refuse the first job that cannot fit; return warnings. `jobs` has their settings, by asset."""
+    warnings = [warning for key, one in jobs.items() for warning in fit_job(recipe, key, one, hardware)[2]]
+    if hardware.is_assumed:
+        warnings.append(f"no GPU is running yet, so settings are chosen for an {H100}; set {CARD_VARIABLE}")
+    return warnings
+
+
+def fit_job(recipe: Recipe, key: str, settings: S, hardware: Hardware) -> tuple[S, list[str], list[str]]:
+    """A job's settings with those that the recipe leaves open, a line about each choice, and warnings.
+
+    Raises:
+        UserError: it cannot fit; says with which settings it would.
+    """
+    try:
+        from nextscale.jobs.estimate.memory_fit import Fitter
+
+        settings, fits = Fitter(recipe, hardware).fit(key, settings)
+    except Exception as error:  # a cluster may have files and libraries that this machine has not
+        why = error.what if isinstance(error, UserError) else f"{type(error).__name__}: {error}"
+        first, *_ = why.split("\n")
+        return settings, [], [f"{key}: its memory is not checked, and no setting is chosen: {first}"]
+    for fit in fits:
+        if fit.problem and not hardware.is_assumed:
+            refuse(fit.problem)
+    lines = [f"to fit the {hardware.card}: {', '.join(fit.chosen)}" for fit in fits if fit.chosen]
+    return settings, list(dict.fromkeys(lines)), [fit.warning for fit in fits if fit.warning]

@@ -1,0 +1,88 @@
+"""Check every model that some jobs will load, before the first of them runs.
+
+Importing this module loads no torch: only the checks that a recipe needs do.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+
+from pydantic import BaseModel
+
+from nextscale.infra.errors import UserError
+from nextscale.jobs.evaluate.settings import MetricsSettings
+from nextscale.jobs.fingerprints.named_models import Named, named_models
+from nextscale.jobs.fingerprints.pins import pin, pinned
+from nextscale.jobs.preflight.architecture_checks import fit_checks
+from nextscale.jobs.preflight.benchmarks import require_benchmarks, retired_models
+from nextscale.jobs.recipe import Recipe
+from nextscale.model.hub import UnavailableError, UnreachableError
+
+
+def check_models(
+    home: str, recipe: Recipe, jobs: Mapping[str, BaseModel], runs: bool, was_trained: bool = False
+) -> list[str]:
+    """Refuse models that are missing, incomplete or unsupported, or that do not fit the recipe.
+
+    Args:
+        home: whose recorded commits count.
+        recipe: names the models.
+        jobs: the settings of the assets that have work to do, by key.
+        runs: whether they run now, so that models are pinned and downloaded. Otherwise only configurations
+            are fetched, and the home is not written to.
+        was_trained: whether the home has trained the recipe's `model` before.
+
+    Returns:
+        A warning for each model that could not be checked here, though its job may find it, and for each
+        hosted one that is shut down or will be.
+
+    Raises:
+        UserError: names the setting.
+    """
+    is_here = recipe.launcher == "in_process"  # a cluster has other files, and maybe another network
+    if is_here:
+        require_benchmarks(jobs, runs)
+    judged = [pinned(home, one) for one in jobs.values() if isinstance(one, MetricsSettings)]
+    jobs = {key: one for key, one in jobs.items() if not isinstance(one, MetricsSettings)}
+    named = (one for settings in jobs.values() for one in named_models(pinned(home, settings)))
+    told, warnings = {(one.name, one.kind) for one in named}, dict[str, str]()
+    for model in (one for one in named_models(pinned(home, recipe)) if (one.name, one.kind) in told):
+        if model.name not in warnings and (why := _why_unchecked(model, is_here, runs)):
+            warnings[model.name] = f"{model.setting} is not checked: {why}"
+    # Only now, so that a home is never tied to a commit that could not be had.
+    for settings in jobs.values() if runs else ():
+        pin(home, settings)
+    recipe, jobs = pinned(home, recipe), {key: pinned(home, settings) for key, settings in jobs.items()}
+    for check in fit_checks(recipe, jobs, runs and is_here, was_trained):
+        try:
+            check()
+        except UserError as error:
+            if not (warnings and _is_about_files(error)):
+                raise
+    unusable = _unusable_judges(judged[0]) if judged and is_here else ()
+    return [*warnings.values(), *unusable, *retired_models(jobs)]
+
+
+def _unusable_judges(settings: MetricsSettings) -> Iterator[str]:
+    """Warnings, because a training needs no judge; for the same reason, their weights are not fetched yet."""
+    from nextscale.jobs.evaluate.judges import require_judge
+
+    for setting, (name, _) in settings.judges.items():
+        try:
+            require_judge(name, setting)
+        except UserError as error:
+            yield f"some scores will be missing: {error}"
+
+
+def _why_unchecked(model: Named, is_here: bool, runs: bool) -> str | None:
+    try:
+        model.require_files(weights=runs and is_here)
+    except UnavailableError as error:
+        if is_here and (runs or not isinstance(error, UnreachableError)):
+            raise UserError(error.what, model.setting, error.fix) from error
+        return error.what
+    return None
+
+
+def _is_about_files(error: BaseException | None) -> bool:
+    return error is not None and (isinstance(error, UnavailableError) or _is_about_files(error.__cause__))

@@ -1,0 +1,77 @@
+"""What can be known about the models that a recipe's trainings start from, before anything trains."""
+
+from __future__ import annotations
+
+from nextscale.infra.errors import UserError
+from nextscale.infra.notices import Notice, warn
+from nextscale.jobs.recipe import Recipe
+from nextscale.jobs.tokenizer.pretrained import _blamed, _source, config_of
+from nextscale.jobs.tokenizer.pretrained_names import located
+from nextscale.jobs.train.base_model import Base, base_of, find_base
+from nextscale.jobs.train.start import _dialogue_warning, _require_trainable
+from nextscale.model.transformer.config import TransformerConfig
+
+
+def check_starts(recipe: Recipe) -> None:
+    """Check every base, and warn of settings whose default differs from it.
+
+    Raises:
+        UserError: a base is missing, was trained with other tokenizers, or cannot be trained as asked.
+    """
+    configs: dict[str, TransformerConfig | None] = {}  # of the base that each stage descends from
+    dialogues: dict[str, bool] = {}
+    for name, stage in recipe.stages.items():
+        found = stage.starts_from(configs)
+        before = found[0] if found else None if stage.start_from else next(reversed(configs), None)
+        if before:
+            config, had_dialogue = configs[before], dialogues[before]
+        elif base := base_of(name, stage.start_from, recipe.model, weights=False):
+            _check_base(base, recipe)
+            config, had_dialogue = base.config, base.config.dialogue
+        else:
+            config, had_dialogue = None, False
+        _require_trainable(name, stage, recipe.model, config)
+        if warning := _dialogue_warning(name, stage, had_dialogue):
+            warn(Notice(warning))
+        if stage.new_learning_rate and not stage.learning_rate:
+            fix = "To train only the weights for images, use `trainable: new`"
+            warn(Notice(f"stages.{name}: with a learning_rate of 0, no weights are updated. {fix}"))
+        configs[name], dialogues[name] = config, stage.dialogue if stage.learning_rate else had_dialogue
+    if recipe.reinforcement:
+        config = next(reversed(configs.values()), None)
+        if start := recipe.reinforcement.start_from:
+            base = find_base("reinforcement.start_from", start, weights=False)
+            base.require_tokenizers(recipe.model, config_of(recipe.tokenizer), _first_tokenizer(recipe))
+            config = base.config
+        if config and config.prefix_rank:
+            fix = "Set it to null, or start from the model before reinforcement learning"
+            raise UserError(
+                "the model to start from has already had reinforcement learning", "reinforcement", fix
+            )
+
+
+def _check_base(base: Base, recipe: Recipe) -> None:
+    tokenizer, model = recipe.tokenizer, recipe.model
+    base.require_tokenizers(model, config_of(tokenizer), _first_tokenizer(recipe))
+    base.require_inputs(model)
+    if (own := base.config.input_features) != model.input_features:
+        warn(Notice(f"model.input_features: {base.name} keeps its own value. Set it to {own}"))
+    # No error, because the recipe that trained the model's tokenizer may well train the same again.
+    if base.export and not _first_name(recipe):
+        what = f"{base.name} will be refused unless the new image tokenizer turns out identical to its own"
+        warn(Notice(f"{base.setting}: {what}. {base.tokenizer_fix}"))
+
+
+def _first_name(recipe: Recipe) -> str | None:
+    """The name of the tokenizer that a recipe uses or continues."""
+    section = recipe.tokenizer
+    stage = section.joint or section.pixel
+    return section.pretrained or (stage.start_from if stage else None)
+
+
+def _first_tokenizer(recipe: Recipe) -> str | None:
+    """The folder of the tokenizer that a recipe uses or continues, if it is one in our format."""
+    if (name := _first_name(recipe)) is None:
+        return None
+    with _blamed(), _source(located(name, "joint"), "joint", weights=False) as path:
+        return str(path) if path.is_dir() else None

@@ -1,0 +1,279 @@
+"""Formats of recipes: which one a recipe has, and its values in today's terms.
+
+A format says whose defaults and meanings apply. The default of a field never changes, because fingerprints
+may leave it out: docs/upgrading.md#recipe-formats says how a new format gets another.
+
+Paths are dotted keys, in which `*` stands for every key of a group. Values are as they were given: texts from
+YAML, or anything from Python, including finished sections.
+"""
+
+from __future__ import annotations
+
+import math
+import sys
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import Any
+
+import yaml
+from pydantic import BaseModel, Field, field_validator
+
+from nextscale.infra.notices import Notice, OldSpelling
+
+FORMAT = 2
+"""The newest format."""
+
+_UNSTATED = 2
+"""The format of a recipe that neither states nor shows one."""
+
+_SOURCES = ("sources.*", "sources.*.parts.*")
+
+
+@dataclass(frozen=True)
+class _Changes:
+    """What changed after a format."""
+
+    defaults: Mapping[str, Any]
+    """By path, the value that a recipe of this format means if it leaves the key out. A group with `?`
+    may be left out, too."""
+    rewrites: tuple[Callable[[Any], Any], ...] = ()
+    """For what a default cannot say, such as values that the next format refuses."""
+
+
+def _numbers_as_in_yaml(values: Any) -> Any:
+    """Format 1 took `.inf` for no limit, and seeds such as `0x2a` or `007` as YAML reads them."""
+    if not isinstance(values, dict):
+        return values
+    found = {}
+    for key, value in values.items():
+        found[key] = _numbers_as_in_yaml(value)
+        if value in (math.inf, ".inf", ".Inf", ".INF"):
+            found[key] = sys.float_info.max
+        elif key == "seed" and isinstance(value, str) and len(value) < 100:
+            with suppress(yaml.YAMLError, ValueError):
+                found[key] = number if isinstance(number := yaml.safe_load(value), int) else value
+    return found
+
+
+def _without_idle_repeats(values: Any) -> Any:
+    """Format 1 ignored `repeats` of a family that is not in the mixture."""
+    families = {"t2i", "understanding", "edit", "subject", "video", "text"}
+
+    def of_stage(stage: Any) -> Any:
+        idle = families - _group(_group(stage).get("mixture", {"t2i": 1})).keys()
+        repeats = next(_found(stage, "packing.repeats"), None)
+        if not isinstance(repeats, dict) or idle.isdisjoint(repeats):
+            return stage
+        used = {family: times for family, times in repeats.items() if family not in idle}
+        return _mapped(stage, "packing.repeats", lambda _: used)
+
+    return _mapped(values, "stages.*", of_stage)
+
+
+def _with_first_generator(values: Any) -> Any:
+    """The generated sources of format 1 have other records, under the same names."""
+
+    def of_source(source: Any) -> Any:
+        kind = source.get("kind") if isinstance(source, dict) else getattr(source, "kind", None)
+        is_generated = kind in ("scenes", "scene_edits", "scene_albums", "scene_texts")
+        return _with_default(source, ["generator"], 1) if is_generated else source
+
+    for path in _SOURCES:
+        values = _mapped(values, path, of_source)
+    return values
+
+
+_CHANGES = {
+    1: _Changes(
+        defaults={
+            "device": "cpu",
+            "curation?.t2i?.across_drops": False,
+            "model.context_mode": "shifted",
+            "stages.*.packing.held_out": 0.0,
+            "stages.*.decay_embeddings": True,
+        },
+        rewrites=(_numbers_as_in_yaml, _without_idle_repeats, _with_first_generator),
+    ),
+}
+
+_RENAMED = {("tokenizer.preset", "demo"): "scenes-128"}
+"""By path and old value, today's value. Old values work in every format."""
+
+# Releases 0.1.0 (format 1) and 0.1.1 (format 2) did not write `format`; these tables tell them apart.
+
+_NEW_KEYS = {
+    "": "device expected diffusion reinforcement benchmarks",
+    "sources": "video thinking",
+    **dict.fromkeys(_SOURCES, "hold_out groups tasks tars"),
+    "curation": "video thinking",
+    "curation.t2i": "across_drops",
+    "levels.*": "max_frames",
+    "tokenizer": "threads",
+    "tokenizer.*": "threads start_from",
+    "model": "read_again experts active_experts",
+    "stages.*": "select dialogue drops start_from tokens epochs min_workers threads offload_optimizer "
+    "new_learning_rate decay changes keep_every",
+    "stages.*.packing": "held_out",
+    "evaluation": "refine",
+    "evaluation.sampling": "text_temperature",
+}
+
+_NEW_VALUES: dict[str, Callable[[Any], bool]] = {
+    "sources.*": lambda source: isinstance(source, dict) and "kind" not in source,
+    "tokenizer.preset": lambda name: name == "scenes",
+    "tokenizer.level": lambda level: isinstance(level, list),
+    "evaluation.prompts": lambda prompts: str(prompts).isdecimal(),
+}
+
+_ALWAYS_STORED = (
+    "launcher",
+    "ray_address",
+    "forgotten",
+    "sources.understanding",
+    "tokenizer.vgg16",
+    "tokenizer_evaluation.inception",
+    "tokens.gpus_per_worker",
+    "model.context_mode",
+    "evaluation.sampling.top_p",
+)
+"""Keys that a home's own recipe has, since it is stored with every key, and hardly any other."""
+
+
+class _Stated(BaseModel):
+    """Checked before all other keys, of which a newer release may have more."""
+
+    format: int | None = Field(default=None, ge=1)
+
+    @field_validator("format")
+    @classmethod
+    def _is_known(cls, number: int | None) -> int | None:
+        if number is not None and number > FORMAT:
+            raise ValueError(
+                f"{number} is from a newer release; this one reads up to {FORMAT}. Upgrade nextscale"
+            )
+        return number
+
+
+def upgrade(values: dict[str, Any], context: Mapping[str, Any]) -> tuple[dict[str, Any], list[Notice]]:
+    """A recipe's values with their `format`, and with what that format means spelt out; and what to warn of.
+
+    No key moves, so errors are found where they were typed.
+
+    Args:
+        values: are not changed.
+        context: that of `load_yaml_model`, if any, and `assumed_format`.
+
+    Raises:
+        ValidationError: `format` is unknown.
+    """
+    place = f"{context['path']}: " if "path" in context else ""
+    notices: list[Notice] = []
+    number = (
+        _Stated.model_validate(values).format
+        # The file comes first: an override changes one setting, never the meaning of the others.
+        or _shown_format(context.get("written", values))
+        or _Stated(format=context.get("assumed_format")).format
+        or _shown_format(values)
+    )
+    if number is None:
+        number = _UNSTATED
+        if _as_meant(values, 1) != _as_meant(values, number):
+            what = "the recipe states no format, so it has the defaults of format 2"
+            fix = "Add `format: 1` if it was written for nextscale 0.1.0, else `format: 2`"
+            notices.append(Notice(f"{place}{what}. {fix}"))
+    values = _as_meant(values, number)
+    if number == 1 or _is_stored(values) or _is_generated(values):
+        values = {"metrics": None, "data_cards": False} | values
+    elif "metrics" in _group(values.get("benchmarks")):  # which has that asset's key
+        values = {"metrics": None} | values
+    for path, old, new in _old_spellings(values):
+        values = _mapped(values, path, {old: new}.get)
+        notices.append(OldSpelling(f"{place}{path}: {old!r} is now called {new!r}"))
+    return values | {"format": number}, notices
+
+
+def _is_generated(values: dict[str, Any]) -> bool:
+    """Whether all images are generated scenes."""
+    sources = list(_found(values, "sources.t2i.parts.*")) or _found(values, "sources.t2i")
+    kinds = [one.get("kind") if isinstance(one, dict) else getattr(one, "kind", None) for one in sources]
+    return all(kind == "scenes" for kind in kinds)
+
+
+def _is_stored(values: dict[str, Any]) -> bool:
+    return all(list(_found(values, path)) for path in _ALWAYS_STORED)
+
+
+def _shown_format(values: dict[str, Any]) -> int | None:
+    """The format of a recipe that has something which only one of the two releases without `format` knew."""
+    is_new = any(
+        _group(group).keys() & keys.split()
+        for path, keys in _NEW_KEYS.items()
+        for group in _found(values, path)
+    ) or any(test(value) for path, test in _NEW_VALUES.items() for value in _found(values, path))
+    if _is_stored(values):
+        return 2 if is_new else 1
+    if _old_spellings(values):
+        return 1
+    return 2 if is_new else None
+
+
+def _old_spellings(values: Any) -> list[tuple[str, str, str]]:
+    return [(path, old, new) for (path, old), new in _RENAMED.items() if old in _found(values, path)]
+
+
+def _as_meant(values: Any, number: int) -> Any:
+    for changes in (_CHANGES[one] for one in range(number, FORMAT)):
+        for rewrite in changes.rewrites:
+            values = rewrite(values)
+        for path, default in changes.defaults.items():
+            values = _with_default(values, path.split("."), default)
+    return values
+
+
+def _group(node: Any) -> dict[str, Any]:
+    """The keys that were given; none if this is no group of settings."""
+    if isinstance(node, BaseModel):
+        return {key: getattr(node, key) for key in node.model_fields_set}
+    return node if isinstance(node, dict) else {}
+
+
+def _found(node: Any, path: str) -> Iterator[Any]:
+    if not path:
+        yield node
+        return
+    step, _, rest = path.partition(".")
+    for key, child in _group(node).items():
+        if step in ("*", key):
+            yield from _found(child, rest)
+
+
+def _updated(node: Any, children: dict[str, Any]) -> Any:
+    """A copy, because a YAML anchor may use the group elsewhere."""
+    if not children:
+        return node
+    return node.model_copy(update=children) if isinstance(node, BaseModel) else node | children
+
+
+def _mapped(node: Any, path: str, change: Callable[[Any], Any]) -> Any:
+    if not path:
+        return change(node)
+    step, _, rest = path.partition(".")
+    children = _group(node).items()
+    return _updated(
+        node, {key: _mapped(child, rest, change) for key, child in children if step in ("*", key)}
+    )
+
+
+def _with_default(node: Any, path: list[str], default: Any) -> Any:
+    if not isinstance(node, dict | BaseModel):
+        return node  # validation says what is wrong with it
+    (step, *rest), given = path, _group(node)
+    if not rest:
+        return node if step in given else _updated(node, {step: default})
+    if step.endswith("?"):
+        key = step.removesuffix("?")
+        given = {key: getattr(node, key) if isinstance(node, BaseModel) else node.get(key, {})}
+    elif step != "*":
+        given = {step: given[step]} if step in given else {}
+    return _updated(node, {key: _with_default(child, rest, default) for key, child in given.items()})

@@ -1,0 +1,207 @@
+"""What a recipe takes from the model that it fine-tunes, wherever it says nothing itself.
+
+This happens when the recipe is read. A home stores the result, and so opens without the model.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Collection, Mapping
+from contextlib import suppress
+from pathlib import Path
+from typing import Any
+
+from pydantic import TypeAdapter, ValidationError
+
+from nextscale.infra.errors import UserError
+from nextscale.infra.text import decode_text
+from nextscale.jobs.extract.settings import FrameLevel
+from nextscale.jobs.fingerprints.pins import find_pin
+from nextscale.jobs.fingerprints.shipped_models import SETTINGS, find_shipped
+from nextscale.jobs.models.errors import blaming
+from nextscale.jobs.models.resolve import find_export
+from nextscale.jobs.models.settings import Model
+from nextscale.model.hub import PIN, is_hub_name
+
+_WHERE = "model.pretrained"
+_LAYOUT = Model(preset="tiny").options()
+"""The transformer's options that a recipe cannot leave at null, with their defaults."""
+_SHAPES = frozenset(("circle", "square", "circles", "squares", "triangles"))
+"""Words by which a model knows prompts about generated scenes. Emoji have the singulars too."""
+_TEXT_ROOM = 1024
+"""Tokens for texts in a pack, beside two images."""
+
+Values = dict[str, Any]
+
+
+def inherit(
+    values: Values, written: Mapping[str, Any], home: str | None, overridden: Collection[str] = ()
+) -> Values:
+    """A recipe's values, completed from `model.pretrained` if that is one of our own models.
+
+    Args:
+        values: are not changed.
+        written: those of the file, before any `--set`. What they took from another model is replaced.
+        home: whose recorded commit of the model counts, if it has one.
+        overridden: the keys of `--set`.
+
+    Raises:
+        UserError: the recipe needs such a model, and there is none.
+    """
+    name, before = _pretrained(values), _pretrained(written)
+    if name is None:
+        return values
+    # Only a recipe that cannot do without the answer asks the hub.
+    is_needed = not {"tokenizer", "levels"} <= values.keys()
+    if before not in (None, name) and _group(written.get("tokenizer")).get("pretrained") == before:
+        try:
+            taken = _offered(str(before), dict(written), True, home)
+            values, is_needed = _without(values, _unless_set(taken, overridden)), True
+        except UserError as error:
+            what = f"the recipe has settings of {before}, which cannot be read"
+            raise UserError(
+                what, _WHERE, "Start from the recipe's file, such as --recipe finetune"
+            ) from error
+    elif before == name:
+        values = _with_rates_for_lora(values, written, overridden, home)
+    return _with(values, _offered(name, values, is_needed, home))
+
+
+def _with_rates_for_lora(
+    values: Values, written: Mapping[str, Any], overridden: Collection[str], home: str | None
+) -> Values:
+    """If a stage gains or loses its LoRA, a learning rate that it had inherited changes with it."""
+    stages, before = dict(_group(values.get("stages"))), _group(written.get("stages"))
+    for key, stage in stages.items():
+        was = _group(before.get(key))
+        is_set = f"stages.{key}" in overridden or f"stages.{key}.learning_rate" in overridden
+        if not is_set and (was.get("lora") is None) != (_group(stage).get("lora") is None):
+            with suppress(UserError, KeyError):  # the model is gone, or not one of ours
+                old, new = (
+                    _offered(str(_pretrained(values)), one, True, home)["stages"][key]["learning_rate"]
+                    for one in (dict(written), values)
+                )
+                stages[key] = stage | {"learning_rate": new} if _is_same(was["learning_rate"], old) else stage
+    return values | {"stages": stages} if stages else values
+
+
+def _pretrained(values: Mapping[str, Any]) -> str | None:
+    model = values.get("model")
+    name = model.get("pretrained") if isinstance(model, dict) else getattr(model, "pretrained", None)
+    return name if isinstance(name, str) else None
+
+
+def _offered(name: str, values: Values, is_needed: bool, home: str | None) -> Values:
+    """The values that a model suggests for a recipe; none if it is not ours."""
+    if not (is_needed or find_shipped(name) or Path(name).expanduser().is_dir()):
+        return {}
+    commit = find_pin(home, name) if home and is_hub_name(name) else None
+    with blaming(_WHERE, "Check the name"):
+        export = find_export(f"{name}{PIN}{commit}" if commit else name)
+    if export:
+        try:
+            return _read(name, Path(export.folder), values)
+        except (OSError, ValueError, KeyError, TypeError, AttributeError) as error:
+            if is_needed:
+                what = f"{name} is incomplete or damaged ({type(error).__name__}: {error})"
+                raise UserError(what, _WHERE, "Export or download the model again") from error
+    if is_needed and "levels" not in values:
+        what = f"{name} is not a nextscale export, so it has no image tokenizer and no levels"
+        raise UserError(what, _WHERE, "Use `builtin` or an export; for a language model, use --recipe folder")
+    return {}
+
+
+def _read(name: str, folder: Path, values: Values) -> Values:
+    export, config = (_json(folder / file) for file in (SETTINGS, "transformer/config.json"))
+    level = FrameLevel.model_validate(export["levels"][export["level"]])
+    stage = {
+        "level": export["level"],
+        "dialogue": config.get("dialogue", False),
+        "packing": {"max_tokens": 2 * max(one.tokens for one in level.schedules()) + _TEXT_ROOM},
+    }
+    offered = {
+        "tokenizer": {"pretrained": name},
+        "levels": export["levels"],
+        "model": {key: config.get(key, default) for key, default in _LAYOUT.items()},
+        "stages": {
+            key: stage
+            | {"learning_rate": _learning_rate(config["hidden"], _group(own).get("lora") is not None)}
+            for key, own in _group(values.get("stages")).items()
+        },
+        "evaluation": {"sampling": export["sampling"]},
+    }
+    prompts = "scenes" if _SHAPES.issubset(export.get("words") or ()) else export.get("prompts")
+    if values.get("replay") is not None and prompts:
+        offered["replay"] = {"prompts": prompts}
+    return offered
+
+
+def _learning_rate(width: int, has_lora: bool) -> float:
+    """A rule of thumb between what suits `builtin`, of width 192, and the usual 2e-5 of a 7B model."""
+    rate = float(f"{1.5e-3 * (192 / width) ** 1.5:.2g}")
+    return max(2 * rate, 2e-4) if has_lora else rate
+
+
+def _json(path: Path) -> Any:
+    return json.loads(decode_text(path.read_bytes()))
+
+
+def _group(node: Any) -> Values:
+    return node if isinstance(node, dict) else {}
+
+
+def _with(values: Values, offered: Values) -> Values:
+    found = dict(values)
+    for key, value in offered.items():
+        # A recipe's own tokenizer is kept whole, and so is each level that it defines.
+        if key not in found or (key == "prompts" and found[key] is None):
+            found[key] = value
+        elif key == "levels":
+            found[key] = value | found[key] if isinstance(found[key], dict) else found[key]
+        elif isinstance(value, dict) and isinstance(found[key], dict) and not _trains(key, found[key]):
+            found[key] = _with(found[key], value)
+    return found
+
+
+def _trains(key: str, section: Values) -> bool:
+    return key == "tokenizer" and section.get("pixel") is not None
+
+
+def _unless_set(offered: Values, overridden: Collection[str], path: str = "") -> Values:
+    return {
+        key: _unless_set(value, overridden, f"{path}{key}.")
+        if isinstance(value, dict) and key != "levels"
+        else value
+        for key, value in offered.items()
+        if path + key not in overridden
+    }
+
+
+def _without(values: Values, offered: Values) -> Values:
+    found = {}
+    for key, value in values.items():
+        if key == "levels" and isinstance(value, dict) and key in offered:
+            found[key] = {
+                name: one for name, one in value.items() if not _is_level_of(one, offered[key].get(name))
+            }
+        elif isinstance(value, dict) and isinstance(offered.get(key), dict):
+            if left := _without(value, offered[key]):
+                found[key] = left
+        elif key not in offered or not _is_same(value, offered[key]):
+            found[key] = value
+    return found
+
+
+def _is_level_of(written: Any, offered: Any) -> bool:
+    """Whether a level is a model's own, apart from any `pad`."""
+    return offered is not None and not _without(_group(written), offered).keys() - {"pad"}
+
+
+def _is_same(written: Any, offered: Any) -> bool:
+    """Whether a value of a YAML file, whose numbers and switches are still text, means the other."""
+    if isinstance(written, list) and isinstance(offered, list):
+        return len(written) == len(offered) and all(map(_is_same, written, offered))
+    try:
+        return bool(TypeAdapter(type(offered)).validate_python(written) == offered)
+    except ValidationError:
+        return False

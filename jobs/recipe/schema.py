@@ -1,0 +1,167 @@
+"""The JSON Schema of a recipe, with the docstrings of its keys as their descriptions.
+
+Docstrings are read from the source only here, so that reading a recipe does not pay for them.
+"""
+
+from __future__ import annotations
+
+import ast
+import inspect
+import json
+import sys
+from collections import defaultdict
+from functools import cache, cached_property
+from itertools import pairwise
+from typing import Any
+
+from pydantic import BaseModel
+from pydantic.json_schema import GenerateJsonSchema, models_json_schema
+from pydantic_core import core_schema, to_jsonable_python
+
+from nextscale.jobs.curate.scores.builtin_settings import BUILTINS, PREFIX
+from nextscale.jobs.models.settings import Model
+from nextscale.jobs.recipe import Recipe
+from nextscale.model.transformer import config
+
+Schema = dict[str, Any]
+
+TAGS = ("kind", "mode")
+"""Keys that choose among several sections."""
+
+_IMPLIED = ("folder", "plugin", "residual")
+"""Values of a tag that may be left out."""
+
+_MAY_BE_OMITTED = {
+    # Taken from `model.pretrained`: see `inherited`.
+    "Recipe": ("levels", "tokenizer"),
+    "Stage": ("level", "learning_rate", "packing"),
+    "Packing": ("max_tokens",),
+}
+
+
+def recipe_schema(recipe: type[BaseModel] = Recipe) -> Schema:
+    """The keys of a recipe with their types, limits, defaults and descriptions. Sections are in `$defs`."""
+    sections = [recipe, *BUILTINS.values()]
+    references, schema = models_json_schema(
+        [(section, "validation") for section in sections], schema_generator=_Described
+    )
+    schema["$defs"]["Score"]["allOf"] = [
+        {
+            "if": {"properties": {"target": {"const": PREFIX + name}}, "required": ["target"]},
+            "then": {"properties": {"options": references[options, "validation"]}},
+        }
+        for name, options in BUILTINS.items()
+    ]
+    root = schema["$defs"].pop(recipe.__name__)
+    return {"$schema": _Described.schema_dialect, **root, **schema}
+
+
+def editor_schema() -> Schema:
+    """`recipe_schema` for a file as an editor parses it, whose YAML has other rules for scalars than ours."""
+    schema = recipe_schema()
+    for name, keys in _MAY_BE_OMITTED.items():
+        section = schema["$defs"].get(name, schema)
+        section["required"] = [key for key in section["required"] if key not in keys]
+    _accept_yaml_scalars(schema)
+    return schema
+
+
+def _accept_yaml_scalars(node: Any) -> None:
+    """In YAML 1.2, the level `256` is a number and the number `50_000` is a string; a recipe allows both."""
+    if isinstance(node, list):
+        for child in node:
+            _accept_yaml_scalars(child)
+    if not isinstance(node, dict):
+        return
+    _accept_yaml_scalars([child for key, child in node.items() if key not in ("default", "propertyNames")])
+    if node.get("type") in ("integer", "number"):
+        node |= {"type": [node["type"], "string"], "pattern": r"^-?\d+(_\d+)+(\.\d+)?$"}
+    elif node.get("type") == "string" and node.keys().isdisjoint({"enum", "const"}):
+        node["type"] = ["string", "number"]
+
+
+class _Described(GenerateJsonSchema):
+    @cached_property
+    def _generic(self) -> dict[str, int]:
+        return {}
+
+    def sort(self, value: Schema, parent_key: str | None = None) -> Schema:  # noqa: ARG002
+        """Keys stay in the order of their declaration."""
+        return value
+
+    def field_title_should_be_set(self, schema: Any) -> bool:  # noqa: ARG002
+        return False
+
+    def tagged_union_schema(self, schema: core_schema.TaggedUnionSchema) -> Schema:
+        """A tag has a default in its own section, but is needed to choose that section."""
+        choices: list[Schema] = []
+        for tag, choice in schema["choices"].items():
+            section = self.generate_inner(choice)
+            tagged = {"allOf": [section, {"required": [schema["discriminator"]]}]}
+            if tagged not in choices:  # one section may have several tags
+                choices.append(section if tag in _IMPLIED else tagged)
+        return {"anyOf": choices}
+
+    def model_schema(self, schema: core_schema.ModelSchema) -> Schema:
+        found, section = super().model_schema(schema), schema["cls"]
+        found["title"] = section.__name__.partition("[")[0]
+        if summary := _summary(section):
+            found["description"] = summary
+        # A default may depend on the keys before it.
+        defaults: dict[str, Any] = defaultdict(str)
+        for name, field in section.model_fields.items():
+            key = found["properties"][name]
+            if description := _description(section, name):
+                key["description"] = description
+            if not field.is_required():
+                defaults[name] = field.get_default(call_default_factory=True, validated_data=defaults)
+                key["default"] = _as_written(defaults[name])
+        return found
+
+    def get_defs_ref(self, core_mode_ref: Any) -> Any:
+        """The name of a generic section spells out its arguments, in hundreds of characters."""
+        reference, mode = core_mode_ref
+        name, bracket, _ = reference.partition("[")
+        if bracket:
+            reference = f"{name}{self._generic.setdefault(reference, len(self._generic) + 1)}"
+        return super().get_defs_ref((reference, mode))
+
+
+def _as_written(value: Any) -> Any:
+    """A default as a recipe would state it: a section with only its tag and the keys that were set."""
+    if isinstance(value, BaseModel):
+        stated = [name for name in type(value).model_fields if name in (*TAGS, *value.model_fields_set)]
+        return {name: _as_written(getattr(value, name)) for name in stated}
+    if isinstance(value, dict):
+        return {key: _as_written(one) for key, one in value.items()}
+    return to_jsonable_python(value)
+
+
+def _description(section: type[BaseModel], name: str) -> str | None:
+    """A key's docstring, also that of a base class; else that of the section which it holds or selects."""
+    for base in section.__mro__[: section.__mro__.index(BaseModel)]:
+        if text := _docstrings(base.__module__).get((base.__name__, name)):
+            return text
+    if section is Model and (text := _docstrings(config.__name__).get(("TransformerConfig", name))):
+        default = json.dumps(getattr(config.TransformerConfig, name))
+        return f"{text} null: as the model to start from, or else {default}."
+    held = section if name in TAGS else section.model_fields[name].annotation
+    return _summary(held) if isinstance(held, type) and issubclass(held, BaseModel) else None
+
+
+def _summary(section: type[BaseModel]) -> str:
+    origin = section.__pydantic_generic_metadata__["origin"] or section
+    return " ".join((origin.__doc__ or "").split())
+
+
+@cache
+def _docstrings(module: str) -> dict[tuple[str, str], str]:
+    """The docstrings of attributes, each as one line, by class and attribute."""
+    found = {}
+    tree = ast.parse(inspect.getsource(sys.modules[module]))
+    for owner in (node for node in tree.body if isinstance(node, ast.ClassDef)):
+        for lines in pairwise(owner.body):
+            match lines:
+                case ast.AnnAssign(target=ast.Name(id=name)), ast.Expr(value=ast.Constant(value=str(text))):
+                    found[owner.name, name] = " ".join(text.split())
+    return found

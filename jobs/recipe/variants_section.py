@@ -1,0 +1,54 @@
+"""The form of a recipe's `variants` and `seeds`. Their meaning is checked when a command reads the recipe."""
+
+from __future__ import annotations
+
+import re
+from typing import Annotated, Any
+
+from pydantic import AfterValidator, BeforeValidator, Field, JsonValue
+
+from nextscale.infra.safe_yaml import with_types
+
+BASELINE = "baseline"
+"""The name of the recipe itself among its variants."""
+
+_SHARED = ("format", "name", "seeds", "variants", "forgotten")
+"""Keys that hold for all variants."""
+
+
+def _as_values(changes: Any) -> Any:
+    if not changes:
+        raise ValueError("does not differ from the baseline. Add a setting, such as `model.separate_heads`")
+    if not isinstance(changes, dict):
+        raise ValueError("expected settings by their dotted keys, such as `{model.separate_heads: true}`")
+    for key in map(str, changes):
+        if not all(key.split(".")):
+            raise ValueError(f"{key!r} is not of the form key.subkey")
+        if key.partition(".")[0] in _SHARED:
+            raise ValueError(f"{key!r} applies to all variants. Set it at the top of the recipe")
+    return with_types(changes)
+
+
+def _well_named(variants: dict[str, Any]) -> dict[str, Any]:
+    for name in variants:
+        if name.lower() == BASELINE:
+            raise ValueError(f"{name!r} is the name of the recipe itself. Choose another")
+        if not re.fullmatch(r"[\w-]{1,40}", name):
+            raise ValueError(f"{name!r} is not a valid name. Use up to 40 letters, digits, _ and -")
+    return variants
+
+
+def _all_different(seeds: list[int]) -> list[int]:
+    if twice := [seed for seed in seeds if seeds.count(seed) > 1]:
+        raise ValueError(f"{twice[0]} appears twice")
+    return seeds
+
+
+Variants = Annotated[
+    dict[str, Annotated[dict[str, JsonValue], BeforeValidator(_as_values)]],
+    Field(max_length=100),
+    AfterValidator(_well_named),
+]
+Seeds = Annotated[
+    list[Annotated[int, Field(ge=0, lt=2**32)]], Field(max_length=100), AfterValidator(_all_different)
+]

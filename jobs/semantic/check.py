@@ -1,0 +1,32 @@
+"""Refuse encoders that cannot do what a recipe asks of them, before anything runs."""
+
+from __future__ import annotations
+
+from nextscale.infra.errors import UserError
+from nextscale.jobs.curate.pictures.settings import EmbedSettings, TransformersEmbedder
+from nextscale.jobs.curate.t2i.settings import TopicSettings
+from nextscale.jobs.encoders.encoder_kind import FIX, SEMANTIC_SETTING, published_config
+from nextscale.jobs.models.errors import blaming
+from nextscale.jobs.recipe import Recipe
+
+
+def check_encoder(recipe: Recipe, settings: EmbedSettings | TopicSettings) -> None:
+    """Check the encoder of a stage that embeds pictures, or the words of topics. Loads no weights.
+
+    Raises:
+        UserError: it is unavailable or unsupported, or topics need a text tower that it lacks.
+    """
+    name, setting, needs_text = settings.pretrained, SEMANTIC_SETTING, isinstance(settings, TopicSettings)
+    if settings.embedding and isinstance(encoder := settings.embedding.encoder, TransformersEmbedder):
+        is_subjects = not needs_text and encoder == recipe.curation.subject.encoder
+        section = "curation.subject" if is_subjects else "curation.t2i.embedding"
+        name, setting = encoder.model, f"{section}.encoder.model"
+    with blaming(setting, FIX):
+        if name is None or (config := published_config(name)) is None:
+            return
+        config.require_embeddings()
+        if needs_text and not config.has_text:
+            fix = "Use SigLIP or CLIP, or set curation.t2i.topics.by=caption"
+            raise UserError(f"{config.name!r} embeds no text, which zero-shot topics need", setting, fix)
+        if needs_text:
+            config.text_tokenizer()

@@ -1,0 +1,61 @@
+"""Choose the tables of a source whose columns are known."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Sequence
+
+from nextscale.infra import storage
+from nextscale.infra.errors import UserError
+from nextscale.infra.storage import FileInfo
+from nextscale.jobs.sources.listing import Listing
+from nextscale.jobs.sources.text_files.delimited import Table, is_table
+from nextscale.jobs.sources.text_files.lines import packed_copies
+
+_WORKBOOK = re.compile(r".*\.(xlsx?|xlsm|ods|numbers)", re.IGNORECASE | re.DOTALL)
+
+
+class MissingColumnError(UserError):
+    """A table lacks a column that the source needs."""
+
+
+def choose_tables(
+    uri: str, files: Sequence[FileInfo], open_checked: Callable[[FileInfo], Table]
+) -> tuple[list[FileInfo], Listing]:
+    """The tables of a source, and a listing without shards that says what was found and what is ignored.
+
+    Args:
+        uri: the source's folder.
+        files: all files below it.
+        open_checked: opens a table, and raises `MissingColumnError` if it lacks a column.
+
+    Raises:
+        UserError: a `.csv` file lacks a column, or no table has the columns and a row.
+    """
+    listing = Listing(ignored=packed_copies(files))
+    listing.ignored |= {
+        file.uri: "a workbook; save it as CSV" for file in files if _WORKBOOK.fullmatch(file.uri)
+    }
+    chosen: list[FileInfo] = []
+    refusals: list[UserError] = []
+    for file in files:
+        if not is_table(file.uri) or file.uri in listing.ignored:
+            continue
+        try:
+            table = open_checked(file)
+        except MissingColumnError as error:
+            if file.uri.lower().endswith(".csv"):
+                raise
+            listing.ignored[file.uri] = "a table with other columns"
+            refusals.append(error)
+            continue
+        if next(table.rows(), None) is None:
+            listing.ignored[file.uri] = "a table without rows"
+            refusals.append(UserError("a header, but no rows", file.uri, "Export or download it again"))
+            continue
+        chosen.append(file)
+        name = file.uri.removeprefix(f"{storage.absolute(uri).rstrip('/')}/")
+        listing.notes += [f"{name}: {note}" for note in table.notes]
+    if refusals and not chosen:
+        raise refusals[0]
+    return chosen, listing

@@ -1,0 +1,108 @@
+"""Recognise the layout of a folder: which files are its records, and where each gets its caption."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from nextscale.infra import storage
+from nextscale.infra.storage import FileInfo
+from nextscale.jobs.sources.entries import facts_of, with_facts
+from nextscale.jobs.sources.layouts.caption_files import named_after
+from nextscale.jobs.sources.layouts.groups import Group, folder_of, groups_of
+from nextscale.jobs.sources.layouts.kohya import folder_caption
+from nextscale.jobs.sources.layouts.list_rows import may_be_list
+from nextscale.jobs.sources.layouts.lists import Lists
+from nextscale.jobs.sources.layouts.paths import Tree
+from nextscale.jobs.sources.layouts.zip_folders import with_members
+from nextscale.jobs.sources.listing import Listing
+from nextscale.jobs.sources.names import VIDEOS, split
+from nextscale.jobs.sources.settings import FolderSource
+
+
+def recognise(
+    source: FolderSource, files: Sequence[FileInfo], kind: frozenset[str], listing: Listing
+) -> list[Group]:
+    """The groups that have records, in order. Notes, and what becomes of other files, go into the listing.
+
+    Raises:
+        UserError: see `Lists.read` and `with_members`.
+    """
+    root = storage.absolute(source.uri).rstrip("/")
+    files, unopened = with_members(files, kind, listing)
+    groups = list(groups_of(files, kind))
+    media: list[FileInfo] = []
+    others: list[FileInfo] = []
+    for group in groups:
+        # Files with unknown extensions count as images, but `train.csv.gz` may turn out to be a list.
+        own = [
+            file
+            for file in group.media
+            if group.endings <= kind
+            or not (file.uri in unopened or may_be_list(file) or split(file.uri)[1] in VIDEOS)
+        ]
+        media += own
+        if own:
+            others += (file for file in group.others if split(file.uri)[1] != "json")
+        else:
+            others += group.others + group.captions + group.media
+    captioned = {file.uri for group in groups for file in group.media if group.caption_of(file)}
+    lists = Lists(source, kind, Tree(root, media), captioned)
+    lists.read(others, listing, has_sidecars=any(group.sidecars for group in groups))
+    lists.read_columns(others, listing)
+    listing.companions |= {
+        archive
+        for archive, inside in unopened.items()
+        if any(one.uri in listing.companions for one in inside)
+    }
+    auxiliary = lists.auxiliary - captioned
+    listing.ignored |= dict.fromkeys(sorted(auxiliary), "named in another column of a list")
+    left_out = listing.companions | auxiliary
+    folder_captions: set[str] = set()
+    for group in groups:
+        group.media = [lists.described(file) for file in group.media if file.uri not in left_out]
+        if group.endings <= kind:
+            folder_captions |= _add_folder_caption(group, root)
+        _mark_corrected(group)
+        group.media = list(map(lists.with_columns, group.media))
+        _account(group, listing)
+    if folder_captions:
+        listing.notes.append(
+            f"the name of a folder is the caption of files without one: {min(folder_captions)}"
+        )
+    return [group for group in groups if group.media] + [Group([row], [], []) for row in lists.lost]
+
+
+def _add_folder_caption(group: Group, root: str) -> set[str]:
+    """Give files without any caption that of their folder, if it is one of kohya's; returns it if so."""
+    caption = folder_caption(folder_of(group.media[0]), root) if group.media else None
+    given = set()
+    for number, file in enumerate(group.media):
+        if (
+            caption
+            and not group.caption_of(file)
+            and not facts_of(file).keys() & {"caption", "caption_problem"}
+        ):
+            group.media[number] = with_facts(file, caption=caption)
+            given.add(caption)
+    return given
+
+
+def _mark_corrected(group: Group) -> None:
+    """Give files that release 0.1.1 misread other versions, so that its homes read them again."""
+    has_own_captions = len(group.endings) > 1 and any(named_after(one.uri) for one in group.captions)
+    if has_own_captions or group.endings & {"heic", "heif"}:
+        group.media = [with_facts(file) for file in group.media]
+
+
+def _account(group: Group, listing: Listing) -> None:
+    """Say why the files of a group that are in no shard are not used, unless that is known."""
+    for file in group.media:
+        listing.ignored.pop(file.uri, None)
+    for file in group.others if group.media else group.captions:
+        if file.uri not in listing.companions and file not in group.sidecars:
+            why = (
+                "has the same name as a file that is read"
+                if group.media
+                else "a caption without a file of the same name"
+            )
+            listing.ignored.setdefault(file.uri, why)

@@ -1,0 +1,212 @@
+"""The rows of a file that may list images or videos: a table, JSON lines, or JSON such as COCO's."""
+
+from __future__ import annotations
+
+import io
+import json
+import re
+from collections import defaultdict
+from collections.abc import Iterator
+from dataclasses import dataclass
+from itertools import repeat
+from typing import IO, Any
+
+import pyarrow as pa
+import pyarrow.parquet as pq
+
+from nextscale.infra import storage
+from nextscale.infra.git_lfs import POINTER
+from nextscale.infra.storage import FileInfo
+from nextscale.infra.text import decode_file
+from nextscale.jobs.sources import MAX_CAPTION_BYTES
+from nextscale.jobs.sources.files import DAMAGE, why_damaged
+from nextscale.jobs.sources.layouts.zips import DamagedZipError, name_in_archive, read_file
+from nextscale.jobs.sources.list_columns import KNOWN_NAMES
+from nextscale.jobs.sources.names import split
+from nextscale.jobs.sources.tables import parquet_files
+from nextscale.jobs.sources.text_files.delimited import is_table, open_table
+from nextscale.jobs.sources.text_files.json_lines import is_json, iter_lines
+from nextscale.jobs.sources.text_files.lines import Opener, open_content, read_head
+from nextscale.jobs.sources.values import holds_pictures, plain
+
+MAX_WHOLE_BYTES = 512 << 20
+"""Limit for a list that must be in memory at once: a JSON object, or a member of a zip file."""
+
+_ROW_BYTES = 4 * MAX_CAPTION_BYTES
+_MAX_LOST_ROWS = 1 << 20
+"""Of one row group; a damaged one may declare any number."""
+
+_NO_TEXT = (b"PK\3\4", b"\xd0\xcf\x11\xe0", b"PAR1")
+_STREAMED = re.compile(rb"(\xef\xbb\xbf)?\s*\[\s*\{")
+_LINES = re.compile(rb"(\xef\xbb\xbf)?\s*\{[^\r\n]*\}\s*[\r\n]\s*\{")
+_NUMBER = re.compile(r"-?(0|[1-9]\d{0,14})(\.\d{1,20})?([eE][-+]\d\d?)?", re.ASCII)
+
+
+@dataclass(frozen=True)
+class Broken:
+    """A row, or the rest of a file, that cannot be read."""
+
+    reason: str
+    detail: str
+
+
+Row = dict[str, Any]
+
+LFS_POINTER = Broken("git_lfs_pointer", "only a Git LFS pointer")
+
+
+def may_be_list(file: FileInfo) -> bool:
+    """Whether a file has the name of something that `iter_list` reads."""
+    return has_text_cells(file) or is_json(file.uri) or bool(parquet_files([file]))
+
+
+def has_text_cells(file: FileInfo) -> bool:
+    """Whether a list is a delimited table, in which numbers are text too."""
+    return is_table(file.uri) or split(file.uri)[1] == "txt"
+
+
+def typed(cell: str) -> Any:
+    """The number that a cell spells, or else its text."""
+    return json.loads(cell) if _NUMBER.fullmatch(cell) else cell
+
+
+def iter_list(file: FileInfo) -> Iterator[Row | Broken]:
+    """The rows of a list; columns without names are `1`, `2`, ... A table that holds images has none."""
+    opener: Opener = storage.open_input
+    if name_in_archive(file):
+        if file.bytes > MAX_WHOLE_BYTES:
+            yield Broken("too_many_bytes", f"over {MAX_WHOLE_BYTES} bytes; unpack the zip file")
+            return
+        try:
+            data = read_file(file)
+        except DamagedZipError as error:
+            yield Broken("damaged", str(error))
+            return
+        opener = lambda _uri: io.BytesIO(data)  # noqa: E731
+    head = read_head(file.uri, opener)
+    if head.startswith(POINTER):
+        yield LFS_POINTER
+    elif is_json(file.uri):
+        yield from _json(file.uri, head, opener)
+    elif not has_text_cells(file):
+        with opener(file.uri) as stream:
+            yield from _parquet(stream)
+    elif head.startswith(_NO_TEXT):
+        yield Broken("not_csv", "a workbook or another binary file, not a text table")
+    else:
+        for row in open_table(file.uri, KNOWN_NAMES, opener).rows():
+            yield Broken(row.reason, row.problem or "") if row.reason else dict(row.cells)
+
+
+def _parquet(stream: IO[bytes]) -> Iterator[Row | Broken]:
+    try:
+        table = pq.ParquetFile(stream)
+        if any(holds_pictures(field.type) and _is_large(table, field) for field in table.schema_arrow):
+            return
+    except Exception as error:
+        yield Broken("not_parquet", why_damaged(error, "as a table"))
+        return
+    for group in range(table.num_row_groups):
+        left = table.metadata.row_group(group).num_rows
+        try:
+            for batch in table.iter_batches(1024, [group], use_threads=False):
+                yield from _plain_rows(batch)
+                left -= len(batch)
+        except Exception as error:
+            lost = Broken("not_parquet", why_damaged(error, f"in row group {group}"))
+            yield from repeat(lost, min(left, _MAX_LOST_ROWS))
+
+
+def _is_large(table: pq.ParquetFile, field: pa.Field) -> bool:
+    """Whether the values of a column are larger than hashes are."""
+    if not table.num_row_groups:
+        return False
+    group = table.metadata.row_group(0)
+    chunks = (group.column(number) for number in range(group.num_columns))
+    own = (chunk for chunk in chunks if chunk.path_in_schema in (field.name, f"{field.name}.bytes"))
+    return bool(sum(chunk.total_uncompressed_size for chunk in own) > 100 * group.num_rows + 200)
+
+
+def _plain_rows(batch: pa.RecordBatch) -> list[Row]:
+    try:
+        return list(batch.to_pylist())
+    except (ValueError, OverflowError, KeyError):  # value by value is slow, but one does not cost the others
+        rows = zip(*batch.columns, strict=True)
+        return [dict(zip(batch.schema.names, map(plain, row), strict=True)) for row in rows]
+
+
+def _json(uri: str, head: bytes, opener: Opener) -> Iterator[Row | Broken]:
+    try:
+        if re.search(r"\.json(\.\w+)?\Z", uri, re.IGNORECASE) and not (
+            _STREAMED.match(head) or _LINES.match(head)
+        ):
+            yield from _whole_json(uri, opener)
+            return
+        for text in iter_lines(uri, _ROW_BYTES, opener):
+            if text != b"":
+                yield _json_row(text)
+    except DAMAGE as error:
+        yield Broken("damaged", why_damaged(error, "from here on"))
+
+
+def _json_row(text: bytes | None) -> Row | Broken:
+    if text is None:
+        return Broken("not_json", f"a row of more than {_ROW_BYTES} bytes")
+    try:
+        return _as_row(json.loads(text))
+    except (ValueError, RecursionError):
+        return Broken("not_json", "the row is not JSON")
+
+
+def _as_row(value: Any) -> Row | Broken:
+    if isinstance(value, list):
+        return {str(number): cell for number, cell in enumerate(value, 1)}
+    return value if isinstance(value, dict) else Broken("not_json", "the row is not a JSON object")
+
+
+def _whole_json(uri: str, opener: Opener) -> Iterator[Row | Broken]:
+    try:
+        with open_content(uri, 0, opener) as stream:
+            text = decode_file(stream.read(MAX_WHOLE_BYTES + 1))
+        if len(text) > MAX_WHOLE_BYTES:
+            raise ValueError(f"over {MAX_WHOLE_BYTES} bytes")
+        value = json.loads(text)
+        del text
+    except (ValueError, RecursionError) as error:
+        yield Broken("not_json", why_damaged(error, "as JSON"))
+        return
+    if isinstance(value, dict):
+        yield from _rows_of_object(value)
+    elif isinstance(value, list):
+        yield from map(_as_row, value)
+
+
+def _rows_of_object(whole: Row) -> Iterator[Row | Broken]:
+    """The rows of COCO's layout, of an object around an array of rows, or of one with paths as its keys."""
+    arrays = {key: rows for key, rows in whole.items() if rows and isinstance(rows, list)}
+    tables = {key: rows for key, rows in arrays.items() if isinstance(rows[0], dict)}
+    if {"images", "annotations"} <= tables.keys():
+        yield from _coco(tables["images"], tables["annotations"])
+    elif tables:
+        longest: list[Any] = max(tables.values(), key=len)
+        yield from map(_as_row, longest)
+    elif KNOWN_NAMES.intersection(whole):
+        yield whole  # JSON lines with one line
+    else:
+        for path, said in whole.items():
+            yield (said if isinstance(said, dict) else {"caption": said}) | {"file_name": path}
+
+
+def _coco(images: list[Any], annotations: list[Any]) -> Iterator[Row | Broken]:
+    """A row for each image, with all its captions; and one for each image that only has captions."""
+    captions = defaultdict[str, list[Any]](list)
+    for note in annotations:
+        if isinstance(note, dict) and "caption" in note:
+            captions[str(note.get("image_id"))].append(note["caption"])
+    has_captions = bool(captions)
+    for row in map(_as_row, images):
+        if has_captions and isinstance(row, dict):
+            row["caption"] = captions.pop(str(row.get("id")), None)
+        yield row
+    for number in captions:
+        yield Broken("no_image", f"captions for the id {number!a:.50}, which is not among the images")

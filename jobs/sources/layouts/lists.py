@@ -1,0 +1,305 @@
+"""Captions from the lists in a folder: Hugging Face's metadata files, COCO's annotations, any other table.
+
+A list is used if it has a column of paths and one of captions, and most of the files that it names have no
+caption file. A record is still a file, named by its path, however many rows name it; a row that leads to no
+file is a record of its own.
+"""
+
+from __future__ import annotations
+
+import re
+from collections import Counter
+from collections.abc import Container, Iterator, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, field
+from itertools import islice
+from typing import Any
+
+from nextscale.infra.errors import UserError
+from nextscale.infra.git_lfs import pointer_error
+from nextscale.infra.storage import FileInfo
+from nextscale.jobs.sources import is_text, json_caption
+from nextscale.jobs.sources import list_columns as guess
+from nextscale.jobs.sources.columns import find_column, listed
+from nextscale.jobs.sources.entries import with_columns, with_facts
+from nextscale.jobs.sources.layouts.list_rows import (
+    LFS_POINTER,
+    Broken,
+    Row,
+    has_text_cells,
+    iter_list,
+    may_be_list,
+    typed,
+)
+from nextscale.jobs.sources.layouts.paths import Finder, PathError, Tree
+from nextscale.jobs.sources.listing import Listing
+from nextscale.jobs.sources.names import split
+from nextscale.jobs.sources.settings import FolderSource
+from nextscale.jobs.sources.values import canonical, json_value
+
+OTHER_CAPTIONS = "other_captions"
+"""The key in a record's metadata for the captions after its first."""
+
+_SAMPLE_ROWS = 1000
+_MAX_LISTS, _SMALL_BYTES = 100, 1 << 16
+"""Where a folder has more files of one type, the small ones describe one image each, and are not opened."""
+
+_METADATA = re.compile(r".*[/#]metadata\.(csv|tsv|jsonl|parquet)(\.\w+)?", re.IGNORECASE | re.DOTALL)
+_COCO_OTHERS = re.compile(r".*[/#](instances|person_keypoints|panoptic|stuff|image_info)_[^/]*\.json")
+
+
+@dataclass(slots=True)
+class _Said:
+    """What rows say about one file."""
+
+    metadata: Row
+    captions: list[str] = field(default_factory=list)
+    problem: str | None = None
+
+
+class _UnusedError(Exception):
+    """A file is not used as a list; the message says why."""
+
+
+class Lists:
+    """What the lists of a folder say about its images or videos.
+
+    Attributes:
+        lost: a stand-in for each row that leads to no file.
+        auxiliary: locations of the files that only other columns name, such as masks.
+    """
+
+    def __init__(
+        self, source: FolderSource, kind: frozenset[str], tree: Tree, captioned: Container[str]
+    ) -> None:
+        """`tree` has the files that rows can name; `captioned` the locations of those with a caption file."""
+        self._source, self._kind, self._tree, self._captioned = source, kind, tree, captioned
+        self._is_told = source.image_key is not None or bool(source.caption_key)
+        self._has_caption_files = any(file.uri in captioned for file in tree.files.values())
+        self._said: dict[str, _Said] = {}
+        self._seen: list[str] = []
+        self._columns: dict[str, str | None] = {}
+        self.lost: list[FileInfo] = []
+        self.auxiliary: set[str] = set()
+
+    def read(self, others: Sequence[FileInfo], listing: Listing, has_sidecars: bool = False) -> None:
+        """Read the lists among the files that belong to no image, and account for them in the listing.
+
+        With `has_sidecars`, `caption_key` may be meant for the `.json` beside each image.
+
+        Raises:
+            UserError: the columns are ambiguous, no list has those of the settings, a metadata file cannot be
+                read, or a list is a Git LFS pointer.
+        """
+        is_needed = self._is_told or any(
+            file.uri not in self._captioned for file in self._tree.files.values()
+        )
+        if not is_needed or not self._tree.files or self._source.caption_key == "":
+            return
+        notes = []
+        for file in self._candidates(others):
+            try:
+                notes.append(f"{self._tree.path_of(file)[1:]}: {self._use(file)}")
+                listing.companions.add(file.uri)
+            except _UnusedError as why:
+                listing.ignored[file.uri] = str(why)
+        if self._is_told and not notes and (self._source.image_key or not has_sidecars):
+            keys = {name: getattr(self._source, name) for name in ("image_key", "caption_key")}
+            wanted = " and ".join(f"{name} {key!r}" for name, key in keys.items() if key is not None)
+            fix = f"Correct the setting; columns found: {listed(dict.fromkeys(self._seen))}"
+            raise UserError(f"no file list matches {wanted}", self._source.uri, fix)
+        listing.notes += notes[:10] + ([f"and {len(notes) - 10} more lists"] if len(notes) > 10 else [])
+        self.auxiliary -= self._said.keys()
+        if notes and (unnamed := len(self._tree.files) - len(self._said) - len(self.auxiliary)):
+            listing.notes.append(f"files that are read although no row names them: {unnamed:,}")
+
+    def read_columns(self, others: Sequence[FileInfo], listing: Listing) -> None:
+        """After `read`: take columns such as licences from the metadata files that it did not use."""
+        unused = (file for file in others if _is_metadata(file) and file.uri not in listing.companions)
+        for file in unused if self._source.caption_key != "" else ():
+            rows = list(iter_list(file))
+            sample = [row for row in rows[:_SAMPLE_ROWS] if isinstance(row, dict)]
+            finders = self._finders(file, rows, guess.path_columns(sample, self._kind) if sample else [])
+            for column, finder in islice(finders.items(), 1):
+                for row in (row for row in rows if isinstance(row, dict)):
+                    own = _metadata(
+                        {name: one for name, one in row.items() if name != column}, has_text_cells(file)
+                    )
+                    self._columns |= {one.uri: canonical(own) for one in _found(finder, [row], column)}
+                listing.companions.add(file.uri)
+                listing.ignored.pop(file.uri, None)
+                listing.notes.append(
+                    f"{self._tree.path_of(file)[1:]}: metadata only; caption_key takes captions from it"
+                )
+
+    def with_columns(self, file: FileInfo) -> FileInfo:
+        """A file with what `read_columns` found for it."""
+        return with_columns(file, found) if (found := self._columns.get(file.uri)) else file
+
+    def described(self, file: FileInfo) -> FileInfo:
+        """A file with what rows say about it. Its caption file comes first, unless settings name columns."""
+        said = self._said.get(file.uri)
+        if said is None:
+            return file
+        captions = list(dict.fromkeys(said.captions))
+        is_first = (self._is_told or file.uri not in self._captioned) and bool(captions or said.problem)
+        others = captions[is_first:]
+        metadata = canonical(said.metadata | ({OTHER_CAPTIONS: others} if others else {}))
+        if not is_first:
+            return with_facts(file, metadata=metadata)
+        if not captions:
+            return with_facts(file, caption_problem=said.problem, metadata=metadata)
+        return with_facts(file, caption=captions[0], metadata=metadata)
+
+    def _candidates(self, others: Sequence[FileInfo]) -> list[FileInfo]:
+        """The files that may be lists; metadata files first, and of those the nearest to the images."""
+        files = [file for file in others if may_be_list(file) and not _COCO_OTHERS.fullmatch(file.uri)]
+        kinds = {file.uri: (file.uri.rpartition("/")[0], split(file.uri)[1]) for file in files}
+        counts = Counter(kinds.values())
+        few = [
+            file
+            for file in files
+            if counts[kinds[file.uri]] <= _MAX_LISTS or file.bytes > _SMALL_BYTES or _is_metadata(file)
+        ]
+        return sorted(few, key=lambda file: (-file.uri.count("/") if _is_metadata(file) else 1, file.uri))
+
+    def _use(self, file: FileInfo) -> str:
+        """Take in the rows of a list; returns a note on what was found.
+
+        Raises:
+            _UnusedError: it is no list of these files and their captions.
+        """
+        rest = iter_list(file)
+        rows = list(islice(rest, _SAMPLE_ROWS))
+        sample = [row for row in rows if isinstance(row, dict)]
+        if not sample:
+            raise self._without_rows(file, rows)
+        self._seen += guess.columns_of(sample)
+        paths = guess.path_columns(sample, self._kind)
+        candidates = self._told(file, sample, self._source.image_key) or paths or guess.name_columns(sample)
+        captions = self._told(file, sample, self._source.caption_key) or guess.likeliest_captions(
+            sample, paths or guess.likeliest_paths(candidates)
+        )
+        if not candidates:
+            raise _UnusedError("no column seems to have paths of these files; image_key can name one")
+        if not captions and not self._is_told:
+            raise _UnusedError("no column seems to have captions; caption_key can name one")
+        rows += rest
+        finders = self._finders(file, rows, list(dict.fromkeys([*candidates, *paths])))
+        chosen = guess.likeliest_paths([name for name in candidates if name in finders] or candidates)
+        self._require_relevant(file, rows, chosen[0], finders.get(chosen[0]), bool(paths))
+        column = _only(chosen, "paths", "image_key", file)
+        caption = _only(captions, "captions", "caption_key", file) if captions else None
+        finder = finders.pop(column, None) or Finder(self._tree, file, (), True)
+        before = len(self.lost)
+        for number, row in enumerate(rows):
+            self._take(file, number, row, column, caption, finder)
+        for name, other in finders.items():
+            self.auxiliary.update(one.uri for one in _found(other, rows, name))
+        said = [f"{len(rows):,} rows", f'paths in "{column}"', caption and f'captions in "{caption}"']
+        lost = len(self.lost) - before
+        return ", ".join(filter(None, [*said, finder.note, f"{lost:,} without a file" if lost else None]))
+
+    def _without_rows(self, file: FileInfo, rows: Sequence[Row | Broken]) -> Exception:
+        if not rows or not isinstance(rows[0], Broken):
+            return _UnusedError("has no rows that name files")
+        if rows[0] is LFS_POINTER and not self._has_caption_files:
+            return pointer_error(file.uri)
+        if _is_metadata(file) and not self._has_caption_files:
+            return UserError(rows[0].detail, file.uri, "Repair or remove it")
+        return _UnusedError(f"cannot be read as a list ({rows[0].reason})")
+
+    def _told(self, file: FileInfo, sample: Sequence[Row], key: str | None) -> list[str]:
+        """The column that a setting names, if it is set."""
+        if key is None:
+            return []
+        if column := find_column(guess.columns_of(sample), [key], file.uri):
+            return [column]
+        raise _UnusedError(f"no column {key!r}")
+
+    def _finders(self, file: FileInfo, rows: list[Row | Broken], columns: list[str]) -> dict[str, Finder]:
+        """A finder for each of the columns that names any file."""
+        spread = rows[:: 1 + len(rows) // _SAMPLE_ROWS]
+        finders = {}
+        for name in columns:
+            sample = [path for row in spread for path in _paths(row, name) if is_text(path)]
+            finder = Finder(self._tree, file, sample, _is_metadata(file))
+            if any(_found(finder, rows, name)):
+                finders[name] = finder
+        return finders
+
+    def _require_relevant(
+        self, file: FileInfo, rows: list[Row | Broken], column: str, finder: Finder | None, has_paths: bool
+    ) -> None:
+        """Refuse a list that only happens to lie here, unless the settings ask for it."""
+        if finder is None:
+            if self._source.image_key or (has_paths and _is_metadata(file) and not self._has_caption_files):
+                return
+            raise _UnusedError("names none of the files here")
+        if self._has_caption_files and not self._is_told:
+            named = {one.uri for one in _found(finder, rows, column)}
+            if 2 * sum(uri in self._captioned for uri in named) > len(named):
+                raise _UnusedError(
+                    "the files that it names have caption files; set caption_key to prefer the list"
+                )
+
+    def _take(
+        self, file: FileInfo, number: int, row: Row | Broken, column: str, caption: str | None, finder: Finder
+    ) -> None:
+        """Give a row's captions and metadata to the files that it names, or record why there are none."""
+        problem = row if isinstance(row, Broken) else None
+        paths = _paths(row, column)
+        for path in paths:
+            assert isinstance(row, dict)
+            try:
+                self._tell(finder.find(path), row, column, caption, has_text_cells(file))
+            except PathError as error:
+                problem = problem or Broken(error.reason, error.detail)
+        if problem or not paths:
+            problem = problem or Broken("no_image", "the row has no path")
+            stand_in = FileInfo(f"{file.uri}#{number:09d}", 0, "")
+            self.lost.append(with_facts(stand_in, reason=problem.reason, detail=problem.detail))
+
+    def _tell(self, file: FileInfo, row: Row, column: str, caption: str | None, is_table: bool) -> None:
+        if file.uri not in self._said:
+            others = {name: value for name, value in row.items() if name not in (column, caption)}
+            self._said[file.uri] = _Said(_metadata(others, is_table))
+        said, cell = self._said[file.uri], row.get(caption) if caption else None
+        for value in cell if isinstance(cell, list) else [cell]:
+            text, problem = json_caption(value)
+            said.captions += guess.texts_in(text)
+            if problem:
+                said.problem = "caption_not_utf8" if is_table and not is_text(value) else problem
+
+
+def _metadata(values: Row, is_table: bool) -> Row:
+    if is_table:
+        values = {name: typed(cell) for name, cell in values.items() if cell}
+    try:
+        return {name: value for name, value in json_value(values).items() if value is not None}
+    except RecursionError:
+        return {}
+
+
+def _paths(row: Row | Broken, column: str) -> list[str]:
+    """The paths in a cell. An id stands for the file of that name."""
+    cell: Any = row.get(column) if isinstance(row, dict) else None
+    return [str(cell)] if type(cell) is int else guess.texts_in(cell)
+
+
+def _found(finder: Finder, rows: Sequence[Row | Broken], column: str) -> Iterator[FileInfo]:
+    for row in rows:
+        for path in _paths(row, column):
+            with suppress(PathError):
+                yield finder.find(path)
+
+
+def _only(columns: list[str], what: str, setting: str, file: FileInfo) -> str:
+    if len(columns) > 1:
+        problem = f"several columns may have the {what}: {listed(columns)}"
+        raise UserError(problem, file.uri, f"Choose one with the source's {setting}")
+    return columns[0]
+
+
+def _is_metadata(file: FileInfo) -> bool:
+    return _METADATA.fullmatch(file.uri) is not None

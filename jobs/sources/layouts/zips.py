@@ -1,0 +1,150 @@
+"""Read untrusted zip files in place, like folders: a member is a file named `archive.zip#path`.
+
+The listing stores where each member starts, so the directory of an archive is read once. Nothing is unpacked
+to the disk, so no name can reach it, and no member is inflated beyond the size that it declares.
+"""
+
+from __future__ import annotations
+
+import bz2
+import lzma
+import struct
+import zipfile
+import zlib
+from collections.abc import Iterator
+from dataclasses import replace
+from typing import NamedTuple
+
+from nextscale.infra import storage
+from nextscale.infra.storage import FileInfo
+from nextscale.jobs.sources import Record
+from nextscale.jobs.sources.entries import facts_of, with_facts
+from nextscale.jobs.sources.files import why_damaged
+
+_HEADER = struct.Struct("<4s22xHH")
+"""Of a member: the signature, and the lengths of the name and the extra field that precede its content."""
+
+_USUAL_HEADER_BYTES = 1024
+_ENCRYPTED, _UTF8 = 0x1, 0x800
+_METHODS = (zipfile.ZIP_STORED, zipfile.ZIP_DEFLATED, zipfile.ZIP_BZIP2, zipfile.ZIP_LZMA)
+_LZMA_MEMORY = 1 << 30
+
+
+class DamagedZipError(Exception):
+    """An archive or a member cannot be read, because of its bytes; the message says why."""
+
+
+class _Member(NamedTuple):
+    name: str
+    offset: int
+    packed_bytes: int
+    method: int
+    crc: int
+
+
+def members(archive: FileInfo) -> list[FileInfo]:
+    """The files in an archive, leftovers included. Those that cannot be read have a reason in their facts.
+
+    Raises:
+        DamagedZipError: the archive's directory cannot be read.
+    """
+    with storage.open_input(archive.uri) as stream:
+        try:
+            infos = zipfile.ZipFile(stream).infolist()
+        except Exception as error:
+            raise DamagedZipError(why_damaged(error, "as a zip file")) from error
+    return list(_members(archive, sorted(infos, key=lambda info: info.header_offset)))
+
+
+def name_in_archive(file: FileInfo) -> str | None:
+    """The path of a member inside its archive; None for other files."""
+    stored = facts_of(file).get("zip")
+    return _Member(*stored).name if stored else None
+
+
+def read_file(file: FileInfo, limit: int | None = None) -> bytes:
+    """The content of a member or of a plain file, or its first `limit` bytes.
+
+    Raises:
+        DamagedZipError: the member is damaged, or cannot be unpacked.
+    """
+    size, facts = file.bytes if limit is None else min(file.bytes, limit), facts_of(file)
+    if "zip" not in facts:
+        return storage.read_bytes(file.uri) if limit is None else storage.read_range(file.uri, 0, size)
+    if "reason" in facts:
+        raise DamagedZipError(facts["detail"])
+    member = _Member(*facts["zip"])
+    # No method doubles its input; bzip2 needs a whole block of up to 900 kB before it gives anything.
+    packed = _packed(
+        file.uri[: -len(member.name) - 1], member, min(member.packed_bytes, 2 * size + (1 << 20))
+    )
+    try:
+        data = _inflate(packed, member.method, size) if size else b""
+    except Exception as error:
+        raise DamagedZipError(why_damaged(error, "from the zip file")) from error
+    if len(data) != size or (size == file.bytes and zlib.crc32(data) != member.crc):
+        raise DamagedZipError("the content does not match its size and checksum in the zip file")
+    return data
+
+
+def with_content(record: Record, file: FileInfo) -> Record:
+    """A record with the bytes of its file, unless it has a reason, or they are damaged."""
+    try:
+        return record if record.reason else replace(record, image=read_file(file))
+    except DamagedZipError as error:
+        return replace(record, reason="damaged", detail=str(error))
+
+
+def _members(archive: FileInfo, infos: list[zipfile.ZipInfo]) -> Iterator[FileInfo]:
+    end = 0
+    for info in infos:
+        name = _name(info)
+        if not name or name.endswith("/"):
+            continue
+        member = _Member(name, info.header_offset, info.compress_size, info.compress_type, info.CRC)
+        file = with_facts(FileInfo(f"{archive.uri}#{name}", info.file_size, archive.version), zip=[*member])
+        after = member.offset + _HEADER.size + member.packed_bytes
+        # Members that share their bytes are how a small archive claims terabytes.
+        if member.offset < end or after > archive.bytes:
+            yield with_facts(file, reason="damaged", detail="overlaps another member, or the zip file's end")
+            continue
+        end = after
+        if info.flag_bits & _ENCRYPTED or member.method not in _METHODS:
+            how = "encrypted" if info.flag_bits & _ENCRYPTED else f"compressed with method {member.method}"
+            file = with_facts(file, reason="unsupported_format", detail=f"{how}; unpack the zip file")
+        yield file
+
+
+def _name(info: zipfile.ZipInfo) -> str:
+    """A member's path. macOS writes UTF-8 without saying so, and some Windows tools write backslashes."""
+    name = info.filename
+    if not info.flag_bits & _UTF8:
+        try:
+            name = name.encode("cp437").decode()
+        except UnicodeError:
+            name = info.filename
+    return name.replace("\\", "/").removeprefix("./")
+
+
+def _packed(archive: str, member: _Member, length: int) -> bytes:
+    """The first bytes of a member as they are stored; usually with one request."""
+    data = storage.read_range(archive, member.offset, _USUAL_HEADER_BYTES + length)
+    if len(data) < _HEADER.size or not data.startswith(b"PK\3\4"):
+        raise DamagedZipError(f"no member at byte {member.offset} of the zip file")
+    start = _HEADER.size + sum(_HEADER.unpack_from(data)[1:])
+    if start > _USUAL_HEADER_BYTES:
+        return storage.read_range(archive, member.offset + start, length)
+    return data[start : start + length]
+
+
+def _inflate(packed: bytes, method: int, size: int) -> bytes:
+    """At most `size` bytes. The standard library's reader would inflate bzip2 and LZMA without a limit."""
+    if method == zipfile.ZIP_DEFLATED:
+        return zlib.decompressobj(-zlib.MAX_WBITS).decompress(packed, size)
+    if method == zipfile.ZIP_BZIP2:
+        return bz2.BZ2Decompressor().decompress(packed, size)
+    if method == zipfile.ZIP_LZMA:
+        # After four bytes of its own, zip has the properties of an .lzma file, but not its size.
+        alone = packed[4:9] + b"\xff" * 8 + packed[9:]
+        return lzma.LZMADecompressor(lzma.FORMAT_ALONE, _LZMA_MEMORY).decompress(alone, size)
+    return packed[:size]

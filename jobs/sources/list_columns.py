@@ -1,0 +1,107 @@
+"""Guess which columns of a list have the paths and the captions, from their names and some rows."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from typing import Any
+
+from nextscale.jobs.sources.columns import column_key
+from nextscale.jobs.sources.names import split
+
+Rows = Sequence[Mapping[str, Any]]
+
+# fmt: off
+_PATHS = (
+    "image", "img", "video", "file", "path", "filepath", "image_path", "img_path", "video_path", "media_path",
+    "image_file", "video_file", "image_name", "video_name", "image_id", "video_id", "name",
+)
+# fmt: on
+_CAPTIONS = ("caption", "captions", "text", "prompt")
+KNOWN_NAMES = frozenset({"file_name", *_PATHS, *_CAPTIONS, "title", "description", "comment"})
+
+_PATH_KEYS = frozenset(map(column_key, ("file_name", *_PATHS)))
+_LIKE_CAPTIONS = re.compile(r".*(caption|prompt|description).*|(alt)?te?xt(en)?|alt|title|desc|sentences?")
+_NO_CAPTIONS = re.compile(
+    r"licen[cs]e|author|artist|credit|copyright|camera|lens|source|negative|reason|error"
+)
+_WORD = re.compile(r"(?<!\S)[^\W\d_]+(?=[,.!?]?(?!\S))|[\u0e00-\u0e7f\u3040-\u9fff]")
+"""Scripts without blanks count by characters."""
+
+
+def columns_of(rows: Rows) -> list[str]:
+    """The names of all columns, in order."""
+    return list(dict.fromkeys(name for row in rows for name in row))
+
+
+def texts_in(value: Any) -> list[str]:
+    """The texts in a cell that are not blank: it may hold one, or a list of them."""
+    return [one for one in (value if isinstance(value, list) else [value]) if _is_filled(one)]
+
+
+def path_columns(rows: Rows, kind: frozenset[str]) -> list[str]:
+    """The columns in which most values are paths with the extensions of a kind, PICTURES or VIDEOS."""
+
+    def is_path(text: str) -> bool:
+        is_url = text.lstrip().lower().startswith(("http://", "https://"))
+        return not is_url and split(re.sub(r"#\d$", "", text.strip()))[1] in kind
+
+    return [name for name in columns_of(rows) if _mostly(is_path, rows, name)]
+
+
+def name_columns(rows: Rows) -> list[str]:
+    """The columns that are called as if they had paths, which may then lack their extensions."""
+    return [name for name in columns_of(rows) if column_key(name) in _PATH_KEYS]
+
+
+def likeliest_paths(columns: Sequence[str]) -> list[str]:
+    """Those of some columns of paths that their names speak for most; several if it is a tie."""
+    keys = {name: column_key(name) for name in columns}
+    return _first_of(
+        [name for name, key in keys.items() if key == "filename"],
+        [name for name, key in keys.items() if key in ("imagefilename", "videofilename")],
+        [name for name, key in keys.items() if key in _PATH_KEYS and key != "name"],
+        list(columns),
+    )
+
+
+def named_captions(rows: Rows, without: Iterable[str] = ()) -> list[str]:
+    """The likeliest columns of captions among those that are called so; several if it is a tie."""
+    keys = {name: column_key(name) for name in _text_columns(rows, without)}
+    return _first_of(
+        [name for name, key in keys.items() if key in _CAPTIONS],
+        [name for name, key in keys.items() if _LIKE_CAPTIONS.fullmatch(key)],
+    )
+
+
+def likeliest_captions(rows: Rows, without: Iterable[str]) -> list[str]:
+    """The same; failing that, the columns of phrases. Labels, names and credits are no captions."""
+
+    def has_phrases(name: str) -> bool:
+        least = 2 if name.isdigit() else 3  # without a header, no name could speak for a column
+        return _mostly(lambda text: len(_WORD.findall(text)) >= least, rows, name)
+
+    return named_captions(rows, without) or list(filter(has_phrases, _text_columns(rows, without)))
+
+
+def _text_columns(rows: Rows, without: Iterable[str]) -> list[str]:
+    others = [name for name in columns_of(rows) if name not in without]
+    names = [name for name in others if "caption" in name.lower() or not _NO_CAPTIONS.search(name.lower())]
+    return [name for name in names if _mostly(_has_words, rows, name)]
+
+
+def _has_words(text: str) -> bool:
+    return any(map(str.isalpha, text)) and not re.fullmatch(r"https?://\S+|\S+\.(txt|json)", text.strip())
+
+
+def _mostly(holds: Callable[[str], bool], rows: Rows, name: str) -> bool:
+    texts = [text for row in rows for text in texts_in(row.get(name))]
+    return 2 * sum(map(holds, texts)) >= len(texts) > 0
+
+
+def _is_filled(value: Any) -> bool:
+    return isinstance(value, str) and bool(value.strip())
+
+
+def _first_of(*choices: list[str]) -> list[str]:
+    return next(filter(None, choices), [])

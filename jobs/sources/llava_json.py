@@ -1,0 +1,188 @@
+"""Dialogues in LLaVA's JSON: an array of `{"image": path, "conversations": [{"from": .., "value": ..}, ..]}`.
+
+LLaVA-OneVision publishes three subsets in this way, each with its images in `.tar.gz` files next to the JSON.
+Those can only be read from start to end, so such a subset is one shard, in the order of its tars. Unpacked,
+it is split into shards in the order of the JSON.
+"""
+
+from __future__ import annotations
+
+import tarfile
+from collections import defaultdict
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, replace
+from functools import partial
+from itertools import islice
+from pathlib import PurePosixPath
+from typing import Any, Literal
+
+from nextscale.infra import storage
+from nextscale.infra.errors import UserError, one_line
+from nextscale.infra.storage import FileInfo
+from nextscale.jobs.sources import DialogueRecord, Turn, is_text
+from nextscale.jobs.sources.columns import listed
+from nextscale.jobs.sources.edit_files import (
+    Entry,
+    by_path,
+    cut,
+    folder_of_shard,
+    json_entries,
+    read_files,
+    relative,
+    with_pictures,
+)
+from nextscale.jobs.sources.image_folders import SAMPLE_ENTRIES, find_folders
+from nextscale.jobs.sources.json_array import Element
+from nextscale.jobs.sources.listing import Listing
+from nextscale.jobs.sources.shards import Shard
+from nextscale.jobs.sources.tars import is_tar, iter_headers, open_tar
+
+_SHARD_RECORDS = 1000
+_ROLES: dict[str, Literal["user", "assistant"]] = {
+    "human": "user",
+    "gpt": "assistant",
+    "user": "user",
+    "assistant": "assistant",
+}
+
+
+@dataclass(frozen=True)
+class _Dialogue(Entry):
+    turns: tuple[Turn, ...] = ()
+
+
+def parse_turns(conversations: Any) -> tuple[Turn, ...]:
+    """The turns of a dialogue.
+
+    Raises:
+        ValueError: there are none, or one lacks its speaker or its text.
+    """
+    if not conversations or not isinstance(conversations, list):
+        raise ValueError("no turns")
+    for turn in conversations:
+        if (
+            not isinstance(turn, dict)
+            or str(turn.get("from")) not in _ROLES
+            or not is_text(turn.get("value"))
+        ):
+            raise ValueError("a turn without a known role or without text")
+    return tuple(Turn(_ROLES[turn["from"]], turn["value"]) for turn in conversations)
+
+
+def list_shards(uri: str, files: Sequence[FileInfo]) -> Listing:
+    """The shards of all JSON files with dialogues below a source.
+
+    Raises:
+        UserError: the images of one are in several folders, none of which is next to it.
+    """
+    known, listing = by_path(uri, files), Listing()
+    samples = {}
+    for path in (path for path in known if path.lower().endswith(".json")):
+        first = list(islice(_entries(uri, known[path], ".", 0), SAMPLE_ENTRIES))
+        if any(isinstance(entry, _Dialogue) and entry.turns for entry in first):
+            samples[path] = [name for entry in first for name in entry.pictures]
+        else:
+            listing.ignored[known[path].uri] = "not a JSON array of dialogues"
+    for path, folders in find_folders(samples, known).items():
+        index, own = known[path], PurePosixPath(path).parent
+        near = [folder for folder in folders if PurePosixPath(folder).is_relative_to(own)]
+        tars = [known[one] for one in known if is_tar(one) and PurePosixPath(one).parent == own]
+        if tars and not near:
+            listing.append(Shard("", (index, *tars)))
+            listing.notes.append(f"{path}: images in {len(tars)} tars, read as one shard; unpacked is faster")
+        elif len(near or folders) > 1:
+            problem = f"its images are in several folders: {listed(near or folders)}"
+            raise UserError(problem, index.uri, "Move it next to the right one")
+        elif samples[path] and not folders:
+            listing.ignored[index.uri] = (
+                "dialogues whose images are neither unpacked nor in tars next to them"
+            )
+        else:
+            folder = (near or folders or [str(own)])[0]
+            listing.extend(cut([((index,), _entries(uri, index, folder, 0))], known, _SHARD_RECORDS))
+            listing.notes.append(f"{path}: dialogues, with images in {folder}")
+            if samples[path]:
+                listing.ignored |= {tar.uri: "its images are read unpacked" for tar in tars}
+    return listing
+
+
+def read(uri: str, shard: Shard, max_bytes: int, wanted: frozenset[str] | None) -> Iterator[DialogueRecord]:
+    """The dialogues of a shard. Damage in the JSON file gives one `not_json` record and ends it."""
+    index, *others = shard.files
+    if not shard.records:
+        entries = (one for one in _entries(uri, index, ".", 0) if wanted is None or one.place in wanted)
+        yield from _from_tars(entries, others, max_bytes)
+        return
+    folder = folder_of_shard(uri, shard, _entries(uri, index, ".", shard.start))
+    files = by_path(uri, others)
+    for entry in islice(_entries(uri, index, folder, shard.start), shard.records):
+        if wanted is None or entry.place in wanted:
+            yield _record(entry, *read_files(entry, uri, files, max_bytes))
+
+
+def _entries(uri: str, index: FileInfo, folder: str, start: int) -> Iterator[Entry]:
+    subset = relative(uri, index).stem.removesuffix("_processed")
+    return json_entries(index, start, partial(_entry, folder=folder, subset=subset))
+
+
+def _entry(element: Element, place: str, folder: str, subset: str) -> Entry:
+    record = element.value if isinstance(element.value, dict) else {}
+    named = record.get("data_source")
+    entry = _Dialogue(element.offset, place, subset=str(named) if named and is_text(named) else subset)
+    try:
+        entry = replace(entry, turns=parse_turns(record.get("conversations")))
+    except ValueError as error:
+        return replace(entry, reason="no_dialogue", detail=str(error))
+    if record.get("video"):
+        return replace(entry, reason="no_dialogue", detail="the dialogue is about a video")
+    images = record.get("image") or []
+    return with_pictures(entry, folder, images if isinstance(images, list) else [images], None)
+
+
+def _record(entry: Entry, images: Sequence[bytes], reason: str | None, detail: str | None) -> DialogueRecord:
+    turns = entry.turns if isinstance(entry, _Dialogue) and reason is None else ()
+    return DialogueRecord(entry.place, tuple(images), turns, entry.subset, reason, detail)
+
+
+def _from_tars(
+    entries: Iterable[Entry], tars: Sequence[FileInfo], max_bytes: int
+) -> Iterator[DialogueRecord]:
+    """Dialogues that need no image, then those whose image is in a tar, then the rest as `no_file`."""
+    waiting: dict[str, list[Entry]] = defaultdict(list)
+    for entry in entries:
+        if entry.reason or not entry.pictures:
+            yield _record(entry, (), entry.reason, entry.detail)
+        elif len(entry.pictures) > 1:
+            yield _record(entry, (), "no_file", "dialogues with several images need them unpacked")
+        else:
+            waiting[entry.pictures[0]].append(entry)
+    damage = ""
+    for tar in tars:
+        try:
+            for name, size, data in _members(tar, waiting, max_bytes):
+                too_large = ("too_many_bytes", f"{size} bytes, the limit is {max_bytes}")
+                for entry in waiting.pop(name):
+                    yield (
+                        _record(entry, (), *too_large) if data is None else _record(entry, [data], None, None)
+                    )
+        except tarfile.TarError as error:
+            damage = f", and {tar.uri} is damaged: {one_line(error)}"
+    for name, missing in waiting.items():
+        yield from (_record(entry, (), "no_file", f"{name} is not in any tar{damage}") for entry in missing)
+
+
+def _members(
+    tar: FileInfo, waiting: Mapping[str, object], max_bytes: int
+) -> Iterator[tuple[str, int, bytes | None]]:
+    """The path, size and content of each awaited image; the tar may have folders above the paths."""
+    if not waiting:
+        return
+    with storage.open_input(tar.uri) as stream, open_tar(stream, "r|") as archive:
+        for header in filter(tarfile.TarInfo.isreg, iter_headers(archive)):
+            parts = header.name.split("/")
+            ends = ("/".join(parts[first:]) for first in range(len(parts)))
+            if name := next((end for end in ends if end in waiting), None):
+                content = archive.extractfile(header) if header.size <= max_bytes else None
+                yield name, header.size, content.read() if content else None
+                if not waiting:
+                    return

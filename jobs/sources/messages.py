@@ -1,0 +1,171 @@
+"""Text dialogues as lists of chat messages, in JSON or Parquet: OpenAI's and TRL's format, or ShareGPT's.
+
+    {"messages": [{"role": "system", "content": "..."}, {"role": "user", "content": "..."}, ...]}
+    {"conversations": [{"from": "human", "value": "..."}, {"from": "gpt", "value": "..."}], "system": "..."}
+
+A record's turns are an optional system turn, then the user's and the assistant's in alternation, ending with
+the assistant's. A dialogue that does not fit this without changing what is learnt is rejected.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import replace
+from functools import lru_cache, partial
+from itertools import groupby, islice
+from operator import attrgetter
+from typing import Any
+
+from nextscale.infra.storage import FileInfo
+from nextscale.jobs.sources import ChatRecord, Role, TextRecord, Turn
+from nextscale.jobs.sources.files import is_jsonl, why_damaged
+from nextscale.jobs.sources.listing import Listing
+from nextscale.jobs.sources.settings import MessagesSource
+from nextscale.jobs.sources.shards import Shard
+from nextscale.jobs.sources.tables import Column, Lost, iter_rows, parquet_files, read_schema
+from nextscale.jobs.sources.text_files.json_lines import is_json, iter_lines
+from nextscale.jobs.sources.text_files.lines import packed_copies
+from nextscale.jobs.sources.texts import _SAMPLE_BYTES, _SAMPLE_LINES, _json_records, checked
+
+WANTED = ".jsonl or .parquet files"
+
+MESSAGE_KEYS = ("messages", "conversations", "conversation")
+_SYSTEM_KEYS = ("system", "system_prompt")
+_ROLES: dict[str, Role] = {
+    "system": "system",
+    "developer": "system",
+    "user": "user",
+    "human": "user",
+    "assistant": "assistant",
+    "gpt": "assistant",
+    "model": "assistant",
+}
+
+
+def list_shards(source: MessagesSource, files: Sequence[FileInfo]) -> Listing:
+    """One shard per file. A `.json` may be anything, so it only counts if it starts with messages."""
+    listing, copies, keys = Listing(), packed_copies(files), _keys(source)
+    for file in (file for file in files if is_json(file.uri) or parquet_files([file])):
+        is_open = is_json(file.uri) and not is_jsonl(file.uri)
+        if is_open and (file.uri in copies or not _may_have_messages(file, keys)):
+            listing.ignored[file.uri] = copies.get(file.uri, f"JSON without messages in {keys[0]!r}")
+        else:
+            listing.append(Shard(f"{len(listing):06d}", (file,)))
+    return listing
+
+
+def read(
+    source: MessagesSource, shard: Shard, max_bytes: int, wanted: frozenset[str] | None
+) -> Iterator[TextRecord]:
+    """The dialogues of a file, one at a time.
+
+    Raises:
+        UserError: a Parquet file has no column of messages.
+    """
+    file, keys = shard.files[0], _keys(source)
+    record = partial(_record, keys=keys, max_bytes=max_bytes)
+    if is_json(file.uri):
+        yield from _json_records(file.uri, record, max_bytes, wanted)
+        return
+    names = schema.names if (schema := read_schema(file)) else []
+    key = next((one for one in keys if one in names), keys[0])
+    columns = [Column(key), *(Column(name) for name in _SYSTEM_KEYS if name in names)]
+    for place, row in iter_rows(file.uri, columns, others=False, batch_rows=64):
+        if wanted is not None and place not in wanted:
+            continue
+        if isinstance(row, Lost):
+            yield TextRecord(place, reason="not_parquet", detail=row.problem)
+            continue
+        try:
+            yield record(place, {name: scalar.as_py() for name, scalar in row.items()})
+        except UnicodeDecodeError as error:
+            yield TextRecord(place, reason="not_utf8", detail=str(error)[:200])
+
+
+def _keys(source: MessagesSource) -> tuple[str, ...]:
+    return (source.messages_key,) if source.messages_key else MESSAGE_KEYS
+
+
+@lru_cache(maxsize=1 << 16)
+def _may_have_messages(file: FileInfo, keys: tuple[str, ...]) -> bool:
+    """Whether one of a file's first records has one of the keys. Cached for discovery."""
+    try:
+        for line in islice(iter_lines(file.uri, _SAMPLE_BYTES), _SAMPLE_LINES):
+            if isinstance(fields := _parsed(line or ""), dict) and fields.keys() & keys:
+                return True
+    except OSError as error:
+        why_damaged(error, "")
+        return not file.uri.lower().endswith(".json")
+    return False
+
+
+def _parsed(text: str | bytes) -> Any:
+    try:
+        return json.loads(text)
+    except (ValueError, RecursionError):
+        return None
+
+
+def _record(place: str, fields: Mapping[str, Any], keys: Sequence[str], max_bytes: int) -> TextRecord:
+    try:
+        turns = _turns(fields, keys)
+    except ValueError as error:
+        return TextRecord(place, reason="no_dialogue", detail=str(error))
+    found = checked(place, "\n\n".join(turn.text for turn in turns), max_bytes)
+    return found if found.reason else ChatRecord(place, found.text, turns=turns)
+
+
+def _turns(fields: Mapping[str, Any], keys: Sequence[str]) -> tuple[Turn, ...]:
+    """The turns of a record. Consecutive messages of one role are joined; an unanswered end is left out.
+
+    Raises:
+        ValueError: why they are no dialogue to train on.
+    """
+    messages = next((fields[key] for key in keys if fields.get(key)), None)
+    if isinstance(messages, str):  # tables often keep nested values as JSON
+        messages = _parsed(messages)
+    if not isinstance(messages, list):
+        raise ValueError(f"no list of messages in {keys[0]!r}")
+    said = [turn for turn in map(_turn, messages) if turn.role != "system" or turn.text.strip()]
+    prompts = [one for key in _SYSTEM_KEYS if isinstance(one := fields.get(key), str) and one.strip()]
+    if prompts and said and said[0].role != "system":
+        said.insert(0, Turn("system", prompts[0]))
+    while said and said[-1].role != "assistant":
+        said.pop()
+    if blank := next((turn for turn in said if not turn.text.strip()), None):
+        raise ValueError(f"a message of the {blank.role} is empty")
+    runs = (list(same) for _, same in groupby(said, attrgetter("role")))
+    turns = tuple(replace(run[0], text="\n\n".join(turn.text for turn in run)) for run in runs)
+    roles = [turn.role for turn in turns]
+    if not roles:
+        raise ValueError("no assistant message")
+    if "system" in roles[1:]:
+        raise ValueError("a system message after the first turn")
+    if "user" not in roles[: roles.index("assistant")]:
+        raise ValueError("the assistant speaks before the user")
+    return turns
+
+
+def _turn(message: Any) -> Turn:
+    """One message.
+
+    Raises:
+        ValueError: it is not plain text of the system, the user or the assistant.
+    """
+    if not isinstance(message, dict):
+        raise ValueError("a message that is not an object")
+    name = str(message.get("role") or message.get("from"))
+    if name.lower() not in _ROLES:
+        raise ValueError(f"a message with the role {name[:40]!r}")
+    if message.get("tool_calls") or message.get("function_call"):
+        raise ValueError("a message calls a tool")
+    role = _ROLES[name.lower()]
+    if role == "assistant" and message.get("weight") == 0:
+        raise ValueError("an answer has weight 0, but all answers would be trained on")
+    content = message.get("content") or message.get("value") or ""
+    parts = content if isinstance(content, list) else [content]
+    texts = [part.get("text") if isinstance(part, dict) else part for part in parts]
+    if not all(isinstance(text, str) for text in texts):
+        raise ValueError("a message with content other than text")
+    return Turn(role, "".join(map(str, texts)))

@@ -1,0 +1,130 @@
+"""The dictionaries that a source plug-in yields, as records. This runs in the plug-in's process."""
+
+from __future__ import annotations
+
+import io
+import json
+import os
+from collections.abc import Callable, Mapping
+from pathlib import Path
+from typing import Any
+
+from nextscale.infra.plugins.return_values import BadValueError, shown, text
+from nextscale.jobs.sources import (
+    AnyRecord,
+    DialogueRecord,
+    EditRecord,
+    Record,
+    TextRecord,
+    Turn,
+    VideoRecord,
+)
+
+RECORD_TYPES: dict[str, type[AnyRecord]] = {
+    "t2i": Record,
+    "subject": Record,
+    "thinking": Record,
+    "edit": EditRecord,
+    "understanding": DialogueRecord,
+    "video": VideoRecord,
+    "text": TextRecord,
+}
+
+_IMAGE = ("image", "caption group metadata truth")
+KEYS = {
+    "t2i": _IMAGE,
+    "subject": _IMAGE,
+    "thinking": ("image instruction reasoning", "metadata"),
+    "edit": ("before after instruction", "task subset truth"),
+    "understanding": ("turns", "images subset"),
+    "video": ("video", "caption group metadata truth"),
+    "text": ("text", "subset"),
+}
+"""By family: the keys that a dictionary must have, and those that it may have besides `name`."""
+
+_FIELDS = {"name": "source", "before": "inputs", "after": "output"}
+
+
+def as_record(family: str, value: Any) -> AnyRecord:
+    """The record of a dictionary; its `source` is empty if it has no name.
+
+    Raises:
+        BadValueError: a key is missing or unknown, or has the wrong kind of value.
+    """
+    needed, optional = (keys.split() for keys in KEYS[family])
+    if not isinstance(value, Mapping):
+        raise BadValueError(f"{shown(value)}, not a dictionary with {needed[0]!r}")
+    given = {key: one for key, one in value.items() if one is not None}
+    if unknown := [key for key in given if key not in ("name", *needed, *optional)]:
+        raise BadValueError(
+            f"the key {shown(unknown[0])}; keys are {', '.join([*needed, 'name', *optional])}"
+        )
+    if missing := [key for key in needed if key not in given]:
+        raise BadValueError(f"a dictionary without {missing[0]!r}")
+    if family == "thinking":  # as its other readers deliver triplets
+        reasoning = {"reasoning": text(given.pop("reasoning"))}
+        metadata = json.loads(_json(given.get("metadata", {}))) | reasoning
+        given |= {"caption": given.pop("instruction"), "metadata": metadata}
+    fields = {_FIELDS.get(key, key): _CONVERT[key](one) for key, one in given.items()}
+    return RECORD_TYPES[family](**{"source": ""} | fields)
+
+
+def _content(value: Any) -> bytes:
+    """The bytes of a file, given as bytes, as a path, or as a PIL image, which is stored without loss."""
+    if isinstance(value, bytes | bytearray | memoryview):
+        return bytes(value)
+    try:
+        if isinstance(value, str | os.PathLike):
+            return Path(value).read_bytes()
+        if hasattr(value, "getbands"):
+            return _png(value)
+    except (OSError, ValueError) as error:
+        what = shown(os.path.basename(value)) if isinstance(value, str | os.PathLike) else "an image"
+        raise BadValueError(
+            f"{what}, which cannot be read ({getattr(error, 'strerror', None) or error})"
+        ) from error
+    raise BadValueError(f"{shown(value)}, not bytes, a path or a PIL image")
+
+
+def _png(image: Any) -> bytes:
+    from PIL import ImageOps
+
+    upright, buffer = ImageOps.exif_transpose(image), io.BytesIO()
+    if upright.mode not in ("1", "L", "LA", "P", "RGB", "RGBA", "I;16"):
+        upright = upright.convert("RGB")
+        upright.info.pop("icc_profile", None)  # which describes the other mode
+    upright.save(buffer, "PNG", compress_level=3)
+    return buffer.getvalue()
+
+
+def _contents(values: Any) -> tuple[bytes, ...]:
+    return tuple(map(_content, values if isinstance(values, list | tuple) else [values]))
+
+
+def _json(value: Any) -> str:
+    try:
+        if isinstance(value, Mapping):
+            return json.dumps(dict(value), sort_keys=True, allow_nan=False, separators=(",", ":"))
+    except (TypeError, ValueError) as error:
+        raise BadValueError(f"a dictionary that is not JSON ({error})") from error
+    raise BadValueError(f"{shown(value)}, not a dictionary")
+
+
+def _turns(values: Any) -> tuple[Turn, ...]:
+    if not isinstance(values, list | tuple) or not values:
+        raise BadValueError(f"{shown(values)}, not a list of alternating user and assistant messages")
+    return tuple(Turn("assistant" if n % 2 else "user", text(one)) for n, one in enumerate(values))
+
+
+def _label(value: Any) -> str:
+    return str(value) if isinstance(value, int | os.PathLike) else text(value)
+
+
+_CONVERT: dict[str, Callable[[Any], Any]] = {
+    **dict.fromkeys(("image", "after", "video"), _content),
+    **dict.fromkeys(("before", "images"), _contents),
+    **dict.fromkeys(("metadata", "truth"), _json),
+    **dict.fromkeys(("name", "group", "subset"), _label),
+    **dict.fromkeys(("caption", "instruction", "task", "text"), text),
+    "turns": _turns,
+}

@@ -1,0 +1,147 @@
+"""One line about data that a source does not read: what was found, and which setting reads it.
+
+Warnings are stored in the home, so they name no location.
+"""
+
+from __future__ import annotations
+
+import posixpath
+from collections.abc import Sequence
+
+from nextscale.infra.errors import UserError
+from nextscale.infra.storage import FileInfo
+from nextscale.jobs.sources.listing import Listing
+from nextscale.jobs.sources.names import split
+from nextscale.jobs.sources.settings import WebDatasetSource
+from nextscale.jobs.sources.survey.file_types import FileType, file_type
+from nextscale.jobs.sources.survey.recognise import Find, recognise
+from nextscale.jobs.sources.survey.setting import Setting, flow_yaml, set_option
+from nextscale.jobs.sources.survey.tree import Tree, hub_snapshot
+from nextscale.jobs.sources.survey.uses import Uses
+
+_CONTAINERS = {"parquet": FileType.PARQUET, "jsonl": FileType.JSON, "webdataset": FileType.TAR}
+"""Kinds that are named after a format, which may hold anything."""
+
+_NOTES, _NOTE_BYTES = 3, 1 << 20
+"""So many text and JSON files below this size are taken for notes, unless their content is recognised."""
+
+
+def not_a_folder(setting: Setting, file: FileInfo) -> UserError:
+    """The error for a `uri` that is a file."""
+    folder = posixpath.dirname(file.uri)
+    find = next(iter(recognise(folder, [file])), None)
+    if find is None or setting.suits(find):
+        fix = f"Use the folder that contains it: {setting.key}.uri={folder}"
+        return UserError("a file, not a folder", setting.source.uri, fix)
+    return UserError(f"not a folder, but {find}", setting.source.uri, _fix(find, setting))
+
+
+def explain_refusal(setting: Setting, tree: Tree, error: UserError) -> None:
+    """Give a reader's error another fix if the files are for another kind of source.
+
+    Raises:
+        UserError: they are.
+    """
+    if find := _other_contents(setting, tree.files):
+        problem = f"{error.what}; found {find.contents.holds}"
+        raise UserError(problem, error.where, _fix(find, setting)) from error
+
+
+def require_records(setting: Setting, tree: Tree, listing: Listing) -> None:
+    """Refuse a source without shards, and a folder whose records are all something else, such as tars.
+
+    Raises:
+        UserError: says what there is instead.
+    """
+    held = [file for shard in listing for file in shard.files]
+    if listing and (setting.kind != "folder" or any(file_type(f.uri) is setting.medium for f in held)):
+        return
+    finds = recognise(setting.root.folder, tree.files)
+    other = next((find for find in finds if not setting.is_kind_for(find)), None)
+    if listing:
+        # Images and videos may have any extension, or none.
+        unknown = sum(file.bytes for file in held if file_type(file.uri) is FileType.OTHER)
+        if other is None or other.weight <= unknown or any(map(setting.is_kind_for, finds)):
+            return
+    uri, problem = setting.source.uri, f"no {setting.reader.WANTED} found"
+    if other:
+        raise UserError(f"{problem}, but {other}", uri, _fix(other, setting))
+    fix = f"Correct {setting.key}.uri in the recipe"
+    raise UserError(f"{problem} {tree.describe(listing.ignored)}", uri, fix)
+
+
+def warning(setting: Setting, tree: Tree, uses: Uses, others: Sequence[Setting]) -> str | None:
+    """What is most likely wrong about a source that has records, if anything.
+
+    Args:
+        setting: the source.
+        tree: what is below it.
+        uses: what it makes of that.
+        others: the recipe's other sources; what they read is not missed.
+    """
+    if setting.kind == "folder" and (snapshot := hub_snapshot(setting.root.folder, tree)):
+        below = snapshot.removeprefix(setting.root.folder)
+        return f"this is Hugging Face's cache, which has every file twice. Add {below} to {setting.key}.uri"
+    if find := _other_contents(setting, uses.read):
+        name = setting.root.name(find.files[0].uri)
+        return f"{name} holds {find.contents.holds}. {_fix_without_uri(find, setting)}"
+    is_chosen = isinstance(setting.source, WebDatasetSource) and setting.source.tars
+    files, finds = _not_read_by(others, setting, [] if is_chosen else uses.unused_data())
+    if not (unused := [file.uri for file in files] + uses.missing_data()):
+        return None
+    find = next((find for find in finds if not setting.suits(find)), None)
+    example = setting.root.name(find.files[0].uri if find else unused[0])
+    total = len(tree.files) + len(tree.left_out)
+    problem = f"{len(unused):,} of {total:,} files look like data but are not used, such as {example}"
+    return f"{problem}. Found {find}. {_fix_without_uri(find, setting)}" if find else problem
+
+
+def _other_contents(setting: Setting, files: Sequence[FileInfo]) -> Find | None:
+    """The first file in the format of the source's kind, if it holds something else: URLs, not images."""
+    if setting.kind not in _CONTAINERS or setting.family == "text":  # short texts look like captions
+        return None
+    first = next((file for file in files if file_type(file.uri) is _CONTAINERS[setting.kind]), None)
+    find = next(iter(recognise(setting.root.folder, [first])), None) if first else None
+    if find is None or find.contents.family is None or setting.is_kind_for(find):
+        return None
+    has_images = find.contents.family in ("t2i", "thinking") and setting.family != "video"
+    return None if has_images and find.contents.kind in (setting.kind, "common_catalog") else find
+
+
+def _not_read_by(
+    others: Sequence[Setting], setting: Setting, files: list[FileInfo]
+) -> tuple[list[FileInfo], list[Find]]:
+    """The files that are neither notes nor read by another source, and what they are."""
+    finds = recognise(setting.root.folder, files)
+    taken = [find for find in finds if any(_reads(other, find) for other in others)]
+    if any(find.contents.names_files for find in taken):
+        return [], []
+    theirs = {split(file.uri)[0] for find in taken for file in find.files}
+    left = [file for file in files if split(file.uri)[0] not in theirs]
+    plain = (file for file in left if file_type(file.uri) in (FileType.TEXT, FileType.JSON))
+    notes = {file for file in plain if file.bytes < _NOTE_BYTES}.difference(*(find.files for find in finds))
+    data = left if len(notes) > _NOTES else [file for file in left if file not in notes]
+    return data, [find for find in finds if find not in taken]
+
+
+def _reads(setting: Setting, find: Find) -> bool:
+    top = f"{setting.root.folder}/"
+    return setting.suits(find) and all(file.uri.startswith(top) for file in find.files)
+
+
+def _fix(find: Find, setting: Setting) -> str:
+    family = find.contents.family
+    if family is None:
+        return find.contents.fix
+    if find.serves(setting.family):
+        return f"To read them: {set_option(setting.key, find.settings)}"
+    return f"They are for {family}, not {setting.family}: {set_option(f'sources.{family}', find.settings)}"
+
+
+def _fix_without_uri(find: Find, setting: Setting) -> str:
+    if find.contents.family is None:
+        return find.contents.fix
+    settings = flow_yaml({key: value for key, value in find.settings.items() if key != "uri"})[1:-1]
+    if find.serves(setting.family):
+        return f"They are read with `{settings}` in sources.{setting.family}, or in a part of a mix"
+    return f"They are read with `{settings}` in sources.{find.contents.family}"

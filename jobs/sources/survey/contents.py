@@ -1,0 +1,295 @@
+"""What one file holds, judged by its first members or rows, and the kind of source that reads it."""
+
+from __future__ import annotations
+
+import json
+import re
+import tarfile
+import zipfile
+from collections import Counter
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from functools import lru_cache
+from itertools import islice
+from typing import Any
+
+import pyarrow as pa
+import pyarrow.parquet as pq
+
+from nextscale.infra import storage
+from nextscale.infra.document import Family
+from nextscale.infra.git_lfs import is_pointer
+from nextscale.infra.storage import FileInfo
+from nextscale.jobs.sources import MAX_CAPTION_BYTES
+from nextscale.jobs.sources.columns import column_key, listed
+from nextscale.jobs.sources.files import why_damaged
+from nextscale.jobs.sources.list_columns import Rows, columns_of, likeliest_captions
+from nextscale.jobs.sources.messages import MESSAGE_KEYS
+from nextscale.jobs.sources.survey.file_types import MEDIA, FileType, file_type
+from nextscale.jobs.sources.tars import iter_headers, open_tar
+from nextscale.jobs.sources.text_files.delimited import open_table
+from nextscale.jobs.sources.text_files.json_lines import iter_lines
+from nextscale.jobs.sources.values import holds_pictures, plain
+
+
+@dataclass(frozen=True)
+class Contents:
+    """What files hold, and either the source that reads them or a `fix` that makes them readable."""
+
+    holds: str
+    family: Family | None = None
+    kind: str = ""
+    columns: tuple[tuple[str, str], ...] = ()
+    """Further settings of the source."""
+    names_files: bool = False
+    """Whether the images, videos and tars beside them belong to them."""
+    fix: str = ""
+
+
+UNKNOWN = Contents("")
+IMAGES = Contents("images", "t2i", "folder")
+VIDEOS = Contents("videos", "video", "folder")
+URLS = Contents("URLs of images", "t2i", "urls")
+PATHS = Contents(
+    "paths of images or videos", fix="Use a folder that also contains the files that they name, unpacked"
+)
+DAMAGED = Contents("damage", fix="Download or copy them again")
+LONE_TEXTS = Contents(
+    "", fix="Captions need images of the same name; for sources.text, convert texts to JSON lines"
+)
+
+_POINTERS = Contents("only Git LFS pointers", fix="Download their content: git lfs pull")
+_UNIWORLD = Contents("edits of UniWorld-V1", "edit", "uniworld", names_files=True)
+_LLAVA = Contents("dialogues of LLaVA-OneVision", "understanding", "llava_onevision", names_files=True)
+_CHATS = Contents("text dialogues", "text", "messages")
+_REALEDIT = Contents("edits of RealEdit", "edit", "realedit", names_files=True)
+_OMNICORPUS = Contents("pages of OmniCorpus-CC", "subject", "omnicorpus")
+
+_BY_TYPE = {
+    FileType.IMAGE: IMAGES,
+    FileType.VIDEO: VIDEOS,
+    FileType.ARCHIVE: Contents("", fix="Unpack them first"),
+    FileType.ARROW: Contents("", fix="Convert them to Parquet: datasets.load_from_disk(...).to_parquet(...)"),
+    FileType.SPREADSHEET: Contents("", fix="Save them as CSV"),
+    FileType.DATABASE: Contents("", fix="Export their records to WebDataset tars or Parquet"),
+}
+
+_PUBLISHED = {
+    FileType.PARQUET: {
+        "jpg blip2_caption": Contents("images of CommonCatalog", "t2i", "common_catalog"),
+        "image conversations data_source": _LLAVA,
+        "url url_highres": Contents("URLs of Megalith-10M", "t2i", "megalith"),
+        "url text clip_similarity_vitb32": Contents("URLs of COYO-700M", "t2i", "coyo"),
+        "url caption punsafe": Contents("URLs of Re-LAION", "t2i", "relaion"),
+        "images texts general_metadata": _OMNICORPUS,
+        "id images texts": Contents("videos of OmniCorpus-YT", "video", "omnicorpus_yt", names_files=True),
+        "images texts": _OMNICORPUS,
+    },
+    FileType.JSON: {
+        "input_prompt input_image output_image": Contents(
+            "edits of ShareGPT-4o-Image", "edit", "sharegpt4o", names_files=True
+        ),
+        "images annotations": PATHS,
+        "text warc_record_id": Contents("texts of Nemotron-CC", "text", "nemotron_cc"),
+        "image instruction reasoning": Contents(
+            "reasoning for images", "thinking", "jsonl", names_files=True
+        ),
+    },
+    FileType.CSV: {
+        "videoID timestamp caption": Contents("clips of Koala-36M", "video", "koala", names_files=True),
+        "input_image_name instruction": _REALEDIT,
+        "orig_img instruction": _REALEDIT,
+    },
+}
+"""Fixed schemas, by the columns that tell them; the first that fits counts."""
+
+_TEXTS = ("text", "content", "rawcontent", "document", "body")
+_IMAGE_NAME = re.compile(r"(im(age|g)|jpe?g|png|webp|photo)(?!s?[\W_]?(url|emb|hash|id))", re.IGNORECASE)
+_OTHER_BYTES = re.compile(
+    r"audio|speech|video|mp[34]|wav|emb|latent|hash|md5|sha\d|url|caption|te?xt|id$", re.IGNORECASE
+)
+"""In the names of columns whose bytes are no images."""
+_URL = re.compile(r"\s*https?://", re.IGNORECASE)
+
+_IMAGE_START = re.compile(rb"\xff\xd8\xff|\x89PNG|GIF8|RIFF....WEBP|....ftyp(avif|hei[cx]|mif1)", re.DOTALL)
+_ROWS, _MEMBERS, _TAR_BYTES = 20, 50, 8 << 20
+"""How much of a file is looked at."""
+
+
+@lru_cache(maxsize=1 << 10)
+def contents_of(file: FileInfo) -> Contents:
+    """What a file holds. Cached, because discovery asks repeatedly.
+
+    Raises:
+        UserError: it cannot be read at the moment, or is not what its name says.
+    """
+    if is_pointer(file):
+        return _POINTERS
+    type_ = file_type(file.uri)
+    try:
+        match type_:
+            case FileType.TAR:
+                return _of_tar(file.uri)
+            case FileType.ZIP:
+                return _of_zip(file.uri)
+            case FileType.PARQUET:
+                return _of_rows(type_, _parquet_rows(file.uri))
+            case FileType.JSON:
+                return _of_rows(type_, _json_rows(file.uri))
+            case FileType.CSV | FileType.TEXT:
+                return _of_rows(type_, [row.cells for row in islice(open_table(file.uri).rows(), _ROWS)])
+            case FileType.OTHER if file.bytes and _IMAGE_START.match(storage.read_range(file.uri, 0, 12)):
+                return IMAGES
+    except Exception as error:
+        why_damaged(error, "")
+        return DAMAGED if type_ is FileType.PARQUET else UNKNOWN
+    return _BY_TYPE.get(type_, UNKNOWN)
+
+
+def _of_tar(uri: str) -> Contents:
+    types: Counter[FileType] = Counter()
+    values: dict[str, Any] = {}
+    # The start of a tar that is cut off is still read.
+    with suppress(tarfile.TarError), storage.open_input(uri) as stream, open_tar(stream, "r|") as tar:
+        shown = (one for one in iter_headers(tar) if one.isreg() and not storage.is_leftover(one.name))
+        for header in islice(shown, _MEMBERS):
+            types[type_ := file_type(header.name)] += 1
+            if header.name.rpartition("/")[2] in ("metadata.csv", "metadata.jsonl"):
+                return Contents("an imagefolder", fix="Unpack them, and use kind: folder")
+            if header.offset_data + header.size > _TAR_BYTES:
+                break
+            if type_ is FileType.JSON and not values and (content := tar.extractfile(header)):
+                values = _json_object(content.read(MAX_CAPTION_BYTES))
+    if not types:
+        return DAMAGED
+    if not types[FileType.IMAGE] and not types[FileType.VIDEO]:
+        return Contents("no images or videos at their start", fix="Unpack them first")
+    if {"instruction", "reasoning"} <= values.keys():
+        return Contents("reasoning for images", "thinking", "webdataset")
+    keys = [] if types[FileType.TEXT] else likeliest_captions([values], ())
+    columns = (("caption_key", keys[0]),) if keys and "caption" not in keys else ()
+    if 2 * types[FileType.VIDEO] >= types[FileType.IMAGE]:
+        return Contents("videos", "video", "webdataset", columns)
+    return Contents("images", "t2i", "webdataset", columns)
+
+
+def _of_zip(uri: str) -> Contents:
+    with storage.open_input(uri) as stream, zipfile.ZipFile(stream) as archive:
+        types = Counter(file_type(name) for name in archive.namelist() if not storage.is_leftover(name))
+    if types[FileType.IMAGE] > types[FileType.VIDEO]:
+        return IMAGES
+    return VIDEOS if types[FileType.VIDEO] else Contents("no images or videos", fix="Unpack them first")
+
+
+def _parquet_rows(uri: str) -> Rows:
+    """Columns of bytes are large, so they are not read: all their values are `bytes()`."""
+    with storage.open_input(uri) as stream:
+        table = pq.ParquetFile(stream)
+        schema = table.schema_arrow
+        binary = {field.name: b"" for field in schema if holds_pictures(field.type)}
+        others = [name for name in schema.names if name not in binary]
+        batches = table.iter_batches(_ROWS, columns=others, use_threads=False)
+        batch = next(batches, None) or pa.table({})
+        rows = [dict(zip(others, map(plain, row), strict=False)) for row in zip(*batch.columns, strict=True)]
+    return [dict.fromkeys(schema.names) | row | binary for row in rows or [{}]]
+
+
+def _json_rows(uri: str) -> Rows:
+    return [_json_object(line or b"") for line in islice(iter_lines(uri, MAX_CAPTION_BYTES), _ROWS)]
+
+
+def _json_object(data: bytes) -> dict[str, Any]:
+    with suppress(ValueError, RecursionError):
+        if isinstance(value := json.loads(data), dict):
+            return value
+    return {}
+
+
+def _of_rows(type_: FileType, rows: Rows) -> Contents:
+    names = columns_of(rows)
+    keys = set(map(column_key, names))
+    for columns, contents in _PUBLISHED.get(type_, {}).items():
+        # The readers of Parquet and JSON take names as they are written.
+        wanted = columns.split()
+        if keys.issuperset(map(column_key, wanted)) if type_ is FileType.CSV else set(wanted) <= set(names):
+            return contents
+    if _are_chats(rows):
+        return _CHATS
+    if type_ is FileType.JSON and "conversations" in names:
+        return _UNIWORLD if any(map(_answers_with_image, rows)) else _LLAVA
+    binary = [name for name in names if isinstance(rows[0].get(name), bytes)]
+    images = [name for name in binary if _IMAGE_NAME.search(name)]
+    if images := images or [name for name in binary if not _OTHER_BYTES.search(name)]:
+        return _of_images(images, rows)
+    if videos := [name for name in binary if re.search("video|mp4", name, re.IGNORECASE)]:
+        fix = "Export them to a folder or to WebDataset tars for sources.video"
+        return Contents(f"videos in the column {videos[0]!r}", fix=fix)
+    found = _of_strings(type_, {name: texts for name in names if (texts := _strings(rows, name))})
+    if found is UNKNOWN and type_ in (FileType.PARQUET, FileType.CSV):
+        return Contents(
+            f"the columns {listed(names)}", fix="No column seems to hold images, paths, URLs or texts"
+        )
+    return found
+
+
+def _are_chats(rows: Rows) -> bool:
+    """Whether rows have lists of messages, and none has or mentions an image."""
+    chats = [row[key] for row in rows for key in MESSAGE_KEYS if isinstance(row.get(key), list)]
+    has_media = any(name in ("image", "images", "video") for name in columns_of(rows))
+    return bool(chats) and not has_media and "image>" not in str(chats)
+
+
+def _answers_with_image(row: Mapping[str, Any]) -> bool:
+    turns = row.get("conversations")
+    return isinstance(turns, list) and len(turns) > 1 and "image>" in str(turns[-1])
+
+
+def _of_images(images: list[str], rows: Rows) -> Contents:
+    """Only what is clear is set: the reader lists the candidates for the rest."""
+    is_triplet = {"instruction", "reasoning"} <= rows[0].keys()
+    columns = {
+        "image_column": images,
+        "caption_column": [] if is_triplet else likeliest_captions(rows, images),
+    }
+    clear = tuple((key, names[0]) for key, names in columns.items() if len(names) == 1)
+    if is_triplet:
+        return Contents("reasoning for images", "thinking", "parquet", clear)
+    return Contents("images", "t2i", "parquet", clear)
+
+
+def _of_strings(type_: FileType, columns: Mapping[str, list[str]]) -> Contents:
+    """Paths, URLs or texts, by what most values of a column are."""
+    urls = [name for name, values in columns.items() if _most([bool(_URL.match(one)) for one in values])]
+    media = [name for name, values in columns.items() if _most([_is_media(one) for one in values])]
+    if urls and type_ is not FileType.JSON:
+        media = [name for name in media if name in urls]  # beside a URL, a file name says where to save it
+    if set(media) - set(urls):
+        return PATHS
+    text = next((name for key in _TEXTS for name in columns if column_key(name) == key), None)
+    if any(file_type(columns[name][0]) is FileType.VIDEO for name in media):
+        return Contents("URLs of videos", fix="Download the videos, and set their folder in sources.video")
+    # Collections of texts name the pages that they come from.
+    if media or any(text is None or re.search("im(age|g)|photo", name, re.IGNORECASE) for name in urls):
+        return URLS
+    if text and type_ is FileType.JSON:
+        return Contents("texts", "text", "jsonl", (("text_key", text),) if text != "text" else ())
+    if text == "text" and type_ is FileType.PARQUET:
+        return Contents("texts", "text", "megamath")
+    if text:
+        return Contents("texts", fix="Convert them to JSON lines, and set their folder in sources.text")
+    return UNKNOWN
+
+
+def _strings(rows: Rows, name: str) -> list[str]:
+    """The texts of a column that are not blank; of a list, the first."""
+    values = (value[0] if isinstance(value := row.get(name), list) and value else value for row in rows)
+    return [value for value in values if isinstance(value, str) and value.strip()]
+
+
+def _is_media(value: str) -> bool:
+    return len(value) < 2000 and file_type(value.strip()) in MEDIA
+
+
+def _most(answers: Sequence[bool]) -> bool:
+    return 2 * sum(answers) > len(answers)

@@ -1,0 +1,148 @@
+"""The inventory of a source: found = read + companions + ignored(reason), file by file.
+
+It is stored apart from the listings of the drops and enters no fingerprint, so a file that is not used can
+come and go without anything being curated again.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections import Counter, defaultdict
+from collections.abc import Iterable, Iterator, Sequence
+from typing import Literal, NamedTuple
+
+import pyarrow as pa
+import pyarrow.parquet as pq
+from pydantic import BaseModel, TypeAdapter
+
+from nextscale.infra import storage
+from nextscale.infra.formats import require_format
+from nextscale.infra.manifest import table_bytes
+from nextscale.infra.terminal_text import printable
+from nextscale.jobs.sources.files import why_damaged
+from nextscale.jobs.sources.survey.file_types import counted
+
+FORMAT = 1
+
+_EXAMPLES, _LINES = 3, 10
+_FORMAT, _SUMMARIES, _DIGEST = b"nextscale.format", b"nextscale.summaries", b"nextscale.digest"
+
+Use = Literal["read", "companion", "ignored"]
+
+
+class Entry(NamedTuple):
+    """What became of one file, or of a folder that was not entered; only an ignored one has a reason."""
+
+    name: str
+    use: Use
+    reason: str | None = None
+
+
+class Ignored(BaseModel):
+    """The files that are ignored for one reason."""
+
+    reason: str
+    files: int
+    examples: list[str]
+
+
+class Summary(BaseModel):
+    """The inventory of a source, or of a part of a mix, in short. Its texts are safe to print."""
+
+    part: str
+    found: int
+    read: int
+    companions: int
+    ignored: list[Ignored]
+    """Most frequent reason first."""
+    notes: list[str]
+    """What the reader recognised or guessed."""
+    warning: str | None
+    """About data that is not read, and what reads it."""
+
+    @property
+    def counts(self) -> str:
+        """Such as `6 files: 4 read, 1 companion, 1 ignored`."""
+        companions = f", {counted(self.companions, 'companion')}" if self.companions else ""
+        ignored = sum(group.files for group in self.ignored)
+        return f"{counted(self.found, 'file')}: {self.read:,} read{companions}, {ignored:,} ignored"
+
+    def details(self) -> Iterator[str]:
+        """A line for each of the first notes, and of the most frequent reasons to ignore files."""
+        yield from self.notes[:_LINES]
+        if rest := self.notes[_LINES:]:
+            yield f"and {counted(len(rest), 'more note')}"
+        for group in self.ignored[:_LINES]:
+            more = ", ..." if group.files > len(group.examples) else ""
+            yield f"{group.files:,} ignored ({group.reason}): {', '.join(group.examples)}{more}"
+        if others := sum(group.files for group in self.ignored[_LINES:]):
+            yield f"{others:,} ignored for other reasons"
+
+    def lines(self, title: str) -> Iterator[str]:
+        """All of it as plain text."""
+        yield f"{printable(title)}: {self.counts}" if title else self.counts
+        yield from (f"  {line}" for line in self.details())
+        if self.warning:
+            yield f"  warning: {self.warning}"
+
+
+_LIST = TypeAdapter(list[Summary])
+
+
+def summarise(part: str, entries: Sequence[Entry], notes: Iterable[str], warning: str | None) -> Summary:
+    """Count the entries of one part, and take examples of each reason."""
+    uses = Counter(entry.use for entry in entries)
+    by_reason = defaultdict(list)
+    for entry in entries:
+        if entry.reason is not None:
+            by_reason[entry.reason].append(entry.name)
+    return Summary(
+        part=part,
+        found=len(entries),
+        read=uses["read"],
+        companions=uses["companion"],
+        ignored=[
+            Ignored(reason=printable(why), files=len(names), examples=[*map(printable, names[:_EXAMPLES])])
+            for why, names in sorted(by_reason.items(), key=lambda pair: -len(pair[1]))
+        ],
+        notes=[printable(note) for note in notes],
+        warning=warning and printable(warning),
+    )
+
+
+def publish_inventory(uri: str, entries: Sequence[Entry], summaries: list[Summary]) -> None:
+    """Store a row per file, with the summaries in the schema's metadata, unless the same is there.
+
+    Raises:
+        NewerFormatError: a later release wrote what is there.
+    """
+    columns = {field: [getattr(entry, field) for entry in entries] for field in Entry._fields}
+    summary = _LIST.dump_json(summaries)
+    digest = hashlib.sha256(summary + repr(columns).encode()).hexdigest().encode()
+    if _metadata(uri).get(_DIGEST) != digest:
+        metadata = {_FORMAT: str(FORMAT).encode(), _SUMMARIES: summary, _DIGEST: digest}
+        schema = pa.schema([(field, pa.string()) for field in Entry._fields], metadata)
+        storage.publish_bytes(uri, table_bytes(pa.table(columns, schema=schema)))
+
+
+def read_summaries(uri: str) -> list[Summary]:
+    """The summaries of a stored inventory; none if there is none, as in homes of earlier releases.
+
+    Raises:
+        NewerFormatError: a later release wrote it.
+    """
+    return _LIST.validate_json(_metadata(uri).get(_SUMMARIES, b"[]"))
+
+
+def _metadata(uri: str) -> dict[bytes, bytes]:
+    """Empty for a missing or damaged file, which the next discovery writes anew."""
+    if not storage.exists(uri):
+        return {}
+    try:
+        with storage.open_input(uri) as stream:
+            found = pq.read_schema(stream).metadata or {}
+    except Exception as error:
+        why_damaged(error, "")
+        return {}
+    require_format(int(found.get(_FORMAT, FORMAT)), FORMAT, "the inventory of the source", uri)
+    return dict(found)

@@ -1,0 +1,138 @@
+"""A first look at the records of a source: how many there are, and what some of them are like."""
+
+from __future__ import annotations
+
+import math
+from collections import Counter
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+from itertools import chain, islice, zip_longest
+from typing import Any, cast
+
+from nextscale.infra import storage
+from nextscale.jobs.media.images import DecodeError, decode_reduced
+from nextscale.jobs.sources import AnyRecord, DialogueRecord, EditRecord, Record, TextRecord, VideoRecord
+from nextscale.jobs.sources.fetched import Link
+from nextscale.jobs.sources.names import CAPTIONS, split
+from nextscale.jobs.sources.places import Root
+from nextscale.jobs.sources.settings import UrlSource
+from nextscale.jobs.sources.shards import Shard
+from nextscale.jobs.sources.survey.setting import Setting
+from nextscale.jobs.sources.tables import count_rows, parquet_files
+
+EXAMPLES = 5
+
+_SAMPLE, _REMOTE_SAMPLE = 100, 10
+"""Records that are read; in a store, each may take several requests."""
+_FOOTERS = 16
+"""Up to this many Parquet files are asked for their numbers of rows."""
+_MAX_BYTES = 1 << 30
+_TEXT_LENGTH = 200
+
+
+@dataclass(frozen=True)
+class Example:
+    """One record: its name, its size or URL, its caption or text, and why it cannot be used, if so."""
+
+    name: str
+    about: str | None
+    caption: str | None
+    problem: str | None
+
+
+@dataclass(frozen=True)
+class Preview:
+    """What a sample of a source shows."""
+
+    records: int | None
+    """In the whole source; None if only reading all of it would tell."""
+    sampled: int
+    captioned: int
+    """Of the sampled records."""
+    problems: dict[str, int]
+    """Sampled records that the source cannot deliver, or whose caption is unusable, by reason."""
+    examples: list[Example]
+
+
+@dataclass(frozen=True)
+class _Seen:
+    example: Example
+    reason: str | None
+
+
+def preview(setting: Setting, shards: Sequence[Shard]) -> Preview:
+    """Read the first records of a few shards, spread over all. No URL is fetched.
+
+    Args:
+        setting: the source.
+        shards: all its shards, with files by location.
+
+    Raises:
+        UserError: the reader refuses a file, or the store fails.
+    """
+    is_remote = storage.is_remote(setting.root.folder)
+    chosen = shards[:1] if is_remote else shards[:: math.ceil(len(shards) / EXAMPLES)]
+    each = (_REMOTE_SAMPLE if is_remote else _SAMPLE) // len(chosen)
+    samples = [_sample(setting, shard, each) for shard in chosen]
+    seen = [one for one in chain.from_iterable(zip_longest(*samples)) if one is not None]
+    is_all = len(chosen) == len(shards) and all(len(sample) < each for sample in samples)
+    return Preview(
+        records=len(seen) if is_all else _count(setting, shards),
+        sampled=len(seen),
+        captioned=sum(bool(one.example.caption) for one in seen),
+        problems=dict(Counter(one.reason for one in seen if one.reason).most_common()),
+        examples=[one.example for one in seen[:EXAMPLES]],
+    )
+
+
+def _count(setting: Setting, shards: Sequence[Shard]) -> int | None:
+    if all(shard.records for shard in shards):
+        return sum(shard.records for shard in shards)
+    files = list({file.uri: file for shard in shards for file in shard.files}.values())
+    if setting.kind == "folder":  # shards of videos count no records, as clips are not known yet
+        return sum(split(file.uri)[1] not in CAPTIONS for file in files)
+    is_by_row = len(files) == len(shards) <= _FOOTERS and not isinstance(setting.source, UrlSource)
+    return sum(map(count_rows, files)) if is_by_row and parquet_files(files) == files else None
+
+
+def _sample(setting: Setting, shard: Shard, most: int) -> list[_Seen]:
+    source, reader = setting.source, setting.reader
+    records: Iterator[AnyRecord | Link] = (
+        cast(Any, reader).links(source, shard)
+        if isinstance(source, UrlSource)
+        else reader.read(source, shard, _MAX_BYTES, None)
+    )
+    # Only those that may become examples are decoded.
+    return [
+        _see(record, setting.root, number < EXAMPLES) for number, record in enumerate(islice(records, most))
+    ]
+
+
+def _see(record: AnyRecord | Link, root: Root, decode: bool) -> _Seen:
+    images, text = _content(record)
+    about = record.url if isinstance(record, Link | VideoRecord) else None
+    reason, detail = record.reason or getattr(record, "caption_problem", None), record.detail
+    if decode and images:
+        try:
+            about = ", ".join("{}x{}".format(*decode_reduced(image, 32)[1:]) for image in images)
+        except DecodeError as error:
+            reason, detail = error.reason, error.detail
+    if text is not None:
+        text = " ".join(text.split())
+        text = text if len(text) <= _TEXT_LENGTH else f"{text[:_TEXT_LENGTH]}..."
+    problem = f"{reason}: {root.names_in(detail)}" if reason and detail else reason
+    return _Seen(Example(root.name(record.source), about, text, problem), reason)
+
+
+def _content(record: AnyRecord | Link) -> tuple[Sequence[bytes], str | None]:
+    match record:
+        case Record():
+            return [] if record.image is None else [record.image], record.caption
+        case EditRecord():
+            return [*record.inputs, *filter(None, [record.output])], record.instruction
+        case DialogueRecord():
+            return record.images, " ".join(f"{turn.role}: {turn.text}" for turn in record.turns) or None
+        case TextRecord():
+            return [], record.text
+        case _:
+            return [], record.caption

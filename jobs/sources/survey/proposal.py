@@ -1,0 +1,101 @@
+"""Propose the source that reads what is at a URI."""
+
+from __future__ import annotations
+
+import os
+import posixpath
+from dataclasses import dataclass
+
+from nextscale.infra import storage
+from nextscale.infra.errors import UserError
+from nextscale.jobs.sources.settings import Listed
+from nextscale.jobs.sources.survey.contents import PATHS
+from nextscale.jobs.sources.survey.file_types import MEDIA, FileType, file_type
+from nextscale.jobs.sources.survey.recognise import Find, recognise
+from nextscale.jobs.sources.survey.setting import SOURCES
+from nextscale.jobs.sources.survey.tree import Tree, hub_snapshot, list_tree
+
+
+@dataclass(frozen=True)
+class Proposal:
+    """A source as in a recipe, and the family that it is for."""
+
+    family: str
+    settings: dict[str, str]
+    found: Find | None
+    """None if the user's choice matches nothing that was recognised."""
+    others: list[Find]
+    """What else is there."""
+    folder: str
+    tree: Tree
+    """What is below `folder`: the URI, or the folder that holds it."""
+    is_file: bool
+    """Whether the URI is a file, and the source reads more than that."""
+
+
+def propose(uri: str, family: str | None = None, kind: str | None = None) -> Proposal:
+    """The source for the most important data at a URI, among those of a family and kind, if given.
+
+    Args:
+        uri: a folder, one of its files, or tars with braces.
+        family: such as `t2i`.
+        kind: such as `folder`. It is proposed even if nothing for it is recognised.
+
+    Raises:
+        UserError: there is nothing that a source reads, or it cannot be reached.
+    """
+    place = storage.absolute(uri).rstrip("/") or "/"
+    folder = _folder_of(place)
+    tree = list_tree(folder)
+    if folder == place and (snapshot := hub_snapshot(folder, tree)):
+        return propose(snapshot, family, kind)
+    named = [file for file in tree.files if file.uri == place]
+    if folder != place and not named:  # braces
+        named = [file for file in tree.files if file_type(file.uri) is FileType.TAR]
+    finds = recognise(folder, named or tree.files)
+    if named and finds and (finds[0].contents == PATHS or finds[0].type in MEDIA):
+        finds = recognise(folder, tree.files)  # these are read together with the files beside them
+    readable = (find for find in finds if find.contents.family and kind in (None, find.contents.kind))
+    found = next((find for find in readable if family is None or find.serves(family)), None)
+    if found is None and kind is None:
+        raise _unrecognised(uri, family, finds, Tree(named, {}) if named else tree)
+    settings = found.settings if found else {"kind": str(kind), "uri": folder}
+    if settings["kind"] == "webdataset" and folder != place:
+        settings |= {"uri": folder, "tars": place.removeprefix(folder).lstrip("/")}
+    others = [find for find in finds if find is not found]
+    chosen = family or (found and found.contents.family) or _family_of(str(kind))
+    return Proposal(chosen, settings, found, others, folder, tree, folder != place and "tars" not in settings)
+
+
+def _folder_of(place: str) -> str:
+    if storage.exists(place):
+        return posixpath.dirname(place)
+    if "{" in place and not storage.is_there(place):
+        place = posixpath.dirname(place.partition("{")[0])
+    if not storage.is_remote(place) and not os.path.isdir(place):
+        raise UserError("no such folder", place, "Check the path")
+    return place
+
+
+def _family_of(kind: str) -> str:
+    """The first family that has a kind of source."""
+    kinds = {
+        one.model_fields["kind"].default: family
+        for family, sources in reversed(SOURCES.items())
+        for one in sources
+        if issubclass(one, Listed)
+    }
+    if kind not in kinds:
+        raise UserError(
+            f"no source of kind {kind!r} reads files", "--kind", f"Use {', '.join(sorted(kinds))}"
+        )
+    return kinds[kind]
+
+
+def _unrecognised(uri: str, family: str | None, finds: list[Find], tree: Tree) -> UserError:
+    if finds and finds[0].contents.family:
+        fix = f"Use --family {finds[0].contents.family}, or specify --kind"
+        return UserError(f"nothing for {family} found, but {finds[0]}", uri, fix)
+    if finds:
+        return UserError(f"no source kind can read what was found: {finds[0]}", uri, finds[0].contents.fix)
+    return UserError(f"no data recognised {tree.describe()}", uri, "Check the path, or specify --kind")

@@ -1,0 +1,125 @@
+"""Tell what some files are, and which source reads them, from their names and the start of a few."""
+
+from __future__ import annotations
+
+import math
+import posixpath
+from collections import defaultdict
+from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import dataclass, replace
+
+from nextscale.infra.errors import UserError
+from nextscale.infra.storage import FileInfo
+from nextscale.jobs.sources.names import split
+from nextscale.jobs.sources.survey.contents import (
+    DAMAGED,
+    IMAGES,
+    LONE_TEXTS,
+    PATHS,
+    UNKNOWN,
+    Contents,
+    contents_of,
+)
+from nextscale.jobs.sources.survey.file_types import MEDIA, FileType, counted, file_type
+
+_OPENED = 8
+"""Files of one type that are opened, spread over all; the others count as the last opened one before them."""
+
+_FEW = 3
+"""So many images beside other data are taken for those of a README, and so many text files for notes."""
+
+
+@dataclass(frozen=True)
+class Find:
+    """Files of one type that hold the same."""
+
+    type: FileType
+    contents: Contents
+    files: Sequence[FileInfo]
+    folder: str
+    """The `uri` that reads them: a subfolder if the same reader would stumble over other files."""
+    weight: int
+    """Bytes of these files and of those that they name."""
+
+    def __str__(self) -> str:
+        is_plain = not self.contents.holds or self.contents.holds == f"{self.type}s"
+        return counted(len(self.files), self.type) + ("" if is_plain else f" with {self.contents.holds}")
+
+    def serves(self, family: str) -> bool:
+        """Whether a family takes them: a folder of images also has subjects."""
+        return family == self.contents.family or (family == "subject" and self.contents == IMAGES)
+
+    @property
+    def settings(self) -> dict[str, str]:
+        """The source that reads them, as in a recipe."""
+        return {"kind": self.contents.kind, "uri": self.folder, **dict(self.contents.columns)}
+
+
+def recognise(root: str, files: Iterable[FileInfo]) -> list[Find]:
+    """What the files below a folder are, the most important first; nothing for files that are no data."""
+    by_type = _by_type(files)
+    finds = [find for type_, same in by_type.items() for find in _finds(root, type_, same)]
+    if any(find.type in MEDIA or find.type is FileType.ZIP for find in finds):
+        finds = [find for find in finds if find.contents != PATHS]  # `folder` reads them with the images
+    if index := next((find for find in finds if find.contents.names_files), None):
+        named = [find for find in finds if find.type in (*MEDIA, FileType.TAR)]
+        whole = replace(index, folder=root, weight=index.weight + sum(find.weight for find in named))
+        finds = [whole, *(find for find in finds if find is not index and find not in named)]
+    finds.sort(key=lambda find: -find.weight)
+    # A few videos outweigh many photos.
+    media = iter(sorted((find for find in finds if find.type in MEDIA), key=lambda find: -len(find.files)))
+    finds = [next(media) if find.type in MEDIA else find for find in finds]
+    return sorted(finds, key=lambda find: find.type is FileType.IMAGE and len(find.files) <= _FEW)
+
+
+def _by_type(files: Iterable[FileInfo]) -> dict[FileType, list[FileInfo]]:
+    """Files by type, without those that accompany another of the same name.
+
+    Such are captions, the thumbnail of a video, the film of a Live Photo, and img2dataset's table for a tar
+    or a folder.
+    """
+    typed = [(file, file_type(file.uri), *split(file.uri)) for file in files]
+
+    def names(wanted: FileType) -> set[str]:
+        return {name for _, type_, name, ending in typed if type_ is wanted and ending != "mov"}
+
+    images, videos, tars = names(FileType.IMAGE), names(FileType.VIDEO), names(FileType.TAR)
+    media = images | videos | {name for _, _, name, ending in typed if ending == "mov"}
+    taken = {FileType.IMAGE: videos, FileType.PARQUET: tars | {posixpath.dirname(name) for name in images}}
+    taken |= dict.fromkeys([FileType.TEXT, FileType.JSON, FileType.OTHER], media | tars)
+    by_type: dict[FileType, list[FileInfo]] = defaultdict(list)
+    for file, type_, name, ending in typed:
+        accompanies = name in (images if ending == "mov" else taken.get(type_, ()))
+        if not accompanies and type_ is not FileType.DOCUMENT:
+            by_type[type_].append(file)
+    return by_type
+
+
+def _finds(root: str, type_: FileType, files: list[FileInfo]) -> Iterator[Find]:
+    step = math.ceil(len(files) / _OPENED)
+    groups: dict[Contents, list[FileInfo]] = defaultdict(list)
+    for start in range(0, len(files), step):
+        groups[_contents(files[start])] += files[start : start + step]
+    if groups.pop(UNKNOWN, None) and not groups and type_ is FileType.TEXT and len(files) > _FEW:
+        groups[LONE_TEXTS] = files
+    # A damaged file says nothing about its neighbours, whose reader rejects it.
+    if DAMAGED in groups and len(groups) > 1:
+        damaged = groups.pop(DAMAGED)
+        max(groups.values(), key=len).extend(damaged)
+    for contents, same in groups.items():
+        is_alone = len(groups) == 1 or type_ in MEDIA or contents.kind == "folder"
+        folder = root if is_alone else _common_folder(root, same)
+        yield Find(type_, contents, same, folder, sum(file.bytes for file in same))
+
+
+def _contents(file: FileInfo) -> Contents:
+    """A file that is only looked at must not end a run."""
+    try:
+        return contents_of(file)
+    except UserError as error:
+        return Contents(f"a problem ({error.what})", fix=error.fix)
+
+
+def _common_folder(root: str, files: Sequence[FileInfo]) -> str:
+    below = posixpath.commonpath([posixpath.dirname(file.uri.removeprefix(f"{root}/")) for file in files])
+    return f"{root}/{below}" if below else root

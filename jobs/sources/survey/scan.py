@@ -1,0 +1,87 @@
+"""List one source: its shards, and what becomes of every file below it."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Sequence
+from dataclasses import dataclass
+
+from nextscale.infra import storage
+from nextscale.infra.errors import UserError
+from nextscale.infra.git_lfs import is_pointer
+from nextscale.infra.storage import FileInfo
+from nextscale.jobs.sources import is_text
+from nextscale.jobs.sources.listing import Listing
+from nextscale.jobs.sources.names import CAPTIONS, split
+from nextscale.jobs.sources.shards import Shard
+from nextscale.jobs.sources.survey.advice import explain_refusal, not_a_folder, require_records, warning
+from nextscale.jobs.sources.survey.inventory import Entry, Summary, summarise
+from nextscale.jobs.sources.survey.setting import Setting
+from nextscale.jobs.sources.survey.tree import Tree, list_tree
+from nextscale.jobs.sources.survey.uses import Uses
+
+
+@dataclass(frozen=True)
+class Scan:
+    """A listed source. Its shards identify files by location, its entries by name (see `places`)."""
+
+    shards: list[Shard]
+    entries: list[Entry]
+    summary: Summary
+
+
+def tree_of(setting: Setting, home: str | None = None) -> Tree:
+    """Everything below a source; see `list_tree`.
+
+    Raises:
+        UserError: it is no folder, or cannot be reached.
+    """
+    place = storage.absolute(setting.source.uri)
+    tree = list_tree(place, home) if storage.is_remote(place) or os.path.isdir(place) else None
+    if not (tree and tree.files) and storage.exists(place):
+        raise not_a_folder(setting, storage.file_info(place))
+    if tree is None:
+        raise UserError("no such folder", setting.source.uri, f"Correct {setting.key}.uri in the recipe")
+    return tree
+
+
+def scan(setting: Setting, tree: Tree, others: Sequence[Setting] = ()) -> Scan:
+    """Split a source into shards, and account for every file.
+
+    Args:
+        setting: the source.
+        tree: what is below it.
+        others: the recipe's other sources; what they read is not warned about.
+
+    Raises:
+        UserError: there is nothing to read, or the reader refuses what there is.
+    """
+    source, root = setting.source, setting.root
+    if unreadable := [file.uri for file in tree.files if not is_text(file.uri)]:
+        problem = f"names of {len(unreadable)} files are not UTF-8, such as {unreadable[0]!a}"
+        raise UserError(problem, source.uri, "Rename them, for example with convmv")
+    try:
+        shards = setting.reader.list_shards(source, tree.files)
+    except UserError as error:
+        explain_refusal(setting, tree, error)
+        raise
+    listing = shards if isinstance(shards, Listing) else Listing(shards)
+    uses = Uses(setting, tree, listing)
+    _require_content(uses.read, source.uri)
+    require_records(setting, tree, listing)
+    # What is left out may have a name that is not UTF-8.
+    entries = sorted(
+        Entry(root.name(uri).encode("utf-8", "backslashreplace").decode(), use, why and root.names_in(why))
+        for uri, use, why in uses.entries()
+    )
+    notes = map(root.names_in, listing.notes)
+    return Scan(
+        list(listing), entries, summarise(root.part, entries, notes, warning(setting, tree, uses, others))
+    )
+
+
+def _require_content(read: list[FileInfo], uri: str) -> None:
+    """Refuse Git LFS pointers. Captions often have their size, so they are not opened for this."""
+    if pointers := [file.uri for file in read if split(file.uri)[1] not in CAPTIONS and is_pointer(file)]:
+        problem = f"{len(pointers)} files are only Git LFS pointers, such as {pointers[0]}"
+        raise UserError(problem, uri, "Download their content: git lfs pull")

@@ -1,0 +1,103 @@
+"""A source with its place in a recipe, and settings in the form in which users type them."""
+
+from __future__ import annotations
+
+import json
+import math
+import re
+import shlex
+from collections.abc import Mapping
+from dataclasses import dataclass
+from typing import Any, cast, get_args
+
+import yaml
+
+from nextscale.infra import storage
+from nextscale.infra.terminal_text import printable
+from nextscale.jobs.sources import settings as kinds
+from nextscale.jobs.sources.places import Root
+from nextscale.jobs.sources.read import Reader, reader_of
+from nextscale.jobs.sources.settings import JsonlSource, Listed, VideoFolderSource, VideoListSource
+from nextscale.jobs.sources.survey.contents import PATHS
+from nextscale.jobs.sources.survey.file_types import MEDIA, FileType
+from nextscale.jobs.sources.survey.recognise import Find
+
+SOURCES: dict[str, tuple[type[Any], ...]] = {
+    "t2i": get_args(kinds.OneT2I),
+    "understanding": (kinds.OneUnderstanding,),
+    "edit": get_args(kinds.OneEdit),
+    "subject": get_args(kinds.OneSubject),
+    "video": get_args(kinds.OneVideo),
+    "text": get_args(kinds.OneText),
+    "thinking": get_args(kinds.OneThinking),
+}
+"""The classes of each family's sources."""
+
+_PLAIN = re.compile(r"[a-zA-Z/][\w/.:@+-]*\w")
+
+
+@dataclass(frozen=True)
+class Setting:
+    """A source that is not a mix, or a part of a mix."""
+
+    family: str
+    source: Listed
+    part: str = ""
+
+    @property
+    def key(self) -> str:
+        """Such as `sources.t2i` or `sources.t2i.parts.mine`."""
+        return f"sources.{self.family}" + (f".parts.{self.part}" if self.part else "")
+
+    @property
+    def root(self) -> Root:
+        """Where the source is."""
+        return Root(storage.absolute(self.source.uri).rstrip("/"), self.part)
+
+    @property
+    def kind(self) -> str:
+        """The kind of the source."""
+        return str(dict(self.source)["kind"])
+
+    @property
+    def reader(self) -> Reader:
+        """The module that reads it."""
+        return reader_of(cast(kinds.OneSource, self.source))
+
+    @property
+    def medium(self) -> FileType:
+        """The type of the files that are its records, if it is a folder."""
+        return FileType.VIDEO if isinstance(self.source, VideoFolderSource) else FileType.IMAGE
+
+    @property
+    def has_lists(self) -> bool:
+        """Whether it reads those images or videos that its lists name."""
+        is_list = isinstance(self.source, JsonlSource | VideoListSource)
+        return is_list or self.family in ("edit", "understanding")
+
+    def is_kind_for(self, find: Find) -> bool:
+        """Whether its family and kind are those that the recogniser proposes."""
+        return self.kind == find.contents.kind and type(self.source) in SOURCES[str(find.contents.family)]
+
+    def suits(self, find: Find) -> bool:
+        """Whether a source of this kind is expected to have such files."""
+        if find.contents == PATHS:
+            return self.kind in ("folder", "jsonl")
+        return self.is_kind_for(find) or (self.has_lists and find.type in MEDIA)
+
+
+def set_option(key: str, settings: Mapping[str, Any]) -> str:
+    """The `--set` that gives a key these settings, quoted for a shell."""
+    return f"--set {shlex.quote(f'{key}={flow_yaml(settings)}')}"
+
+
+def flow_yaml(value: Any) -> str:
+    """Settings as one line of YAML that is safe to print, and has no single quotes for a shell to escape."""
+    if isinstance(value, Mapping):
+        return "{" + ", ".join(f"{key}: {flow_yaml(one)}" for key, one in value.items()) + "}"
+    if not isinstance(value, str):
+        return json.dumps(value)
+    if _PLAIN.fullmatch(value) and yaml.safe_load(value) == value:
+        return value
+    is_printable = printable(value) == value
+    return str(yaml.safe_dump(value, default_style='"', allow_unicode=is_printable, width=math.inf)).strip()

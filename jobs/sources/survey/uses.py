@@ -1,0 +1,83 @@
+"""What becomes of every file below a source, and which of those that are not used look like data."""
+
+from __future__ import annotations
+
+from collections.abc import Container, Iterator
+
+from nextscale.infra.storage import FileInfo
+from nextscale.infra.walk import BROKEN_LINK
+from nextscale.jobs.sources.listing import Listing
+from nextscale.jobs.sources.names import split
+from nextscale.jobs.sources.survey.file_types import MEDIA, FileType, file_type
+from nextscale.jobs.sources.survey.inventory import Entry
+from nextscale.jobs.sources.survey.setting import Setting
+from nextscale.jobs.sources.survey.tree import Tree
+
+_NO_DATA = (FileType.DOCUMENT, FileType.OTHER)
+
+
+class Uses:
+    """The use of each file in a tree, given the reader's listing. Files are identified by location.
+
+    Attributes:
+        read: the files that a shard holds, whole or in part.
+    """
+
+    def __init__(self, setting: Setting, tree: Tree, listing: Listing) -> None:
+        self._setting, self._tree, self._listing = setting, tree, listing
+        known = {file.uri for file in tree.files}
+        held = {file.uri for shard in listing for file in shard.files}
+        holders = {_holder(uri, known) for uri in held - known}
+        # A list stays a companion although a shard holds those of its rows that name no file.
+        lists = {uri for uri in holders & listing.companions if file_type(uri) is not FileType.ZIP}
+        self._held = held | (holders - lists)
+        self.read = [file for file in tree.files if file.uri in self._held]
+        self._ignored = [f for f in tree.files if f.uri not in self._held and f.uri not in listing.companions]
+        names = {split(file.uri)[0] for file in self._ignored}
+        self._shared = {name for file in self.read if names and (name := split(file.uri)[0]) in names}
+
+    def entries(self) -> Iterator[Entry]:
+        """One for everything in the tree."""
+        for file in self._tree.files:
+            if file.uri in self._held:
+                yield Entry(file.uri, "read")
+            elif file.uri in self._listing.companions:
+                yield Entry(file.uri, "companion")
+            else:
+                yield Entry(file.uri, "ignored", self._reason(file.uri))
+        yield from (Entry(uri, "ignored", reason) for uri, reason in self._tree.left_out.items())
+
+    def unused_data(self) -> list[FileInfo]:
+        """Files that may be data, but are ignored, or are records of a folder that can only be rejected.
+
+        A file with the name of one that is read describes that one.
+        """
+        alone = (file for file in self._ignored if split(file.uri)[0] not in self._shared)
+        fitting = (self._setting.medium, FileType.TEXT, FileType.ZIP, *_NO_DATA)
+        records = self.read if self._setting.kind == "folder" else []
+        foreign = [file for file in records if file_type(file.uri) not in fitting]
+        return foreign + [file for file in alone if file_type(file.uri) not in _NO_DATA]
+
+    def missing_data(self) -> list[str]:
+        """Broken links with the names of data, as an incomplete download or git-annex leaves them."""
+        broken = (uri for uri, reason in self._tree.left_out.items() if reason == BROKEN_LINK)
+        return [uri for uri in broken if file_type(uri) not in _NO_DATA]
+
+    def _reason(self, uri: str) -> str:
+        type_ = file_type(uri)
+        if type_ is FileType.DOCUMENT:
+            return "documentation, settings or code"
+        if reason := self._listing.ignored.get(uri):
+            return reason
+        if split(uri)[0] in self._shared:
+            return "has the same name as a file that is read"
+        if self._setting.has_lists and type_ in MEDIA:
+            return "no list names it"
+        return f"not a file that kind {self._setting.kind} reads"
+
+
+def _holder(uri: str, known: Container[str]) -> str:
+    """The file that holds a member or a row, `a.zip` for `a.zip#b.jpg`; empty if there is none."""
+    while uri and uri not in known:
+        uri = uri.rpartition("#")[0]
+    return uri

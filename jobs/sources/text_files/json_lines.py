@@ -1,0 +1,77 @@
+"""Read files of JSON records: one per line, in an array, or indented one after the other."""
+
+from __future__ import annotations
+
+import codecs
+import re
+from collections.abc import Callable, Iterator
+from typing import IO
+
+from nextscale.infra.text import line_decoder
+from nextscale.jobs.sources.files import DAMAGE
+from nextscale.jobs.sources.json_array import DamagedError, iter_json_texts
+from nextscale.jobs.sources.text_files.lines import (
+    Opener,
+    iter_raw_lines,
+    open_content,
+    read_head,
+    whole_lines,
+)
+
+_JSON = re.compile(
+    r".*\.(jsonl?|ndjson|jsonlines|ldjson|jl)(\.(gz|zst|zstd|bz2|xz))?", re.IGNORECASE | re.DOTALL
+)
+_SPREAD = re.compile(rb'\s*(\[\s*([{"]|\]\s*\Z)|\{[ \t]*[\r\n]\s*")')
+"""The start of an array of objects or texts, or of an indented object."""
+
+
+def is_json(uri: str) -> bool:
+    """Whether a file has the name of JSON or JSON lines, compressed or not."""
+    return _JSON.fullmatch(uri) is not None
+
+
+def iter_lines(uri: str, limit: int, opener: Opener | None = None) -> Iterator[bytes | None]:
+    """The JSON text of each record in UTF-8; empty for a blank line, None for more than `limit` bytes.
+
+    A line whose encoding cannot be told is given as it is. In an array, a record that is no JSON is damage.
+
+    Raises:
+        OSError: the file is damaged, or cannot be read at the moment; `why_damaged` tells which.
+    """
+    head = read_head(uri, opener)
+    mark = len(codecs.BOM_UTF8) if head.startswith(codecs.BOM_UTF8) else 0
+    decode = line_decoder(whole_lines(head)[mark:])
+    try:
+        with open_content(uri, mark, opener) as stream:
+            for text in _spread(stream, limit) if _is_spread(head[mark:]) else _lines(stream, limit):
+                yield text if text is None or text.isascii() else _utf8(text, decode)
+    except DAMAGE as error:
+        raise error if isinstance(error, OSError) else OSError(str(error)) from error
+
+
+def _is_spread(head: bytes) -> bool:
+    """Whether the records of a file are not one per line."""
+    first, *others = head.strip().splitlines() or [b""]
+    return _SPREAD.match(head) is not None and not (others and first.rstrip().endswith(b"]"))
+
+
+def _lines(stream: IO[bytes], limit: int) -> Iterator[bytes | None]:
+    after_return = False
+    for _, line in iter_raw_lines(stream, limit):
+        # CR CR LF is one line end: Windows makes it of CRLF that is written in text mode.
+        if not (after_return and line in (b"\r\n", b"\n")):
+            yield None if line is None else line.strip()
+        after_return = line is not None and line.endswith(b"\r")
+
+
+def _spread(stream: IO[bytes], limit: int) -> Iterator[bytes | None]:
+    try:
+        for text in iter_json_texts(stream):
+            yield text if len(text) <= limit else None
+    except DamagedError as error:
+        raise OSError(f"{error.problem} at byte {error.offset}") from error
+
+
+def _utf8(line: bytes, decode: Callable[[bytes], str | None]) -> bytes:
+    text = decode(line)
+    return line if text is None else text.encode()

@@ -1,0 +1,101 @@
+"""Refuse a recipe that does not fit its image tokenizer, before anything is trained."""
+
+from __future__ import annotations
+
+from nextscale.infra.errors import UserError
+from nextscale.infra.notices import Notice, warn
+from nextscale.jobs.models.load import preset_config
+from nextscale.jobs.recipe import Recipe
+from nextscale.jobs.tokenizer.pretrained import config_of
+from nextscale.jobs.tokenizer.settings import Level, Tokenizer
+from nextscale.model.scales import var
+from nextscale.model.tokenizer import TokenizerConfig
+from nextscale.model.tokenizer.dictionary import SCALES
+
+_MOST_CODES = 2**16
+"""Tokens are stored in 16 bits."""
+
+
+def check_tokenizer(recipe: Recipe) -> None:
+    """Check the preset or the pretrained tokenizer, and every level in use. Loads no weights.
+
+    Raises:
+        UserError: the tokenizer is unavailable or unsupported, or its stride or codebook does not fit.
+    """
+    config = config_of(recipe.tokenizer)
+    _require_semantic_patches(recipe.tokenizer, config)
+    measured = recipe.tokenizer_evaluation.levels or ()
+    for level in dict.fromkeys([*recipe.tokenizer_levels, *recipe.image_levels, *measured]):
+        require_level(config, level, recipe.levels[level])
+        if config.residual_convolutions:
+            _warn_of_other_schedules(level, recipe.levels[level])
+    if recipe.image_levels:
+        require_codebook(config, recipe.tokens.self_correction.top_k)
+    if recipe.tokenizer.codebook_fit == "dictionary" and not recipe.tokenizer.is_frozen:
+        _require_dictionary(recipe, config)
+
+
+def require_level(config: TokenizerConfig, name: str, level: Level) -> None:
+    """Refuse a level that a tokenizer cannot encode.
+
+    Raises:
+        UserError: names the level's setting.
+    """
+    if level.cell != config.stride:
+        what = f"{level.cell} pixels, but the tokenizer has a stride of {config.stride}"
+        raise UserError(what, f"levels.{name}.cell", "Set it to the tokenizer's stride")
+    if level.margin and config.autoencoder:
+        what = f"it makes sides that the autoencoder's stride of {config.stride} pixels does not divide"
+        raise UserError(what, f"levels.{name}.margin", "Set it to 0")
+    try:
+        level.schedules()
+    except ValueError as error:
+        raise UserError(str(error), f"levels.{name}", "Correct it") from error
+
+
+def require_codebook(config: TokenizerConfig, top_k: int) -> None:
+    """Refuse a codebook that is too large to store its indices, or too small for self-correction.
+
+    Raises:
+        UserError: names the setting.
+    """
+    if config.codebook_size > _MOST_CODES:
+        what = f"it has {config.codebook_size:,} codes, but tokens are stored in 16 bits"
+        raise UserError(what, "tokenizer.pretrained", f"Use a tokenizer with at most {_MOST_CODES:,}")
+    if top_k > config.codebook_size:
+        what = f"larger than the codebook of {config.codebook_size} codes"
+        raise UserError(what, "tokens.self_correction.top_k", "Lower it")
+
+
+def _require_semantic_patches(tokenizer: Tokenizer, config: TokenizerConfig) -> None:
+    """A semantic encoder that is trained here has the preset's patches, whatever `sizes` says."""
+    if "joint" not in tokenizer.trainings or tokenizer.semantic.pretrained:
+        return
+    if config.stride != (patch := preset_config(tokenizer.semantic_preset).stride):
+        what = f"the stride is {config.stride} pixels, but the semantic encoder has patches of {patch}"
+        fix = "Keep the preset's stride, leave out `joint`, or set tokenizer.semantic.pretrained"
+        raise UserError(what, "tokenizer.sizes", fix)
+
+
+def _require_dictionary(recipe: Recipe, config: TokenizerConfig) -> None:
+    """Its first scale has a single code, and its second needs no other after it."""
+    if config.unit_codes or config.semantic_width:
+        what = "a dictionary needs the preset scenes or photo, and no semantic branch"
+        raise UserError(what, "tokenizer.codebook_fit", "Change the preset, and leave out `joint`")
+    for name in (*recipe.tokenizer_levels, *recipe.image_levels):
+        if any(len(one.grids) != SCALES for one in recipe.levels[name].schedules()):
+            what = f"a dictionary needs {SCALES} scales"
+            raise UserError(what, f"levels.{name}.schedule", "Use one such as [1, 6]")
+    if recipe.image_levels and recipe.tokens.self_correction.probability:
+        what = "a dictionary has no other code for the first scale"
+        raise UserError(what, "tokens.self_correction.probability", "Set it to 0")
+
+
+def _warn_of_other_schedules(name: str, level: Level) -> None:
+    """VAR's residual convolutions were trained for fixed scales. Others work, as far as they generalise."""
+    own = (var(256), var(512), var(1024))
+    if not {one.grids for one in level.schedules()} <= {one.grids for one in own}:
+        nearest = min(own, key=lambda one: abs(one.width * one.height - level.pixels))
+        what = "VAR's and Switti's tokenizers were trained on other scales, and may reconstruct these worse"
+        fix = f"Use `schedule: {[side for side, _ in nearest.grids]}`, or look at evaluation/tokenizer"
+        warn(Notice(f"levels.{name}: {what}. {fix}"))

@@ -1,0 +1,168 @@
+"""The job behind `tokenizer.pretrained`: publishes a finished model's files where a training would.
+
+Later jobs cannot tell the difference, and read only the copy in the home.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import AbstractContextManager, contextmanager, suppress
+from pathlib import Path
+from typing import Literal
+
+from nextscale.infra import storage
+from nextscale.infra.catalogue import Counts
+from nextscale.infra.errors import UserError
+from nextscale.infra.job import JobSpec, commit, only_input
+from nextscale.infra.manifest import Manifest, Output
+from nextscale.infra.reporter import Reporter
+from nextscale.jobs.encoders.encoder_kind import FIX, SEMANTIC_SETTING
+from nextscale.jobs.fingerprints.shipped_models import export_part, find_shipped
+from nextscale.jobs.models.errors import blaming
+from nextscale.jobs.models.exported import LORA_CONFIG
+from nextscale.jobs.models.load import load_tokenizer, model_folder, published_folder
+from nextscale.jobs.models.resolve import Export, resolve
+from nextscale.jobs.tokenizer.fit import autoencoder_config, blamed
+from nextscale.jobs.tokenizer.pretrained_names import ImportSettings, is_file, located
+from nextscale.jobs.tokenizer.settings import Tokenizer
+from nextscale.jobs.tokenizer.sizes import sized_preset
+from nextscale.model.encoder_config import read_encoder_config
+from nextscale.model.folder_format import read_config
+from nextscale.model.hub import UnavailableError, is_hub_name, local_file, local_folder
+from nextscale.model.tokenizer import ImageTokenizer, TokenizerConfig
+from nextscale.model.tokenizer.autoencoder import weights_file
+from nextscale.model.tokenizer.config import CONFIG_FILE
+from nextscale.model.tokenizer.conversion import read_checkpoint
+from nextscale.model.tokenizer.detect_format import convert
+from nextscale.model.tokenizer.teacher_size import sized_for
+from nextscale.model.transformer.checkpoint import WEIGHTS_FILE, list_tensors
+
+_SETTING = "tokenizer.pretrained"
+_NAME_AN_ENCODER = "Set tokenizer.semantic.pretrained"
+_JOINT = "tokenizer/joint"
+_MODEL_FILES = (".json", ".safetensors")
+
+
+def run(spec: JobSpec[ImportSettings], _report: Reporter) -> Manifest:
+    """Publish one part of a finished tokenizer under `model/`, with its weights unchanged.
+
+    Raises:
+        UserError: the model is unavailable, damaged or unsupported, or its decoder has other codes.
+    """
+    output = Output(spec.output)
+    with _blamed(), _files(spec) as folder:
+        figures = {} if spec.settings.part == "semantic" else _verified(folder, spec)
+        paths = sorted(path for path in folder.iterdir() if path.suffix in _MODEL_FILES)
+        files = [output.publish(f"model/{path.name}", path.read_bytes()) for path in paths]
+    return commit(spec, files, Counts(), figures)
+
+
+def config_of(tokenizer: Tokenizer, part: Literal["joint", "decoder"] = "joint") -> TokenizerConfig:
+    """The configuration that a recipe's `tokenizer/<part>` will have. Loads no weights.
+
+    Raises:
+        UserError: the preset is unknown, or the pretrained tokenizer is unavailable or unsupported.
+    """
+    if tokenizer.pretrained is None and tokenizer.autoencoder:
+        return autoencoder_config(tokenizer.autoencoder, tokenizer.codebook_size)
+    if tokenizer.pretrained is None:
+        config = sized_preset(tokenizer)
+        if tokenizer.joint is None:
+            config = config.pixel_branch()
+        elif teacher := tokenizer.semantic.pretrained:
+            # Missing files are reported by the check of all named models.
+            with blaming(SEMANTIC_SETTING, FIX), suppress(UnavailableError), published_folder(teacher) as at:
+                config = sized_for(config, read_encoder_config(at))
+        return config.enhanced() if part == "decoder" and tokenizer.decoder else config
+    with _blamed(), _source(located(tokenizer.pretrained, part), part, weights=False) as path:
+        if path.is_dir():
+            return TokenizerConfig.load(path)
+        return convert({name: tensor.to("meta") for name, tensor in read_checkpoint(path).items()}).config
+
+
+def fetch_autoencoder(tokenizer: Tokenizer) -> None:
+    """Download the weights of the published autoencoder that a recipe's tokenizer has, if any.
+
+    Raises:
+        UserError: they cannot be had, or are damaged.
+    """
+    if tokenizer.pretrained and is_file(tokenizer.pretrained):
+        return
+    own = None if tokenizer.pretrained else tokenizer.autoencoder
+    if name := config_of(tokenizer).autoencoder_weights or own:
+        with blamed() if own else _blamed():
+            list_tensors([weights_file(name)])
+
+
+def require_part(settings: ImportSettings) -> None:
+    """Refuse a model that lacks a part. Loads no weights.
+
+    Raises:
+        UserError: names the part.
+    """
+    with _blamed(), _source(settings.pretrained, settings.part, weights=False):
+        pass
+
+
+@contextmanager
+def _files(spec: JobSpec[ImportSettings]) -> Iterator[Path]:
+    """A folder with the part in our format."""
+    with _source(spec.settings.pretrained, spec.settings.part) as path:
+        if path.is_dir():
+            yield path
+        elif _JOINT in spec.inputs:  # a file has one decoder, and is converted once
+            with model_folder(only_input(spec, _JOINT)) as folder:
+                yield folder
+        else:
+            with storage.temporary_folder(spec.output) as converted:
+                convert(read_checkpoint(path)).save(Path(converted))
+                yield Path(converted)
+
+
+@contextmanager
+def _source(name: str, part: str, weights: bool = True) -> Iterator[Path]:
+    """The local folder of a part in our format, or the file of a tokenizer in another project's."""
+    if is_file(name):
+        yield local_file(name)
+        return
+    with published_folder(name) as place:
+        folder = local_folder(place, weights=False)
+        if isinstance(export := resolve(place), Export) and not export.part:
+            if weights and (folder / LORA_CONFIG).is_file():
+                place = export.with_weights().folder
+            part = export_part(folder, part).name
+            if not (folder / part / CONFIG_FILE).is_file():
+                fix = _NAME_AN_ENCODER if part == "semantic" else "Export or copy it again"
+                raise UserError(f"the exported model has no {part}/", _SETTING, fix)
+            yield local_folder(_below(place, part), weights)
+        elif part == "semantic" and not find_shipped(name):
+            raise UserError("it has no semantic encoder, which curation needs", _SETTING, _NAME_AN_ENCODER)
+        elif part == "semantic" or _is_tokenizer(folder):
+            yield local_folder(place, weights)
+        else:
+            yield local_file(_below(place, WEIGHTS_FILE))
+
+
+def _is_tokenizer(folder: Path) -> bool:
+    """Whether a folder has a tokenizer's configuration in our format. Switti's has another."""
+    return (folder / CONFIG_FILE).is_file() and "multipliers" in read_config(folder / CONFIG_FILE)
+
+
+def _below(name: str, path: str) -> str:
+    """A path in a folder or a repository."""
+    root, at, revision = name.partition("@") if is_hub_name(name) else (name, "", "")
+    return f"{root}/{path}{at}{revision}"
+
+
+def _verified(folder: Path, spec: JobSpec[ImportSettings]) -> dict[str, int]:
+    """Load a tokenizer, which checks every weight; return its sizes."""
+    tokenizer = ImageTokenizer.from_pretrained(folder)
+    for joint in spec.inputs.get(_JOINT, ()):
+        if not load_tokenizer(joint).codebook().equal(tokenizer.codebook()):
+            raise ValueError("its joint/ and decoder/ have different codebooks")
+    return {"codebook_size": tokenizer.config.codebook_size, "stride": tokenizer.config.stride}
+
+
+def _blamed() -> AbstractContextManager[None]:
+    fix = "Use builtin, an export, a folder of import-tokenizer, or a file of TokenFlow, VAR or Switti"
+    return blaming(_SETTING, fix)

@@ -1,0 +1,101 @@
+"""Answers that have the right form and are still none: refusals, echoes, loops and contradictions."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from typing import Any
+
+from pydantic import BaseModel
+
+from nextscale.jobs.vlm.answer_format import text_fields
+from nextscale.jobs.vlm.answers import EditVerdict, SubjectVerdict
+
+CUT_OFF = "cut off at max_tokens"
+THINKING = "max_tokens was used up by thinking"
+ECHO = "an echo of the prompt"
+LOOP = "the same words again and again"
+CONTRADICTION = "a contradiction"
+REFUSAL = "a refusal in place of the text"
+EMPTY = "empty"
+MISFIT = "not of the form that was asked for"
+
+NO_TEXT = ("Is there readable text in the picture?", "No.")
+"""The only answer that a prompt dictates."""
+
+_REFUSAL = re.compile(
+    r"(?:unfortunately, |as an ai\b[^.]{0,40}, )?"
+    r"(?:(?:i'm|i am) (?:\w+ )?(?:sorry|unable|not able)|sorry\b|i apologi[sz]e"
+    r"|i (?:can't|cannot|won't|will not)"
+    r"|i (?:don't|do not) see (?:an|any|the) (?:image|picture)|please (?:provide|upload|share)"
+    r"|no (?:image|picture) (?:is|was|has been) )"
+)
+_EXAMPLE = re.compile(r'"\w+"\s*:\s*"([^"]*)"')
+_MARKS = re.compile(r"<<<|>>>|\{(?:caption|instruction|prompt|seconds)\}")
+_FILLERS = ("string", "description", "image", "picture", "photo", "null", "n a", "placeholder")
+_PHRASE = 4
+"""Fewer words than this may be both in a prompt and in a true answer."""
+
+
+def is_refusal(text: str) -> bool:
+    """Whether English prose declines to answer."""
+    return bool(_REFUSAL.match(text[:200].lower().replace("\u2019", "'")))
+
+
+def fault_of(answer: BaseModel, template: str) -> str | None:
+    """What is wrong with an answer, if anything.
+
+    Args:
+        answer: fits its schema.
+        template: the prompt without the question's values, which an answer may well repeat.
+    """
+    if is_contradiction(type(answer), dict(answer)):
+        return CONTRADICTION
+    texts = {name: getattr(answer, name) for name in text_fields(type(answer))}
+    if len(type(answer).model_fields) == 1 and any(map(is_refusal, texts.values())):
+        return REFUSAL
+    for name, text in texts.items():
+        if text.strip() and text not in NO_TEXT:
+            if _is_placeholder(text, name, template) or is_copied(text, template):
+                return ECHO
+            if _is_loop(text):
+                return LOOP
+    return None
+
+
+def is_contradiction(answer: type[BaseModel], values: Mapping[str, Any]) -> bool:
+    """Whether some or all fields of an answer exclude each other. Scores of 5 to 7 leave `follows` open."""
+    if issubclass(answer, EditVerdict) and {"score", "follows"} <= values.keys():
+        return bool(values["score"] < 5 if values["follows"] else values["score"] > 7)
+    if issubclass(answer, SubjectVerdict) and {"shared", "kind"} <= values.keys():
+        return bool(values["shared"] == (values["kind"] == "none"))
+    return False
+
+
+def is_copied(text: str, prompt: str, share: float = 0.6) -> bool:
+    """Whether more than a share of a text's phrases are in a prompt."""
+    known, phrases = set(_phrases(prompt)), _phrases(text)
+    return sum(phrase in known for phrase in phrases) > share * len(phrases)
+
+
+def _is_placeholder(text: str, field: str, template: str) -> bool:
+    """Such as `...`, `<caption>`, `your description here`, or a value in the prompt's example of JSON."""
+    said = " ".join(_words(text))
+    bare = re.sub("^(?:the|an?|your) |(?: goes)? here$", "", said)
+    examples = {" ".join(_words(example)) for example in _EXAMPLE.findall(template)}
+    is_filler = bare in (field, *_FILLERS) and field != "answer"  # a sign may well read "Photo"
+    return is_filler or said in examples or not text.strip(".…<>[]_- ") or bool(_MARKS.search(text))
+
+
+def _is_loop(text: str) -> bool:
+    phrases = _phrases(text)
+    return len(phrases) >= 8 and len(set(phrases)) < len(phrases) / 2
+
+
+def _words(text: str) -> list[str]:
+    return re.findall(r"\w+", text.casefold())
+
+
+def _phrases(text: str) -> list[tuple[str, ...]]:
+    words = _words(text)
+    return [tuple(words[start : start + _PHRASE]) for start in range(len(words) - _PHRASE + 1)]

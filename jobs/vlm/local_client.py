@@ -1,0 +1,124 @@
+"""Answers from a model of transformers in this process, in batches.
+
+The last bits of a row's logits depend on the rest of its batch. So batches are cut from the questions alone,
+whatever is cached, and a run that was killed computes its last batch again as it was.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import suppress
+from functools import cached_property
+from itertools import islice
+from typing import Any
+
+from PIL import Image
+
+from nextscale.jobs.media.images import DecodeError
+from nextscale.jobs.vlm.answer_monitor import Watch
+from nextscale.jobs.vlm.answers import Caption
+from nextscale.jobs.vlm.cache import recall, store_answer
+from nextscale.jobs.vlm.client import sampling
+from nextscale.jobs.vlm.decoding import Style, Writer
+from nextscale.jobs.vlm.invalid_answers import CUT_OFF
+from nextscale.jobs.vlm.prompts import check_prompts
+from nextscale.jobs.vlm.question import A, Problem, Question, Reply
+from nextscale.jobs.vlm.request import Request, prepare
+from nextscale.jobs.vlm.settings import TransformersModel
+from nextscale.jobs.vlm.transformers_model import Model, count_weights
+
+_OPENING = "The image shows"
+"""A small model continues with `a red car.`, where it would write `In this image I can see a car.`"""
+
+_SMALL = 2_000_000_000
+"""Models with fewer weights get the short prompts."""
+
+
+class LocalVlm:
+    """Asks a model, and stores its answers in the folder `cache` if there is one."""
+
+    def __init__(self, settings: TransformersModel, cache: str | None) -> None:
+        check_prompts(settings.prompts)
+        is_small = count_weights(settings.model) < _SMALL
+        if settings.short_prompts is None:
+            settings = settings.model_copy(update={"short_prompts": is_small})
+        self._settings, self._cache = settings, cache
+        self._watch = Watch(settings)
+
+    @cached_property
+    def _model(self) -> Model:
+        """Loaded for the first answer that is not cached."""
+        return Model(self._settings)
+
+    def ask(self, questions: Iterable[Question[A]]) -> Iterator[Reply[A]]:
+        """Answer questions in order, with one batch of them in memory.
+
+        Raises:
+            UserError: the model cannot be loaded, or answers nonsense.
+        """
+        left = iter(questions)
+        while batch := list(islice(left, self._settings.batch_size)):
+            requests = [prepare(question, self._settings) for question in batch]
+            stored = [recall(self._cache, request) for request in requests]
+            made = [] if all(stored) else self._replies(requests)
+            for number, request in enumerate(requests):
+                if not stored[number]:
+                    store_answer(self._cache, request.name, made[number])
+            for number, question in enumerate(batch):
+                yield (reply := stored[number] or made[number])
+                self._watch.see(question, reply)
+                self._watch.see_score(question, reply)
+
+    def _replies(self, requests: Sequence[Request[A]]) -> list[Reply[A]]:
+        replies: list[Reply[A]] = [
+            Reply(one.question.key, None, "no_answer", detail="an image cannot be decoded")
+            for one in requests
+        ]
+        images: dict[int, list[Image.Image]] = {}
+        for number, request in enumerate(requests):
+            with suppress(DecodeError):
+                images[number] = request.images(self._settings.max_side)
+        for attempt in range(self._settings.attempts):
+            pending = [number for number in images if replies[number].problem]
+            # Not every processor takes rows with different numbers of images.
+            for count in sorted({len(images[number]) for number in pending}):
+                rows = [number for number in pending if len(images[number]) == count]
+                asked = [requests[number] for number in rows]
+                styles = [self._style(request, attempt) for request in asked]
+                written = self._model.answer(asked, [images[number] for number in rows], styles)
+                for number, (writer, prompt_tokens) in zip(rows, written, strict=True):
+                    replies[number] = _after(replies[number], requests[number], writer, prompt_tokens)
+        return replies
+
+    def _style(self, request: Request[Any], attempt: int) -> Style:
+        settings, question = self._settings, request.question
+        is_short = bool(settings.short_prompts) and question.prompt not in settings.prompts
+        return Style(
+            max_tokens=settings.max_tokens,
+            temperature=sampling(settings.temperature, attempt)["temperature"],
+            repetition_penalty=settings.repetition_penalty,
+            # Small models go on after the sentence that they were asked for, and then invent.
+            one_sentence=is_short,
+            seed=int(request.name[:12], 16) + attempt,
+            opening=_OPENING if is_short and question.answer is Caption else "",
+            start=question.values.get("opening", "") if is_short else "",
+        )
+
+
+def _after(before: Reply[A], request: Request[A], writer: Writer, prompt_tokens: int) -> Reply[A]:
+    """A reply after one more attempt."""
+    answer = None if writer.text is None else request.parse(writer.text)
+    problem: Problem | None = None
+    detail = ""
+    if answer is None:
+        problem, detail = ("malformed", CUT_OFF) if writer.text is None else request.explain(writer.text)
+    return Reply(
+        key=before.key,
+        answer=answer,
+        problem=problem,
+        attempts=before.attempts + 1,
+        prompt_tokens=before.prompt_tokens + prompt_tokens,
+        completion_tokens=before.completion_tokens + len(writer.tokens),
+        detail=detail,
+        raw=(*before.raw, writer.raw),
+    )

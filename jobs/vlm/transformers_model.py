@@ -1,0 +1,186 @@
+"""Any image-text-to-text model of transformers: load it, and let it answer a batch of requests."""
+
+from __future__ import annotations
+
+import math
+import re
+from collections.abc import Sequence
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+
+import torch
+from PIL import Image
+from safetensors import safe_open
+from transformers import AutoConfig, AutoModelForImageTextToText, AutoProcessor, GenerationConfig
+
+from nextscale.infra.errors import UserError
+from nextscale.infra.out_of_memory import enough_memory
+from nextscale.jobs.media.tensors import computing_on
+from nextscale.jobs.models.errors import blaming
+from nextscale.jobs.vlm.answer_format import options
+from nextscale.jobs.vlm.answers import Caption
+from nextscale.jobs.vlm.decoding import Style, Vocabulary, Writer, steering
+from nextscale.jobs.vlm.request import Request
+from nextscale.jobs.vlm.settings import SUGGESTED_MODEL, TransformersModel
+from nextscale.model.hub import local_folder
+from nextscale.model.pretrained import load_published, quiet
+
+_FIX = f"Use an image-text-to-text model from transformers, such as {SUGGESTED_MODEL}"
+
+_TILING = ("do_image_splitting", "crop_to_patches", "do_pan_and_scan")
+"""What image processors call the splitting of an image."""
+
+_LABELS = 256
+"""Tokens that the labels and choices of an answer take at most."""
+
+
+def require_supported(name: str) -> None:
+    """Check a model's architecture by its configuration alone.
+
+    Raises:
+        UserError: it is missing, or does not answer questions about images.
+    """
+    with blaming("vlm.model", _FIX):
+        folder = local_folder(name, weights=False)
+        try:
+            with quiet():
+                config = AutoConfig.from_pretrained(folder, trust_remote_code=False)
+        except (OSError, ValueError, KeyError) as error:
+            raise ValueError(
+                "transformers does not know its architecture, and remote code is never run"
+            ) from error
+        if type(config) not in AutoModelForImageTextToText._model_mapping:
+            raise ValueError(f"a {config.model_type} model does not answer questions about images")
+
+
+def count_weights(name: str) -> int:
+    """The number of a model's weights, from the headers of its files, which are downloaded if necessary.
+
+    Raises:
+        UserError: as `require_supported`, or the files are incomplete.
+    """
+    require_supported(name)
+    with blaming("vlm.model", _FIX):
+        files: list[Any] = [safe_open(file, "np") for file in local_folder(name).glob("model*.safetensors")]
+    return sum(math.prod(file.get_slice(key).get_shape()) for file in files for key in file.keys())  # noqa: SIM118
+
+
+class Model:
+    """A loaded model with its processor: in float32 on a CPU, in half precision on a GPU."""
+
+    def __init__(self, settings: TransformersModel) -> None:
+        self._settings = settings
+        if settings.device == "cuda" and not torch.cuda.is_available():
+            fix = "Set it to auto or cpu, or see `nextscale doctor` for the reason"
+            raise UserError("torch finds no GPU", "vlm.device", fix)
+        self._device = "cuda" if settings.device != "cpu" and torch.cuda.is_available() else "cpu"
+        self._dtype = torch.float32
+        if self._device == "cuda":
+            self._dtype = torch.bfloat16 if torch.cuda.is_bf16_supported() else torch.float16
+        with blaming("vlm.model", _FIX):
+            self._processor = _processor(local_folder(settings.model, weights=False), settings.split_images)
+            self._model = load_published(AutoModelForImageTextToText, settings.model, dtype=self._dtype)
+        with enough_memory(
+            "the model does not fit in GPU memory", "vlm.device", "Set it to cpu, or free the GPU"
+        ):
+            self._model.to(self._device)
+        tokenizer, theirs = self._processor.tokenizer, self._model.generation_config
+        named = theirs.eos_token_id if isinstance(theirs.eos_token_id, list) else [theirs.eos_token_id]
+        ends = [one for one in (*named, tokenizer.eos_token_id, tokenizer.sep_token_id) if one is not None]
+        special = {id_: str(one) for id_, one in tokenizer.added_tokens_decoder.items() if one.special}
+        size = self._model.config.get_text_config(decoder=True).vocab_size
+        thinks = [id_ for word, id_ in tokenizer.get_added_vocab().items() if word == "<think>"]
+        banned = [one for one in (*special, *thinks) if one < size and one not in ends]
+        self._vocabulary = Vocabulary(tokenizer, ends, banned)
+        self._special = re.compile("|".join(map(re.escape, special.values())) or "$^")
+        # A checkpoint's own beams, penalties and sampling would act before the writers see the logits.
+        self._model.generation_config = GenerationConfig(
+            bos_token_id=theirs.bos_token_id,
+            decoder_start_token_id=theirs.decoder_start_token_id,
+            pad_token_id=tokenizer.pad_token_id,
+        )
+
+    def answer(
+        self, requests: Sequence[Request[Any]], images: Sequence[list[Image.Image]], styles: Sequence[Style]
+    ) -> list[tuple[Writer, int]]:
+        """The finished writer of each request, and the tokens of its prompt. All have equally many images.
+
+        Raises:
+            UserError: the model cannot take such questions, or the batch does not fit into the GPU.
+        """
+        if not self._processor.chat_template:
+            styles = [replace(style, opening="") for style in styles]
+        writers = [
+            Writer(request.question.answer, self._vocabulary, style, self._prompt(request))
+            for request, style in zip(requests, styles, strict=True)
+        ]
+        prompts = [writer.prompt for writer in writers]
+        what = f"a batch does not fit into {'the GPU' if self._device == 'cuda' else 'memory'}"
+        fix = "Lower vlm.batch_size or vlm.max_side, then run again: finished answers are kept"
+        with enough_memory(what, "vlm", fix), quiet(), computing_on(self._settings.threads):
+            inputs = self._inputs(prompts, images).to(self._device, dtype=self._dtype)
+            self._model.generate(
+                **inputs, max_new_tokens=self._settings.max_tokens + _LABELS, **steering(writers)
+            )
+        lengths = inputs["attention_mask"].sum(1).tolist() if "input_ids" in inputs else [0] * len(writers)
+        return list(zip(writers, lengths, strict=True))
+
+    def _inputs(self, prompts: list[str], images: Sequence[list[Image.Image]]) -> Any:
+        if not self._processor.chat_template:
+            given = {"text": prompts, "padding": True} if any(prompts) else {}
+            return self._processor(images=[one for (one,) in images], return_tensors="pt", **given)
+        begin = self._processor.tokenizer.bos_token
+        return self._processor(
+            text=prompts,
+            images=list(images) if images[0] else None,
+            padding=True,
+            add_special_tokens=not (begin and prompts[0].startswith(begin)),
+            return_tensors="pt",
+        )
+
+    def _prompt(self, request: Request[Any]) -> str:
+        question = request.question
+        fields = question.answer.model_fields
+        if other := [name for name, one in fields.items() if one.annotation is not str and not options(one)]:
+            what = (
+                f"{question.answer.__name__}.{other[0]} is not a string, choice, boolean or bounded integer"
+            )
+            raise UserError(what, "vlm.kind", "Use a server for such answers")
+        text = self._special.sub(" ", request.text)  # a caption may say `<image>`
+        if not self._processor.chat_template:
+            if question.answer is not Caption:
+                what = f"without a chat template it only writes captions, and cannot answer {question.prompt}"
+                raise UserError(what, "vlm.model", _FIX)
+            return request.text if question.prompt in self._settings.prompts else ""
+        content = [*({"type": "image"} for _ in question.images), {"type": "text", "text": text}]
+        with quiet():  # a template that cannot think does not know the argument
+            prompt: str = self._processor.apply_chat_template(
+                [{"role": "user", "content": content}], add_generation_prompt=True, enable_thinking=False
+            )
+        return f"{prompt}\n</think>\n\n" if prompt.rstrip().endswith("<think>") else prompt
+
+
+def _processor(folder: Path, split_images: bool) -> Any:
+    """What turns texts and images into a model's inputs.
+
+    Raises:
+        ValueError: the folder has none.
+    """
+    try:
+        with quiet():
+            processor = AutoProcessor.from_pretrained(folder, trust_remote_code=False)
+        tokenizer, images = processor.tokenizer, processor.image_processor
+    except (OSError, ValueError, AttributeError, ImportError) as error:
+        why = str(error).strip().partition("\n")[0]
+        raise ValueError(f"its processor cannot be loaded ({why})") from error
+    tokenizer.padding_side = "left"  # an answer continues the last position of its row
+    tokenizer.pad_token = tokenizer.pad_token or tokenizer.eos_token
+    for name in _TILING:
+        if hasattr(images, name):
+            setattr(images, name, split_images)
+    if not split_images and hasattr(
+        images, "max_image_size"
+    ):  # SmolVLM would first enlarge to four tiles a side
+        images.size = type(images.size)(**images.max_image_size)
+    return processor

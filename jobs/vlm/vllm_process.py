@@ -1,0 +1,117 @@
+"""Answers from a vLLM server that this worker starts from another environment, and that ends with it.
+
+vLLM pins its own torch, so it seldom fits into one environment with anything else.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import shlex
+import socket
+import time
+from collections.abc import Iterable, Iterator
+from contextlib import closing, suppress
+from http.client import HTTPConnection, HTTPException
+
+from nextscale.infra.errors import UserError
+from nextscale.infra.processes import Child
+from nextscale.jobs.models.errors import blaming
+from nextscale.jobs.vlm.prompts import check_prompts
+from nextscale.jobs.vlm.question import A, Question, Reply
+from nextscale.jobs.vlm.server import ServerVlm
+from nextscale.jobs.vlm.settings import Asked, InClusterVllm, OpenAiEndpoint
+from nextscale.model.hub import local_folder
+
+_HOST = "127.0.0.1"
+_MAX_IMAGES = 8
+_OURS = ("PYTHONPATH", "PYTHONHOME", "VIRTUAL_ENV", "VLLM_API_KEY")
+"""Environment variables that would give the server our packages, or make it want a key."""
+
+
+class StartedVlm:
+    """Starts a server and asks it; stores its answers in the folder `cache` if there is one.
+
+    Raises:
+        UserError: the server does not start.
+    """
+
+    def __init__(self, settings: InClusterVllm, cache: str | None) -> None:
+        check_prompts(settings.prompts)
+        with socket.create_server((_HOST, 0)) as free:
+            self._port = free.getsockname()[1]
+        # If another program takes the port first, it does not know this name.
+        self._name = f"nextscale-{os.getpid()}-{self._port}"
+        environment = {name: value for name, value in os.environ.items() if name not in _OURS}
+        self._child = Child(self._command(settings), env=environment)
+        self.close = self._child.close
+        """End the server, and wait until it has. Also called when nothing refers to this object any more."""
+        self._wait(settings.start_timeout)
+        endpoint = OpenAiEndpoint(
+            **settings.model_dump(include={*Asked.model_fields, "extra_body"}) | {"model": self._name},
+            base_url=f"http://{_HOST}:{self._port}/v1",
+            api_key=None,
+            concurrency=settings.batch_size,
+            timeout=600,
+        )
+        self._server = ServerVlm(endpoint, cache, named_by=settings)
+
+    def ask(self, questions: Iterable[Question[A]]) -> Iterator[Reply[A]]:
+        """Answer questions in order.
+
+        Raises:
+            UserError: the server has ended, or answers nonsense.
+        """
+        for reply in self._server.ask(questions):
+            if reply.problem == "unreachable":
+                self._require_running()
+            yield reply
+
+    def _command(self, settings: InClusterVllm) -> list[str]:
+        with blaming("vlm.command", "Close its quotes"):
+            program, *arguments = shlex.split(settings.command or "")
+        with blaming("vlm.model", "Give a folder, or a name on Hugging Face"):
+            folder = local_folder(settings.model)
+        flags = {
+            "--host": _HOST,
+            "--port": self._port,
+            "--served-model-name": self._name,
+            "--max-model-len": settings.max_model_len,
+            "--limit-mm-per-prompt": json.dumps({"image": _MAX_IMAGES}),
+        }
+        if settings.gpus > 1:
+            flags["--tensor-parallel-size"] = settings.gpus
+        # vLLM wants the model before any flag.
+        first = next((n for n, one in enumerate(arguments) if one.startswith("--")), len(arguments))
+        arguments.insert(first, str(folder))
+        return [
+            os.path.expanduser(program),
+            *arguments,
+            *(str(one) for pair in flags.items() for one in pair),
+        ]
+
+    def _wait(self, seconds: float) -> None:
+        deadline = time.monotonic() + seconds
+        while not self._is_ready():
+            self._require_running()
+            if time.monotonic() > deadline:
+                self.close()
+                what = f"the server was not ready after {seconds:g} seconds{self._child.last_words()}"
+                raise UserError(what, "vlm.command", "Raise vlm.start_timeout")
+            time.sleep(0.1)
+
+    def _is_ready(self) -> bool:
+        with (
+            suppress(OSError, HTTPException),
+            closing(HTTPConnection(_HOST, self._port, timeout=5)) as server,
+        ):
+            server.request("GET", "/v1/models")
+            return self._name.encode() in server.getresponse().read(1 << 16)
+        return False
+
+    def _require_running(self) -> None:
+        if not self._child.is_running():
+            self.close()
+            what = f"the server ended ({self._child.how_ended()}){self._child.last_words()}"
+            fix = "Check that the command runs on every node, then run again: finished answers are kept"
+            raise UserError(what, "vlm.command", fix)

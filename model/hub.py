@@ -1,0 +1,272 @@
+"""Find the files of a published model: on disk, or on Hugging Face as `owner/name[/path][@revision]`.
+
+Loaders get a local path from here, so they never use the network, and all fail in the same words.
+huggingface_hub comes with transformers. Its parts are imported late, as most commands need none of them.
+"""
+
+from __future__ import annotations
+
+import glob
+import json
+import os
+import re
+import sys
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager, nullcontext, suppress
+from functools import partial
+from logging import ERROR
+from pathlib import Path
+
+import huggingface_hub
+from safetensors import SafetensorError, safe_open
+
+from nextscale.model.git_lfs import naming_pointers
+
+PIN = "@@"
+"""Comes before a commit that says what a name means without being part of it, unlike one after `@`."""
+
+_PART = r"\w[\w.+-]*"
+_NAME = re.compile(rf"({_PART}(?:/{_PART})?)((?:/{_PART})*)(?:@(\w[\w./-]*))?(?:{PIN}([0-9a-f]{{40}}))?")
+_SETTINGS = ("*.json", "*.txt", "*.model", "*.jinja")
+_WEIGHTS = ("model*.safetensors", "*/model*.safetensors", "adapter*.safetensors")
+_BOT = "SFconvertbot"
+_NOT_OURS = ("onnx/*", "openvino/*", "coreml/*", "original/*", "runs/*", "checkpoint-*/*")
+
+
+class UnavailableError(ValueError):
+    """A model's files cannot be had. `what` is the reason, and `fix` what to do about it."""
+
+    def __init__(self, what: str, fix: str) -> None:
+        super().__init__(what, fix)
+        self.what, self.fix = what, fix
+
+    def __str__(self) -> str:
+        return f"{self.what}. {self.fix}"
+
+
+class UnreachableError(UnavailableError):
+    """The hub did not say whether a model exists. It may be available from another machine."""
+
+
+def is_hub_name(name: str) -> bool:
+    """Whether a name can only mean something on the hub. A local path goes first."""
+    return bool(_NAME.fullmatch(name)) and not os.path.exists(name)
+
+
+def local_folder(name: str | Path, weights: bool = True) -> Path:
+    """The folder with a model, downloaded if necessary. A commit that is cached needs no network.
+
+    Args:
+        name: a folder, or `owner/name`, optionally with a subfolder, and with `@` and a branch or commit.
+        weights: False needs only the configuration, the text tokenizer and the preprocessing.
+
+    Raises:
+        UnavailableError: it is missing, gated, neither reachable nor cached, or its weights are incomplete.
+    """
+    name, fix = str(name), "Download or copy the model again, as safetensors"
+    if is_hub_name(name):
+        commit = commit_of(name)
+        folder = _snapshot(name, commit, _SETTINGS, "*.json")
+        if weights:
+            _snapshot(name, commit, _WEIGHTS, "**/model*.safetensors")
+            if not any(folder.glob("**/*.safetensors")) and (converted := _conversion(name, commit)):
+                return local_folder(converted)
+            fix = f"Run `{_command(name)} --force-download`, or name a revision with safetensors after @"
+    elif not (folder := Path(name).expanduser()).is_dir():
+        raise UnavailableError(f"{name}: no such folder", "Give a folder, or a name on Hugging Face")
+    if weights:
+        _require_whole(folder, name.partition(PIN)[0], fix)
+    return folder
+
+
+def local_file(name: str | Path) -> Path:
+    """A file of weights, downloaded if it is named `owner/name/file`.
+
+    Raises:
+        UnavailableError: as `local_folder`.
+    """
+    name, path = str(name), Path(name).expanduser()
+    if is_hub_name(name) and (file := split_name(name)[1]):
+        commit = commit_of(name)
+        if not (path := _cached(name, commit)).is_file():
+            _download(name, commit, [glob.escape(file)])
+    if not path.is_file():
+        raise UnavailableError(
+            f"{name.partition(PIN)[0]}: no such file", "Give a file, or owner/name/file on Hugging Face"
+        )
+    return path
+
+
+def open_clip_name(name: str, weights: bool = True) -> str:
+    """An open_clip model, `hf-hub:owner/name` or `local-dir:folder`, as a `local-dir:` that exists.
+
+    Raises:
+        UnavailableError: as `local_folder`.
+    """
+    where, _, name = name.partition(":")
+    if where != "hf-hub":
+        return f"local-dir:{local_folder(name, weights=False)}"
+    commit = commit_of(name)
+    folder = _snapshot(name, commit, [*_SETTINGS, *(["open_clip*.safetensors"] if weights else [])], "*.json")
+    if weights and not any(folder.glob("open_clip*.safetensors")):  # open_clip unpickles only tensors
+        _snapshot(name, commit, ["open_clip*.bin"], "open_clip*.bin")
+    return f"local-dir:{folder}"
+
+
+def commit_of(name: str) -> str:
+    """The commit that a hub name means now; if the hub cannot serve that, the newest one in the cache.
+
+    Raises:
+        UnavailableError: as `local_folder`.
+    """
+    repository, _, revision = split_name(name)
+    snapshots = [] if revision else _cached(repository, "main").parent.glob("*")
+    cached = [one for one in snapshots if any(one.glob("**/*.safetensors"))]
+    try:
+        with _explained(name):
+            commit = huggingface_hub.resolve_revision(repository, revision=revision).resolved
+            if cached and commit not in {one.name for one in cached}:  # the branch has moved: is it served?
+                next(iter(huggingface_hub.list_repo_tree(repository, revision=commit)), None)
+    except UnavailableError:
+        if not cached:
+            raise
+        return max(cached, key=lambda one: one.stat().st_mtime_ns).name
+    return commit
+
+
+def split_name(name: str) -> tuple[str, str, str | None]:
+    """The repository, the path in it, and the revision of a hub name.
+
+    Raises:
+        UnavailableError: it is no such name.
+    """
+    if not (found := _NAME.fullmatch(name)):
+        raise UnavailableError(
+            f"{name!r} is not a valid Hugging Face name", "Write owner/name, or give a path"
+        )
+    return found[1], found[2].lstrip("/"), found[4] or found[3]
+
+
+def _cached(name: str, commit: str) -> Path:
+    from huggingface_hub import constants
+
+    repository, path, _ = split_name(name)
+    return Path(constants.HF_HUB_CACHE, f"models--{repository.replace('/', '--')}", "snapshots", commit, path)
+
+
+def _snapshot(name: str, commit: str, patterns: Sequence[str], enough: str) -> Path:
+    """The cached folder of a hub name, with the files in it that match the patterns.
+
+    Other programs cache only the files that they read. If the hub fails, one that matches `enough` will do.
+    """
+    folder, below = _cached(name, commit), split_name(name)[1]
+    try:
+        _download(name, commit, [os.path.join(below, one) for one in patterns])
+    except UnavailableError:
+        if not any(folder.glob(enough)):
+            raise
+    if not folder.is_dir():
+        raise UnavailableError(f"{name.partition(PIN)[0]} has no model files", "Check its name")
+    return folder
+
+
+def _conversion(name: str, commit: str) -> str | None:
+    """The name of the safetensors that the hub's bot made of an older model, which transformers also uses."""
+    repository, path, _ = split_name(name)
+    if path:
+        return None
+    try:
+        with _explained(name):
+            proposed = huggingface_hub.get_repo_discussions(repository, author=_BOT, discussion_status="open")
+            branches = [one.git_reference for one in proposed if one.is_pull_request and one.author == _BOT]
+            history = partial(huggingface_hub.list_repo_commits, repository)
+            branches = [one for one in branches if history(revision=one)[1].commit_id == commit]
+    except UnavailableError:
+        references = _cached(repository, commit).parent.with_name("refs")
+        branches = [one.relative_to(references).as_posix() for one in references.glob("refs/pr/*")]
+    return f"{repository}@{branches[0]}" if branches and "@refs/pr/" not in name else None
+
+
+def _download(name: str, commit: str, patterns: Sequence[str]) -> None:
+    """Fill the cache. If it has everything, nothing is asked and no progress is shown."""
+    from huggingface_hub import errors
+    from huggingface_hub.utils.tqdm import disable_progress_bars
+
+    repository, path, _ = split_name(name)
+    others = [one for one in _NOT_OURS if not path]
+    get = partial(
+        huggingface_hub.snapshot_download,
+        repository,
+        revision=commit,
+        allow_patterns=[*patterns],
+        ignore_patterns=others,
+    )
+    # Without the repository's listing, the cache takes any part of it for the whole.
+    listing = _cached(repository, commit).parent.with_name("trees") / f"{commit}.json"
+    with _explained(name):
+        with suppress(errors.LocalEntryNotFoundError):
+            if listing.exists() and get(local_files_only=True):
+                return
+        with nullcontext() if sys.stderr.isatty() else disable_progress_bars():
+            get()
+        if not listing.exists():
+            raise ConnectionError  # it fell back on the cache
+
+
+@contextmanager
+def _explained(name: str) -> Iterator[None]:
+    """Turn the hub's errors, which are paragraphs, into one line, and keep its logs to itself."""
+    from huggingface_hub import constants, errors
+    from huggingface_hub.utils import logging
+
+    repository, _, revision = split_name(name)
+    shown, verbosity = name.partition(PIN)[0], logging.get_verbosity()
+    logging.set_verbosity(ERROR)
+    try:
+        yield
+    except errors.GatedRepoError as error:
+        fix = f"Accept its terms at https://huggingface.co/{repository}, then run `hf auth login`"
+        raise UnavailableError(f"{repository} is gated", fix) from error
+    except errors.RevisionNotFoundError as error:
+        raise UnavailableError(f"{repository} has no revision {revision}", "Check the name") from error
+    except (errors.HfHubHTTPError, errors.HFValidationError) as error:
+        status = error.response.status_code if isinstance(error, errors.HfHubHTTPError) else 404
+        if status in (401, 404):
+            what = f"{shown} is neither a path nor a model on Hugging Face"
+            raise UnavailableError(what, "Check the name; if it is private, run `hf auth login`") from error
+        what = f"{shown} is not a local path, and Hugging Face refused it (HTTP {status})"
+        raise UnreachableError(what, "Check the name and your token, or give a local folder") from error
+    except Exception as error:  # the transport's errors have no common class
+        if isinstance(error, OSError) and error.errno:
+            what = f"{repository} cannot be downloaded ({error.strerror})"
+            raise UnavailableError(what, f"Check {constants.HF_HUB_CACHE}, or set HF_HOME") from error
+        what = f"{shown} is neither a local path nor fully cached, and Hugging Face cannot be reached"
+        raise UnreachableError(what, f"Run `{_command(name)}` with network access") from error
+    finally:
+        logging.set_verbosity(verbosity)
+
+
+def _command(name: str) -> str:
+    repository, _, revision = split_name(name)
+    return f"hf download {repository}" + (f" --revision {revision}" if revision else "")
+
+
+def _require_whole(folder: Path, name: str, fix: str) -> None:
+    """Refuse missing shards and files that end early. Reads only their headers."""
+    files = {*folder.glob("*.safetensors"), *folder.glob("*/model*.safetensors")}
+    if not files:
+        raise UnavailableError(f"{name} has no weights in safetensors, the only format that is read", fix)
+    for file in [*folder.glob("model.safetensors.index.json"), *sorted(files)]:
+        try:
+            with naming_pointers(file):
+                if file.suffix == ".json":
+                    shards = set(json.loads(file.read_bytes())["weight_map"].values())
+                    if missing := sorted(shards - {one.name for one in files}):
+                        raise UnavailableError(f"{name} lacks {missing[0]}", fix)
+                else:
+                    safe_open(file, "np")
+        except UnavailableError:
+            raise
+        except (OSError, ValueError, KeyError, SafetensorError) as error:
+            what = f"{name}: {file.relative_to(folder)} is incomplete or damaged ({error})"
+            raise UnavailableError(what, fix) from error

@@ -1,0 +1,65 @@
+"""Size a tokenizer's semantic branch by the published encoder that it starts from."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import Any
+
+from nextscale.model.encoder_config import EncoderConfig
+from nextscale.model.tokenizer.config import TokenizerConfig
+
+_USUAL = {
+    "siglip": ("gelu_pytorch_tanh", 1e-6),
+    "siglip2": ("gelu_pytorch_tanh", 1e-6),
+    "clip": ("quick_gelu", 1e-5),
+    "dinov2": ("gelu", 1e-6),
+}
+"""The activation and the norms' epsilon that a tower has unless its configuration names others."""
+
+
+def sized_for(preset: TokenizerConfig, encoder: EncoderConfig) -> TokenizerConfig:
+    """A preset with the type, sizes and normalisation of an encoder; its stride and codes stay.
+
+    A preset that describes this encoder is returned as it is. Otherwise, SigLIP is used up to its last or
+    its penultimate layer, as the preset's own encoder is; CLIP and DINOv2 always whole.
+
+    Raises:
+        ValueError: the encoder cannot be a teacher.
+    """
+    vision = encoder.vision
+    if getattr(vision, "num_register_tokens", 0) or not getattr(vision, "qkv_bias", True):
+        raise ValueError(f"{encoder.name!r} has registers or no attention biases, so it cannot be a teacher")
+    if encoder.family == "clip" and encoder.projection_width is None:
+        raise ValueError(f"{encoder.name!r} lacks CLIP's projection, so it cannot be a teacher")
+    sizes = _sizes(encoder, preset.stride)
+    if replace(preset, **sizes) == preset and vision.num_hidden_layers >= preset.vision_layers:
+        return preset
+    is_whole = preset.vision_final_norm or encoder.family in ("clip", "dinov2")
+    layers = vision.num_hidden_layers - (0 if is_whole else 1)
+    return replace(
+        preset, **sizes, **_normalization(encoder), vision_layers=layers, vision_final_norm=is_whole
+    )
+
+
+def _sizes(encoder: EncoderConfig, stride: int) -> dict[str, Any]:
+    vision, (usual_activation, usual_eps) = encoder.vision, _USUAL[encoder.family]
+    width, patch = vision.hidden_size, vision.patch_size
+    activation = "swiglu" if getattr(vision, "use_swiglu_ffn", False) else vision.hidden_act
+    return {
+        "vision": encoder.family,
+        "vision_width": width,
+        "vision_intermediate": getattr(vision, "intermediate_size", None) or int(vision.mlp_ratio * width),
+        "vision_heads": vision.num_attention_heads,
+        "vision_patches": getattr(vision, "num_patches", None) or (vision.image_size // patch) ** 2,
+        "vision_resized_patch": None if patch == stride else patch,
+        "vision_activation": None if activation == usual_activation else activation,
+        "vision_norm_eps": None if vision.layer_norm_eps == usual_eps else vision.layer_norm_eps,
+        "teacher_width": encoder.projection_width or width,
+    }
+
+
+def _normalization(encoder: EncoderConfig) -> dict[str, Any]:
+    processor = encoder.image_processor()
+    given = (processor.image_mean, processor.image_std) if processor.do_normalize else (0.0, 1.0)
+    mean, std = ((one,) * 3 if isinstance(one, int | float) else tuple(one) for one in given)
+    return {} if mean == std == (0.5,) * 3 else {"vision_mean": mean, "vision_std": std}

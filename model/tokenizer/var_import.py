@@ -1,0 +1,116 @@
+"""Import the tokenizer of VAR, and Switti's fine-tuned one, with the same indices and images as their code.
+
+Both have one branch, a VQGAN with residual convolutions, and the same names. Their files do not store that
+codes are compared by plain distance, and that a residual convolution has half the weight: both are assumed,
+as in every published file.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Mapping
+from functools import partial
+
+import torch
+from torch import Tensor
+
+from nextscale.model.residual_convolutions import as_row
+from nextscale.model.tokenizer.config import TokenizerConfig
+from nextscale.model.tokenizer.conversion import (
+    Converted,
+    Shape,
+    assemble,
+    count_of,
+    match_name,
+    multipliers_of,
+    shape_of,
+)
+
+RESIDUAL = "quantize.quant_resi"
+
+_SHARING = re.compile(rf"^{RESIDUAL}\.(?:qresi_ls\.(\d+)|qresi)\.")
+"""The names of partly and of fully shared convolutions; those of unshared ones are only numbered."""
+
+_MODULES = {
+    "pixel_encoder.enter.1.@": r"encoder.conv_in.\1",
+    "pixel_decoder.enter.@": r"decoder.conv_in.\1",
+    "pixel_encoder.project.@": r"quant_conv.\1",
+    "pixel_decoder.project.@": r"post_quant_conv.\1",
+    "pixel_(en|de)coder.leave.0.@": r"\1coder.norm_out.\2",
+    "pixel_(en|de)coder.leave.2.@": r"\1coder.conv_out.\2",
+    "pixel_(en|de)coder.middle.0.*": r"\1coder.mid.block_1.\2",
+    "pixel_(en|de)coder.middle.1.*": r"\1coder.mid.attn_1.\2",
+    "pixel_(en|de)coder.middle.2.*": r"\1coder.mid.block_2.\2",
+    "quantizer.pixel_VP": "quantize.embedding.weight",
+}
+"""Our names and theirs, outside the CNNs' resolutions."""
+
+_LAYERS = {"blocks": "block", "attentions": "attn", "shortcut": "nin_shortcut", "out": "proj_out"}
+
+
+def convert(state: Mapping[str, Tensor]) -> Converted:
+    """Convert a state dict of VAR's or Switti's tokenizer, on any device, including `meta`.
+
+    Raises:
+        ValueError: tensors are missing, unknown or of the wrong shape; names the first ones.
+    """
+    written = {_SHARING.sub(lambda found: f"{RESIDUAL}.{found[1] or 0}.", name): name for name in state}
+    try:
+        if len(written) < len(state):
+            raise ValueError(f"{RESIDUAL} has shared and unshared convolutions")
+        config = _infer_config({name: tuple(state[source].shape) for name, source in written.items()})
+        return assemble(state, written, config, _source_of, _reason_unused)
+    except ValueError as error:
+        raise ValueError(f"not a tokenizer of VAR or Switti: {error}") from error
+
+
+def _infer_config(shapes: Mapping[str, Shape]) -> TokenizerConfig:
+    shape, count = partial(shape_of, shapes), partial(count_of, shapes)
+    channels = shape("encoder.conv_in.weight", 4)[0]
+    levels = range(count("encoder.down"))
+    widths = [shape(f"encoder.down.{level}.block.0.conv1.weight", 4)[0] for level in levels]
+    multipliers = multipliers_of(widths, channels)
+    codes, width = shape("quantize.embedding.weight", 2)
+    _, latent, kernel, _ = shape("quant_conv.weight", 4)
+    if kernel % 2 == 0:
+        raise ValueError(f"quant_conv.weight has an even kernel size, {kernel}")
+    return TokenizerConfig(
+        codebook_size=codes,
+        semantic_width=0,
+        pixel_width=width,
+        unit_codes=False,
+        scale_dropout=0.0,
+        multipliers=multipliers,
+        latent_channels=latent,
+        encoder_channels=channels,
+        encoder_blocks=count("encoder.down.0.block"),
+        decoder_channels=shape("decoder.conv_out.weight", 4)[1] // multipliers[0],
+        decoder_blocks=count("decoder.up.0.block") - 1,
+        projection_kernel=kernel,
+        residual_convolutions=count(RESIDUAL),
+    )
+
+
+def _source_of(name: str, config: TokenizerConfig) -> tuple[list[str], Callable[..., Tensor]]:
+    if name == "quantizer.filters_LF":
+        numbers = range(config.residual_convolutions)
+        return [f"{RESIDUAL}.{number}.{part}" for number in numbers for part in ("weight", "bias")], _table
+    parts = _module_of(name, len(config.multipliers)).split(".")
+    return [".".join(_LAYERS.get(part, part) for part in parts)], lambda tensor: tensor
+
+
+def _module_of(name: str, levels: int) -> str:
+    if found := match_name("pixel_encoder.levels.#.*", name):
+        return f"encoder.down.{found[1]}.{found[2].replace('resize', 'downsample')}"
+    if found := match_name("pixel_decoder.levels.#.*", name):  # ours are in the order of use, coarse first
+        return f"decoder.up.{levels - 1 - int(found[1])}.{found[2].replace('resize', 'upsample')}"
+    matches = ((match_name(ours, name), theirs) for ours, theirs in _MODULES.items())
+    return next(found.expand(theirs) for found, theirs in matches if found)
+
+
+def _table(*weights_and_biases: Tensor) -> Tensor:
+    return torch.stack(list(map(as_row, weights_and_biases[::2], weights_and_biases[1::2])))
+
+
+def _reason_unused(name: str, _config: TokenizerConfig) -> str:
+    return "how often training used each code" if name == "quantize.ema_vocab_hit_SV" else ""

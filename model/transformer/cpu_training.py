@@ -1,0 +1,87 @@
+"""Norms and rotations with their own backward passes, for training on a CPU.
+
+On GPUs torch's compiler fuses these. On CPUs it would need a C++ compiler and time at every start, so they
+are written to pass over memory as few times as possible. They round differently from the plain versions,
+so only the loss of packs uses them: generation and its scores keep those.
+
+Shapes: E hidden width, D width of a head.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from contextvars import ContextVar
+from typing import Any
+
+import torch
+from torch import Tensor
+from torch.autograd.function import once_differentiable
+
+IN_LOSS: ContextVar[bool] = ContextVar("in_loss", default=False)
+"""Whether the layers run for the loss of a pack."""
+
+
+@contextmanager
+def in_loss(is_so: bool = True) -> Iterator[None]:
+    """Set `IN_LOSS` for a while."""
+    token = IN_LOSS.set(is_so)
+    try:
+        yield
+    finally:
+        IN_LOSS.reset(token)
+
+
+def trains_on_cpu(x: Tensor) -> bool:
+    """Whether a tensor is in fp32 on a CPU, and goes through uncompiled layers for the loss of a pack."""
+    is_plain = not torch.compiler.is_compiling() and x.device.type == "cpu" and x.dtype == torch.float32
+    return is_plain and IN_LOSS.get()
+
+
+class Normalisation(torch.autograd.Function):
+    """RMSNorm: (x [..., E], weight [E], epsilon) -> [..., E]."""
+
+    @staticmethod
+    def forward(ctx: Any, x: Tensor, weight_E: Tensor, epsilon: float) -> Tensor:
+        """Normalise `x`, and save the reciprocal of each row's root mean square."""
+        squares = torch.linalg.vector_norm(x, dim=-1, keepdim=True).square_()
+        scale = squares.div_(len(weight_E)).add_(epsilon).rsqrt_()
+        ctx.save_for_backward(x, weight_E, scale)
+        result: Tensor = (x * scale).mul_(weight_E)
+        return result
+
+    @staticmethod
+    @once_differentiable
+    def backward(ctx: Any, upstream: Tensor) -> tuple[Tensor, Tensor | None, None]:
+        """Return the gradients of `x` and of the weight."""
+        x, weight_E, scale = ctx.saved_tensors
+        # LayerNorm has a fused kernel. Given a mean of 0, it differs only by subtracting each row's mean.
+        wanted = [True, ctx.needs_input_grad[1], False]
+        dx, dweight_E, _ = torch.ops.aten.native_layer_norm_backward(
+            upstream, x, weight_E.shape, torch.zeros_like(scale), scale, weight_E, None, wanted
+        )
+        return dx.add_((upstream @ weight_E)[..., None] * scale, alpha=1 / len(weight_E)), dweight_E, None
+
+
+class Rotation(torch.autograd.Function):
+    """`positions.rotate`: (x [..., heads, D], cosines and sines [..., 1, D]) -> [..., heads, D]."""
+
+    @staticmethod
+    def forward(ctx: Any, x: Tensor, cos: Tensor, sin: Tensor) -> Tensor:
+        """Rotate `x` by the angles of its positions."""
+        ctx.save_for_backward(cos, sin)
+        return _rotated(x, cos, sin, 1)
+
+    @staticmethod
+    @once_differentiable
+    def backward(ctx: Any, upstream: Tensor) -> tuple[Tensor, None, None]:
+        """Rotate the gradient by the opposite angles."""
+        cos, sin = ctx.saved_tensors
+        return _rotated(upstream, cos, sin, -1), None, None
+
+
+def _rotated(x: Tensor, cos: Tensor, sin: Tensor, direction: int) -> Tensor:
+    half, result = x.shape[-1] // 2, x * cos
+    result[..., :half].addcmul_(x[..., half:], sin[..., :half], value=-direction)
+    result[..., half:].addcmul_(x[..., :half], sin[..., half:], value=direction)
+    return result

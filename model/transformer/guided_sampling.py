@@ -1,0 +1,89 @@
+"""From the hidden states of a scale to its codes: the head, guidance and sampling, a chunk at a time.
+
+With 32,768 codes, the logits of the last scale at 1024x1024 take 0.5 GiB for each row and each copy.
+
+Shapes: R rows, B documents, L codes of a scale, C of a chunk, V codes, E hidden width, X either V or E.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+from itertools import groupby
+
+import torch
+from torch import Tensor
+
+from nextscale.model.transformer.chunks import position_chunks
+from nextscale.model.transformer.model import NextScaleTransformer
+from nextscale.model.transformer.sampling import SamplingOptions, _pick
+
+_SMALL_CODEBOOK = 1024
+"""The head is linear, so guiding the hidden states saves it all rows but one. That rounds differently, and
+gains little up to this many codes: such models guide their logits, and a seed keeps its pixels."""
+
+_Run = tuple[slice, slice, float]
+"""Neighbouring rows, their neighbouring documents, and the weight that they all have."""
+
+
+@dataclass(frozen=True)
+class GuidedStates:
+    """The last hidden states of a scale. A document's logits are the weighted sum of those of its rows."""
+
+    hidden_RLE: Tensor
+    documents: Sequence[int]
+    """The number of each row's document."""
+    weights: Sequence[float]
+
+
+@dataclass(frozen=True)
+class Drawn:
+    """The codes of a scale, whether all logits were finite, and if they were asked for, the logits."""
+
+    codes_BL: Tensor
+    finite: Tensor
+    logits_BLV: Tensor | None
+
+
+def draw_scale(
+    model: NextScaleTransformer,
+    states: GuidedStates,
+    uniforms_BL: Tensor,
+    temperature: float,
+    sampling: SamplingOptions,
+    keeps_logits: bool,
+) -> Drawn:
+    """Draw a code for each random number. The CPU does not wait for a GPU here."""
+    (documents, length), hidden_RLE, runs = uniforms_BL.shape, states.hidden_RLE, list(_runs(states))
+    size = model.config.codebook_size
+    guides_first = size > _SMALL_CODEBOOK
+    codes, extremes, kept = list[Tensor](), list[Tensor](), list[Tensor]()
+    for chunk in position_chunks(
+        length, size * (documents if guides_first else len(hidden_RLE)), hidden_RLE.device
+    ):
+        if guides_first:
+            mixed_BCE = _guided(hidden_RLE[:, chunk], runs, documents)
+            mixed_BCV = model.code_logits(mixed_BCE.to(hidden_RLE.dtype)).float()
+        else:
+            mixed_BCV = _guided(model.code_logits(hidden_RLE[:, chunk].contiguous()), runs, documents)
+        codes.append(_pick(mixed_BCV, uniforms_BL[:, chunk], temperature, sampling.top_k, sampling.top_p))
+        extremes += mixed_BCV.aminmax()
+        if keeps_logits:
+            kept.append(mixed_BCV)
+    finite = torch.stack(extremes).isfinite().all()
+    return Drawn(torch.cat(codes, dim=1), finite, torch.cat(kept, dim=1) if kept else None)
+
+
+def _guided(x_RCX: Tensor, runs: Sequence[_Run], documents: int) -> Tensor:
+    """The weighted sum of each document's rows, in fp32: [B, C, X]."""
+    mixed_BCX = x_RCX.new_zeros(documents, *x_RCX.shape[1:], dtype=torch.float32)
+    for rows, owners, weight in runs:
+        mixed_BCX[owners].add_(x_RCX[rows].float() * weight)
+    return mixed_BCX
+
+
+def _runs(states: GuidedStates) -> Iterator[_Run]:
+    documents, weights = states.documents, states.weights
+    for (_, weight), group in groupby(range(len(weights)), lambda row: (documents[row] - row, weights[row])):
+        rows = list(group)
+        yield slice(rows[0], rows[-1] + 1), slice(documents[rows[0]], documents[rows[-1]] + 1), weight

@@ -1,0 +1,118 @@
+"""What `run` and `status` say about the outputs that a home already has, and a failed run about its own."""
+
+from __future__ import annotations
+
+import sys
+from collections import defaultdict
+from collections.abc import Container, Iterable, Iterator, Sequence
+from typing import TYPE_CHECKING
+
+from nextscale.assets.graph import job_assets
+from nextscale.assets.home.dagster_records import InstanceRecords
+from nextscale.assets.home.history.judges import describe_judges
+from nextscale.assets.home.history.lost_packs import lost_packs
+from nextscale.assets.home.incomplete_outputs import has_gaps
+from nextscale.assets.home.project import Project
+from nextscale.assets.planner.status import StageStatus, all_statuses
+from nextscale.jobs.recipe import Recipe
+from nextscale.pipelines.api.suggested_commands import command
+
+if TYPE_CHECKING:
+    import dagster as dg
+
+    from nextscale.assets.planner.plan import StageResult
+
+_MOST_NAMED = 6
+
+
+def announce(project: Project, instance: dg.DagsterInstance, keys: Container[str]) -> set[str]:
+    """Print to stderr what a run of some assets will reuse, continue and make; nothing if it makes all.
+
+    Returns:
+        The keys of the assets that have anything to make.
+    """
+    from nextscale.jobs.train.progress import read_standing
+
+    outputs = [one for one in all_statuses(project, InstanceRecords(project, instance)) if one.asset in keys]
+    for line in cautions(project, outputs):
+        print(line, file=sys.stderr)
+    reused = [one for one in outputs if _is_finished(project, one)]
+    left = [one for one in outputs if not _is_finished(project, one)]
+    if project.rebuild and project.rebuild.isdisjoint(one.asset for one in left):
+        print("nothing to rebuild: none of the selected assets was built by older code", file=sys.stderr)
+    older = sum(one.state == "outdated" for one in reused)
+    if not reused or not (left or older):
+        return {one.asset for one in left}
+    of_older_code = f" ({older:,} built by older code; see `nextscale status`)" if older else ""
+    lines = [f"reusing {len(reused):,} finished outputs{of_older_code}"]
+    trainings = {asset.key for asset in job_assets(project.recipe) if asset.is_training}
+    for one in left:
+        if (
+            one.asset in trainings
+            and one.folder
+            and (standing := read_standing(one.folder))
+            and standing.step
+        ):
+            lines.append(f"continuing {one.asset} from step {standing.step:,}")
+    lines += [f"left to do: {_names(left)}"] if left else []
+    print("\n".join(lines), file=sys.stderr)
+    return {one.asset for one in left}
+
+
+def with_account_of_failure(results: Iterable[StageResult], home: str) -> Iterator[StageResult]:
+    """Pass on the results of a run. If it fails after computing some, print to stderr that these are kept."""
+    computed = []
+    try:
+        for result in results:
+            computed += [] if result.reused else [result.asset]
+            yield result
+    except Exception:
+        if computed:
+            kept = f"{len(computed):,} new output{'s' * (len(computed) > 1)}, up to {computed[-1]}"
+            print(f"stopped after {kept}; the next run reuses all finished work", file=sys.stderr)
+            print(f"to see what is left: {command(home, 'status')}", file=sys.stderr, flush=True)
+        raise
+
+
+def unread_sources(recipe: Recipe) -> Iterator[str]:
+    """A line for each source that no stage trains on. All recipes need `t2i`, so that one may be."""
+    trained = {one.family for stage in recipe.stages.values() for one in stage.portions.values()}
+    trained |= {"t2i", "edit"} if "in_context" in trained else {"t2i"}
+    for family in (one for one in recipe.sources.given() if one not in trained and recipe.stages):
+        name, last = list(recipe.stages.items())[-1]
+        weights = ", ".join(f"{key}: {weight:g}" for key, weight in (last.mixture | {family: 1}).items())
+        mixture = f"--set 'stages.{name}.mixture={{{weights}}}'"
+        curation = f"--set 'curation.{family}={{}}' " * (family not in recipe._curated_families())
+        yield f"no stage trains on sources.{family}. To do so, add: {curation}{mixture}"
+
+
+def cautions(project: Project, outputs: Sequence[StageStatus]) -> Iterator[str]:
+    """What fingerprints do not show of some outputs: the reward models of RL, and stages that lost packs."""
+    for one in outputs:
+        if one.asset == "training/rl":
+            yield from describe_judges(project, one.folder)
+        elif one.asset.startswith("training/"):
+            yield from lost_packs(project, one.asset, one.folder)
+
+
+def _is_finished(project: Project, output: StageStatus) -> bool:
+    manifest = project.find_manifest(output.folder) if output.folder else None
+    return manifest is not None and not has_gaps(manifest)
+
+
+def explain(outputs: Sequence[StageStatus]) -> Iterator[str]:
+    """A line for each reason why outputs are stale or outdated, with the assets that it applies to."""
+    by_reason = defaultdict(list)
+    for one in outputs:
+        if one.why:
+            by_reason[one.state, one.why].append(one)
+    for (state, why), same in by_reason.items():
+        yield f"{state}: {_names(same)}: {why}"
+    if any(one.state == "outdated" for one in outputs):
+        yield "outdated outputs stay in use; to recompute some: nextscale run --rebuild SELECTION"
+
+
+def _names(outputs: Sequence[StageStatus]) -> str:
+    keys = list(dict.fromkeys(one.asset for one in outputs))
+    more = f" and {len(keys) - _MOST_NAMED} more" if len(keys) > _MOST_NAMED else ""
+    return ", ".join(keys[:_MOST_NAMED]) + more

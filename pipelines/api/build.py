@@ -1,0 +1,202 @@
+"""One run of a recipe: build what is missing or stale in a selection, with progress on stderr."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Sequence
+from contextlib import suppress
+from dataclasses import dataclass, replace
+from itertools import chain
+
+from nextscale.assets.execution.gpu_setup import check_gpu_setup_of
+from nextscale.assets.execution.memory_check import check_gpus_of
+from nextscale.assets.execution.model_check import check_models_of
+from nextscale.assets.execution.plugin_check import check_plugins_of
+from nextscale.assets.execution.sources import report_drops
+from nextscale.assets.graph import families_read, job_assets
+from nextscale.assets.home.locate import Locator, all_places, current_drops
+from nextscale.assets.home.project import Project
+from nextscale.assets.job_asset import JobAsset
+from nextscale.assets.partitions import Drops
+from nextscale.assets.planner.plan import StageResult, materialize_stale
+from nextscale.assets.selection import select as selected
+from nextscale.infra.errors import UserError
+from nextscale.jobs.recipe import Recipe
+from nextscale.jobs.recipe.variants_section import BASELINE
+from nextscale.pipelines.api.announcements import announce, unread_sources, with_account_of_failure
+from nextscale.pipelines.api.check_warnings import Warnings
+from nextscale.pipelines.api.conservation import broken_links
+from nextscale.pipelines.api.console import done_line, make_view
+from nextscale.pipelines.api.first_samples import first_samples, in_turn, print_forecast, print_samples
+from nextscale.pipelines.api.suggested_commands import command
+from nextscale.pipelines.workspace.home import Workspace
+from nextscale.pipelines.workspace.variants import Run, runs_of
+
+
+@dataclass(frozen=True, repr=False)
+class RunResult:
+    """What a run made or reused."""
+
+    home: str
+    """The home (output directory), as an absolute path or a URI."""
+    recipe: Recipe
+    """The recipe with all overrides."""
+    outputs: list[StageResult]
+    """Inputs first; each has `asset`, `partition`, `counts`, `seconds`, `reused` and `folder`."""
+    warnings: list[str]
+    """Messages of the non-blocking checks that failed."""
+    broken: list[str]
+    """A line for each output that lost records."""
+    made_by_others: int = 0
+    """Number of outputs made for variants and further seeds; they are not among `outputs`."""
+
+    def __repr__(self) -> str:
+        return "\n".join([*map(done_line, self.outputs), *(f"warning: {line}" for line in self.warnings)])
+
+    def require_whole(self) -> None:
+        """Raise a `UserError` if records were lost."""
+        if self.broken:
+            raise UserError("; ".join(self.broken), self.home, "This is a defect: please report it")
+
+
+def build(workspace: Workspace, select: str | None = None, rebuild: str | None = None) -> RunResult:
+    """Build a selection and what is upstream of it. If a problem stops it, finished assets stay so.
+
+    With variants or several seeds, it builds that of every run, and returns the outputs of the first.
+
+    Raises:
+        UserError: also if another run than the first fails, but only after all were tried.
+    """
+    first, *others = runs_of(workspace.recipe, workspace.home)
+    if not others:
+        return _build(workspace, select, rebuild)
+    _check_variants(workspace, others, select)
+    print(f"run 1 of {len(others) + 1}: {first.title}", file=sys.stderr, flush=True)
+    made = _build(workspace, select, rebuild)
+    warnings, broken, failed = list(made.warnings), list(made.broken), []
+    for number, run in enumerate(others, 2):
+        print(f"run {number} of {len(others) + 1}: {run.title}", file=sys.stderr, flush=True)
+        chosen, again = (_terms_in(run.recipe, one) for one in (select, rebuild))
+        if chosen == "":
+            continue
+        try:
+            result = _build(Workspace(workspace.home, run.recipe), chosen, again or None, is_own=False)
+        except UserError as error:  # a variant that diverges must not hold up the others
+            print(f"warning: {run.title} failed: {error}", file=sys.stderr, flush=True)
+            failed.append((run, error))
+            continue
+        warnings += [f"{run.title}: {line}" for line in result.warnings if line not in made.warnings]
+        broken += result.broken
+        made = replace(made, made_by_others=made.made_by_others + sum(not o.reused for o in result.outputs))
+    # Dagster knows one output of each asset, the latest. That has to be the home's own.
+    _build(workspace, select, None)
+    if failed:
+        print(f"to compare the finished runs: {command(workspace.home, 'compare')}", file=sys.stderr)
+        (run, why), count = failed[0], f"{len(failed)} of {len(others) + 1} runs failed"
+        raise UserError(f"{count}; {run.title}: {why.what}", why.where, why.fix)
+    return replace(made, warnings=warnings, broken=broken)
+
+
+def _check_variants(workspace: Workspace, runs: Sequence[Run], select: str | None) -> None:
+    """Check what variants need for the outputs that they lack, before the baseline trains for days."""
+    for recipe in {run.variant: run.recipe for run in runs if run.variant != BASELINE}.values():
+        if terms := _terms_in(recipe, select or "*"):
+            variant = Workspace(workspace.home, recipe)
+            done = {place.asset.key for place in variant.places() if place.manifest}
+            chosen = selected(job_assets(recipe), terms, upstream=True)
+            _check_needs(variant.project(), [one for one in chosen if one.key not in done])
+
+
+def _check_needs(project: Project, assets: Sequence[JobAsset]) -> None:
+    """Refuse assets whose models cannot be had, or that cannot use the GPUs or do not fit them."""
+    if assets:  # or a cluster without GPUs would be advised on their memory before it is refused
+        project.launcher.require_ready(project.home, any(asset.resources.gpus for asset in assets))
+    for line in check_gpu_setup_of(project, assets):  # early, as models take minutes to download
+        print(line, file=sys.stderr, flush=True)
+    for line in check_models_of(project, assets, runs=True):
+        print(f"warning: {line}", file=sys.stderr, flush=True)
+    for line in check_gpus_of(project, assets):
+        print(line, file=sys.stderr, flush=True)
+
+
+def _terms_in(recipe: Recipe, selection: str | None) -> str | None:
+    """The terms of a selection that match in a recipe: a variant may lack assets of its baseline."""
+    if selection is None:
+        return None
+    assets, terms = job_assets(recipe), []
+    for term in selection.split(","):
+        with suppress(UserError):
+            selected(assets, term or ",")
+            terms.append(term)
+    return ",".join(terms)
+
+
+def _build(workspace: Workspace, select: str | None, rebuild: str | None, is_own: bool = True) -> RunResult:
+    """Build one recipe; with `is_own`, it becomes that of the home."""
+    assets = job_assets(workspace.recipe)
+    # An empty option, as from an unset shell variable, is an error and does not select everything.
+    select, rebuild = (None if one is None else one or "," for one in (select, rebuild))
+    chosen = selected(assets, select, upstream=True)
+    selection = ",".join(asset.key for asset in chosen)
+    needed = families_read(assets, chosen)
+    again = frozenset(one.key for one in selected(assets, rebuild, "--rebuild")) if rebuild else frozenset()
+    named = [one.key for one in selected(assets, select.replace("+", ""))] if select else []
+    results: list[StageResult] = []
+    workspace.remember_outputs()
+    with make_view() as view, workspace.open_instance() as instance:
+        project = replace(workspace.project(view.watch), rebuild=again, models_checked=True)
+        drops = report_drops(project, instance, needed)
+        left = announce(project, instance, {asset.key for asset in chosen})
+        to_make = [one for one in chosen if one.key in left]
+        _start_lone_worker(project, to_make, drops)
+        _check_needs(project, to_make)
+        # Only now: a recipe that cannot even start must not replace the home's own.
+        if is_own:
+            workspace.keep_recipe()
+        check_plugins_of(project, to_make)  # after it, as it records which ones the user has named
+        _print_notes(workspace, trains=is_own and any(one.group == "training" for one in chosen))
+        parts: Sequence[str | None] = [selection]
+        if first := is_own and first_samples(workspace, chosen, left):
+            print_forecast(workspace, chosen, left, first)
+            parts = in_turn(chosen, first)
+        warnings, locator = Warnings(project), Locator(project, drops)
+        made = (materialize_stale(project, instance, part, drops, wanted=named) for part in parts)
+        for result in with_account_of_failure(chain.from_iterable(made), project.home):
+            if result.seconds or not result.reused:  # `announce` has counted the others
+                view.finish(result)
+            results.append(result)
+            if result.asset == first:
+                print_samples(workspace, result)
+            if left or not result.counts.kept:  # a run with nothing to do reads no other catalogue
+                for line in warnings.check(locator.place(result.asset, result.partition)):
+                    print(f"warning: {line}", file=sys.stderr, flush=True)
+        if first:  # the results are listed in the order of the graph
+            order = {asset.key: number for number, asset in enumerate(chosen)}
+            results.sort(key=lambda result: order[result.asset])
+        touched = {(result.asset, result.partition) for result in results}
+        places = all_places(workspace.project(), current_drops(instance))
+        broken = broken_links(p for p in places if (p.asset.key, p.partition) in touched)
+        return RunResult(workspace.home, workspace.recipe, results, warnings.summary(), broken)
+
+
+def _print_notes(workspace: Workspace, trains: bool) -> None:
+    if workspace.fit_note:
+        print(workspace.fit_note, file=sys.stderr, flush=True)
+    for line in unread_sources(workspace.recipe) if trains else ():
+        print(f"warning: {line}", file=sys.stderr, flush=True)
+
+
+def _start_lone_worker(project: Project, left: Sequence[JobAsset], drops: Drops) -> None:
+    """If the run begins with a source of one shard, load the worker for it while Dagster sets the run up."""
+    from nextscale.jobs.sources.discover import raw_asset, raw_output
+    from nextscale.jobs.sources.shards import read_shards
+
+    if not left or project.recipe.launcher != "in_process":
+        return
+    first, own = left[0], drops[left[0].family]
+    if raw_asset(first.family) not in first.inputs or len(own) != 1:
+        return
+    if len(read_shards(raw_output(project.recipe, project.home, first.family, own[0]))) == 1:
+        from nextscale.jobs.runtime.units import _start_ahead
+
+        _start_ahead(first.job.partition(":")[0])

@@ -1,0 +1,70 @@
+"""What an export says of a stored model: its recipe, and for a LoRA alone, its factors and its base."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import TYPE_CHECKING
+
+from nextscale.infra import storage
+from nextscale.infra.errors import UserError
+from nextscale.infra.manifest import find_manifest
+from nextscale.jobs.recipe import Recipe
+from nextscale.pipelines.workspace.stored_model import StoredModel
+
+if TYPE_CHECKING:
+    from torch import Tensor
+
+
+def described_recipe(stored: StoredModel) -> Recipe:
+    """The recipe as the card tells of it: with the model's own inputs, which a fine-tuned one keeps."""
+    from nextscale.jobs.models.load import model_folder
+    from nextscale.model.transformer.config import TransformerConfig
+
+    recipe = stored.with_commits(stored.recipe)
+    with model_folder(stored.weights, ".json") as folder:
+        model = recipe.model.model_copy(
+            update={"input_features": TransformerConfig.load(folder).input_features}
+        )
+    first = next(iter(recipe.stages))  # the card names what that one started from: no folder of this home
+    stages = recipe.stages | {first: recipe.stages[first].model_copy(update={"start_from": stored.base})}
+    model = model.model_copy(update={"pretrained": stored.base})
+    return recipe.model_copy(update={"model": model, "stages": stages})
+
+
+def factors_of(stored: StoredModel) -> list[Mapping[str, Tensor]]:
+    """LoRA's factors of each training of a model that has some, in order.
+
+    Raises:
+        UserError: none has.
+    """
+    from nextscale.jobs.models.stored import StoredTensors
+    from nextscale.jobs.train.checkpoints import factors_at
+    from nextscale.jobs.train.merged_lora import FACTORS
+
+    found: list[Mapping[str, Tensor]] = []
+    for one in stored.trainings():
+        if one.step:
+            found += filter(None, [factors_at(one.place.folder, one.step)])
+        elif storage.exists(uri := storage.join(one.place.folder, FACTORS)):
+            found.append(StoredTensors([uri]))
+    if found:
+        return found
+    fix = "Leave it out, or train a stage with `lora: {rank: 16}`"
+    raise UserError(f"{stored.name} was trained without a LoRA", "--lora", fix)
+
+
+def base_of(stored: StoredModel, given: str | None) -> str:
+    """The name of a LoRA's base, an export or a language model: the given one, or what training started from.
+
+    Raises:
+        UserError: there is none outside the home.
+    """
+    from nextscale.jobs.models.errors import blaming
+    from nextscale.jobs.models.resolve import Export, resolve
+
+    name = given or stored.base
+    if name is None or find_manifest(name):
+        fix = "Export the model that the LoRA was trained on, and pass that folder as --base"
+        raise UserError("the base of this LoRA is only in a home", "--lora", fix)
+    with blaming("--base", "Specify an export or a language model"):
+        return found.name if isinstance(found := resolve(name), Export) else name

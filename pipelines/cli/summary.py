@@ -1,0 +1,165 @@
+"""The end of `nextscale run` and `nextscale demo`: what was done, what came of it, and the next commands."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterator, Mapping, Sequence
+from typing import TYPE_CHECKING
+
+from rich.markup import escape
+
+from nextscale.assets.graph import job_assets
+from nextscale.infra.catalogue import Counts
+from nextscale.infra.terminal_text import printable
+from nextscale.pipelines.api.console import (
+    COUNTS,
+    count_cells,
+    format_reasons,
+    make_console,
+    start_table,
+    title,
+)
+from nextscale.pipelines.api.suggested_commands import command, shortened
+from nextscale.pipelines.cli.summary_model import Trained, last_trained, tokenizer_lines
+
+if TYPE_CHECKING:
+    from nextscale.assets.job_asset import JobAsset
+    from nextscale.pipelines.api.build import RunResult
+
+_SHOWN_REASONS = 2
+
+
+def print_summary(made: RunResult, seconds: float) -> None:
+    """Print the summary of a run that took so long. If it changed nothing, the figures are left out."""
+    assets = {asset.key: asset for asset in job_assets(made.recipe)}
+    trained = last_trained(made)
+    # A cached output takes time if it is checked again: the user has returned to earlier settings.
+    is_news = made.made_by_others > 0 or any(one.seconds or not one.reused for one in made.outputs)
+    print(_headline(made, seconds))
+    if is_news and not made.broken:
+        _print_sources(made, assets)
+    for line in _results(made, trained, is_news):
+        print(printable(line))
+    if is_news and trained and made.recipe.has_several_runs:
+        _print_variants(made, trained.stage)
+    for line in made.warnings:
+        print(f"warning: {line}")
+    if not made.broken:
+        print("next:")
+        for why, arguments in _next_steps(made, assets, trained):
+            print(f"  {why + ':':<16}{command(made.home, *arguments)}")
+
+
+def _headline(made: RunResult, seconds: float) -> str:
+    reused = sum(one.reused for one in made.outputs)
+    computed, others = len(made.outputs) - reused, made.made_by_others
+    if not (computed or others or made.broken):
+        return f"nothing to do: everything already exists ({_outputs(reused)}; --verbose lists them)"
+    more = f", {others:,} more computed for other variants and seeds" if others else ""
+    return (
+        f"{'records were lost; ended after' if made.broken else 'done in'} {_duration(seconds)}: "
+        f"{_outputs(computed)} computed, {reused:,} reused{more} (--verbose lists them)"
+    )
+
+
+def _outputs(number: int) -> str:
+    return f"{number:,} output{'s' * (number != 1)}"
+
+
+def _duration(seconds: float) -> str:
+    minutes, rest = divmod(round(seconds), 60)
+    if minutes >= 60:
+        return f"{minutes // 60:,} h {minutes % 60} min"
+    return f"{minutes} min {rest} s" if minutes else f"{rest} s"
+
+
+def _print_sources(made: RunResult, assets: Mapping[str, JobAsset]) -> None:
+    """A row for each source: in = kept + rejected + errored, over all its partitions and curation stages."""
+    counts = defaultdict[str, Counts](Counts)
+    for one in made.outputs:
+        counts[one.asset] += one.counts
+    table = start_table(("source",), COUNTS, ("up to", "main reasons"))
+    for chain in _chains([assets[key] for key in counts]):
+        every = sum((counts[key] for key in chain), Counts())
+        kept = counts[chain[-1]].kept
+        whole = every.model_copy(update={"total": counts[chain[0]].total, "kept": kept})
+        reasons = escape(printable(format_reasons(whole, _SHOWN_REASONS)))
+        table.add_row(_family(chain[0]), *count_cells(whole), chain[-1], reasons)
+    if table.row_count:
+        make_console().print(table)
+
+
+def _chains(assets: Sequence[JobAsset]) -> list[list[str]]:
+    """For each source, the longest sequence of stages in which each receives what the one before kept.
+
+    Shorter ones are side branches that only measure, such as `t2i/embedded`.
+    """
+    chains: dict[str, list[str]] = {}
+    longest: dict[str, list[str]] = {}
+    for asset in assets:
+        key, family = asset.key, _family(asset.key)
+        before = asset.records_from[0] if len(asset.records_from) == 1 else ""
+        if asset.group == f"curation_{family}" and asset.inputs[0].startswith("raw/"):
+            chains[key] = [key]
+        elif before in chains and _family(before) == family:
+            chains[key] = [*chains[before], key]
+        else:
+            continue
+        longest[family] = max(longest.get(family, []), chains[key], key=len)
+    return list(longest.values())
+
+
+def _family(key: str) -> str:
+    return key.partition("/")[0]
+
+
+def _results(made: RunResult, trained: Trained | None, with_figures: bool) -> Iterator[str]:
+    """The model and an image of its samples; without a model, the last output."""
+    if trained:
+        first = " (baseline, first seed)" if made.recipe.has_several_runs else ""
+        yield f"model: {trained.name}{first}"
+        yield from (f"  {line}" for line in (trained.figures() if with_figures else ()))
+        if samples := trained.samples():
+            yield f"samples: {shortened(samples)}"
+    elif made.outputs:
+        yield from tokenizer_lines(made.outputs) if with_figures else ()
+        last = made.outputs[-1]
+        yield f"output of {title(last.asset, last.partition)}: {shortened(last.folder)}"
+
+
+def _print_variants(made: RunResult, stage: str) -> None:
+    """A row for each variant, with the main metric of each asset of a stage."""
+    from nextscale.jobs.benchmarks.suite import OVERALL
+    from nextscale.pipelines.workspace.comparison import Metric, compare
+    from nextscale.pipelines.workspace.home import Workspace
+
+    found = compare(Workspace(made.home, made.recipe))
+    main: dict[str, Metric] = {}
+    for metric in found.metrics:
+        is_main = metric.asset not in main or metric.name.partition(",")[0] == OVERALL
+        if is_main and metric.asset.split("/")[1] == stage:
+            main[metric.asset] = metric
+    titles = [escape(printable(f"{key.rpartition('/')[2]}: {one.name}")) for key, one in main.items()]
+    table = start_table(("variant",), (), titles)
+    for name in found.variants:
+        table.add_row(name, *(one.cell(name, len(found.seeds)) for one in main.values()))
+    make_console().print(table)
+
+
+def _next_steps(
+    made: RunResult, assets: Mapping[str, JobAsset], trained: Trained | None
+) -> Iterator[tuple[str, list[str]]]:
+    """Purposes with the arguments of their commands. The home has the recipe now, with all overrides."""
+    if trained and made.recipe.has_several_runs:
+        yield "compare runs", ["compare"]
+    if trained:
+        # By default, `generate` takes the last stage that is finished, which may not be this one.
+        stage = [] if trained.stage == made.recipe.trainings[-1] else ["--stage", trained.stage]
+        yield "generate", ["generate", trained.prompt(), *stage, "-o", "out.png"]
+    elif any(one.asset == "t2i/captioned" for one in made.outputs):
+        yield "export data", ["export-dataset", "-o", "dataset"]
+    yield "web UI", ["up"]
+    left = assets.keys() - {one.asset for one in made.outputs}
+    # Even a whole run has no output of a partitioned asset whose source is empty.
+    if any(assets[key].partitioning == "none" for key in left):
+        yield "run the rest", ["run"]

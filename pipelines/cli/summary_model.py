@@ -1,0 +1,152 @@
+"""What the summary of a run says about its last model: headline figures, samples, and a prompt to try."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Any
+
+from nextscale.infra import storage
+from nextscale.infra.manifest import Output, read_manifest, read_table
+from nextscale.jobs.train.so_far import name_of
+from nextscale.pipelines.api.first_samples import sample_grid_of
+from nextscale.pipelines.api.suggested_commands import shortened
+
+if TYPE_CHECKING:
+    from nextscale.assets.planner.plan import StageResult
+    from nextscale.jobs.recipe import Recipe
+    from nextscale.pipelines.api.build import RunResult
+
+_FIXED = "fixed_prompts"
+_MAIN_METRICS = {
+    "fid": "lower is nearer to the training images",
+    "frechet_distance": "lower is nearer to the training images",
+    "cosine": "higher matches the prompt better",
+    "copy": "the share that repeats a training image",
+}
+_SHOWN_SCORES = 3
+_LONGEST_PROMPT = 100
+_ANY_PROMPT = "describe an image here"
+
+
+@dataclass(frozen=True)
+class Trained:
+    """A finished training of the transformer, with the latest evaluations up to it."""
+
+    recipe: Recipe
+    stage: str
+    folder: str
+    evaluations: Mapping[str, StageResult]
+    """By the last part of their keys."""
+
+    @property
+    def name(self) -> str:
+        """As `--model` takes it."""
+        return name_of(self.folder)
+
+    def figures(self) -> Iterator[str]:
+        """A line for the training, and one for each evaluation that has scores."""
+        yield _training(read_manifest(self.folder).metadata)
+        for kind, result in self.evaluations.items():
+            figures, stage = read_manifest(result.folder).metadata, result.asset.split("/")[1]
+            if kind in self.recipe.benchmarks:
+                text = _benchmark(result.folder)
+            else:
+                text = {_FIXED: _accuracy, "metrics": _metrics}.get(kind, lambda _: "")(figures)
+            if text:
+                yield from f"{kind}{'' if stage == self.stage else f' after {stage}'}: {text}".splitlines()
+
+    def samples(self) -> str | None:
+        """The URI of one grid of generated images."""
+        fixed = self.evaluations.get(_FIXED)
+        return sample_grid_of(fixed.folder) if fixed else None
+
+    def prompt(self) -> str:
+        """One that the model was evaluated with, if it is short and no option to `generate`."""
+        prompts = []
+        if fixed := self.evaluations.get(_FIXED):
+            table = read_table(storage.join(fixed.folder, "data/scores.parquet"), ["prompt"])
+            prompts = table["prompt"].to_pylist()
+        usable = (one for one in prompts if one[:1].isalnum() and one.isprintable() and "<" not in one)
+        return next((one for one in usable if len(one) <= _LONGEST_PROMPT), _ANY_PROMPT)
+
+
+def last_trained(made: RunResult) -> Trained | None:
+    """The last model among the outputs of a run."""
+    folders = {one.asset: one.folder for one in made.outputs}
+    stages = [stage for stage in made.recipe.trainings if f"training/{stage}" in folders]
+    if not stages:
+        return None
+    evaluations = {
+        one.asset.rpartition("/")[2]: one
+        for stage in stages
+        for one in made.outputs
+        if one.asset.startswith(f"evaluation/{stage}/")
+    }
+    return Trained(made.recipe, stages[-1], folders[f"training/{stages[-1]}"], evaluations)
+
+
+def tokenizer_lines(outputs: Sequence[StageResult]) -> Iterator[str]:
+    """The PSNR and the reconstructions of the image tokenizer, if it was evaluated."""
+    for folder in (one.folder for one in outputs if one.asset == "evaluation/tokenizer"):
+        figures = read_manifest(folder).metadata
+        levels: dict[str, Any] = next(
+            (figures[stage] for stage in ("decoder", "joint", "pixel") if stage in figures), {}
+        )
+        scores = [f"{row['psnr']:.1f} dB at level {name}" for name, row in levels.items() if row.get("psnr")]
+        if scores:
+            yield f"tokenizer: PSNR {', '.join(scores)}"
+        if grids := [uri for name, uri in Output(folder).pictures().items() if name.startswith("recon")]:
+            yield f"reconstructions: {shortened(grids[0])}"
+
+
+def _training(figures: Mapping[str, Any]) -> str:
+    """Means over the first and the last steps. The loss of a policy says nothing, so rewards replace it."""
+    first, last = figures["first"], figures["last"]
+    titles = {name: name.replace("/", " ", 1) for name in last if name.startswith("reward/")}
+    parts = []
+    for name, title in (titles or {"loss": "loss", "loss/held_out": "held-out loss"}).items():
+        ends = dict.fromkeys(f"{means[name]:.2f}" for means in (first, last) if name in means)
+        parts += [f"{title} {' to '.join(ends)}"] if ends else []
+    return ", ".join([f"training: {figures['steps']:,} step{'s' * (figures['steps'] != 1)}", *parts])
+
+
+def _accuracy(figures: Mapping[str, Any]) -> str:
+    if "overall_accuracy" not in figures:  # only rendered scenes have a ground truth
+        return ""
+    chance = f" (chance: {figures['overall_chance']:.0%})" if "overall_chance" in figures else ""
+    return f"{figures['overall_accuracy']:.0%} of {figures['pictures']:,} images match their prompt{chance}"
+
+
+def _metrics(figures: Mapping[str, Any]) -> str:
+    """Those of the held-out captions, a line each with its meaning; a small data set may have none."""
+    from nextscale.jobs.evaluate.metrics_table import _ROWS, CHANCE, HELD_OUT, OWN, REAL, TRAINING
+
+    def explained(score: str, value: float) -> str:
+        title, form = _ROWS[score]
+        others = {"real images": figures["scores"].get(REAL), "chance": figures["scores"].get(CHANCE)}
+        known = [f"{name} {one[score]:{form}}" for name, one in others.items() if one and score in one]
+        beside = f" ({', '.join(known)})" if known else ""
+        return f"  {title} {value:{form}}{beside}: {_MAIN_METRICS[score]}"
+
+    sets = {HELD_OUT: "held-out captions", TRAINING: "training captions", OWN: "your prompts"}
+    for name, prompts in sets.items():
+        scores = figures["scores"].get(name) or {}
+        if shown := [explained(one, scores[one]) for one in _MAIN_METRICS if one in scores]:
+            return "\n".join([f"on {prompts}", *shown])
+    return ""
+
+
+def _benchmark(folder: str) -> str:
+    """The main scores with their 95% intervals, and what limits their meaning."""
+    from nextscale.jobs.benchmarks.summary import read_summary
+
+    summary = read_summary(folder)
+    parts = [", ".join(f"{name} {summary.scores[name]}" for name in summary.main[:_SHOWN_SCORES])]
+    if unscored := summary.counts.total - summary.counts.kept:
+        parts.append(f"{unscored:,} of {summary.counts.total:,} images have no score")
+    if summary.judge:
+        parts.append(f"judge: {summary.judge}")
+    if summary.not_comparable:
+        parts.append("not comparable with the paper")
+    return "; ".join(filter(None, parts))

@@ -1,0 +1,266 @@
+"""A recipe's runs, or any stored models, side by side: what differs, means and spreads over the seeds."""
+
+from __future__ import annotations
+
+import json
+import math
+from collections import defaultdict
+from collections.abc import Sequence
+from dataclasses import dataclass
+from statistics import fmean, stdev
+from typing import Any
+
+from nextscale.assets.graph import job_assets
+from nextscale.assets.home.locate import Place
+from nextscale.infra.errors import UserError
+from nextscale.jobs.recipe import Recipe
+from nextscale.jobs.recipe.variants_section import BASELINE
+from nextscale.jobs.train.so_far import name_of, weights_name
+from nextscale.pipelines.workspace.home import Workspace
+from nextscale.pipelines.workspace.resolve import choose_model, stored_models
+from nextscale.pipelines.workspace.run_metrics import Curve, curves_of, ends_of, scores_of
+from nextscale.pipelines.workspace.variants import differences, runs_of
+
+HOW_TO_READ = (
+    "Mean ± standard deviation across seeds. Differences from the baseline are paired by seed, with a 95% "
+    "t-interval; * marks an interval that excludes 0. Losses are in nats per token."
+)
+
+
+@dataclass(frozen=True)
+class Sample:
+    """A metric of one variant."""
+
+    values: dict[int, float]
+    """By seed."""
+    is_shared: bool
+    """Whether all values are of one output, such as a tokenizer's, and so say nothing about a spread."""
+
+    @property
+    def mean(self) -> float:
+        """Over the seeds."""
+        return fmean(self.values.values())
+
+    @property
+    def deviation(self) -> float | None:
+        """The sample standard deviation; None without two measurements."""
+        return None if self.is_shared else stdev(self.values.values())
+
+    def minus(self, other: Sample) -> Sample | None:
+        """The differences for the seeds that both have, if there are any."""
+        found = {seed: one - other.values[seed] for seed, one in self.values.items() if seed in other.values}
+        return Sample(found, len(found) < 2 or (self.is_shared and other.is_shared)) if found else None
+
+    @property
+    def interval(self) -> tuple[float, float] | None:
+        """Student's 95% interval of the mean; None without two measurements."""
+        from scipy.special import stdtrit
+
+        if self.deviation is None:
+            return None
+        count = len(self.values)
+        reach = float(stdtrit(count - 1, 0.975)) * self.deviation / math.sqrt(count)
+        return self.mean - reach, self.mean + reach
+
+
+@dataclass(frozen=True)
+class Metric:
+    """A row of the comparison."""
+
+    asset: str
+    name: str
+    samples: dict[str, Sample]
+    """By variant, for those that have it."""
+    baseline: str = BASELINE
+
+    def difference(self, variant: str) -> Sample | None:
+        """From the baseline."""
+        if variant == self.baseline or not {variant, self.baseline} <= self.samples.keys():
+            return None
+        return self.samples[variant].minus(self.samples[self.baseline])
+
+    def cell(self, variant: str, seeds: int) -> str:
+        """`0.512 ± 0.013`, with the number of values while some of so many seeds are missing."""
+        if (sample := self.samples.get(variant)) is None:
+            return ""
+        spread = "" if sample.deviation is None else f" ± {sample.deviation:{self._form}}"
+        count = f" (n={len(sample.values)})" if len(sample.values) < seeds else ""
+        return f"{sample.mean:{self._form}}{spread}{count}"
+
+    def difference_cell(self, variant: str) -> str:
+        """`+0.031 (+0.002 to +0.060) *`."""
+        if (found := self.difference(variant)) is None:
+            return ""
+        if not any(found.values.values()):
+            return "same"
+        text = f"{found.mean:+{self._form}}"
+        if found.interval:
+            low, high = found.interval
+            text += f" ({low:+{self._form}} to {high:+{self._form}})" + " *" * (low > 0 or high < 0)
+        return text
+
+    @property
+    def _form(self) -> str:
+        largest = max(abs(sample.mean) for sample in self.samples.values())
+        return ",.1f" if largest >= 100 else ".2f" if largest >= 10 else ".3f"
+
+
+@dataclass(frozen=True)
+class Variant:
+    """A column of the comparison."""
+
+    changes: dict[str, tuple[Any, Any]]
+    """By dotted key, the baseline's value and its own."""
+    finished: list[int]
+    """The seeds with which every asset is finished."""
+    models: dict[int, str]
+    """By seed, the name of the last finished model, as `--model` takes it."""
+
+    @property
+    def described(self) -> list[str]:
+        """A line for each change."""
+        return [
+            f"{key}: {as_written(new)}, instead of {as_written(old)}"
+            for key, (old, new) in self.changes.items()
+        ]
+
+
+@dataclass(frozen=True)
+class Comparison:
+    """All that is finished of a recipe's runs; or some models, each as a variant with one seed."""
+
+    seeds: list[int]
+    variants: dict[str, Variant]
+    """By name, the baseline first."""
+    metrics: list[Metric]
+    curves: dict[str, dict[str, dict[str, dict[int, Curve]]]]
+    """By asset, name, variant and seed."""
+    samples: dict[str, dict[str, str]]
+    """The URI of an image, by variant and prompt."""
+    of_models: bool = False
+
+    @property
+    def how_to_read(self) -> str:
+        """A note for below the tables."""
+        return (
+            "Differences are from the first model. Losses are in nats per token."
+            if self.of_models
+            else HOW_TO_READ
+        )
+
+    def curves_by_variant(self, asset: str, name: str) -> dict[str, list[Curve]]:
+        """One curve of a training, of each seed that has finished it."""
+        found = self.curves.get(asset, {}).get(name, {})
+        return {variant: list(found.get(variant, {}).values()) for variant in self.variants}
+
+    def as_json(self) -> dict[str, Any]:
+        """Without the curves and samples."""
+
+        def described(sample: Sample | None) -> dict[str, Any] | None:
+            names = ("values", "mean", "deviation", "interval")
+            return {name: getattr(sample, name) for name in names} if sample else None
+
+        metrics: dict[str, dict[str, Any]] = defaultdict(dict)
+        for one in self.metrics:
+            metrics[one.asset][one.name] = {
+                variant: (described(sample) or {}) | {"difference": described(one.difference(variant))}
+                for variant, sample in one.samples.items()
+            }
+        variants = {name: vars(one) for name, one in self.variants.items()}
+        return {"seeds": self.seeds, "variants": variants, "metrics": dict(metrics)}
+
+
+def compare(workspace: Workspace, models: Sequence[str] = ()) -> Comparison:
+    """Read what a home has of some models; by default of its recipe's runs, or if that is one, of all models.
+
+    Raises:
+        UserError: there is only one model, a name is unknown, or a variant is no longer valid.
+    """
+    if workspace.recipe.has_several_runs and not models:
+        return _of_variants(workspace)
+    found = [choose_model(workspace, name, None, finished=False) for name in models] or stored_models(
+        workspace
+    )
+    if len(found) < 2 and not models:
+        fix = "Train again with other settings, or add `variants` or `seeds` as docs/evaluation.md shows"
+        raise UserError("the home has nothing to compare", workspace.home, fix)
+    results, variants = _Results(found[0].name), {}
+    for model in found:
+        changes = differences(found[0].recipe, model.recipe)
+        variants[model.name] = Variant(
+            changes, [0] if model.place.manifest or model.step else [], {0: model.name}
+        )
+        results.add(model.name, 0, "training", model.place, model.recipe, max(model.step, default=None))
+        for name in ("fixed_prompts", "metrics", *model.recipe.benchmarks):
+            if place := model.evaluated(name):
+                results.add(model.name, 0, f"evaluation/{name}", place, model.recipe)
+    samples = {model.name: model.samples() for model in found}
+    return Comparison([0], variants, results.metrics(), results.curves, samples, of_models=True)
+
+
+def _of_variants(workspace: Workspace) -> Comparison:
+    recipe, home = workspace.recipe, workspace.home
+    runs, results = runs_of(recipe, home), _Results(BASELINE)
+    variants: dict[str, Variant] = {}
+    for run in runs:
+        if run.variant not in variants:
+            variants[run.variant] = Variant(differences(runs[0].recipe, run.recipe), [], {})
+        variant, seed = variants[run.variant], run.recipe.training_seed
+        places = Workspace(home, run.recipe).places()
+        for place in (place for place in places if place.manifest):
+            results.add(run.variant, seed, place.asset.key, place, run.recipe)
+            if place.asset.group == "training":
+                variant.models[seed] = name_of(place.folder)
+        missing = {asset.key for asset in job_assets(run.recipe)} - {place.asset.key for place in places}
+        if not missing and all(place.manifest for place in places):
+            variant.finished.append(seed)
+    stored = {model.name: model for model in stored_models(workspace)}
+    firsts = {name: next(iter(one.models.values())) for name, one in variants.items() if one.models}
+    samples = {name: stored[model].samples() for name, model in firsts.items()}
+    return Comparison(recipe.seeds or [recipe.seed], variants, results.metrics(), results.curves, samples)
+
+
+class _Results:
+    """Collects scores and curves by asset, name, variant and seed."""
+
+    def __init__(self, baseline: str) -> None:
+        self._baseline = baseline
+        self._measured: dict[str, dict[str, dict[str, dict[int, tuple[Place, float]]]]] = _nested(3)
+        self.curves: dict[str, dict[str, dict[str, dict[int, Curve]]]] = _nested(3)
+
+    def add(
+        self, variant: str, seed: int, key: str, place: Place, recipe: Recipe, step: int | None = None
+    ) -> None:
+        """Those of an output, under a key; of a training, up to a step."""
+        curves = curves_of(place, step) if place.asset.group == "training" else {}
+        for name, curve in curves.items():
+            self.curves[key][name][variant][seed] = curve
+        for name, value in (ends_of(curves) | scores_of(place, recipe.benchmarks)).items():
+            self._measured[key][name][variant][seed] = place, value
+
+    def metrics(self) -> list[Metric]:
+        return [
+            Metric(key, name, {one: _sample(by_seed) for one, by_seed in by_variant.items()}, self._baseline)
+            for key, by_name in self._measured.items()
+            for name, by_variant in by_name.items()
+        ]
+
+
+def _sample(by_seed: dict[int, tuple[Place, float]]) -> Sample:
+    folders = {place.folder for place, _ in by_seed.values()}
+    return Sample({seed: value for seed, (_, value) in by_seed.items()}, len(folders) == 1)
+
+
+def _nested(depth: int) -> Any:
+    return defaultdict(lambda: _nested(depth - 1)) if depth else {}
+
+
+def as_written(value: Any) -> str:
+    """A value as in a recipe, without the keys of a group that are null."""
+    if isinstance(value, dict):
+        return (
+            f"{{{', '.join(f'{key}: {as_written(one)}' for key, one in value.items() if one is not None)}}}"
+        )
+    if isinstance(value, list):
+        return f"[{', '.join(map(as_written, value))}]"
+    return weights_name(value) if isinstance(value, str) else json.dumps(value)

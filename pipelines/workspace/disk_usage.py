@@ -1,0 +1,154 @@
+"""What the outputs of a home take on disk, which of them nothing needs, and how to remove these."""
+
+from __future__ import annotations
+
+import os
+import re
+from collections import Counter
+from collections.abc import Collection, Iterable, Sequence
+from dataclasses import dataclass
+
+from nextscale.assets.home.history.stored import AREAS
+from nextscale.infra import storage
+from nextscale.infra.errors import UserError
+from nextscale.infra.manifest import MANIFEST
+from nextscale.jobs.fingerprints.places import map_places
+from nextscale.jobs.recipe import Recipe
+from nextscale.jobs.train.progress import running_trainings
+from nextscale.jobs.train.so_far import name_of
+from nextscale.pipelines.workspace.home import Workspace
+from nextscale.pipelines.workspace.stored_model import StoredModel
+from nextscale.pipelines.workspace.variants import runs_of
+
+_FILE = re.compile(r"(?P<output>[^/]+/.+?/[0-9a-f]{16})/(?:(?P<part>checkpoints|exports)/step-[0-9-]+/)?")
+_MARKERS = re.compile(r".*/(units/.+|rank-[0-9]+\.json|finished\.json)")
+
+
+@dataclass(frozen=True)
+class Usage:
+    """Bytes by folder: of each output, and apart from that, of each checkpoint and of its export."""
+
+    outputs: Counter[str]
+    checkpoints: Counter[str]
+
+    def of_checkpoints(self, output: str) -> int:
+        """The bytes of a training's checkpoints."""
+        return sum(size for folder, size in self.checkpoints.items() if folder.startswith(f"{output}/"))
+
+    def of(self, folders: Iterable[str]) -> int:
+        """The bytes of outputs with their checkpoints, and of single checkpoints."""
+        return sum(self.outputs[one] + self.of_checkpoints(one) + self.checkpoints[one] for one in folders)
+
+
+def usage_of(home: str) -> Usage:
+    """Unfinished outputs count too. This lists all files."""
+    usage = Usage(Counter(), Counter())
+    for area in AREAS:
+        for file in storage.list_files(storage.join(home, area)):
+            if found := _FILE.match(file.uri.removeprefix(f"{home}/")):
+                sizes = usage.checkpoints if found["part"] else usage.outputs
+                sizes[storage.join(home, found[0].rstrip("/"))] += file.bytes
+                usage.outputs[storage.join(home, found["output"])] += 0
+    return usage
+
+
+def removable(
+    workspace: Workspace,
+    usage: Usage,
+    models: Sequence[StoredModel],
+    unwanted: Collection[str],
+    checkpoints: bool,
+) -> list[str]:
+    """The folders that neither the recipe nor a model that stays needs, in an order to remove them in.
+
+    Args:
+        models: all of the home.
+        unwanted: the folders of those that may go.
+        checkpoints: whether those of finished trainings may go, unless another training starts from them.
+    """
+    stored, home = workspace.stored(), workspace.home
+    recipes = [run.recipe for run in runs_of(workspace.recipe, home)]
+    kept = [model for model in models if model.place.folder not in unwanted]
+    current = [place for recipe in recipes for place in Workspace(home, recipe).places()]
+    needed = {place.folder for place in current} | {one for model in kept for one in model.needs()}
+    starts = _starts([*recipes, *(model.recipe for model in kept)])
+    needed |= {one for one in usage.outputs for start in starts if f"{start}/".startswith(f"{one}/")}
+    for one in reversed(stored):
+        inputs = [_output_of(folder) for folders in one.place.inputs.values() for folder in folders]
+        if one.place.folder in needed:
+            needed.update(inputs)
+    for one in stored:  # what has evaluated a model that stays, without keeping its other inputs
+        trainings = [
+            folder
+            for key, some in one.place.upstream.items()
+            if key.startswith("training/")
+            for folder in some
+        ]
+        if (
+            one.place.asset.group == "evaluation"
+            and trainings
+            and needed.issuperset(map(_output_of, trainings))
+        ):
+            needed.add(one.place.folder)
+    order = {one.place.folder: number for number, one in enumerate(stored)}
+    found = sorted(usage.outputs.keys() - needed, key=lambda folder: (-order.get(folder, len(order)), folder))
+    if not checkpoints:
+        return found
+    staying = [one for one in stored if one.place.folder in needed]
+    starts |= _starts(one.recipe for one in staying if one.recipe)
+    # An unfinished training may resume from any run beside it, and a later stage starts from a checkpoint.
+    busy = {
+        place.folder.rpartition("/")[0]
+        for place in (*current, *(one.place for one in staying))
+        if not place.manifest
+    }
+    busy |= {
+        storage.join(home, "checkpoints", start.partition("@")[0])
+        for start in starts
+        if "@" in start and "/" not in start
+    }
+    done = {one.place.folder for one in staying if one.place.folder.rpartition("/")[0] not in busy}
+    return found + sorted(one for one in usage.checkpoints if _output_of(one) in done and one not in starts)
+
+
+def _starts(recipes: Iterable[Recipe]) -> set[str]:
+    """The weights that some recipes name, and all other paths in them."""
+    found: set[str] = set()
+
+    def note(name: str) -> str:
+        found.add(name.rstrip("/"))
+        return name
+
+    for recipe in recipes:
+        map_places(recipe, note, note)
+    return found
+
+
+def _output_of(folder: str) -> str:
+    return re.sub(r"(/[0-9a-f]{16})/(checkpoints|exports)/step-[0-9-]+$", r"\1", folder)
+
+
+def require_idle(workspace: Workspace) -> None:
+    """Raise a UserError if anything runs in the home."""
+    import dagster as dg
+
+    from nextscale.assets.execution.killed import end_killed_runs
+
+    running = [name_of(folder) for folder in running_trainings(workspace.home)]
+    with workspace.open_instance() as instance:
+        end_killed_runs(instance)
+        states = [dg.DagsterRunStatus.QUEUED, dg.DagsterRunStatus.STARTING, dg.DagsterRunStatus.STARTED]
+        running += [run.job_name for run in instance.get_runs(dg.RunsFilter(statuses=states), limit=1)]
+    if running:
+        raise UserError(f"{running[0]} is running", workspace.home, "Wait until it has ended, or stop it")
+
+
+def remove(folder: str) -> None:
+    """Remove an output or a checkpoint. If this is killed, what is left never counts as finished."""
+    if os.path.islink(folder):  # to another home's, perhaps
+        os.unlink(folder)
+        return
+    uris = [file.uri for file in storage.list_files(folder)]
+    manifests = [uri for uri in uris if uri.endswith(f"/{MANIFEST}")]
+    for uri in (*manifests, *filter(_MARKERS.fullmatch, uris), folder):
+        storage.remove(uri)

@@ -1,0 +1,56 @@
+"""Evaluate any stored model or checkpoint as its recipe evaluates the end of its stage."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterator
+
+from nextscale.assets.execution.build import spec_of
+from nextscale.assets.execution.plugin_check import require_named
+from nextscale.assets.graph import job_assets
+from nextscale.assets.home.history.origins import record, remember
+from nextscale.assets.home.locate import Place
+from nextscale.assets.home.project import Watch
+from nextscale.assets.planner.grouping import stage_of
+from nextscale.assets.planner.plan import StageResult
+from nextscale.infra.errors import UserError
+from nextscale.infra.manifest import input_hashes
+from nextscale.infra.plugins.archive import shipped
+from nextscale.jobs.fingerprints.pins import pin, revisions
+from nextscale.pipelines.workspace.home import Workspace
+from nextscale.pipelines.workspace.stored_model import StoredModel
+
+
+def evaluate_model(model: StoredModel, watch: Watch, benchmarks: bool) -> Iterator[StageResult]:
+    """Make or reuse the samples of the fixed prompts, the metrics and, if asked to, the benchmarks.
+
+    Raises:
+        UserError: an input is missing, or a job fails.
+    """
+    recipe, home = model.recipe, model.workspace.home
+    stages = list(dict.fromkeys([*recipe.evaluation.stages, model.stage]))
+    recipe = recipe.model_copy(update={"evaluation": recipe.evaluation.model_copy(update={"stages": stages})})
+    workspace = Workspace(home, recipe)
+    project, folders = workspace.project(), defaultdict[str, list[str]](list)
+    remember(project, workspace.drops())
+    for place in workspace.places():
+        folders[place.asset.key] += [place.folder] if place.manifest else []
+    folders |= {model.place.asset.key: [model.weights], "tokenizer/decoder": [model.decoder]}
+    for asset in job_assets(project.recipe):
+        is_own = stage_of(asset) == model.stage and asset.group in ("evaluation", "benchmarks" * benchmarks)
+        if not (is_own or (benchmarks and asset.key.startswith("prompts/") and not folders[asset.key])):
+            continue
+        if missing := next((key for key in asset.inputs if not folders[key]), None):
+            raise UserError(f"it needs {missing}", asset.key, f"Run its recipe with --select {missing} first")
+        inputs, settings = {key: folders[key] for key in asset.inputs}, asset.settings(project.recipe, None)
+        fingerprint = asset.fingerprint(project.recipe, None, input_hashes(inputs))
+        place = Place(asset, None, asset.folder(home, None, fingerprint), fingerprint, inputs)
+        if (manifest := place.manifest) is None:
+            pin(home, settings)
+            require_named(project, settings)
+            record(project, place, revisions(home, settings))
+            manifest = project.launcher.run(
+                asset.job, shipped(home, spec_of(place, project)), watch(asset.key, None)
+            )
+        folders[asset.key] = [place.folder]
+        yield StageResult(asset.key, None, manifest.counts, 0.0, place.manifest is not None, place.folder)

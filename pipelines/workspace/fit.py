@@ -1,0 +1,179 @@
+"""Fit the shipped recipes `folder` and `photos` to a home's images and machine, once.
+
+The file stays what every release has run. A fit is a list of overrides that go before the user's own. It is
+stored in the home, so neither new images, another machine nor a later release change it; a home that began
+without one runs the file as it is written.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from dataclasses import replace
+from typing import Any
+
+from pydantic_core import to_jsonable_python
+
+from nextscale.assets.home.history.fit import Fit, began_unfitted, find_fit
+from nextscale.infra.errors import UserError
+from nextscale.infra.settings import resolve_home
+from nextscale.infra.yaml_model import _split, _value
+from nextscale.jobs.recipe import Recipe, read_recipe
+from nextscale.pipelines.workspace import fit_photos
+from nextscale.pipelines.workspace.drafting import SHIPPED, _shipped, draft
+from nextscale.pipelines.workspace.fit_choice import LEVEL, YIELDS_TO, choose, unfitted
+from nextscale.pipelines.workspace.fit_finetune import FINETUNE, for_model, for_sources, padded
+from nextscale.pipelines.workspace.home import Workspace, _find_stored
+
+FOLDER = "folder"
+FITTED = (FOLDER, fit_photos.PHOTOS)
+
+
+def fitted(
+    home: str | None,
+    recipe: str | None,
+    overrides: Sequence[str] | None = None,
+    asked: str | None = None,
+    downloads: bool = False,
+) -> Workspace:
+    """`draft`, with the home's fit if the recipe is one of `FITTED`; in a new home, one is chosen.
+
+    Args:
+        asked: the value of `--fit`, which replaces the home's.
+        downloads: whether a published encoder may be downloaded to see if it can be had.
+
+    Raises:
+        UserError: as `draft`, or `--fit` does not go with the recipe or an override.
+    """
+    place, own = resolve_home(home), list(overrides or ())
+    stored = _find_stored(place)
+    resumed = stored.recipe if recipe is None and stored and stored.recipe.name in FITTED else None
+    name = resumed.name if resumed else str(recipe)
+    if name not in FITTED:
+        if asked:
+            raise UserError(
+                "only the recipes `folder` and `photos` can be fitted", "--fit", "Add --recipe folder"
+            )
+        if recipe == FINETUNE or (recipe is None and own and stored and stored.recipe.name == FINETUNE):
+            return _finetuning(home, recipe, own, stored.recipe if stored else None)
+        return draft(home, recipe, own)
+    fit = find_fit(place, name)
+    yielded = _yielded([*(_own_models(resumed) if resumed and asked else ()), *own])
+    if LEVEL in yielded and asked not in (None, "off"):
+        raise UserError(f"cannot be combined with {yielded[LEVEL]}", "--fit", "Leave one of them out")
+
+    before: list[str] = []
+    if fit and resumed:  # whose values hold the fit already
+        written = read_recipe(str(_shipped(name, stored)))
+        before = _undone(fit.settings_of(fit.parts if asked else yielded), resumed, written)
+    is_new = fit is None and LEVEL not in yielded and not began_unfitted(place, name)
+    if asked or is_new:
+        fit = _choose(name, draft(home, recipe, [*before, *own]).recipe, asked or "auto", downloads)
+    if fit and (asked or not resumed):
+        before += _as_overrides(fit.settings_of(part for part in fit.parts if part not in yielded))
+    # The stored recipe may have left its fit long ago, so a run that only resumes it says nothing.
+    note = _note(name, fit, yielded) if asked or before or not resumed else ""
+    return replace(draft(home, recipe, [*before, *own]), fit=fit, fit_note=note, fitted_recipe=name)
+
+
+def _finetuning(home: str | None, recipe: str | None, own: list[str], stored: Recipe | None) -> Workspace:
+    """`finetune`, or the home's copy of it, whose values follow its model unless the user has set others."""
+    resumed = None if recipe else stored
+    sources = for_sources(own, resumed)
+    own = [
+        *_as_overrides(sources),
+        *(one for one in own if "sources.t2i" not in sources or one != "sources.t2i=null"),
+    ]
+    plain = draft(home, recipe, own)
+    suited = for_model(plain.recipe)
+    if resumed and for_model(resumed) != suited:
+        keys = {**for_model(resumed), **suited}
+        old, new = (
+            {key: _at(_as_shipped(one, home), key) for key in keys} | for_model(one)
+            for one in (resumed, plain.recipe)
+        )
+        suited = {key: new[key] for key in keys if _at(resumed, key) == old[key]}
+    elif resumed:
+        suited = {}
+    if any(one.startswith("replay") for one in own):
+        suited.pop("replay.share", None)
+    if not any(one.startswith("levels") for one in own) and not (
+        resumed and resumed.levels == plain.recipe.levels
+    ):
+        suited = suited | padded(plain.recipe, stored)
+    return draft(home, recipe, [*_as_overrides(suited), *own]) if suited else plain
+
+
+def _as_shipped(recipe: Recipe, home: str | None) -> Recipe:
+    """The file of `finetune` with a recipe's model and LoRA."""
+    keys = ("model.pretrained", f"stages.{FINETUNE}.lora")
+    overrides = _as_overrides({key: _at(recipe, key) for key in keys})
+    return read_recipe(str(SHIPPED / f"{FINETUNE}.yaml"), overrides, home=resolve_home(home))
+
+
+def _choose(name: str, recipe: Recipe, asked: str, downloads: bool) -> Fit:
+    if fit := unfitted(recipe, asked):
+        return fit
+    return choose(recipe, asked, downloads) if name == FOLDER else fit_photos.choose(recipe, asked)
+
+
+def _own_models(stored: Recipe) -> list[str]:
+    """Overrides for the models that a home was given earlier, which a new fit must yield to as well."""
+    written = read_recipe(str(SHIPPED / f"{stored.name}.yaml"))
+    keys = [f"{section}.{key}" for section in ("model", "tokenizer") for key in ("preset", "pretrained")]
+    return _as_overrides({key: _at(stored, key) for key in keys if _at(stored, key) != _at(written, key)})
+
+
+def _yielded(overrides: Iterable[str]) -> dict[str, str]:
+    """The parts of a fit that overrides rule out, each with the key that does."""
+    keys = [key for name, text in map(_split, overrides) for key in (*_keys(name, _value(text)), f"{name}=")]
+    found = {
+        part: key
+        for part, groups in YIELDS_TO.items()
+        for key in keys
+        if any(f"{key}.".startswith(f"{group}.") for group in groups)
+    }
+    if LEVEL in found:
+        return dict.fromkeys(YIELDS_TO, found[LEVEL])
+    return found
+
+
+def _keys(key: str, value: Any) -> Iterator[str]:
+    """The dotted keys to which an override gives a value."""
+    if isinstance(value, dict) and value:
+        for name, one in value.items():
+            yield from _keys(f"{key}.{name}", one)
+    elif value is not None:
+        yield key
+
+
+def _undone(settings: Mapping[str, Any], stored: Recipe, written: Recipe) -> list[str]:
+    """Overrides that restore the file's values, except where the user has since set others."""
+    unchanged = (key for key, value in settings.items() if _at(stored, key) == value)
+    return _as_overrides({key: _at(written, key) for key in unchanged})
+
+
+def _at(recipe: Recipe, key: str) -> Any:
+    """The value at a dotted key, as in JSON and without nulls in it; None if there is no such key."""
+    node: Any = recipe
+    for name in key.split("."):
+        node = node.get(name) if isinstance(node, dict) else getattr(node, name, None)
+    return to_jsonable_python(node, exclude_none=True)
+
+
+def _as_overrides(settings: Mapping[str, Any]) -> list[str]:
+    return [f"{key}={json.dumps(value)}" for key, value in settings.items()]
+
+
+def _note(name: str, fit: Fit | None, yielded: Mapping[str, str]) -> str:
+    if LEVEL in yielded:
+        return f"fit: off, since you set {yielded[LEVEL]}: the recipe runs as it is written"
+    if fit is None:
+        return (
+            "fit: off, as when this home was created. With --fit auto, it trains a smaller model in minutes"
+        )
+    size = f"{fit.pixels} pixels" if fit.pixels else "off"
+    note = (
+        f"fit: {size}; {fit.reason}. To change it: --fit {'32, 64, ' * (name == FOLDER)}128, 256, auto or off"
+    )
+    return note + "\nfor photographs, --recipe photos gives far better images" * (name == FOLDER)

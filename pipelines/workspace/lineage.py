@@ -1,0 +1,30 @@
+"""The lineage of a record, a pack or a model, for `nextscale trace` and the pages alike."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+
+from nextscale.assets.lineage import trace as lineage
+from nextscale.assets.lineage.stale_outputs import behind_models, whole_home
+from nextscale.infra.errors import UserError
+from nextscale.pipelines.workspace.home import Workspace
+from nextscale.pipelines.workspace.resolve import choose_model, is_stored_model
+
+
+def follow(workspace: Workspace, what: str) -> lineage.Trace:
+    """Through the outputs of every recipe; stale ones count if a model came of them, or no other has it.
+
+    Raises:
+        UserError: the home has no such thing, or several.
+    """
+    project = workspace.project()
+    whole, recipe = whole_home(workspace.stored(), project), project.recipe
+    if is_stored_model(workspace.home, what.partition("@")[0]):
+        folder = choose_model(workspace, what, None, finished=False).place.folder
+        place = next(one for one in whole.places if one.folder == folder)
+        return lineage.trace_checkpoint(whole, recipe, place)
+    shown = behind_models(whole)
+    if len(shown.places) < len(whole.places):
+        with suppress(UserError):
+            return lineage.trace(shown, recipe, what)
+    return lineage.trace(whole, recipe, what)

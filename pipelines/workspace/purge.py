@@ -1,0 +1,38 @@
+"""Purge the forgotten records of a home, from its outputs and from Dagster's history."""
+
+from __future__ import annotations
+
+import sqlite3
+from collections.abc import Collection
+from contextlib import closing
+from pathlib import Path
+
+import dagster as dg
+
+from nextscale.assets.home.forgotten import read_forgotten
+from nextscale.assets.lineage.purge import purge
+from nextscale.infra.document import parse_id
+from nextscale.pipelines.workspace.disk_usage import remove
+from nextscale.pipelines.workspace.home import Workspace
+
+
+def purge_home(workspace: Workspace, instance: dg.DagsterInstance) -> list[str]:
+    """Purge all that is on the home's list; return the folders of the outputs that were changed."""
+    ids = set(map(parse_id, read_forgotten(workspace.home)))
+    touched, incomplete = purge(workspace.home, [one.place for one in workspace.stored()], ids)
+    for place in reversed(workspace.places()):
+        if place.folder in incomplete:  # the recipe would go on using it
+            remove(place.folder)
+    _forget_runs(instance, {workspace.project().namespace.key(place.asset.key) for place in touched})
+    return [place.folder for place in touched]
+
+
+def _forget_runs(instance: dg.DagsterInstance, keys: Collection[dg.AssetKey]) -> None:
+    """Delete the runs of some assets, whose logs have small copies of the contact sheets."""
+    for run in instance.get_runs():
+        if not run.asset_selection or not run.asset_selection.isdisjoint(keys):
+            instance.delete_run(run.run_id)
+    instance.wipe_assets(list(keys))
+    for file in Path(instance.root_directory, "history").rglob("*.db"):
+        with closing(sqlite3.connect(file, isolation_level=None)) as database:
+            database.executescript("vacuum; pragma wal_checkpoint(truncate)")  # deleted rows stay in the file

@@ -1,0 +1,87 @@
+"""The metrics and curves by which the finished outputs of different runs are compared."""
+
+from __future__ import annotations
+
+import json
+import math
+from collections import defaultdict
+from collections.abc import Mapping
+from fnmatch import fnmatchcase
+from statistics import fmean
+from typing import Any
+
+from nextscale.assets.home.locate import Place
+from nextscale.infra import storage
+from nextscale.jobs.train.so_far import measurements
+
+Curve = dict[int, float]
+"""Values by step."""
+
+_CURVES = {
+    "held_out/image": "held-out image loss",
+    "held_out/text": "held-out text loss",
+    "loss/held_out": "held-out loss",
+    "image": "image loss",
+    "text": "text loss",
+    "loss": "loss",
+}
+
+_OF_TOKENIZER = {
+    "psnr": "PSNR",
+    "ssim": "SSIM",
+    "lpips": "LPIPS",
+    "rfid": "rFID",
+    "codebook_use": "codebook use",
+}
+_OF_PROMPTS = {"overall_accuracy": "accuracy", "clause_accuracy": "clause accuracy"}
+
+
+def curves_of(place: Place, step: int | None = None) -> dict[str, Curve]:
+    """The losses of a training of the transformer, or the rewards of its reinforcement, up to a step."""
+    from nextscale.jobs.train.modality_losses import by_modality
+    from nextscale.jobs.train.publish import REWARD, to_rows
+
+    if (table := measurements(place.folder)) is None:
+        return {}
+    rewards = {name: name.replace("/", ": ", 1) for name in table.column_names if name.startswith(REWARD)}
+    titles = rewards or _CURVES  # the loss of a policy is about 0 whatever it learns
+    found: dict[str, Curve] = defaultdict(dict)
+    for row in to_rows(table[:step]):
+        for name, value in (row | by_modality(row)).items():
+            found[name][int(row["step"])] = value
+    return {title: found[name] for name, title in titles.items() if name in found}
+
+
+def ends_of(curves: Mapping[str, Curve]) -> dict[str, float]:
+    """The last held-out losses, and the means of the other curves over the last tenth of their steps."""
+    found = {}
+    for name, curve in curves.items():
+        values = list(curve.values())
+        found[name] = (
+            values[-1] if name.startswith("held-out") else fmean(values[-math.ceil(len(values) / 10) :])
+        )
+    return found
+
+
+def scores_of(place: Place, benchmarks: Mapping[str, Any]) -> dict[str, float]:
+    """The scores of a finished evaluation; none for any other output."""
+    from nextscale.jobs.evaluate.metrics_table import _ROWS, HELD_OUT
+
+    key, figures = place.asset.key, place.manifest.metadata if place.manifest else {}
+    found: dict[str, Any] = {}
+    if key == "evaluation/tokenizer":
+        last = next(figures[stage] for stage in ("decoder", "joint", "pixel") if stage in figures)
+        for level, row in last.items():
+            found |= {f"{title} at level {level}": row.get(name) for name, title in _OF_TOKENIZER.items()}
+    elif not fnmatchcase(key, "evaluation/*/*"):
+        return {}
+    elif (kind := key.rpartition("/")[2]) in benchmarks:
+        summary = json.loads(storage.read_bytes(storage.join(place.folder, "data/summary.json")))
+        judge = f", by {figures['judge']}" if figures.get("judge") else ""  # two judges do not compare
+        found = {name + judge: score["value"] for name, score in summary["scores"].items()}
+    elif kind == "fixed_prompts":
+        found = {title: figures.get(name) for name, title in _OF_PROMPTS.items()}
+    elif kind == "metrics":
+        scores = figures["scores"].get(HELD_OUT) or {}
+        found = {title: scores.get(name) for name, (title, _) in _ROWS.items() if name != "images"}
+    return {name: value for name, value in found.items() if value is not None and math.isfinite(value)}

@@ -1,0 +1,43 @@
+"""The states of a home's outputs, given what has happened to its sources since the last run."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from nextscale.assets.planner.status import StageStatus
+from nextscale.infra import storage
+from nextscale.infra.errors import UserError
+from nextscale.infra.terminal_text import printable
+from nextscale.jobs.sources.changes import changes_of
+from nextscale.jobs.sources.discover import inventory_of, raw_asset
+from nextscale.jobs.sources.places import roots
+from nextscale.pipelines.workspace.home import Workspace
+
+
+def statuses_now(workspace: Workspace) -> tuple[list[StageStatus], list[str]]:
+    """The states, in which outputs of changed files are stale; and a line for each source that has changed.
+
+    Only local sources are listed again: a store may take minutes.
+    """
+    recipe, home = workspace.recipe, workspace.home
+    notes, why = [], dict[str, str]()
+    for family, source in recipe.sources.given().items():
+        if not inventory_of(recipe, home, family)[1] or any(
+            storage.is_remote(one.folder) for one in roots(source)
+        ):
+            continue
+        try:
+            changes = changes_of(recipe, home, family)
+        except UserError as error:
+            notes.append(f"{raw_asset(family)} cannot be checked for changes: {error.where}: {error.what}")
+            continue
+        if changes:
+            notes.append(printable(f"the files of {raw_asset(family)} changed since the last run: {changes}"))
+            why |= dict.fromkeys(changes.listings, f"the files of {raw_asset(family)} changed")
+    for place in workspace.places() if why else ():
+        if cause := next((why[one] for some in place.inputs.values() for one in some if one in why), None):
+            why[place.folder] = cause
+    return [
+        replace(one, state="stale", why=why[one.folder]) if one.is_usable and one.folder in why else one
+        for one in workspace.statuses()
+    ], notes

@@ -1,0 +1,166 @@
+"""The runs of a recipe: itself and each of its variants, with each of its seeds.
+
+A variant changes the recipe as a home stores it, with every default spelt out. So it means the same whether
+the recipe comes from its file or from the home. Runs share the outputs whose fingerprints are equal.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable, Iterator, Sequence
+from copy import deepcopy
+from dataclasses import dataclass
+from typing import Any
+
+from pydantic import BaseModel, TypeAdapter
+
+from nextscale.assets.graph import job_assets
+from nextscale.assets.home.history.recipes import CURRENT, _left_open
+from nextscale.assets.partitions import SEPARATOR
+from nextscale.infra import storage, yaml_model
+from nextscale.infra.errors import UserError
+from nextscale.infra.plugins.settings import plugins_in
+from nextscale.jobs.recipe import Recipe
+from nextscale.jobs.recipe.variants_section import BASELINE
+
+
+@dataclass(frozen=True)
+class Run:
+    """A variant, or the baseline, with one seed."""
+
+    variant: str
+    recipe: Recipe
+
+    @property
+    def title(self) -> str:
+        """`two_heads, seed 1`."""
+        return f"{self.variant}, seed {self.recipe.training_seed}"
+
+
+def runs_of(recipe: Recipe, home: str) -> list[Run]:
+    """Seed by seed, so that all variants can be compared early. The first is that of the recipe itself.
+
+    Raises:
+        UserError: a variant is not valid.
+    """
+    path = storage.join(home, CURRENT)
+    recipes = {BASELINE: recipe} | {name: _variant(recipe, name, path, home) for name in recipe.variants}
+    return [
+        Run(name, one.model_copy(update={"seeds": seeds, "variants": {}}))
+        for seeds in [[seed] for seed in recipe.seeds] or [[]]
+        for name, one in recipes.items()
+    ]
+
+
+def with_checked_variants(
+    recipe: Recipe, path: str, home: str, anchored: Callable[[Recipe], Recipe]
+) -> Recipe:
+    """The recipe with variants whose paths and plug-ins are found from any folder.
+
+    Args:
+        path: the file that it was read from.
+        anchored: makes the paths of a recipe absolute.
+
+    Raises:
+        UserError: a variant is not valid, or has the outputs of the baseline or of another variant.
+    """
+    seen, variants = {"the baseline": _outputs(recipe)}, deepcopy(recipe.variants)
+    for name, changes in variants.items():
+        written = _variant(recipe, name, path, home)
+        variant = anchored(written)
+        outputs = _outputs(variant)
+        if same := next((other for other, theirs in seen.items() if theirs == outputs), None):
+            fix = "Remove it, or change a setting that affects a result"
+            raise UserError(f"variants.{name}: has the same outputs as {same}", _place(path, name), fix)
+        seen[name] = outputs
+        for key in changes:
+            value = _at(variant, key)
+            if value != _at(written, key) or any(plugins_in(value)):
+                changes[key] = TypeAdapter(Any).dump_python(value, mode="json", exclude_unset=True)
+    return recipe.model_copy(update={"variants": variants})
+
+
+def own_assets(runs: Sequence[Run]) -> list[set[str]]:
+    """For each run, the keys of the assets that it shares with no earlier run, by settings and inputs."""
+    seen: list[object] = []
+    own = []
+    for run in runs:
+        (sources, assets), numbers, before = _outputs(run.recipe), dict[str, int](), len(seen)
+        for key, (inputs, *settings) in assets.items():
+            # An input that is no asset is raw data: `raw/t2i`.
+            made_from = [numbers.get(one, sources.get(one.removeprefix("raw/"))) for one in inputs]
+            if (identity := (key, settings, made_from)) not in seen:
+                seen.append(identity)
+            numbers[key] = seen.index(identity)
+        own.append({key for key, number in numbers.items() if number >= before})
+    return own
+
+
+def differences(baseline: Recipe, variant: Recipe) -> dict[str, tuple[Any, Any]]:
+    """By dotted key, the values of both wherever they differ, also as a side effect of another setting."""
+
+    def compare(key: str, one: Any, other: Any) -> Iterator[tuple[str, tuple[Any, Any]]]:
+        if isinstance(one, dict) and isinstance(other, dict):
+            for name in one | other:
+                yield from compare(f"{key}.{name}", one.get(name), other.get(name))
+        elif one != other:
+            yield key.removeprefix("."), (one, other)
+
+    found = dict(compare("", _values(baseline), _values(variant)))
+    orders = list(baseline.stages), list(variant.stages)
+    return found if orders[0] == orders[1] else {"stages": orders} | found
+
+
+def _values(recipe: Recipe) -> dict[str, Any]:
+    return recipe.model_dump(mode="json", exclude=_left_open(recipe) | {"variants": True})
+
+
+def _variant(recipe: Recipe, name: str, path: str, home: str) -> Recipe:
+    changes, values = recipe.variants[name], _values(recipe)
+    # Plug-ins that are `written` are looked for next to the recipe.
+    written = deepcopy(values) | {"variants": changes}
+    context = {"path": path, "home": home, "written": written, "overridden": set(changes)}
+    try:
+        for key, value in changes.items():
+            yaml_model._set(values, key, deepcopy(value))
+        typed = {key: json.dumps(value, ensure_ascii=False) for key, value in changes.items()}
+        variant = yaml_model._validated(Recipe, path, None, values, typed, context)
+        job_assets(variant)
+    except UserError as error:
+        raise UserError(f"variants.{name}: {error.what}", _place(path, name), error.fix) from error
+    return variant
+
+
+def _place(path: str, name: str) -> str:
+    """The line of a variant; `--set` if the file does not have it."""
+    if storage.is_remote(path) or not storage.exists(path):
+        return path
+    node, written = yaml_model._parse(yaml_model._read(path), path)
+    is_written = name in (written.get("variants") or ())
+    return f"{path}:{yaml_model._line(node, ['variants', name])}" if is_written else "--set"
+
+
+def _outputs(recipe: Recipe) -> tuple[dict[str, Any], dict[str, tuple[Any, ...]]]:
+    """All that the fingerprints of a recipe's outputs follow from."""
+    model = recipe.model
+    if model.preset and not any(stage.start_from for stage in recipe.stages.values()):
+        # Null means "as the model to start from". Without one, it is the same as off.
+        recipe = recipe.model_copy(update={"model": model.without_options_that_are_off()})
+    assets = {
+        asset.key: (
+            asset.inputs,
+            asset.drops,
+            asset.levels_read,
+            [asset.compared_settings(recipe, f"{SEPARATOR}{level}") for level in asset.levels]
+            or asset.compared_settings(recipe, None),
+        )
+        for asset in job_assets(recipe)
+    }
+    return recipe.sources.model_dump(), assets
+
+
+def _at(recipe: Recipe, key: str) -> Any:
+    node: Any = recipe
+    for name in key.split("."):
+        node = dict(node).get(name) if isinstance(node, BaseModel | dict) else None
+    return node

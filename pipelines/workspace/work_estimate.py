@@ -1,0 +1,70 @@
+"""A recipe's assets as the steps that `jobs/estimate` knows, and the time that they take."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from typing import TYPE_CHECKING
+
+from nextscale.infra.errors import UserError
+
+if TYPE_CHECKING:
+    from nextscale.jobs.estimate.rates import Rates
+    from nextscale.jobs.estimate.work import Work
+    from nextscale.jobs.recipe import Recipe
+    from nextscale.pipelines.workspace.home import Workspace
+
+
+def recipe_work(recipe: Recipe, rates: Rates) -> list[Work]:
+    """The work of every asset of a recipe, inputs first.
+
+    Raises:
+        UserError: a source cannot be listed, or a model is unknown.
+    """
+    from nextscale.assets.graph import job_assets
+    from nextscale.assets.partitions import SEPARATOR
+    from nextscale.jobs.estimate.sources import survey
+    from nextscale.jobs.estimate.work import Step, work_of
+
+    steps = (
+        Step(
+            key=asset.key,
+            job=asset.job.removeprefix("nextscale.jobs.").partition(":")[0],
+            inputs=asset.records_from or asset.inputs[:1],
+            settings=asset.settings(recipe, f"{SEPARATOR}{asset.levels[0]}" if asset.levels else None),
+            levels=asset.levels,
+            by_drop=asset.partitioning.startswith("drop"),
+            only_decides=asset.only_decides,
+            writes_documents=bool(asset.tokens),
+            gpus=asset.resources.gpus,
+        )
+        for asset in job_assets(recipe)
+    )
+    return work_of(
+        recipe, steps, {family: survey(recipe, family) for family in recipe.sources.given()}, rates
+    )
+
+
+def seconds_of(workspace: Workspace, keys: Collection[str]) -> dict[str, float] | None:
+    """How long `nextscale plan` expects some assets to take on this machine; None if it cannot tell."""
+    import torch
+
+    from nextscale.jobs.estimate.hours import Cluster, estimate
+    from nextscale.jobs.estimate.rates import RATES, Rates
+    from nextscale.jobs.fingerprints.pins import pinned
+    from nextscale.pipelines.workspace.fit_choice import cores
+
+    if workspace.recipe.launcher != "in_process":  # the cluster's size is not known here
+        return None
+    rates = Rates.model_validate_json(RATES.read_text())
+    here = Cluster(cores(), torch.cuda.device_count())
+    try:
+        works = recipe_work(pinned(workspace.home, workspace.recipe), rates)
+        return {one.step.key: estimate(one, here, rates).seconds for one in works if one.step.key in keys}
+    except UserError:  # such as a source that this run does not read; the run names its own problems
+        return None
+
+
+def duration(seconds: float) -> str:
+    """`12 min`, `5 h`."""
+    minutes = max(1, round(seconds / 60))
+    return f"{minutes} min" if minutes < 180 else f"{minutes / 60:,.0f} h"
