@@ -164,7 +164,7 @@ class Caller:
             return None
         return found if found["source"] == row["source"] or "names" not in self._asked else None
 
-    def return_values(self, part: ShardRows) -> Iterator[tuple[Row, Any]]:
+    def _values(self, part: ShardRows) -> Iterator[tuple[Row, Any]]:
         """Each row with its value or error; None for a dialogue without an image to score."""
         items = read_items(self._family, part, self._spec.settings, self._first in ("image", "file"))
         batches = (
