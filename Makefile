@@ -1,4 +1,4 @@
-.PHONY: setup demo ui test chaos gpu-test cluster-test deploy-test image lint docs reference bench lock record-release
+.PHONY: setup demo ui test test-integration chaos test-all gpu-test cluster-test deploy-test image lint docs reference bench lock record-release
 VENV := .venv
 BIN := $(VENV)/bin
 HOME_DIR ?= $(CURDIR)/.nextscale
@@ -56,12 +56,17 @@ ui: setup  ## show data, thresholds, trainings and the asset graph in a browser,
 PYTEST := PYTHONDONTWRITEBYTECODE= $(BIN)/python -m pytest -q --dist loadfile --no-loadscope-reorder \
   $(if $(PART),--part=$(PART))
 
-test: setup  ## run the quick tests; PART=name: only that part, see CONTRIBUTING.md
-	$(PYTEST) --numprocesses 2
+test: setup  ## run the quick tests, which need no browser and no network; PART=name: only that part, see CONTRIBUTING.md
+	$(PYTEST) --numprocesses 2 -m quick --timeout 900
 
-chaos: setup  ## test kills, faults and training on several workers; PART=core: those that CI runs
+test-integration: setup  ## run the tests that use Ray, a browser or published models, and other slow ones; takes PART
+	$(PYTEST) --numprocesses 2 -m integration --timeout 900
+
+chaos: setup  ## test kills, injected faults and the tutorials; takes PART, and PART=core for those that CI runs
 	@# These tests often wait, so a third process keeps two cores busy.
 	$(PYTEST) --numprocesses 3 -m chaos
+
+test-all: test test-integration chaos  ## run all three tiers
 
 gpu-test: setup  ## compare your GPU with the CPU, and its speed and memory with the plan; see docs/gpus.md
 	$(BIN)/python -m bench.gpu.gpu_test

@@ -1,4 +1,4 @@
-"""Real services that several tests share: one local Ray, and an S3 server on loopback."""
+"""The environment of all tests, and the real services that they share: Ray, an S3 server and a hub."""
 
 from __future__ import annotations
 
@@ -26,21 +26,11 @@ from tests.remembered_charts import draft_charts, remember_charts
 from tests.stand_in_hub import Hub, stand_in_hub
 from xdist.scheduler import LoadScopeScheduling
 
+pytest_plugins = ["tests.tiers"]
+
 TESTS = Path(__file__).parent
 MEMORY, ENOUGH = "/dev/shm", 10 << 30
 FORKS = pytest.StashKey[tuple[str, Callable[[], None]]]()
-
-PARTS = {
-    "tutorials": ("docs/", "examples/"),
-    "commands": ("pipelines/cli/", "pipelines/api/", "releases/"),
-    "workflows": ("pipelines/", "assets/"),
-    "training": ("jobs/train/", "jobs/reinforce/", "jobs/diffusion/", "jobs/estimate/"),
-    "curation": ("jobs/curate/", "jobs/sources/", "jobs/fetch/", "jobs/vlm/"),
-    "tokens": ("jobs/tokenizer/", "jobs/semantic/", "jobs/extract/", "jobs/pack/", "jobs/test_"),
-    "model": ("model/", "bench/"),
-    "rest": ("",),
-}
-"""A test belongs to the first part with a beginning of its path."""
 
 # Test processes share the cores, and too many threads would block each other. Read when torch is imported.
 os.environ.setdefault("OMP_NUM_THREADS", "1")
@@ -134,8 +124,8 @@ def pytest_xdist_node_collection_finished(node: Any) -> None:
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    """The slower suites compare charts with those of other processes, so they get no drafts."""
-    if "not chaos" in config.option.markexpr:
+    """The slower tiers compare charts with those of other processes, so they get no drafts."""
+    if config.option.markexpr == "quick":
         draft_charts()
 
 
@@ -148,25 +138,6 @@ def pytest_collection() -> Generator[None, object, object]:
     finally:
         gc.freeze()
         gc.enable()
-
-
-def pytest_addoption(parser: pytest.Parser) -> None:
-    parser.addoption("--part", choices=["core", *PARTS], help="run only this part of the selected tests")
-
-
-def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    """Select a part, and start with the slowest, so that all test processes finish at about the same time."""
-    if part := config.option.part:
-        items[:] = [
-            one for one in items if part in (_part(one.path), one.get_closest_marker("core") and "core")
-        ]
-    items.sort(key=lambda one: list(PARTS).index(_part(one.path)))
-
-
-@cache
-def _part(file: Path) -> str:
-    path = file.relative_to(TESTS).as_posix()
-    return next(part for part, beginnings in PARTS.items() if path.startswith(beginnings))
 
 
 @pytest.fixture(autouse=True)
@@ -233,10 +204,22 @@ def ray_session(forked_python: str) -> Iterator[None]:
 
 
 @pytest.fixture(scope="session", autouse=True)
-def _workers_start_with_ray(request: pytest.FixtureRequest) -> None:
-    """Or a job might start Ray by itself, and all later tests would wait for workers that are not forked."""
+def _start_shared_services(request: pytest.FixtureRequest) -> None:
+    """In a parallel run, fork processes from the first test on, and start Ray unless all tests are quick.
+
+    Otherwise a job might start Ray by itself, and all later tests would wait for workers that are not forked.
+    """
     if "PYTEST_XDIST_WORKER" in os.environ:
-        request.getfixturevalue("ray_session")
+        are_quick = all(item.get_closest_marker("quick") for item in request.session.items)
+        request.getfixturevalue("forked_python" if are_quick else "ray_session")
+
+
+@pytest.fixture(scope="session")
+def published() -> Callable[[str], str]:
+    """A function that downloads one of the models in `tests/published.py` if needed, and returns its name."""
+    from tests.published import require_model  # huggingface_hub reads HF_HUB_OFFLINE on import
+
+    return require_model
 
 
 @pytest.fixture(scope="session")

@@ -19,8 +19,11 @@ DETR = "facebook/detr-resnet-50"
 SD_VAE = "stabilityai/sd-vae-ft-mse"
 
 
-def published(name):
-    """The name, once the model is cached. If it cannot be had, the test is skipped; in CI, it fails."""
+def require_model(name):
+    """Cache a model and return its name. If the download fails, the test is skipped; in CI, it fails.
+
+    Tests call this as the fixture `published`, which keeps them out of the quick tier.
+    """
     if why := _why_missing(name):
         (pytest.fail if os.environ.get("CI") else pytest.skip)(why)
     return name

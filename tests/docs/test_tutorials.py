@@ -10,7 +10,7 @@ from statistics import mean
 import pytest
 import typer
 from tests.docs.tutorial import TUTORIALS, Reader, blocks_of, images_folder, unprinted
-from tests.published import SD_VAE, SIGLIP, SMOLVLM, published
+from tests.published import SD_VAE, SIGLIP, SMOLVLM
 from typer.exceptions import TyperException
 
 import nextscale
@@ -60,7 +60,7 @@ def test_quoted_output_must_be_printed_in_order():
 
 
 @pytest.mark.chaos
-def test_curate_photos(tmp_path):
+def test_curate_photos(published, tmp_path):
     published(SMOLVLM)
     reader = Reader("curate-photos.md", tmp_path)
     for step in range(1, 5):
@@ -86,7 +86,7 @@ def test_curate_photos(tmp_path):
 
 
 @pytest.mark.chaos
-def test_fine_tune(tmp_path):
+def test_fine_tune(published, tmp_path):
     from transformers import pipeline
 
     judge = pipeline("zero-shot-image-classification", published(SIGLIP))

@@ -2,6 +2,7 @@
 
 import gc
 import os
+import subprocess
 import sys
 
 # With the default of 700 new objects, a fifth of the time of large imports goes into looking for garbage.
@@ -32,3 +33,28 @@ if (launcher := os.environ.get("TESTS_LAUNCHER")) and "unforked" not in sys._xop
         os.execv(launcher, [launcher, *arguments])
     if any(part in program for part in UNUSED):
         os._exit(0)
+
+SLOW_PROGRAMS = {
+    "gcs_server": "Ray. Request the fixture `ray_session`",
+    "raylet": "Ray. Request the fixture `ray_session`",
+    **dict.fromkeys(
+        ("chromedriver", "chromium", "chromium-browser", "google-chrome"),
+        "a browser. Request the fixture `browser`",
+    ),
+}
+"""The programs that a quick test must not start; see `../tiers.py`."""
+
+
+def start_unless_refused(self, args, *others, _start=subprocess.Popen.__init__, **options):
+    """Replace `Popen.__init__`: while a quick test runs, record and refuse the start of a slow program."""
+    if (refusals := os.environ.get("TESTS_REFUSALS")) and args:
+        program = args[0] if isinstance(args, list | tuple) else args
+        if advice := SLOW_PROGRAMS.get(os.path.basename(os.fsdecode(program))):
+            message = f"A quick test must not start {advice}, or mark the test `integration`."
+            with open(refusals, "a") as file:
+                print(message, file=file)
+            raise RuntimeError(message)
+    _start(self, args, *others, **options)
+
+
+subprocess.Popen.__init__ = start_unless_refused

@@ -13,7 +13,7 @@ import pytest
 from PIL import Image
 from redness import redness
 from small_project import small_recipe
-from tests.published import SIGLIP, published
+from tests.published import SIGLIP
 
 from nextscale.assets.graph import job_assets
 from nextscale.infra.errors import UserError
@@ -87,7 +87,7 @@ def test_a_wrong_label_is_refused_before_the_run(model, options, message):
 
 
 @pytest.mark.chaos
-def test_a_published_model_classifies_zero_shot():
+def test_a_published_model_classifies_zero_shot(published):
     classifier = Classifier(published(SIGLIP), ["a plain red image"], ["a plain blue image"], "cpu")
     assert [round(one) for one in classifier([RED, BLUE, BLUE], [[], [], [RED]])] == [1, 0, 1]
     with pytest.raises(UserError, match="it has no labels"):

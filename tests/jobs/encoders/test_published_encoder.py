@@ -8,7 +8,7 @@ import pytest
 import torch
 from PIL import Image
 from tests.model.pretend_cuda import pretend_cuda
-from tests.published import DINOV2, SIGLIP, published
+from tests.published import DINOV2, SIGLIP
 from tiny_encoders import FAMILIES, publish_encoder
 from torch.nn.functional import normalize
 
@@ -168,7 +168,7 @@ def test_an_encoder_with_registers_is_no_teacher(tiny):
 
 
 @torch.no_grad()
-def test_siglip_reads_the_colour_of_a_wide_image():
+def test_siglip_reads_the_colour_of_a_wide_image(published):
     encoder = PublishedEncoder(published(SIGLIP))
     image = Image.new("RGB", (300, 60), "red")
     image.paste("white", (115, 0, 185, 60))  # all that a crop would leave
@@ -177,7 +177,7 @@ def test_siglip_reads_the_colour_of_a_wide_image():
     assert thresholds_of(encoder.config.variant).is_measured
 
 
-def test_dinov2_tells_a_copy_from_another_image_by_its_own_threshold():
+def test_dinov2_tells_a_copy_from_another_image_by_its_own_threshold(published):
     encoder = PublishedEncoder(published(DINOV2))
     fractal = Image.effect_mandelbrot((256, 256), (-2, -1.2, 1, 1.2), 40).convert("RGB")
     original, copy, other = encoder.images([fractal, fractal.resize((240, 240)), IMAGES[0]])

@@ -6,7 +6,7 @@ from dataclasses import replace
 import numpy as np
 import pytest
 import torch
-from tests.published import SMOLLM, SMOLVLM, published
+from tests.published import SMOLLM, SMOLVLM
 from tokenizers import Tokenizer, decoders, models, pre_tokenizers, processors
 from transformers import AutoTokenizer, LlamaConfig, LlamaForCausalLM, PreTrainedTokenizerFast
 
@@ -135,7 +135,7 @@ def test_a_tokenizer_that_adds_a_space_gets_no_second_one(tmp_path):
 
 
 @pytest.mark.parametrize("name", [SMOLLM, SMOLVLM])
-def test_published_templates(name):
+def test_published_templates(published, name):
     theirs = AutoTokenizer.from_pretrained(local_folder(published(name), weights=False))
     require_as_in_transformers(name, theirs)
 

@@ -9,7 +9,7 @@ import pytest
 import torch
 from safetensors.torch import load_file, save_file
 from support import commit
-from tests.published import SMOLLM, published
+from tests.published import SMOLLM
 from transformers import LlamaConfig, LlamaForCausalLM
 
 from nextscale.infra.errors import UserError
@@ -194,7 +194,7 @@ def test_a_damaged_lora_is_one_line_and_never_its_base(lora, damage, message):
         start(lora)
 
 
-def test_an_export_carries_a_text_tokenizer_of_the_hub(export):
+def test_an_export_carries_a_text_tokenizer_of_the_hub(published, export):
     name = published(SMOLLM)
     folder = export(NextScaleTransformer(CONFIG), "model", text_tokenizer=name)
     assert read_exported(str(folder)).text_tokenizer == str(folder / "text")

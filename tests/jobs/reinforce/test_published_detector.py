@@ -1,7 +1,7 @@
 """The default detector, with its published weights."""
 
 import pytest
-from tests.published import DETR, published
+from tests.published import DETR
 
 from nextscale.jobs.reinforce.detector import Detector, require_detector
 from nextscale.jobs.reinforce.settings import ObjectsReward
@@ -9,7 +9,7 @@ from nextscale.jobs.scenes.truth import Truth
 
 
 @pytest.mark.filterwarnings("error::UserWarning")
-def test_it_loads_from_the_cache_without_a_word_and_knows_the_classes_of_geneval(capfd):
+def test_it_loads_from_the_cache_without_a_word_and_knows_the_classes_of_geneval(published, capfd):
     reward = ObjectsReward(detector=published(DETR), colours=None)
     require_detector(reward, "reward")
     detector = Detector(reward, "reward")

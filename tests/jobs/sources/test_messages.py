@@ -6,7 +6,7 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
 from support import iter_documents
-from tests.published import SMOLLM, published
+from tests.published import SMOLLM
 from text_curation import Curation
 from transformers import AutoTokenizer
 
@@ -141,7 +141,7 @@ def test_without_a_system_role_the_prompt_begins_the_first_question():
     assert ids_of(plain, only_learnt=True) == ids_of(marked, only_learnt=True) == text.encode("4")
 
 
-def test_a_published_template_gives_the_ids_of_transformers_and_only_answers_are_learnt():
+def test_a_published_template_gives_the_ids_of_transformers_and_only_answers_are_learnt(published):
     theirs = AutoTokenizer.from_pretrained(local_folder(published(SMOLLM), weights=False))
     text = load_text(SMOLLM)
     for turns in (TURNS, TURNS[1:]):

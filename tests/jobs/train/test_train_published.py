@@ -2,7 +2,7 @@
 
 import pytest
 import torch
-from tests.published import SMOLLM, SMOLVLM, published
+from tests.published import SMOLLM, SMOLVLM
 from transformers import AutoModelForCausalLM, AutoModelForImageTextToText
 
 from nextscale.jobs.models.load import load_text, load_tokenizer, new_transformer
@@ -25,7 +25,7 @@ def require_same_text(ours, kind, name):
 
 
 @pytest.mark.chaos
-def test_smollm2_after_alignment(make_spec):
+def test_smollm2_after_alignment(published, make_spec):
     """Its embeddings are tied, and weight decay must not reach them."""
     spec = make_spec("run", trainable="new", steps=1, packs_per_step=1, warmup_steps=0, decay_embeddings=True)
     settings = spec.settings.model_copy(update={"model": Model(pretrained=published(SMOLLM))})
@@ -36,6 +36,6 @@ def test_smollm2_after_alignment(make_spec):
     require_same_text(aligned, AutoModelForCausalLM, SMOLLM)
 
 
-def test_the_language_model_of_smolvlm(tokenizer_folder):
+def test_the_language_model_of_smolvlm(published, tokenizer_folder):
     ours = new_transformer(Model(pretrained=published(SMOLVLM)), load_tokenizer(tokenizer_folder))
     require_same_text(ours, AutoModelForImageTextToText, SMOLVLM)

@@ -10,7 +10,7 @@ import torch
 import transformers
 from PIL import Image, ImageDraw
 from tests.model.pretend_cuda import pretend_cuda
-from tests.published import SMOLLM, SMOLVLM, published
+from tests.published import SMOLLM, SMOLVLM
 from vlm.questions import picture
 
 from nextscale.infra.errors import UserError
@@ -29,7 +29,7 @@ VISION = TINY | {"image_size": 64, "patch_size": 16}
 
 
 @pytest.fixture(scope="module")
-def processor():
+def processor(published):
     folder = local_folder(published(SMOLVLM), weights=False)
     return transformers.AutoProcessor.from_pretrained(
         folder, max_image_size={"longest_edge": 64}, image_seq_len=1
@@ -59,7 +59,7 @@ def score(number, text="a dog"):
 
 
 @pytest.mark.chaos
-def test_smolvlm_captions_an_image_in_one_sentence_and_only_once(tmp_path):
+def test_smolvlm_captions_an_image_in_one_sentence_and_only_once(published, tmp_path):
     image = Image.new("RGB", (200, 200), "white")
     ImageDraw.Draw(image).ellipse((40, 40, 160, 160), "red")
     image.save(tmp_path / "circle.png")
@@ -151,7 +151,7 @@ def test_a_model_without_a_chat_template_writes_captions_and_nothing_else(tmp_pa
         list(vlm.ask([score(0)]))
 
 
-def test_a_model_that_cannot_be_used_is_one_line(tiny, tmp_path):
+def test_a_model_that_cannot_be_used_is_one_line(published, tiny, tmp_path):
     def refuses(why, name=str(tmp_path / "model")):
         with pytest.raises(UserError, match=f"^vlm.model: .*{why}"):
             open_vlm(TransformersModel(model=name), None)

@@ -8,7 +8,7 @@ import pytest
 import torch
 from safetensors.torch import load_file, save_file
 from tests.autoencoders import KINDS, save_autoencoder
-from tests.published import SD_VAE, published
+from tests.published import SD_VAE
 
 from nextscale.jobs.encoders.int8 import probe_images
 from nextscale.jobs.media.images import fit
@@ -135,7 +135,7 @@ def test_the_model_layer_needs_diffusers_only_for_an_autoencoder():
     assert "needs diffusers" in done.stderr.splitlines()[-1]
 
 
-def test_the_published_one_reconstructs_images_after_a_fit():
+def test_the_published_one_reconstructs_images_after_a_fit(published):
     """Its file has the names of an early diffusers."""
     tokenizer, schedule = tokenizer_of(published(SD_VAE), 64), square([1, 2, 3, 4, 6, 8], cell=8)
     image = to_tensor([fit(probe_images()[0], 64, 64)])

@@ -6,14 +6,16 @@ import sys
 
 import pytest
 from PIL import Image, ImageDraw
-from tests.published import SMOLVLM, published
+from tests.published import SMOLVLM
 
 from nextscale.jobs.curate.catalogue import read_catalogue
 from nextscale.pipelines.cli.main import main
 
 
 @pytest.mark.chaos
-def test_the_advice_captions_the_images_that_have_no_caption(ray_session, tmp_path, monkeypatch, capsys):
+def test_the_advice_captions_the_images_that_have_no_caption(
+    published, ray_session, tmp_path, monkeypatch, capsys
+):
     published(SMOLVLM)
     (folder := tmp_path / "images").mkdir()
     for colour, shape in (("red", "ellipse"), ("blue", "rectangle")):

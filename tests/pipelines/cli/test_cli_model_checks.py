@@ -9,7 +9,7 @@ import pytest
 import torch
 from huggingface_hub import constants, hf_hub_download, snapshot_download
 from safetensors.torch import save
-from tests.published import SMOLLM, published
+from tests.published import SMOLLM
 from transformers import AutoModel, LlamaConfig
 
 from nextscale.assets.execution.build import build_assets
@@ -99,7 +99,7 @@ def test_every_kind_of_setting_is_checked(hub, tmp_path, setting, where):
     assert refusal(run, tmp_path / "home", setting).startswith(f"{where}: ")
 
 
-def test_another_text_tokenizer_than_the_language_models(tmp_path):
+def test_another_text_tokenizer_than_the_language_models(published, tmp_path):
     settings = f"model.pretrained={published(SMOLLM)}", "model.text_tokenizer=builtin"
     assert "'builtin' has different token ids from" in refusal(run, tmp_path / "home", *settings)
 

@@ -13,7 +13,7 @@ import torch
 from PIL import Image
 from tests.autoencoders import save_autoencoder
 from tests.pipelines.cli.conftest import COMMAND
-from tests.published import SD_VAE, published
+from tests.published import SD_VAE
 
 import nextscale
 from nextscale.infra.notices import Notice
@@ -60,7 +60,7 @@ def commit(hub, tmp_path):
     return hub.push("we/vae", tmp_path / "vae")
 
 
-def test_from_a_folder_without_captions_to_an_export(in_process, photos, tmp_path):
+def test_from_a_folder_without_captions_to_an_export(published, in_process, photos, tmp_path):
     revision = f"{published(SD_VAE)}@{commit_of(SD_VAE)}"
     done = in_process("run", "--recipe", "photos", *sets(f"tokenizer.autoencoder={SD_VAE}"))
     assert done.returncode == 0, done.stderr

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 import torch
 from PIL import Image
-from tests.published import DINOV2, published
+from tests.published import DINOV2
 
 from nextscale.assets.graph import job_assets
 from nextscale.infra.errors import UserError
@@ -144,7 +144,7 @@ def test_the_papers_recipe_needs_no_data_and_writes_nothing(
     assert not list(tmp_path.iterdir())
 
 
-def test_a_published_encoder_is_planned_in_its_own_size():
+def test_a_published_encoder_is_planned_in_its_own_size(published):
     # DINOv2's ViT-S/14 has 21M weights in its layers, and sees 256 patches.
     assert encoder_pass(published(DINOV2)).flops == pytest.approx(2 * 21e6 * 256, rel=0.2)
     assert encoder_pass("./nowhere") is None

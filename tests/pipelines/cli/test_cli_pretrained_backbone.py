@@ -5,7 +5,7 @@ import json
 import pytest
 import torch
 from PIL import Image
-from tests.published import SMOLLM, published
+from tests.published import SMOLLM
 from transformers import AutoModelForCausalLM, AutoTokenizer
 
 from nextscale.jobs.models.load import load_transformer
@@ -50,7 +50,7 @@ def losses(model, ids):
 
 
 @pytest.mark.chaos
-def test_smollm2_keeps_its_text_through_alignment_and_is_exported(nextscale, tmp_path):
+def test_smollm2_keeps_its_text_through_alignment_and_is_exported(published, nextscale, tmp_path):
     def told(*arguments):
         done = nextscale(*arguments)
         assert done.returncode == 0, done.stderr

@@ -1,0 +1,56 @@
+name: CI
+
+on:
+  push:
+  schedule:
+    - cron: "17 3 * * 1" # Mondays
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+concurrency:
+  group: ${{ github.event_name }}-${{ github.ref }}
+  cancel-in-progress: true
+
+env:
+  UV_NO_CACHE: "1" # a cache would double the size of the environment
+
+jobs:
+  ci:
+    if: github.event_name != 'schedule'
+    runs-on: ubuntu-24.04
+    timeout-minutes: 90
+    # Debian has Chromium as a package. Ubuntu has it only as a snap, which cannot read the tests' folders.
+    container: &debian
+      image: debian:bookworm
+      # The tests need a process that reaps orphans, and Ray needs shared memory.
+      options: --init --shm-size 4g
+      volumes:
+        - /usr/local/lib/android:/unused/android
+        - /usr/share/dotnet:/unused/dotnet
+    steps:
+      - &prepare
+        name: Free disk space for torch, and install the build tools
+        run: |
+          find /unused -mindepth 2 -delete
+          apt-get update -qq
+          apt-get install -y -qq --no-install-recommends ca-certificates g++ git make procps python3-dev python3-pip
+          git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      - uses: actions/checkout@v5
+      - run: .ci/run
+
+  chaos:
+    if: github.event_name != 'push'
+    runs-on: ubuntu-24.04
+    timeout-minutes: 45
+    container: *debian
+    strategy:
+      fail-fast: false
+      matrix:
+        part: [tutorials, commands, workflows, training, curation, tokens, model, rest]
+    steps:
+      - *prepare
+      - uses: actions/checkout@v5
+      - run: .ci/install
+      - run: make chaos PART=${{ matrix.part }}
