@@ -413,7 +413,7 @@ def _open(place: _Place, world: World, config: TransformerConfig | None) -> Save
     if not place.receipts or not world.all(_is_whole(place, world)):
         if not place.has_pt:
             return None
-        from nextscale.jobs.train.pt_checkpoints import read_pt  # imports transformers, which takes seconds
+        from nextscale.jobs.compat.pt_checkpoints import read_pt  # imports transformers, which takes seconds
 
         return Saved(*read_pt(place.run, place.folder, world, config))
     names = [name for receipt in place.receipts for name in receipt.sha256 if name != _METRICS]

@@ -18,6 +18,7 @@ from nextscale.infra.gpu_setup import cpu_compiler_problem
 from nextscale.infra.job import JobSpec
 from nextscale.infra.manifest import INPUTS, Manifest, Output, input_hashes, read_manifest, read_table
 from nextscale.infra.reporter import Reporter
+from nextscale.jobs.compat.legacy_trainings import continues_first_release
 from nextscale.jobs.fingerprints.places import as_compared
 from nextscale.jobs.formats.token_readers import PackReader
 from nextscale.jobs.media.tensors import computing_on
@@ -58,7 +59,7 @@ from nextscale.jobs.train.settings import (
     TrainSettings,
 )
 from nextscale.jobs.train.so_far import measurements, name_of, publish_samples, training_of
-from nextscale.jobs.train.start import continues_first_release, first_checkpoint, start_model
+from nextscale.jobs.train.start import first_checkpoint, start_model
 from nextscale.jobs.train.world import Ending, Past, Samples, SharedError, World
 from nextscale.model.hub import PIN
 from nextscale.model.transformer.experts import load_figures

@@ -18,8 +18,7 @@ from nextscale.infra.catalogue import Counts
 from nextscale.infra.errors import UserError
 from nextscale.infra.job import JobSpec
 from nextscale.infra.manifest import FileEntry, Manifest, Output, find_manifest, read_manifest
-from nextscale.jobs.formats.schemas import OLDEST_FORMAT
-from nextscale.jobs.formats.token_readers import PackReader
+from nextscale.jobs.compat.legacy_trainings import keep_earlier_vocabulary
 from nextscale.jobs.models.configuration import reconfigured
 from nextscale.jobs.models.load import (
     REBUILD,
@@ -33,7 +32,6 @@ from nextscale.jobs.models.load import (
 from nextscale.jobs.models.settings import Model
 from nextscale.jobs.models.stored import StoredTensors
 from nextscale.jobs.train.base_model import Base, base_of
-from nextscale.jobs.train.checkpoint_files import PT_MARKER, files_by_step
 from nextscale.jobs.train.checkpoints import Saved, read_checkpoints
 from nextscale.jobs.train.loop import Task, task_of
 from nextscale.jobs.train.merged_lora import FACTORS
@@ -42,7 +40,6 @@ from nextscale.jobs.train.settings import Stage, TrainSettings
 from nextscale.jobs.train.so_far import export_folder
 from nextscale.jobs.train.world import ALONE, World
 from nextscale.model.meta_init import allocate, unallocated
-from nextscale.model.text import without_added_markers
 from nextscale.model.transformer.config import TransformerConfig
 from nextscale.model.transformer.model import NextScaleTransformer
 
@@ -166,9 +163,7 @@ def _fitting_base(task: Task[TrainSettings], world: World) -> Base | None:
 def _new_model(task: Task[TrainSettings]) -> NextScaleTransformer:
     """Random weights, or those of a language model, with new weights for images."""
     tokenizer = load_tokenizer(task.inputs["tokenizer/joint"][0])
-    text = load_text(task.settings.model.text_tokenizer)
-    if continues_first_release(task):  # the size of the vocabulary decides every random weight
-        text = without_added_markers(text)
+    text = keep_earlier_vocabulary(load_text(task.settings.model.text_tokenizer), task)
     with torch.random.fork_rng(devices=[]):
         torch.manual_seed(task.seed)
         return new_transformer(task.settings.model, tokenizer, text)
@@ -190,18 +185,6 @@ def _dialogue_warning(name: str, stage: Stage, had_dialogue: bool) -> str | None
         return None
     what = "the model to start from was trained on dialogues, but will get its prompts without chat markers"
     return f"stages.{name}.dialogue: {what}. Set it to true, or to false if you mean that"
-
-
-def continues_first_release(task: Task[TrainSettings]) -> bool:
-    """Whether a stage has checkpoints or packs of release 0.1.0, whose vocabulary and order it then keeps.
-
-    The packs count too, so that all runs that share checkpoints agree.
-    """
-    if any(PT_MARKER in names for names in files_by_step(task.output).values()):
-        return True
-    packs = PackReader(task.inputs[f"packs/{task.settings.stage_name}"])
-    # A step can still be exported after its packs were deleted.
-    return len(packs) > 0 and storage.exists(packs.uri(0)) and packs.format(0) == OLDEST_FORMAT
 
 
 @torch.no_grad()

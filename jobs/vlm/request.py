@@ -11,13 +11,13 @@ from openai import pydantic_function_tool
 from PIL import Image
 
 from nextscale.infra.manifest import digest
+from nextscale.jobs.compat.old_endings import released_ending
 from nextscale.jobs.fingerprints.places import as_compared
 from nextscale.jobs.media.encoding import message_part
 from nextscale.jobs.media.images import decode, picture_format
 from nextscale.jobs.vlm.answer_format import find_answer, instruction, is_free, without_thoughts
 from nextscale.jobs.vlm.invalid_answers import EMPTY, MISFIT, fault_of, is_refusal
 from nextscale.jobs.vlm.prompts import fill_prompt, template
-from nextscale.jobs.vlm.prompts.old_endings import released_ending
 from nextscale.jobs.vlm.prompts.short_prompts import SHORT_PROMPTS
 from nextscale.jobs.vlm.question import A, Problem, Question
 from nextscale.jobs.vlm.settings import Asked, TransformersModel

@@ -1,0 +1,31 @@
+"""Continue a training that release 0.1.0 began, with that release's vocabulary and order of packs."""
+
+from __future__ import annotations
+
+from nextscale.infra import storage
+from nextscale.jobs.formats.schemas import OLDEST_FORMAT
+from nextscale.jobs.formats.token_readers import PackReader
+from nextscale.jobs.train.checkpoint_files import PT_MARKER, files_by_step
+from nextscale.jobs.train.loop import Task
+from nextscale.jobs.train.settings import TrainSettings
+from nextscale.model.text import TextTokenizer, without_added_markers
+
+
+def continues_first_release(task: Task[TrainSettings]) -> bool:
+    """Whether a stage has checkpoints or packs of release 0.1.0, whose vocabulary and order it then keeps.
+
+    The packs count too, so that all runs that share checkpoints agree.
+    """
+    if any(PT_MARKER in names for names in files_by_step(task.output).values()):
+        return True
+    packs = PackReader(task.inputs[f"packs/{task.settings.stage_name}"])
+    # A step can still be exported after its packs were deleted.
+    return len(packs) > 0 and storage.exists(packs.uri(0)) and packs.format(0) == OLDEST_FORMAT
+
+
+def keep_earlier_vocabulary(text: TextTokenizer, task: Task[TrainSettings]) -> TextTokenizer:
+    """Return the text tokenizer with the vocabulary that a stage's stored checkpoints and packs expect.
+
+    The size of the vocabulary decides every random weight of a new model.
+    """
+    return without_added_markers(text) if continues_first_release(task) else text
