@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 
 import dagster as dg
 
@@ -12,9 +12,7 @@ from nextscale.assets.home.project import Project
 from nextscale.assets.job_asset import JobAsset
 from nextscale.assets.namespace import Namespace
 from nextscale.assets.planner.grouping import grouped, narrowed, stage_of
-from nextscale.infra.notices import OldSpelling, warn
-
-_ALL_STAGES = "train_and_evaluate"
+from nextscale.pipelines.compat.old_jobs import list_deprecated_jobs
 
 _WORDS = {
     "read_benchmarks": "Load and validate the benchmark prompts.",
@@ -42,10 +40,9 @@ def asset_jobs(project: Project) -> list[dg.UnresolvedAssetJobDefinition]:
         if packing := [asset for asset in assets if asset.group in ("packing", "cards")]:
             about = f"Pack the data of stage {stage_of(packing[0])}, without training."
             jobs.append(_job(names, narrowed(name, packing), packing, about))
-    # Release 0.1.0 had no prefixes, so nobody relies on its job under one.
-    if _ALL_STAGES in groups or not project.recipe.stages or names.prefix:
-        return jobs
-    return [*jobs, _all_stages(names, groups)]
+    for old in list_deprecated_jobs(project, groups):
+        jobs.append(_job(names, old.name, old.assets, old.description, old.hook))
+    return jobs
 
 
 def _job(
@@ -58,27 +55,6 @@ def _job(
         executor_def=living_executor,
         hooks=set(hooks),
     )
-
-
-def _all_stages(
-    names: Namespace, groups: Mapping[str, Sequence[JobAsset]]
-) -> dg.UnresolvedAssetJobDefinition:
-    """The one Dagster job that release 0.1.0 had instead of one for each stage."""
-    stages = [
-        (name, asset)
-        for name in groups
-        for asset in groups[name]
-        if stage_of(asset) and asset.group != "benchmarks"
-    ]
-    advice = f"{_ALL_STAGES} is deprecated: use {', then '.join(dict(stages))}"
-
-    @dg.success_hook
-    def deprecated(context: dg.HookContext) -> None:
-        context.log.warning(advice)
-        warn(OldSpelling(advice))
-
-    description = f"{advice}. This job runs all of them at once."
-    return _job(names, _ALL_STAGES, [asset for _, asset in stages], description, deprecated)
 
 
 def _describe(name: str, assets: Sequence[JobAsset]) -> str:

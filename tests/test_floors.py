@@ -67,7 +67,7 @@ MAY_IMPORT: dict[str, set[str]] = {
 }
 """Our modules that each floor may import, besides its own; a package stands for all in it."""
 
-LATE_ALLOWED = ("pipelines/api", "pipelines/cli", "pipelines/workspace")
+LATE_ALLOWED = ("pipelines/api", "pipelines/cli", "pipelines/compat", "pipelines/workspace")
 """Folders whose functions may also import `jobs` and `model` when they run: commands that need a model."""
 
 LOADED_LATE = ("pipelines/pages", "pipelines/datasets")
@@ -107,6 +107,20 @@ JOBS_FLOORS = (
     "main",
 )
 """What is in `jobs/`, lowest first. Below them all are the settings of every folder: the recipe's parts."""
+
+JOBS_COMPAT_FLOORS = {"old_endings": "vlm", "legacy_trainings": "train", "pt_checkpoints": "train"}
+"""Each module of `jobs/compat/` is in the layer of the folder that it serves."""
+
+MAIN_PATH = (
+    "assets/execution/*",
+    "assets/home/locate.py",
+    "assets/home/project.py",
+    "assets/lineage/*",
+    "assets/planner/*",
+    "pipelines/jobs.py",
+    "pipelines/workspace/drafting.py",
+)
+"""The files that show how an asset is built. They must make sense without knowing any release."""
 
 
 @cache
@@ -168,7 +182,9 @@ def climbs_in_jobs(root: Path) -> list[str]:
         name = path.relative_to(root).as_posix()
         own = _floor(name.removesuffix(".py").replace("/", "."))
         if own is None:
-            problems += [f"{name} is on no floor"] * (name != "jobs/__init__.py")
+            problems += [f"{name} is on no floor"] * (
+                name not in ("jobs/__init__.py", "jobs/compat/__init__.py")
+            )
             continue
         floors = {one: _floor(one.removeprefix("nextscale.")) for one in _modules_imported(path, root)}
         problems += [f"{name} imports {one}" for one, floor in sorted(floors.items()) if (floor or 0) > own]
@@ -178,7 +194,9 @@ def climbs_in_jobs(root: Path) -> list[str]:
 def _floor(module: str) -> int | None:
     """0 for settings, from 1 for the folders of `jobs/`, None for any other module."""
     package, _, rest = module.partition(".")
-    folder = rest.partition(".")[0]
+    folder, _, below = rest.partition(".")
+    if folder == "compat":
+        folder = JOBS_COMPAT_FLOORS.get(below, folder)
     if package != "jobs" or folder not in JOBS_FLOORS:
         return None
     return 0 if module.endswith("settings") else 1 + JOBS_FLOORS.index(folder)
@@ -214,6 +232,14 @@ def test_no_import_goes_up_between_the_folders_of_jobs() -> None:
         ("pack/settings.py", "import nextscale.jobs.media.images", "imports nextscale.jobs.media.images"),
         ("loose.py", "", "is on no floor"),
         ("attic/box.py", "", "is on no floor"),
+        ("compat/box.py", "", "is on no floor"),
+        ("compat/old_endings.py", "import nextscale.jobs.train", "imports nextscale.jobs.train"),
+        (
+            "vlm/request.py",
+            "import nextscale.jobs.compat.pt_checkpoints",
+            "imports nextscale.jobs.compat.pt_checkpoints",
+        ),
+        ("compat/pt_checkpoints.py", "import nextscale.jobs.train", None),
         ("train/run.py", "from nextscale.jobs.models.load import load_text", None),
         ("models/load.py", "from nextscale.jobs.train.settings import Stage", None),
     ],
@@ -282,13 +308,62 @@ def test_our_code_uses_no_old_name() -> None:
 
 
 def test_the_planner_is_above_the_declarations() -> None:
-    """In `assets/`: declarations, then the home, then Dagster's steps, then the planner."""
+    """In `assets/`: declarations, then the home with `compat/`, then Dagster's steps, then the planner."""
     rooms = ["home", "execution", "planner"]
     for path in (ROOT / "assets").rglob("*.py"):
         own = path.relative_to(ROOT / "assets").parts[0]
-        above = rooms[rooms.index(own) + 1 :] if own in rooms else rooms[1:] if own == "lineage" else rooms
+        if own in rooms:
+            above = rooms[rooms.index(own) + 1 :]
+        else:
+            above = rooms[1:] if own in ("compat", "lineage") else [*rooms, "compat"]
         used = _modules_imported(path, ROOT)
         assert not [one for one in used if _within(one, {f"nextscale.assets.{room}" for room in above})], path
+
+
+def find_compat_leaks(root: Path) -> list[str]:
+    """List outside imports of a `compat` package's internals, and release numbers in the main path.
+
+    The internals of a `compat` package are its subpackages, and its names that start with an underscore.
+    """
+    problems = []
+    for path in sorted(path for floor in MAY_IMPORT for path in (root / floor).rglob("*.py")):
+        file, source = path.relative_to(root).as_posix(), path.read_text()
+        for node in _imports(source):
+            prefix = f"{node.module}." if isinstance(node, ast.ImportFrom) else ""
+            for name in (prefix + alias.name for alias in node.names):
+                if found := re.fullmatch(r"nextscale\.(\w+)\.compat\.(\w+)(.*)", name):
+                    package = f"{found[1]}/compat/"
+                    is_internal = (root / package / found[2]).is_dir() or "._" in found[3]
+                    if is_internal and not file.startswith(package):
+                        problems.append(f"{file} imports {name}")
+        if any(fnmatch(file, pattern) for pattern in MAIN_PATH):
+            problems += [f"{file} names release {one}" for one in re.findall(r"\b0\.\d+\.\d+\b", source)]
+    return problems
+
+
+def test_earlier_releases_stay_behind_the_compat_packages() -> None:
+    assert all(list(ROOT.glob(pattern)) for pattern in MAIN_PATH)
+    assert find_compat_leaks(ROOT) == []
+
+
+@pytest.mark.parametrize(
+    ("file", "line", "is_leak"),
+    [
+        ("assets/execution/build.py", "from nextscale.assets.compat.first_release.adoption import x", True),
+        ("assets/home/locate.py", "def f():\n    from nextscale.assets.compat import first_release", True),
+        ("pipelines/compat/old_jobs.py", "import nextscale.assets.compat.first_release", True),
+        ("pipelines/workspace/fit.py", "from nextscale.pipelines.compat.shipped_recipes import _X", True),
+        ("assets/planner/plan.py", "# Release 0.1.0 had no such stage.", True),
+        ("assets/execution/build.py", "from nextscale.assets.compat.legacy_outputs import x", False),
+        ("assets/compat/legacy_home.py", "import nextscale.assets.compat.first_release  # 0.1.0", False),
+    ],
+)
+def test_a_leak_from_a_compat_package_is_found(tmp_path: Path, file: str, line: str, is_leak: bool) -> None:
+    (tmp_path / "assets/compat/first_release").mkdir(parents=True)
+    place = tmp_path / file
+    place.parent.mkdir(parents=True, exist_ok=True)
+    place.write_text(line)
+    assert len(find_compat_leaks(tmp_path)) == is_leak
 
 
 def test_no_import_goes_up() -> None:

@@ -4,7 +4,7 @@ No postponed annotations here: Dagster reads the type of a step's `context` when
 """
 
 import time
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 from itertools import dropwhile
 from pathlib import Path
@@ -13,13 +13,14 @@ from typing import Any
 import dagster as dg
 
 from nextscale.assets.checks import Check, Verdict
+from nextscale.assets.compat.legacy_outputs import is_exempt_from_checks, is_stand_in, retire_legacy_outputs
+from nextscale.assets.compat.old_checks import old_check_results, old_check_specs
 from nextscale.assets.execution.at_launch import as_launched, form, with_given
 from nextscale.assets.execution.before_training import WATCHED, describe_data, some_captioned, with_previews
 from nextscale.assets.execution.gpu_setup import check_gpu_setup_of
 from nextscale.assets.execution.memory_check import check_gpus_of, fitted_to_gpus
 from nextscale.assets.execution.metadata import output_metadata, page_description
 from nextscale.assets.execution.model_check import check_models_of
-from nextscale.assets.execution.old_checks import old_check_results, old_check_specs
 from nextscale.assets.execution.plugin_check import check_plugins_of, require_named
 from nextscale.assets.execution.pools import pool_of
 from nextscale.assets.execution.reporter import DagsterReporter
@@ -29,8 +30,6 @@ from nextscale.assets.home.checked_output import published
 from nextscale.assets.home.dagster_records import CHECKS_TAG as CHECKS_TAG
 from nextscale.assets.home.dagster_records import InstanceRecords
 from nextscale.assets.home.earlier_outputs import earlier_outputs
-from nextscale.assets.home.first_release.adoption import mark_rebuilt
-from nextscale.assets.home.first_release.places import is_settled, is_stand_in
 from nextscale.assets.home.forgotten_images import update_signatures
 from nextscale.assets.home.history.causes import why_outdated
 from nextscale.assets.home.history.origins import find_origin, record, remember
@@ -40,7 +39,7 @@ from nextscale.assets.home.locate import Locator, Place, current_drops, describe
 from nextscale.assets.home.project import Project
 from nextscale.assets.job_asset import JobAsset
 from nextscale.assets.namespace import UNPREFIXED
-from nextscale.assets.partitions import dagster_mapping, partitions_of
+from nextscale.assets.partitions import Drops, dagster_mapping, partitions_of
 from nextscale.infra import storage
 from nextscale.infra.alive import in_turn
 from nextscale.infra.errors import UserError
@@ -131,60 +130,8 @@ def run_checks(place: Place, manifest: Manifest, project: Project) -> list[tuple
     return [(check, check.run(output)) for check in place.asset.checks]
 
 
-def _materialize(
-    asset: JobAsset, project: Project, context: dg.AssetExecutionContext
-) -> dg.MaterializeResult[None]:
-    start = time.monotonic()
-    partition = str(context.partition_key) if context.has_partition_key else None
-    records = InstanceRecords(project, context.instance)
-    drops = records.drops()
-    locator = Locator(project, drops, recall=True)
-    place = locator.place(asset.key, partition)
-    locator.remember()
-    remember(project, drops)
-    if has_gaps(place.manifest):
-        place = reopen(place, project)
-    if not place.manifest:
-        locator.forget(place)
-    manifest, reused = (place.manifest, True) if place.manifest else _run(place, project, context)
-    if not is_stand_in(place):
-        record(project, place)
-    if reused and is_settled(place, records.latest(asset.key, partition)):
-        verdicts = [(check, Verdict(True, f"not run again: {why_outdated(place)}")) for check in asset.checks]
-    else:
-        verdicts = run_checks(place, manifest, project)
-    passed = all(verdict.passed for check, verdict in verdicts if check.blocks)
-    took = {} if reused else {SECONDS: round(time.monotonic() - start, 2)}
-    origin = find_origin(project, place.folder)
-    models = {f"model: {name}": commit for name, commit in origin.models.items()} if origin else {}
-    plugins = plugins_in(asset.settings(project.recipe, partition))
-    made_by = models | {f"plug-in: {key}": plugin.identity for key, plugin in plugins}
-    return dg.MaterializeResult(
-        metadata=output_metadata(
-            asset.key, place.folder, manifest, {REUSED: reused, **took, **made_by}, project.has_pages
-        ),
-        data_version=dg.DataVersion(manifest.hash),
-        # Dagster's own code version is that of the recipe that it loaded, which a launch may have changed.
-        tags={
-            CHECKS_TAG: "passed" if passed else "failed",
-            "dagster/code_version": asset.code_version(project.recipe),
-        },
-        check_results=[
-            dg.AssetCheckResult(
-                check_name=check.name,
-                passed=verdict.passed,
-                severity=dg.AssetCheckSeverity.ERROR if check.blocks else dg.AssetCheckSeverity.WARN,
-                description=verdict.why,
-                metadata=verdict.figures,
-            )
-            for check, verdict in verdicts
-        ]
-        + old_check_results(asset.key, verdicts),
-    )
-
-
 def spec_of(place: Place, project: Project) -> JobSpec[Any]:
-    """What the job that makes an output is told."""
+    """Build the `JobSpec` for the job that writes this output."""
     asset, recipe = place.asset, project.recipe
     return JobSpec(
         asset=asset.key,
@@ -202,53 +149,161 @@ def spec_of(place: Place, project: Project) -> JobSpec[Any]:
     )
 
 
-def _run(place: Place, project: Project, context: dg.AssetExecutionContext) -> tuple[Manifest, bool]:
-    """Run the job, or wait for a process that is already running it; also say if that one made the output."""
+def _materialize(
+    asset: JobAsset, project: Project, context: dg.AssetExecutionContext
+) -> dg.MaterializeResult[None]:
+    """Run one Dagster step: locate the output, build it unless it is finished, and check it."""
+    start = time.monotonic()
+    partition = str(context.partition_key) if context.has_partition_key else None
+    records = InstanceRecords(project, context.instance)
+    place = _prepare_output(asset.key, partition, project, records.drops())
+    manifest, reused = (place.manifest, True) if place.manifest else _build_output(place, project, context)
+    if not is_stand_in(place):
+        record(project, place)
+    if reused and is_exempt_from_checks(place, records.latest(asset.key, partition)):
+        verdicts = [(check, Verdict(True, f"not run again: {why_outdated(place)}")) for check in asset.checks]
+    else:
+        verdicts = run_checks(place, manifest, project)
+    timing = {} if reused else {SECONDS: round(time.monotonic() - start, 2)}
+    metadata = {REUSED: reused, **timing, **_describe_provenance(asset, place, project)}
+    passed = all(verdict.passed for check, verdict in verdicts if check.blocks)
+    return dg.MaterializeResult(
+        metadata=output_metadata(asset.key, place.folder, manifest, metadata, project.has_pages),
+        data_version=dg.DataVersion(manifest.hash),
+        # Dagster's own code version is that of the recipe that it loaded, which a launch may have changed.
+        tags={
+            CHECKS_TAG: "passed" if passed else "failed",
+            "dagster/code_version": asset.code_version(project.recipe),
+        },
+        check_results=_convert_verdicts(verdicts) + old_check_results(asset.key, verdicts),
+    )
+
+
+def _prepare_output(key: str, partition: str | None, project: Project, drops: Drops) -> Place:
+    """Locate an output and update the home's records. The result has no manifest if the job must run."""
+    locator = Locator(project, drops, recall=True)
+    place = locator.place(key, partition)
+    locator.remember()
+    remember(project, drops)
+    if has_gaps(place.manifest):
+        place = reopen(place, project)
+    if not place.manifest:
+        locator.forget(place)
+    return place
+
+
+def _describe_provenance(asset: JobAsset, place: Place, project: Project) -> dict[str, str]:
+    """Return metadata that names the hub commits and the plug-ins that an output was built with."""
+    origin = find_origin(project, place.folder)
+    models = {f"model: {name}": commit for name, commit in origin.models.items()} if origin else {}
+    plugins = plugins_in(asset.settings(project.recipe, place.partition))
+    return models | {f"plug-in: {key}": plugin.identity for key, plugin in plugins}
+
+
+def _convert_verdicts(verdicts: Sequence[tuple[Check, Verdict]]) -> list[dg.AssetCheckResult]:
+    """Convert the verdicts of an output's checks to Dagster's check results."""
+    return [
+        dg.AssetCheckResult(
+            check_name=check.name,
+            passed=verdict.passed,
+            severity=dg.AssetCheckSeverity.ERROR if check.blocks else dg.AssetCheckSeverity.WARN,
+            description=verdict.why,
+            metadata=verdict.figures,
+        )
+        for check, verdict in verdicts
+    ]
+
+
+def _build_output(place: Place, project: Project, context: dg.AssetExecutionContext) -> tuple[Manifest, bool]:
+    """Check that the job of an unfinished output may run, prepare it, and run it.
+
+    Returns:
+        The output's manifest, and whether another process finished the output in the meantime.
+    """
     asset = place.asset
     watch: Reporter = project.watch(asset.key, place.partition) if project.watch else SilentReporter()
     report = DagsterReporter(context, watch)
     refuse_repeat(project, place)
     project.launcher.require_ready(project.home, bool(asset.resources.gpus))
-    # A run from the UI must not train for days before a later step finds a wrong model or plug-in.
     if asset.is_training and not project.models_checked:
-        keys = context.job_def.asset_layer.selected_asset_keys
-        assets = list(dropwhile(lambda one: one.key != asset.key, job_assets(project.recipe)))
-        later = [one for one in assets if project.namespace.key(one.key) in keys]
-        for line in check_gpu_setup_of(project, later):
-            report.log(line)
-        check_models_of(project, later, runs=True)
-        check_plugins_of(project, later)
-        # Its own memory is checked below, with the settings that were given at launch.
-        for line in check_gpus_of(project, later, but=asset):
-            report.log(line)
+        _check_remaining_steps(asset, project, context, report)
+    job, spec = _prepare_job(place, project, context, report)
+    retire_legacy_outputs(project, asset.key)
+    context.log.info(f"{describe(asset.key, place.partition)} into {place.folder}")
+    return _launch_job(job, spec, project, context.instance, report)
+
+
+def _check_remaining_steps(
+    asset: JobAsset, project: Project, context: dg.AssetExecutionContext, report: Reporter
+) -> None:
+    """Check the GPUs, models and plug-ins of a training and of all later steps of its run.
+
+    A run from the UI must not train for days before a later step finds a wrong model or plug-in.
+    """
+    keys = context.job_def.asset_layer.selected_asset_keys
+    assets = list(dropwhile(lambda one: one.key != asset.key, job_assets(project.recipe)))
+    remaining = [one for one in assets if project.namespace.key(one.key) in keys]
+    for line in check_gpu_setup_of(project, remaining):
+        report.log(line)
+    check_models_of(project, remaining, runs=True)
+    check_plugins_of(project, remaining)
+    # `_prepare_job` checks the training's own memory, with the settings that were given at launch.
+    for line in check_gpus_of(project, remaining, but=asset):
+        report.log(line)
+
+
+def _prepare_job(
+    place: Place, project: Project, context: dg.AssetExecutionContext, report: Reporter
+) -> tuple[str, JobSpec[Any]]:
+    """Return the name of the job to launch and its complete spec.
+
+    This also writes to the home: it pins the job's models, archives its plug-ins, and records the output's
+    origin.
+    """
+    asset = place.asset
     settings = asset.settings(project.recipe, place.partition)
     pin(project.home, settings)
     spec = with_given(asset, spec_of(place, project), context.op_execution_context.op_config)
     spec, job = fitted_to_gpus(project, asset, spec, report), asset.job
     if isinstance(settings, TrainSettings):
-        drops = current_drops(context.instance, project.namespace)
-        locator = Locator(project, drops, recall=True)
-        captioned = some_captioned(locator, drops)
-        for line in describe_data(place, locator, captioned):
-            report.log(line)
-        spec = with_previews(spec, locator, captioned)
+        spec = _inspect_training_data(spec, place, project, context.instance, report)
         job = WATCHED if spec.settings.previews else job
     require_named(project, settings)
     spec = shipped(project.home, spec)
-    record(project, place, models := revisions(project.home, settings))
+    models = revisions(project.home, settings)
+    record(project, place, models)
     earlier, forgotten = earlier_outputs(place, project, models), update_signatures(project.home)
-    spec = spec.model_copy(update={"earlier": earlier, "forgotten": forgotten})
-    if project.old_home and asset.key in project.rebuild:
-        mark_rebuilt(project.home, asset.key)
-    context.log.info(f"{describe(asset.key, place.partition)} into {place.folder}")
-    # In the home if possible, where runs of all Dagster instances meet.
-    locks = context.instance.root_directory if storage.is_remote(project.home) else dagster_home(project.home)
+    return job, spec.model_copy(update={"earlier": earlier, "forgotten": forgotten})
+
+
+def _inspect_training_data(
+    spec: JobSpec[Any], place: Place, project: Project, instance: dg.DagsterInstance, report: Reporter
+) -> JobSpec[Any]:
+    """Log a description of a training's data, and return its spec with the settings of its previews."""
+    drops = current_drops(instance, project.namespace)
+    locator = Locator(project, drops, recall=True)
+    captioned = some_captioned(locator, drops)
+    for line in describe_data(place, locator, captioned):
+        report.log(line)
+    return with_previews(spec, locator, captioned)
+
+
+def _launch_job(
+    job: str, spec: JobSpec[Any], project: Project, instance: dg.DagsterInstance, report: DagsterReporter
+) -> tuple[Manifest, bool]:
+    """Run a job, or wait for a process that is already running it, and then close the reporter.
+
+    Returns:
+        The output's manifest, and whether the other process wrote it.
+    """
+    # The lock is in the home if possible, where runs of all Dagster instances meet.
+    locks = instance.root_directory if storage.is_remote(project.home) else dagster_home(project.home)
     try:
         with in_turn(
             Path(locks, "at_work", submission_id(spec)),
             lambda: report.log("another process is building this output; waiting for it to finish"),
         ):
-            made = find_manifest(place.folder)
+            made = find_manifest(spec.output)
             return made or project.launcher.run(job, spec, report), made is not None
     finally:
         report.close()

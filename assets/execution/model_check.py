@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
-from nextscale.assets.home.history.text_tokenizers import was_trained
+from nextscale.assets.compat.text_tokenizers import was_trained
 from nextscale.assets.home.project import Project
 from nextscale.assets.job_asset import JobAsset
 from nextscale.assets.partitions import SEPARATOR

@@ -16,6 +16,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Protocol
 
+from nextscale.assets.compat.legacy_home import list_legacy_drops
 from nextscale.assets.home.locate import _in_order, current_drops, latest, latest_by_partition
 from nextscale.assets.home.project import Project
 from nextscale.assets.partitions import FAMILIES, Drops
@@ -129,7 +130,7 @@ def drops_of_home(project: Project, known: Drops) -> Drops:
     found = {}
     for family in given:
         listed = raw_outputs(project.recipe, project.home, family)
-        found[family] = _in_order(listed or known[family] or (old.drops[family] if old else []))
+        found[family] = _in_order(listed or known[family] or list_legacy_drops(old, family))
     return {**known, **found}
 
 

@@ -15,10 +15,9 @@ from functools import cached_property
 from itertools import takewhile
 from typing import TYPE_CHECKING
 
+from nextscale.assets.compat.legacy_home import adopt_legacy_outputs
 from nextscale.assets.graph import job_assets
-from nextscale.assets.home import first_release
 from nextscale.assets.home.drop_chains import Link, cut_chain, read_chain, write_chain
-from nextscale.assets.home.first_release.adoption import adopt
 from nextscale.assets.home.input_partitions import NotReadyError as NotReadyError
 from nextscale.assets.home.input_partitions import input_partitioning as input_partitioning
 from nextscale.assets.home.input_partitions import partitions_read
@@ -99,8 +98,9 @@ class Locator:
         self._chains: dict[str, list[tuple[Place | None, list[str]]]] = {}
         self._recalled: dict[str, int] = {}
         self._asked: set[tuple[str, str | None]] = set()
-        old = project.old_home
-        self._adopted = adopt(old, project.recipe, self._assets, drops, project.rebuild) if old else {}
+        self._adopted = adopt_legacy_outputs(
+            project.old_home, project.recipe, self._assets, drops, project.rebuild
+        )
 
     def place(self, key: str, partition: str | None = None) -> Place:
         """The place of one output.
@@ -157,7 +157,7 @@ class Locator:
         find = self.project.find_manifest
         if old := self._adopted.get((asset.key, partition)):
             name = old.folder.rpartition("/")[2]
-            return Place(asset, partition, old.folder, name, old.upstream, find, older=first_release.VERSION)
+            return Place(asset, partition, old.folder, name, old.upstream, find, older=old.version)
         found: dict[str, list[tuple[str, str]]] = {}
         for key in asset.inputs:
             keys = self._partitions(asset, partition, key)

@@ -8,9 +8,8 @@ from dataclasses import dataclass, field
 from functools import cached_property
 from typing import Any
 
-from nextscale.assets.home.first_release.fingerprints import OldHome, find_old_home
-from nextscale.assets.home.forgotten import merge_forgotten, read_forgotten
-from nextscale.assets.home.history.recipes import CURRENT
+from nextscale.assets.compat.legacy_home import OldHome, find_legacy_home
+from nextscale.assets.home.forgotten import merge_forgotten
 from nextscale.assets.home.reviews import merge_reviews
 from nextscale.assets.namespace import UNPREFIXED, Namespace
 from nextscale.infra import storage
@@ -70,8 +69,8 @@ class Project:
 
     @cached_property
     def old_home(self) -> OldHome | None:
-        """What release 0.1.0 left in the home, if it ever ran there."""
-        return find_old_home(self.home, CURRENT, self.recipe, list(read_forgotten(self.home)))
+        """The home's legacy recipe and outputs, which only `assets/compat` reads; None if it has none."""
+        return find_legacy_home(self.home, self.recipe)
 
     @property
     def launcher(self) -> Launcher:

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 
-from nextscale.assets.home.first_release.names import new_name, old_names
-from nextscale.assets.home.first_release.places import is_stand_in
+from nextscale.assets.compat.legacy_outputs import is_stand_in
+from nextscale.assets.compat.record_names import list_legacy_names, upgrade_record_name
 from nextscale.assets.home.locate import Place, raw_family
 from nextscale.assets.lineage.match import Condition, Row, matching
 from nextscale.infra import storage
@@ -28,7 +28,7 @@ class Home:
     stale: Mapping[str, Recipe | None] = field(default_factory=dict)
     """The folders among them that the current recipe does not use, each with its own recipe, if known."""
     old_sources: Mapping[Family, Source] = field(default_factory=dict)
-    """Those of release 0.1.0, if it ran in the home: it gave records other names."""
+    """The sources of the home's legacy recipe, if any. Legacy outputs name their records differently."""
     models: Callable[[str], Mapping[str, str]] = lambda _folder: {}
     """The commits of the models on the hub that the job of an output loaded, by name."""
     plugins: Callable[[str], Sequence[str]] = lambda _folder: ()
@@ -46,14 +46,14 @@ class Home:
     def record(self, place: Place, name: str) -> str:
         """The location of a record that a stage reads: two sources may have records with the same name."""
         source, old = self._source(place), self.old_sources.get(place.asset.family)
-        name = new_name(old, name) if old else name
+        name = upgrade_record_name(old, name)
         return place_of(source, name) if source and not storage.is_absolute(name) else name
 
     def names(self, place: Place, record: str) -> list[str]:
         """The names that a stage which reads a source uses for the record at a location."""
         source, old = self._source(place), self.old_sources.get(place.asset.family)
         names = names_of(source, record) if source else [record]
-        return [*names, *(one for name in names if old for one in old_names(old, name))]
+        return [*names, *list_legacy_names(old, names)]
 
     def _source(self, place: Place) -> Source | None:
         if not place.asset.inputs:

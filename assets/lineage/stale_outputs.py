@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import replace
 
+from nextscale.assets.compat.legacy_home import list_legacy_sources
 from nextscale.assets.home.history.origins import find_origin
 from nextscale.assets.home.history.stored import Stored
 from nextscale.assets.home.project import Project
@@ -17,7 +18,7 @@ def whole_home(stored: Sequence[Stored], project: Project) -> Home:
         [one.place for one in stored if one.place.manifest or one.place.asset.group == "training"],
         project.recipe.sources.given(),
         stale={one.place.folder: one.recipe for one in stored if not one.is_current},
-        old_sources=project.old_home.recipe.sources.given() if project.old_home else {},
+        old_sources=list_legacy_sources(project.old_home),
         models=lambda folder: origin.models if (origin := find_origin(project, folder)) else {},
         plugins=lambda folder: origin.plugins if (origin := find_origin(project, folder)) else (),
     )

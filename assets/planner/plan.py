@@ -12,6 +12,7 @@ import dagster as dg
 
 from nextscale.assets.checks.kept_records import KEEPS_RECORDS, all_empty, is_derived, is_needed, why_empty
 from nextscale.assets.checks.missing_captions import require_captions
+from nextscale.assets.compat.legacy_outputs import can_be_checked
 from nextscale.assets.execution.build import REUSED, _build_assets, run_checks
 from nextscale.assets.execution.killed import end_killed_runs
 from nextscale.assets.execution.runs import execute
@@ -19,7 +20,6 @@ from nextscale.assets.execution.sources import report_drops
 from nextscale.assets.graph import families_read, job_assets
 from nextscale.assets.home.checked_output import published
 from nextscale.assets.home.dagster_records import CHECKS_TAG, InstanceRecords, Records
-from nextscale.assets.home.first_release import VERSION as FIRST_RELEASE
 from nextscale.assets.home.incomplete_outputs import has_gaps
 from nextscale.assets.home.locate import Locator, Place, current_drops, describe
 from nextscale.assets.home.project import Project
@@ -172,7 +172,7 @@ def _refuse_empty(place: Place, locator: Locator) -> None:
     Raises:
         UserError: it keeps none; names the stage that is to blame, which may be an earlier one.
     """
-    while KEEPS_RECORDS in place.asset.checks and place.manifest and place.older != FIRST_RELEASE:
+    while KEEPS_RECORDS in place.asset.checks and place.manifest and can_be_checked(place):
         if not (outputs := all_empty(published(place, place.manifest, locator.project))):
             return
         if why := why_empty(outputs):

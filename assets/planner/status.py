@@ -9,9 +9,9 @@ from __future__ import annotations
 from dataclasses import dataclass, replace
 from typing import Literal
 
+from nextscale.assets.compat.legacy_outputs import is_exempt_from_checks
 from nextscale.assets.graph import job_assets
 from nextscale.assets.home.dagster_records import CHECKS_TAG, Record, Records
-from nextscale.assets.home.first_release.places import is_settled
 from nextscale.assets.home.history.causes import why_outdated, why_stale
 from nextscale.assets.home.locate import Locator
 from nextscale.assets.home.project import Project
@@ -82,7 +82,7 @@ def _status_after(
     event: Record | None, locator: Locator, asset: JobAsset, partition: str | None
 ) -> StageStatus:
     place = locator.find(asset.key, partition)
-    if place and place.manifest and is_settled(place, event):
+    if place and place.manifest and is_exempt_from_checks(place, event):
         return StageStatus(asset.key, partition, "outdated", place.manifest.counts, place.folder)
     if event is None or place is None or place.manifest is None:
         folder = place.folder if place else None

@@ -7,10 +7,10 @@ from collections import defaultdict
 from collections.abc import Container, Iterable, Iterator, Sequence
 from typing import TYPE_CHECKING
 
+from nextscale.assets.compat.lost_packs import lost_packs
 from nextscale.assets.graph import job_assets
 from nextscale.assets.home.dagster_records import InstanceRecords
 from nextscale.assets.home.history.judges import describe_judges
-from nextscale.assets.home.history.lost_packs import lost_packs
 from nextscale.assets.home.incomplete_outputs import has_gaps
 from nextscale.assets.home.project import Project
 from nextscale.assets.planner.status import StageStatus, all_statuses

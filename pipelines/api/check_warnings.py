@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections import defaultdict
 
+from nextscale.assets.compat.legacy_outputs import can_be_checked
 from nextscale.assets.home.checked_output import published
-from nextscale.assets.home.first_release import VERSION as FIRST_RELEASE
 from nextscale.assets.home.locate import Place, describe
 from nextscale.assets.home.project import Project
 
@@ -19,7 +19,7 @@ class Warnings:
 
     def check(self, place: Place) -> list[str]:
         """A line for each warning about an output."""
-        if place.manifest is None or place.older == FIRST_RELEASE:  # today's checks cannot read all its files
+        if place.manifest is None or not can_be_checked(place):
             return []
         output, lines = published(place, place.manifest, self._project), []
         for check in place.asset.checks:

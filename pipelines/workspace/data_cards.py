@@ -6,9 +6,9 @@ from collections import defaultdict
 from collections.abc import Collection, Mapping, Sequence
 from typing import TYPE_CHECKING
 
+from nextscale.assets.compat.legacy_outputs import is_stand_in
 from nextscale.assets.data_cards import card_asset
 from nextscale.assets.graph import job_assets
-from nextscale.assets.home.first_release.places import is_stand_in
 from nextscale.assets.home.forgotten import read_forgotten
 from nextscale.assets.home.history.origins import find_origin
 from nextscale.assets.home.locate import Place

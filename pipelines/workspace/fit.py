@@ -19,8 +19,9 @@ from nextscale.infra.errors import UserError
 from nextscale.infra.settings import resolve_home
 from nextscale.infra.yaml_model import _split, _value
 from nextscale.jobs.recipe import Recipe, read_recipe
+from nextscale.pipelines.compat.shipped_recipes import select_recipe_file
 from nextscale.pipelines.workspace import fit_photos
-from nextscale.pipelines.workspace.drafting import SHIPPED, _shipped, draft
+from nextscale.pipelines.workspace.drafting import SHIPPED, draft
 from nextscale.pipelines.workspace.fit_choice import LEVEL, YIELDS_TO, choose, unfitted
 from nextscale.pipelines.workspace.fit_finetune import FINETUNE, for_model, for_sources, padded
 from nextscale.pipelines.workspace.home import Workspace, _find_stored
@@ -64,7 +65,7 @@ def fitted(
 
     before: list[str] = []
     if fit and resumed:  # whose values hold the fit already
-        written = read_recipe(str(_shipped(name, stored)))
+        written = read_recipe(str(select_recipe_file(SHIPPED, name, stored)))
         before = _undone(fit.settings_of(fit.parts if asked else yielded), resumed, written)
     is_new = fit is None and LEVEL not in yielded and not began_unfitted(place, name)
     if asked or is_new:

@@ -29,7 +29,7 @@ from nextscale.jobs.train.checkpoint_files import files_by_step, is_finished
 from nextscale.jobs.train.progress import read_progress
 from nextscale.jobs.train.settings import BEST, steps_in
 from nextscale.jobs.train.so_far import export_folder, name_of, sampled_steps, samples_at, training_of
-from nextscale.pipelines.workspace.unrecorded_models import have_same_codes, likely_recipe, nearest_tokenizer
+from nextscale.pipelines.compat.unrecorded_models import have_same_codes, likely_recipe, nearest_tokenizer
 
 if TYPE_CHECKING:
     from nextscale.assets.home.history.stored import Stored

@@ -11,9 +11,9 @@ from pydantic import BaseModel, create_model
 from tests.releases.fingerprints import of_asset, of_sources, record
 from tests.releases.old_homes import RELEASES
 
+from nextscale.assets.compat.first_release.fingerprints import BEFORE_IT, LATER_STAGE, OldHome
+from nextscale.assets.compat.first_release.settings import settings_of, version_of
 from nextscale.assets.graph import job_assets
-from nextscale.assets.home.first_release.fingerprints import BEFORE_IT, LATER_STAGE, OldHome
-from nextscale.assets.home.first_release.settings import settings_of, version_of
 from nextscale.assets.partitions import partition_keys
 from nextscale.infra.manifest import fingerprint
 from nextscale.infra.section import Section
@@ -21,7 +21,8 @@ from nextscale.jobs.fingerprints.new_settings import FINGERPRINTED
 from nextscale.jobs.fingerprints.places import as_compared
 from nextscale.jobs.recipe import read_recipe
 from nextscale.jobs.train.settings import Stage
-from nextscale.pipelines.workspace.drafting import _WATERMARKED, SHIPPED, _as_begun, draft
+from nextscale.pipelines.compat.shipped_recipes import _WATERMARKED, undo_recipe_changes
+from nextscale.pipelines.workspace.drafting import SHIPPED, draft
 from nextscale.pipelines.workspace.home import resume
 
 HERE = Path(__file__).parent
@@ -52,7 +53,7 @@ def test_a_home_keeps_its_watermark_limit(tmp_path, name):
     assert "t2i/filtered" in changed(read_recipe(path), recorded)
     then = [f"curation.{family}.scores.watermark.max=0.5" for family in _WATERMARKED[name]]
     draft(str(tmp_path), name, then).keep_recipe()
-    assert changed(read_recipe(path, _as_begun(name, resume(str(tmp_path)))), recorded) == []
+    assert changed(read_recipe(path, undo_recipe_changes(name, resume(str(tmp_path)))), recorded) == []
 
 
 def test_a_home_that_began_with_the_papers_recipe_keeps_its_fingerprints(tmp_path):
@@ -68,7 +69,7 @@ def test_a_home_that_began_with_the_papers_recipe_keeps_its_fingerprints(tmp_pat
     before = draft(str(tmp_path), old, [*then, "curation.t2i.selection={min_aesthetic: 5}"])
     before.keep_recipe()
     assert draft(str(tmp_path), "paper-7b").recipe == before.recipe
-    overrides = _as_begun("paper-7b", resume(str(tmp_path)))
+    overrides = undo_recipe_changes("paper-7b", resume(str(tmp_path)))
     assert changed(read_recipe(old, overrides), SECOND["paper-7b"]) == []
 
 

@@ -9,7 +9,7 @@ import pyarrow.parquet as pq
 import pytest
 
 from nextscale.assets.checks import Published, Verdict
-from nextscale.assets.execution.old_checks import old_check_results, old_check_specs
+from nextscale.assets.compat.old_checks import old_check_results, old_check_specs
 from nextscale.assets.graph import job_assets
 from nextscale.assets.home.project import Project
 from nextscale.infra.catalogue import CATALOGUE, Counts

@@ -6,8 +6,8 @@ import json
 from collections.abc import Iterator
 from typing import Any
 
-from nextscale.assets.home import first_release
-from nextscale.assets.home.first_release.places import is_stand_in
+from nextscale.assets.compat.legacy_causes import STAND_IN_CAUSE, UNRECORDED_CAUSE, describe_legacy_code
+from nextscale.assets.compat.legacy_outputs import is_legacy_version, is_stand_in
 from nextscale.assets.home.history.origins import Origin, content_at, find_origin, origin_of
 from nextscale.assets.home.locate import Locator, NotReadyError, Place, raw_family
 from nextscale.assets.home.project import Project
@@ -17,15 +17,10 @@ _MOST_CAUSES = 3
 _LONGEST_VALUE = 40
 _DEFAULT = object()
 
-_CORRECTED_IN_0_1_1 = {"training": ["the loss now includes the first token after a conditioning image"]}
-"""By group."""
-
 
 def why_outdated(place: Place) -> str:
     """Which code made an output, and what was corrected since."""
-    if is_stand_in(place):
-        return f"nextscale {first_release.VERSION} had no such stage"
-    return _older_code(place.asset, place.version)
+    return STAND_IN_CAUSE if is_stand_in(place) else _older_code(place.asset, place.version)
 
 
 def why_stale(locator: Locator, asset: JobAsset, partition: str | None, earlier: str | None) -> str:
@@ -44,7 +39,7 @@ def why_stale(locator: Locator, asset: JobAsset, partition: str | None, earlier:
         if place.folder == earlier:
             return "its folder was removed"
         if then is None:
-            return "made with other settings or inputs, before nextscale 0.2.0 recorded them"
+            return UNRECORDED_CAUSE
         causes += _changed_inputs(project, then, origin_of(place, project.recipe, project.home))
     causes += older
     more = [f"and {len(causes) - _MOST_CAUSES} more"] if len(causes) > _MOST_CAUSES else []
@@ -52,9 +47,8 @@ def why_stale(locator: Locator, asset: JobAsset, partition: str | None, earlier:
 
 
 def _older_code(asset: JobAsset, version: str) -> str:
-    if version == first_release.VERSION:
-        made = f"made by nextscale {version}"
-        corrected = [*_CORRECTED_IN_0_1_1.get(asset.group, ()), *asset.corrections.values()]
+    if is_legacy_version(version):
+        made, corrected = describe_legacy_code(asset)
     else:
         made = f"made by version {version} of its job, now {asset.version}"
         corrected = [text for since, text in asset.corrections.items() if int(since) > int(version)]
@@ -84,7 +78,7 @@ def _changed_inputs(project: Project, then: Origin, now: Origin) -> Iterator[str
             yield f"input {key} was {'removed' if before else 'added'}"
         elif len(before) != len(after):
             yield f"input {key} has {len(after)} partitions, not {len(before)}"
-        elif raw_family(key) and then.version == first_release.VERSION:
+        elif raw_family(key) and is_legacy_version(then.version):
             yield f"{key} was listed again"  # in another form, whether its files changed or not
         elif before != after:
             yield f"the files of {key} changed" if raw_family(key) else f"input {key} changed"

@@ -11,8 +11,7 @@ from typing import Annotated, Any
 
 from pydantic import AfterValidator, BaseModel, Field, ValidationError
 
-from nextscale.assets.home import first_release
-from nextscale.assets.home.first_release.places import is_stand_in
+from nextscale.assets.compat.legacy_outputs import find_legacy_output, is_stand_in
 from nextscale.assets.home.history.recipes import archive, is_archived, recipe_id
 from nextscale.assets.home.locate import Place, all_places
 from nextscale.assets.home.project import Project
@@ -74,13 +73,8 @@ def find_origin(project: Project, folder: str) -> Origin | None:
             return Origin.model_validate_json(data)
         except ValidationError:
             return None  # it only explains; the output is still reachable without it
-    old = project.old_home
-    if old is None or folder not in old.keys:
-        return None
-    key, partition = old.keys[folder]
-    upstream = old.outputs[key, partition].upstream
-    place = Place(old.assets[key], partition, folder, "", upstream, older=first_release.VERSION)
-    return origin_of(place, old.recipe, project.home)
+    legacy = find_legacy_output(project, folder)
+    return origin_of(*legacy, project.home) if legacy else None
 
 
 def content_at(project: Project, folder: str) -> str:

@@ -11,7 +11,7 @@ from typing import Any
 import yaml
 
 from nextscale import __version__
-from nextscale.assets.home.first_release import KEPT_RECIPE, is_old_recipe
+from nextscale.assets.compat.legacy_recipe import LEGACY_RECIPE, is_legacy_recipe
 from nextscale.assets.home.history.moved_paths import follow_move
 from nextscale.infra import storage
 from nextscale.infra.formats import NewerFormatError, require_format
@@ -60,8 +60,8 @@ def _as_yaml(values: Any) -> str:
 def replace_current(home: str, recipe: Recipe) -> None:
     """Make a recipe the current one. The file that it replaces is kept, also if it is unreadable."""
     before = storage.find_bytes(storage.join(home, CURRENT)) or b""
-    if is_old_recipe(before):
-        storage.publish_bytes(storage.join(home, KEPT_RECIPE), before)
+    if is_legacy_recipe(before):
+        storage.publish_bytes(storage.join(home, LEGACY_RECIPE), before)
     elif before and not ((known := _parsed(before)) and is_archived(home, known)):
         storage.publish_bytes(archived_uri(home, hashlib.sha256(before).hexdigest()[:16]), before)
     storage.publish_bytes(storage.join(home, CURRENT), recipe_bytes(recipe))
@@ -70,7 +70,7 @@ def replace_current(home: str, recipe: Recipe) -> None:
 def update_paths(home: str, recipe: Recipe) -> None:
     """Store the current recipe with its paths after a move, readable by the release that wrote it."""
     before = storage.read_bytes(storage.join(home, CURRENT))
-    if _WRITER.match(before) or is_old_recipe(before):  # whose paths are part of its fingerprints
+    if _WRITER.match(before) or is_legacy_recipe(before):  # whose paths are part of its fingerprints
         replace_current(home, recipe)
     else:
         values = _with_keys_of(load_stored(before), recipe.model_dump(mode="json"))
@@ -107,7 +107,7 @@ def recipe_names(home: str) -> set[str]:
     """The names of the current recipe and of all earlier ones, except damaged files."""
     history = storage.join(home, _HISTORY)
     earlier = [file.uri for file in storage.list_files(history)] if storage.is_there(history) else []
-    uris = [storage.join(home, CURRENT), storage.join(home, KEPT_RECIPE), *earlier]
+    uris = [storage.join(home, CURRENT), storage.join(home, LEGACY_RECIPE), *earlier]
     names = set()
     for uri in (uri for uri in uris if uri.endswith(".yaml")):
         with suppress(yaml.YAMLError, ValueError, KeyError, TypeError):

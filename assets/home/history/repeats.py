@@ -2,14 +2,11 @@
 
 from __future__ import annotations
 
-from nextscale.assets.graph import job_assets
-from nextscale.assets.home import first_release
-from nextscale.assets.home.first_release.adoption import read_rebuilt
+from nextscale.assets.compat.legacy_outputs import is_legacy_version
+from nextscale.assets.compat.legacy_repeats import explain_legacy_repeat
 from nextscale.assets.home.history.origins import Origin, content_at, find_origin, origin_of
 from nextscale.assets.home.locate import Place, describe
 from nextscale.assets.home.project import Project
-from nextscale.assets.job_asset import JobAsset
-from nextscale.assets.selection import select
 from nextscale.infra import storage
 from nextscale.infra.errors import UserError
 from nextscale.jobs.sources.shards import read_shards, without_versions
@@ -31,11 +28,8 @@ def refuse_repeat(project: Project, place: Place) -> None:
     now = origin_of(place, project.recipe, project.home)
     for folder in stored:
         then = find_origin(project, folder)
-        if then is None or then.version == first_release.VERSION:
-            is_repeat = _is_old_recipe_of(project, asset) and not (
-                then and _has_forgotten(project, then, now)
-            )
-            why = f"nextscale {first_release.VERSION} made it" if is_repeat else ""
+        if then is None or is_legacy_version(then.version):
+            why = explain_legacy_repeat(project, asset, then, now)
         else:
             remade = (_newer_code(project, then, now) or set()) - {asset.key}
             why = f"newer code rebuilt {', '.join(sorted(remade))}" if remade else ""
@@ -78,23 +72,3 @@ def _is_same(project: Project, one: str, other: str) -> bool:
     if not one.startswith("raw/") or not all(map(project.find_manifest, folders)):
         return False
     return without_versions(read_shards(folders[0])) == without_versions(read_shards(folders[1]))
-
-
-def _is_old_recipe_of(project: Project, asset: JobAsset) -> bool:
-    """Whether release 0.1.0 had these settings for an asset and all before it, and it was never rebuilt."""
-    old = project.old_home
-    if old is None or asset.key in read_rebuilt(project.home):
-        return False
-    return all(
-        one.key in old.assets
-        and old.assets[one.key].code_version(old.recipe) == one.code_version(project.recipe)
-        for one in select(job_assets(project.recipe), f"+{asset.key}")
-    )
-
-
-def _has_forgotten(project: Project, then: Origin, now: Origin) -> bool:
-    """Whether documents were forgotten between two trainings, which the recipe does not show."""
-    key = now.asset.replace("training/", "packs/", 1)
-    packs = [storage.join(project.home, folder) for one in (then, now) for folder in one.inputs.get(key, ())]
-    origins = filter(None, (find_origin(project, folder) for folder in packs))
-    return len({tuple(origin.settings["forgotten"]) for origin in origins}) > 1

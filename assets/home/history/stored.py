@@ -10,10 +10,10 @@ from fnmatch import fnmatchcase
 from functools import cache, partial
 from graphlib import TopologicalSorter
 
+from nextscale.assets.compat.legacy_outputs import find_legacy_recipe, is_stand_in
 from nextscale.assets.graph import job_assets
-from nextscale.assets.home.first_release.places import is_stand_in
 from nextscale.assets.home.history.origins import find_origin
-from nextscale.assets.home.history.recipes import read_archived, recipe_id
+from nextscale.assets.home.history.recipes import read_archived
 from nextscale.assets.home.locate import Place
 from nextscale.assets.home.project import Project
 from nextscale.assets.job_asset import JobAsset, stage
@@ -116,15 +116,13 @@ class _Finder:
 
     def find(self, folder: str) -> Stored:
         project, name = self._project, folder.rpartition("/")[2]
-        origin, old = find_origin(project, folder), project.old_home
+        origin = find_origin(project, folder)
         if origin is None:
             key, partition = self._identify(folder)
             return Stored(
                 Place(self._like(key, folder), partition, folder, name, {}, project.find_manifest), None
             )
-        recipe = (
-            old.recipe if old and origin.recipe == recipe_id(old.recipe) else self._archived(origin.recipe)
-        )
+        recipe = find_legacy_recipe(project, origin.recipe) or self._archived(origin.recipe)
         assets = {asset.key: asset for asset in job_assets(recipe)} if recipe else {}
         asset = assets.get(origin.asset) or self._like(origin.asset, folder)
         inputs = {

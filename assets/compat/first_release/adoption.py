@@ -11,7 +11,7 @@ import json
 from collections.abc import Collection, Mapping
 from contextlib import suppress
 
-from nextscale.assets.home.first_release.fingerprints import Key, OldHome, OldOutput
+from nextscale.assets.compat.first_release.fingerprints import Key, OldHome, OldOutput
 from nextscale.assets.home.input_partitions import NotReadyError, partitions_read
 from nextscale.assets.job_asset import JobAsset
 from nextscale.assets.partitions import Drops, partition_keys

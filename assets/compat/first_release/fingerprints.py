@@ -8,16 +8,16 @@ from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import cached_property
+from typing import ClassVar
 
+from nextscale.assets.compat.first_release import VERSION
+from nextscale.assets.compat.first_release.settings import Values, settings_of, source_of, version_of
 from nextscale.assets.graph import job_assets
-from nextscale.assets.home.first_release import KEPT_RECIPE, is_old_recipe
-from nextscale.assets.home.first_release.settings import Values, settings_of, source_of, version_of
 from nextscale.assets.home.input_partitions import NotReadyError, partitions_read
 from nextscale.assets.job_asset import JobAsset
 from nextscale.assets.partitions import FAMILIES, Drops, partition_keys
 from nextscale.infra import storage
 from nextscale.infra.manifest import digest, find_manifest, fingerprint
-from nextscale.infra.safe_yaml import load_stored
 from nextscale.jobs.fingerprints.places import BUILTIN, is_own_path, map_places
 from nextscale.jobs.recipe import Recipe
 from nextscale.jobs.sources.discover import raw_asset
@@ -40,6 +40,7 @@ class OldOutput:
     """Those that it read, by today's input."""
     upstream: dict[str, list[str]] = field(default_factory=dict)
     """Their folders."""
+    version: ClassVar[str] = VERSION
 
 
 @dataclass(frozen=True)
@@ -130,31 +131,3 @@ class OldHome:
             return None
         upstream = {key: [one.folder for one in outputs] for key, outputs in inputs.items()}
         return OldOutput(folder, manifest.hash if manifest else None, parts, upstream)
-
-
-def find_old_home(home: str, current: str, recipe: Recipe, forgotten: list[str]) -> OldHome | None:
-    """The home as release 0.1.0 left it; None if that release never ran in it.
-
-    Args:
-        home: a folder or `s3://bucket/prefix`.
-        current: the path of its current recipe below it.
-        recipe: the one that it is opened with.
-        forgotten: the ids on its list of forgotten documents.
-    """
-    for path in (current, KEPT_RECIPE):
-        if is_old_recipe(stored := storage.find_bytes(storage.join(home, path)) or b""):
-            values = load_stored(stored)
-            values["forgotten"] = sorted({*values["forgotten"], *forgotten})
-            return OldHome(home, values, _weights_in(recipe))
-    return None
-
-
-def _weights_in(recipe: Recipe) -> list[str]:
-    names: list[str] = []
-
-    def note(name: str) -> str:
-        names.append(name)
-        return name
-
-    map_places(recipe, str, note)
-    return names

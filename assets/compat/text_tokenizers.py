@@ -1,4 +1,8 @@
-"""Whether a home has already trained a pretrained model with some text tokenizer."""
+"""Whether a home has already trained a pretrained model with some text tokenizer.
+
+Before 0.2.0, the shipped recipes gave every pretrained model the built-in text tokenizer. That combination is
+refused now, except in a home that has already trained with it.
+"""
 
 from __future__ import annotations
 

@@ -1,0 +1,45 @@
+"""Recognise a costly job that would only repeat a legacy output."""
+
+from __future__ import annotations
+
+from nextscale.assets.compat.first_release import VERSION
+from nextscale.assets.compat.first_release.adoption import read_rebuilt
+from nextscale.assets.graph import job_assets
+from nextscale.assets.home.history.origins import Origin, find_origin
+from nextscale.assets.home.project import Project
+from nextscale.assets.job_asset import JobAsset
+from nextscale.assets.selection import select
+from nextscale.infra import storage
+
+
+def explain_legacy_repeat(project: Project, asset: JobAsset, then: Origin | None, now: Origin) -> str:
+    """Return why a job would repeat a stored output, or an empty string if it would not.
+
+    Args:
+        project: the home and its recipe.
+        asset: the asset whose job is about to run.
+        then: the origin of a legacy output of the asset, or None for an output without a recorded origin.
+        now: the origin of the output that the job would write.
+    """
+    is_repeat = _is_old_recipe_of(project, asset) and not (then and _has_forgotten(project, then, now))
+    return f"nextscale {VERSION} made it" if is_repeat else ""
+
+
+def _is_old_recipe_of(project: Project, asset: JobAsset) -> bool:
+    """Whether release 0.1.0 had these settings for an asset and all before it, and it was never rebuilt."""
+    old = project.old_home
+    if old is None or asset.key in read_rebuilt(project.home):
+        return False
+    return all(
+        one.key in old.assets
+        and old.assets[one.key].code_version(old.recipe) == one.code_version(project.recipe)
+        for one in select(job_assets(project.recipe), f"+{asset.key}")
+    )
+
+
+def _has_forgotten(project: Project, then: Origin, now: Origin) -> bool:
+    """Whether documents were forgotten between two trainings, which the recipe does not show."""
+    key = now.asset.replace("training/", "packs/", 1)
+    packs = [storage.join(project.home, folder) for one in (then, now) for folder in one.inputs.get(key, ())]
+    origins = filter(None, (find_origin(project, folder) for folder in packs))
+    return len({tuple(origin.settings["forgotten"]) for origin in origins}) > 1

@@ -1,0 +1,33 @@
+"""Translate between the legacy and the current names of records.
+
+Release 0.1.0 named a record by its location, such as `/data/cats#tom.jpg`; today it is `tom.jpg`. The
+functions take the family's source in the legacy recipe, or None if there is no such source or recipe.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from nextscale.jobs.sources.places import roots
+from nextscale.jobs.sources.settings import Source
+
+
+def upgrade_record_name(source: Source | None, name: str) -> str:
+    """Return the current name of a record. A name that is not a legacy name is returned unchanged."""
+    for root in roots(source) if source else ():
+        if name.startswith((f"{root.folder}#", f"{root.folder}/")):
+            return root.name(f"{root.folder}/{name[len(root.folder) + 1 :]}")
+    return name
+
+
+def list_legacy_names(source: Source | None, names: Iterable[str]) -> list[str]:
+    """Return every name that legacy outputs may use for the records with these current names."""
+    if source is None:
+        return []
+    return [
+        f"{root.folder}{mark}{root.place(name).removeprefix(f'{root.folder}/')}"
+        for name in names
+        for root in roots(source)
+        if root.has(name)
+        for mark in "#/"  # in a folder of images, and elsewhere
+    ]

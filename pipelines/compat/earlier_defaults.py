@@ -1,0 +1,36 @@
+"""Keep a home's own values for keys whose defaults have changed, so that an upgrade starts no new work."""
+
+from __future__ import annotations
+
+from nextscale.assets.compat.text_tokenizers import was_trained
+from nextscale.jobs.recipe import Recipe
+from nextscale.pipelines.workspace.home import Workspace
+
+
+def keep_earlier_defaults(recipe: Recipe, home: str, stored: Workspace | None) -> Recipe:
+    """Return the recipe with the home's text tokenizer, metrics and data cards, where it leaves them unset.
+
+    Args:
+        recipe: the recipe as it was read, with the user's overrides.
+        home: a folder or `s3://bucket/prefix`.
+        stored: the home with its stored recipe, or None for a new home.
+    """
+    return _keep_reports_off(_keep_text_tokenizer(recipe, home), stored)
+
+
+def _keep_text_tokenizer(recipe: Recipe, home: str) -> Recipe:
+    """Until 0.2.0, shipped recipes gave every pretrained model the built-in text tokenizer. Keep a home's."""
+    model = recipe.model
+    if model.pretrained is None or "text_tokenizer" in model.model_fields_set:
+        return recipe
+    before = recipe.model_copy(update={"model": model.model_copy(update={"text_tokenizer": "builtin"})})
+    return before if was_trained(home, before) and not was_trained(home, recipe) else recipe
+
+
+def _keep_reports_off(recipe: Recipe, stored: Workspace | None) -> Recipe:
+    """A finished home stays finished: if it has run a recipe without metrics or data cards, it gets them
+    only by asking."""
+    if stored is None or stored.recipe.name != recipe.name:
+        return recipe
+    before = {key: getattr(stored.recipe, key) for key in {"metrics", "data_cards"} - recipe.model_fields_set}
+    return recipe.model_copy(update={key: value for key, value in before.items() if not value})
