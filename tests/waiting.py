@@ -1,11 +1,18 @@
 """Wait for a condition in a test, with a deadline and a message that says what was awaited."""
 
+import os
+import select
+import subprocess
 import time
+from contextlib import contextmanager
 
 import psutil
 
 DEADLINE_SECONDS = 300
 """Far more than a busy machine needs, so that reaching it means a hang and not a slow run."""
+
+JOB_DEADLINE_SECONDS = 1800
+"""The deadline for a whole job or the start of a cluster, which may take minutes even on an idle machine."""
 
 
 def wait_until(condition, what, *, seconds=DEADLINE_SECONDS, interval=0.02, process=None, details=None):
@@ -57,3 +64,59 @@ def wait_for_exit(pids, what):
         f"{what} to exit",
         details=lambda: f"Still running: {[pid for pid in pids if is_running(pid)]}",
     )
+
+
+def wait_for_process(process, what, *, seconds=DEADLINE_SECONDS, details=None):
+    """Wait until a `subprocess.Popen` has exited, and return its exit code.
+
+    The process is killed at the deadline, because a `with Popen(...)` block would wait for it again.
+    """
+    __tracebackhide__ = True
+    try:
+        wait_until(lambda: process.poll() is not None, f"{what} to exit", seconds=seconds, details=details)
+    except AssertionError:
+        process.kill()
+        raise
+    return process.returncode
+
+
+def wait_for_thread(thread, what, *, seconds=DEADLINE_SECONDS):
+    """Wait until a thread has ended."""
+    __tracebackhide__ = True
+    thread.join(seconds)
+    assert not thread.is_alive(), f"Timed out after {seconds:g} s waiting for {what} to end."
+
+
+def read_line(process, what, *, seconds=DEADLINE_SECONDS):
+    """Return the next line that a `subprocess.Popen` prints to its pipe, as text with its line break.
+
+    This function bypasses the buffer of `process.stdout`, so do not read from that object before calling it.
+    """
+    __tracebackhide__ = True
+    pipe, line = process.stdout.fileno(), bytearray()
+    # Unlike `select.select`, a poll object accepts file descriptors above 1023.
+    poller = select.poll()
+    poller.register(pipe, select.POLLIN)
+
+    def read_available():
+        while not line.endswith(b"\n") and poller.poll(0):
+            byte = os.read(pipe, 1)
+            assert byte, f"The output ended with {bytes(line)!r} while the test was waiting for {what}."
+            line.extend(byte)
+        return line.endswith(b"\n")
+
+    wait_until(read_available, what, seconds=seconds, process=process)
+    return line.decode()
+
+
+@contextmanager
+def child_process(command, **options):
+    """Start a `subprocess.Popen`, and kill it at the end of the block.
+
+    `with Popen(...)` waits for the process instead, and so hangs if the test fails before ending it.
+    """
+    with subprocess.Popen(command, **options) as process:
+        try:
+            yield process
+        finally:
+            process.kill()
