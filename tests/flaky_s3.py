@@ -19,6 +19,8 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from typing import Any
 from urllib.parse import urlsplit
 
+from tests.waiting import wait_for_thread
+
 FAULTS = {"error": 0.06, "reset_before": 0.03, "reset_in_body": 0.04, "reset_after_write": 0.03, "slow": 0.04}
 """Share of the requests drawn for each fault; a fault that does not fit a request has no effect."""
 
@@ -93,8 +95,7 @@ class _Handler(BaseHTTPRequestHandler):
             while size := int(self.rfile.readline().split(b";")[0], 16):
                 parts.append(self.rfile.read(size))
                 self.rfile.readline()
-            while self.rfile.readline().strip():
-                pass
+            http.client.parse_headers(self.rfile)  # skips the trailers
             return b"".join(parts)
         return self.rfile.read(int(self.headers.get("Content-Length", 0)))
 
@@ -144,4 +145,4 @@ def flaky(upstream: str, seed: int = 0, faults: dict[str, float] = FAULTS) -> It
     finally:
         proxy.shutdown()
         proxy.server_close()
-        thread.join()
+        wait_for_thread(thread, "the flaky proxy")

@@ -23,7 +23,6 @@ import socket
 import subprocess
 import sys
 import tempfile
-import time
 import traceback
 import weakref
 from collections.abc import Callable, Iterator
@@ -99,6 +98,9 @@ os.kill(os.getpid(), signal.SIGKILL)
 @contextmanager
 def forked_workers() -> Iterator[tuple[str, Callable[[], None]]]:
     """The launcher, valid in the context, and a function that waits until it is ready."""
+    # Imported here because this file also runs as a script, which cannot import `tests`.
+    from tests.waiting import read_line, wait_for_process
+
     if sys.platform != "linux":  # elsewhere, the libraries that torch loads do not survive a fork
         yield sys.executable, lambda: None
         return
@@ -115,10 +117,13 @@ def forked_workers() -> Iterator[tuple[str, Callable[[], None]]]:
 
             @cache
             def wait() -> None:
-                assert process.stdout is not None
-                assert process.stdout.readline(), "it ended before everything was imported"
+                read_line(process, "the fork server to import its libraries")
 
-            yield str(launcher), wait
+            try:
+                yield str(launcher), wait
+            finally:
+                process.stdin.close()
+                wait_for_process(process, "the fork server")
 
 
 def warm_python() -> str:
@@ -142,17 +147,24 @@ def descendants(process: int | None = None, named: str = "") -> list[psutil.Proc
 
 def kill_group(process: subprocess.Popen[Any]) -> None:
     """SIGKILL the group that a process leads, and wait. A launcher's fork leads a group of its own."""
+    from tests.waiting import wait_for_process, wait_until  # see `forked_workers`
+
     leaders = [process.pid]
     if (note := Path(warm_python()).with_name(str(process.pid))).exists():
         leaders.insert(0, int(note.read_text()))
     for leader in leaders:
         with suppress(ProcessLookupError):
             os.killpg(leader, signal.SIGKILL)
-    process.wait()
-    for one in psutil.process_iter():  # a child that has not reached `exec` holds its parent's locks
+    wait_for_process(process, "the killed process")
+
+    def is_left(one: psutil.Process) -> bool:
         with suppress(psutil.NoSuchProcess, ProcessLookupError):
-            while os.getpgid(one.pid) in leaders and (one.pid in leaders or one.status() != "zombie"):
-                time.sleep(0.01)
+            return os.getpgid(one.pid) in leaders and (one.pid in leaders or one.status() != "zombie")
+        return False
+
+    # A child that has not reached `exec` holds its parent's locks.
+    members = list(filter(is_left, psutil.process_iter()))
+    wait_until(lambda: not any(map(is_left, members)), f"the killed process groups {leaders} to exit")
 
 
 def branch(address: str) -> socket.socket:

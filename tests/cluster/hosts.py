@@ -18,7 +18,7 @@ from glob import glob
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
-from tests.pipelines.browser import until
+from tests.waiting import JOB_DEADLINE_SECONDS, wait_for_process, wait_until
 
 NAMES = ("laptop", "s3", "database", "head", "worker1", "worker2")
 ADDRESS = {name: f"10.231.77.{number}" for number, name in enumerate(NAMES, 1)}
@@ -99,7 +99,13 @@ class Hosts:
                     return probe.connect_ex((ADDRESS[name], PORT[name])) == 0
             return any(words in log.read_text() for words in ("Ray runtime started", "ready to accept"))
 
-        until(lambda: server.poll() is not None or is_ready(), log.read_text)
+        wait_until(
+            lambda: server.poll() is not None or is_ready(),
+            f"{name} to start or give up",
+            seconds=JOB_DEADLINE_SECONDS,
+            interval=0.3,
+            details=log.read_text,
+        )
         if "timed out during startup" in log.read_text():  # Ray waits for 30 s, however busy the machine is
             self.kill(name)
             self.start(name, disk, **variables)
@@ -127,12 +133,17 @@ class Hosts:
 
     def kill(self, name: str) -> None:
         """End everything on a host at once."""
-        while found := self.processes(name):
+
+        def kill_remaining() -> list[int]:
+            found = self.processes(name)
             for process in found:
                 with suppress(ProcessLookupError):
                     os.kill(process, signal.SIGKILL)
+            return found
+
+        wait_until(lambda: not kill_remaining(), f"all processes on {name} to exit")
         if server := self._servers.pop(name, None):
-            server.wait()
+            wait_for_process(server, f"the killed server on {name}")
 
     def connect(self, name: str, connected: bool) -> None:
         """Put a host on the switch, or let its packets vanish."""

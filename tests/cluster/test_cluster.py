@@ -16,8 +16,8 @@ import psutil
 import pytest
 import yaml
 from tests.cluster.hosts import ADDRESS, BUCKET, PORT, Hosts, missing, started
-from tests.pipelines.browser import until
 from tests.pipelines.test_scheduling import COMMAND, LAUNCH, REPOSITORY, TINY
+from tests.waiting import DEADLINE_SECONDS, JOB_DEADLINE_SECONDS, read_line, wait_for_process, wait_until
 
 from nextscale.infra.manifest import Output, read_manifest
 from nextscale.pipelines.cli.up import next_free
@@ -65,7 +65,12 @@ class Laptop:
     def start(self) -> None:
         command = [COMMAND, "up", *ON_CLUSTER, f"--home=s3://{BUCKET}/home", f"--port={self._port}"]
         self.up = psutil.Popen(command, env=self._environment, stdout=subprocess.PIPE, text=True)
-        assert any(line.startswith("nextscale is at") for line in self.up.stdout)
+        what = "`nextscale up` to print its address"
+        wait_until(
+            lambda: read_line(self.up, what, seconds=JOB_DEADLINE_SECONDS).startswith("nextscale is at"),
+            what,
+            seconds=JOB_DEADLINE_SECONDS,
+        )
         self.launch()
 
     def launch(self) -> None:
@@ -78,7 +83,7 @@ class Laptop:
             for process in (*self.up.children(recursive=True), self.up):
                 with suppress(psutil.NoSuchProcess):
                     process.kill()
-        self.up.wait()
+        wait_for_process(self.up, "the killed `nextscale up`")
 
     def status(self) -> str:
         return self._ask(STATUS, run=self._run)["runOrError"].get("status")
@@ -88,7 +93,7 @@ class Laptop:
             f"http://127.0.0.1:{self._port}/dagster/graphql",
             {"query": query, "variables": variables},
         )
-        return httpx.post(address, json=body, timeout=None).json()["data"]
+        return httpx.post(address, json=body, timeout=DEADLINE_SECONDS).json()["data"]
 
 
 def hashes(home: Path) -> dict[str, str]:
@@ -96,6 +101,13 @@ def hashes(home: Path) -> dict[str, str]:
     found = {path.parent: read_manifest(str(path.parent)) for path in home.rglob("manifest.parquet")}
     assert not [path for folder, one in found.items() for path in Output(str(folder)).changed(one.files)]
     return {manifest.asset: manifest.hash for manifest in found.values()}
+
+
+def list_jobs(hosts: Hosts, name: str) -> list[dict[str, Any]]:
+    """Return the Ray jobs whose submission id contains `name`."""
+    token = {"authorization": f"Bearer {hosts.environment['RAY_AUTH_TOKEN']}"}
+    jobs = httpx.get(f"{JOBS}/api/jobs/", headers=token, timeout=DEADLINE_SECONDS).json()
+    return [job for job in jobs if name in str(job["submission_id"])]
 
 
 def trains(hosts: Hosts, name: str) -> bool:
@@ -108,7 +120,12 @@ def test_hosts_fail_and_the_bytes_are_those_of_one_host(hosts: Hosts, tmp_path: 
     home, laptop = hosts.folder / "s3" / BUCKET / "home", Laptop(hosts)
 
     def wait(what: str, happened: Callable[[], object], may_fail: bool = False) -> None:
-        until(lambda: happened() or laptop.status() in ("FAILURE", "SUCCESS"), lambda: f"not seen: {what}")
+        wait_until(
+            lambda: happened() or laptop.status() in ("FAILURE", "SUCCESS"),
+            f"the moment when {what}",
+            seconds=JOB_DEADLINE_SECONDS,
+            interval=0.3,
+        )
         if may_fail and not happened():
             say("    the run has failed, and is launched again")
             laptop.launch()
@@ -126,22 +143,21 @@ def test_hosts_fail_and_the_bytes_are_those_of_one_host(hosts: Hosts, tmp_path: 
     def has(pattern: str) -> Callable[[], bool]:
         return lambda: any(home.glob(pattern))
 
+    def has_started(name: str) -> Callable[[], bool]:
+        return lambda: any(job["status"] != "PENDING" for job in list_jobs(hosts, name))
+
     laptop.start()
     try:
         wait("pictures are being scored", has("curated/t2i/scored/*/*/units/*.json"))
         restart("worker1")
         wait("the semantic encoder's job is submitted", has("checkpoints/tokenizer/semantic/*.spec.json"))
         restart("database")
-        wait(
-            "the tokenizer's job is submitted", has("checkpoints/tokenizer/pixel/*.spec.json"), may_fail=True
-        )
-        time.sleep(2)
+        wait("the tokenizer's job has started", has_started("tokenizer-pixel"), may_fail=True)
         laptop.kill()
         say("    killed the web server, the daemon and the run")
         laptop.start()
         say("    they are back, and the run is launched again")
-        wait("extraction's job is submitted", has("tokens/t2i/*/*.spec.json"))
-        time.sleep(2)
+        wait("extraction's job has started", has_started("tokens-t2i"))
         restart("s3")
         wait("training has a checkpoint", has("checkpoints/alignment/*/checkpoints/step-*/rank-00001.json"))
         assert trains(hosts, "worker1")
@@ -155,10 +171,7 @@ def test_hosts_fail_and_the_bytes_are_those_of_one_host(hosts: Hosts, tmp_path: 
         wait("the run has succeeded", lambda: laptop.status() == "SUCCESS")
     finally:
         laptop.kill()
-    jobs = httpx.get(
-        f"{JOBS}/api/jobs/", headers={"authorization": f"Bearer {hosts.environment['RAY_AUTH_TOKEN']}"}
-    )
-    assert sum("tokenizer-pixel" in str(job["submission_id"]) for job in jobs.json()) == 1, "it was joined"
+    assert len(list_jobs(hosts, "tokenizer-pixel")) == 1, "it was joined"
     subprocess.run(
         [COMMAND, "run", *RECIPE, f"--select={LAST}", f"--home={tmp_path}"], check=True, capture_output=True
     )

@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 from tests.cluster.hosts import ADDRESS, Hosts
 from tests.cluster.test_cluster import LAST, RECIPE, hashes, say, trains
-from tests.pipelines.browser import until
 from tests.pipelines.test_scheduling import COMMAND
+from tests.waiting import JOB_DEADLINE_SECONDS, wait_for_process, wait_until
 
 pytestmark = pytest.mark.cluster
 
@@ -54,6 +54,7 @@ def slurm(tmp_path, monkeypatch):
         commands = {"head": f"{munge} --seed-file=$PWD/seed; exec slurmctld -D"} | dict.fromkeys(
             NODES, "exec slurmd -D"
         )
+        read_log = (tmp_path / "head.log").read_text
         try:
             hosts.wire()
             for host, command in commands.items():
@@ -61,13 +62,18 @@ def slurm(tmp_path, monkeypatch):
                 with (tmp_path / f"{host}.log").open("wb") as log:
                     inside = [*hosts.enter(host), "unshare", "--uts", "sh", "-ec", script]
                     servers.append(subprocess.Popen(inside, cwd=folder, stdout=log, stderr=log))
-                until((folder / "munge.socket").exists, (tmp_path / "head.log").read_text)
-            until(lambda: ask("sinfo", "-ho", "%D %t") == "2 idle", (tmp_path / "head.log").read_text)
+                wait_until((folder / "munge.socket").exists, "munge to start", details=read_log)
+            wait_until(
+                lambda: ask("sinfo", "-ho", "%D %t") == "2 idle",
+                "two idle nodes",
+                interval=0.3,
+                details=read_log,
+            )
             yield hosts
         finally:
             hosts.remove()
             for server in servers:
-                server.wait()
+                wait_for_process(server, "a killed Slurm daemon")
 
 
 def ask(*command):
@@ -85,7 +91,13 @@ def test_a_job_is_requeued_before_its_time_limit_and_resumes(slurm, tmp_path):
         def has_ended():
             return ask("squeue", "-ho", "%T", "--states=all", "-j", job) in ("COMPLETED", "FAILED", "TIMEOUT")
 
-        until(lambda: happened() or has_ended(), lambda: log.read_text()[-3000:])
+        wait_until(
+            lambda: happened() or has_ended(),
+            f"the moment when {what}",
+            seconds=JOB_DEADLINE_SECONDS,
+            interval=0.3,
+            details=lambda: log.read_text()[-3000:],
+        )
         assert happened(), log.read_text()[-3000:]
         say(what)
 
@@ -100,7 +112,7 @@ def test_a_job_is_requeued_before_its_time_limit_and_resumes(slurm, tmp_path):
     again = log.read_text().partition("start 2")[2]
     assert "Ray runs on 2 nodes" in again
     assert f"continuing {LAST} from step" in again
-    until(lambda: not any(trains(slurm, node) for node in NODES), lambda: "workers outlive the job")
+    wait_until(lambda: not any(trains(slurm, node) for node in NODES), "the workers to exit", interval=0.3)
 
     subprocess.run([COMMAND, "run", *RUN, f"--home={tmp_path / 'alone'}"], check=True, capture_output=True)
     assert hashes(home) == hashes(tmp_path / "alone")

@@ -18,7 +18,7 @@ from itertools import count
 from pathlib import Path
 
 from tests.deploy.image import ENVIRONMENT, LAST, output
-from tests.pipelines.browser import until
+from tests.waiting import JOB_DEADLINE_SECONDS, wait_for_process, wait_until
 
 PATH = os.pathsep.join([os.environ["PATH"], *glob("/usr/lib/postgresql/*/bin")])
 _NET = f"10.214.{os.getpid() % 256}"
@@ -64,15 +64,24 @@ class Started:
     log: Path
 
     def end(self) -> tuple[int, str]:
-        return self.process.wait(), self.log.read_text()
+        what = f"the container {self.log.stem}"
+        code = wait_for_process(self.process, what, seconds=JOB_DEADLINE_SECONDS, details=self.log.read_text)
+        return code, self.log.read_text()
 
     def succeed(self) -> str:
         code, said = self.end()
         assert code == 0, said[-4000:]
         return said
 
-    def wait_for(self, ready: Callable[[], object]) -> None:
-        until(lambda: self.process.poll() is not None or ready(), self.log.read_text)
+    def wait_for(self, ready: Callable[[], object], what: str) -> None:
+        wait_until(
+            ready,
+            what,
+            seconds=JOB_DEADLINE_SECONDS,
+            interval=2,
+            process=self.process,
+            details=self.log.read_text,
+        )
         assert self.process.poll() is None, self.log.read_text()[-4000:]
 
 
@@ -143,7 +152,13 @@ class Network:
         """On a busy machine Ray may give up; compose and KubeRay then start it again."""
         started = self.start(one)
         said = started.log.read_text
-        until(lambda: started.process.poll() is not None or "Ray runtime started" in said(), said)
+        wait_until(
+            lambda: started.process.poll() is not None or "Ray runtime started" in said(),
+            f"Ray on {one.host} to start or give up",
+            seconds=JOB_DEADLINE_SECONDS,
+            interval=0.3,
+            details=said,
+        )
         with suppress(subprocess.TimeoutExpired):
             started.process.wait(4)  # only now does it notice parts that have given up
         if "timed out" in said().lower():
@@ -153,10 +168,14 @@ class Network:
         return started
 
     def kill(self, host: str) -> None:
-        while processes := output("ip", "netns", "pids", f"{self._bridge}-{host}").split():
+        def kill_remaining() -> list[str]:
+            processes = output("ip", "netns", "pids", f"{self._bridge}-{host}").split()
             for process in processes:
                 with suppress(ProcessLookupError):
                     os.kill(int(process), signal.SIGKILL)
+            return processes
+
+        wait_until(lambda: not kill_remaining(), f"all processes on {host} to exit")
 
     def close(self) -> None:
         for host in self._addresses:

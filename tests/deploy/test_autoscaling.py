@@ -20,7 +20,9 @@ from nextscale.infra.reporter import SilentReporter
 from nextscale.jobs.runtime.units import Unit, run_units
 
 def work(unit):
+    deadline = time.monotonic() + 900  # the image does not contain tests/waiting.py
     while ray.cluster_resources().get("CPU", 0) < 2:
+        assert time.monotonic() < deadline, "Timed out waiting for the autoscaler to start a second node."
         time.sleep(1)
     return Receipt(unit=unit.name, counts=Counts(), files=[])
 

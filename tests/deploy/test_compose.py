@@ -15,6 +15,7 @@ from tests.deploy.containers import Container, Network
 from tests.deploy.image import DEPLOY, output
 from tests.deploy.visitor import LOGINS, Visitor
 from tests.pipelines.test_scheduling import TINY
+from tests.waiting import DEADLINE_SECONDS
 from websockets.exceptions import InvalidStatus
 from websockets.sync.client import connect
 
@@ -24,6 +25,9 @@ SECRETS = LOGINS | {
     one: secrets.token_hex() for one in ("POSTGRES_PASSWORD", "S3_PASSWORD", "RAY_AUTH_TOKEN")
 }
 RUN = "nextscale run --recipe /data/tiny.yaml --set launcher=ray_jobs --set ray_address=http://head:8265"
+
+DIRECT: dict[str, Any] = {"trust_env": False, "timeout": DEADLINE_SECONDS}
+"""Options of httpx for a request that bypasses any proxy and may take long on a busy machine."""
 
 Services = dict[str, Container]
 
@@ -48,7 +52,9 @@ def start(network: Network, name: str) -> Container:
     if service["restart"] == "no":
         started.succeed()
     elif check := service.get("healthcheck"):
-        started.wait_for(lambda: network.start(one.shell(f"sleep 2; {check['test'][1]}")).end()[0] == 0)
+        started.wait_for(
+            lambda: network.start(one.shell(check["test"][1])).end()[0] == 0, f"{name} to be healthy"
+        )
     return one
 
 
@@ -72,7 +78,7 @@ def test_two_people_run_at_once_on_a_new_home(network: Network, services: Servic
     for run in [network.start(replace(command, host=name, mounts=mounts)) for name in ("ann", "bob")]:
         run.succeed()
     token = {"authorization": f"Bearer {SECRETS['RAY_AUTH_TOKEN']}"}
-    jobs = httpx.get(f"http://{network.address('head')}:8265/api/jobs/", headers=token, trust_env=False)
+    jobs = httpx.get(f"http://{network.address('head')}:8265/api/jobs/", headers=token, **DIRECT)
     assert sum("t2i-scored" in str(job["submission_id"]) for job in jobs.json()) == 1
     query = "select format('select status from %s.runs', schemaname) from pg_tables where tablename = 'runs'"
     psql = f'echo "{query} \\gexec" | psql -h 127.0.0.1 -U dagster -At'
@@ -109,7 +115,7 @@ def test_only_maintainers_change_things(network: Network, services: Services) ->
     for path in ("/dagster/graphql", "/v1/images/generations"):
         assert reader.request("POST", path, headers={"host": "localhost:3000"}).status_code == 404
     assert not network.answers("web", 3000)
-    assert httpx.get(f"http://{web}:3001", trust_env=False).status_code == 401
+    assert httpx.get(f"http://{web}:3001", **DIRECT).status_code == 401
 
 
 def test_websockets_pass_the_proxy_unless_another_site_opens_them(
@@ -119,7 +125,7 @@ def test_websockets_pass_the_proxy_unless_another_site_opens_them(
     address = f"ws://maintainer:{LOGINS['MAINTAINER_PASSWORD']}@{host}/dagster/graphql"
     with connect(address, origin=f"http://{host}", subprotocols=["graphql-ws"], proxy=None) as socket:
         socket.send('{"type": "connection_init"}')
-        assert "connection_ack" in socket.recv()
+        assert "connection_ack" in socket.recv(DEADLINE_SECONDS)
     with pytest.raises(InvalidStatus, match="403"), connect(address, origin="http://other", proxy=None):
         pass
 
@@ -129,13 +135,14 @@ def test_strangers_reach_neither_ray_nor_the_bucket(network: Network, services: 
         script = f"""cd /tmp; openssl req -x509 -nodes -subj /CN=ray -keyout tls.key -out tls.crt
             /opt/nextscale/infra/deploy/certify.sh {authority} /tmp/tls; cp /authority/tls.crt tls/ca.crt
             ray health-check --address head:6379"""
-        hasty = variables | {"RAY_py_gcs_connect_timeout_s": "5", "RAY_nums_py_gcs_reconnect_retry": "1"}
-        return network.start(services["worker"].shell(script, **hasty)).end()[0] == 0
+        return network.start(services["worker"].shell(script, **variables)).end()[0] == 0
 
     assert is_admitted()
-    assert not is_admitted(RAY_AUTH_TOKEN="wrong")
-    assert not is_admitted(RAY_USE_TLS="0")
-    assert not is_admitted(authority="/tmp")
-    assert httpx.get(f"http://{network.address('head')}:8265/api/jobs/", trust_env=False).status_code == 401
-    assert httpx.get(f"http://{network.address('s3')}:8333/nextscale", trust_env=False).status_code == 403
+    # Only the clients that must fail get a short limit.
+    hasty = {"RAY_py_gcs_connect_timeout_s": "5", "RAY_nums_py_gcs_reconnect_retry": "1"}
+    assert not is_admitted(RAY_AUTH_TOKEN="wrong", **hasty)
+    assert not is_admitted(RAY_USE_TLS="0", **hasty)
+    assert not is_admitted(authority="/tmp", **hasty)
+    assert httpx.get(f"http://{network.address('head')}:8265/api/jobs/", **DIRECT).status_code == 401
+    assert httpx.get(f"http://{network.address('s3')}:8333/nextscale", **DIRECT).status_code == 403
     assert not any(network.answers("s3", port) for port in (8080, 8888, 9333))

@@ -18,8 +18,8 @@ from tests.deploy.containers import Container, Network
 from tests.deploy.image import output
 from tests.deploy.manifests import load, ray_groups, rendered
 from tests.deploy.visitor import LOGINS, Visitor
-from tests.pipelines.browser import until
 from tests.pipelines.test_scheduling import LIMIT, TINY
+from tests.waiting import JOB_DEADLINE_SECONDS, wait_until
 
 pytestmark = pytest.mark.deploy
 
@@ -34,7 +34,7 @@ class Bucket:
         self._owner = {"AWS_ACCESS_KEY_ID": "owner", "AWS_SECRET_ACCESS_KEY": secrets.token_hex()}
         login = dict(zip(("MINIO_ROOT_USER", "MINIO_ROOT_PASSWORD"), self._owner.values(), strict=True))
         server = network.start(Container("s3", "minio", ["server", "data"], login | {"MINIO_UPDATE": "off"}))
-        server.wait_for(lambda: "API:" in server.log.read_text())
+        server.wait_for(lambda: "API:" in server.log.read_text(), "the S3 server to start")
         self.client().create_bucket(Bucket="team")
         for key in ("sources/a", "private/a"):
             self.client().put_object(Bucket="team", Key=key, Body=b".")
@@ -76,7 +76,9 @@ class Cluster:
         """Start the pod behind a service, and wait for its port."""
         services = {one["metadata"]["name"]: one["spec"] for one in self._objects if one["kind"] == "Service"}
         started = self._network.start(self.pod(name, services[name]["selector"]))
-        started.wait_for(lambda: self._network.answers(name, services[name]["ports"][0]["port"]))
+        started.wait_for(
+            lambda: self._network.answers(name, services[name]["ports"][0]["port"]), f"the port of {name}"
+        )
 
     def pod(self, host: str, labels: dict[str, str]) -> Container:
         pods = (one["spec"]["template"] for one in self._objects if "template" in one.get("spec", ()))
@@ -183,7 +185,13 @@ def test_a_reader_launches_nothing(network: Network, cluster: Cluster) -> None:
 def test_a_queued_run_starts_when_a_lost_pod_is_replaced(network: Network, cluster: Cluster) -> None:
     maintainer = Visitor("maintainer", f"{network.address('proxy')}:8000")
     first, second = (maintainer.launch("+t2i/filtered") for _ in range(2))
-    until(lambda: any(network.volume("code-home").glob("alive/*")), lambda: str(maintainer.runs()))
+    wait_until(
+        lambda: any(network.volume("code-home").glob("alive/*")),
+        "the first run to start",
+        seconds=JOB_DEADLINE_SECONDS,
+        interval=0.3,
+        details=lambda: str(maintainer.runs()),
+    )
     assert maintainer.runs()[second["run"]["runId"]]["status"] == "QUEUED"
     network.kill("code")
     cluster.serve("code")

@@ -7,8 +7,8 @@ from dataclasses import dataclass
 from typing import Any
 
 import httpx
-from tests.pipelines.browser import until
 from tests.pipelines.test_scheduling import LAUNCH, REPOSITORY
+from tests.waiting import DEADLINE_SECONDS, JOB_DEADLINE_SECONDS, wait_until
 
 LOGINS = {name: secrets.token_hex(8) for name in ("MAINTAINER_PASSWORD", "READER_PASSWORD")}
 
@@ -24,7 +24,9 @@ class Visitor:
 
     def request(self, method: str, path: str, **options: Any) -> httpx.Response:
         options.setdefault("auth", (self.name, LOGINS[f"{self.name.upper()}_PASSWORD"]))
-        return httpx.request(method, f"http://{self.address}{path}", trust_env=False, timeout=None, **options)
+        return httpx.request(
+            method, f"http://{self.address}{path}", trust_env=False, timeout=DEADLINE_SECONDS, **options
+        )
 
     def ask(self, query: str, **variables: object) -> Any:
         response = self.request("POST", "/graphql", json={"query": query, "variables": variables})
@@ -42,4 +44,9 @@ class Visitor:
     def outcome(self, launched: Any) -> str:
         assert "run" in launched, launched
         run = launched["run"]["runId"]
-        return until(lambda: {self.runs()[run]["status"]} & {"SUCCESS", "FAILURE"}, lambda: run).pop()
+        return wait_until(
+            lambda: {self.runs()[run]["status"]} & {"SUCCESS", "FAILURE"},
+            f"run {run} to end",
+            seconds=JOB_DEADLINE_SECONDS,
+            interval=0.3,
+        ).pop()

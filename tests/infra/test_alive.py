@@ -11,6 +11,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
+from tests.waiting import child_process, read_line, wait_for_process
 
 from nextscale.infra.alive import SILENCE_SECONDS, TakenError, find_dead, in_turn, show_life
 
@@ -28,13 +29,9 @@ with show_life(Path(sys.argv[1]), "at home"):
 def another_process(sign: Path) -> Iterator[subprocess.Popen[str]]:
     """One that lives by a file until it is killed, with the block at the latest."""
     command = [sys.executable, "-c", HOLD, str(sign)]
-    with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as process:
-        try:
-            assert process.stdout is not None
-            assert process.stdout.readline() == "here\n"
-            yield process
-        finally:
-            process.kill()
+    with child_process(command, stdout=subprocess.PIPE, text=True) as process:
+        assert read_line(process, "the other process to take the lock") == "here\n"
+        yield process
 
 
 def test_a_killed_process_is_dead_at_once_and_a_living_one_never(tmp_path: Path) -> None:
@@ -43,7 +40,7 @@ def test_a_killed_process_is_dead_at_once_and_a_living_one_never(tmp_path: Path)
         os.utime(living, (0, 0))  # it slept for years: its lock still says that it lives
         assert find_dead(tmp_path) == []
         process.kill()
-        process.wait()
+        wait_for_process(process, "the killed process")
         assert find_dead(tmp_path) == [killed]
 
 
@@ -59,7 +56,7 @@ def test_one_lives_by_a_file_at_a_time(tmp_path: Path) -> None:
         with pytest.raises(TakenError, match="at home"), show_life(sign):
             pass
         process.kill()
-        process.wait()
+        wait_for_process(process, "the killed process")
         with show_life(sign):
             assert find_dead(tmp_path) == []
 

@@ -9,8 +9,6 @@ import signal
 import socket
 import subprocess
 import sys
-import threading
-import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
@@ -19,6 +17,7 @@ from typing import Any
 
 import pytest
 from tests.forked_workers import warm_python
+from tests.waiting import child_process, wait_for_process, wait_until
 
 from nextscale.assets.graph import job_assets
 from nextscale.infra import storage
@@ -96,17 +95,19 @@ def _start_head(folder: Path, dashboard: int, others: list[int]) -> subprocess.P
 
 def _starts(head: subprocess.Popen[bytes], log: Path) -> bool:
     """Whether Ray says that it runs, before it gives up."""
-    while head.poll() is None:
-        if "Ray runtime started" in log.read_text():
-            return True
-        time.sleep(0.5)
-    return False
+    wait_until(
+        lambda: head.poll() is not None or "Ray runtime started" in log.read_text(),
+        "the Ray head to start or give up",
+        interval=0.5,
+        details=log.read_text,
+    )
+    return head.poll() is None
 
 
 def _end(head: subprocess.Popen[bytes]) -> None:
     with suppress(ProcessLookupError):
         os.killpg(head.pid, signal.SIGKILL)
-    head.wait()
+    wait_for_process(head, "the killed Ray head")
 
 
 def _free_ports(number: int) -> list[int]:
@@ -225,18 +226,27 @@ spec = JobSpec[ScoreSettings].model_validate_json(open(sys.argv[2]).read())
 print(RayJobsLauncher(sys.argv[1]).run("nextscale.jobs.curate.t2i.score:run", spec, SilentReporter()).hash)
 """
 
+REPORT_FOLLOWING = """
+import pathlib, sys
+from ray.job_submission import JobSubmissionClient
+tail = JobSubmissionClient.tail_job_logs
+def report_and_tail(client, name):
+    pathlib.Path(sys.argv[3]).touch()
+    return tail(client, name)
+JobSubmissionClient.tail_job_logs = report_and_tail
+"""
+"""Put before `LAUNCH`, this code creates a file when the launcher starts to follow the job's log."""
+
 
 @pytest.mark.chaos
 def test_a_killed_launcher_finds_its_job_again(ray_jobs: str, tmp_path: Path) -> None:
     spec = _spec(tmp_path, "out", count=1500)
     (tmp_path / "spec.json").write_text(spec.model_dump_json())
     command = [warm_python(), "-c", LAUNCH, ray_jobs, str(tmp_path / "spec.json")]
-    first = subprocess.Popen(command, cwd=ROOT)
     name = submission_id(spec)
-    while not _jobs_named(ray_jobs, name):
-        time.sleep(0.2)
-    first.send_signal(signal.SIGKILL)
-    first.wait()
+    with child_process(command, cwd=ROOT) as first:
+        wait_until(lambda: _jobs_named(ray_jobs, name), "the job's submission", interval=0.2, process=first)
+        first.kill()
     assert find_manifest(spec.output) is None, "the job was over before the launcher was killed"
     (job,) = _jobs_named(ray_jobs, name)
     other = spec.model_copy(update={"settings": spec.settings.model_copy(update={"max_bytes": 999_999})})
@@ -254,18 +264,17 @@ def test_a_killed_launcher_finds_its_job_again(ray_jobs: str, tmp_path: Path) ->
 def test_a_cancelled_run_stops_its_job(ray_jobs: str, tmp_path: Path) -> None:
     spec = _spec(tmp_path, "out", count=3000)
     (tmp_path / "spec.json").write_text(spec.model_dump_json())
-    command = [warm_python(), "-c", LAUNCH, ray_jobs, str(tmp_path / "spec.json")]
-    launcher = subprocess.Popen(command, cwd=ROOT, stderr=subprocess.DEVNULL)
-    name = submission_id(spec)
-    while not any(job.status == "RUNNING" for job in _jobs_named(ray_jobs, name)):
-        time.sleep(0.2)
-    time.sleep(2)  # the launcher follows the log by now
-    launcher.send_signal(signal.SIGINT)
-    launcher.wait(60)
-    client = connect(ray_jobs)
-    ended = threading.Event()
-    while client.get_job_status(name) == "RUNNING":
-        assert not ended.wait(0.2)
+    following, name, client = tmp_path / "following", submission_id(spec), connect(ray_jobs)
+    arguments = [ray_jobs, str(tmp_path / "spec.json"), str(following)]
+    command = [warm_python(), "-c", REPORT_FOLLOWING + LAUNCH, *arguments]
+    with child_process(command, cwd=ROOT, stderr=subprocess.DEVNULL) as launcher:
+        wait_until(following.exists, "the launcher to follow the job's log", process=launcher)
+        wait_until(
+            lambda: client.get_job_status(name) == "RUNNING", "the job to run", interval=0.2, process=launcher
+        )
+        launcher.send_signal(signal.SIGINT)
+        wait_for_process(launcher, "the interrupted launcher")
+    wait_until(lambda: client.get_job_status(name) != "RUNNING", "the job to stop", interval=0.2)
     assert client.get_job_status(name) == "STOPPED"
     assert find_manifest(spec.output) is None
 

@@ -6,6 +6,7 @@ from itertools import count
 
 import pytest
 from aiohttp import web
+from tests.waiting import DEADLINE_SECONDS, wait_for_thread
 
 from nextscale.infra import job_server
 from nextscale.infra.catalogue import Counts
@@ -57,7 +58,6 @@ class Cluster:
 @pytest.fixture
 def cluster(monkeypatch):
     monkeypatch.setattr(job_server, "FIRST_WAIT", 0.001)
-    monkeypatch.setattr(job_server, "STOP_SECONDS", 0.1)
     monkeypatch.delenv("RAY_ADDRESS", raising=False)
     found, loop = Cluster(), asyncio.new_event_loop()
 
@@ -71,9 +71,9 @@ def cluster(monkeypatch):
     found.address = f"http://127.0.0.1:{runner.addresses[0][1]}"
     (thread := threading.Thread(target=loop.run_forever)).start()
     yield found
-    asyncio.run_coroutine_threadsafe(runner.cleanup(), loop).result()
+    asyncio.run_coroutine_threadsafe(runner.cleanup(), loop).result(DEADLINE_SECONDS)
     loop.call_soon_threadsafe(loop.stop)
-    thread.join()
+    wait_for_thread(thread, "the job server")
     loop.close()
 
 
@@ -120,6 +120,8 @@ def test_a_job_that_the_cluster_forgets_is_not_followed_for_ever(cluster, tmp_pa
 )
 def test_a_cancelled_job_is_not_waited_for_for_ever(cluster, tmp_path, monkeypatch, states, stops, warns):
     said, refused = [], []
+    if warns:  # only the job that never stops gets a short limit
+        monkeypatch.setattr(job_server, "STOP_SECONDS", 0.1)
 
     def cancel(line, report):
         cluster.states = states

@@ -10,6 +10,7 @@ import sys
 import psutil
 import pytest
 from tests.forked_workers import descendants
+from tests.waiting import DEADLINE_SECONDS
 
 MEND = "Start Ray there, or unset RAY_ADDRESS to use only this machine"
 
@@ -23,7 +24,7 @@ def test_workers_do_not_import_from_the_current_folder(ray_session: None) -> Non
 
         return sys.path
 
-    assert os.getcwd() not in ray.get(path.remote())
+    assert os.getcwd() not in ray.get(path.remote(), timeout=DEADLINE_SECONDS)
 
 
 def test_it_listens_on_loopback_only(ray_session: None) -> None:
@@ -68,7 +69,7 @@ def init(**options):
 ray.init = init
 try:
     ensure_ray()
-    print(ray.get(ray.remote(lambda: "works").remote()))
+    print(ray.get(ray.remote(lambda: "works").remote(), timeout=300))
 finally:
     print([child.name() for child in psutil.Process().children()].count("gcs_server"))
 """

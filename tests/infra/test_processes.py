@@ -5,23 +5,16 @@ from __future__ import annotations
 import signal
 import subprocess
 import sys
-import time
-from contextlib import closing, suppress
+from contextlib import closing
 
 import psutil
 import pytest
+from tests.waiting import child_process, read_line, wait_for_exit, wait_for_process, wait_until
 
 from nextscale.infra.processes import Child
 
 FAMILY = "trap {!r} TERM; sleep 3600 & echo $$ $!; wait"
 """A shell that names itself and its child. With an empty trap, both ignore SIGTERM."""
-
-
-def wait_for_end(pids: list[str]) -> None:
-    for pid in pids:
-        with suppress(psutil.NoSuchProcess):
-            while psutil.Process(int(pid)).status() != psutil.STATUS_ZOMBIE:
-                time.sleep(0.02)
 
 
 @pytest.mark.parametrize(
@@ -30,11 +23,11 @@ def wait_for_end(pids: list[str]) -> None:
 )
 def test_a_child_is_asked_and_then_killed_with_its_own(trap: str, grace: float, how: str) -> None:
     with closing(Child(["sh", "-c", FAMILY.format(trap)], grace)) as child:
-        while not (pids := child.printed().split()) or psutil.Process(int(pids[1])).name() != "sleep":
-            time.sleep(0.02)
+        pids = wait_until(lambda: child.printed().split(), "the shell to print the process ids")
+        wait_until(lambda: psutil.Process(int(pids[1])).name() == "sleep", "the shell's child to start")
         assert child.is_running()
     assert child.how_ended().startswith(how)
-    wait_for_end(pids)
+    wait_for_exit(pids, "the shell and its child")
 
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM, signal.SIGKILL])
@@ -42,8 +35,9 @@ def test_a_stubborn_child_ends_however_its_parent_does(number: int) -> None:
     code = "import signal, sys; from nextscale.infra.processes import Child; "
     code += "signal.signal(signal.SIGINT, signal.default_int_handler); "
     code += "child = Child(['sh', '-c', sys.argv[1]], 0.1, stdout=None); child.process.wait()"
-    with subprocess.Popen([sys.executable, "-c", code, FAMILY.format("")], stdout=subprocess.PIPE) as parent:
-        pids = parent.stdout.readline().decode().split()
+    with child_process([sys.executable, "-c", code, FAMILY.format("")], stdout=subprocess.PIPE) as parent:
+        pids = read_line(parent, "the process ids of the shell and its child").split()
         assert len(pids) == 2
         parent.send_signal(number)
-    wait_for_end(pids)
+        wait_for_process(parent, "the parent")
+    wait_for_exit(pids, "the shell and its child")

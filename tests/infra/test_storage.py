@@ -4,9 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import os
-import signal
 import socket
-import subprocess
 import sys
 import time
 from collections.abc import Callable, Iterator
@@ -19,6 +17,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 from s3fs import S3FileSystem
+from tests.waiting import child_process, wait_until
 
 from nextscale.infra import storage
 from nextscale.infra.errors import UserError
@@ -167,11 +166,18 @@ def test_a_leftover_that_cannot_be_removed_stays(
         assert not leftover.exists()
 
 
-def test_a_rewritten_file_has_another_version(root: str) -> None:
+def test_a_rewritten_file_has_another_version(root: str, tmp_path: Path) -> None:
     uri = storage.join(root, "f")
     storage.publish_bytes(uri, b"one")
     before = storage.file_info(uri).version
-    time.sleep(0.01)
+
+    def read_file_clock() -> int:
+        (tmp_path / "clock").touch()
+        return (tmp_path / "clock").stat().st_mtime_ns
+
+    # The version of a local file is its modification time, which advances in steps of milliseconds.
+    written = read_file_clock()
+    wait_until(lambda: read_file_clock() > written, "the file system's clock to advance")
     storage.publish_bytes(uri, b"two")
     assert storage.file_info(uri).version != before
 
@@ -276,12 +282,10 @@ def test_a_killed_publish_is_never_seen(tmp_path: Path) -> None:
         "    storage.publish_bytes(f'{sys.argv[1]}/{i % 3}', bytes([i % 251]) * 3_000_000)\n"
     )
     for delay in (0.0, 0.013, 0.029, 0.041):
-        writer = subprocess.Popen([sys.executable, "-c", script, str(tmp_path)])
-        while not (tmp_path / "2").exists():
-            time.sleep(0.01)
-        time.sleep(delay)
-        writer.send_signal(signal.SIGKILL)
-        writer.wait()
+        with child_process([sys.executable, "-c", script, str(tmp_path)]) as writer:
+            wait_until((tmp_path / "2").exists, "the writer's third file", process=writer)
+            time.sleep(delay)  # varies the moment of the kill; every moment must pass
+            writer.kill()
         for file in storage.list_files(str(tmp_path)):
             data = storage.read_bytes(file.uri)
             assert len(data) == 3_000_000

@@ -18,6 +18,7 @@ from s3fs import S3FileSystem
 from tests.flaky_s3 import flaky
 from tests.forked_workers import descendants, warm_python
 from tests.jobs.support import publish_captioned, publish_tokenizer
+from tests.waiting import JOB_DEADLINE_SECONDS, wait_for_process, wait_until
 
 from nextscale.infra import storage
 from nextscale.infra.manifest import Output, read_manifest
@@ -65,21 +66,30 @@ def disturb(inputs: tuple[str, str], home: str, log: Path) -> Counter[str]:
     draw, kills = random.Random(7), Counter[str]()
     driver, tokens = start(inputs, home, log), Output(storage.join(home, "tokens"))
     attempts = 0
-    while kills.total() < KILLS or not units_tried_again(tokens):
-        time.sleep(draw.uniform(1, 5))
+
+    def kill_one() -> None:
+        nonlocal driver, attempts
+        time.sleep(draw.uniform(1, 5))  # varies the moment of the kill; every moment must pass
         if driver.poll() is not None:
             assert driver.returncode != 0, f"all was done after {kills.total()} kills: more units are needed"
             driver = start(inputs, home, log)
-            continue
+            return
         kind = draw.choice(["worker", "worker", "worker", "raylet", "driver"])
         if kills.total() >= KILLS:  # chance may never leave Ray the time to start, so now wait for work
             before, attempts = attempts, len(storage.list_files(storage.join(tokens.uri, "attempts")))
             if attempts == before:
-                continue
+                return
             kind = "worker"
         if targets := victims(driver)[kind]:
             draw.choice(targets).kill()
             kills[kind] += 1
+
+    wait_until(
+        lambda: (kills.total() >= KILLS and units_tried_again(tokens)) or kill_one(),
+        f"{KILLS} kills, of which one interrupts a unit",
+        seconds=JOB_DEADLINE_SECONDS,
+        details=lambda: f"Kills so far: {dict(kills)}",
+    )
     end(driver)
     return kills
 
@@ -87,7 +97,13 @@ def disturb(inputs: tuple[str, str], home: str, log: Path) -> Counter[str]:
 def finish(inputs: tuple[str, str], home: str, log: Path) -> None:
     """The same command, left alone."""
     driver = start(inputs, home, log)
-    assert driver.wait() == 0, log.read_text(errors="replace")[-3000:]
+
+    def read_log() -> str:
+        return log.read_text(errors="replace")[-3000:]
+
+    assert wait_for_process(driver, "the driver", seconds=JOB_DEADLINE_SECONDS, details=read_log) == 0, (
+        read_log()
+    )
 
 
 def end(driver: subprocess.Popen[bytes]) -> None:
@@ -96,7 +112,7 @@ def end(driver: subprocess.Popen[bytes]) -> None:
         for process in processes:
             if process.is_running():
                 process.kill()
-    driver.wait()
+    wait_for_process(driver, "the killed driver")
 
 
 def published(home: str) -> dict[str, str]:

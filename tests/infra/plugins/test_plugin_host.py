@@ -2,18 +2,14 @@
 
 from __future__ import annotations
 
-import os
 import shutil
-import signal
-import subprocess
 import sys
-import time
 
-import psutil
 import pytest
+from tests.clocks import REPORT_HANG, skip_time_when_plugins_hang
+from tests.waiting import child_process, is_running, wait_for_exit, wait_until
 
 from nextscale.infra.errors import UserError
-from nextscale.infra.plugins import host as host_module
 from nextscale.infra.plugins.archive import shipped
 from nextscale.infra.plugins.host import Host, PluginError
 from nextscale.infra.plugins.return_values import number
@@ -30,11 +26,12 @@ def details(values):
     return [one.detail if isinstance(one, PluginError) else one for one in values]
 
 
+# The host takes a frame in "<string>" for the end of a stack dump, so the items get another file name.
 EVALUATES = """\
 import ctypes, os, sys, time
 def f(items):
     print("noise")
-    return [eval(item) for item in items]
+    return [eval(compile(item, "item", "eval")) for item in items]
 """
 
 
@@ -56,17 +53,19 @@ def test_each_bad_input_fails_alone_with_the_line(tmp_path):
 
 
 @pytest.mark.chaos
-def test_a_hang_is_stopped_with_the_line_also_if_it_holds_the_lock(tmp_path):
-    with Host(plugin(tmp_path, EVALUATES, timeout=2)) as host:
-        found = host.each(["time.sleep(999)", "2", "ctypes.PyDLL(None).sleep(999)"], check=number)
-    assert details(found) == ["mine.py:4: no answer within 2 s", 2.0, "mine.py:4: no answer within 2 s"]
+def test_a_hang_is_stopped_with_the_line_also_if_it_holds_the_lock(tmp_path, monkeypatch):
+    skip_time_when_plugins_hang(monkeypatch, tmp_path)
+    items = [f"{REPORT_HANG} and time.sleep(999)", "2", f"{REPORT_HANG} and ctypes.PyDLL(None).sleep(999)"]
+    with Host(plugin(tmp_path / "code", EVALUATES, timeout=300)) as host:
+        found = host.each(items, check=number)
+    assert details(found) == ["mine.py:4: no answer within 300 s", 2.0, "mine.py:4: no answer within 300 s"]
 
 
 @pytest.mark.chaos
 def test_what_always_hangs_or_hangs_while_loading_ends_the_run(tmp_path, monkeypatch):
-    monkeypatch.setattr(host_module, "LEAST_LOADING_SECONDS", 3)
+    skip_time_when_plugins_hang(monkeypatch, tmp_path)
     with pytest.raises(PluginError, match=r"mine\.py:2: cannot load .* no answer"):
-        Host(plugin(tmp_path, "import time\ntime.sleep(999)", timeout=0.5))
+        Host(plugin(tmp_path / "code", f"import os, time\n{REPORT_HANG} and time.sleep(999)", timeout=0.5))
     with Host(plugin(tmp_path, EVALUATES, timeout=0.5)) as host, pytest.raises(PluginError, match="timeout"):
         host.each(["time.sleep(999)"] * 9, check=number)
 
@@ -188,17 +187,12 @@ def test_its_processes_end_when_the_worker_is_killed(tmp_path):
     one = plugin(tmp_path, text + "    ctypes.PyDLL(None).sleep(999)")
     code = "from nextscale.infra.plugins.host import *; "
     code += "list(Host(Plugin.model_validate_json(sys.argv[1])).stream(check=str))"
-    worker = subprocess.Popen([sys.executable, "-c", code, one.model_dump_json()])
-    while not ((tmp_path / "pid").exists() and (pid := (tmp_path / "pid").read_text())):
-        assert worker.poll() is None
-        time.sleep(0.05)
-    child = psutil.Process(int(pid))
-    os.kill(worker.pid, signal.SIGKILL)
-    worker.wait()
-    with pytest.raises(psutil.NoSuchProcess):  # noqa: PT012
-        while child.status() != psutil.STATUS_ZOMBIE:
-            time.sleep(0.05)
-        raise psutil.NoSuchProcess(child.pid)
+    file = tmp_path / "pid"
+    with child_process([sys.executable, "-c", code, one.model_dump_json()]) as worker:
+        pid = wait_until(lambda: file.exists() and file.read_text(), "the plug-in to start", process=worker)
+        assert is_running(pid)
+        worker.kill()
+    wait_for_exit([pid], "the plug-in's process")
 
 
 CROWDED = """\

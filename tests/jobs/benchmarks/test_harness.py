@@ -4,14 +4,16 @@ from __future__ import annotations
 
 import io
 import json
+import math
 import os
 import subprocess
 import sys
-import time
+from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
+from functools import partial
+from itertools import accumulate
 from pathlib import Path
-from random import Random
 from typing import Any
 
 import psutil
@@ -22,6 +24,7 @@ from PIL import Image
 from tests.forked_workers import descendants
 from tests.jobs.benchmarks import official_files
 from tests.jobs.vlm.server import Body, Message, Reset, Seen, Stall, Status, VlmServer
+from tests.waiting import DEADLINE_SECONDS, JOB_DEADLINE_SECONDS, wait_for_process, wait_until
 
 from nextscale.assets.benchmarks import SCORED
 from nextscale.assets.checks import Published
@@ -157,16 +160,18 @@ def test_a_judge_that_fails_stalls_talks_nonsense_and_changes(harness: Harness) 
     harness.prepare("prism")
     newer = Body(json.dumps({"model": "judge-2", "choices": [{"message": {"content": "0"}}]}).encode())
     scripts = {
-        "1 {} a {star} of affection": [Status(500), Stall(), Reset()],
+        "1 {} a {star} of affection": [Status(500), Status(502), Reset()],
         "2 {} a {star} of composition": ["Lovely!"],
         "3 {} a {star} of entity": ['{"score": 85}'],
         "4 {} a {star} of imagination": [Message(None), Message("1", finish_reason="length")],
         "5 {} a {star} of style": [Status(400, "Use 'max_completion_tokens' instead.")],
         "7 {} a {star} of long_text": [*[Status(503)] * 4, newer],
     }
+    with VlmServer(lambda _: Stall()) as judge, pytest.raises(UserError, match="14 of 14 questions were not"):
+        harness.score(of(judge, timeout=0.1, attempts=1))
     with VlmServer(lambda seen: (scripts.get(seen.text) or ["7"]).pop(0)) as judge:
         with pytest.raises(UserError, match="1 of 14 questions were not answered"):
-            harness.score(of(judge, timeout=2))
+            harness.score(of(judge))
         judge.seen.clear()
         with pytest.raises(UserError, match="changed from judge to judge-2"):
             harness.score(of(judge))
@@ -223,34 +228,51 @@ def test_other_files_are_refused(harness: Harness, kind: str, path: str, content
         harness.read(**settings | {"official": True})
 
 
-def run_with_kills(job: str, spec: JobSpec[Any], watched: Path, pattern: str) -> int:
-    """Kill a job whenever some more files are there, until it ends by itself; none may be written again."""
-    file, rng, written, kills = watched.with_suffix(".json"), Random(0), dict[Path, int](), 0
+FILES_BEFORE_KILLS = (4, 4, 1)
+"""How many more files each run of `run_with_kills` writes before it is killed."""
+
+
+def run_with_kills(
+    job: str,
+    spec: JobSpec[Any],
+    watched: Path,
+    pattern: str,
+    may_kill: Callable[[int], bool] = lambda _: True,
+) -> int:
+    """Kill a job whenever some more files are there, until it ends by itself; none may be written again.
+
+    `may_kill` gets the number of kills so far, and can delay the next one. Returns the number of kills.
+    """
+    file, written = watched.with_suffix(".json"), dict[Path, int]()
     file.parent.mkdir(parents=True, exist_ok=True)
     file.write_text(spec.model_dump_json())
     command = [sys.executable, "-m", "nextscale.jobs.main", "--job", f"nextscale.jobs.benchmarks.{job}:run"]
-    while True:
-        goal = len(written) + rng.randint(1, 4)
+
+    def is_due(process: psutil.Popen, goal: float, kills: int) -> bool:
+        return process.poll() is not None or (len(list(watched.glob(pattern))) >= goal and may_kill(kills))
+
+    for kills, more in enumerate((*FILES_BEFORE_KILLS, math.inf)):
         process = psutil.Popen([*command, "--spec", str(file)], stdout=subprocess.DEVNULL)
-        while process.poll() is None and (kills == 3 or len(list(watched.glob(pattern))) < goal):
-            time.sleep(0.01)
+        what = f"run {kills + 1} of {job} to end or to write {more} more files"
+        wait_until(partial(is_due, process, len(written) + more, kills), what, seconds=JOB_DEADLINE_SECONDS)
         if not (ended := process.poll() is not None):
             for one in (process, *descendants(process.pid)):
                 with suppress(psutil.NoSuchProcess):
                     one.kill()
-        assert process.wait() == 0 or not ended
+        assert wait_for_process(process, f"the job {job}") == 0 or not ended
         before, written = written, {path: path.stat().st_mtime_ns for path in watched.glob(pattern)}
         assert before.items() <= written.items()
         if ended:
-            return kills
-        kills += 1
+            break
+    return kills
 
 
 @pytest.mark.chaos
 def test_killed_at_any_moment_nothing_is_drawn_or_asked_twice(tmp_path: Path) -> None:
-    def slowly(seen: Seen) -> str:
-        time.sleep(0.1)
-        return str(sum(seen.pictures[0]) % 11)
+    stalled: list[int] = []
+
+    def answer(seen: Seen) -> str | Stall:
+        return Stall() if len(judge.seen) in stalled else str(sum(seen.pictures[0]) % 11)
 
     calm, killed = Harness(tmp_path / "calm"), Harness(tmp_path / "killed")
     for harness in (calm, killed):
@@ -259,11 +281,17 @@ def test_killed_at_any_moment_nothing_is_drawn_or_asked_twice(tmp_path: Path) ->
     assert run_with_kills(
         "draw", killed.drawing("demo", samples=4), killed.folder / "pictures/sft/b", "units/*.json"
     )
-    with VlmServer(slowly) as judge:
+    with VlmServer(answer) as judge:
         calm.score(of(judge))
         once, judge.seen = len(judge.seen), []
+        # Each run is killed during a request that gets no answer, so that it cannot finish first.
+        stalled.extend(accumulate(more + 1 for more in FILES_BEFORE_KILLS))
         kills = run_with_kills(
-            "score", killed.scoring(of(judge, concurrency=1)), killed.folder / "cache", "*/*/*/*.json"
+            "score",
+            killed.scoring(of(judge, concurrency=1, timeout=DEADLINE_SECONDS)),
+            killed.folder / "cache",
+            "*/*/*/*.json",
+            may_kill=lambda kills: len(judge.seen) >= stalled[kills],
         )
     assert kills == 3
     assert once <= len(judge.seen) <= once + kills, "but for the request that was under way"

@@ -8,8 +8,8 @@ import signal
 import subprocess
 import sys
 import threading
-import time
 from dataclasses import dataclass, replace
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -18,6 +18,7 @@ from ray import cloudpickle
 from tests.forked_workers import kill_group, warm_python
 from tests.jobs.extract.curated import SETTINGS, document, extract, of_family, picture, publish
 from tests.jobs.support import publish_captioned, publish_tokenizer
+from tests.waiting import JOB_DEADLINE_SECONDS, wait_for_process, wait_for_thread, wait_until
 
 from nextscale.infra.catalogue import Counts
 from nextscale.infra.errors import UserError
@@ -180,7 +181,7 @@ def test_workers_killed_at_random_change_nothing(ray_session: None, tokenizer: s
         manifest = extract(curated, tokenizer, tmp_path / "out", workers=2)
     finally:
         over.set()
-        killer.join()
+        wait_for_thread(killer, "the thread that kills workers")
     assert len(killed) == KILLS
     assert manifest.counts == Counts(total=160, kept=160)
     assert manifest.metadata["units_tried_again"] > 0
@@ -224,16 +225,19 @@ def test_whole_runs_killed_change_nothing(ray_session: None, tokenizer: str, tmp
         settings=SETTINGS,
         resources=Resources(workers=2),
     )
-    for session, moment in enumerate(("attempts/*/*/*-load.json", "units/*.json"), 1):
-        job, found = start(spec, tmp_path), (tmp_path / "out").glob
+    found = (tmp_path / "out").glob
+
+    def has_reached(session: int, moment: str) -> bool:
         # The workers of a killed run may still have finished a unit.
-        while len({path.name for path in found("attempts/*/*")}) < session or not any(found(moment)):
-            assert job.poll() is None, "it ended before it could be killed"
-            time.sleep(0.02)
+        return len({path.name for path in found("attempts/*/*")}) >= session and any(found(moment))
+
+    for session, moment in enumerate(("attempts/*/*/*-load.json", "units/*.json"), 1):
+        job = start(spec, tmp_path)
+        wait_until(partial(has_reached, session, moment), f"{moment} in run {session}", process=job)
         kill_group(job)
     assert not (tmp_path / "out/manifest.parquet").exists()
     job = start(spec, tmp_path)
-    assert job.wait() == 0
+    assert wait_for_process(job, "the last run", seconds=JOB_DEADLINE_SECONDS) == 0
     manifest = find_manifest(str(tmp_path / "out"))
     assert manifest is not None
     assert (manifest.hash, manifest.counts) == (whole.hash, Counts(total=160, kept=160))

@@ -18,6 +18,7 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
 from PIL import Image
+from tests.waiting import wait_until
 
 from nextscale.infra.job import JobSpec, Resources
 from nextscale.infra.manifest import Output
@@ -46,11 +47,10 @@ class Handler(BaseHTTPRequestHandler):
     protocol_version = "HTTP/1.1"
 
     def do_GET(self) -> None:
-        with self.server.asked:
+        with self.server.lock:
             self.server.requests[self.path] += 1
             self.server.headers.append(dict(self.headers))
             number = self.server.requests[self.path]
-            self.server.asked.notify_all()
         _, name, *rest = self.path.split("/")
         if self.path in self.server.down:
             self.say(503)
@@ -87,7 +87,7 @@ class PictureServer(ThreadingHTTPServer):
 
     def __init__(self) -> None:
         super().__init__(("127.0.0.1", 0), Handler)
-        self.asked = threading.Condition()
+        self.lock = threading.Lock()
         self.requests: Counter[str] = Counter()
         self.headers: list[dict[str, str]] = []
         self.down: set[str] = set()
@@ -118,7 +118,7 @@ def _busy(handler: Handler, number: int) -> None:
     """Send the picture only to clients that have waited as long as requested."""
     if number == 1:
         handler.server.patience = time.monotonic() + 1
-    if time.monotonic() < handler.server.patience:
+    if number == 1 or time.monotonic() < handler.server.patience:
         handler.say(429, b"", {"Retry-After": "1"})
     else:
         handler.say(200, picture(), {"Content-Type": "image/jpeg"})
@@ -138,13 +138,14 @@ def _drip(handler: Handler, _: int) -> None:
         time.sleep(0.05)
 
 
-def _slow(handler: Handler, _: int) -> None:
+def _together(handler: Handler, _: int) -> None:
+    """Send a picture once three requests have been open at the same time."""
     server = handler.server
-    with server.asked:
+    with server.lock:
         server.at_once += 1
         server.most_at_once = max(server.most_at_once, server.at_once)
-    time.sleep(0.05)
-    with server.asked:
+    wait_until(lambda: server.most_at_once >= 3, "three requests at once")
+    with server.lock:
         server.at_once -= 1
     handler.say(200, picture(), {"Content-Type": "image/jpeg"})
 
@@ -152,8 +153,7 @@ def _slow(handler: Handler, _: int) -> None:
 def _last(handler: Handler, _: int) -> None:
     """Send a picture once as many URLs have been requested as the path says."""
     enough = int(handler.path.rpartition("/")[2])
-    with handler.server.asked:
-        handler.server.asked.wait_for(lambda: len(handler.server.requests) >= enough, 20)
+    wait_until(lambda: len(handler.server.requests) >= enough, f"requests for {enough} URLs")
     handler.say(200, picture(), {"Content-Type": "image/jpeg"})
 
 
@@ -210,7 +210,7 @@ ANSWERS: dict[str, Callable[[Handler, int], None]] = {
     "hiccup": _hiccup,
     "drip": _drip,
     "last": _last,
-    "slow": _slow,
+    "together": _together,
     "large": _typed("image/jpeg", picture() * 40),
     "unbounded": _unbounded,
     "reset": _reset,

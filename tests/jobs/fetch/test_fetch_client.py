@@ -9,6 +9,7 @@ import socket
 import ssl
 from collections.abc import Callable
 from ipaddress import IPv4Address
+from itertools import accumulate
 from pathlib import Path
 from typing import Any
 
@@ -16,8 +17,10 @@ import pytest
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
+from tests.clocks import RequestTimeouts
 
 from nextscale.infra.errors import UserError
+from nextscale.jobs.fetch import client as client_module
 from nextscale.jobs.fetch import hosts
 from nextscale.jobs.fetch.addresses import Address
 from nextscale.jobs.fetch.client import Client, parse_url, user_agent
@@ -89,9 +92,16 @@ def outcomes(
         urls = [module_server.url(path, host) for path, host in zip(paths, names, strict=True)]
         return dict(zip(paths, fetch_all(urls, limits, tmp_path_factory.mktemp("pictures")), strict=True))
 
-    # A short limit for one alone: on a busy machine others would run into it, too.
-    in_time = [path for path in CASES if path != "/drip"]
-    return ask(in_time, limits()) | ask(["/drip"], limits(timeout=0.8))
+    found = ask([path for path in CASES if path != "/drip"], limits())
+    # The time of a dripping response runs out only after its request has arrived, so the server counts it.
+    with pytest.MonkeyPatch.context() as patch:
+        timeouts, drip = RequestTimeouts(patch, client_module), module_server.answers["drip"]
+        patch.setitem(
+            module_server.answers, "drip", lambda *request: timeouts.shorten_latest() or drip(*request)
+        )
+        found |= ask(["/drip"], limits(timeout=40))
+    assert timeouts.seconds == [40, 40]
+    return found
 
 
 @pytest.mark.parametrize("path", CASES)
@@ -291,12 +301,23 @@ def test_noai_is_the_recipes_choice(server: Any, limits: Callable[..., Fetch], t
 
 
 def test_a_host_is_asked_by_no_more_connections_than_allowed(
-    server: Any, limits: Callable[..., Fetch], tmp_path: Path
+    server: Any, limits: Callable[..., Fetch], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    urls = [server.url(f"/slow/{number}") for number in range(12)]
-    found = fetch_all(urls, limits(per_host=3, timeout=20), tmp_path)
+    # The client's own count shows a fourth request even if the server answers the others before it arrives.
+    ask, changes = Client._ask, []
+
+    async def count_and_ask(*arguments: Any, **options: Any) -> Any:
+        changes.append(1)
+        try:
+            return await ask(*arguments, **options)
+        finally:
+            changes.append(-1)
+
+    monkeypatch.setattr(Client, "_ask", count_and_ask)
+    urls = [server.url(f"/together/{number}") for number in range(12)]
+    found = fetch_all(urls, limits(per_host=3), tmp_path)
     assert {outcome.status for outcome in found} == {"kept"}
-    assert 1 < server.most_at_once <= 3
+    assert server.most_at_once == max(accumulate(changes)) == 3
 
 
 def test_a_full_disk_is_no_fault_of_the_server(server: Any, limits: Callable[..., Fetch]) -> None:

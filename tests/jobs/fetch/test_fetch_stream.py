@@ -37,7 +37,7 @@ def fetch(
 
 
 def test_links_come_back_in_their_order(server: Any, limits: Callable[..., Fetch], tmp_path: Path) -> None:
-    paths = ["/slow/0", "/picture/1", "/hiccup", "/picture/2", "/status/404", "/picture/3"]
+    paths = ["/last/6", "/picture/1", "/hiccup", "/picture/2", "/status/404", "/picture/3"]
     links = [Link(path, server.url(path)) for path in paths]
     found = fetch(links, limits(timeout=20), tmp_path)
     assert [one.link.source for one, _ in found] == paths

@@ -11,6 +11,7 @@ import pytest
 import torch
 from tests.jobs.reinforce.reward_server import Judge
 from tests.jobs.support import LEVEL, NARROW_MODEL, publish_tokenizer, publish_transformer
+from tests.waiting import wait_for_thread
 
 from nextscale.infra.job import JobSpec, Resources
 from nextscale.infra.manifest import Manifest
@@ -27,7 +28,7 @@ def judge() -> Iterator[Judge]:
     thread.start()
     yield judge
     judge.server.shutdown()
-    thread.join()
+    wait_for_thread(thread, "the reward server")
     judge.server.server_close()
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import base64
 import io
 import json
+import time
 from collections.abc import Callable
 from contextlib import suppress
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
@@ -24,6 +25,12 @@ def brightness(pictures: list[Image.Image]) -> list[float]:
 
 def scores(values: list[Any]) -> bytes:
     return json.dumps({"scores": values}).encode()
+
+
+def hang(_: list[Image.Image]) -> bytes:
+    """Do not answer while a test runs. The server's threads are daemons, so nothing waits for this one."""
+    time.sleep(3600)
+    return b""
 
 
 class Judge:

@@ -17,6 +17,7 @@ import torch
 from tests.forked_workers import descendants
 from tests.jobs.reinforce.reward_server import Listener
 from tests.model.pretend_cuda import pretend_cuda
+from tests.waiting import wait_for_exit
 
 from nextscale.infra.errors import UserError
 from nextscale.infra.manifest import Manifest, read_table
@@ -167,12 +168,15 @@ def test_actors_give_the_bytes_of_a_worker_alone(reinforce: Callable[..., Manife
 
 @pytest.mark.chaos
 def test_a_reward_actor_that_hangs_is_replaced_and_its_scores_are_missing() -> None:
-    task, generator = task_with(rewards={"claims": {"kind": "scenes", "timeout": 10}}), learnt()
+    task, generator = task_with(rewards={"claims": {"kind": "scenes"}}), learnt()
+    rewards = task.settings.reinforcement.rewards
     with closing(Actors(task, "cpu", torch.float32)) as actors:
         before = rolled_out(actors, generator)
         stopped = max(processes("RewardActor"), key=psutil.Process.create_time)
         stopped.suspend()
-        during = rolled_out(actors, generator)
+        with pytest.MonkeyPatch.context() as patch:  # only the suspended actor gets a short limit
+            patch.setitem(rewards, "claims", rewards["claims"].model_copy(update={"timeout": 1}))
+            during = rolled_out(actors, generator)
         after = rolled_out(actors, generator)
         with suppress(psutil.NoSuchProcess):
             stopped.kill()
@@ -211,7 +215,9 @@ def test_actors_and_trainers_that_are_killed_change_no_byte(
         for name in "ab"
     )
     assert first == second
-    psutil.wait_procs([*processes("RolloutActor"), *processes("RewardActor")])
+    wait_for_exit(
+        [one.pid for role in ("RolloutActor", "RewardActor") for one in processes(role)], "the actors"
+    )
 
 
 @pytest.mark.chaos

@@ -6,6 +6,7 @@ from pathlib import Path
 import pyarrow.parquet as pq
 import pytest
 from PIL import Image
+from tests.clocks import REPORT_HANG, skip_time_when_plugins_hang
 from tests.jobs.reinforce.reward_server import Listener
 
 from nextscale.assets.graph import job_assets
@@ -18,7 +19,7 @@ from nextscale.jobs.reinforce.settings import PluginReward, ServedReward
 from nextscale.jobs.vlm.settings import SourceText
 from nextscale.pipelines.project import DEMO_RECIPE, load_recipe
 
-MINE = """\
+MINE = f"""\
 import os, time
 def bright(images, prompts):
     return [sum(image.tobytes()) / len(image.tobytes()) / 255 for image in images]
@@ -26,7 +27,7 @@ def moody(images, prompts):
     for image in images:
         if image.width == 2: raise ValueError("too narrow")
         if image.width == 3: os._exit(3)
-        if image.width == 4: time.sleep(999)
+        if image.width == 4: {REPORT_HANG} and time.sleep(999)
     return [float("nan") if image.width == 5 else 1 for image in images]
 def one(images, prompts):
     return [1]
@@ -98,15 +99,16 @@ def test_a_version_or_a_source_identifies_a_judge_and_an_address_does_not():
     assert recipe("{target: 'mine.py:bright'}")[1] != before
 
 
-def test_a_bad_image_loses_only_its_own_score():
+def test_a_bad_image_loses_only_its_own_score(monkeypatch, tmp_path_factory):
+    skip_time_when_plugins_hang(monkeypatch, tmp_path_factory.mktemp("clock"))
     images = [Image.new("RGB", (width, 1)) for width in range(1, 6)]
-    good, *bad = score(opened("moody", timeout=1), Prompt("a cat"), images)
+    good, *bad = score(opened("moody", timeout=300), Prompt("a cat"), images)
     assert good.value == 1
     assert all(math.isnan(one.value) for one in bad)
     assert [one.problem for one in bad] == [
         "mine.py:6: ValueError: too narrow",
         "mine.py:7: crashed its process (exit status 3)",
-        "mine.py:8: no answer within 1 s",
+        "mine.py:8: no answer within 300 s",
         "mine.py:4: returned nan, not a finite number",
     ]
 

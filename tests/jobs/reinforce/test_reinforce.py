@@ -3,21 +3,21 @@
 from __future__ import annotations
 
 import json
-import time
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
 import numpy as np
 import pytest
-from tests.jobs.reinforce.reward_server import Judge, Listener, brightness, scores
+from tests.jobs.reinforce.reward_server import Judge, Listener, brightness, hang, scores
 from tests.jobs.support import TINY_MODEL, KillAt, KilledError
+from tests.waiting import wait_until
 
 from nextscale.infra.errors import UserError
 from nextscale.infra.manifest import Manifest, read_table
 from nextscale.jobs.evaluate.settings import Sampling
 from nextscale.jobs.models.load import load_transformer
-from nextscale.jobs.reinforce.rewards import TRIED
+from nextscale.jobs.reinforce.rewards import TRIED, ServedJudge
 from nextscale.jobs.reinforce.settings import ServedReward
 from nextscale.jobs.scenes.sample import make_sample
 from nextscale.jobs.train.checkpoints import continued_runs
@@ -111,11 +111,19 @@ def test_a_judge_that_goes_away_ends_it_and_the_same_command_goes_on(
 
 @pytest.mark.chaos
 def test_a_judge_that_hangs_is_not_waited_for_by_every_group(
-    reinforce: Callable[..., Manifest], judge: Judge
+    reinforce: Callable[..., Manifest], judge: Judge, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     there = judge.answer
-    judge.answer = lambda pictures: there(pictures) if len(pictures) == 3 else time.sleep(4) or b""
-    found = reinforce(steps=1, prompts_per_step=5, rewards={"bright": ServedReward(url=judge.url, timeout=2)})
+    judge.answer = lambda pictures: there(pictures) if len(pictures) == 3 else hang(pictures)
+    # The trial before the training sends three images at a time, and gets the default time limit.
+    patient, call = ServedJudge(ServedReward(url=judge.url)), ServedJudge.__call__
+    monkeypatch.setattr(
+        ServedJudge,
+        "__call__",
+        lambda self, prompt, images: call(patient if len(images) == 3 else self, prompt, images),
+    )
+    found = reinforce(steps=1, prompts_per_step=5, rewards={"bright": ServedReward(url=judge.url, timeout=1)})
+    wait_until(lambda: judge.asked >= TRIED + 2, "the server to count the requests that timed out")
     assert (found.counts.errored, judge.asked) == (20, TRIED + 2)
 
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import math
 import re
-import time
 from pathlib import Path
 from threading import Thread
 from typing import Any
@@ -14,7 +13,7 @@ import torch
 from PIL import Image
 from safetensors.torch import save_file
 from tests.jobs.curate.t2i.published import CONFIG, publish_clip
-from tests.jobs.reinforce.reward_server import Answer, Judge, brightness, scores
+from tests.jobs.reinforce.reward_server import Answer, Judge, brightness, hang, scores
 from tests.jobs.vlm.server import Seen, VlmServer
 
 from nextscale.infra.errors import UserError
@@ -88,7 +87,7 @@ def test_the_region_of_a_scene_is_where_its_shapes_are() -> None:
         (lambda _: scores([]), "the reply has 0 scores for"),
         (lambda pictures: scores([math.nan] * len(pictures)), "the score is nan"),
         (lambda pictures: scores([math.inf] * len(pictures)), "the score is inf"),
-        (lambda _: time.sleep(2) or b"", "Timeout"),
+        (hang, "Timeout"),
         (lambda _: b" " * (1 << 21), "larger than"),
         (lambda pictures: scores(["0.6"] * len(pictures)), "reply.scores.0: Input should be a valid number"),
         (

@@ -4,16 +4,12 @@ from __future__ import annotations
 
 import os
 import signal
-import subprocess
 import sys
-import time
-from contextlib import suppress
-from pathlib import Path
 
-import psutil
 import pytest
 import ray
 from ray import cloudpickle
+from tests.waiting import child_process, wait_for_exit, wait_until
 
 from nextscale.infra.catalogue import Counts
 from nextscale.infra.errors import UserError
@@ -61,12 +57,6 @@ def process_of(folder, work, count=1, **more):
     some = [Unit(str(number), None) for number in range(count)]
     (receipt,) = run_units(Output(str(folder)), some, work, SilentReporter(), **more)
     return receipt.counts.total
-
-
-def wait_for_end(pid):
-    with suppress(psutil.NoSuchProcess):
-        while psutil.Process(pid).status() != psutil.STATUS_ZOMBIE:
-            time.sleep(0.02)
 
 
 def test_stages_share_one_process_and_replace_it_if_it_died_meanwhile(tmp_path):
@@ -125,7 +115,7 @@ def test_anything_else_goes_to_ray_and_ends_the_waiting_worker(tmp_path, monkeyp
     resources = Resources(gpus=1 if case == "a GPU" else 0)
     with pytest.raises(RayWasAsked):
         process_of(tmp_path, tell_process, 1 + (case == "two units"), resources=resources)
-    wait_for_end(waiting)
+    wait_for_exit([waiting], "the idle worker")
 
 
 def test_work_ends_with_a_caller_that_is_killed(tmp_path):
@@ -133,9 +123,8 @@ def test_work_ends_with_a_caller_that_is_killed(tmp_path):
     code = f"""import functools, pickle
 from nextscale.jobs.runtime.single_worker import LoneWorker
 LoneWorker().call(pickle.dumps(functools.partial(exec, {work!r})))"""
-    with subprocess.Popen([sys.executable, "-c", code]) as caller:
-        while not (tmp_path / "pid").exists() or not Path(tmp_path / "pid").read_text():
-            assert caller.poll() is None
-            time.sleep(0.02)
+    file = tmp_path / "pid"
+    with child_process([sys.executable, "-c", code]) as caller:
+        pid = wait_until(lambda: file.exists() and file.read_text(), "the work to begin", process=caller)
         caller.kill()
-    wait_for_end(int((tmp_path / "pid").read_text()))
+    wait_for_exit([pid], "the worker")

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import signal
 import subprocess
 import sys
 from itertools import count
@@ -12,6 +11,7 @@ import psutil
 import pytest
 import torch
 from tests.forked_workers import VARIABLE
+from tests.waiting import child_process, read_line, wait_for_exit, wait_until
 
 from nextscale.jobs.runtime.prefetch import load_ahead, spare_cores
 
@@ -52,15 +52,17 @@ def test_trainings_on_one_machine_share_its_cores(monkeypatch: pytest.MonkeyPatc
 @pytest.mark.parametrize("when", ["starting", "working"])
 def test_workers_end_with_a_parent_that_is_killed(when: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delenv(VARIABLE, raising=False)  # a fork would not be a descendant
-    parent = subprocess.Popen([sys.executable, "-c", PARENT], stdin=subprocess.PIPE, stdout=subprocess.PIPE)
-    assert parent.stdout is not None
-    if when == "working":
-        assert parent.stdout.readline() == b"0\n"
-    started: list[psutil.Process] = []
-    while not any(process.ppid() != parent.pid for process in started):  # the parent's own only fork
-        started = psutil.Process(parent.pid).children(recursive=True)
-    parent.send_signal(signal.SIGKILL)
-    parent.wait()
-    gone, left = psutil.wait_procs(started, timeout=600)
-    assert gone
-    assert not left
+    with child_process(
+        [sys.executable, "-c", PARENT], stdin=subprocess.PIPE, stdout=subprocess.PIPE
+    ) as parent:
+        if when == "working":
+            assert read_line(parent, "the first result") == "0\n"
+
+        def find_started() -> list[psutil.Process]:
+            found = psutil.Process(parent.pid).children(recursive=True)
+            # The parent's own children only fork the workers.
+            return found if any(process.ppid() != parent.pid for process in found) else []
+
+        started = wait_until(find_started, "the first worker", interval=0.001, process=parent)
+        parent.kill()
+    wait_for_exit([process.pid for process in started], "the workers of the killed parent")

@@ -17,6 +17,7 @@ from hypothesis import strategies as st
 from PIL import Image
 from tests.jobs.extract.curated import of_family
 from tests.model.pretend_cuda import pretend_cuda
+from tests.waiting import wait_until
 from tiny_encoders import publish_encoder
 from torch import nn
 from torch.nn.modules.module import register_module_forward_hook
@@ -194,7 +195,8 @@ def test_the_next_images_are_decoded_once_and_while_the_networks_run():
         return Image.new("L", (1, 1), number)
 
     def forward(batch):
-        assert third.wait(3600)  # in turn, the third image would wait for this call
+        # Without prefetching, the third image would wait for this call.
+        wait_until(third.is_set, "the third image to be decoded")
         return batch
 
     networks = [Network(forward, lambda image: image.getpixel((0, 0)), cpu_batch=size) for size in (1, 2)]

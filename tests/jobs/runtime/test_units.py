@@ -5,18 +5,17 @@ import threading
 import time
 import weakref
 from collections import Counter
-from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 from types import ModuleType
 from typing import Any
 
-import psutil
 import pytest
 import ray
 from dagster._core.errors import DagsterExecutionInterruptedError
 from dagster._utils.interrupts import raise_interrupts_as
 from ray import cloudpickle
+from tests.waiting import wait_for_exit, wait_until
 
 from nextscale.infra.catalogue import Counts
 from nextscale.infra.errors import UserError
@@ -126,18 +125,6 @@ def stage(folder: Path, label: str, *payloads: int, workers: int = 1) -> set[int
     return {receipt.metadata["process"] for receipt in receipts}
 
 
-def until(condition: Callable[[], bool]) -> None:
-    while not condition():
-        time.sleep(0.05)
-
-
-def has_ended(process: int) -> bool:
-    try:
-        return bool(psutil.Process(process).status() == psutil.STATUS_ZOMBIE)
-    except psutil.NoSuchProcess:
-        return True
-
-
 def living_actors() -> int:
     actors = ray._private.state.actors().values()
     return sum(one["ActorClassName"] == "_Loaded" and one["State"] != "DEAD" for one in actors)
@@ -145,8 +132,10 @@ def living_actors() -> int:
 
 def test_the_next_stage_gets_the_same_process_but_not_what_it_had_loaded(tmp_path: Path) -> None:
     first = stage(tmp_path, "first", 1, 2)
-    until(lambda: not (tmp_path / "first").exists())
-    until(lambda: ray.available_resources().get("CPU") == ray.cluster_resources()["CPU"])
+    wait_until(lambda: not (tmp_path / "first").exists(), "the actor to unload the first stage")
+    wait_until(
+        lambda: ray.available_resources().get("CPU") == ray.cluster_resources()["CPU"], "all cores to be free"
+    )
     assert stage(tmp_path, "second", 1, 2) == first
 
 
@@ -160,19 +149,19 @@ def test_the_actors_of_a_failed_stage_end(tmp_path: Path) -> None:
     (process,) = stage(tmp_path, "first", 1)
     with pytest.raises(UserError):
         stage(tmp_path, "second", -1)
-    until(lambda: has_ended(process))
+    wait_for_exit([process], "the actor")
 
 
 def test_actors_do_not_wait_for_ever(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("nextscale.jobs.runtime.units.IDLE_SECONDS", 0.0)
     (process,) = stage(tmp_path, "first", 1)
-    until(lambda: has_ended(process))
+    wait_for_exit([process], "the actor")
 
 
 def test_only_a_few_actors_wait(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("nextscale.jobs.runtime.units.MOST_IDLE", 1)
     stage(tmp_path, "first", 1, 1, workers=2)
-    until(lambda: living_actors() == 1)
+    wait_until(lambda: living_actors() == 1, "all idle actors but one to end")
 
 
 def test_no_more_actors_work_than_there_are_cores(tmp_path: Path) -> None:
@@ -190,7 +179,7 @@ def shared_ray(monkeypatch: pytest.MonkeyPatch) -> None:
 @pytest.mark.usefixtures("shared_ray")
 def test_on_a_shared_ray_actors_end_with_their_stage(tmp_path: Path) -> None:
     (process,) = stage(tmp_path, "first", 1)
-    until(lambda: has_ended(process))
+    wait_for_exit([process], "the actor")
 
 
 def test_a_user_error_in_a_worker_comes_out_as_it_is(tmp_path: Path) -> None:
@@ -322,8 +311,7 @@ def test_an_interrupted_step_does_not_wait_for_its_unit(
         return run_units(output, [Unit("u", str(begun), 1)], partial(take_long, output=output), report)
 
     def interrupt() -> None:
-        while not begun.exists():
-            time.sleep(0.05)
+        wait_until(begun.exists, "the unit to begin")
         os.kill(os.getpid(), number)
 
     module = ModuleType("nextscale.jobs.long")

@@ -12,6 +12,7 @@ import pytest
 import uvicorn
 from fastapi import FastAPI
 from tests.jobs.serve.support import PROMPT, SEED, Together, served
+from tests.waiting import wait_for_thread
 
 from nextscale.infra.web import Guard
 from nextscale.jobs.serve.api import create_api
@@ -40,7 +41,7 @@ def client(request: pytest.FixtureRequest, engine: Engine) -> Iterator[openai.Op
             base_url=f"http://127.0.0.1:{listener.getsockname()[1]}/v1", api_key="none", max_retries=0
         )
         server.should_exit = True
-        thread.join()
+        wait_for_thread(thread, "the API server")
 
 
 @pytest.fixture(scope="package")

@@ -18,6 +18,7 @@ from typing import Any
 import psutil
 from PIL import Image
 from tests.forked_workers import descendants
+from tests.waiting import JOB_DEADLINE_SECONDS, read_line, wait_for_process
 
 from nextscale.jobs.scenes.truth import Clause, Truth
 from nextscale.jobs.scenes.verify import verify
@@ -55,16 +56,18 @@ def served(*options: str, log: Any = None) -> Iterator[tuple[str, psutil.Process
     with subprocess.Popen(
         [*command, "--port", str(port)], stdout=subprocess.PIPE, stderr=log, text=True, env=environment
     ) as process:
-        assert process.stdout
         try:
-            lines = [next(process.stdout)]
+            lines = [read_line(process, "the server to start", seconds=JOB_DEADLINE_SECONDS)]
             while "Ctrl-C" not in lines[-1]:
-                lines.append(next(process.stdout))
+                lines.append(
+                    read_line(process, f"the server to print more than {lines}", seconds=JOB_DEADLINE_SECONDS)
+                )
             yield f"http://127.0.0.1:{port}", psutil.Process(process.pid), lines
             children = descendants(process.pid)
         finally:
             process.send_signal(signal.SIGTERM)
-        assert process.wait() == 130
+            exit_code = wait_for_process(process, "the terminated server")
+        assert exit_code == 130
         assert not [child for child in children if child.is_running()]
 
 

@@ -21,7 +21,7 @@ import pytest
 from PIL import Image
 from tests.forked_workers import descendants
 from tests.jobs.serve.support import PROMPT, SEED, Together, about, opened, served, shows
-from tests.pipelines.browser import until
+from tests.waiting import DEADLINE_SECONDS, JOB_DEADLINE_SECONDS, wait_until
 
 from nextscale.infra.errors import UserError
 from nextscale.infra.web import MAX_BODY_BYTES
@@ -48,7 +48,7 @@ def test_number_size_and_format(client: openai.OpenAI) -> None:
     answer = client.images.generate(
         model=model.id, prompt="a zebra", n=5, size="32x32", output_format="webp", response_format="url"
     )
-    files = [httpx.get(one.url).content for one in answer.data]
+    files = [httpx.get(one.url, timeout=DEADLINE_SECONDS).content for one in answer.data]
     drawn = [Image.open(io.BytesIO(file)) for file in files]
     assert [(one.size, one.format) for one in drawn] == [((32, 32), "WEBP")] * 5
     assert len(set(files)) > 1
@@ -173,7 +173,7 @@ def test_a_shared_server_limits_its_queue_and_outlives_its_replica(tmp_path: Pat
         def draw(key: str = key) -> int:
             body, headers = {"prompt": PROMPT, "n": 8}, {"authorization": f"Bearer {key}"}
             return httpx.post(
-                f"{address}/v1/images/generations", json=body, headers=headers, timeout=None
+                f"{address}/v1/images/generations", json=body, headers=headers, timeout=JOB_DEADLINE_SECONDS
             ).status_code
 
         assert draw("wrong") == 401
@@ -183,7 +183,8 @@ def test_a_shared_server_limits_its_queue_and_outlives_its_replica(tmp_path: Pat
         with pytest.raises(openai.BadRequestError):
             client.images.generate(prompt=PROMPT, background="transparent")
         said = (tmp_path / "log").read_text
-        until(lambda: "answered 400 to /v1/images/generations: background:" in said(), said)
+        refusal = "answered 400 to /v1/images/generations: background:"
+        wait_until(lambda: refusal in said(), "the refusal in the log", details=said)
         assert "adjusted steps?: is not supported" in said()
         assert "adjusted model: builtin answered in place of dall-e-2" in said()
         with ThreadPoolExecutor(24) as threads:
@@ -195,6 +196,13 @@ def test_a_shared_server_limits_its_queue_and_outlives_its_replica(tmp_path: Pat
                     child.kill()
                     killed += 1
         assert killed == 1
-        until(lambda: draw() == 200, lambda: "no replica answers")
-        assert httpx.get(kept.url).content.startswith(b"\x89PNG"), "from another replica, and without the key"
-        until(lambda: "serve_num_http_requests" in httpx.get(metrics).text, lambda: "no metrics")
+        wait_until(
+            lambda: draw() == 200, "a new replica to answer", seconds=JOB_DEADLINE_SECONDS, interval=0.3
+        )
+        image = httpx.get(kept.url, timeout=DEADLINE_SECONDS).content
+        assert image.startswith(b"\x89PNG"), "from another replica, and without the key"
+        wait_until(
+            lambda: "serve_num_http_requests" in httpx.get(metrics, timeout=DEADLINE_SECONDS).text,
+            "the request metrics",
+            interval=0.3,
+        )

@@ -14,6 +14,7 @@ from openai.types import ImageEditParams, ImageGenerateParams
 from openai.types.chat import CompletionCreateParams
 from PIL import Image
 from tests.jobs.serve.support import PROMPT, SEED, Together, about, opened, shows
+from tests.waiting import DEADLINE_SECONDS
 
 import nextscale
 from nextscale.jobs.serve import engine as serving
@@ -28,7 +29,7 @@ TOOLS = [{"type": "function", "function": {"name": "get_time", "parameters": {"t
 def web_ui(client):
     """Open WebUI in a container: plain HTTP, with Docker's name for this machine in the header."""
     headers = {"Host": f"host.docker.internal:{client.base_url.port}", "Authorization": "Bearer none"}
-    with httpx.Client(base_url=str(client.base_url), headers=headers, timeout=None) as session:
+    with httpx.Client(base_url=str(client.base_url), headers=headers, timeout=DEADLINE_SECONDS) as session:
         yield session
 
 
@@ -105,7 +106,9 @@ def test_litellm_uses_the_official_client_and_a_form_of_its_own(client, circle):
     assert shows(wide.reduce(16).crop((24, 0, 88, 64)), "red", "circle", "white"), "nothing is cut off"
     files = [("image[]", ("image.png", circle, "image/png"))]
     form = {"model": "gpt-image-1", "prompt": "Make it blue.", "n": "1", "background": "auto"}
-    edited = httpx.post(f"{client.base_url}images/edits", data=form, files=files, timeout=None).json()
+    edited = httpx.post(
+        f"{client.base_url}images/edits", data=form, files=files, timeout=DEADLINE_SECONDS
+    ).json()
     assert adjusted(edited["adjustments"]) == ["model"]
     question = [{"type": "text", "text": "What's in this image?"}, *about(circle)[0]["content"]]
     neutral = {"frequency_penalty": 0, "presence_penalty": 0.0, "tool_choice": "auto", "stop": None}
@@ -245,7 +248,7 @@ def test_an_edit_keeps_its_frame_and_a_stream_ends_with_a_url(client, circle):
         prompt="Make it blue.", image=wide, stream=True, partial_images=1, response_format="url"
     )
     assert early.size == last.size == "64x32"
-    assert httpx.get(last.url).content == base64.b64decode(last.b64_json)
+    assert httpx.get(last.url, timeout=DEADLINE_SECONDS).content == base64.b64decode(last.b64_json)
     same = client.images.edit(prompt="Make it blue.", image=wide, size="200x100")
     assert same.adjustments == ["size: generated at 64x32, then scaled to 200x100"]
 

@@ -18,6 +18,7 @@ import pytest
 import torch
 from tests.forked_workers import warm_python
 from tests.jobs.support import NARROW_MODEL
+from tests.waiting import JOB_DEADLINE_SECONDS, child_process
 
 from nextscale.infra.catalogue import Counts
 from nextscale.infra.job import JobSpec
@@ -187,11 +188,13 @@ def commit_training() -> Any:
 def run_two(program: str, folder: Path) -> list[Any]:
     """The last line that each of two processes prints, from JSON; they get their number and a folder."""
     command, paths = [warm_python(), "-c", program], {"PYTHONPATH": os.pathsep.join(sys.path)}
-    processes = [
-        subprocess.Popen([*command, str(rank), folder], stdout=subprocess.PIPE, env=os.environ | paths)
-        for rank in range(2)
-    ]
-    return [json.loads(process.communicate()[0].splitlines()[-1]) for process in processes]
+    options = {"stdout": subprocess.PIPE, "env": os.environ | paths}
+    with (
+        child_process([*command, "0", folder], **options) as first,
+        child_process([*command, "1", folder], **options) as second,
+    ):
+        outputs = [process.communicate(timeout=JOB_DEADLINE_SECONDS)[0] for process in (first, second)]
+    return [json.loads(output.splitlines()[-1]) for output in outputs]
 
 
 @contextmanager
@@ -208,9 +211,5 @@ def job(spec: JobSpec[TrainSettings], **environment: str) -> Iterator[subprocess
         "--spec",
         str(path),
     ]
-    process = subprocess.Popen(command, stdout=subprocess.DEVNULL, env=os.environ | environment)
-    try:
+    with child_process(command, stdout=subprocess.DEVNULL, env=os.environ | environment) as process:
         yield process
-    finally:
-        process.kill()
-        process.wait()

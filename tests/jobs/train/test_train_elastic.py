@@ -5,13 +5,13 @@ from __future__ import annotations
 import json
 import os
 import subprocess
-import time
 from pathlib import Path
 from typing import Any
 
 import pytest
 from tests.jobs.support import TINY_MODEL
 from tests.jobs.train.conftest import job
+from tests.waiting import JOB_DEADLINE_SECONDS, read_line, wait_for_process, wait_until
 
 CLUSTER = """
 import sys
@@ -39,21 +39,25 @@ LOOPBACK = {"RAY_ENABLE_WINDOWS_OR_OSX_CLUSTER": "0"}
 def test_training_goes_on_without_a_lost_node_and_takes_it_back(make_spec: Any, forked_python: str) -> None:
     spec = make_spec("run", model=TINY_MODEL, steps=10**6, workers=2, min_workers=1, checkpoint_every=5)
     pipes: dict[str, Any] = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True}
-    with (
-        subprocess.Popen([forked_python, "-c", CLUSTER], env=os.environ | LOOPBACK, **pipes) as cluster,
-        job(spec, RAY_ADDRESS=cluster.stdout.readline().strip(), **LOOPBACK) as process,
-    ):
-        wait_for_workers(spec.output, 2, process)
-        for workers in (1, 2):
-            print(file=cluster.stdin, flush=True)
-            wait_for_workers(spec.output, workers, process)
+    with subprocess.Popen([forked_python, "-c", CLUSTER], env=os.environ | LOOPBACK, **pipes) as cluster:
+        try:
+            address = read_line(cluster, "the address of the cluster").strip()
+            with job(spec, RAY_ADDRESS=address, **LOOPBACK) as process:
+                wait_for_workers(spec.output, 2, process)
+                for workers in (1, 2):
+                    print(file=cluster.stdin, flush=True)
+                    wait_for_workers(spec.output, workers, process)
+        finally:
+            cluster.stdin.close()
+            wait_for_process(cluster, "the cluster")
 
 
 def wait_for_workers(output: str, number: int, process: subprocess.Popen[bytes]) -> None:
     """Until a number of workers has written the newest checkpoint."""
-    while True:
-        assert process.poll() is None, "the job ended"
+
+    def is_newest() -> bool:
         receipts = sorted(Path(output).glob("checkpoints/step-*/rank-00000.json"))
-        if receipts and json.loads(receipts[-1].read_text())["processes"] == number:
-            return
-        time.sleep(0.1)
+        return bool(receipts) and json.loads(receipts[-1].read_text())["processes"] == number
+
+    what = f"a checkpoint of {number} workers"
+    wait_until(is_newest, what, seconds=JOB_DEADLINE_SECONDS, interval=0.1, process=process)

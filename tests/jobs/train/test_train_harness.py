@@ -10,6 +10,7 @@ import sys
 import time
 from contextlib import nullcontext
 from pathlib import Path
+from unittest import mock
 
 import pytest
 import ray
@@ -17,6 +18,7 @@ import torch
 from ray import cloudpickle
 from ray.autoscaler import sdk
 from tests.forked_workers import descendants
+from tests.waiting import DEADLINE_SECONDS, wait_until
 
 from nextscale.infra.errors import UserError
 from nextscale.infra.job import Resources
@@ -28,8 +30,9 @@ from nextscale.pipelines.project import load_recipe
 
 STEPS = RESTARTS + 3
 
-# Workers cannot import a test by its name.
+# Workers cannot import a test or its helpers by name.
 cloudpickle.register_pickle_by_value(sys.modules[__name__])
+cloudpickle.register_pickle_by_value(sys.modules[wait_until.__module__])
 
 
 class Listener(SilentReporter):
@@ -59,16 +62,23 @@ def tells(world: World, folder: str) -> UserError | None:
 def tells_when_asked(world: World, folder: str) -> UserError | None:
     world.barrier()
     world.log("waiting")
-    while not Path(folder, "asked").exists():
-        time.sleep(0.1)
+    wait_until(Path(folder, "asked").exists, "the test to kill the queue")
     return tells(world, folder)
+
+
+def wait_until_watched(world: World) -> None:
+    """Wait until Ray Train has polled every worker. It reports an earlier death as an error of its own."""
+    from ray.train.v2._internal.execution.context import get_train_context
+
+    runner = get_train_context().execution_context.training_thread_runner
+    with mock.patch.object(runner, "get_error", wraps=runner.get_error) as get_error:
+        wait_until(lambda: get_error.called, "Ray Train to poll this worker")
+    world.barrier()
 
 
 def dies_once(world: World, folder: str) -> UserError | None:
     mark = Path(folder) / "died"
-    world.barrier()
-    # A death before Ray Train watches its workers, soon after they start, is an error of its own to it.
-    time.sleep(5)
+    wait_until_watched(world)
     if world.rank == 1 and not mark.exists():
         mark.touch()
         os._exit(1)
@@ -80,9 +90,12 @@ def dies_once(world: World, folder: str) -> UserError | None:
 def stops_once(world: World, folder: str) -> UserError | None:
     """As if its disk were gone: the process is there, but nothing in it goes on."""
     mark = Path(folder) / "stopped"
-    world.tell(1, 2, {})
-    if world.rank == 1 and not mark.exists():
+    stops = world.rank == 1 and not mark.exists()
+    if stops:
         mark.write_text(str(os.getpid()))
+    world.barrier()  # the mark must exist before the report starts the short limit
+    world.tell(1, 2, {})
+    if stops:
         os.kill(os.getpid(), signal.SIGSTOP)
     world.barrier()
     return None
@@ -91,12 +104,10 @@ def stops_once(world: World, folder: str) -> UserError | None:
 def dies_after_every_step(world: World, folder: str) -> UserError | None:
     """Gets one step further in each life."""
     done = len(list(Path(folder).glob("step-*")))
-    world.barrier()
-    time.sleep(5)
+    wait_until_watched(world)
     if world.rank == 0:
         (Path(folder) / f"step-{done}").touch()
-        world.tell(done + 1, STEPS, {})
-        time.sleep(1)  # until it has been told
+        world.tell(done + 1, STEPS, {})  # returns when the message is in the queue
     world.barrier()
     if done + 1 < STEPS:
         os._exit(1)
@@ -240,7 +251,8 @@ def test_the_queue_for_progress_is_replaced_if_it_dies(tmp_path: Path) -> None:
 def test_waiting_for_room_is_said(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(harness, "ROOM_SECONDS", 1)
     tenant = ray.remote(num_cpus=1)(Tenant).remote()
-    ray.get(tenant.settle.remote())
+    ray.get(tenant.settle.remote(), timeout=DEADLINE_SECONDS)
+    wait_until(lambda: ray.available_resources().get("CPU") == 1, "Ray to report that one core is taken")
 
     class Leaving(Listener):
         def log(self, line: str) -> None:
@@ -326,7 +338,7 @@ def test_an_exception_that_stays_comes_out_as_one_line(
 @pytest.mark.chaos
 @pytest.mark.usefixtures("ray_session")
 def test_a_kill_for_memory_long_before_a_death_prevents_no_restart(tmp_path, monkeypatch):
-    monkeypatch.setattr(harness, "_RECENT_POLLS", 3)
+    monkeypatch.setattr(harness, "_RECENT_POLLS", 1)
     monkeypatch.setattr(harness, "oom_kills", itertools.chain([0], itertools.repeat(1)).__next__)
     report = Listener()
     run_loop(dies_once, str(tmp_path), 2, Resources(), str(tmp_path), report)

@@ -4,16 +4,15 @@ from __future__ import annotations
 
 import signal
 import subprocess
-import time
 from pathlib import Path
 from typing import Any
 
-import psutil
 import pytest
 from tests.forked_workers import descendants, warm_python
 from tests.infra.test_launch import Recorder, ray_jobs
 from tests.jobs.support import TINY_MODEL
 from tests.jobs.train.conftest import job
+from tests.waiting import JOB_DEADLINE_SECONDS, child_process, wait_for_exit, wait_for_process, wait_until
 
 from nextscale.infra.job import JobSpec
 from nextscale.infra.launch import RayJobsLauncher
@@ -38,16 +37,14 @@ __all__ = ["ray_jobs"]
 
 def finish(spec: Spec) -> Manifest:
     with job(spec) as process:
-        assert process.wait() == 0
+        assert wait_for_process(process, "the training", seconds=JOB_DEADLINE_SECONDS) == 0
     return read_manifest(spec.output)
 
 
 def wait_for_checkpoint(process: subprocess.Popen[bytes], spec: Spec, step: int) -> None:
     last = spec.settings.stage.workers - 1
     marker = Path(spec.output) / "checkpoints" / f"step-{step:08d}" / f"rank-{last:05d}.json"
-    while not marker.exists():
-        assert process.poll() is None, "the job ended before it could be ended"
-        time.sleep(0.02)
+    wait_until(marker.exists, f"the checkpoint of step {step}", seconds=JOB_DEADLINE_SECONDS, process=process)
 
 
 @pytest.mark.chaos
@@ -100,12 +97,13 @@ def test_a_cancelled_job_of_a_cluster_ends_its_workers_and_goes_on(
     expected = finish(whole)
     (tmp_path / "spec.json").write_text(cancelled.model_dump_json())
     command = [warm_python(), "-c", LAUNCH, ray_jobs, str(tmp_path / "spec.json")]
-    with subprocess.Popen(command, stderr=subprocess.DEVNULL) as launcher:
+    with child_process(command, stderr=subprocess.DEVNULL) as launcher:
         wait_for_checkpoint(launcher, cancelled, 10)
         workers = descendants(named="ray::RayTrainWorker")  # of the cluster, too
         assert len(workers) == 2
         launcher.send_signal(signal.SIGINT)
-    psutil.wait_procs(workers)
+        wait_for_process(launcher, "the interrupted launcher")
+    wait_for_exit([worker.pid for worker in workers], "the workers of the cancelled job")
     assert not (Path(cancelled.output) / "manifest.parquet").exists()
     report = Recorder()
     assert RayJobsLauncher(ray_jobs).run(TRAIN, cancelled, report) == expected

@@ -4,15 +4,16 @@ from __future__ import annotations
 
 import json
 import shutil
-import subprocess
 import sys
 import time
 from collections.abc import Iterator
 from pathlib import Path
 from tempfile import mkdtemp
+from types import SimpleNamespace
 
 import pytest
 from tests.pipelines.cli.test_cli_read_only import only_reading
+from tests.waiting import child_process, wait_until
 
 from nextscale.infra import storage
 from nextscale.infra.alive import SILENCE_SECONDS
@@ -45,6 +46,14 @@ def output() -> Iterator[str]:
     shutil.rmtree(folder)
 
 
+@pytest.fixture
+def clock(monkeypatch: pytest.MonkeyPatch) -> SimpleNamespace:
+    """A monotonic clock that advances only when the test adds to `now`."""
+    clock = SimpleNamespace(now=0.0, monotonic=lambda: clock.now, time=time.time)
+    monkeypatch.setattr(progress, "time", clock)
+    return clock
+
+
 def save(output: str, step: int, processes: int, finished: int) -> None:
     """The receipts of a checkpoint, of which some processes may not have written theirs."""
     receipt = {"history": "", "processes": processes, "metrics": "", "sha256": {}}
@@ -55,13 +64,16 @@ def save(output: str, step: int, processes: int, finished: int) -> None:
 
 def reaches(output: str, step: int) -> Standing:
     """Where a training stands, once it tells a step."""
-    while not (found := read_standing(output)) or found.step != step:
-        time.sleep(0.01)
-    return found
+
+    def read_at_step() -> Standing | None:
+        found = read_standing(output)
+        return found if found and found.step == step else None
+
+    return wait_until(read_at_step, f"the progress file to show step {step}")
 
 
 def test_a_killed_training_is_dead_at_once_and_stands_at_its_last_whole_checkpoint(output: str) -> None:
-    with subprocess.Popen([sys.executable, "-c", TRAIN, output]) as process:
+    with child_process([sys.executable, "-c", TRAIN, output]) as process:
         assert reaches(output, 6) == Standing(True, 6, 10, None)
         with only_reading(Path(output)):
             assert read_standing(output) == Standing(True, 6, 10, None)
@@ -73,29 +85,25 @@ def test_a_killed_training_is_dead_at_once_and_stands_at_its_last_whole_checkpoi
         assert read_standing(output) == Standing(False, 2, 10, None)
 
 
-def test_the_time_left_follows_from_the_latest_steps(output: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_time_left_follows_from_the_latest_steps(
+    output: str, clock: SimpleNamespace, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(progress, "WRITE_SECONDS", 0.01)
     with shown_progress(output) as show:
-        start = time.monotonic()
         show(11, 100)
-        time.sleep(0.1)
+        clock.now += 3
         show(12, 100)
-        most = time.monotonic() - start
-        left = reaches(output, 12).seconds_left
-        assert left is not None
-        assert 0.1 * 88 <= left <= most * 88
+        assert reaches(output, 12).seconds_left == 3 * 88
     assert read_standing(output) == Standing(False, 0, 100, None)
 
 
-def test_the_time_of_all_runs_adds_up(output: str) -> None:
+def test_the_time_of_all_runs_adds_up(output: str, clock: SimpleNamespace) -> None:
     assert read_progress(output) is None
-    total = 0.0
-    for _ in range(2):
-        start = time.monotonic()
+    for seconds in (3, 4):
         with shown_progress(output):
-            time.sleep(0.05)
-        total += time.monotonic() - start
-    assert 0.1 <= read_progress(output).spent <= total
+            clock.now += seconds
+        clock.now += 100  # the time between runs does not count
+    assert read_progress(output).spent == 7
 
 
 @pytest.mark.parametrize("where", ["bucket", "folder"])

@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 from tests.jobs.train.conftest import job, write_packs
+from tests.waiting import JOB_DEADLINE_SECONDS, wait_for_process
 
 from nextscale.infra.errors import UserError
 from nextscale.infra.job import JobSpec
@@ -149,7 +150,7 @@ def test_a_training_on_one_machine_needs_no_network(make_spec: Any, workers: int
     """Here, the user's settings name one that only a cluster has."""
     spec = make_spec("run", steps=2, workers=workers)
     with job(spec, GLOO_SOCKET_IFNAME="ib7") as process:
-        assert process.wait() == 0
+        assert wait_for_process(process, "the training", seconds=JOB_DEADLINE_SECONDS) == 0
     assert find_manifest(spec.output) is not None
 
 

@@ -9,6 +9,7 @@ import pytest
 import torch
 from hypothesis import given
 from hypothesis import strategies as st
+from tests.waiting import wait_until
 
 from nextscale.infra.errors import UserError
 from nextscale.infra.reporter import SilentReporter
@@ -50,7 +51,7 @@ def test_a_stop_writes_a_checkpoint_and_leaves_no_trace_in_the_end(make_spec, by
 
     def interrupt():
         signal.raise_signal(signal.SIGINT)
-        report.has_logged.wait()
+        wait_until(report.has_logged.is_set, "the training to log the interrupt")
 
     report = At(5, interrupt if by_signal else lambda: ask_to_stop(stopped.output))
     with pytest.raises(KeyboardInterrupt if by_signal else UserError):

@@ -18,6 +18,7 @@ import torch
 from safetensors.torch import load_file
 from support import commit
 from tests.forked_workers import warm_python
+from tests.waiting import JOB_DEADLINE_SECONDS, wait_for_process
 from torch import Tensor
 
 from nextscale.infra.job import JobSpec
@@ -128,11 +129,12 @@ def run_processes(folder: Path, plan: list[tuple[Spec, int | None]]) -> list[lis
     ranks = range(PROCESSES)
     processes = [subprocess.Popen([*program, str(rank), str(PROCESSES), str(folder)]) for rank in ranks]
     try:
-        assert [process.wait() for process in processes] == [0] * PROCESSES
+        for rank, process in enumerate(processes):
+            assert wait_for_process(process, f"rank {rank}", seconds=JOB_DEADLINE_SECONDS) == 0
     finally:
         for process in processes:
             process.kill()
-            process.wait()
+            wait_for_process(process, "a killed rank")
     return [json.loads((folder / f"notes-{rank}.json").read_text()) for rank in ranks]
 
 

@@ -109,10 +109,13 @@ class VlmServer:
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
+        # Imported here because workers may import this module as `vlm.server`, and cannot import `tests`.
+        from tests.waiting import wait_for_thread
+
         self._closing.set()
         self._http.shutdown()
         self._http.server_close()
-        self._thread.join()
+        wait_for_thread(self._thread, "the VLM server")
 
     def settings(self, **changes: Any) -> OpenAiEndpoint:
         """A recipe's section that points to this server, without a key or long waits."""

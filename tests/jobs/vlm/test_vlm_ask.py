@@ -1,18 +1,22 @@
 """What a server is asked, how much at once, and in which order its answers come."""
 
+import asyncio
 import io
-import itertools
 import subprocess
 import sys
 import threading
 from collections.abc import Iterator
+from types import SimpleNamespace
 
 import pytest
 from PIL import Image
+from tests.clocks import replace_in_asyncio
+from tests.waiting import DEADLINE_SECONDS, wait_until
 from vlm.questions import GOOD, ask_one, number_of, picture, question, script
 from vlm.server import Message, Seen, Status, VlmServer
 
 from nextscale.infra.errors import UserError
+from nextscale.jobs.vlm import client
 from nextscale.jobs.vlm.answers import Caption, SubjectVerdict
 from nextscale.jobs.vlm.open import open_vlm
 from nextscale.jobs.vlm.question import Question
@@ -27,7 +31,7 @@ def test_replies_come_in_the_order_of_the_questions_whatever_comes_first() -> No
         if number == 5:
             later.set()
         if number == 0:
-            assert later.wait(20)
+            wait_until(later.is_set, "a later question to overtake the first")
         return {"caption": f"picture {number}"}
 
     with VlmServer(answer) as server:
@@ -37,44 +41,58 @@ def test_replies_come_in_the_order_of_the_questions_whatever_comes_first() -> No
     assert [number_of(seen) for seen in server.seen].index(0) < 20
 
 
-def test_as_many_requests_are_under_way_as_the_recipe_says_and_no_more() -> None:
-    together, fourth, arrivals = threading.Barrier(3), threading.Event(), itertools.count()
+def test_as_many_requests_are_under_way_as_the_recipe_says_and_no_more(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    held_back = threading.Event()
+
+    class WatchedSemaphore(asyncio.Semaphore):
+        def __init__(self, value: int) -> None:
+            super().__init__(value)
+            self.limits_requests = value == 3
+
+        async def acquire(self) -> bool:
+            if self.limits_requests and self.locked():
+                held_back.set()
+            return await super().acquire()
 
     def answer(seen: Seen) -> dict[str, str]:
-        if next(arrivals) < 3:
-            together.wait(20)  # passes only when three are there
-            fourth.wait(0.5)
-        else:
-            fourth.set()
+        wait_until(lambda: server.most_at_once >= 3, "three requests at once")
+        wait_until(lambda: held_back.is_set() or server.most_at_once > 3, "a fourth to be held back or sent")
         return GOOD
 
+    replace_in_asyncio(monkeypatch, client, Semaphore=WatchedSemaphore)
     with VlmServer(answer) as server:
         replies = list(open_vlm(server.settings(concurrency=3), None).ask(map(question, range(12))))
     assert [reply.problem for reply in replies] == [None] * 12
     assert server.most_at_once == 3
 
 
-@pytest.mark.parametrize(("per_minute", "arrived"), [(1, 0), (20, 1), (None, 2)])
+@pytest.mark.parametrize(("per_minute", "times"), [(1, [60, 120, 180]), (20, [3, 6, 9]), (None, [0, 0, 0])])
 def test_a_rate_limit_spaces_requests_evenly_and_the_first_one_waits_too(
-    per_minute: int | None, arrived: int
+    per_minute: int | None, times: list[int], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    reached, arrivals = [threading.Event(), threading.Event()], itertools.count()
+    """The client runs on a clock that advances only while it sleeps."""
+    now, sent, all_waiting, post = 0.0, [], asyncio.Barrier(3), client.Client._post
 
-    def answer(seen: Seen) -> dict[str, str]:
-        if (place := next(arrivals)) < 2:
-            reached[place].set()
-        return GOOD
+    async def sleep(seconds: float) -> None:
+        nonlocal now
+        end = now + seconds
+        if now == 0:  # all three requests compete for the first turn
+            await asyncio.wait_for(all_waiting.wait(), DEADLINE_SECONDS)
+        now = max(now, end)
 
-    def questions() -> Iterator[Question[Caption]]:
-        yield from map(question, range(3))
-        for event in reached[:arrived]:  # the asking goes on beside
-            assert event.wait(20)
-        for event in reached[arrived : arrived + 1]:
-            assert not event.wait(1)
-        raise KeyError("enough")
+    async def record_and_post(self: client.Client, body: dict[str, object]) -> bytes:
+        sent.append(now)
+        return await post(self, body)
 
-    with VlmServer(answer) as server, pytest.raises(KeyError):
-        list(open_vlm(server.settings(requests_per_minute=per_minute), None).ask(questions()))
+    replace_in_asyncio(monkeypatch, client, sleep=sleep)
+    monkeypatch.setattr(client, "time", SimpleNamespace(monotonic=lambda: now))
+    monkeypatch.setattr(client.Client, "_post", record_and_post)
+    with VlmServer(script(GOOD)) as server:
+        vlm = open_vlm(server.settings(requests_per_minute=per_minute, concurrency=3), None)
+        assert [reply.problem for reply in vlm.ask(map(question, range(3)))] == [None] * 3
+    assert sent == times
 
 
 def test_few_questions_are_taken_before_their_turn() -> None:

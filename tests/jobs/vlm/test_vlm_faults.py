@@ -10,10 +10,12 @@ from pathlib import Path
 
 import pytest
 from pydantic import ValidationError
+from tests.clocks import RequestTimeouts
 from vlm.questions import GOOD, ask_one, number_of, question, script
 from vlm.server import Answer, Body, Message, Reset, Seen, Stall, Status, Trickle, VlmServer
 
 from nextscale.infra.errors import UserError
+from nextscale.jobs.vlm import client
 from nextscale.jobs.vlm.client import GIVE_UP, MAX_REPLY, read_error
 from nextscale.jobs.vlm.open import open_vlm
 from nextscale.jobs.vlm.settings import OpenAiEndpoint
@@ -73,11 +75,20 @@ def test_a_fault_is_asked_again_and_counted(fault: Answer, problem: str) -> None
 
 
 @pytest.mark.parametrize("slow", [Stall(), Trickle()])
-def test_a_server_that_does_not_answer_in_time_is_asked_again(slow: Answer) -> None:
-    with VlmServer(script(slow, GOOD)) as server:
-        reply = ask_one(open_vlm(server.settings(timeout=1, attempts=9), None))
-    assert reply.problem is None
-    assert reply.attempts > 1  # a busy machine may be late with the good answer, too
+def test_a_server_that_does_not_answer_in_time_is_asked_again(
+    slow: Answer, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    timeouts = RequestTimeouts(monkeypatch, client)
+
+    def answer(seen: Seen) -> Answer:
+        if len(server.seen) > 1:
+            return GOOD
+        timeouts.shorten_latest()
+        return slow
+
+    with VlmServer(answer) as server:
+        reply = ask_one(open_vlm(server.settings(timeout=300), None))
+    assert (reply.problem, reply.attempts, timeouts.seconds) == (None, 2, [300, 300])
 
 
 def test_the_last_problem_stands() -> None:

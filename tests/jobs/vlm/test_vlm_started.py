@@ -3,12 +3,11 @@
 import json
 import subprocess
 import sys
-import time
 
 import numpy as np
-import psutil
 import pytest
 from safetensors.numpy import save_file
+from tests.waiting import child_process, read_line, wait_for_exit
 from vlm.questions import ask_one, question
 
 from nextscale.infra.catalogue import Counts
@@ -76,17 +75,6 @@ def facts(tmp_path):
     return json.loads((tmp_path / "vllm.json").read_text())
 
 
-def wait_until_gone(pids):
-    def runs(pid):
-        try:
-            return psutil.Process(pid).status() != psutil.STATUS_ZOMBIE
-        except psutil.NoSuchProcess:
-            return False
-
-    while any(map(runs, pids)):
-        time.sleep(0.02)
-
-
 def test_a_server_is_started_on_loopback_asked_and_ended(settings, tmp_path, monkeypatch):
     monkeypatch.setenv("PYTHONPATH", "ours")
     settings = settings.model_copy(update={"extra_body": {"top_k": 3}})
@@ -96,16 +84,16 @@ def test_a_server_is_started_on_loopback_asked_and_ended(settings, tmp_path, mon
     assert facts(tmp_path)["path"] is None
     assert next(tmp_path.glob("vlm/*/*")).stem == prepare(question(), settings).name
     del vlm
-    wait_until_gone(facts(tmp_path)["pids"])
+    wait_for_exit(facts(tmp_path)["pids"], "the server and its engine")
 
 
 @pytest.mark.chaos
 def test_a_server_ends_when_its_worker_is_killed(settings, tmp_path):
     command = [sys.executable, "-c", STARTS, settings.model_dump_json()]
-    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as worker:
-        assert worker.stdout.readline() == b"ready\n"
+    with child_process(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as worker:
+        assert read_line(worker, "the server to start") == "ready\n"
         worker.kill()
-    wait_until_gone(facts(tmp_path)["pids"])
+    wait_for_exit(facts(tmp_path)["pids"], "the server and its engine")
 
 
 @pytest.mark.chaos
@@ -121,7 +109,7 @@ def test_a_server_ends_with_its_stage(settings, tmp_path):
 
     (receipt,) = run_units(Output(str(tmp_path / "out")), [Unit("one", None)], Worker, SilentReporter())
     assert receipt.metadata["caption"].startswith("A cat")
-    wait_until_gone(facts(tmp_path)["pids"])
+    wait_for_exit(facts(tmp_path)["pids"], "the server and its engine")
 
 
 @pytest.mark.parametrize(

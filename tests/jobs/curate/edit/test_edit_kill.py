@@ -2,13 +2,13 @@
 
 import shutil
 import subprocess
-import time
 from collections.abc import Callable
 from pathlib import Path
 
 import pytest
 from curate.edit.conftest import publish_raw, stages
 from tests.forked_workers import kill_group, warm_python
+from tests.waiting import JOB_DEADLINE_SECONDS, wait_for_process, wait_until
 
 from nextscale.infra.job import JobSpec
 from nextscale.infra.storage import list_files
@@ -43,14 +43,12 @@ def test_a_killed_run_continues_to_the_same_bytes(
 ) -> None:
     raw = publish_raw(SOURCE, tmp_path)
     whole, killed = tmp_path / "whole", tmp_path / "killed"
-    assert start(raw, whole).wait() == 0
+    assert wait_for_process(start(raw, whole), "the whole run", seconds=JOB_DEADLINE_SECONDS) == 0
     process = start(raw, killed)
-    while len(list_files(str(killed / "units"))) < 3:
-        assert process.poll() is None, "it finished before it could be killed"
-        time.sleep(0.02)
+    wait_until(lambda: len(list_files(str(killed / "units"))) >= 3, "three finished units", process=process)
     kill_group(process)
     assert not (killed / "manifest.parquet").exists()
     assert 3 <= len(list_files(str(killed / "units"))) < 24
-    assert start(raw, killed).wait() == 0
+    assert wait_for_process(start(raw, killed), "the resumed run", seconds=JOB_DEADLINE_SECONDS) == 0
     shutil.rmtree(killed / "attempts", ignore_errors=True)  # the log of retries, which is not published
     assert read_all(str(killed)) == read_all(str(whole))

@@ -2,13 +2,14 @@
 
 import shutil
 import subprocess
-import time
+import threading
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
 import pytest
 from tests.forked_workers import kill_group, warm_python
+from tests.waiting import JOB_DEADLINE_SECONDS, wait_for_process, wait_until
 from vlm.server import Answer, Seen, VlmServer
 
 from nextscale.infra.job import JobSpec
@@ -36,15 +37,21 @@ def start(job: str, spec: JobSpec[Any], output: Path) -> subprocess.Popen[bytes]
     return subprocess.Popen([warm_python(), "-c", SCRIPT, job, told], start_new_session=True)
 
 
+def finish(job: str, spec: JobSpec[Any], output: Path) -> None:
+    assert wait_for_process(start(job, spec, output), job, seconds=JOB_DEADLINE_SECONDS) == 0
+
+
+def count_units(output: Path) -> int:
+    return len(list_files(str(output / "units")))
+
+
 def kill_in_the_middle(job: str, spec: JobSpec[Any], output: Path, units: int) -> None:
     """Start a job, and kill all of it after its first units."""
     process = start(job, spec, output)
-    while len(list_files(str(output / "units"))) < 3:
-        assert process.poll() is None, "it finished before it could be killed"
-        time.sleep(0.02)
+    wait_until(lambda: count_units(output) >= 3, "three finished units", process=process)
     kill_group(process)
     assert not (output / "manifest.parquet").exists()
-    assert 3 <= len(list_files(str(output / "units"))) < units
+    assert 3 <= count_units(output) < units
 
 
 @pytest.mark.chaos
@@ -63,9 +70,9 @@ def test_a_killed_run_continues_to_the_same_bytes(tmp_path: Path, read_all: Read
         settings=ScoreSettings(source=source, max_bytes=100_000, max_pixels=100_000),
     )
     whole, killed = tmp_path / "whole", tmp_path / "killed"
-    assert start(job, spec, whole).wait() == 0
+    finish(job, spec, whole)
     kill_in_the_middle(job, spec, killed, units=24)
-    assert start(job, spec, killed).wait() == 0
+    finish(job, spec, killed)
     shutil.rmtree(killed / "attempts", ignore_errors=True)  # the log of retries, which is not published
     assert read_all(str(killed)) == read_all(str(whole))
 
@@ -82,11 +89,11 @@ def test_a_killed_run_that_asks_a_model_continues_to_the_same_bytes(
         curation,
         only=["scored", "filtered", "topics", "balanced", "deduplicated"],
     )
-    asked: list[str] = []
+    was_killed = threading.Event()
 
     def answer(seen: Seen) -> Answer:
-        asked.append(seen.text)
-        time.sleep(0.05)  # so that there is a middle
+        if count_units(killed) >= 3:  # the first run must not finish before it is killed
+            wait_until(was_killed.is_set, "the first run to be killed")
         return {"caption": "Some shapes of several colours."}
 
     whole, killed, job = tmp_path / "whole", tmp_path / "killed", "nextscale.jobs.curate.t2i.caption:run"
@@ -104,7 +111,8 @@ def test_a_killed_run_that_asks_a_model_continues_to_the_same_bytes(
             ),
         )
         kill_in_the_middle(job, spec, killed, units=24)
-        assert start(job, spec, killed).wait() == 0
-        assert start(job, spec.model_copy(update={"cache": None}), whole).wait() == 0
+        was_killed.set()
+        finish(job, spec, killed)
+        finish(job, spec.model_copy(update={"cache": None}), whole)
     shutil.rmtree(killed / "attempts", ignore_errors=True)  # the log of retries, which is not published
     assert read_all(str(killed)) == read_all(str(whole))
