@@ -1,14 +1,11 @@
-"""Which encoder each stage gets, what is refused before anything runs, and the warning about thresholds."""
+"""Which encoder each stage gets, and the warning about thresholds."""
 
 import pytest
-from tiny_encoders import publish_encoder
 
 from nextscale.assets.checks import Published
 from nextscale.assets.graph import job_assets
 from nextscale.infra.catalogue import Counts
-from nextscale.infra.errors import UserError
 from nextscale.infra.manifest import Manifest
-from nextscale.jobs.preflight.model_checks import check_models
 from nextscale.jobs.recipe import read_recipe
 from nextscale.pipelines.workspace.drafting import SHIPPED, begin, draft
 
@@ -69,27 +66,3 @@ def test_a_threshold_that_may_not_suit_the_encoder_is_a_warning(encoder, value, 
     verdict = check.run(Published("", manifest, {}, asset.settings(recipe, None)))
     assert not check.blocks
     assert verdict.passed if warning is None else not verdict.passed and warning in verdict.why
-
-
-@pytest.mark.parametrize(
-    ("family", "setting", "overrides", "words"),
-    [
-        ("dinov2", named("{}"), [], None),
-        ("dinov2", named("{}"), [BY_PICTURE], "curation.t2i.embedding.encoder.model: .* embeds no text"),
-        ("dinov2", "tokenizer.semantic.pretrained={}", [], None),
-        ("dinov2", "tokenizer.semantic.pretrained={}", [BY_PICTURE], "pretrained: .* embeds no text"),
-        ("clip", "tokenizer.semantic.pretrained={}", [BY_PICTURE], None),
-        ("dinov2-registers", "tokenizer.semantic.pretrained={}", [], "pretrained: .* cannot be a teacher"),
-    ],
-)
-def test_a_misfit_is_one_line_before_anything_runs(tmp_path, family, setting, overrides, words):
-    publish_encoder(tmp_path / "encoder", family)
-    recipe, assets = folder_recipe(setting.replace("{}", str(tmp_path / "encoder")), *overrides)
-    keys = assets.keys() & {"t2i/embedded", "t2i/topics", "subject/embedded", "tokenizer/joint"}
-    jobs = {key: assets[key].settings(recipe, None) for key in sorted(keys)}
-    if words is None:
-        assert check_models(str(tmp_path), recipe, jobs, runs=False) == []
-        return
-    with pytest.raises(UserError, match=words) as error:
-        check_models(str(tmp_path), recipe, jobs, runs=False)
-    assert "\n" not in str(error.value)

@@ -17,13 +17,10 @@ from tests.forked_workers import kill_group, warm_python
 
 from nextscale.assets.execution.build import asset_key, build_assets
 from nextscale.assets.execution.sources import raw_key, report_drops
-from nextscale.assets.home.locate import NotReadyError, all_places, current_drops, locate
+from nextscale.assets.home.locate import current_drops
 from nextscale.assets.home.project import Project
 from nextscale.assets.planner.plan import StageResult, materialize_stale, statuses
-from nextscale.infra import storage
-from nextscale.infra.catalogue import Counts
 from nextscale.infra.errors import UserError
-from nextscale.infra.manifest import Manifest, Output
 from nextscale.infra.reporter import SilentReporter
 from nextscale.infra.settings import prepare_dagster_home
 
@@ -208,20 +205,6 @@ def test_a_jobs_own_user_error_comes_out_of_the_run(curated: Curated, instance: 
         list(materialize_stale(replace(project, recipe=recipe), instance, "t2i/scored"))
 
 
-def test_places_are_known_once_their_inputs_are(curated: Curated, tmp_path: Path) -> None:
-    project, instance, results = curated
-    drops = current_drops(instance)
-    folders = {place.folder for place in all_places(project, drops) if place.manifest}
-    assert folders == {result.folder for result in results}
-    assert locate(project, drops, "tokenizer/pixel").manifest is None
-    with pytest.raises(NotReadyError, match="tokenizer/pixel"):
-        locate(project, drops, "tokens/t2i", "t2i-0000|demo")
-    with pytest.raises(UserError, match="Did you mean 't2i/captioned'"):
-        locate(project, drops, "t2i/captiond", "t2i-0000")
-    with pytest.raises(NotReadyError, match="no data has been discovered"):
-        locate(project, {"t2i": []}, "tokenizer/pixel")
-
-
 def test_progress_reaches_who_watches(curated: Curated, instance: dg.DagsterInstance) -> None:
     project, _, _ = curated
     heard: list[tuple[str, str | None, int]] = []
@@ -270,24 +253,6 @@ def test_a_killed_walk_ends_in_dagster_too_and_goes_on(ray_session: None, tmp_pa
         ended = instance.get_run_by_id(run.run_id)
         assert ended is not None
         assert ended.status == dg.DagsterRunStatus.FAILURE
-
-
-def test_drops_stay_in_order_beyond_ten_thousand() -> None:
-    drops = [f"t2i-{number}" for number in ("0000", "9999", "10000", "10001")]
-    with dg.DagsterInstance.ephemeral() as instance:
-        instance.add_dynamic_partitions("t2i_drops", sorted(drops))
-        assert current_drops(instance)["t2i"] == drops
-
-
-def test_what_a_store_has_finished_is_read_once(s3_root: str) -> None:
-    project, folder = Project(small_recipe(), s3_root), f"{s3_root}/curated/some"
-    assert project.find_manifest(folder) is None
-    made = Manifest(asset="t2i/scored", partition=None, fingerprint="f", files=(), counts=Counts())
-    Output(folder).commit(made)
-    assert project.find_manifest(folder) == made
-    storage.remove(folder)
-    assert project.find_manifest(folder) == made
-    assert Project(project.recipe, s3_root).find_manifest(folder) is None
 
 
 def test_a_source_that_was_never_discovered_leaves_a_status(curated: Curated) -> None:

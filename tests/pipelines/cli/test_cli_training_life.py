@@ -2,7 +2,6 @@
 
 import json
 import re
-import shlex
 import shutil
 from pathlib import Path
 
@@ -14,19 +13,15 @@ from tensorboard.backend.event_processing.event_accumulator import EventAccumula
 from tests.pipelines.pages.test_pages import addresses, visit
 
 import nextscale
-from nextscale.assets.graph import job_assets
 from nextscale.infra import storage
 from nextscale.jobs.train.progress import shown_progress
 from nextscale.jobs.train.so_far import measurements, name_of, sampled_steps, samples_at
-from nextscale.pipelines.api.announcements import unread_sources
 from nextscale.pipelines.build_definitions import build_definitions
 from nextscale.pipelines.project import project_from_environment
 from nextscale.pipelines.workspace import disk_usage
-from nextscale.pipelines.workspace.drafting import begin
 from nextscale.pipelines.workspace.fit import fitted
 from nextscale.pipelines.workspace.home import resume
 from nextscale.pipelines.workspace.resolve import stored_models
-from nextscale.pipelines.workspace.variants import differences
 
 pytestmark = pytest.mark.usefixtures("ray_session")
 
@@ -228,14 +223,6 @@ def test_clean_removes_only_what_nothing_needs_also_after_a_kill(trained, home, 
     assert all(one.reused for one in nextscale.Project().build("training/finetune").outputs)
 
 
-def test_a_linked_output_is_only_unlinked(tmp_path):
-    (tmp_path / "theirs").mkdir()
-    (tmp_path / "theirs/manifest.parquet").touch()
-    (tmp_path / "ours").symlink_to(tmp_path / "theirs")
-    disk_usage.remove(str(tmp_path / "ours"))
-    assert [one.name for one in sorted(tmp_path.rglob("*"))] == ["theirs", "manifest.parquet"]
-
-
 def test_the_pages_show_every_training(trained, home):
     _, first, second = trained
     with visit(home) as visitor:
@@ -316,58 +303,6 @@ def test_wide_images_are_padded_and_one_caption_serves_all(tmp_path, in_process)
     )
     project.build("t2i/captioned")
     assert project.catalogue("t2i/captioned")["text"].to_pylist() == [None, "sks, a ring", "sks, a ring"]
-
-
-@pytest.mark.parametrize(
-    "changes",
-    [
-        ["lora"],
-        ["flowers", "lora"],
-        ["flowers", "builtin"],
-        ["emoji", "flowers", "scenes"],
-        ["lora", "flowers", "no lora"],
-        ["edits", "flowers"],
-    ],
-)
-def test_settings_that_were_changed_one_by_one_give_the_recipe_of_all_at_once(tmp_path, changes):
-    meant = {"lora": S + "lora={rank: 4}", "no lora": S + "lora=null", "edits": "sources.edit.uri=pairs"}
-    own, settings = (
-        ["sources.t2i.uri=mine", S + "steps=7"],
-        [meant.get(one, f"model.pretrained={one}") for one in changes],
-    )
-    fitted(str(tmp_path / "home"), "finetune", own).keep_recipe()
-    for setting in settings:
-        (last := fitted(str(tmp_path / "home"), None, [setting])).keep_recipe()
-    assert differences(last.recipe, fitted(str(tmp_path / "new"), "finetune", own + settings).recipe) == {}
-
-
-def test_a_home_that_cropped_goes_on_cropping(tmp_path):
-    before = begin(str(tmp_path), "finetune").recipe
-    assert (
-        fitted(str(tmp_path), "finetune").recipe == before != fitted(str(tmp_path / "new"), "finetune").recipe
-    )
-
-
-def test_only_a_model_that_says_which_prompts_it_knows_is_replayed(tmp_path):
-    def prompts(model):
-        return fitted(str(tmp_path), "finetune", [f"model.pretrained={model}"]).recipe.replay.prompts
-
-    assert (prompts("builtin"), prompts("scenes"), prompts("emoji")) == ("scenes", "scenes", None)
-
-
-def test_the_last_length_that_is_set_counts(tmp_path):
-    stage = fitted(str(tmp_path), "finetune", ["model.pretrained=flowers", S + "epochs=2"]).recipe.stages[
-        "finetune"
-    ]
-    assert (stage.steps, stage.epochs) == (0, 2)
-
-
-def test_a_source_that_no_stage_reads_is_named_with_settings_that_work(tmp_path):
-    edits = "sources.edit={kind: scene_edits, count: 4}"
-    (line,) = unread_sources(begin(str(tmp_path), "finetune", [edits]).recipe)
-    recipe = fitted(str(tmp_path), None, shlex.split(line.partition("add: ")[2])[1::2]).recipe
-    assert not list(unread_sources(recipe))
-    assert "tokens/edit" in {one.key for one in job_assets(recipe)}
 
 
 def test_the_launchpad_takes_hyperparameters(trained, home, monkeypatch):

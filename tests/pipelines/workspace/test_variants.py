@@ -20,8 +20,8 @@ from nextscale.pipelines.workspace.drafting import begin, draft
 from nextscale.pipelines.workspace.home import resume
 from nextscale.pipelines.workspace.variants import differences, own_assets, runs_of
 
-TINY = (Path(__file__).parent / "cli/tiny.yaml").read_text()
-ROOT = Path(__file__).parents[2]
+TINY = (Path(__file__).parents[1] / "cli/tiny.yaml").read_text()
+ROOT = Path(__file__).parents[3]
 
 
 def write(folder, more):

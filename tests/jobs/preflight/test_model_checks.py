@@ -106,7 +106,7 @@ def test_another_text_tokenizer_than_the_language_models(tmp_path):
 
 @pytest.mark.usefixtures("ray_session")
 def test_a_training_from_dagster_checks_the_later_steps_of_its_run(tmp_path):
-    home, tiny = str(tmp_path / "home"), str(Path(__file__).with_name("tiny.yaml"))
+    home, tiny = str(tmp_path / "home"), str(Path(__file__).parents[2] / "pipelines/cli/tiny.yaml")
     run(tiny, ["sources.t2i.count=4", f"{TEACHER}=./nowhere"], "t2i/captioned", home)
     workspace = resume(home)
     assets = build_assets(workspace.project())
