@@ -12,11 +12,14 @@ import shutil
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
+from typing import IO
 
 import dagster as dg
 import pytest
 import yaml
 from support import publish_tokenizer, publish_transformer
+from tests.child_processes import JOB_DEADLINE_SECONDS
+from tests.waiting import wait_until
 
 from nextscale.assets.home.locate import Locator, all_places, current_drops
 from nextscale.assets.home.project import Project
@@ -96,12 +99,25 @@ def build(factory: pytest.TempPathFactory) -> Path:
     root = (base.parent if "PYTEST_XDIST_WORKER" in os.environ else base) / "traced"
     root.mkdir(exist_ok=True)
     with (root / "lock").open("w") as lock:
-        fcntl.flock(lock, fcntl.LOCK_EX)
+        wait_until(
+            lambda: _try_lock(lock),
+            "another test process to build the traced home",
+            seconds=JOB_DEADLINE_SECONDS,
+            interval=0.3,
+        )
         if not (root / "done").exists():
             _build(root)
             current(root / "home")
             (root / "done").touch()
     return root / "home"
+
+
+def _try_lock(file: IO[str]) -> bool:
+    try:
+        fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+    except BlockingIOError:
+        return False
+    return True
 
 
 def _build(root: Path) -> None:

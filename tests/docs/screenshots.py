@@ -4,7 +4,7 @@ import io
 import os
 
 from PIL import Image
-from tests.pipelines.browser import text_of, until
+from tests.pipelines.browser import wait_on_page
 
 WIDTH = 1280
 
@@ -24,7 +24,7 @@ def resize(browser, height):
 
 def screenshot(browser, path, hidden_folder):
     """Save the window with 256 colours, which keeps the file small. Paths lose the given prefix."""
-    until(lambda: browser.execute_script(_LOADED), lambda: f"images do not load: {text_of(browser)[:3000]}")
+    wait_on_page(browser, lambda: browser.execute_script(_LOADED), "the visible images to load")
     browser.execute_script(_SHORTEN, os.fspath(hidden_folder))
     image = Image.open(io.BytesIO(browser.get_screenshot_as_png())).convert("RGB")
     image.quantize(method=Image.Quantize.FASTOCTREE).save(path, optimize=True)

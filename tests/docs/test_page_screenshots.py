@@ -8,19 +8,19 @@ from pathlib import Path
 import pytest
 from tests.docs.screenshots import resize, screenshot
 from tests.docs.tutorial import images_folder, serving
-from tests.pipelines.browser import needs_browser, open_browser, sees
+from tests.pipelines.browser import browser as browser
+from tests.pipelines.browser import sees
 
 pytestmark = [
-    needs_browser,
     pytest.mark.chaos,
     pytest.mark.skipif("DEMO_HOME" not in os.environ, reason="needs DEMO_HOME"),
 ]
 
 
-def test_pages_of_the_demo(tmp_path):
+def test_pages_of_the_demo(browser, tmp_path):
     home = Path(os.environ["DEMO_HOME"]).resolve()
     command = shlex.join([str(Path(sys.executable).with_name("nextscale")), "up", "--home", str(home)])
-    with serving(command, tmp_path) as address, open_browser(tmp_path) as browser:
+    with serving(command, tmp_path) as address:
 
         def show(path, height):
             resize(browser, height)

@@ -8,12 +8,14 @@ import httpx
 import pytest
 from tests.docs.screenshots import resize, screenshot
 from tests.docs.tutorial import Reader, images_folder
-from tests.pipelines.browser import click, needs_browser, open_browser, sees, text_of, until
+from tests.pipelines.browser import browser as browser
+from tests.pipelines.browser import click, sees, text_of, wait_on_page
 from tests.pipelines.test_ui_training import launch
+from tests.waiting import DEADLINE_SECONDS
 
 import nextscale
 
-pytestmark = [needs_browser, pytest.mark.chaos]
+pytestmark = pytest.mark.chaos
 
 SWITCH_ON = """
     const switches = [...document.querySelectorAll('[class*=formatSwitch] input')];
@@ -44,8 +46,8 @@ class Visit:
     def save(self, name):
         screenshot(self.browser, images_folder(self.root) / f"tutorial-{name}.png", self.root)
 
-    def wait(self, look):
-        return until(look, lambda: text_of(self.browser)[:3000])
+    def wait(self, condition, what):
+        return wait_on_page(self.browser, condition, what)
 
     def go_to_dagster(self):
         self.browser.get(self.address)
@@ -56,16 +58,18 @@ class Visit:
 
     def finish(self, job, earlier=0):
         """Wait until the job has one run more, and that has succeeded."""
-        self.wait(lambda: len(self.runs(job)) > earlier)
+        self.wait(lambda: len(self.runs(job)) > earlier, f"a new run of {job}")
         run = self.runs(job)[0]
-        self.wait(lambda: self.instance.get_run_by_id(run.run_id).is_finished)
+        self.wait(lambda: self.instance.get_run_by_id(run.run_id).is_finished, f"the run of {job} to end")
         assert self.instance.get_run_by_id(run.run_id).is_success
 
     def not_fresh(self):
         return {status.asset for status in self.project.status() if status.state != "fresh"}
 
     def materialize(self):
-        self.wait(lambda: self.instance.get_dynamic_partitions("t2i_drops"))
+        self.wait(
+            lambda: self.instance.get_dynamic_partitions("t2i_drops"), "the first drop to be discovered"
+        )
         self.go_to_dagster()
         self.press("Materialize all")
         sees(self.browser, ["Failed and missing"])
@@ -74,10 +78,11 @@ class Visit:
         sees(self.browser, ["t2i-0000"])
         self.save("materialize")
         self.press("Launch backfill")
-        self.wait(self.instance.get_backfills)
+        self.wait(self.instance.get_backfills, "the backfill to be launched")
         self.press("Runs", "a")
         ended = self.wait(
-            lambda: [one for one in self.instance.get_backfills() if one.status.name != "REQUESTED"]
+            lambda: [one for one in self.instance.get_backfills() if one.status.name != "REQUESTED"],
+            "the backfill to end",
         )
         assert ended[0].status.name == "COMPLETED_SUCCESS"
         assert not self.not_fresh()
@@ -87,8 +92,8 @@ class Visit:
         self.go_to_dagster()
         self.press("Automation", "a")
         sees(self.browser, ["nightly", "pack_new_drops"])
-        self.wait(lambda: self.browser.execute_script(SWITCH_ON) == [True] * 3)
-        self.wait(lambda: self.runs("bring_up_to_date"))
+        self.wait(lambda: self.browser.execute_script(SWITCH_ON) == [True] * 3, "all three switches to be on")
+        self.wait(lambda: self.runs("bring_up_to_date"), "a run of bring_up_to_date")
         self.save("automation")
         self.finish("bring_up_to_date")
         assert self.project.catalogue("t2i/captioned").num_rows == 40
@@ -120,12 +125,19 @@ class Visit:
         self.press("Training", "nav a")
         self.launch("steps", "200")
         sees(self.browser, ["nextscale run"])
-        second = httpx.post(f"{self.address}/training/launch", data={"stage": "finetune"}, timeout=None)
+        second = httpx.post(
+            f"{self.address}/training/launch", data={"stage": "finetune"}, timeout=DEADLINE_SECONDS
+        )
         assert second.status_code == 400
         assert "is still" in second.text
-        while "step 50" not in text_of(self.browser):  # through two checkpoints
+
+        def reload_shows_step_50():
             self.browser.refresh()
-            assert "Launch a training" in text_of(self.browser)
+            text = text_of(self.browser)
+            assert "Launch a training" in text
+            return "step 50" in text
+
+        self.wait(reload_shows_step_50, "the second checkpoint, at step 50")
         sees(self.browser, ["of 200", "min left", "Held-out loss", "step 75"])
         self.save("training")
         self.press("Stop with a checkpoint")
@@ -139,7 +151,7 @@ class Visit:
 
     def compare(self):
         self.launch("learning_rate", "0.0003")
-        self.wait(lambda: len(self.models()) == 3)
+        self.wait(lambda: len(self.models()) == 3, "the third model to be listed")
         sees(self.browser, ["has finished.", "This training exists already"])
         assert self.browser.find_element("name", "learning_rate").get_attribute("value") == "0.0003"
         self.names = self.models()[:2]
@@ -152,7 +164,10 @@ class Visit:
         resize(self.browser, 1400)
         self.save("compare")
         self.browser.find_element("link text", self.names[0]).click()
-        best = self.wait(lambda: self.browser.find_elements("css selector", "tr:has(.best) button"))[0]
+        best = self.wait(
+            lambda: self.browser.find_elements("css selector", "tr:has(.best) button"),
+            "the export button of the best checkpoint",
+        )[0]
         name = best.get_attribute("value")
         best.click()
         self.clicked.add("Export")
@@ -166,7 +181,9 @@ class Visit:
     def trace(self):
         self.browser.get(self.address)
         self.press("Data", "nav a[href='/data']")
-        self.wait(lambda: self.browser.find_elements("name", "source"))[0].send_keys("day-2/02")
+        self.wait(lambda: self.browser.find_elements("name", "source"), "the search field")[0].send_keys(
+            "day-2/02"
+        )
         sees(self.browser, ["\n1 record\n"])
         self.browser.find_element("css selector", ".wall a").click()
         sees(self.browser, ["packs/finetune: pack", *self.names])
@@ -184,15 +201,14 @@ class Visit:
         launch(self.browser, served, (line, added), "train_finetune")
         self.browser.get(f"{self.address}/training")
         self.finish("train_finetune", earlier)
-        self.wait(lambda: len(self.models()) == 4)
+        self.wait(lambda: len(self.models()) == 4, "the fourth model to be listed")
         sees(self.browser, ["0.002"])
 
 
-def test_web_ui(tmp_path):
+def test_web_ui(browser, tmp_path):
     reader = Reader("web-ui.md", tmp_path)
     with (
         reader.serve(1) as address,
-        open_browser(tmp_path) as browser,
         dg.DagsterInstance.from_config(str(reader.folder / ".nextscale/dagster")) as instance,
     ):
         resize(browser, 640)

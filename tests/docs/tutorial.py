@@ -13,6 +13,7 @@ import sys
 from contextlib import contextmanager
 from pathlib import Path
 
+from tests.child_processes import start_process, wait_for_line
 from tests.forked_workers import warm_python
 
 ROOT = Path(__file__).parents[2]
@@ -93,9 +94,8 @@ def serving(command, folder, environment=None):
     with socket.create_server(("127.0.0.1", 0)) as free:
         port = free.getsockname()[1]
     shell = ["bash", "-c", f"exec {command.strip()} --port {port}"]
-    with subprocess.Popen(shell, cwd=folder, env=environment, stdout=subprocess.PIPE, text=True) as process:
-        try:
-            assert any(line.startswith("nextscale is at") for line in process.stdout)
-            yield f"http://127.0.0.1:{port}"
-        finally:
-            process.send_signal(signal.SIGINT)
+    with start_process(
+        shell, stop_signal=signal.SIGINT, cwd=folder, env=environment, stdout=subprocess.PIPE
+    ) as process:
+        wait_for_line(process.stdout, "the address of `nextscale up`", containing="nextscale is at")
+        yield f"http://127.0.0.1:{port}"

@@ -2,28 +2,23 @@
 
 from __future__ import annotations
 
+import os
 import shutil
-import time
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
-from pathlib import Path
 from typing import TypeVar
 
 import pytest
+from selenium import webdriver
+from tests.child_processes import JOB_DEADLINE_SECONDS
+from tests.waiting import wait_until
 
-webdriver = pytest.importorskip("selenium.webdriver")
 T = TypeVar("T")
 
 CHROMIUM = shutil.which("chromium") or shutil.which("chromium-browser") or shutil.which("google-chrome")
 DRIVER = shutil.which("chromedriver")
 
-needs_browser = pytest.mark.skipif(
-    not (CHROMIUM and DRIVER), reason="needs a browser: apt-get install chromium chromium-driver"
-)
-
 FLAGS = [
     "--headless",
-    "--no-sandbox",
     "--disable-gpu",
     "--disable-quic",
     "--no-first-run",
@@ -33,7 +28,6 @@ FLAGS = [
     "--disable-dev-shm-usage",
     "--window-size=1800,1200",
 ]
-PATIENCE_S = 1200
 
 NO_ANIMATIONS = """{
     const sheet = new CSSStyleSheet();
@@ -43,13 +37,17 @@ NO_ANIMATIONS = """{
 """Without a GPU, Dagster's spinners keep a core busy for as long as a test waits."""
 
 
-@contextmanager
-def open_browser(folder: Path) -> Iterator[webdriver.Chrome]:
-    """A browser with a profile of its own, which is kept in a folder."""
+@pytest.fixture
+def browser(tmp_path_factory: pytest.TempPathFactory) -> Iterator[webdriver.Chrome]:
+    """Headless Chromium with a new profile. Import this fixture into a test module or a conftest."""
+    if not (CHROMIUM and DRIVER):
+        pytest.skip("needs a browser: apt-get install chromium chromium-driver")
     options = webdriver.ChromeOptions()
-    options.binary_location = str(CHROMIUM)
-    for flag in [*FLAGS, f"--user-data-dir={folder / 'profile'}"]:
+    options.binary_location = CHROMIUM
+    for flag in [*FLAGS, f"--user-data-dir={tmp_path_factory.mktemp('browser')}"]:
         options.add_argument(flag)
+    if os.geteuid() == 0:
+        options.add_argument("--no-sandbox")  # Chromium refuses to start its sandbox as root.
     chrome = webdriver.Chrome(options, webdriver.ChromeService(DRIVER))
     try:
         chrome.execute_cdp_cmd("Page.addScriptToEvaluateOnNewDocument", {"source": NO_ANIMATIONS})
@@ -58,26 +56,27 @@ def open_browser(folder: Path) -> Iterator[webdriver.Chrome]:
         chrome.quit()
 
 
-def until(look: Callable[[], T], explain: Callable[[], str]) -> T:
-    """The first truthy value of a look; what is there instead is shown when it takes too long."""
-    deadline = time.monotonic() + PATIENCE_S
-    while time.monotonic() < deadline:
-        if found := look():
-            return found
-        time.sleep(0.3)
-    raise AssertionError(explain())
-
-
 def text_of(browser: webdriver.Chrome) -> str:
     return str(browser.execute_script("return document.body.innerText"))
 
 
-def sees(browser: webdriver.Chrome, words: list[str]) -> None:
-    def missing() -> list[str]:
-        text = text_of(browser)
-        return [word for word in words if word not in text]
+def wait_on_page(browser: webdriver.Chrome, condition: Callable[[], T], what: str) -> T:
+    """Like `wait_until`, but a failure shows the text of the page.
 
-    until(lambda: not missing(), lambda: f"missing {missing()} in: {text_of(browser)[:3000]}")
+    The deadline is long because a page may wait for a training. Polling is slow because it keeps a core busy.
+    """
+    __tracebackhide__ = True
+    return wait_until(
+        condition, what, seconds=JOB_DEADLINE_SECONDS, interval=0.3, details=lambda: text_of(browser)[:3000]
+    )
+
+
+def sees(browser: webdriver.Chrome, words: list[str]) -> None:
+    def shows_all() -> bool:
+        text = text_of(browser)
+        return all(word in text for word in words)
+
+    wait_on_page(browser, shows_all, f"the page to show {words}")
 
 
 def click(browser: webdriver.Chrome, label: str, kind: str = "button") -> None:
@@ -88,7 +87,4 @@ def click(browser: webdriver.Chrome, label: str, kind: str = "button") -> None:
         if (found.length) found[found.length - 1].click();
         return found.length > 0;
     """
-    until(
-        lambda: browser.execute_script(script, label, kind),
-        lambda: f"no {label!r} in: {text_of(browser)[:3000]}",
-    )
+    wait_on_page(browser, lambda: browser.execute_script(script, label, kind), f"an enabled {kind} {label!r}")

@@ -6,12 +6,13 @@ import hashlib
 import json
 import re
 import subprocess
-import time
-from contextlib import suppress
+from contextlib import AbstractContextManager, suppress
 from pathlib import Path
 
 import pytest
+from tests.child_processes import JOB_DEADLINE_SECONDS, start_process
 from tests.forked_workers import kill_group, warm_python
+from tests.waiting import DEADLINE_SECONDS, wait_until
 
 RECIPE = Path(__file__).parent / "cli" / "tiny.yaml"
 STEPS = 20
@@ -61,9 +62,9 @@ sys.exit(main())
 pytestmark = [pytest.mark.chaos, pytest.mark.usefixtures("forked_python")]
 
 
-def start(home: Path, held: str = "") -> subprocess.Popen[str]:
+def start(home: Path, held: str = "") -> AbstractContextManager[subprocess.Popen[str]]:
     command = [warm_python(), "-c", NEVER_FINISHING, held, "run", f"--recipe={RECIPE}", f"--home={home}"]
-    return subprocess.Popen(
+    return start_process(
         [*command, *(f"--set={setting}" for setting in LONGER)],
         stdout=subprocess.DEVNULL,
         stderr=subprocess.PIPE,
@@ -74,20 +75,27 @@ def start(home: Path, held: str = "") -> subprocess.Popen[str]:
 
 def finish(home: Path) -> str:
     """Run to the end; what was told on the way."""
-    run = start(home)
-    _, told = run.communicate()
+    with start(home) as run:
+        _, told = run.communicate(timeout=JOB_DEADLINE_SECONDS)
     assert run.returncode == 0, told
     return told
 
 
 def kill_in(home: Path, asset: str) -> str:
     """Kill a run once a stage has a checkpoint or a finished unit; what was told on the way."""
-    run, folder = start(home, asset), home / KILLED[asset]
-    while not (finished_checkpoints(folder) or any(folder.rglob("units/*.json"))):
-        assert run.poll() is None, run.communicate()[1]
-        time.sleep(0.02)
-    kill_group(run)
-    _, told = run.communicate()
+    folder = home / KILLED[asset]
+    with start(home, asset) as run:
+        try:
+            wait_until(
+                lambda: finished_checkpoints(folder) or any(folder.rglob("units/*.json")),
+                f"a checkpoint or a finished unit of {asset}",
+                seconds=JOB_DEADLINE_SECONDS,
+                process=run,
+            )
+        finally:
+            kill_group(run)
+            _, told = run.communicate(timeout=DEADLINE_SECONDS)
+            print(told)  # pytest shows it if the test fails
     assert not any(folder.rglob("manifest.parquet"))
     return told
 
@@ -137,8 +145,8 @@ def finished_checkpoints(training: Path) -> list[int]:
 
 
 def test_two_runs_at_once_make_everything_once(undisturbed: dict[str, str], tmp_path: Path) -> None:
-    runs = [start(tmp_path), start(tmp_path)]
-    told = [run.communicate()[1] for run in runs]
-    assert [run.returncode for run in runs] == [0, 0], told
+    with start(tmp_path) as first, start(tmp_path) as second:
+        told = [run.communicate(timeout=JOB_DEADLINE_SECONDS)[1] for run in (first, second)]
+    assert [first.returncode, second.returncode] == [0, 0], told
     assert any("another process is building this output" in said for said in told)
     assert published(tmp_path) == undisturbed

@@ -11,7 +11,6 @@ import signal
 import socket
 import subprocess
 import sys
-import time
 import urllib.request
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
@@ -24,7 +23,9 @@ import dagster as dg
 import psutil
 import pytest
 import yaml
+from tests.child_processes import JOB_DEADLINE_SECONDS, start_process, wait_for_line
 from tests.forked_workers import descendants, warm_python
+from tests.waiting import DEADLINE_SECONDS, wait_for_exit, wait_until
 
 from nextscale.assets.execution.build import asset_key
 from nextscale.assets.execution.pools import CORES, GPU
@@ -47,7 +48,6 @@ TWO_DROPS_TWO_LEVELS = [
 ]
 DROPS = ["t2i-0000", "t2i-0001"]
 LEVELS = ["coarse", "tiny"]
-PATIENCE_S = 1800
 ENDS = (dg.DagsterRunStatus.SUCCESS, dg.DagsterRunStatus.FAILURE, dg.DagsterRunStatus.CANCELED)
 UPDATE = {"ops": {"make": {"config": {"selection": "t2i/*"}}}}
 REPOSITORY = {"repositoryName": "__repository__", "repositoryLocationName": "nextscale.pipelines.definitions"}
@@ -75,7 +75,7 @@ class Served:
         body = json.dumps({"query": query, "variables": variables}).encode()
         headers = {"Content-Type": "application/json"}
         request = urllib.request.Request(f"http://127.0.0.1:{self.port}/dagster/graphql", body, headers)
-        with urllib.request.urlopen(request, timeout=120) as answer:
+        with urllib.request.urlopen(request, timeout=DEADLINE_SECONDS) as answer:
             found = json.load(answer)
         assert "errors" not in found, found
         (value,) = found["data"].values()
@@ -90,7 +90,7 @@ class Served:
         """Backfill all partitions of assets; the runs of it, the oldest first."""
         params = {"assetSelection": [{"path": key.split("/")} for key in assets], "allPartitions": True}
         name = self.ask(BACKFILL, params=params)["backfillId"]
-        until(lambda: self._is_over(name), f"backfill {name} does not end")
+        self.poll(lambda: self._is_over(name), f"backfill {name} to end")
         wanted = dg.RunsFilter(tags={"dagster/backfill": name})
         return list(self.instance.get_run_records(wanted, ascending=True))
 
@@ -116,25 +116,18 @@ class Served:
 
     def wait(self, run: str, *wanted: dg.DagsterRunStatus) -> dg.DagsterRunStatus:
         """The status of a run, once it is one of those wanted."""
-        return until(
-            lambda: (now := self.status(run)) in wanted and now, f"run {run} does not become {wanted}"
-        )
+        names = " or ".join(status.name for status in wanted)
+        return self.poll(lambda: (now := self.status(run)) in wanted and now, f"run {run} to become {names}")
+
+    def poll(self, condition: Callable[[], Any], what: str) -> Any:
+        """Wait for a condition on Dagster's records, which may take a whole run. Fail if the server exits."""
+        return wait_until(condition, what, seconds=JOB_DEADLINE_SECONDS, interval=0.3, process=self.process)
 
     def process_of(self, run: str) -> int:
         """The process that makes a run, as its log tells."""
         logs = self.instance.all_logs(run, of_type=dg.DagsterEventType.ENGINE_EVENT)
         events = [entry.dagster_event for entry in logs if entry.dagster_event]
         return next(int(str(e.engine_event_data.metadata["pid"].value)) for e in events)
-
-
-def until(look: Callable[[], Any], what: str) -> Any:
-    """The first truthy value of a look; `what` went wrong when there is none for long."""
-    deadline = time.monotonic() + PATIENCE_S
-    while time.monotonic() < deadline:
-        if found := look():
-            return found
-        time.sleep(0.3)
-    raise AssertionError(what)
 
 
 @contextmanager
@@ -145,19 +138,16 @@ def serve(home: Path) -> Iterator[Served]:
     environment = {k: v for k, v in os.environ.items() if not k.startswith(("NEXTSCALE_", "DAGSTER_"))}
     command = [warm_python(), COMMAND, "up", "--home", str(home), "--port", str(port)]
     with (
-        subprocess.Popen(command, env=environment, stdout=subprocess.PIPE, text=True) as process,
+        start_process(
+            command, stop_signal=signal.SIGINT, env=environment, stdout=subprocess.PIPE, text=True
+        ) as process,
         dg.DagsterInstance.from_config(prepare_dagster_home(str(home))) as instance,
     ):
-        assert process.stdout is not None
-        try:
-            assert process.stdout.readline().startswith("starting")
-            assert process.stdout.readline().startswith("nextscale is at")
-            pools = instance.event_log_storage.get_pool_limits
-            until(pools, "the search for drops does not run")
-            yield Served(process, port, instance)
-        finally:
-            process.send_signal(signal.SIGINT)
-            process.wait(60)
+        assert wait_for_line(process.stdout, "the first line of `nextscale up`").startswith("starting")
+        assert wait_for_line(process.stdout, "the address of `nextscale up`").startswith("nextscale is at")
+        served = Served(process, port, instance)
+        served.poll(instance.event_log_storage.get_pool_limits, "the search for drops to set the pool limits")
+        yield served
 
 
 def start_home(home: Path, *overrides: str) -> Project:
@@ -222,7 +212,7 @@ def test_a_raised_limit_lets_two_go_at_once(served: Served) -> None:
 def test_new_tokens_are_packed_once_by_the_sensor(served: Served, project: Project) -> None:
     served.ask(TURN_ON, sensor=REPOSITORY | {"sensorName": "pack_new_drops"})
     asked = dg.RunsFilter(tags=ASKED)
-    (run, *_) = until(lambda: served.instance.get_runs(asked), "the sensor asks for nothing")
+    (run, *_) = served.poll(lambda: served.instance.get_runs(asked), "the sensor to request a run")
     assert served.wait(run.run_id, *ENDS) == dg.DagsterRunStatus.SUCCESS
     states = {(s.asset, s.partition): s.state for s in statuses(project, served.instance)}
     assert states["packs/alignment", None] == states["packs/pretrain_256", None] == "fresh"
@@ -268,7 +258,7 @@ def untouched(tmp_path_factory: pytest.TempPathFactory) -> Path:
 def test_a_cancelled_update_leaves_nothing_running(untouched: Path) -> None:
     with serve(untouched) as served:
         update = served.launch("bring_up_to_date", UPDATE)
-        inner = until(lambda: made_by_a_walk(served), "the walk makes no run")
+        inner = served.poll(lambda: made_by_a_walk(served), "the update to start a run of curate_t2i")
         served.ask(TERMINATE, run=update)
         assert served.wait(update, *ENDS) == dg.DagsterRunStatus.CANCELED
         assert served.wait(inner, *ENDS) != dg.DagsterRunStatus.SUCCESS
@@ -281,7 +271,7 @@ def test_runs_of_a_server_that_was_killed_hold_nothing_after_the_next_start(unto
         for process in (processes := descendants(served.process.pid)):
             with suppress(psutil.NoSuchProcess):
                 process.kill()
-        psutil.wait_procs(processes)
+        wait_for_exit([one.pid for one in processes], "the killed processes of the server")
         assert served.status(lost) == dg.DagsterRunStatus.STARTED
     with serve(untouched) as served:
         run = served.launch("bring_up_to_date", UPDATE)

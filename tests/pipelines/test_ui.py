@@ -17,7 +17,11 @@ import dagster as dg
 import httpx
 import pytest
 from PIL import Image, ImageFilter
-from tests.pipelines.browser import click, needs_browser, open_browser, sees, text_of, until, webdriver
+from selenium import webdriver
+from tests.child_processes import start_process, wait_for_line
+from tests.pipelines.browser import browser as browser
+from tests.pipelines.browser import click, sees, text_of, wait_on_page
+from tests.waiting import DEADLINE_SECONDS, wait_until
 
 from nextscale.assets.execution.build import asset_key
 from nextscale.assets.graph import job_assets
@@ -28,8 +32,6 @@ from nextscale.jobs.scenes.sample import make_sample
 from nextscale.pipelines.cli.up import next_free
 from nextscale.pipelines.workspace.drafting import begin
 from nextscale.pipelines.workspace.home import resume
-
-pytestmark = needs_browser
 
 DROP = "t2i-0000"
 MARKUP = '"><img src=x onerror=alert(1)> & #50%'
@@ -68,19 +70,12 @@ def server(project: Project) -> Iterator[str]:
         port = next_free(free.getsockname()[1], 2)
     command = [str(Path(sys.executable).with_name("nextscale")), "up", "--share", "--port", str(port)]
     environment = os.environ | {"NEXTSCALE_HOME": project.home, "NEXTSCALE_TOKEN": TOKEN}
-    with subprocess.Popen(command, env=environment, stdout=subprocess.PIPE, text=True) as process:
-        try:
-            assert any(line.startswith("nextscale is at") for line in process.stdout or ())
-            yield f"http://127.0.0.1:{port}"
-        finally:
-            process.send_signal(signal.SIGINT)
-        assert process.wait() == 130
-
-
-@pytest.fixture(scope="module")
-def browser(tmp_path_factory: pytest.TempPathFactory) -> Iterator[webdriver.Chrome]:
-    with open_browser(tmp_path_factory.mktemp("browser")) as chrome:
-        yield chrome
+    with start_process(
+        command, stop_signal=signal.SIGINT, env=environment, stdout=subprocess.PIPE
+    ) as process:
+        wait_for_line(process.stdout, "the address of `nextscale up`", containing="nextscale is at")
+        yield f"http://127.0.0.1:{port}"
+    assert process.returncode == 130
 
 
 @pytest.mark.chaos
@@ -97,8 +92,12 @@ def test_the_whole_lineage_is_drawn(browser: webdriver.Chrome, server: str, proj
         texts = browser.execute_script(drawn)
         return {name: n for name, n in names.items() if sum(name in text for text in texts) < n}
 
-    until(lambda: not missing(), lambda: f"missing {missing()} in: {text_of(browser)[:3000]}")
-    browser.set_window_size(1800, 1200)
+    wait_until(
+        lambda: not missing(),
+        "Dagster to draw every asset",
+        interval=0.3,
+        details=lambda: f"Missing {missing()} in: {text_of(browser)[:3000]}",
+    )
 
 
 def test_dagster_shows_a_picture_at_once_and_leads_to_our_page(
@@ -108,7 +107,7 @@ def test_dagster_shows_a_picture_at_once_and_leads_to_our_page(
     sees(browser, ["curate_t2i"])
     browser.get(f"{server}/dagster/assets/t2i/filtered")
     wide = "return [...document.images].some(image => image.naturalWidth > 300)"
-    until(lambda: browser.execute_script(wide), lambda: f"no picture in: {text_of(browser)[:3000]}")
+    wait_on_page(browser, lambda: browser.execute_script(wide), "the preview image")
     sees(browser, ["64-bit hash"])
     browser.get(browser.find_element("css selector", "a[href='/assets/t2i/filtered']").get_attribute("href"))
     sees(browser, ["Records", "Statistics"])
@@ -121,9 +120,10 @@ def test_an_asset_is_made_by_a_click(browser: webdriver.Chrome, server: str, pro
     click(browser, "Materialize")
     click(browser, "Launch 1 run")
     with dg.DagsterInstance.from_config(str(Path(project.home) / "dagster")) as instance:
-        found = until(
+        found = wait_on_page(
+            browser,
             lambda: instance.fetch_materializations(wanted, limit=1).records,
-            lambda: f"nothing was made: {text_of(browser)[:2000]}",
+            "t2i/topics to be materialized",
         )
     event = found[0].asset_materialization
     assert event is not None
@@ -138,7 +138,7 @@ def test_a_rejected_picture_is_found_and_kept_by_moving_a_slider(
 ) -> None:
     browser.get(f"{server}/data")
     browser.find_element("id", "reason").send_keys("blurred")
-    until(lambda: "\n2 records" in text_of(browser), lambda: text_of(browser))
+    sees(browser, ["\n2 records"])
     assert browser.switch_to.active_element.get_attribute("id") == "reason", "the keyboard keeps its place"
     browser.find_element("css selector", ".wall a").click()
     sees(browser, [f"{MARKUP}.png rejected", "<script>document.title", "t2i/scored"])
@@ -155,7 +155,7 @@ def test_a_rejected_picture_is_found_and_kept_by_moving_a_slider(
     """)
     click(browser, "Save and rerun curation")
     sees(browser, ["nextscale run --select"])
-    until(lambda: "is running." not in text_of(browser), lambda: text_of(browser))
+    wait_on_page(browser, lambda: "is running." not in text_of(browser), "the curation to end")
     assert "has finished." in text_of(browser)
     browser.get(record)
     assert f"{MARKUP}.png kept" in text_of(browser)
@@ -196,17 +196,15 @@ def test_a_picture_is_drawn_and_edited(browser: webdriver.Chrome, server: str, t
 def test_pages_fit_a_phone_and_load_nothing_from_elsewhere(browser: webdriver.Chrome, server: str) -> None:
     size = {"width": 360, "height": 700, "deviceScaleFactor": 1, "mobile": False}
     browser.execute_cdp_cmd("Emulation.setDeviceMetricsOverride", size)
-    browser.get_log("browser")
     for path in ("", "data", "thresholds", "training", "draw", "assets/t2i/filtered"):
         browser.get(f"{server}/{path}")
         assert browser.execute_script("return document.documentElement.scrollWidth") <= 360, path
         assert browser.get_log("browser") == [], "where the content security policy reports what it blocks"
-    browser.execute_cdp_cmd("Emulation.clearDeviceMetricsOverride", {})
 
 
 @pytest.mark.parametrize("path", ["/stop", "/dagster/graphql?query={version}"])
 def test_another_site_is_refused(browser: webdriver.Chrome, server: str, path: str) -> None:
-    assert httpx.post(server + path, follow_redirects=True).is_success
+    assert httpx.post(server + path, follow_redirects=True, timeout=DEADLINE_SECONDS).is_success
     browser.get("data:text/html," + quote(f'<form method="post" action="{server}{path}"><button>Win'))
     click(browser, "Win")
     sees(browser, ["Cross-site requests are refused"])
@@ -217,7 +215,10 @@ def test_the_shared_port_needs_the_token_and_only_reads(server: str) -> None:
     with pytest.raises(httpx.TransportError):
         httpx.get(f"http://127.0.0.2:{port}", trust_env=False)
     with httpx.Client(
-        base_url=f"http://127.0.0.2:{port + 1}", follow_redirects=True, trust_env=False, timeout=None
+        base_url=f"http://127.0.0.2:{port + 1}",
+        follow_redirects=True,
+        trust_env=False,
+        timeout=DEADLINE_SECONDS,
     ) as guest:
         assert guest.get("/data").status_code == 401
         assert "read-only" in guest.get("/data", params={"token": TOKEN}).text

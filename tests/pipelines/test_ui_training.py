@@ -11,18 +11,20 @@ from pathlib import Path
 from typing import Any
 
 import dagster as dg
-import psutil
 import pytest
+from selenium import webdriver
 from tests.forked_workers import descendants, warm_python
-from tests.pipelines.browser import click, needs_browser, open_browser, sees, text_of, until, webdriver
+from tests.pipelines.browser import browser as browser
+from tests.pipelines.browser import click, sees, wait_on_page
 from tests.pipelines.test_scheduling import COMMAND, ENDS, REPOSITORY, Served, serve, start_home
+from tests.waiting import wait_for_exit
 
 from nextscale.assets.home.project import Project
 from nextscale.assets.planner.plan import materialize_stale
 from nextscale.infra.settings import prepare_dagster_home
 from nextscale.jobs.train.progress import read_standing
 
-pytestmark = [needs_browser, pytest.mark.chaos]
+pytestmark = pytest.mark.chaos
 
 JOB = "train_pretrain_256"
 STEPS, OFTEN = 120, 10
@@ -84,15 +86,10 @@ def launch(browser: webdriver.Chrome, served: Served, change: tuple[str, str], j
         if (form) form.setValue(form.getValue().replace(arguments[0], arguments[1]));
         return Boolean(form);
     """
-    until(
-        lambda: browser.execute_script(edit, *change),
-        lambda: f"no {change[0]!r} in: {text_of(browser)[:3000]}",
-    )
+    wait_on_page(browser, lambda: browser.execute_script(edit, *change), f"{change[0]!r} in the launchpad")
     known = runs(served, job)
     click(browser, "Materialize", "button[role=button]")
-    (run,) = until(
-        lambda: runs(served, job) - known, lambda: f"nothing was launched: {text_of(browser)[:3000]}"
-    )
+    (run,) = wait_on_page(browser, lambda: runs(served, job) - known, f"a new run of {job}")
     return run
 
 
@@ -118,10 +115,10 @@ def first_step(served: Served, run: str) -> int:
 
 @pytest.mark.core
 def test_a_cancelled_training_stops_and_goes_on_when_it_is_launched_again(
-    project: Project, undisturbed: dict[str, bytes], tmp_path: Path
+    project: Project, undisturbed: dict[str, bytes], browser: webdriver.Chrome
 ) -> None:
     often = (f"checkpoint_every: {STEPS}", f"checkpoint_every: {OFTEN}")
-    with serve(Path(project.home)) as served, open_browser(tmp_path) as browser:
+    with serve(Path(project.home)) as served:
         run = launch(browser, served, often)
         # A page that still shows the run as starting would offer only to force its end.
         assert served.wait(run, dg.DagsterRunStatus.STARTED, *ENDS) == dg.DagsterRunStatus.STARTED
@@ -129,14 +126,16 @@ def test_a_cancelled_training_stops_and_goes_on_when_it_is_launched_again(
         click(browser, "Terminate")
         sees(browser, ["Terminate 1 run"])
         folder = Path(project.home, "checkpoints/pretrain_256")
-        until(lambda: list(folder.glob("*/checkpoints/step-*/rank-00001.json")), lambda: text_of(browser))
+        wait_on_page(
+            browser, lambda: list(folder.glob("*/checkpoints/step-*/rank-00001.json")), "a checkpoint"
+        )
         processes = descendants(served.process_of(run))
         assert descendants(served.process_of(run), named="ray::RayTrainWorker")
         (output,) = folder.iterdir()
         running = read_standing(str(output))
         click(browser, "Terminate 1 run")
         assert served.wait(run, *ENDS) == dg.DagsterRunStatus.CANCELED
-        psutil.wait_procs(processes)
+        wait_for_exit([one.pid for one in processes], "the processes of the cancelled run")
         assert running is not None
         assert running.running
         interrupted = standing(project)
@@ -150,11 +149,13 @@ def test_a_cancelled_training_stops_and_goes_on_when_it_is_launched_again(
     assert published(Path(project.home)) == undisturbed
 
 
-def test_reinforcement_is_launched_with_actors_and_draws_its_curves(project: Project, tmp_path: Path) -> None:
+def test_reinforcement_is_launched_with_actors_and_draws_its_curves(
+    project: Project, browser: webdriver.Chrome, tmp_path: Path
+) -> None:
     section = "reinforcement={level: tiny, prompts: 40, steps: 3, prompts_per_step: 2, learning_rate: 1e-4}"
     project = start_home(shutil.copytree(project.home, tmp_path / "home"), section)
     make(project, "+tokenizer/decoder,+training/pretrain_256")
-    with serve(Path(project.home)) as served, open_browser(tmp_path) as browser:
+    with serve(Path(project.home)) as served:
         run = launch(browser, served, ("rollout_actors: 0", "rollout_actors: 1"), "train_rl")
         assert served.wait(run, *ENDS) == dg.DagsterRunStatus.SUCCESS
         browser.get(f"http://127.0.0.1:{served.port}/dagster/assets/training/rl")

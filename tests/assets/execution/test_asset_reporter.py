@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+from itertools import count
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import dagster as dg
@@ -44,7 +46,12 @@ def observed(report: Any, watch: SilentReporter, partition: str | None) -> list[
 
 
 @pytest.mark.parametrize("partition", [None, "a"])
-def test_a_thousand_figures_are_a_few_observations_and_the_last(partition: str | None) -> None:
+def test_a_thousand_figures_are_a_few_observations_and_the_last(
+    partition: str | None, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    clock = SimpleNamespace(monotonic=count(step=1e-3).__next__)
+    monkeypatch.setattr("nextscale.assets.execution.reporter.time", clock)
+
     def report(reporter: DagsterReporter) -> None:
         for step in range(1000):
             reporter.figures(step, {"loss": 9.0 - step})

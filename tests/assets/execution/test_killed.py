@@ -2,13 +2,18 @@
 
 from __future__ import annotations
 
+import signal
 import subprocess
 import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 
 import dagster as dg
 import pytest
 import yaml
+from tests.child_processes import start_process, wait_for_line
+from tests.waiting import DEADLINE_SECONDS
 
 from nextscale.assets.execution.killed import end_killed_runs
 from nextscale.infra.settings import prepare_dagster_home
@@ -16,14 +21,13 @@ from nextscale.infra.settings import prepare_dagster_home
 SCRIPT = Path(__file__).with_name("endless_run.py")
 
 
-def start(folder: Path, starter: str) -> subprocess.Popen[str]:
+@contextmanager
+def start(folder: Path, starter: str) -> Iterator[subprocess.Popen[str]]:
     """A run in its step, made by a walk or as a server makes it."""
-    process = subprocess.Popen(
-        [sys.executable, str(SCRIPT), str(folder), starter], stdout=subprocess.PIPE, text=True
-    )
-    assert process.stdout is not None
-    assert process.stdout.readline() == "here\n"
-    return process
+    command = [sys.executable, str(SCRIPT), str(folder), starter]
+    with start_process(command, stop_signal=signal.SIGKILL, stdout=subprocess.PIPE, text=True) as process:
+        assert wait_for_line(process.stdout, f"the run of the {starter} to reach its step") == "here\n"
+        yield process
 
 
 @pytest.mark.chaos
@@ -40,7 +44,7 @@ def test_killed_runs_end_and_free_their_slots(tmp_path: Path) -> None:
                 assert end_killed_runs(instance) == [], "both live"
                 assert slots("cores").active_slot_count == 2
                 served.kill()
-                served.wait()
+                served.wait(DEADLINE_SECONDS)
                 (second,) = end_killed_runs(instance)
                 assert second != first.run_id
                 assert slots("cores").active_run_ids == {first.run_id}

@@ -16,6 +16,7 @@ import sqlalchemy
 from botocore.handlers import BUILTIN_HANDLERS
 from many_drops import LAST, STAGES, calls, curate, with_drops
 from small_project import small_recipe
+from tests.waiting import DEADLINE_SECONDS
 
 from nextscale.assets.execution.build import CHECKS_TAG, asset_key
 from nextscale.assets.execution.sources import report_drops, restore_drops
@@ -102,11 +103,11 @@ def test_a_store_is_asked_for_several_manifests_and_receipts_at_a_time(
     drops = discover(project.recipe, project.home, ["t2i"])
     places = curate(project, drops)
     receipts = {name: output.finish_unit(Receipt(unit=name, files=(), counts=Counts())) for name in "ab"}
-    find_bytes, both, paired = storage.find_bytes, threading.Barrier(2, timeout=60), []
+    find_bytes, both, paired = storage.find_bytes, threading.Barrier(2), []
 
     def in_pairs(uri: str) -> bytes | None:
         if "/units/" in uri or re.search("scored/t2i-000[12]", uri):
-            paired.append(both.wait())  # one after the other, this would time out
+            paired.append(both.wait(DEADLINE_SECONDS))  # one after the other, this would time out
         return find_bytes(uri)
 
     monkeypatch.setattr(storage, "find_bytes", in_pairs)

@@ -6,11 +6,12 @@ import shutil
 import signal
 import subprocess
 import sys
-import time
 from pathlib import Path
 
 import pytest
+from tests.child_processes import JOB_DEADLINE_SECONDS, start_process, wait_for_line
 from tests.forked_workers import warm_python
+from tests.waiting import DEADLINE_SECONDS, wait_until
 
 ROOT = Path(__file__).parents[3]
 EXAMPLE = ROOT / "examples" / "notebook"
@@ -19,13 +20,13 @@ COMMAND = str(Path(sys.executable).with_name("nextscale"))
 INTERRUPT = """
 import os, signal, threading, time
 
-def interrupt_the_training():
+def interrupt_the_training():  # The notebook's timeout for a cell is the deadline of this loop.
     while not list(Path(project.home).glob("checkpoints/finetune/*")):
         time.sleep(0.05)
     os.kill(os.getpid(), signal.SIGINT)
 
 handler = signal.getsignal(signal.SIGTERM)
-threading.Thread(target=interrupt_the_training).start()
+threading.Thread(target=interrupt_the_training, daemon=True).start()
 try:
     project.run("training/finetune")
 except KeyboardInterrupt:
@@ -48,7 +49,9 @@ def test_the_notebook_runs_in_a_kernel_also_after_an_interrupt(tmp_path):
     notebook = nbformat.read(EXAMPLE / "tour.ipynb", as_version=4)
     at = next(n for n, cell in enumerate(notebook.cells) if 'run("training/finetune")' in cell.source)
     notebook.cells.insert(at, nbformat.v4.new_code_cell("from pathlib import Path" + INTERRUPT))
-    NotebookClient(notebook, timeout=None, resources={"metadata": {"path": tmp_path}}).execute()
+    NotebookClient(
+        notebook, timeout=JOB_DEADLINE_SECONDS, resources={"metadata": {"path": tmp_path}}
+    ).execute()
     outputs = [output for cell in notebook.cells for output in cell.get("outputs", ())]
     assert any("interrupted True" in output.get("text", "") for output in outputs)
     assert sum("image/png" in output.get("data", ()) for output in outputs) >= 4
@@ -73,11 +76,15 @@ def test_a_folder_has_the_same_bytes_after_kills(tmp_path):
     command = [warm_python(), COMMAND, "generate", "--model=builtin", "--prompts=prompts.txt", "--n=2", "-o"]
     subprocess.run([*command, "whole"], cwd=tmp_path, check=True)
     for number, images in ((signal.SIGKILL, 5), (signal.SIGINT, 20)):
-        process = subprocess.Popen([*command, "killed"], cwd=tmp_path, stderr=subprocess.PIPE, text=True)
-        while process.poll() is None and len(list(tmp_path.glob("killed/*.png"))) < images:
-            time.sleep(0.01)
-        process.send_signal(number)
-        said = process.communicate()[1]
+        with start_process([*command, "killed"], cwd=tmp_path, stderr=subprocess.PIPE, text=True) as process:
+            wait_until(
+                lambda images=images: len(list(tmp_path.glob("killed/*.png"))) >= images,
+                f"{images} generated images",
+                interval=0.01,
+                process=process,
+            )
+            process.send_signal(number)
+            _, said = process.communicate(timeout=DEADLINE_SECONDS)
         assert process.returncode in (-signal.SIGKILL, 130)
     assert said.endswith("interrupted: run the same command again to continue\n")
     subprocess.run([*command, "killed"], cwd=tmp_path, check=True)
@@ -89,9 +96,9 @@ def test_a_folder_has_the_same_bytes_after_kills(tmp_path):
 @pytest.mark.chaos
 def test_an_interrupted_sheet_does_not_promise_to_continue(tmp_path):
     command = [warm_python(), COMMAND, "generate", "--model", "builtin", *(f"{n} stars" for n in range(500))]
-    with subprocess.Popen(command, cwd=tmp_path, stderr=subprocess.PIPE, text=True) as process:
-        assert process.stderr.readline().endswith("started\n")
+    with start_process(command, cwd=tmp_path, stderr=subprocess.PIPE, text=True) as process:
+        assert wait_for_line(process.stderr, "the generation to start").endswith("started\n")
         process.send_signal(signal.SIGINT)
-        said = process.stderr.read()
+        _, said = process.communicate(timeout=DEADLINE_SECONDS)
     assert process.returncode == 130
     assert said.endswith("interrupted: nothing was written. With -o FOLDER, finished images are kept\n")

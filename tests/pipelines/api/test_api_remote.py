@@ -6,6 +6,7 @@ import pytest
 from tests.examples_installed import PACKAGE
 from tests.forked_workers import warm_python
 from tests.infra.test_launch import ray_jobs as ray_jobs
+from tests.waiting import DEADLINE_SECONDS
 from torch.utils.data import DataLoader
 
 import nextscale
@@ -36,5 +37,5 @@ def test_packs_on_s3_reach_the_workers_of_a_loader(s3_root):
     subprocess.run([warm_python(), "-c", program], check=True)
     packs = nextscale.Project(*arguments).packs("finetune")
     first = [document.sample_id for document in packs[0].documents]  # so this process has a connection
-    loader = DataLoader(packs, batch_size=None, num_workers=1, timeout=120)
+    loader = DataLoader(packs, batch_size=None, num_workers=1, timeout=DEADLINE_SECONDS)
     assert [document.sample_id for document in next(iter(loader)).documents] == first

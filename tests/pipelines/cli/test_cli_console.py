@@ -5,6 +5,8 @@ from __future__ import annotations
 import io
 import os
 import re
+from itertools import count
+from types import SimpleNamespace
 
 import pytest
 from rich.console import Console
@@ -54,7 +56,10 @@ def test_lines_tell_start_progress_figures_and_end(
     ]
 
 
-def test_lines_do_not_come_faster_than_one_can_read(capsys: pytest.CaptureFixture[str]) -> None:
+def test_lines_do_not_come_faster_than_one_can_read(
+    capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(console, "time", SimpleNamespace(monotonic=count(step=1e-4).__next__))
     view = LineView()
     report = view.watch("packs/alignment", None)
     for done in range(10_000):

@@ -14,6 +14,8 @@ from subprocess import CompletedProcess
 
 import psutil
 import pytest
+from tests.child_processes import start_process, wait_for_line
+from tests.waiting import DEADLINE_SECONDS
 
 Run = Callable[..., "CompletedProcess[str]"]
 
@@ -163,14 +165,14 @@ def test_a_history_that_no_longer_fits_the_disk_says_so() -> None:
 
 
 BUSY = """
-import subprocess, sys, time
+import select, subprocess, sys
 from nextscale.pipelines.cli import main as m
 @m.app.command()
 def busy() -> None:
     print(subprocess.Popen(["sleep", "3600"]).pid, flush=True)
     while True:
-        time.sleep(0.1)
-        print("at work", flush=True)
+        if select.select([sys.stdin], [], [], 0.1)[0]:
+            print(input(), flush=True)
 sys.argv[1:] = ["busy"]
 sys.exit(m.main())
 """
@@ -180,16 +182,15 @@ sys.exit(m.main())
 def busy(
     *, ignored: Collection[signal.Signals] = ()
 ) -> Iterator[tuple[subprocess.Popen[str], psutil.Process]]:
-    """A command at work, and a process that it started."""
+    """A command that echoes its input, and a process that it started."""
 
     def begin() -> None:
         for number in (signal.SIGINT, signal.SIGHUP):
             signal.signal(number, signal.SIG_IGN if number in ignored else signal.SIG_DFL)
 
-    pipes = {"stdout": subprocess.PIPE, "stderr": subprocess.PIPE}
-    with subprocess.Popen([sys.executable, "-c", BUSY], text=True, preexec_fn=begin, **pipes) as process:
-        assert process.stdout is not None
-        child = psutil.Process(int(process.stdout.readline()))
+    pipes = dict.fromkeys(["stdin", "stdout", "stderr"], subprocess.PIPE)
+    with start_process([sys.executable, "-c", BUSY], text=True, preexec_fn=begin, **pipes) as process:
+        child = psutil.Process(int(wait_for_line(process.stdout, "the process id of the command's child")))
         try:
             yield process, child
         finally:
@@ -202,14 +203,15 @@ def busy(
 def test_every_polite_end_is_one_line_and_leaves_nothing(number: signal.Signals) -> None:
     with busy(ignored=[signal.SIGINT]) as (process, child):  # as a shell starts what ends with `&`
         process.send_signal(number)
-        assert process.wait() == 130
-        assert process.stderr is not None
-        assert process.stderr.read() == "interrupted: run the same command again to continue\n"
+        assert process.wait(DEADLINE_SECONDS) == 130
         assert not child.is_running()
+        _, told = process.communicate(timeout=DEADLINE_SECONDS)
+        assert told == "interrupted: run the same command again to continue\n"
 
 
 def test_nohup_keeps_a_command_when_the_terminal_closes() -> None:
     with busy(ignored=[signal.SIGHUP]) as (process, _):
         process.send_signal(signal.SIGHUP)
-        assert process.stdout is not None
-        assert [process.stdout.readline() for _ in range(10)] == ["at work\n"] * 10
+        # The signal was sent first, so a handler would end the command before it echoes this line.
+        print("at work", file=process.stdin, flush=True)
+        assert wait_for_line(process.stdout, "the command to echo a line") == "at work\n"

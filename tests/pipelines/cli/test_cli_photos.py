@@ -12,8 +12,10 @@ import pytest
 import torch
 from PIL import Image
 from tests.autoencoders import save_autoencoder
+from tests.child_processes import JOB_DEADLINE_SECONDS, start_process
 from tests.pipelines.cli.conftest import COMMAND
 from tests.published import SD_VAE, published
+from tests.waiting import wait_until
 
 import nextscale
 from nextscale.infra.notices import Notice
@@ -115,13 +117,17 @@ def test_kills_during_the_fit_and_the_views_change_no_byte(photos, tmp_path):
     def run(home, killed_at=None):
         options = ["--recipe", "photos", "--select", "packs/pretrain", *sets("tokenizer.autoencoder=./vae")]
         command = [sys.executable, COMMAND, "run", "--home", home, *options]
-        with subprocess.Popen(
-            command, cwd=tmp_path, stderr=subprocess.DEVNULL, start_new_session=True
-        ) as job:
-            while killed_at and job.poll() is None:
-                if len(list((tmp_path / home).glob("cache/latents-1/*/[!.]*"))) >= killed_at:
-                    os.killpg(job.pid, signal.SIGKILL)
-        return job.returncode
+        with start_process(command, cwd=tmp_path, stderr=subprocess.DEVNULL, start_new_session=True) as job:
+            if killed_at:
+                wait_until(
+                    lambda: len(list((tmp_path / home).glob("cache/latents-1/*/[!.]*"))) >= killed_at,
+                    f"{killed_at} files of cached latents",
+                    seconds=JOB_DEADLINE_SECONDS,
+                    interval=0.005,
+                    process=job,
+                )
+                os.killpg(job.pid, signal.SIGKILL)
+            return job.wait(JOB_DEADLINE_SECONDS)
 
     def files(home):
         found = (

@@ -17,11 +17,14 @@ import pyarrow.parquet as pq
 import pytest
 import uvicorn
 from PIL import Image
+from tests.child_processes import start_process
 from tests.examples_installed import PACKAGE, install
 from tests.forked_workers import kill_group
 from tests.infra.test_launch import ray_jobs as ray_jobs
-from tests.pipelines.browser import needs_browser, open_browser, sees, until
+from tests.pipelines.browser import browser as browser
+from tests.pipelines.browser import sees
 from tests.pipelines.pages.test_pages import visit
+from tests.waiting import wait_until
 
 from nextscale.infra.manifest import read_manifest
 from nextscale.infra.plugins import trust
@@ -209,10 +212,8 @@ def test_a_kill_changes_no_byte(folder, forked_python, tmp_path):
     start += ["--set", f"{BLUE}={{target: 'mine.py:f', max: 0.5, batch_size: 3, workers: 1}}"]
     hold.touch()
     command = [forked_python, str(Path(sys.executable).with_name("nextscale")), "run", *start]
-    with subprocess.Popen(
-        command, cwd=folder.path, stdout=subprocess.DEVNULL, start_new_session=True
-    ) as first:
-        until(lambda: reached.exists() or first.poll() is not None, str)
+    with start_process(command, cwd=folder.path, stdout=subprocess.DEVNULL, start_new_session=True) as first:
+        wait_until(reached.exists, "the plug-in to reach the batch that it holds", process=first)
         kill_group(first)
     hold.unlink()
     assert len(list(folder.path.glob(".nextscale/curated/t2i/score_blue/*/*/units/*"))) == 2
@@ -242,17 +243,16 @@ def test_the_example_package_runs_on_a_cluster_that_lacks_it(folder, ray_jobs, t
     assert folder.run(*start) == ["t2i/score_blue", "t2i/described"]
 
 
-@needs_browser
-def test_a_score_has_a_slider_that_runs_no_code(folder, tmp_path):
+def test_a_score_has_a_slider_that_runs_no_code(browser, folder):
     folder.write(blocks("A filter", "python")[0] + COUNTED)
     folder.run("--recipe", "finetune", "--select", "t2i/filtered", "--set", f"{BLUE}.target=mine.py:blue")
     (folder.path / "calls").unlink()
     home, port = folder.path / ".nextscale", next_free(20_000 + os.getpid() % 10_000)
-    with visit(home) as visitor, open_browser(tmp_path) as browser:
+    with visit(home) as visitor:
         server = uvicorn.Server(uvicorn.Config(visitor.app, port=port, log_level="error"))
-        (thread := threading.Thread(target=server.run)).start()
+        (thread := threading.Thread(target=server.run, daemon=True)).start()
         try:
-            until(lambda: server.started, str)
+            wait_until(lambda: server.started, "the web server to start")
             browser.get(f"http://127.0.0.1:{port}/thresholds/t2i/filtered")
             sees(browser, ["blue.max", "0 would be newly rejected"])
             slider = browser.find_element("css selector", "[type=range][aria-label='blue.max']")
@@ -260,7 +260,7 @@ def test_a_score_has_a_slider_that_runs_no_code(folder, tmp_path):
             sees(browser, ["4 would be newly rejected", "recounted", "scores:"])
         finally:
             server.should_exit = True
-            thread.join()
+            wait_until(lambda: not thread.is_alive(), "the web server to stop")
         visitor.post("/thresholds/t2i/filtered", data={"max_score_blue": "0.25", "target": "other.py:f"})
     saved = resume(str(home)).recipe.curation.t2i.scores["blue"]
     assert (saved.target, saved.min, saved.max) == ("mine.py:blue", None, 0.25)

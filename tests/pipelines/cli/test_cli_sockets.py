@@ -13,7 +13,9 @@ from pathlib import Path
 import httpx
 import psutil
 import pytest
+from tests.child_processes import JOB_DEADLINE_SECONDS, start_process, wait_for_line
 from tests.forked_workers import VARIABLE
+from tests.waiting import DEADLINE_SECONDS, wait_until
 
 from nextscale.pipelines.cli.up import next_free
 
@@ -58,22 +60,23 @@ def exposed(found):
 def watched(*command, **options):
     """A running command, and all listeners that it has had."""
     seen, done = set(), threading.Event()
-    with subprocess.Popen(command, stdout=subprocess.PIPE, text=True, **options) as process:
+    with start_process(
+        command, stop_signal=signal.SIGINT, stdout=subprocess.PIPE, text=True, **options
+    ) as process:
         root = psutil.Process(process.pid)
 
         def watch():
             while not done.wait(1):
                 seen.update(listeners(root))
 
-        thread = threading.Thread(target=watch)
+        thread = threading.Thread(target=watch, daemon=True)
         thread.start()
         try:
             yield process, seen
         finally:
             done.set()
-            thread.join()
+            wait_until(lambda: not thread.is_alive(), "the thread that lists the sockets to end")
             seen.update(listeners(root))
-            process.send_signal(signal.SIGINT)
 
 
 @pytest.fixture
@@ -91,9 +94,9 @@ def test_an_exposed_socket_of_a_grandchild_is_found(host, number):
     code = f"import socket; held = socket.create_server(({host!r}, 0)); print(flush=True); input()"
     with watched("sh", "-c", '"$0" -Sc "$1"; exit', sys.executable, code, stdin=subprocess.PIPE) as started:
         process, seen = started
-        process.stdout.readline()
+        wait_for_line(process.stdout, "the grandchild to listen")
         seen.update(listeners(psutil.Process(process.pid)))
-        process.communicate("\n")
+        process.communicate("\n", timeout=DEADLINE_SECONDS)
     assert (len(seen), len(exposed(seen))) == (1, number)
 
 
@@ -102,12 +105,13 @@ def test_an_exposed_socket_of_a_grandchild_is_found(host, number):
 def test_servers_listen_on_loopback_only(command, arguments):
     port = next_free(21000)
     with command(*arguments, "--port", str(port)) as (process, seen):
-        assert any("Ctrl-C" in line for line in process.stdout)
+        wait_for_line(process.stdout, "the address of the server", containing="Ctrl-C")
         body = {"prompt": "a red circle", "response_format": "url"}
         httpx.post(
-            f"http://127.0.0.1:{port}/v1/images/generations", json=body, timeout=None
+            f"http://127.0.0.1:{port}/v1/images/generations", json=body, timeout=DEADLINE_SECONDS
         ).raise_for_status()
-        httpx.get(f"http://127.0.0.1:{port}/dagster/server_info", timeout=None)  # waits for that of `up`
+        # `up` holds this request until Dagster has started.
+        httpx.get(f"http://127.0.0.1:{port}/dagster/server_info", timeout=DEADLINE_SECONDS)
     assert exposed(seen) == []
     assert port in {one[2] for one in seen}
 
@@ -115,7 +119,7 @@ def test_servers_listen_on_loopback_only(command, arguments):
 @pytest.mark.chaos
 def test_a_run_with_several_workers_listens_on_loopback_only(command):
     with command("run", "--recipe", "recipe.yaml", "--select", "training/only") as (process, seen):
-        process.communicate()
+        process.communicate(timeout=JOB_DEADLINE_SECONDS)
     assert process.returncode == 0
     assert exposed(seen) == []
     assert any("TrainWorker" in title for title, *_ in seen)

@@ -8,15 +8,16 @@ import signal
 import socket
 import subprocess
 import sys
-import time
 import urllib.request
-from collections.abc import Iterator
+from functools import partial
 from pathlib import Path
 from random import Random
 
 import psutil
 import pytest
+from tests.child_processes import start_process, wait_for_line
 from tests.forked_workers import VARIABLE
+from tests.waiting import DEADLINE_SECONDS, is_running, wait_until
 
 COMMAND = str(Path(sys.executable).with_name("nextscale"))
 
@@ -38,39 +39,60 @@ def running_below(home: Path) -> list[str]:
     return found
 
 
-@contextlib.contextmanager
-def up(home: Path, port: int) -> Iterator[subprocess.Popen[str]]:
+def holds_lock(home: Path, port: int) -> bool:
+    lock = home / "dagster" / "up.lock"
+    return lock.exists() and f":{port}" in lock.read_text()
+
+
+def is_listening(port: int) -> bool:
+    with socket.socket() as probe:
+        return probe.connect_ex(("127.0.0.1", port)) == 0
+
+
+def read_server_info(port: int) -> bytes:
+    """Request a page of Dagster. The server holds the request until Dagster has started."""
+    url = f"http://127.0.0.1:{port}/dagster/server_info"
+    with urllib.request.urlopen(url, timeout=DEADLINE_SECONDS) as answer:
+        return answer.read()
+
+
+STARTUP = {
+    "`up` to lock the home": holds_lock,
+    "the supervisor to start": lambda home, port: len(running_below(home)) >= 1,
+    "the server's process to start": lambda home, port: len(running_below(home)) >= 2,
+    "the server to listen": lambda home, port: is_listening(port),
+    "the server to start a process for Dagster": lambda home, port: len(running_below(home)) >= 3,
+    "Dagster to answer": lambda home, port: read_server_info(port),
+}
+"""The phases in which `nextscale up` starts, in order, each with the condition that shows it."""
+
+
+def up(home: Path, port: int) -> contextlib.AbstractContextManager[subprocess.Popen[str]]:
     command = [COMMAND, "up", "--home", str(home), "--port", str(port)]
     ours = ("NEXTSCALE_", "DAGSTER_", VARIABLE)  # a fork would not be a descendant
     environment = {k: v for k, v in os.environ.items() if not k.startswith(ours)}
     pipes = {"stdout": subprocess.PIPE, "stderr": subprocess.PIPE}
-    with subprocess.Popen(command, cwd=home.parent, env=environment, text=True, **pipes) as process:
-        try:
-            yield process
-        finally:
-            process.terminate()  # a failed assertion must not leave it, and the test, waiting
+    return start_process(command, cwd=home.parent, env=environment, text=True, **pipes)
 
 
 @pytest.mark.chaos
 def test_up_serves_and_ends(tmp_path: Path) -> None:
     port, home = free_port(), tmp_path / "home"
     with up(home, port) as process:
-        assert process.stdout is not None
-        assert process.stderr is not None
-        assert process.stdout.readline().startswith("starting (log: ")
-        address = f"http://127.0.0.1:{port}"
-        assert process.stdout.readline() == f"nextscale is at {address} (Ctrl-C to stop)\n"
-        with urllib.request.urlopen(f"http://127.0.0.1:{port}/dagster/server_info") as answer:
-            assert b"dagster" in answer.read()
+        assert wait_for_line(process.stdout, "the first line of `up`").startswith("starting (log: ")
+        line = wait_for_line(process.stdout, "the address of `up`")
+        assert line == f"nextscale is at http://127.0.0.1:{port} (Ctrl-C to stop)\n"
+        assert b"dagster" in read_server_info(port)
         with up(home, free_port()) as second:
-            _, told = second.communicate()
+            _, told = second.communicate(timeout=DEADLINE_SECONDS)
             assert second.returncode == 1
             assert told.startswith(f"error: {home}: another `nextscale up` is serving this home ")
             assert f"at http://127.0.0.1:{port}. " in told
         assert running_below(home)
         process.send_signal(signal.SIGINT)
-        assert process.wait() == 130
-        assert process.stderr.read().startswith("interrupted")
+        _, told = process.communicate(timeout=DEADLINE_SECONDS)
+        assert process.returncode == 130
+        assert told.startswith("interrupted")
     assert running_below(home) == []
     socket.create_server(("127.0.0.1", port)).close()
 
@@ -79,23 +101,30 @@ def test_up_serves_and_ends(tmp_path: Path) -> None:
 @pytest.mark.timeout(3600)
 @pytest.mark.parametrize("seed", range(10))
 def test_nothing_is_left_whenever_and_however_up_is_ended(seed: int, tmp_path: Path) -> None:
-    """By one signal or several, to `up` or to its supervisor, from the first import to the last cleanup."""
+    """By one signal or several, to `up` or to its supervisor, in each phase of its start and its cleanup."""
     random = Random(seed)
     port, home = free_port(), tmp_path / "home"
     polite = [signal.SIGINT, signal.SIGTERM, signal.SIGHUP]
     with up(home, port) as process:
-        time.sleep(2.5 * (seed + random.random()))
+        for what, condition in list(STARTUP.items())[: seed % len(STARTUP) + 1]:
+            wait_until(partial(condition, home, port), what, process=process)
         for number in (random.choice([*polite, signal.SIGKILL]), *random.sample(polite, random.randrange(3))):
+            pids = [process.pid, *running_below(home)]
             with contextlib.suppress(psutil.NoSuchProcess):
                 family = psutil.Process(process.pid)
                 random.choice([family, *family.children()]).send_signal(number)
-            time.sleep(random.choice([0, 0, 0.1, 2]))
-        process.communicate()
-        while running_below(home):
-            time.sleep(0.1)
+            if random.random() < 0.5:  # The next signal arrives during the cleanup, and otherwise at once.
+                wait_until(lambda pids=pids: not all(map(is_running, pids)), "a first process to exit")
+        process.communicate(timeout=DEADLINE_SECONDS)
+        wait_until(
+            lambda: not running_below(home),
+            "all processes of the home to exit",
+            interval=0.1,
+            details=lambda: f"Still running: {running_below(home)}",
+        )
     with up(home, port) as again:
-        assert again.stdout is not None
-        assert again.stdout.readline().startswith("starting (log: "), "home and port are free"
+        line = wait_for_line(again.stdout, "a second `up` to start")
+        assert line.startswith("starting (log: "), "home and port are free"
 
 
 @pytest.mark.chaos
@@ -104,7 +133,7 @@ def test_a_server_that_cannot_start_says_why(tmp_path: Path) -> None:
     (home / "dagster").mkdir(parents=True)
     (home / "dagster" / "dagster.yaml").write_text("telemetry: [not, a, mapping]\n")
     command = [COMMAND, "up", "--home", str(home), "--port", str(free_port())]
-    done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=200)
+    done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=DEADLINE_SECONDS)
     assert done.returncode == 1
     assert done.stderr.startswith(f"error: {home / 'dagster' / 'up.log'}: the web server did not start. ")
     assert done.stderr.count("\n") == 1

@@ -22,8 +22,10 @@ import dagster as dg
 import pytest
 from fastapi.testclient import TestClient
 from PIL import Image
+from tests.child_processes import start_process, wait_for_line
 from tests.jobs.benchmarks import official_files
 from tests.jobs.vlm.server import VlmServer
+from tests.waiting import DEADLINE_SECONDS
 
 from nextscale.infra.manifest import read_manifest
 from nextscale.jobs.scenes.sample import make_sample
@@ -345,12 +347,11 @@ def test_ctrl_c_is_one_line_and_the_run_can_go_on(tmp_path: Path, run_in: RunIn)
     home = tmp_path / "home"
     curate = ["run", "--recipe", RECIPE, "--select", "t2i/scored", "--home", str(home)]
     environment = os.environ | {"OMP_NUM_THREADS": "1"}
-    with subprocess.Popen([COMMAND, *curate], env=environment, stderr=subprocess.PIPE, text=True) as process:
-        assert process.stderr is not None
-        assert "t2i/scored" in process.stderr.readline()
+    with start_process([COMMAND, *curate], env=environment, stderr=subprocess.PIPE, text=True) as process:
+        assert "t2i/scored" in wait_for_line(process.stderr, "the first stage to start")
         process.send_signal(signal.SIGINT)
-        said = process.stderr.read().splitlines()
-        assert process.wait(120) == 130
+        said = process.communicate(timeout=DEADLINE_SECONDS)[1].splitlines()
+        assert process.returncode == 130
     assert said[-1].startswith("interrupted: ")
     assert not any("Traceback" in row for row in said)
     assert json.loads(run_in(home, *curate, "--json").stdout)["conserved"]

@@ -6,10 +6,11 @@ import os
 import signal
 import subprocess
 import sys
-import time
 
 import psutil
 import pytest
+from tests.child_processes import start_process, wait_for_line
+from tests.waiting import DEADLINE_SECONDS, wait_until
 
 FAMILY = """
 import subprocess, sys, time
@@ -37,7 +38,7 @@ def test_nothing_is_left(end: str, manners: str) -> None:
     pipe, word = os.pipe()
     command = [sys.executable, "-m", "nextscale.pipelines.cli.supervisor", str(pipe)]
     command += [sys.executable, "-c", FAMILY, manners]
-    with subprocess.Popen(
+    with start_process(
         command,
         pass_fds=[pipe],
         start_new_session=True,
@@ -45,15 +46,19 @@ def test_nothing_is_left(end: str, manners: str) -> None:
         stderr=subprocess.DEVNULL,
         text=True,
     ) as supervisor:
-        assert supervisor.stdout is not None
-        assert supervisor.stdout.readline() == "here\n"
-        # The process between them may still be ending.
-        while len(family := psutil.Process(supervisor.pid).children(recursive=True)) != 2:
-            time.sleep(0.05)
+        assert wait_for_line(supervisor.stdout, "the orphan to start") == "here\n"
+        root = psutil.Process(supervisor.pid)
+        wait_until(
+            lambda: len(root.children(recursive=True)) == 2,
+            "the process between the command and the orphan to exit",
+            process=supervisor,
+        )
+        family = root.children(recursive=True)
         if end == "word":
             os.write(word, b".")
         elif end == "starter dies":
             os.close(word)  # as the kernel does
         else:
             supervisor.send_signal(getattr(signal, end))
+        supervisor.wait(DEADLINE_SECONDS)
     assert not any(process.is_running() for process in family)

@@ -19,11 +19,12 @@ import traced_home
 from fastapi.testclient import TestClient
 from PIL import Image
 from small_project import small_recipe
-from tests.pipelines.browser import until
+from tests.waiting import wait_until
 
 from nextscale.assets.home.forgotten import read_forgotten
 from nextscale.assets.planner.plan import materialize_stale
 from nextscale.infra import storage
+from nextscale.pipelines.pages import commands
 from nextscale.pipelines.pages.app import create_app, open_site
 from nextscale.pipelines.pages.catalogues import Search
 from nextscale.pipelines.pages.site import Site
@@ -251,7 +252,13 @@ def test_a_home_in_a_bucket(
 
 
 @pytest.mark.chaos
-def test_a_record_is_forgotten_and_tensorboard_opens(built: Path, tmp_path: Path) -> None:
+def test_a_record_is_forgotten_and_tensorboard_opens(
+    built: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    # The command waits for this file, so that it is still running when a second command is requested.
+    release = tmp_path / "release"
+    hold = f"import os, time\nwhile not os.path.exists({str(release)!r}): time.sleep(0.05)\n"
+    monkeypatch.setattr(commands, "_MAIN", hold + commands._MAIN)
     home = traced_home.copied(built, tmp_path)
     with visit(home) as visitor:
         (record,) = addresses(visitor.read("/data/t2i/captioned", source="p04.png"), "/record/")
@@ -260,7 +267,13 @@ def test_a_record_is_forgotten_and_tensorboard_opens(built: Path, tmp_path: Path
         pictures = [one for page in pages for one in addresses(visitor.read(page), "/(?!static)", "src")]
         visitor.post("/forget", data={"sample": sample})
         assert "is still running" in visitor.post("/run").text
-        until(lambda: "is running." not in visitor.read("/"), lambda: visitor.read("/"))
+        release.touch()
+        wait_until(
+            lambda: "is running." not in visitor.read("/"),
+            "`nextscale forget` to end",
+            interval=0.3,
+            details=lambda: visitor.read("/"),
+        )
         assert "has finished." in visitor.read("/")
         assert [visitor.get(picture).status_code for picture in pictures] == [404] * 3
         assert sample in read_forgotten(str(home))
@@ -303,7 +316,12 @@ def test_the_counts_of_every_family_are_those_of_a_run(ray_session: None, tmp_pa
             before = visitor.site.home.look().stage(key).counts
             exact = counts(visitor.read(f"/thresholds/{key}/outcome", **limit))
             ask = partial(visitor.read, f"/thresholds/{key}/recount", **limit)
-            page = until(lambda ask=ask: "counting" not in (page := ask()) and page, ask)
+            page = wait_until(
+                lambda ask=ask: "counting" not in (page := ask()) and page,
+                f"the recount of {key}",
+                interval=0.3,
+                details=ask,
+            )
             tables = dict(re.findall(r'data-stage="(.*?)"(.*?)</table>', page, re.DOTALL))
             assert key in tables, page
             visitor.post(f"/thresholds/{key}", data=limit)
