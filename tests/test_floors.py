@@ -62,6 +62,7 @@ MAY_IMPORT: dict[str, set[str]] = {
         "jobs.train.checkpoint_files",
         "jobs.train.progress",
         "jobs.train.so_far",
+        "model.transformer.sampling_options",
     },
     "bench": {"model", "infra", "jobs", "assets", "pipelines"},
 }

@@ -11,6 +11,7 @@ import griffe
 
 import nextscale
 from docs.tools.markdown import page, prose, table
+from docs.tools.sampling_keywords import KEYWORDS_FILE, keywords_source
 
 
 def api_page(root: Path) -> str:
@@ -24,6 +25,10 @@ def api_page(root: Path) -> str:
         module = nextscale._MODULES[name]
         file = root / f"{module.replace('.', '/')}.py"
         source = griffe.visit(module, file, file.read_text(encoding="utf-8"))
+        if name == "Options":
+            # The inherited keywords are not read from their file, which the same run may be about to update.
+            keywords = griffe.visit("keywords", root / KEYWORDS_FILE, keywords_source())
+            source[name].members.update(keywords["SamplingKeywords"].members)
         blocks += [f"## `nextscale.{name}`", *_described(source[name])]
     return page(blocks)
 

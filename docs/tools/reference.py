@@ -8,6 +8,7 @@ from pathlib import Path
 from docs.tools.api import api_page
 from docs.tools.commands import commands_page
 from docs.tools.recipe import recipe_page
+from docs.tools.sampling_keywords import KEYWORDS_FILE, keywords_source
 from nextscale.jobs.recipe.schema import editor_schema, recipe_schema
 from nextscale.pipelines.cli.main import app
 
@@ -21,6 +22,7 @@ def generated() -> dict[str, str]:
         "docs/reference/commands.md": commands_page(app),
         "docs/reference/api.md": api_page(ROOT),
         "pipelines/recipes/recipe.schema.json": json.dumps(editor_schema(), indent=1) + "\n",
+        KEYWORDS_FILE: keywords_source(),
     }
 
 

@@ -3,40 +3,54 @@
 from __future__ import annotations
 
 import re
-from operator import not_
-from typing import Annotated, Literal
+from functools import partial
+from operator import eq, not_
+from typing import Annotated, Any, Literal
 
-from pydantic import Field
+from pydantic import Field, create_model
 
 from nextscale.infra.section import Section, Weights, is_none
 from nextscale.jobs.diffusion.settings import Refinement
 from nextscale.jobs.models.settings import Model
 from nextscale.jobs.tokenizer.settings import Level
+from nextscale.model.transformer.sampling_options import DEFAULTS, OPTIONS, TYPES, SamplingOptions
+
+_ALWAYS_WRITTEN = (
+    *("guidance", "final_guidance", "image_guidance", "unguided_scales"),
+    *("temperature", "final_temperature", "top_k", "top_p"),
+)
+"""Later options are not written at their default, so that stored settings stay the same, and earlier releases
+can read them."""
 
 
+def _with_sampling_keys(section: type[Section]) -> type[Section]:
+    """Give the section a key for each sampling option, with the declared type, bounds, default and help."""
+    keys: dict[str, Any] = {}
+    for name, option in OPTIONS.items():
+        default = DEFAULTS[name]
+        exclude_if = None if name in _ALWAYS_WRITTEN else partial(eq, default)
+        field = Field(default, description=option.description, exclude_if=exclude_if, **option.bounds)
+        keys[name] = (TYPES[name] | None if default is None else TYPES[name], field)
+    return create_model(
+        section.__name__, __base__=section, __module__=__name__, __doc__=section.__doc__, **keys
+    )
+
+
+@_with_sampling_keys
 class Sampling(Section):
     """Sampling settings for images and text."""
 
-    guidance: float = Field(default=2.0, ge=0)
-    """Classifier-free guidance (CFG) scale; 1: no guidance."""
-    final_guidance: float | None = Field(default=None, ge=0)
-    """CFG scale at the finest scale, linear from `guidance` at the coarsest; null: constant."""
-    image_guidance: float | None = Field(default=None, ge=0)
-    """CFG scale of input images, as in edits; null: the same as of the text."""
-    unguided_scales: int = Field(default=0, ge=0)
-    """How many of the finest scales are sampled without guidance, at half the cost."""
-    temperature: float = Field(default=1.0, gt=0)
-    """Sampling temperature of image codes."""
-    final_temperature: float | None = Field(default=None, gt=0)
-    """Temperature at the finest scale, linear from `temperature` at the coarsest; null: constant."""
-    top_k: int = Field(default=0, ge=0)
-    """Top-k sampling of image codes; 0 keeps all."""
-    top_p: float = Field(default=1.0, gt=0, le=1)
-    """Nucleus (top-p) sampling of image codes; 1 keeps all."""
-    text_temperature: float | None = Field(default=None, gt=0, exclude_if=is_none)
-    """Sampling temperature of text; null: 1."""
-    skipped_scales: int = Field(default=0, ge=0, exclude_if=not_)
-    """How many of the finest scales are left out: faster, with less detail. Not in interleaved documents."""
+    # Type checkers must see the keys that were released as attributes. A new option needs no line here.
+    guidance: float = SamplingOptions.guidance
+    final_guidance: float | None = SamplingOptions.final_guidance
+    image_guidance: float | None = SamplingOptions.image_guidance
+    unguided_scales: int = SamplingOptions.unguided_scales
+    temperature: float = SamplingOptions.temperature
+    final_temperature: float | None = SamplingOptions.final_temperature
+    top_k: int = SamplingOptions.top_k
+    top_p: float = SamplingOptions.top_p
+    text_temperature: float | None = SamplingOptions.text_temperature
+    skipped_scales: int = SamplingOptions.skipped_scales
 
 
 INCEPTION = "inception"

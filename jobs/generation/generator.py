@@ -238,7 +238,7 @@ class Generator:
     def of_texts(self, sampling: Sampling) -> TextSampling:
         """How the ids of texts are sampled."""
         return TextSampling(
-            temperature=sampling.text_temperature or 1.0,
+            temperature=of_images(sampling).temperature_of_text,
             ids=self.text.size,
             end_id=self._markers.end[-1] if self._markers else None,
         )
@@ -333,7 +333,7 @@ class Generator:
 
 def of_images(sampling: Sampling) -> SamplingOptions:
     """How the codes of images are sampled."""
-    return SamplingOptions(**sampling.model_dump(exclude={"text_temperature"}))
+    return SamplingOptions(**dict(sampling))
 
 
 def refined_by(refiner: Refiner | None) -> dict[str, str]:

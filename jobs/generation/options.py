@@ -7,9 +7,11 @@ import math
 import numbers
 import re
 from collections.abc import Callable, Mapping
-from typing import Any, Literal, TypedDict, cast, get_args
+from typing import Any, Literal, cast, get_args
 
 from nextscale.infra.errors import UserError
+from nextscale.jobs.generation.sampling_keywords import SamplingKeywords
+from nextscale.model.transformer.sampling_options import OPTIONS, TYPES
 
 MAX_IMAGE_BYTES = 50_000_000
 """Of the file of an input image or a mask."""
@@ -17,7 +19,7 @@ MAX_IMAGE_BYTES = 50_000_000
 PromptKind = Literal["instruction", "image", "region"]
 
 
-class Options(TypedDict, total=False):
+class Options(SamplingKeywords, total=False):
     """Keyword arguments of generation. One that is omitted or None has its default; for sampling, the model's
     own."""
 
@@ -33,26 +35,6 @@ class Options(TypedDict, total=False):
     1:1."""
     level: str | None
     """One of the model's resolution levels."""
-    guidance: float | None
-    """Classifier-free guidance (CFG) scale of the prompt; 1 means no guidance."""
-    final_guidance: float | None
-    """CFG scale at the finest scale, linear from `guidance` at the coarsest."""
-    image_guidance: float | None
-    """CFG scale of the input images."""
-    unguided_scales: int | None
-    """How many of the finest scales are sampled without guidance."""
-    skipped_scales: int | None
-    """How many of the finest scales are left out: faster, with less detail."""
-    temperature: float | None
-    """Sampling temperature of images, or of text if only text is generated."""
-    final_temperature: float | None
-    """Temperature at the finest scale, linear from `temperature` at the coarsest."""
-    text_temperature: float | None
-    """Sampling temperature of text."""
-    top_k: int | None
-    """Top-k sampling of image codes; 0 keeps all."""
-    top_p: float | None
-    """Nucleus (top-p) sampling of image codes; 1 keeps all."""
     max_text: int | None
     """Maximum number of text tokens; default: 256."""
     max_images: int | None
@@ -92,20 +74,10 @@ _WITHOUT_COUNTERPART = {
     "strength": "An edit follows its instruction; `image_guidance` keeps it nearer to the image",
     "output_type": "The results are PIL images",
 }
-_LEAST_WHOLE = {"n": 1, "max_text": 1, "max_images": 1}
-_LEAST_WHOLE |= dict.fromkeys(("seed", "top_k", "unguided_scales", "skipped_scales"), 0)
-_WEIGHTS = ("guidance", "final_guidance", "image_guidance")
-_POSITIVE = ("temperature", "final_temperature", "text_temperature", "top_p")
-_OF_IMAGES = (
-    *_WEIGHTS,
-    "negative_prompt",
-    "unguided_scales",
-    "skipped_scales",
-    "final_temperature",
-    "top_k",
-    "top_p",
-    "refine",
-)
+_LEAST_WHOLE = {"n": 1, "seed": 0, "max_text": 1, "max_images": 1}
+_OF_IMAGES = {"negative_prompt", "refine"} | {
+    name for name, option in OPTIONS.items() if not option.for_text and name != "temperature"
+}
 
 
 def checked(options: Mapping[str, Any], only_text: bool = False) -> Options:
@@ -156,8 +128,8 @@ def _value(name: str, value: Any) -> Any:
         if not isinstance(value, numbers.Integral) or int(value) < _LEAST_WHOLE[name]:
             raise UserError(f"cannot be {value!r}", name, f"Give a whole number from {_LEAST_WHOLE[name]}")
         return int(value)
-    if name in (*_WEIGHTS, *_POSITIVE):
-        return _number(name, value)
+    if name in OPTIONS:
+        return _sampling_value(name, value)
     if name in ("negative_prompt", "level") and not isinstance(value, str):
         raise UserError(f"cannot be {value!r}", name, "Give a string")
     if name == "prompt_kind" and value not in get_args(PromptKind):
@@ -165,14 +137,17 @@ def _value(name: str, value: Any) -> Any:
     return _aspect(value) if name == "aspect" else value
 
 
-def _number(name: str, value: Any) -> float:
-    if not isinstance(value, numbers.Real) or not math.isfinite(value):
-        raise UserError(f"cannot be {value!r}", name, "Give a finite number")
-    number = float(value)
-    if number < 0 or (number == 0 and name in _POSITIVE) or (number > 1 and name == "top_p"):
-        allowed = "from 0" if name in _WEIGHTS else "above 0" + ", up to 1" * (name == "top_p")
-        raise UserError(f"cannot be {value!r}", name, f"Give a number {allowed}")
-    return number
+def _sampling_value(name: str, value: Any) -> Any:
+    """Check the value of a sampling option against its declaration, and return it as a plain number."""
+    is_whole = TYPES[name] is int
+    if is_whole:
+        is_number = isinstance(value, numbers.Integral)
+    else:
+        is_number = isinstance(value, numbers.Real) and math.isfinite(value)
+    if not is_number or not OPTIONS[name].allows(value):
+        fix = f"Give a {'whole' if is_whole else 'finite'} number {OPTIONS[name].describe_range()}"
+        raise UserError(f"cannot be {value!r}", name, fix)
+    return TYPES[name](value)
 
 
 def _aspect(value: Any) -> tuple[int, int]:

@@ -15,6 +15,7 @@ from nextscale.jobs.evaluate.settings import Sampling
 from nextscale.jobs.models.settings import Model
 from nextscale.jobs.tokenizer.settings import Level
 from nextscale.jobs.vlm.settings import SourceText, VlmSettings
+from nextscale.model.transformer.sampling_options import SamplingOptions
 
 NAME = "rl"
 """Of the training, `training/rl`, beside those of `stages`."""
@@ -180,7 +181,8 @@ class Reinforcement(Section):
     rewards: dict[str, AnyReward] = Field(default={"claims": SceneReward()}, min_length=1)
     """The reward models, by name."""
     sampling: Sampling = Sampling(guidance=1.0)
-    """Sampling of the rollouts. Every code must be possible, so `top_k` and `top_p` keep their defaults."""
+    """Sampling of the rollouts. Every code must be possible, so `top_k` and `top_p` keep their defaults,
+    and `temperature` is above 0."""
     workers: int = Field(default=1, ge=1)
     """Data-parallel training workers, each with a GPU if there are any."""
     threads: int = Field(default=1, ge=1)
@@ -210,8 +212,11 @@ class Reinforcement(Section):
 
     @model_validator(mode="after")
     def _check(self) -> Self:
-        if self.sampling.top_k or self.sampling.top_p < 1:
-            raise ValueError("sampling.top_k and top_p must keep all codes, or their probability is unknown")
+        if not SamplingOptions(**dict(self.sampling)).keeps_all_codes:
+            raise ValueError(
+                "sampling must keep all codes, or their probability is unknown: "
+                "leave out top_k and top_p, and use a temperature above 0"
+            )
         if not any(reward.weight for reward in self.rewards.values()):
             raise ValueError("no reward has a weight above 0")
         for name in ("steps", "checkpoint_every", "keep_every"):

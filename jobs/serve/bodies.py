@@ -10,7 +10,7 @@ from typing import Annotated, Any, ClassVar, Literal
 
 from fastapi import UploadFile
 from PIL import Image, ImageOps
-from pydantic import AfterValidator, BaseModel, ConfigDict, Field, model_validator
+from pydantic import AfterValidator, BaseModel, ConfigDict, Field, create_model, model_validator
 
 from nextscale.infra.errors import UserError
 from nextscale.jobs.generation.inputs import normalised
@@ -20,6 +20,7 @@ from nextscale.jobs.media.images import DecodeError, decode, decode_rgba
 from nextscale.jobs.serve.conversation import Said, verbatim
 from nextscale.jobs.serve.foreign_parameters import OF_CHATS, OF_IMAGES, Foreign, mapped
 from nextscale.jobs.serve.order import Order
+from nextscale.model.transformer.sampling_options import DEFAULTS, OPTIONS, TYPES
 
 MAX_PICTURES = 16
 MAX_PIXELS = 64_000_000
@@ -28,9 +29,12 @@ MAX_CHARACTERS = 200_000
 MAX_SIDE = 4096
 """Pictures wait for the model at no more than this, the longest side of the paper's schedules."""
 
-_OF_IMAGES = ("guidance", "image_guidance", "final_temperature", "skipped_scales")
 _OF_ANY = ("temperature", "top_k", "top_p")
-"""Sampling options of images alone, and those that texts have, too."""
+"""The sampling options that a chat applies to its text, or to its image if it has no text."""
+_OF_TEXT = tuple(name for name, option in OPTIONS.items() if option.for_text)
+_OF_IMAGES = tuple(name for name in OPTIONS if name not in (*_OF_ANY, *_OF_TEXT))
+_REFUSED_WITHOUT_IMAGES = ("guidance", "image_guidance", "final_temperature", "skipped_scales")
+"""A chat without images ignores the other options of images, because earlier releases accepted any name."""
 
 
 def _as_in_training(text: str) -> str:
@@ -39,11 +43,21 @@ def _as_in_training(text: str) -> str:
 
 
 Prompt = Annotated[str, Field(max_length=MAX_CHARACTERS), AfterValidator(_as_in_training)]
-Guidance = Annotated[float, Field(ge=0, le=100)]
-Temperature = Annotated[float, Field(ge=0.01, le=100)]
+Guidance = Annotated[float, Field(**OPTIONS["guidance"].bounds)]
+Temperature = Annotated[float, Field(**OPTIONS["temperature"].bounds)]
 Stop = Annotated[str, Field(min_length=1, max_length=100)]
 
 
+def _with_sampling_fields(body: type[BaseModel]) -> type[BaseModel]:
+    """Give the body a field for each sampling option. A field that is None keeps the model's default."""
+    fields: dict[str, Any] = {
+        name: (TYPES[name] | None, Field(None, description=option.description, **option.bounds))
+        for name, option in OPTIONS.items()
+    }
+    return create_model(body.__name__, __base__=body, __module__=__name__, __doc__=body.__doc__, **fields)
+
+
+@_with_sampling_fields
 class Body(BaseModel):
     """What all requests have."""
 
@@ -56,14 +70,16 @@ class Body(BaseModel):
     size: str = Field(default="auto", pattern=r"^(auto|[1-9][0-9]{0,4}x[1-9][0-9]{0,4})$")
     stream: bool = False
     negative_prompt: Prompt = ""
-    guidance: Guidance | None = None
     guidance_scale: Guidance | None = None
     """diffusers' name for `guidance`."""
-    image_guidance: Guidance | None = None
-    final_temperature: Temperature | None = None
-    skipped_scales: int | None = Field(default=None, ge=0)
-    top_k: int | None = Field(default=None, ge=-1)
-    """0 and -1 keep all."""
+    # Type checkers must see the fields that were released as attributes. A new option needs no line here.
+    guidance: Guidance | None = None
+    image_guidance: float | None = None
+    temperature: Temperature | None = None
+    final_temperature: float | None = None
+    skipped_scales: int | None = None
+    top_k: int | None = None
+    top_p: float | None = None
 
     @model_validator(mode="before")
     @classmethod
@@ -89,7 +105,7 @@ class Body(BaseModel):
     def _given_of(self, *names: str) -> dict[str, Any]:
         """Those of some sampling options that the request sets."""
         guidance = self.guidance if self.guidance_scale is None else self.guidance_scale
-        values = dict(self) | {"guidance": guidance, "top_k": self.top_k and max(0, self.top_k)}
+        values = dict(self) | {"guidance": guidance}
         return {name: values[name] for name in names if values[name] is not None}
 
     def _order(self, turns: Sequence[Written], mode: Mode, **more: Any) -> Order:
@@ -116,8 +132,6 @@ class Drawing(Body):
     """Despite its name, the quality of a JPEG or WebP file."""
     partial_images: int = Field(default=0, ge=0, le=64)
     think: bool = False
-    temperature: Temperature | None = None
-    top_p: float | None = Field(default=None, gt=0, le=1)
 
     def adjustments(self) -> list[str]:
         """As for `Body`."""
@@ -133,7 +147,7 @@ class Drawing(Body):
         return self._order(
             [prompt],
             "think" if self.think else "picture",
-            sampling=self._given_of(*_OF_IMAGES, *_OF_ANY),
+            sampling=self._given_of(*OPTIONS),
             previews=self.partial_images if self.stream else 0,
             prompt=self.prompt,
         )
@@ -226,8 +240,7 @@ class Chat(Body):
     modalities: frozenset[Literal["text", "image"]] = frozenset({"text"})
     max_tokens: int = Field(default=256, ge=1)
     max_completion_tokens: int | None = Field(default=None, ge=1)
-    temperature: float | None = Field(default=None, ge=0, le=2)
-    top_p: float = Field(default=1.0, gt=0, le=1)
+    top_p: Annotated[float, Field(**OPTIONS["top_p"].bounds)] = 1.0
     stop: Stop | Annotated[list[Stop], Field(max_length=16)] = []
     stream_options: dict[Literal["include_usage", "include_obfuscation"], bool | None] = {}
     response_format: dict[Literal["type"], Literal["text"]] = {}
@@ -238,12 +251,18 @@ class Chat(Body):
         """As for `Body`."""
         if not self.modalities:
             raise UserError("is empty", "modalities", "Ask for text, image or both")
-        of_images = [*self._given_of(*_OF_IMAGES), *["negative_prompt"] * bool(self.negative_prompt)]
+        of_images = [
+            *self._given_of(*_REFUSED_WITHOUT_IMAGES),
+            *["negative_prompt"] * bool(self.negative_prompt),
+        ]
         if of_images and "image" not in self.modalities:
             raise UserError(
                 "applies only to images", of_images[0], "Leave it out, or add image to modalities"
             )
         lines = super().adjustments()
+        if "image" not in self.modalities:
+            ignored = [name for name, value in self._given_of(*_OF_IMAGES).items() if value != DEFAULTS[name]]
+            lines += [f"{name}: applies only to images, and was ignored" for name in ignored]
         if self.stream_options.get("include_obfuscation"):
             lines.append("stream_options: chunks are not padded")
         return lines
@@ -271,18 +290,17 @@ class Chat(Body):
         mode: Mode = "text"
         if "image" in self.modalities:
             mode = "interleaved" if "text" in self.modalities else "picture"
-        of_images, options = self._given_of(*_OF_IMAGES), self._given_of(*_OF_ANY)
-        if options.get("temperature", 1) < 0.01:
-            del options["temperature"]
-            options["top_k"] = 1
+        sampling, options = self._given_of(*_OF_TEXT), self._given_of(*_OF_ANY)
+        if mode != "text":
+            sampling |= self._given_of(*_OF_IMAGES)
         if mode == "picture":  # there is no text that they could be meant for
             given = {name: one for name, one in options.items() if name != "top_p" or one < 1}
-            of_images, options = of_images | given, {}
+            sampling, options = sampling | given, {}
         return self._order(
             turns,
             mode,
             messages=() if self.verbatim else self._said,
-            sampling=of_images,
+            sampling=sampling,
             text_sampling=options,
             max_text=self.max_completion_tokens or self.max_tokens,
             stop=[self.stop] if isinstance(self.stop, str) else self.stop,

@@ -127,7 +127,8 @@ def generate(
         ValueError: a document would be longer than the model's context, or too many scales are skipped.
         FloatingPointError: the model's logits are not finite.
     """
-    sampling, text = sampling or SamplingOptions(), text or TextSampling()
+    sampling = sampling or SamplingOptions()
+    text = text or TextSampling(sampling.temperature_of_text)
     branches = _branches(requests, sampling)
     writers = [
         # Rows of a branch are adjacent, so that they go through attention together.

@@ -1,4 +1,4 @@
-"""Sampling ids from logits: temperature, top-k, top-p, and guidance over the scales of an image.
+"""Sampling ids from logits: temperature, top-k and top-p. `sampling_options.py` declares the options.
 
 Shapes: B samples, L positions of a sample, V ids.
 """
@@ -7,20 +7,25 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import Literal
 
 import torch
 from torch import Tensor
 
-Branch = Literal["everything", "images", "nothing"]
-"""What a row of a document sees of its context."""
+from nextscale.model.transformer.sampling_options import OPTIONS
+from nextscale.model.transformer.sampling_options import Branch as Branch
+from nextscale.model.transformer.sampling_options import SamplingOptions as SamplingOptions
+from nextscale.model.transformer.sampling_options import scale_progress as scale_progress
+
+_MIN_TEMPERATURE = 1e-18
+"""A lower temperature is greedy decoding, like 0: dividing by it could overflow fp32."""
 
 
 @dataclass(frozen=True)
 class TextSampling:
     """How text is sampled.
 
-    `top_k` keeps the most likely ids (0: all; 1: greedy), `top_p` the fewest with this total probability.
+    `top_k` keeps the most likely ids (0 or -1: all), `top_p` the fewest with this total probability.
+    A temperature of 0 is greedy decoding.
     """
 
     temperature: float = 1.0
@@ -32,72 +37,8 @@ class TextSampling:
     """What ends a document, besides the model's own end token: the token after an answer, in dialogues."""
 
     def __post_init__(self) -> None:
-        if self.temperature <= 0 or self.top_k < 0 or not 0 < self.top_p <= 1:
+        if not all(OPTIONS[name].allows(getattr(self, name)) for name in ("temperature", "top_k", "top_p")):
             raise ValueError(f"sampling options out of range: {self}")
-
-
-@dataclass(frozen=True)
-class SamplingOptions:
-    """How the codes of an image are sampled.
-
-    With only text as context, logits are unconditional + guidance * (conditional - unconditional), divided by
-    the temperature; a guidance of 1 has no effect. If the context has images, too, an additional branch sees
-    only the images, and `image_guidance` sets their weight (see `branch_weights`).
-
-    Guidance and temperature change linearly from the first scale to the last: coarse codes decide what a
-    picture shows, fine ones fill in the details. `top_k` keeps the most likely codes (0: all), `top_p` the
-    fewest with this total probability.
-    """
-
-    guidance: float = 2.0
-    final_guidance: float | None = None
-    """Guidance at the last scale; None: as at the first."""
-    image_guidance: float | None = None
-    """Guidance for images in the context; None: same as for text."""
-    unguided_scales: int = 0
-    """How many of the last scales are sampled without guidance, at half the cost."""
-    temperature: float = 1.0
-    final_temperature: float | None = None
-    """Temperature at the last scale; None: as at the first."""
-    top_k: int = 0
-    top_p: float = 1.0
-    skipped_scales: int = 0
-    """How many of the last scales are left out; the others get the codes that they have in the whole image.
-    Images stay whole if their document may go on."""
-
-    def __post_init__(self) -> None:
-        guidances = (self.guidance, self.final_guidance, self.image_guidance)
-        if (
-            min(g for g in guidances if g is not None) < 0
-            or min(self.temperature, self.temperature_at(1.0)) <= 0
-            or min(self.unguided_scales, self.skipped_scales, self.top_k) < 0
-            or not 0 < self.top_p <= 1
-        ):
-            raise ValueError(f"sampling options out of range: {self}")
-
-    def temperature_at(self, progress: float) -> float:
-        """The temperature of a scale, given its progress from 0 (first scale) to 1 (last scale)."""
-        return _between(self.temperature, self.final_temperature, progress)
-
-    def branch_weights(self, scale: int, scales: int, reads_images: bool) -> dict[Branch, float]:
-        """The weight of each branch in the logits of a scale, from 1 to `scales`; zero weights are left out.
-
-        Branches see everything, only the images, or nothing. They are weighted as in InstructPix2Pix (arXiv
-        2211.09800, eq. 3): nothing + image_guidance * (images - nothing) + guidance * (everything - images).
-        """
-        if scale > scales - self.unguided_scales:
-            return {"everything": 1.0}
-        guidance = _between(self.guidance, self.final_guidance, scale_progress(scale, scales))
-        images = guidance if self.image_guidance is None or not reads_images else self.image_guidance
-        weights: dict[Branch, float] = {
-            "everything": guidance, "images": images - guidance, "nothing": 1.0 - images
-        }  # fmt: skip
-        return {branch: weight for branch, weight in weights.items() if weight}
-
-
-def scale_progress(scale: int, scales: int) -> float:
-    """0 at the first scale, 1 at the last."""
-    return (scale - 1) / max(1, scales - 1)
 
 
 def draw(
@@ -119,6 +60,8 @@ def _uniforms(generators: Sequence[torch.Generator], length: int, device: torch.
 
 def _pick(logits_BLV: Tensor, uniforms_BL: Tensor, temperature: float, top_k: int, top_p: float) -> Tensor:
     """The ids [B, L] that random numbers select. Each position depends only on its own logits and number."""
+    if temperature < _MIN_TEMPERATURE:
+        temperature, top_k = 1.0, 1
     kept_BLV = None
     if 0 < top_k < logits_BLV.shape[-1]:  # what follows is faster for fewer ids
         kept_BLV = logits_BLV.topk(top_k, sorted=False).indices.sort().values
@@ -154,7 +97,3 @@ def keep_likeliest(probabilities: Tensor, top_p: float) -> Tensor:
         enough = at_least(middle).sum(-1, keepdim=True) >= top_p
         low, high = middle.where(enough, low), high.where(enough, middle)
     return at_least(low)
-
-
-def _between(first: float, last: float | None, progress: float) -> float:
-    return first + ((first if last is None else last) - first) * progress

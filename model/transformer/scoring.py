@@ -41,11 +41,12 @@ def code_log_probabilities(
         multiple: positions are padded to a multiple of this, so that kernels are compiled for few lengths.
 
     Raises:
-        ValueError: `sampling` excludes codes (`top_k`, `top_p`), whose probability would be 0.
+        ValueError: `sampling` excludes codes (see `keeps_all_codes`), whose probability would be 0.
     """
-    if sampling.top_k or sampling.top_p < 1:
+    if not sampling.keeps_all_codes:
         raise ValueError(
-            "log-probabilities need top_k 0 and top_p 1: otherwise some codes can never be sampled"
+            "log-probabilities need top_k 0 and top_p 1, and a temperature above 0: "
+            "otherwise some codes can never be sampled"
         )
     total, scored = len(schedule.grids), scales or len(schedule.grids)
     lengths = torch.tensor(schedule.lengths[:scored])

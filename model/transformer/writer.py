@@ -218,7 +218,8 @@ class Writer:
         if self.image.scale <= self.request.scored_scales:
             assert logits_LV is not None
             codes_L1 = codes_L[:, None].to(logits_LV.device, non_blocking=True)
-            scored.append((logits_LV / temperature).log_softmax(-1).gather(-1, codes_L1)[:, 0])
+            # Greedy decoding is top-1 sampling at a temperature of 1.
+            scored.append((logits_LV / (temperature or 1.0)).log_softmax(-1).gather(-1, codes_L1)[:, 0])
         self.image.codes_N = torch.cat([self.image.codes_N, codes_L])
         self.image.scale += 1
         if self.image.scale > self.scales:

@@ -11,7 +11,7 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass, replace
 from enum import StrEnum
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, cast
 
 import nextscale
 from nextscale.infra.errors import UserError
@@ -41,6 +41,7 @@ class Mode(StrEnum):
 _ONE_IMAGE = (Mode.picture, Mode.think)
 
 
+@flags.with_sampling_flags
 def generate(
     prompts: flags.Prompts = None,
     out: flags.Out = None,
@@ -61,18 +62,20 @@ def generate(
     refine: flags.Refine = False,
     max_text: flags.MaxText = 256,
     max_images: flags.MaxImages = 4,
-    guidance: flags.Guidance = None,
-    image_guidance: flags.ImageGuidance = None,
-    temperature: flags.Temperature = None,
-    final_temperature: flags.FinalTemperature = None,
-    top_k: flags.TopK = None,
-    top_p: flags.TopP = None,
+    # These sampling options were released as positional parameters. Any other one arrives in `sampling`.
+    guidance: float | None = None,
+    image_guidance: float | None = None,
+    temperature: float | None = None,
+    final_temperature: float | None = None,
+    top_k: int | None = None,
+    top_p: float | None = None,
     negative_prompt: flags.NegativePrompt = None,
     mask: flags.Mask = None,
     prompt_kind: flags.KindOfPrompt = None,
-    skipped_scales: flags.SkippedScales = None,
+    skipped_scales: int | None = None,
     device: flags.Device = None,
     dtype: flags.Dtype = None,
+    **sampling: Any,
 ) -> None:
     """Generate images and text with the home's trained model, or else with a shipped one.
 
@@ -101,7 +104,7 @@ def generate(
     options |= Options(show_scales=show_scales, refine=refine, max_text=max_text, max_images=max_images)
     options |= Options(guidance=guidance, image_guidance=image_guidance, top_k=top_k, top_p=top_p)
     options |= Options(temperature=temperature, final_temperature=final_temperature, prompt_kind=prompt_kind)
-    options |= Options(skipped_scales=skipped_scales)
+    options |= Options(skipped_scales=skipped_scales) | cast(Options, sampling)
     texts, out = read_prompts(prompts or [], prompt_file, needed=not images), _output(out, mode)
     is_folder = mode in _ONE_IMAGE and _is_folder(out)
     try:

@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import inspect
+from collections.abc import Callable
 from pathlib import Path
-from typing import Annotated
+from typing import Annotated, Any, TypeVar
 
-from typer import Argument, Option
+from typer import Argument, BadParameter, Option
 
 from nextscale.jobs.generation.options import PromptKind
+from nextscale.model.transformer.sampling_options import OPTIONS, TYPES
 
 RECIPES = "Default: as in the recipe."
 
@@ -75,29 +78,38 @@ ShowScales = Annotated[bool, Option("--show-scales", help="Show each image as it
 Refine = Annotated[bool, Option("--refine", help="Decode with the diffusion decoder, if the model has one.")]
 MaxText = Annotated[int, Option(min=1, help="Maximum number of text tokens.")]
 MaxImages = Annotated[int, Option(min=1, help="Maximum number of --interleaved images.")]
-Guidance = Annotated[
-    float | None, Option(min=0, help=f"Classifier-free guidance (CFG) scale; 1 means none. {RECIPES}")
-]
-ImageGuidance = Annotated[
-    float | None, Option(min=0, help=f"CFG scale of --image; if unset, the same as the prompt's. {RECIPES}")
-]
-Temperature = Annotated[
-    float | None, Option(min=0.01, help=f"Sampling temperature; higher is more varied. {RECIPES}")
-]
-FinalTemperature = Annotated[
-    float | None, Option(min=0.01, help=f"Temperature at the finest scale; if unset, constant. {RECIPES}")
-]
-SkippedScales = Annotated[
-    int | None,
-    Option(min=0, help=f"Stop so many scales before the finest: faster, with less detail. {RECIPES}"),
-]
 Device = Annotated[str | None, Option(help="Such as cpu or cuda:1. Default: a GPU if there is one.")]
 Dtype = Annotated[
     str | None,
     Option(help="bfloat16, float16 or float32. Default: bfloat16 on a GPU that has it, else float32."),
 ]
-TopK = Annotated[int | None, Option(min=0, help=f"Top-k sampling of image codes; 0 keeps all. {RECIPES}")]
-TopP = Annotated[
-    float | None,
-    Option(min=0.01, max=1, help=f"Nucleus (top-p) sampling of image codes; 1 keeps all. {RECIPES}"),
-]
+
+_Command = TypeVar("_Command", bound=Callable[..., None])
+
+
+def with_sampling_flags(command: _Command) -> _Command:
+    """Give a command a flag for each sampling option, by changing the signature that Typer reads.
+
+    The command receives an option in the parameter of that name if it has one, and otherwise in `**kwargs`.
+    """
+    signature = inspect.signature(command, eval_str=True)
+    parameters = {name: one for name, one in signature.parameters.items() if one.kind is not one.VAR_KEYWORD}
+    for name in OPTIONS:
+        keyword = inspect.Parameter(name, inspect.Parameter.KEYWORD_ONLY, default=None)
+        parameters[name] = parameters.get(name, keyword).replace(annotation=_sampling_flag(name))
+    command.__signature__ = signature.replace(parameters=list(parameters.values()))  # type: ignore[attr-defined]
+    return command
+
+
+def _sampling_flag(name: str) -> Any:
+    """Return the annotation from which Typer makes the flag of a sampling option."""
+    option = OPTIONS[name]
+
+    # Typer's own `min` cannot exclude the bound itself.
+    def check_range(value: float | None) -> float | None:
+        if value is not None and not option.allows(value):
+            raise BadParameter(f"{value} is not in the range: {option.describe_range()}")
+        return value
+
+    text = f"{option.description} Range: {option.describe_range()}. {RECIPES}"
+    return Annotated[TYPES[name] | None, Option(help=text, callback=check_range, rich_help_panel="Sampling")]

@@ -239,6 +239,7 @@ def test_equal_rewards_change_nothing(
         ({"updates": 3}, "steps must be a multiple of updates"),
         ({"rewards": {"bright": {"kind": "http", "url": "http://a", "weight": 0}}}, "no reward has a weight"),
         ({"sampling": Sampling(top_k=5)}, "must keep all codes"),
+        ({"sampling": Sampling(temperature=0)}, "must keep all codes"),
     ],
     ids=str,
 )

@@ -181,7 +181,7 @@ def test_a_chat_applies_its_sampling_options_to_what_it_generates(client, circle
         model="builtin", messages=star, modalities=["image"], temperature=0
     )
     made_by = json.loads(opened(drawn.choices[0].message.images[0]["image_url"]["url"]).info["nextscale"])
-    assert made_by["sampling"]["top_k"] == 1
+    assert made_by["sampling"]["temperature"] == 0
     long = client.chat.completions.create(model="builtin", messages=about(circle), max_tokens=10**6)
     assert adjusted(long.adjustments) == ["max_tokens"]
 

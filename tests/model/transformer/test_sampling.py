@@ -80,7 +80,7 @@ def test_branches_that_do_not_count_are_left_out() -> None:
 
 @pytest.mark.parametrize(
     "options",
-    [{"temperature": 0}, {"final_temperature": 0}, {"top_p": 0}, {"top_p": 1.1}, {"top_k": -1},
+    [{"temperature": -0.1}, {"final_temperature": 0}, {"top_p": 0}, {"top_p": 1.1}, {"top_k": -2},
      {"guidance": -1}, {"image_guidance": -1}, {"final_guidance": -0.1}, {"unguided_scales": -1}],
     ids=str,
 )  # fmt: skip
