@@ -99,7 +99,7 @@ os.kill(os.getpid(), signal.SIGKILL)
 def forked_workers() -> Iterator[tuple[str, Callable[[], None]]]:
     """The launcher, valid in the context, and a function that waits until it is ready."""
     # Imported here because this file also runs as a script, which cannot import `tests`.
-    from tests.waiting import read_line, wait_for_process
+    from tests.waiting import wait_for_line, wait_for_process
 
     if sys.platform != "linux":  # elsewhere, the libraries that torch loads do not survive a fork
         yield sys.executable, lambda: None
@@ -117,7 +117,7 @@ def forked_workers() -> Iterator[tuple[str, Callable[[], None]]]:
 
             @cache
             def wait() -> None:
-                read_line(process, "the fork server to import its libraries")
+                wait_for_line(process.stdout, "the fork server to import its libraries")
 
             try:
                 yield str(launcher), wait

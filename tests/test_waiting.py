@@ -12,8 +12,8 @@ import pytest
 from tests.waiting import (
     child_process,
     is_running,
-    read_line,
     wait_for_exit,
+    wait_for_line,
     wait_for_process,
     wait_for_thread,
     wait_until,
@@ -79,12 +79,12 @@ def test_lines_are_read_one_at_a_time_until_the_deadline_or_the_end_of_the_outpu
     with child_process(
         [sys.executable, "-c", code], stdin=subprocess.PIPE, stdout=subprocess.PIPE
     ) as process:
-        assert [read_line(process, "a number") for _ in range(2)] == ["one\n", "two\n"]
+        assert [wait_for_line(process.stdout, "a number") for _ in range(2)] == ["one\n", "two\n"]
         with pytest.raises(AssertionError, match=r"Timed out .* waiting for the address"):
-            read_line(process, "the address", seconds=0.05)
+            wait_for_line(process.stdout, "the address", seconds=0.05)
         process.kill()
-        with pytest.raises(AssertionError, match=r"The output ended .* waiting for the address"):
-            read_line(process, "the address")
+        with pytest.raises(AssertionError, match=r"The pipe was closed .* waiting for the address"):
+            wait_for_line(process.stdout, "the address")
 
 
 def called_name(node):

@@ -2,6 +2,7 @@
 
 import os
 import select
+import signal
 import subprocess
 import time
 from contextlib import contextmanager
@@ -87,36 +88,50 @@ def wait_for_thread(thread, what, *, seconds=DEADLINE_SECONDS):
     assert not thread.is_alive(), f"Timed out after {seconds:g} s waiting for {what} to end."
 
 
-def read_line(process, what, *, seconds=DEADLINE_SECONDS):
-    """Return the next line that a `subprocess.Popen` prints to its pipe, as text with its line break.
+def wait_for_line(pipe, what, containing="", *, seconds=DEADLINE_SECONDS):
+    """Return the next line of a child's pipe that contains the given text.
 
-    This function bypasses the buffer of `process.stdout`, so do not read from that object before calling it.
+    The pipe is read byte by byte, so `communicate` still returns everything after that line.
+
+    Args:
+        pipe: the `stdout` or `stderr` of a `subprocess.Popen`.
+        what: completes "waiting for ...".
+        containing: lines without this text are skipped.
+        seconds: the deadline.
+
+    Raises:
+        AssertionError: the deadline has passed, or the pipe has been closed.
     """
     __tracebackhide__ = True
-    pipe, line = process.stdout.fileno(), bytearray()
-    # Unlike `select.select`, a poll object accepts file descriptors above 1023.
-    poller = select.poll()
+    received, poller = bytearray(), select.poll()
     poller.register(pipe, select.POLLIN)
 
-    def read_available():
-        while not line.endswith(b"\n") and poller.poll(0):
-            byte = os.read(pipe, 1)
-            assert byte, f"The output ended with {bytes(line)!r} while the test was waiting for {what}."
-            line.extend(byte)
-        return line.endswith(b"\n")
+    def describe_output():
+        return f"Output so far: {received.decode(errors='replace')!r}"
 
-    wait_until(read_available, what, seconds=seconds, process=process)
-    return line.decode()
+    def read_next_byte():
+        if not poller.poll(100):  # milliseconds
+            return None
+        byte = os.read(pipe.fileno(), 1)
+        assert byte, f"The pipe was closed while the test was waiting for {what}.\n{describe_output()}"
+        received.extend(byte)
+        if byte != b"\n":
+            return None
+        line = received[received.rfind(b"\n", 0, -1) + 1 :].decode()
+        return line if containing in line else None
+
+    return wait_until(read_next_byte, what, seconds=seconds, interval=0, details=describe_output)
 
 
 @contextmanager
-def child_process(command, **options):
-    """Start a `subprocess.Popen`, and kill it at the end of the block.
+def child_process(command, *, stop_signal=signal.SIGKILL, **options):
+    """Start a `subprocess.Popen`. If it still runs at the end of the block, send `stop_signal` and wait.
 
-    `with Popen(...)` waits for the process instead, and so hangs if the test fails before ending it.
+    A plain `with Popen(...)` waits without a deadline, so a failed assertion would turn into a hang.
     """
     with subprocess.Popen(command, **options) as process:
         try:
             yield process
         finally:
-            process.kill()
+            process.send_signal(stop_signal)
+            wait_for_process(process, "the stopped child process")

@@ -18,8 +18,7 @@ import dagster as dg
 import pytest
 import yaml
 from support import publish_tokenizer, publish_transformer
-from tests.child_processes import JOB_DEADLINE_SECONDS
-from tests.waiting import wait_until
+from tests.waiting import JOB_DEADLINE_SECONDS, wait_until
 
 from nextscale.assets.home.locate import Locator, all_places, current_drops
 from nextscale.assets.home.project import Project

@@ -17,7 +17,7 @@ import pytest
 import yaml
 from tests.cluster.hosts import ADDRESS, BUCKET, PORT, Hosts, missing, started
 from tests.pipelines.test_scheduling import COMMAND, LAUNCH, REPOSITORY, TINY
-from tests.waiting import DEADLINE_SECONDS, JOB_DEADLINE_SECONDS, read_line, wait_for_process, wait_until
+from tests.waiting import DEADLINE_SECONDS, JOB_DEADLINE_SECONDS, wait_for_line, wait_for_process, wait_until
 
 from nextscale.infra.manifest import Output, read_manifest
 from nextscale.pipelines.cli.up import next_free
@@ -67,7 +67,9 @@ class Laptop:
         self.up = psutil.Popen(command, env=self._environment, stdout=subprocess.PIPE, text=True)
         what = "`nextscale up` to print its address"
         wait_until(
-            lambda: read_line(self.up, what, seconds=JOB_DEADLINE_SECONDS).startswith("nextscale is at"),
+            lambda: wait_for_line(self.up.stdout, what, seconds=JOB_DEADLINE_SECONDS).startswith(
+                "nextscale is at"
+            ),
             what,
             seconds=JOB_DEADLINE_SECONDS,
         )

@@ -13,8 +13,8 @@ import sys
 from contextlib import contextmanager
 from pathlib import Path
 
-from tests.child_processes import start_process, wait_for_line
 from tests.forked_workers import warm_python
+from tests.waiting import child_process, wait_for_line
 
 ROOT = Path(__file__).parents[2]
 TUTORIALS = ROOT / "docs/tutorials"
@@ -94,7 +94,7 @@ def serving(command, folder, environment=None):
     with socket.create_server(("127.0.0.1", 0)) as free:
         port = free.getsockname()[1]
     shell = ["bash", "-c", f"exec {command.strip()} --port {port}"]
-    with start_process(
+    with child_process(
         shell, stop_signal=signal.SIGINT, cwd=folder, env=environment, stdout=subprocess.PIPE
     ) as process:
         wait_for_line(process.stdout, "the address of `nextscale up`", containing="nextscale is at")

@@ -11,7 +11,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
-from tests.waiting import child_process, read_line, wait_for_process
+from tests.waiting import child_process, wait_for_line, wait_for_process
 
 from nextscale.infra.alive import SILENCE_SECONDS, TakenError, find_dead, in_turn, show_life
 
@@ -30,7 +30,7 @@ def another_process(sign: Path) -> Iterator[subprocess.Popen[str]]:
     """One that lives by a file until it is killed, with the block at the latest."""
     command = [sys.executable, "-c", HOLD, str(sign)]
     with child_process(command, stdout=subprocess.PIPE, text=True) as process:
-        assert read_line(process, "the other process to take the lock") == "here\n"
+        assert wait_for_line(process.stdout, "the other process to take the lock") == "here\n"
         yield process
 
 

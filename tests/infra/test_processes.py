@@ -9,7 +9,7 @@ from contextlib import closing
 
 import psutil
 import pytest
-from tests.waiting import child_process, read_line, wait_for_exit, wait_for_process, wait_until
+from tests.waiting import child_process, wait_for_exit, wait_for_line, wait_for_process, wait_until
 
 from nextscale.infra.processes import Child
 
@@ -36,7 +36,7 @@ def test_a_stubborn_child_ends_however_its_parent_does(number: int) -> None:
     code += "signal.signal(signal.SIGINT, signal.default_int_handler); "
     code += "child = Child(['sh', '-c', sys.argv[1]], 0.1, stdout=None); child.process.wait()"
     with child_process([sys.executable, "-c", code, FAMILY.format("")], stdout=subprocess.PIPE) as parent:
-        pids = read_line(parent, "the process ids of the shell and its child").split()
+        pids = wait_for_line(parent.stdout, "the process ids of the shell and its child").split()
         assert len(pids) == 2
         parent.send_signal(number)
         wait_for_process(parent, "the parent")

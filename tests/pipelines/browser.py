@@ -9,8 +9,7 @@ from typing import TypeVar
 
 import pytest
 from selenium import webdriver
-from tests.child_processes import JOB_DEADLINE_SECONDS
-from tests.waiting import wait_until
+from tests.waiting import JOB_DEADLINE_SECONDS, wait_until
 
 T = TypeVar("T")
 

@@ -5,14 +5,14 @@ from __future__ import annotations
 import hashlib
 import json
 import re
+import signal
 import subprocess
 from contextlib import AbstractContextManager, suppress
 from pathlib import Path
 
 import pytest
-from tests.child_processes import JOB_DEADLINE_SECONDS, start_process
 from tests.forked_workers import kill_group, warm_python
-from tests.waiting import DEADLINE_SECONDS, wait_until
+from tests.waiting import DEADLINE_SECONDS, JOB_DEADLINE_SECONDS, child_process, wait_until
 
 RECIPE = Path(__file__).parent / "cli" / "tiny.yaml"
 STEPS = 20
@@ -64,8 +64,9 @@ pytestmark = [pytest.mark.chaos, pytest.mark.usefixtures("forked_python")]
 
 def start(home: Path, held: str = "") -> AbstractContextManager[subprocess.Popen[str]]:
     command = [warm_python(), "-c", NEVER_FINISHING, held, "run", f"--recipe={RECIPE}", f"--home={home}"]
-    return start_process(
+    return child_process(
         [*command, *(f"--set={setting}" for setting in LONGER)],
+        stop_signal=signal.SIGTERM,
         stdout=subprocess.DEVNULL,
         stderr=subprocess.PIPE,
         text=True,

@@ -23,9 +23,15 @@ import dagster as dg
 import psutil
 import pytest
 import yaml
-from tests.child_processes import JOB_DEADLINE_SECONDS, start_process, wait_for_line
 from tests.forked_workers import descendants, warm_python
-from tests.waiting import DEADLINE_SECONDS, wait_for_exit, wait_until
+from tests.waiting import (
+    DEADLINE_SECONDS,
+    JOB_DEADLINE_SECONDS,
+    child_process,
+    wait_for_exit,
+    wait_for_line,
+    wait_until,
+)
 
 from nextscale.assets.execution.build import asset_key
 from nextscale.assets.execution.pools import CORES, GPU
@@ -138,7 +144,7 @@ def serve(home: Path) -> Iterator[Served]:
     environment = {k: v for k, v in os.environ.items() if not k.startswith(("NEXTSCALE_", "DAGSTER_"))}
     command = [warm_python(), COMMAND, "up", "--home", str(home), "--port", str(port)]
     with (
-        start_process(
+        child_process(
             command, stop_signal=signal.SIGINT, env=environment, stdout=subprocess.PIPE, text=True
         ) as process,
         dg.DagsterInstance.from_config(prepare_dagster_home(str(home))) as instance,

@@ -18,10 +18,9 @@ import httpx
 import pytest
 from PIL import Image, ImageFilter
 from selenium import webdriver
-from tests.child_processes import start_process, wait_for_line
 from tests.pipelines.browser import browser as browser
 from tests.pipelines.browser import click, sees, text_of, wait_on_page
-from tests.waiting import DEADLINE_SECONDS, wait_until
+from tests.waiting import DEADLINE_SECONDS, child_process, wait_for_line, wait_until
 
 from nextscale.assets.execution.build import asset_key
 from nextscale.assets.graph import job_assets
@@ -70,7 +69,7 @@ def server(project: Project) -> Iterator[str]:
         port = next_free(free.getsockname()[1], 2)
     command = [str(Path(sys.executable).with_name("nextscale")), "up", "--share", "--port", str(port)]
     environment = os.environ | {"NEXTSCALE_HOME": project.home, "NEXTSCALE_TOKEN": TOKEN}
-    with start_process(
+    with child_process(
         command, stop_signal=signal.SIGINT, env=environment, stdout=subprocess.PIPE
     ) as process:
         wait_for_line(process.stdout, "the address of `nextscale up`", containing="nextscale is at")

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import signal
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -12,8 +11,7 @@ from pathlib import Path
 import dagster as dg
 import pytest
 import yaml
-from tests.child_processes import start_process, wait_for_line
-from tests.waiting import DEADLINE_SECONDS
+from tests.waiting import DEADLINE_SECONDS, child_process, wait_for_line
 
 from nextscale.assets.execution.killed import end_killed_runs
 from nextscale.infra.settings import prepare_dagster_home
@@ -25,7 +23,7 @@ SCRIPT = Path(__file__).with_name("endless_run.py")
 def start(folder: Path, starter: str) -> Iterator[subprocess.Popen[str]]:
     """A run in its step, made by a walk or as a server makes it."""
     command = [sys.executable, str(SCRIPT), str(folder), starter]
-    with start_process(command, stop_signal=signal.SIGKILL, stdout=subprocess.PIPE, text=True) as process:
+    with child_process(command, stdout=subprocess.PIPE, text=True) as process:
         assert wait_for_line(process.stdout, f"the run of the {starter} to reach its step") == "here\n"
         yield process
 

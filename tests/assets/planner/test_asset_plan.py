@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import shutil
+import signal
 from collections import Counter
 from dataclasses import replace
 from pathlib import Path
@@ -11,9 +12,8 @@ import dagster as dg
 import pyarrow.parquet as pq
 import pytest
 from small_project import small_recipe
-from tests.child_processes import start_process
 from tests.forked_workers import kill_group, warm_python
-from tests.waiting import wait_until
+from tests.waiting import child_process, wait_until
 
 from nextscale.assets.execution.build import asset_key, build_assets
 from nextscale.assets.execution.sources import raw_key, report_drops
@@ -242,7 +242,9 @@ def test_a_killed_walk_ends_in_dagster_too_and_goes_on(ray_session: None, tmp_pa
     started = dg.RunsFilter(statuses=[dg.DagsterRunStatus.STARTED])
     with dg.DagsterInstance.from_config(prepare_dagster_home(home)) as instance:
         command = [warm_python(), "-c", WALK, home, str(Path(__file__).parents[1])]
-        with start_process(command, cwd=Path(__file__).parents[3], start_new_session=True) as walk:
+        with child_process(
+            command, stop_signal=signal.SIGTERM, cwd=Path(__file__).parents[3], start_new_session=True
+        ) as walk:
             wait_until(lambda: instance.get_runs(started), "a run to start", interval=0.1, process=walk)
             kill_group(walk)
         (run,) = instance.get_runs(started)

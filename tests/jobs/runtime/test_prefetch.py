@@ -11,7 +11,7 @@ import psutil
 import pytest
 import torch
 from tests.forked_workers import VARIABLE
-from tests.waiting import child_process, read_line, wait_for_exit, wait_until
+from tests.waiting import child_process, wait_for_exit, wait_for_line, wait_until
 
 from nextscale.jobs.runtime.prefetch import load_ahead, spare_cores
 
@@ -56,7 +56,7 @@ def test_workers_end_with_a_parent_that_is_killed(when: str, monkeypatch: pytest
         [sys.executable, "-c", PARENT], stdin=subprocess.PIPE, stdout=subprocess.PIPE
     ) as parent:
         if when == "working":
-            assert read_line(parent, "the first result") == "0\n"
+            assert wait_for_line(parent.stdout, "the first result") == "0\n"
 
         def find_started() -> list[psutil.Process]:
             found = psutil.Process(parent.pid).children(recursive=True)

@@ -18,7 +18,7 @@ from typing import Any
 import psutil
 from PIL import Image
 from tests.forked_workers import descendants
-from tests.waiting import JOB_DEADLINE_SECONDS, read_line, wait_for_process
+from tests.waiting import JOB_DEADLINE_SECONDS, wait_for_line, wait_for_process
 
 from nextscale.jobs.scenes.truth import Clause, Truth
 from nextscale.jobs.scenes.verify import verify
@@ -57,10 +57,12 @@ def served(*options: str, log: Any = None) -> Iterator[tuple[str, psutil.Process
         [*command, "--port", str(port)], stdout=subprocess.PIPE, stderr=log, text=True, env=environment
     ) as process:
         try:
-            lines = [read_line(process, "the server to start", seconds=JOB_DEADLINE_SECONDS)]
+            lines = [wait_for_line(process.stdout, "the server to start", seconds=JOB_DEADLINE_SECONDS)]
             while "Ctrl-C" not in lines[-1]:
                 lines.append(
-                    read_line(process, f"the server to print more than {lines}", seconds=JOB_DEADLINE_SECONDS)
+                    wait_for_line(
+                        process.stdout, f"the server to print more than {lines}", seconds=JOB_DEADLINE_SECONDS
+                    )
                 )
             yield f"http://127.0.0.1:{port}", psutil.Process(process.pid), lines
             children = descendants(process.pid)

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 from tests.jobs.support import TINY_MODEL
 from tests.jobs.train.conftest import job
-from tests.waiting import JOB_DEADLINE_SECONDS, read_line, wait_for_process, wait_until
+from tests.waiting import JOB_DEADLINE_SECONDS, wait_for_line, wait_for_process, wait_until
 
 CLUSTER = """
 import sys
@@ -41,7 +41,7 @@ def test_training_goes_on_without_a_lost_node_and_takes_it_back(make_spec: Any, 
     pipes: dict[str, Any] = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True}
     with subprocess.Popen([forked_python, "-c", CLUSTER], env=os.environ | LOOPBACK, **pipes) as cluster:
         try:
-            address = read_line(cluster, "the address of the cluster").strip()
+            address = wait_for_line(cluster.stdout, "the address of the cluster").strip()
             with job(spec, RAY_ADDRESS=address, **LOOPBACK) as process:
                 wait_for_workers(spec.output, 2, process)
                 for workers in (1, 2):

@@ -7,7 +7,7 @@ import sys
 import numpy as np
 import pytest
 from safetensors.numpy import save_file
-from tests.waiting import child_process, read_line, wait_for_exit
+from tests.waiting import child_process, wait_for_exit, wait_for_line
 from vlm.questions import ask_one, question
 
 from nextscale.infra.catalogue import Counts
@@ -91,7 +91,7 @@ def test_a_server_is_started_on_loopback_asked_and_ended(settings, tmp_path, mon
 def test_a_server_ends_when_its_worker_is_killed(settings, tmp_path):
     command = [sys.executable, "-c", STARTS, settings.model_dump_json()]
     with child_process(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as worker:
-        assert read_line(worker, "the server to start") == "ready\n"
+        assert wait_for_line(worker.stdout, "the server to start") == "ready\n"
         worker.kill()
     wait_for_exit(facts(tmp_path)["pids"], "the server and its engine")
 

@@ -9,9 +9,8 @@ import sys
 from pathlib import Path
 
 import pytest
-from tests.child_processes import JOB_DEADLINE_SECONDS, start_process, wait_for_line
 from tests.forked_workers import warm_python
-from tests.waiting import DEADLINE_SECONDS, wait_until
+from tests.waiting import DEADLINE_SECONDS, JOB_DEADLINE_SECONDS, child_process, wait_for_line, wait_until
 
 ROOT = Path(__file__).parents[3]
 EXAMPLE = ROOT / "examples" / "notebook"
@@ -76,7 +75,9 @@ def test_a_folder_has_the_same_bytes_after_kills(tmp_path):
     command = [warm_python(), COMMAND, "generate", "--model=builtin", "--prompts=prompts.txt", "--n=2", "-o"]
     subprocess.run([*command, "whole"], cwd=tmp_path, check=True)
     for number, images in ((signal.SIGKILL, 5), (signal.SIGINT, 20)):
-        with start_process([*command, "killed"], cwd=tmp_path, stderr=subprocess.PIPE, text=True) as process:
+        with child_process(
+            [*command, "killed"], stop_signal=signal.SIGTERM, cwd=tmp_path, stderr=subprocess.PIPE, text=True
+        ) as process:
             wait_until(
                 lambda images=images: len(list(tmp_path.glob("killed/*.png"))) >= images,
                 f"{images} generated images",
@@ -96,7 +97,9 @@ def test_a_folder_has_the_same_bytes_after_kills(tmp_path):
 @pytest.mark.chaos
 def test_an_interrupted_sheet_does_not_promise_to_continue(tmp_path):
     command = [warm_python(), COMMAND, "generate", "--model", "builtin", *(f"{n} stars" for n in range(500))]
-    with start_process(command, cwd=tmp_path, stderr=subprocess.PIPE, text=True) as process:
+    with child_process(
+        command, stop_signal=signal.SIGTERM, cwd=tmp_path, stderr=subprocess.PIPE, text=True
+    ) as process:
         assert wait_for_line(process.stderr, "the generation to start").endswith("started\n")
         process.send_signal(signal.SIGINT)
         _, said = process.communicate(timeout=DEADLINE_SECONDS)

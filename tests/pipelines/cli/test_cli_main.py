@@ -14,8 +14,7 @@ from subprocess import CompletedProcess
 
 import psutil
 import pytest
-from tests.child_processes import start_process, wait_for_line
-from tests.waiting import DEADLINE_SECONDS
+from tests.waiting import DEADLINE_SECONDS, child_process, wait_for_line
 
 Run = Callable[..., "CompletedProcess[str]"]
 
@@ -189,7 +188,9 @@ def busy(
             signal.signal(number, signal.SIG_IGN if number in ignored else signal.SIG_DFL)
 
     pipes = dict.fromkeys(["stdin", "stdout", "stderr"], subprocess.PIPE)
-    with start_process([sys.executable, "-c", BUSY], text=True, preexec_fn=begin, **pipes) as process:
+    with child_process(
+        [sys.executable, "-c", BUSY], stop_signal=signal.SIGTERM, text=True, preexec_fn=begin, **pipes
+    ) as process:
         child = psutil.Process(int(wait_for_line(process.stdout, "the process id of the command's child")))
         try:
             yield process, child

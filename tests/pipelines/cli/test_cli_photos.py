@@ -12,10 +12,9 @@ import pytest
 import torch
 from PIL import Image
 from tests.autoencoders import save_autoencoder
-from tests.child_processes import JOB_DEADLINE_SECONDS, start_process
 from tests.pipelines.cli.conftest import COMMAND
 from tests.published import SD_VAE
-from tests.waiting import wait_until
+from tests.waiting import JOB_DEADLINE_SECONDS, child_process, wait_until
 
 import nextscale
 from nextscale.infra.notices import Notice
@@ -117,7 +116,13 @@ def test_kills_during_the_fit_and_the_views_change_no_byte(photos, tmp_path):
     def run(home, killed_at=None):
         options = ["--recipe", "photos", "--select", "packs/pretrain", *sets("tokenizer.autoencoder=./vae")]
         command = [sys.executable, COMMAND, "run", "--home", home, *options]
-        with start_process(command, cwd=tmp_path, stderr=subprocess.DEVNULL, start_new_session=True) as job:
+        with child_process(
+            command,
+            stop_signal=signal.SIGTERM,
+            cwd=tmp_path,
+            stderr=subprocess.DEVNULL,
+            start_new_session=True,
+        ) as job:
             if killed_at:
                 wait_until(
                     lambda: len(list((tmp_path / home).glob("cache/latents-1/*/[!.]*"))) >= killed_at,

@@ -7,6 +7,7 @@ import os
 import re
 import shlex
 import shutil
+import signal
 import subprocess
 import sys
 import threading
@@ -17,14 +18,13 @@ import pyarrow.parquet as pq
 import pytest
 import uvicorn
 from PIL import Image
-from tests.child_processes import start_process
 from tests.examples_installed import PACKAGE, install
 from tests.forked_workers import kill_group
 from tests.infra.test_launch import ray_jobs as ray_jobs
 from tests.pipelines.browser import browser as browser
 from tests.pipelines.browser import sees
 from tests.pipelines.pages.test_pages import visit
-from tests.waiting import wait_until
+from tests.waiting import child_process, wait_until
 
 from nextscale.infra.manifest import read_manifest
 from nextscale.infra.plugins import trust
@@ -212,7 +212,13 @@ def test_a_kill_changes_no_byte(folder, forked_python, tmp_path):
     start += ["--set", f"{BLUE}={{target: 'mine.py:f', max: 0.5, batch_size: 3, workers: 1}}"]
     hold.touch()
     command = [forked_python, str(Path(sys.executable).with_name("nextscale")), "run", *start]
-    with start_process(command, cwd=folder.path, stdout=subprocess.DEVNULL, start_new_session=True) as first:
+    with child_process(
+        command,
+        stop_signal=signal.SIGTERM,
+        cwd=folder.path,
+        stdout=subprocess.DEVNULL,
+        start_new_session=True,
+    ) as first:
         wait_until(reached.exists, "the plug-in to reach the batch that it holds", process=first)
         kill_group(first)
     hold.unlink()

@@ -13,9 +13,8 @@ from pathlib import Path
 import httpx
 import psutil
 import pytest
-from tests.child_processes import JOB_DEADLINE_SECONDS, start_process, wait_for_line
 from tests.forked_workers import VARIABLE
-from tests.waiting import DEADLINE_SECONDS, wait_until
+from tests.waiting import DEADLINE_SECONDS, JOB_DEADLINE_SECONDS, child_process, wait_for_line, wait_until
 
 from nextscale.pipelines.cli.up import next_free
 
@@ -60,7 +59,7 @@ def exposed(found):
 def watched(*command, **options):
     """A running command, and all listeners that it has had."""
     seen, done = set(), threading.Event()
-    with start_process(
+    with child_process(
         command, stop_signal=signal.SIGINT, stdout=subprocess.PIPE, text=True, **options
     ) as process:
         root = psutil.Process(process.pid)

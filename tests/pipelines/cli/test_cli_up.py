@@ -15,9 +15,8 @@ from random import Random
 
 import psutil
 import pytest
-from tests.child_processes import start_process, wait_for_line
 from tests.forked_workers import VARIABLE
-from tests.waiting import DEADLINE_SECONDS, is_running, wait_until
+from tests.waiting import DEADLINE_SECONDS, child_process, is_running, wait_for_line, wait_until
 
 COMMAND = str(Path(sys.executable).with_name("nextscale"))
 
@@ -72,7 +71,9 @@ def up(home: Path, port: int) -> contextlib.AbstractContextManager[subprocess.Po
     ours = ("NEXTSCALE_", "DAGSTER_", VARIABLE)  # a fork would not be a descendant
     environment = {k: v for k, v in os.environ.items() if not k.startswith(ours)}
     pipes = {"stdout": subprocess.PIPE, "stderr": subprocess.PIPE}
-    return start_process(command, cwd=home.parent, env=environment, text=True, **pipes)
+    return child_process(
+        command, stop_signal=signal.SIGTERM, cwd=home.parent, env=environment, text=True, **pipes
+    )
 
 
 @pytest.mark.chaos

@@ -22,10 +22,9 @@ import dagster as dg
 import pytest
 from fastapi.testclient import TestClient
 from PIL import Image
-from tests.child_processes import start_process, wait_for_line
 from tests.jobs.benchmarks import official_files
 from tests.jobs.vlm.server import VlmServer
-from tests.waiting import DEADLINE_SECONDS
+from tests.waiting import DEADLINE_SECONDS, child_process, wait_for_line
 
 from nextscale.infra.manifest import read_manifest
 from nextscale.jobs.scenes.sample import make_sample
@@ -347,7 +346,9 @@ def test_ctrl_c_is_one_line_and_the_run_can_go_on(tmp_path: Path, run_in: RunIn)
     home = tmp_path / "home"
     curate = ["run", "--recipe", RECIPE, "--select", "t2i/scored", "--home", str(home)]
     environment = os.environ | {"OMP_NUM_THREADS": "1"}
-    with start_process([COMMAND, *curate], env=environment, stderr=subprocess.PIPE, text=True) as process:
+    with child_process(
+        [COMMAND, *curate], stop_signal=signal.SIGTERM, env=environment, stderr=subprocess.PIPE, text=True
+    ) as process:
         assert "t2i/scored" in wait_for_line(process.stderr, "the first stage to start")
         process.send_signal(signal.SIGINT)
         said = process.communicate(timeout=DEADLINE_SECONDS)[1].splitlines()

@@ -9,8 +9,7 @@ import sys
 
 import psutil
 import pytest
-from tests.child_processes import start_process, wait_for_line
-from tests.waiting import DEADLINE_SECONDS, wait_until
+from tests.waiting import DEADLINE_SECONDS, child_process, wait_for_line, wait_until
 
 FAMILY = """
 import subprocess, sys, time
@@ -38,8 +37,9 @@ def test_nothing_is_left(end: str, manners: str) -> None:
     pipe, word = os.pipe()
     command = [sys.executable, "-m", "nextscale.pipelines.cli.supervisor", str(pipe)]
     command += [sys.executable, "-c", FAMILY, manners]
-    with start_process(
+    with child_process(
         command,
+        stop_signal=signal.SIGTERM,
         pass_fds=[pipe],
         start_new_session=True,
         stdout=subprocess.PIPE,
