@@ -60,7 +60,9 @@ class ForgottenImages:
 
     def has(self, row: Mapping[str, Any], record: AnyRecord | None = None) -> bool:
         """Whether a row of measures is forgotten, or the `record` of an edit or dialogue has such a file."""
-        checksums = [row.get("sha256"), *(hashlib.sha256(one).hexdigest() for one in _images_of(record))]
+        checksums = [hashlib.sha256(one).hexdigest() for one in _images_of(record)]
+        if isinstance(checksum := row.get("sha256"), str):  # The row of an edit has a list here.
+            checksums.append(checksum)
         if row["sample_id"] in self._ids or self._checksums.intersection(checksums):
             return True
         if not (row.get("sha256") and row.get("luminance")):
