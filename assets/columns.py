@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from fnmatch import fnmatchcase
 
+from nextscale.infra.families import families_with_records
 from nextscale.jobs.curate.scores.settings import score_name
 
 Glossary = dict[str, str]
@@ -369,6 +370,7 @@ _GLOSSARIES: tuple[tuple[str, Glossary], ...] = (
     ("text/*", _TEXTS),
     ("thinking/*", _THINKING),
     ("in_context/*", _IN_CONTEXT),
+    *((f"{family}/*", _PICTURES) for family in families_with_records("image")),
     ("tokenizer/faces", _FACES),
     ("tokenizer/semantic", {"loss": "Sigmoid contrastive loss between images and their captions."}),
     ("tokenizer/*", _TOKENIZER),

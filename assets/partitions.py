@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import warnings
 from collections.abc import Mapping, Sequence
-from typing import TYPE_CHECKING, Literal, get_args
+from typing import TYPE_CHECKING, Literal
 
 from nextscale.assets.namespace import UNPREFIXED, Namespace
 from nextscale.infra.document import Family
+from nextscale.infra.families import FAMILIES as FAMILIES
 
 if TYPE_CHECKING:
     import dagster as dg
@@ -16,8 +17,6 @@ Partitioning = Literal["none", "drop", "level", "drop_level"]
 
 Drops = Mapping[Family, list[str]]
 """The drops of each family, in order."""
-
-FAMILIES: tuple[Family, ...] = get_args(Family)
 
 DROPS: dict[Family, dg.DynamicPartitionsDefinition]
 """Groups of shards in a family's source, as discovered. A drop is the unit that a person re-runs."""

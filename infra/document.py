@@ -7,7 +7,7 @@ from typing import Annotated, Any, Literal
 
 from pydantic import BaseModel, ConfigDict, Field
 
-Family = Literal["t2i", "understanding", "edit", "subject", "video", "text", "thinking", "in_context"]
+from nextscale.infra.families import Family as Family
 
 
 class TextSegment(BaseModel):

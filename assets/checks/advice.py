@@ -18,6 +18,7 @@ import pyarrow.compute as pc
 from pydantic import BaseModel, ValidationError
 
 from nextscale.assets.checks import Published, ThresholdCheck
+from nextscale.infra.families import BUILT_FROM
 from nextscale.jobs.curate.pictures.thresholds import with_thresholds
 from nextscale.jobs.curate.rules import Rule
 from nextscale.jobs.curate.video.rules import SOURCE_RULES
@@ -210,7 +211,7 @@ def _admitting(values: npt.NDArray[np.float64], is_minimum: bool, like: float) -
 
 def _source(recipe: Recipe, family: str, record: str) -> tuple[str, str]:
     """The setting of the source that a record comes from, and how to look at that source."""
-    family = "edit" if family == "in_context" else family
+    family = BUILT_FROM.get(family, family)
     family = "t2i" if getattr(recipe.sources, family) in (None, "t2i") else family
     setting, source = f"sources.{family}", getattr(recipe.sources, family)
     if isinstance(source, Mix):

@@ -9,6 +9,7 @@ from nextscale.assets.checks import Check, Published, Verdict
 from nextscale.assets.checks.advice import advise
 from nextscale.infra import storage
 from nextscale.infra.catalogue import CATALOGUE
+from nextscale.infra.families import families_with_records
 from nextscale.infra.manifest import read_table
 from nextscale.infra.terminal_text import printable
 from nextscale.jobs.curate.scores.builtin_settings import Licences
@@ -31,7 +32,8 @@ def _keeps_most(output: Published) -> Verdict:
 
 def _has_input(output: Published) -> Verdict:
     plugin, family = output.settings.plugin, output.manifest.asset.partition("/")[0]
-    if plugin.of not in ("metadata", "text") or (plugin.of == "text" and family in ("text", "understanding")):
+    always_has_text = family in families_with_records("text", "dialogue")
+    if plugin.of not in ("metadata", "text") or (plugin.of == "text" and always_has_text):
         return Verdict(True, "every record has its input")
     folder, *_ = next(iter(output.inputs.values()))
     columns = ["metadata"] if plugin.of == "metadata" else list(_TEXTS)

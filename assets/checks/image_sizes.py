@@ -16,6 +16,7 @@ import pyarrow as pa
 from nextscale.assets.checks import Check, Published, Verdict
 from nextscale.assets.checks.advice import change, present
 from nextscale.infra.document import Family
+from nextscale.infra.families import FAMILY_SPECS
 from nextscale.jobs.recipe import Recipe
 from nextscale.jobs.tokenizer.settings import Level
 
@@ -23,12 +24,7 @@ Sizes = npt.NDArray[np.float64]
 """Width and height in pixels, a row for each image or schedule."""
 
 MEASURED_BY: dict[str, tuple[Family, str]] = {
-    "t2i/filtered": ("t2i", "curation.t2i.filters.min_side"),
-    "edit/synthetic": ("edit", "curation.t2i.filters.min_side"),
-    "edit/size_matched": ("edit", "curation.edit.filters.min_side"),
-    "subject/grouped": ("subject", "curation.subject.filters.min_side"),
-    "video/filtered": ("video", "curation.video.filters.min_side"),
-    "thinking/triplets": ("thinking", "curation.thinking.filters.min_side"),
+    key: (spec.name, setting) for spec in FAMILY_SPECS for key, setting in spec.min_side_settings.items()
 }
 """The stages that first know the sizes of a family's usable images, with the setting that admits them."""
 

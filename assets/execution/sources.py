@@ -14,6 +14,7 @@ from nextscale.assets.home.project import Project
 from nextscale.assets.namespace import UNPREFIXED, Namespace
 from nextscale.assets.partitions import FAMILIES, Drops, partitions_of
 from nextscale.infra.document import Family
+from nextscale.infra.families import SOURCE_SPECS
 from nextscale.infra.manifest import read_manifest
 from nextscale.jobs.recipe import Recipe
 from nextscale.jobs.sources.discover import discover, inventory_of, raw_asset, raw_outputs
@@ -23,16 +24,6 @@ _AT_ONCE = 10_000
 
 _FILES = "files of the source"
 
-_WORDS: dict[Family, str] = {
-    "t2i": "Images with captions",
-    "understanding": "Dialogues about images",
-    "edit": "Images before and after an edit, with its instruction",
-    "subject": "Groups of related images",
-    "video": "Videos",
-    "text": "Texts",
-    "thinking": "Instructions, reasoning and images",
-}
-
 
 def raw_assets(
     recipe: Recipe, namespace: Namespace = UNPREFIXED, has_pages: bool = True
@@ -40,7 +31,8 @@ def raw_assets(
     """The raw data of every source of a recipe."""
     specs = []
     for family in recipe.sources.given():
-        words = f"{_WORDS[family]}: a listing of the raw source, split into drops. No data is copied."
+        contents = SOURCE_SPECS[family].description
+        words = f"{contents}: a listing of the raw source, split into drops. No data is copied."
         specs.append(
             dg.AssetSpec(
                 namespace.key(raw_asset(family)),

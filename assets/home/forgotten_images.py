@@ -13,12 +13,13 @@ import pyarrow.compute as pc
 from nextscale.assets.home.forgotten import read_forgotten
 from nextscale.infra import storage
 from nextscale.infra.document import parse_id
+from nextscale.infra.families import SOURCE_SPECS, families_with_records
 from nextscale.infra.manifest import read_table, table_bytes
 from nextscale.jobs.curate.forgotten import SCHEMA, read_signatures
 
 SIGNATURES = "forgotten-images.parquet"
 
-SCORED = ("t2i/scored", "subject/scored", "thinking/scored")
+SCORED = tuple(SOURCE_SPECS[family].measuring_stage for family in families_with_records("image"))
 """The stages whose records are one image each."""
 
 

@@ -22,12 +22,13 @@ from nextscale.assets.lineage.home import input_folders
 from nextscale.infra import storage
 from nextscale.infra.catalogue import CATALOGUE, count_rows
 from nextscale.infra.document import format_id
+from nextscale.infra.families import SOURCE_SPECS
 from nextscale.infra.manifest import MANIFEST, FileEntry, Output, read_table
 from nextscale.jobs.curate.forgotten import REASON
 from nextscale.jobs.sources.fetched import pictures_tar
 from nextscale.jobs.sources.shards import publish_shards, read_shards
 
-_READS_SOURCE = ("/imported", "/fetched", "/scored", "/checked")
+_READS_SOURCE = ("/imported", "/fetched", *(source.measuring_stage for source in SOURCE_SPECS.values()))
 _STAY = ("sample_id", "source", "shard", "part", "subset", "attempts", "tar", "member")
 """The columns that a rejected row keeps."""
 

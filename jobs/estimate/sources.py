@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Sequence
 from contextlib import suppress
+from functools import partial
 from itertools import groupby, islice
 from operator import attrgetter
 from typing import TYPE_CHECKING
@@ -31,12 +32,6 @@ _SIZED, _SIZED_SHARDS, _MOST_APART = 96, 12, 4
 """Images whose sizes are read, from how many shards, and how far apart: neighbours in a folder are alike."""
 
 _MAX_BYTES = 1 << 30
-_READERS: dict[Family, Callable[[Source, Shard, int], Iterator[AnyRecord]]] = {
-    "understanding": read.read_dialogues,
-    "edit": read.read_edits,
-    "video": read.read_videos,
-    "text": read.read_texts,
-}
 _SIZES = ("kilobytes", "megapixels", "text_tokens")
 
 
@@ -99,7 +94,7 @@ def _part(family: Family, source: Source, shards: list[Shard], text: TextTokeniz
     count: float = sum(shard.records for shard in shards)
     if isinstance(part_of(source, shards[0].part), UrlSource):
         return Records(count=count or len(shards) * sum(1 for _ in read.read_links(source, shards[0])))
-    reader = _READERS.get(family, read.read_pictures)
+    reader = partial(read.read_records, family)
     if uncounted := [shard for shard in shards if not shard.records]:
         # Archives do not say how many records they hold: one is read, and the others count by their bytes.
         one = sorted(uncounted, key=_bytes)[len(uncounted) // 2]

@@ -11,6 +11,7 @@ from typing import Any
 import numpy as np
 
 from nextscale.infra.document import Family
+from nextscale.infra.families import FAMILY_SPECS
 from nextscale.jobs.benchmarks.editcanvas.tasks import CATEGORIES
 from nextscale.jobs.benchmarks.settings import EditCanvas, LmmsEval, PluginBenchmark
 from nextscale.jobs.benchmarks.suite import load_suite
@@ -42,9 +43,11 @@ from nextscale.model.scales import ScaleSchedule, nearest
 from nextscale.model.transformer.config import TransformerConfig
 from nextscale.model.transformer.layout import ImagePart, Part, TextPart, position_count
 
-PICTURES = {"text": 0, "edit": 2, "subject": 2}
+PICTURES: dict[str, int] = {
+    spec.name: spec.images for spec in FAMILY_SPECS if spec.images is not None and spec.images != 1
+}
 """In a usual document of a family, if not one."""
-READ = {"understanding": 1, "edit": 1, "subject": 1}
+READ: dict[str, int] = {spec.name: spec.input_images for spec in FAMILY_SPECS if spec.input_images}
 """How many of them are only read, which takes as many positions as `model.context_mode` says."""
 DRAWING = 2 * 2.6 / 3
 """Drawing a picture over training on it: two forward passes for guidance, at 2.6 times the time of their

@@ -9,6 +9,7 @@ from functools import cache, partial
 from PIL import Image
 from torch import Tensor
 
+from nextscale.infra.families import FAMILY_SPECS
 from nextscale.infra.notices import Notice
 from nextscale.jobs.fingerprints.shipped_models import find_shipped, is_shipped_model, shipped_models
 from nextscale.jobs.generation.generator import Generator
@@ -22,7 +23,7 @@ from nextscale.jobs.tokenizer.garbling import FOR_PHOTOS, is_garbled
 from nextscale.model.scales import ScaleSchedule, nearest
 from nextscale.model.tokenizer import ImageTokenizer
 
-_EDITING = {"edit", "subject", "in_context", "video"}
+_EDITING = {spec.name for spec in FAMILY_SPECS if spec.teaches_editing}
 """The families that teach a model to generate an image after reading one."""
 
 

@@ -36,9 +36,10 @@ from nextscale.jobs.pack.sorting import order_of, order_of_keys
 from nextscale.jobs.pack.steps import Context, receipt, unit_name
 from nextscale.jobs.runtime.units import Unit
 
-_STEP = "place"
-"""Names the units and their files. SUMMARY grows with the families, so a new family needs a new name here:
-then a packing that an earlier release left unfinished plans its windows again, with the same result."""
+_STEP = "place" if len(FAMILIES) == 8 else f"place{len(FAMILIES)}"
+"""Names the units and their files. SUMMARY grows with the families, so the name changes with their number: a
+packing that an earlier release left unfinished then plans its windows again, with the same result. Releases
+with eight families wrote no number."""
 
 FILES = "files.parquet"
 """Intermediate file: the label of each token file, and the group it is split with."""

@@ -7,12 +7,12 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from dataclasses import dataclass
-from typing import Any, Self, get_args
+from typing import Any, Self
 
 import numpy as np
 import numpy.typing as npt
 
-from nextscale.infra.document import Family
+from nextscale.infra import families
 from nextscale.infra.manifest import digest
 
 Ints = npt.NDArray[np.int64]
@@ -20,7 +20,7 @@ Floats = npt.NDArray[np.float64]
 Keys = npt.NDArray[np.uint64]
 Records = npt.NDArray[Any]
 
-FAMILIES: tuple[str, ...] = get_args(Family)
+FAMILIES: tuple[str, ...] = families.FAMILIES
 """Documents store the position of their family in this list."""
 
 DOCUMENT = np.dtype(

@@ -12,6 +12,7 @@ from typing import Annotated, Any, Literal, Self
 from pydantic import Field, ModelWrapValidatorHandler, ValidationInfo, model_validator
 
 from nextscale.infra.document import Family
+from nextscale.infra.families import FAMILY_SPECS, TEXT_ONLY
 from nextscale.infra.inference import Inference
 from nextscale.infra.notices import warn
 from nextscale.infra.section import Section, _is_empty, is_none
@@ -48,7 +49,7 @@ from nextscale.jobs.vlm.settings import SourceText, VlmSettings
 
 Device = Literal["auto", "cpu", "cuda"]
 
-WITH_TOPICS = ("t2i", "understanding", "thinking")
+WITH_TOPICS = tuple(spec.name for spec in FAMILY_SPECS if spec.has_topics)
 """Families whose documents are about curated pictures, which have topics and scores."""
 
 
@@ -382,7 +383,7 @@ class Recipe(Section):
     def image_levels(self) -> list[str]:
         """Levels at which any training reads or generates images, in order of first use."""
         portions = (one for stage in self.packed_stages.values() for one in stage.portions.values())
-        used = [str(one.level) for one in portions if one.family != "text"]
+        used = [str(one.level) for one in portions if one.family not in TEXT_ONLY]
         used += [section.level for section in (self.reinforcement, self.diffusion) if section]
         return list(dict.fromkeys(used))
 
@@ -423,7 +424,8 @@ class Recipe(Section):
 
     def _curated_families(self) -> set[Family]:
         """The families that the sources and the curation provide."""
-        found: set[Family] = set(self.sources.given()) - {"understanding", "edit", "thinking"}
+        enabled_by_source = {spec.name for spec in FAMILY_SPECS if spec.enabled_by == f"sources.{spec.name}"}
+        found: set[Family] = enabled_by_source & set(self.sources.given())
         edit, thinking = self.curation.edit, self.curation.thinking
         if self.curation.understanding is not None:
             found.add("understanding")

@@ -8,6 +8,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Literal
 
+from nextscale.infra.families import SOURCE_SPECS, RecordKind
 from nextscale.infra.text import decode_text
 
 MAX_CAPTION_BYTES = 1 << 20
@@ -119,6 +120,16 @@ class ChatRecord(TextRecord):
 
 
 AnyRecord = Record | EditRecord | DialogueRecord | VideoRecord | TextRecord
+
+_TYPES_BY_KIND: dict[RecordKind, type[AnyRecord]] = {
+    "image": Record,
+    "edit": EditRecord,
+    "dialogue": DialogueRecord,
+    "video": VideoRecord,
+    "text": TextRecord,
+}
+RECORD_TYPES = {family: _TYPES_BY_KIND[source.record_kind] for family, source in SOURCE_SPECS.items()}
+"""The type of the records of each family's source."""
 
 
 def caption_text(data: bytes) -> tuple[str | None, str | None]:

@@ -14,8 +14,7 @@ import pyarrow.parquet as pq
 
 from nextscale.infra import storage
 from nextscale.infra.storage import FileInfo
-from nextscale.jobs.sources import AnyRecord, Turn
-from nextscale.jobs.sources.plugin_records import RECORD_TYPES
+from nextscale.jobs.sources import RECORD_TYPES, AnyRecord, Turn
 from nextscale.jobs.sources.settings import PluginSource
 from nextscale.jobs.sources.shards import Shard
 

@@ -9,38 +9,13 @@ from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Any
 
+from nextscale.infra.families import SOURCE_SPECS
 from nextscale.infra.plugins.return_values import BadValueError, shown, text
 from nextscale.jobs.sources import (
+    RECORD_TYPES,
     AnyRecord,
-    DialogueRecord,
-    EditRecord,
-    Record,
-    TextRecord,
     Turn,
-    VideoRecord,
 )
-
-RECORD_TYPES: dict[str, type[AnyRecord]] = {
-    "t2i": Record,
-    "subject": Record,
-    "thinking": Record,
-    "edit": EditRecord,
-    "understanding": DialogueRecord,
-    "video": VideoRecord,
-    "text": TextRecord,
-}
-
-_IMAGE = ("image", "caption group metadata truth")
-KEYS = {
-    "t2i": _IMAGE,
-    "subject": _IMAGE,
-    "thinking": ("image instruction reasoning", "metadata"),
-    "edit": ("before after instruction", "task subset truth"),
-    "understanding": ("turns", "images subset"),
-    "video": ("video", "caption group metadata truth"),
-    "text": ("text", "subset"),
-}
-"""By family: the keys that a dictionary must have, and those that it may have besides `name`."""
 
 _FIELDS = {"name": "source", "before": "inputs", "after": "output"}
 
@@ -51,7 +26,7 @@ def as_record(family: str, value: Any) -> AnyRecord:
     Raises:
         BadValueError: a key is missing or unknown, or has the wrong kind of value.
     """
-    needed, optional = (keys.split() for keys in KEYS[family])
+    needed, optional = SOURCE_SPECS[family].required_keys, SOURCE_SPECS[family].optional_keys
     if not isinstance(value, Mapping):
         raise BadValueError(f"{shown(value)}, not a dictionary with {needed[0]!r}")
     given = {key: one for key, one in value.items() if one is not None}

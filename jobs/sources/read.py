@@ -13,7 +13,15 @@ from dataclasses import replace
 from typing import Any, Protocol, TypeVar, cast
 
 from nextscale.infra.storage import FileInfo
-from nextscale.jobs.sources import AnyRecord, DialogueRecord, EditRecord, Record, TextRecord, VideoRecord
+from nextscale.jobs.sources import (
+    RECORD_TYPES,
+    AnyRecord,
+    DialogueRecord,
+    EditRecord,
+    Record,
+    TextRecord,
+    VideoRecord,
+)
 from nextscale.jobs.sources import settings as kinds
 from nextscale.jobs.sources.fetched import Link
 from nextscale.jobs.sources.places import Root, root_of_part
@@ -110,6 +118,13 @@ def read_texts(
 ) -> Iterator[TextRecord]:
     """Texts of a shard; see `read_pictures`. `max_bytes` applies to one text."""
     return _read(TextRecord, source, shard, max_bytes, wanted)
+
+
+def read_records(
+    family: str, source: Source, shard: Shard, max_bytes: int, wanted: frozenset[str] | None = None
+) -> Iterator[AnyRecord]:
+    """Read a shard's records, of whichever type the family's source has; see `read_pictures`."""
+    return _read(RECORD_TYPES[family], source, shard, max_bytes, wanted)
 
 
 def read_links(source: Source, shard: Shard) -> Iterator[Link]:

@@ -8,6 +8,7 @@ from typing import Annotated, Any, Generic, Literal, Self, TypeVar
 from pydantic import AfterValidator, Field, PositiveFloat, model_validator
 
 from nextscale.infra.document import Family
+from nextscale.infra.families import FAMILY_SPECS, SOURCE_SPECS
 from nextscale.infra.plugins.settings import Plugin
 from nextscale.infra.section import Section, Weights, is_none
 
@@ -574,24 +575,17 @@ class Sources(Section):
         if not isinstance(values, dict):
             return values
         values = {family: _with_plugin_kind(source) for family, source in values.items()}
+        kinds = {family: spec.default_kind for family, spec in SOURCE_SPECS.items() if spec.default_kind}
         plain = {
-            family: {"kind": "pairs" if family == "edit" else "folder", **source}
+            family: {"kind": kinds[family], **source}
             for family, source in values.items()
-            if family in ("t2i", "subject", "video", "edit")
-            and isinstance(source, dict)
-            and "kind" not in source
+            if family in kinds and isinstance(source, dict) and "kind" not in source
         }
         return values | plain
 
     def given(self) -> dict[Family, Source]:
         """The configured sources, by family."""
-        found: dict[Family, Source | None] = {
-            "t2i": self.t2i,
-            "understanding": self.understanding,
-            "edit": self.edit,
-            "subject": self.t2i if self.subject == "t2i" else self.subject,
-            "video": self.video,
-            "text": self.text,
-            "thinking": self.thinking,
-        }
+        found = {spec.name: getattr(self, spec.name) for spec in FAMILY_SPECS if spec.name in SOURCE_SPECS}
+        if self.subject == "t2i":
+            found["subject"] = self.t2i
         return {family: source for family, source in found.items() if source is not None}

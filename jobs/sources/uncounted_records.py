@@ -6,7 +6,7 @@ A listing counts no record at all if one of its shards is only counted when it i
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 
 import pyarrow as pa
 
@@ -15,14 +15,6 @@ from nextscale.jobs.sources.fetched import Link
 from nextscale.jobs.sources.places import video_of
 from nextscale.jobs.sources.settings import Source, UrlSource, part_of
 from nextscale.jobs.sources.shards import Shard
-
-_READERS: dict[str, Callable[[Source, Shard, int, frozenset[str] | None], Iterator[AnyRecord]]] = {
-    "understanding": read.read_dialogues,
-    "edit": read.read_edits,
-    "video": read.read_videos,
-    "text": read.read_texts,
-}
-"""By family; the others have images."""
 
 
 def lost_records(family: str, source: Source, shards: list[Shard], rows: pa.Table) -> Iterator[str]:
@@ -66,4 +58,4 @@ def records_of(
     if isinstance(part_of(source, shard.part), UrlSource):
         return read.read_links(source, shard)
     # With a limit of 0 bytes, records come without their content.
-    return _READERS.get(family, read.read_pictures)(source, shard, 0, wanted)
+    return read.read_records(family, source, shard, 0, wanted)

@@ -5,11 +5,12 @@ from __future__ import annotations
 import math
 from collections.abc import Collection
 from operator import not_
-from typing import Annotated, Any, Literal, Self, get_args
+from typing import Annotated, Any, Literal, Self
 
 from pydantic import ConfigDict, Field, model_validator
 
 from nextscale.infra.document import Family
+from nextscale.infra.families import FAMILIES
 from nextscale.infra.section import Section, Weights, is_none
 from nextscale.jobs.evaluate.settings import Evaluation
 from nextscale.jobs.models.settings import Model
@@ -135,18 +136,17 @@ class Stage(Section):
     def _check(self) -> Self:
         if not self.portions:
             raise ValueError("mixture: nothing has a weight above 0")
-        families = get_args(Family)
         for name in self.mixture:
-            if name not in self.select and name not in families:
-                known = ", ".join([*families, *self.select])
+            if name not in self.select and name not in FAMILIES:
+                known = ", ".join([*FAMILIES, *self.select])
                 raise ValueError(
                     f"mixture names {name!r}, which is neither a family nor in `select`: {known}"
                 )
         for name, one in self.select.items():
             if name not in self.mixture:
                 raise ValueError(f"select names {name!r}, which has no weight in `mixture`")
-            if one.family is None and name not in families:
-                raise ValueError(f"select.{name} needs a family: {', '.join(families)}")
+            if one.family is None and name not in FAMILIES:
+                raise ValueError(f"select.{name} needs a family: {', '.join(FAMILIES)}")
         if unknown := sorted(self.packing.repeats.keys() - self.mixture.keys()):
             raise ValueError(f"packing.repeats names {unknown[0]!r}, which is not in `mixture`")
         if sum(map(bool, (self.steps, self.tokens, self.epochs))) != 1:

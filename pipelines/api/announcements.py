@@ -14,6 +14,7 @@ from nextscale.assets.home.history.lost_packs import lost_packs
 from nextscale.assets.home.incomplete_outputs import has_gaps
 from nextscale.assets.home.project import Project
 from nextscale.assets.planner.status import StageStatus, all_statuses
+from nextscale.infra.families import BUILT_FROM
 from nextscale.jobs.recipe import Recipe
 from nextscale.pipelines.api.suggested_commands import command
 
@@ -77,7 +78,7 @@ def with_account_of_failure(results: Iterable[StageResult], home: str) -> Iterat
 def unread_sources(recipe: Recipe) -> Iterator[str]:
     """A line for each source that no stage trains on. All recipes need `t2i`, so that one may be."""
     trained = {one.family for stage in recipe.stages.values() for one in stage.portions.values()}
-    trained |= {"t2i", "edit"} if "in_context" in trained else {"t2i"}
+    trained |= {"t2i", *(origin for family, origin in BUILT_FROM.items() if family in trained)}
     for family in (one for one in recipe.sources.given() if one not in trained and recipe.stages):
         name, last = list(recipe.stages.items())[-1]
         weights = ", ".join(f"{key}: {weight:g}" for key, weight in (last.mixture | {family: 1}).items())

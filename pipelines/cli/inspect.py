@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from nextscale.infra.errors import UserError
+from nextscale.infra.families import SOURCE_SPECS
 from nextscale.infra.terminal_text import printable
 from nextscale.pipelines.cli.options import JsonOption
 
@@ -22,17 +23,6 @@ if TYPE_CHECKING:
 
 _RECIPE = Path(__file__).parents[1] / "recipes" / "folder.yaml"
 
-_CURATED = {
-    "t2i": "t2i/captioned",
-    "understanding": "understanding/dialogues",
-    "edit": "edit/audited",
-    "subject": "subject/grouped",
-    "video": "video/interleaved",
-    "text": "text/mixed",
-    "thinking": "thinking/triplets",
-}
-"""For each family, the last asset of the recipe `folder` that needs no other source."""
-
 _NEEDED = {"thinking": {"curation": {"share": 0}}}
 """Sections without which that recipe does not curate a family."""
 
@@ -43,7 +33,7 @@ def inspect(
     ],
     family: Annotated[
         str | None,
-        typer.Option("--family", metavar="FAMILY", help=f"What to look for: {', '.join(_CURATED)}."),
+        typer.Option("--family", metavar="FAMILY", help=f"What to look for: {', '.join(SOURCE_SPECS)}."),
     ] = None,
     kind: Annotated[
         str | None,
@@ -77,8 +67,8 @@ def inspect(
     from nextscale.jobs.sources.survey.setting import flow_yaml, set_option
     from nextscale.jobs.vlm.settings import SUGGESTED_MODEL
 
-    if family is not None and family not in _CURATED:
-        raise UserError(f"there is no family {family!r}", "--family", f"Use {', '.join(_CURATED)}")
+    if family is not None and family not in SOURCE_SPECS:
+        raise UserError(f"there is no family {family!r}", "--family", f"Use {', '.join(SOURCE_SPECS)}")
     proposal = propose(uri, family, kind)
     setting = _setting(proposal, settings or [])
     listed = scan(setting, proposal.tree if setting.root.folder == proposal.folder else tree_of(setting))
@@ -91,7 +81,7 @@ def inspect(
         captioner = {"kind": "transformers", "model": SUGGESTED_MODEL}
         recipe += f"\nvlm: {flow_yaml(captioner)}"
         options += f" {set_option('vlm', captioner)}"
-    command = f"nextscale run --recipe folder {options} --select {_CURATED[setting.family]}"
+    command = f"nextscale run --recipe folder {options} --select {SOURCE_SPECS[setting.family].preview_stage}"
     if not as_json:
         print(*_lines(proposal, setting, listed.summary, seen), sep="\n")
         print(f"\nin a recipe:\n\n{recipe}\n\nor to curate it now:\n\n{command}")
@@ -135,8 +125,8 @@ def _lines(proposal: Proposal, setting: Setting, files: Summary, seen: Preview) 
     total = f"at least {seen.sampled:,}" if seen.records is None else f"{seen.records:,}"
     sample = "" if seen.records == seen.sampled else f"of {seen.sampled:,} that were read, "
     problems = "".join(f", {number:,} {reason}" for reason, number in seen.problems.items())
-    words = {"text": "a text", "understanding": "a dialogue", "edit": "an instruction"}
-    text = words.get(setting.family, "a caption")
+    words = {"text": "a text", "dialogue": "a dialogue", "edit": "an instruction"}
+    text = words.get(SOURCE_SPECS[setting.family].record_kind, "a caption")
     yield f"records: {total}; {sample}{seen.captioned:,} with {text}{problems}"
     for example in seen.examples:
         yield printable(f"  {example.name}" + (f" ({example.about})" if example.about else ""))

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
+from nextscale.infra.families import FAMILY_SPECS
 from nextscale.pipelines.cli.options import FitOption, HomeOption, JsonOption, RecipeOption, SetOption
 from nextscale.pipelines.cli.plan_memory import Memory, hardware_for, plan_memory
 from nextscale.pipelines.workspace.work_estimate import recipe_work as recipe_work
@@ -38,11 +39,7 @@ CORES_PER_GPU = 12
 ASSUMED_IMAGES = 100_000
 """For a shipped recipe that is given no images."""
 SUMMED = ("cpu_hours", "gpu_hours", "bytes", "seconds", "money")
-_CURATED_BY = {
-    **{family: f"curation.{family}" for family in ("understanding", "edit", "thinking")},
-    "in_context": "curation.edit.in_context",
-}
-"""What makes a recipe curate a family, if not its source."""
+_ENABLED_BY: dict[str, str] = {spec.name: spec.enabled_by for spec in FAMILY_SPECS}
 
 
 def plan(
@@ -281,7 +278,7 @@ def _never_trained_on(assets: Sequence[JobAsset]) -> list[str]:
     unused = dict.fromkeys(one.key.partition("/")[0] for one in assets if one.tokens and one.key not in read)
     return [
         f"{family} is curated, but no stage trains on it. Add it to a stage's `mixture`, "
-        f"or remove {_CURATED_BY.get(family, f'sources.{family}')}"
+        f"or remove {_ENABLED_BY[family]}"
         for family in unused
         if family != "t2i"  # which every recipe must have
     ]

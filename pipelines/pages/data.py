@@ -17,6 +17,7 @@ from fastapi.responses import RedirectResponse
 from nextscale.assets.columns import describe_column
 from nextscale.infra import storage
 from nextscale.infra.document import format_id
+from nextscale.infra.families import families_with_records
 from nextscale.infra.manifest import read_table
 from nextscale.jobs.train.so_far import name_of
 from nextscale.pipelines.pages.catalogues import FACETS, TEXTS, Record, Search
@@ -101,7 +102,7 @@ def record(site: Here, key: str, source: str, drop: str = "") -> Response:
         )
     (card,) = cards(home, site.catalogues, [found])
     pictures, scored = card.pictures, home.find(f"{stage.family}/scored", drop)
-    if len(pictures) == 1 and scored and stage.family in ("t2i", "subject"):
+    if len(pictures) == 1 and scored and stage.family in families_with_records("image"):
         pictures = [address("original", scored, name=source)]
     shown = [*(("picture", picture) for picture in pictures), *(("text", text) for text in card.texts)]
     values = {

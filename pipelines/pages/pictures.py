@@ -17,10 +17,12 @@ from typing import Any, Literal
 
 from fastapi import APIRouter, HTTPException, Response
 
+from nextscale.assets.home.forgotten_images import SCORED
 from nextscale.infra import storage
 from nextscale.infra.catalogue import CATALOGUE
 from nextscale.infra.document import Document, TextSegment, format_id
 from nextscale.infra.errors import UserError
+from nextscale.infra.families import TEXT_ONLY, families_with_records
 from nextscale.infra.manifest import read_table
 from nextscale.jobs.media.images import DecodeError, decode_reduced
 from nextscale.pipelines.pages.catalogues import TEXTS, Catalogues, Record
@@ -93,17 +95,17 @@ def address(route: str, made: Made, **query: Any) -> str:
 def _pictures(home: Snapshot, record: Record) -> list[str]:
     made, row = record.made, record.row
     family, source = made.asset.family, row["source"]
-    if "parents" in row or family == "understanding":  # which have no thumbnails
+    if "parents" in row or family in families_with_records("dialogue"):  # which have no thumbnails
         return [content for kind, content in segments(home, record, SMALL) if kind == "picture"]
     if row.get("intervals") and (tracked := home.find("video/tracked", made.partition)):
         frames = sorted({len(row["intervals"]) * number // (FRAMES - 1) for number in range(FRAMES)})
         return [address("thumbnail", tracked, name=source, column="thumbnails", frame=n) for n in frames]
     scored = home.find(f"{family}/scored", made.partition)
     undecoded = row.get("width", 0) is None or (made.asset.key.endswith("/fetched") and row["reason"])
-    if scored is None or family == "text" or undecoded:
+    if scored is None or family in TEXT_ONLY or undecoded:
         return []
     names = [row["reference"], row["target"]] if "reference" in row else [source]
-    columns = ["before", "after"] if family == "edit" else [None]
+    columns = ["before", "after"] if family in families_with_records("edit") else [None]
     return [address("thumbnail", scored, name=name, column=column) for name in names for column in columns]
 
 
@@ -155,9 +157,7 @@ def original(site: Here, key: str, name: str, drop: str = "") -> Response:
 
     home = site.home.last_look()
     made = home.stage(key).output(drop)
-    record = (
-        site.catalogues.named([made], [name]).get(name) if key in ("t2i/scored", "subject/scored") else None
-    )
+    record = site.catalogues.named([made], [name]).get(name) if key in SCORED else None
     if record is None or record.row["status"] != "kept" or record.sample_id in home.forgotten:
         raise HTTPException(404, "There is no such image.")
     settings: Any = made.asset.settings(home.project.recipe, made.partition)

@@ -12,6 +12,7 @@ from typing import Any
 import pyarrow as pa
 
 from nextscale.infra import storage
+from nextscale.infra.families import TEXT_ONLY, families_with_records
 from nextscale.infra.job import JobSpec, only_input
 from nextscale.infra.manifest import Manifest, Receipt, read_table
 from nextscale.infra.reporter import Reporter
@@ -29,7 +30,7 @@ from nextscale.jobs.curate.stages import SUFFIX
 from nextscale.jobs.media.images import DecodeError
 from nextscale.jobs.runtime.units import Unit
 
-_WITH_LOOKS = ("t2i", "subject", "thinking")
+_WITH_LOOKS = families_with_records("image")
 """Families whose records are one image each, whose look is stored with its measures."""
 
 
@@ -61,7 +62,7 @@ class _Matcher(Caller):
         return self._publish(unit)
 
     def _values(self, part: ShardRows) -> Iterator[tuple[Row, Any]]:
-        has_images = bool(len(self._originals)) and self._family != "text"
+        has_images = bool(len(self._originals)) and self._family not in TEXT_ONLY
         stored = self._stored_copies(part) if has_images and self._family in _WITH_LOOKS else None
         decodes = has_images and stored is None
         for item in read_items(self._family, part, self._spec.settings, decodes):
@@ -83,7 +84,7 @@ class _Matcher(Caller):
         return dict(zip(table["source"].to_pylist(), self._copies(Looks.of(table)), strict=True))
 
     def _decoded_copy(self, item: Item) -> int | None:
-        if self._family == "video":
+        if self._family in families_with_records("video"):
             looks = looks_of([item.images["image"](), *item.images["others"]()])
         else:
             looks = looks_of(reduced(data) for data in item.files() if isinstance(data, bytes))

@@ -13,6 +13,7 @@ from typing import Any
 
 from PIL import Image
 
+from nextscale.infra.families import SOURCE_SPECS
 from nextscale.jobs.curate.originals import Row, ShardRows, match, read_originals
 from nextscale.jobs.curate.scores.settings import PerRecordSettings
 from nextscale.jobs.media.images import DecodeError, decode
@@ -46,13 +47,14 @@ def read_items(
     Raises:
         UserError: the source no longer matches the catalogue.
     """
-    if family == "text":
+    kind = SOURCE_SPECS[family].record_kind
+    if kind == "text":
         return _texts(part, settings)
-    if family == "understanding":
+    if kind == "dialogue":
         return _dialogues(part, settings)
     if not with_images:
         return (Item(row, _text_of(row)) for row in part.rows)
-    return {"edit": _edits, "video": _clips}.get(family, _images)(part, settings)
+    return {"image": _images, "edit": _edits, "video": _clips}[kind](part, settings)
 
 
 def _text_of(row: Row) -> str:

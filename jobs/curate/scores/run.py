@@ -18,6 +18,7 @@ import pyarrow as pa
 from nextscale.infra import storage
 from nextscale.infra.catalogue import CATALOGUE, MEASURED_FIELDS, PLUGIN_FAILED, count_rows
 from nextscale.infra.errors import UserError
+from nextscale.infra.families import families_with_records
 from nextscale.infra.job import JobSpec, commit
 from nextscale.infra.manifest import Manifest, Output, Receipt, digest
 from nextscale.infra.plugins import return_values
@@ -127,7 +128,8 @@ class Caller:
     def __init__(self, spec: JobSpec[PerRecordSettings], earlier: Earlier[Row] | None = None) -> None:
         self._spec, self._plugin, self._earlier = spec, spec.settings.plugin, earlier
         self._family = spec.asset.partition("/")[0]
-        self._first = self._plugin.of or ("text" if self._family in ("text", "understanding") else "image")
+        is_text = self._family in families_with_records("text", "dialogue")
+        self._first = self._plugin.of or ("text" if is_text else "image")
 
     def __call__(self, unit: Unit[ShardRows]) -> Receipt:
         """Publish `data/<unit>.values.parquet`, from the cache if these very records had a turn before."""
@@ -218,7 +220,8 @@ class Caller:
     def _pixels(self, item: Item) -> int:
         sides = [item.row.get(name) or 0 for name in ("width", "height")] if item.images else [0, 0]
         width, height = (sum(side) if isinstance(side, list) else side for side in sides)
-        frames = 1 + OTHER_FRAMES if self._family == "video" and "others" in self._asked else 1
+        is_video = self._family in families_with_records("video")
+        frames = 1 + OTHER_FRAMES if is_video and "others" in self._asked else 1
         return int(width * height) * frames
 
     @cached_property

@@ -16,6 +16,7 @@ from pydantic import (
     model_validator,
 )
 
+from nextscale.infra.families import TEXT_ONLY
 from nextscale.infra.plugins.settings import Plugin
 from nextscale.infra.section import Section
 from nextscale.jobs.curate.scores.builtin_settings import Builtin, Input, builtin_of
@@ -162,13 +163,14 @@ def _check_scores(family: str, scores: dict[str, Score]) -> dict[str, Score]:
             raise ValueError(f"{name}: another score already gives the column {score._label!r}. Remove one")
         if name in (*f"{_COMMON} {_TAKEN[family]}".split(), *labels) or name.endswith(_NO_REASONS):
             raise ValueError(f"{name!r} is taken by a column or a reason of {family}. Choose another name")
-        if family == "text" and score.of == "image":
+        if family in TEXT_ONLY and score.of == "image":
             raise ValueError(f"{name}: texts have no images. Remove `of`")
     return scores
 
 
 def scores_of(family: str) -> Any:
     """What checks the field `scores` of a family's section."""
+    assert family in _TAKEN, f"add the columns and reasons of {family} to _TAKEN in {__name__}"
     return AfterValidator(partial(_check_scores, family))
 
 

@@ -6,13 +6,14 @@ import json
 import math
 import re
 import shlex
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from typing import Any, cast, get_args
 
 import yaml
 
 from nextscale.infra import storage
+from nextscale.infra.families import families_with_records
 from nextscale.infra.terminal_text import printable
 from nextscale.jobs.sources import settings as kinds
 from nextscale.jobs.sources.places import Root
@@ -22,14 +23,17 @@ from nextscale.jobs.sources.survey.contents import PATHS
 from nextscale.jobs.sources.survey.file_types import MEDIA, FileType
 from nextscale.jobs.sources.survey.recognise import Find
 
-SOURCES: dict[str, tuple[type[Any], ...]] = {
-    "t2i": get_args(kinds.OneT2I),
-    "understanding": (kinds.OneUnderstanding,),
-    "edit": get_args(kinds.OneEdit),
-    "subject": get_args(kinds.OneSubject),
-    "video": get_args(kinds.OneVideo),
-    "text": get_args(kinds.OneText),
-    "thinking": get_args(kinds.OneThinking),
+
+def _source_classes(annotation: Any) -> Iterator[type[Any]]:
+    """Yield the classes that the type of a field of `Sources` allows, except for mixes and plug-ins."""
+    for part in get_args(annotation):
+        yield from _source_classes(part)
+    if annotation in get_args(kinds.OneSource) and annotation is not kinds.PluginSource:
+        yield annotation
+
+
+SOURCES = {
+    name: tuple(_source_classes(field.annotation)) for name, field in kinds.Sources.model_fields.items()
 }
 """The classes of each family's sources."""
 
@@ -73,7 +77,7 @@ class Setting:
     def has_lists(self) -> bool:
         """Whether it reads those images or videos that its lists name."""
         is_list = isinstance(self.source, JsonlSource | VideoListSource)
-        return is_list or self.family in ("edit", "understanding")
+        return is_list or self.family in families_with_records("edit", "dialogue")
 
     def is_kind_for(self, find: Find) -> bool:
         """Whether its family and kind are those that the recogniser proposes."""
