@@ -6,6 +6,7 @@ import subprocess
 import pytest
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("job", ["", "ffffffff", "01000000"])
 def test_forks_make_different_ids_in_ray(forked_python, job):
     command = [forked_python, "-c", "import ray; print(ray.UniqueID.from_random())"]

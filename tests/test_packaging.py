@@ -61,17 +61,20 @@ def test_no_file_of_the_source_is_a_link():
     ] == []
 
 
+@pytest.mark.integration
 def test_the_wheel_has_every_module_and_data_file(sdist):
     wheel = build(sdist, "standard")
     assert "nextscale/jobs/models/builtin/transformer/model.safetensors" in wheel.namelist()
     assert missing(wheel) == []
 
 
+@pytest.mark.integration
 def test_a_file_that_the_build_leaves_out_is_found(sdist):
     (sdist / ".gitignore").write_text("pages.css\n")
     assert missing(build(sdist, "standard")) == ["nextscale/pipelines/pages/static/pages.css"]
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("kind", ["standard", "editable"])
 def test_an_install_imports_new_and_old_names_outside_the_checkout(sdist, tmp_path_factory, kind):
     site = tmp_path_factory.mktemp("site-packages")

@@ -95,6 +95,7 @@ def checkout(tmp_path):
         yield Checkout(tmp_path, indexes, variables)
 
 
+@pytest.mark.integration
 def test_a_build_replaces_the_last_one_and_stays_until_another_is_named(checkout):
     assert checkout.after() == installed("", CUDA_13)
     assert checkout.after("TORCH=cu126") == installed("+cu126", CUDA_12)
@@ -108,6 +109,7 @@ def test_a_build_replaces_the_last_one_and_stays_until_another_is_named(checkout
     assert checkout.after("TORCH=pypi") == installed("", CUDA_13)
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize(("torch", "changed"), [("cpu", OTHERS[0]), ("", "torch")])
 def test_a_wheel_that_is_not_the_locked_one_is_refused(checkout, torch, changed):
     checkout.indexes["pypi"].update([wheel(changed, PINS[changed], files={"other.txt": ""})])
@@ -133,6 +135,7 @@ def programs(checkout):
     return folder
 
 
+@pytest.mark.integration
 def test_without_uv_the_pip_of_a_distribution_fetches_it(checkout, programs):
     assert "apt install python3-pip" in checkout.make("TORCH=cpu").stderr
     if not Path("/usr/lib/python3/dist-packages/pip").exists():
@@ -141,6 +144,7 @@ def test_without_uv_the_pip_of_a_distribution_fetches_it(checkout, programs):
     assert checkout.after("TORCH=cpu") == installed("+cpu", {})
 
 
+@pytest.mark.integration
 def test_an_old_uv_fetches_a_recent_one(checkout, programs):
     (programs / "python3").write_text(f'#!/bin/sh\n[ "$2" != pip ] && exec "{sys.executable}" "$@"')
     old = f'case "$*" in *--help*|*--torch-backend*) exit 2;; esac\nexec "{folder_of_uv()}/uv" "$@"'

@@ -57,6 +57,7 @@ def test_the_demo_graph_is_the_one_on_record(project: Project) -> None:
     assert describe_graph(project) == json.loads(SNAPSHOT.read_text())
 
 
+@pytest.mark.integration
 def test_dagster_accepts_the_definitions(project: Project) -> None:
     definitions = build_definitions(lambda: project)
     dg.Definitions.validate_loadable(definitions)

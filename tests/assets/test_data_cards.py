@@ -127,7 +127,7 @@ def rows(result):
     return {row["source"][:2]: row for row in found}
 
 
-@pytest.mark.chaos
+@pytest.mark.integration
 @pytest.mark.parametrize("family", DECIDED_BY)
 def test_a_benchmarks_prompt_and_image_are_rejected_by_name(run, family):
     key = f"{family}/{DECIDED_BY[family]}"
@@ -137,7 +137,7 @@ def test_a_benchmarks_prompt_and_image_are_rejected_by_name(run, family):
     assert details == {"r0": "1, the limit is 0.5 (mine: prompt of 00000)"} | copy
 
 
-@pytest.mark.chaos
+@pytest.mark.integration
 @pytest.mark.parametrize("key", ["thinking/triplets", "understanding/dialogues", "edit/audited"])
 def test_documents_have_placeholders(run, key):
     result = run(f"+{key}", "curation.edit.max_changed=1", "curation.edit.min_score=0")[key]
@@ -146,7 +146,7 @@ def test_documents_have_placeholders(run, key):
     assert "jane" not in texts
 
 
-@pytest.mark.chaos
+@pytest.mark.integration
 def test_tokens_have_placeholders_and_the_card_tells_all(run):
     results = run("+cards/finetune")
     for family in ("t2i", "text"):
@@ -168,7 +168,7 @@ def test_tokens_have_placeholders_and_the_card_tells_all(run):
         assert private not in text + card.model_dump_json()
 
 
-@pytest.mark.chaos
+@pytest.mark.integration
 def test_the_card_after_forgetting_is_the_same_from_the_job_and_on_the_page(run):
     before = run("+cards/finetune")
     sample = format_id(rows(before["t2i/captioned"])["r4"]["sample_id"])
@@ -185,7 +185,7 @@ def test_the_card_after_forgetting_is_the_same_from_the_job_and_on_the_page(run)
         assert "<td><code>cc-by-4.0</code></td>" in TestClient(create_app(site)).get("/cards").text
 
 
-@pytest.mark.chaos
+@pytest.mark.integration
 def test_a_benchmark_that_is_not_downloaded_ends_the_run(run):
     missing = "benchmarks.geneval={kind: geneval, repository: /no/geneval, scorer: {kind: objects}}"
     with pytest.raises(UserError, match=r"/no/geneval.*is not downloaded yet"):

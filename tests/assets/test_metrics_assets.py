@@ -51,6 +51,7 @@ def test_they_read_the_packs_that_the_model_saw_and_the_own_prompts():
     assert [key for key in apart if key.startswith(("packs/", "evaluation/"))] == ["packs/pretrain_256"]
 
 
+@pytest.mark.integration
 def test_a_home_that_ran_without_them_gets_them_only_by_asking(tmp_path):
     home = str(tmp_path)
     values = read_recipe(TINY, [OWN]).model_dump(mode="json", exclude={"metrics"})

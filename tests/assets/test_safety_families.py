@@ -22,7 +22,7 @@ from nextscale.jobs.curate.t2i.tar_offsets import documents_in
 from nextscale.jobs.media.videos import Frame, encode
 from nextscale.pipelines.workspace.drafting import begin
 
-pytestmark = pytest.mark.chaos
+pytestmark = pytest.mark.integration
 
 MINE = """\
 def records(family):

@@ -113,6 +113,7 @@ def test_other_weights_at_the_same_place_are_another_setting(
     assert "t2i/scored" not in found
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("setting", ["model.pretrained={path}", "model.text_tokenizer={path}"])
 def test_the_same_weights_at_another_place_are_the_same_setting(setting: str, tmp_path: Path) -> None:
     """Copied with new times, and with what a tool keeps beside them."""

@@ -151,6 +151,7 @@ def test_the_card_has_the_recipes_credits_licence_and_limits(tmp_path):
     assert "credits" not in exported_with("builtin").model_dump()  # release 0.1.1 would refuse the key
 
 
+@pytest.mark.integration
 def test_the_shipped_model_generates_held_out_compositions(things):
     model = emoji.Model("emoji", None)
     cases = emoji.choose_cases(things[::300], things, [], "pair", "held_out", 0)

@@ -3,7 +3,11 @@
 import re
 from pathlib import Path
 
+import pytest
+
 from docs.tools.site import build
+
+pytestmark = pytest.mark.integration
 
 ROOT = Path(__file__).parents[2]
 INDEX = "# Home\n\n## Guides\n\n| page |\n|---|\n| [Guide](guide.md) |\n"

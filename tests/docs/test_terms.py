@@ -69,6 +69,7 @@ def avoided_in(path, text):
     return [f"{path}: {one.strip()[:100]}" for one in texts if AVOIDED.search(one)]
 
 
+@pytest.mark.integration
 def test_messages_pages_recipes_and_docs_have_the_standard_terms():
     files = [ROOT / "README.md", *(ROOT / "docs").rglob("*.md")]
     files += [

@@ -52,6 +52,7 @@ def names_in(defs):
     }
 
 
+@pytest.mark.integration
 def test_prefixes_keep_every_name_apart(tmp_path):
     project = nextscale.Project(EXAMPLE / "small.yaml", home=tmp_path / "home")
     plain, prefixed = (names_in(project.definitions(prefix)) for prefix in ((), ["team", "cats"]))
@@ -64,12 +65,14 @@ def test_prefixes_keep_every_name_apart(tmp_path):
     assert not (tmp_path / "home").exists(), "loading writes nothing"
 
 
+@pytest.mark.integration
 def test_without_prefixes_two_recipes_collide(example):
     merged = dg.Definitions.merge(*(project.definitions() for project in example["PROJECTS"].values()))
     with pytest.raises(dg.DagsterInvalidDefinitionError, match="Duplicate"):
         dg.Definitions.validate_loadable(merged)
 
 
+@pytest.mark.integration
 def test_pools_can_be_shared(example):
     defs = example["PROJECTS"]["small"].definitions("a/b", pools={"gpu": "h100"})
     assert {asset.op.pool for asset in defs.assets if hasattr(asset, "op")} == {"h100", "a_b_cores"}

@@ -61,6 +61,7 @@ def test_one_lives_by_a_file_at_a_time(tmp_path: Path) -> None:
             assert find_dead(tmp_path) == []
 
 
+@pytest.mark.integration
 def test_a_turn_comes_when_the_process_before_is_gone(tmp_path: Path) -> None:
     sign = tmp_path / "sign"
     waited = []

@@ -79,6 +79,7 @@ def test_what_does_not_work_is_replaced(tmp_path: Path) -> None:
     assert not os.path.exists(missing)
 
 
+@pytest.mark.integration
 def test_ray_gets_another_folder_where_its_own_cannot_be_used(tmp_path: Path) -> None:
     folder = "os.environ.get('RAY_TMPDIR')"
     (tmp_path / "ray").mkdir()

@@ -168,7 +168,7 @@ def test_the_command_of_a_ray_job_publishes_and_reports_as_a_job_in_process(ray_
         submit(there.model_copy(update=mistake))
 
 
-@pytest.mark.chaos
+@pytest.mark.integration
 def test_a_ray_job_publishes_the_same_bytes_as_in_process(
     ray_session: None, ray_jobs: str, tmp_path: Path
 ) -> None:
@@ -183,7 +183,7 @@ def test_a_ray_job_publishes_the_same_bytes_as_in_process(
     assert any(call[0] == "picture" for call in report.calls)
 
 
-@pytest.mark.chaos
+@pytest.mark.integration
 def test_a_users_mistake_arrives_as_a_user_error(ray_jobs: str, tmp_path: Path) -> None:
     spec = _spec(tmp_path, "out").model_copy(update={"inputs": {"raw/t2i": [str(tmp_path / "gone")]}})
     with pytest.raises(UserError, match=r"gone.*no such file"):

@@ -38,6 +38,7 @@ def test_it_listens_on_loopback_only(ray_session: None) -> None:
     assert {one.laddr.ip.removeprefix("::ffff:") for one in listening} == {"127.0.0.1"}, listening
 
 
+@pytest.mark.integration
 def test_a_ray_that_does_not_answer_is_one_line() -> None:
     with socket.create_server(("127.0.0.1", 0)) as server:
         address = f"127.0.0.1:{server.getsockname()[1]}"

@@ -248,6 +248,7 @@ def test_an_endpoint_that_does_not_answer_says_so(
         act("s3://anything/file")
 
 
+@pytest.mark.integration
 def test_an_endpoint_that_closes_the_connection_says_so(
     monkeypatch: pytest.MonkeyPatch, s3_root: str
 ) -> None:
@@ -273,6 +274,7 @@ def test_a_full_disk_says_so_and_leaves_nothing(full_disk: Path) -> None:
     assert list(full_disk.iterdir()) == []
 
 
+@pytest.mark.integration
 def test_a_killed_publish_is_never_seen(tmp_path: Path) -> None:
     """Kill a writer again and again: readers find whole files or none."""
     script = (

@@ -34,6 +34,7 @@ def test_what_is_published_and_read_is_right_whatever_fails(
     assert len(proxy.seen) >= 3, proxy.seen
 
 
+@pytest.mark.integration
 def test_a_server_that_only_fails_is_an_error(
     s3_server: str, s3_root: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -100,6 +100,7 @@ def test_a_home_is_on_a_disk_or_on_s3():
         resolve_home("gs://bucket/home")
 
 
+@pytest.mark.integration
 def test_a_store_that_rejects_newer_checksums_works_unless_they_are_asked_for(stores, monkeypatch):
     storage.publish_bytes("s3://s3/new/a", b"one")
     assert stores.objects["new/a"] == b"one"

@@ -47,6 +47,7 @@ def test_the_square_schedule_is_table_14s_row() -> None:
     assert SQUARE.grids == row.grids == tuple((side, side) for side in SIDES)
 
 
+@pytest.mark.integration
 def test_printed_numbers_hold_with_a_prompt_of_100_as_a_first_step_and_the_own_step_seen() -> None:
     tokens, pairs = count_by_mask([100, *(side * side for side in SIDES)], own=True)
     assert (12 * tokens, 4 * pairs) == (122_208, 256_215_912)
@@ -63,6 +64,7 @@ def test_no_other_prompt_gives_the_printed_numbers(first: list[int]) -> None:
     assert cost != flops.PRINTED_NEXTFLOW
 
 
+@pytest.mark.integration
 def test_the_grids_of_table_14_give_other_numbers() -> None:
     _, own, before, _ = flops.readings(SQUARE, 100)
     for reading, sees_own in ((own, True), (before, False)):
@@ -155,6 +157,7 @@ def test_generation_is_what_torch_counts(prompt: int) -> None:
     assert flops.cache_bytes(CONFIG) * (prompt + WIDE.tokens) == kept
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize(("guidance", "rows"), [(1.0, [5]), (2.0, [5, 0])])
 def test_guidance_adds_an_image_without_a_prompt(guidance: float, rows: list[int]) -> None:
     """The whole of sampling also connects inputs: a little in a deep model."""

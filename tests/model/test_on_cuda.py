@@ -75,6 +75,7 @@ def write(model: NextScaleTransformer, requests: list[Request], **more: Any) -> 
 EXTRAS = {"extra_inputs": ("position", "neighbours", "source", "prompt"), "separate_heads": True}
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize(
     "changes", [{}, {"begin_id": 5, "qk_norm": True, "rope_slowdown": 8.0}, EXTRAS], ids=str
 )
@@ -96,6 +97,7 @@ def waits_beyond_steps(request: Request) -> int:
     return waits.total() - len(steps)
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("request_", [PICTURE, STORY], ids=["picture", "story"])
 def test_the_cpu_waits_once_for_a_scale_or_a_text_id(
     request_: Request, monkeypatch: pytest.MonkeyPatch
@@ -231,6 +233,7 @@ USES: dict[str, Callable[[ImageTokenizer, Tensor], Tensor]] = {
 }
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("use", USES)
 def test_a_tokenizer_gives_what_it_gives_on_the_cpu(use: str) -> None:
     tokenizer = ImageTokenizer(TokenizerConfig.preset("tiny")).eval()

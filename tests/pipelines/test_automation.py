@@ -107,7 +107,7 @@ def test_a_misspelt_selection_fails_with_the_nearest_name(made: Made, instance: 
     assert "Did you mean 't2i/filtered'" in failure(result)
 
 
-@pytest.mark.chaos
+@pytest.mark.integration
 def test_a_failed_check_fails_the_run_and_says_why(
     made: Made, instance: dg.DagsterInstance, tmp_path: Path
 ) -> None:
@@ -188,6 +188,7 @@ def add_drop(pictures: Path) -> None:
         (pictures / f"{number:03d}.png").write_bytes(b"")
 
 
+@pytest.mark.integration
 def test_a_new_drop_is_asked_for_once(folder: Project, instance: dg.DagsterInstance, tmp_path: Path) -> None:
     report_drops(folder, instance)
     request, words = ask(folder, instance)
@@ -209,6 +210,7 @@ def test_a_new_drop_is_asked_for_once(folder: Project, instance: dg.DagsterInsta
     assert more.run_key != request.run_key
 
 
+@pytest.mark.integration
 def test_a_state_that_comes_back_is_asked_for_again(
     folder: Project, instance: dg.DagsterInstance, tmp_path: Path
 ) -> None:
@@ -302,6 +304,7 @@ def change_the_recipe(home: str) -> None:
     begin(home, f"{home}/recipes/current.yaml", ["seed=7"])
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("change", [forget_something, change_the_recipe])
 def test_a_server_judges_what_runs_make_now(
     change: Callable[[str], None],
@@ -319,6 +322,7 @@ def test_a_server_judges_what_runs_make_now(
     assert before != tick(server, instance) == tick(build_definitions(project_from_environment), instance)
 
 
+@pytest.mark.integration
 def test_a_server_finds_the_drops_of_the_recipe_of_now(
     folder: Project, instance: dg.DagsterInstance, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -332,6 +336,7 @@ def test_a_server_finds_the_drops_of_the_recipe_of_now(
     assert len(current_drops(instance)["t2i"]) == 4
 
 
+@pytest.mark.integration
 def test_a_recipe_that_cannot_be_read_is_a_reason(
     folder: Project, instance: dg.DagsterInstance, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -344,6 +349,7 @@ def test_a_recipe_that_cannot_be_read_is_a_reason(
         assert words.startswith(f"{recipe}:1: ")
 
 
+@pytest.mark.integration
 def test_the_schedule_finds_drops_itself_and_asks_again_each_night(
     folder: Project, instance: dg.DagsterInstance
 ) -> None:
@@ -376,6 +382,7 @@ def test_nothing_but_the_search_for_data_is_on_from_the_start(folder: Project) -
 # Pools ---------------------------------------------------------------------------------------
 
 
+@pytest.mark.integration
 def test_every_asset_made_has_a_pool(folder: Project) -> None:
     graph = definitions_of(folder).resolve_asset_graph()
     pools = {key.to_user_string(): graph.get(key).pools for key in graph.materializable_asset_keys}

@@ -173,6 +173,7 @@ def test_a_name_that_moved_warns_with_its_new_place(installed):
     assert {one.filename for one in warned} == {__file__}
 
 
+@pytest.mark.integration
 def test_a_name_that_left_its_module_is_found_there_without_being_loaded_before():
     code = """import nextscale.jobs.models.exported as old
 assert "torch" not in sys.modules and not hasattr(old, "write_nothing")
@@ -227,6 +228,7 @@ def test_the_example_of_the_readers(installed, tmp_path, capsys):
     assert capsys.readouterr().out == f"1 { ({SMALL.name: SMALL}) }\ntext text [7 8] [] []\n"
 
 
+@pytest.mark.integration
 def test_the_example_of_the_tokenizer(installed, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     size = replace(SMALL_CLIPB, width=192, hidden=16, codes=16, teacher=8, decoder_blocks=1, decoder_layers=1)
@@ -237,6 +239,7 @@ def test_the_example_of_the_tokenizer(installed, tmp_path, monkeypatch):
     assert found["pictures"].shape == (1, 3, 256, 256)
 
 
+@pytest.mark.integration
 def test_the_example_of_the_transformer(installed):
     given = {"model": make_model(), "ids": text(3).ids, "codes": image(SMALL).targets, "schedule": SMALL}
     picture, edit, _story = run_example("transformer", **given)["documents"]

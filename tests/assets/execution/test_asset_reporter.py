@@ -80,6 +80,7 @@ def test_a_picture_is_inside_its_observation(tmp_path: Path) -> None:
     assert "data:image/png;base64," in str(found.metadata["picture: sheet"].value)
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize(("side", "kind"), [(16, "png"), (400, "webp"), (1500, "webp")])
 def test_pictures_fit_an_event(tmp_path: Path, side: int, kind: str) -> None:
     sheet = encode_picture(Image.effect_noise((side, side), 80).convert("RGB"))

@@ -36,6 +36,7 @@ def test_a_late_drop_costs_no_more_to_place_and_depends_on_all_earlier_ones(tmp_
     assert same == [True] * 4 + [False] * 136
 
 
+@pytest.mark.integration
 def test_steps_recall_earlier_drops_until_one_changes(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

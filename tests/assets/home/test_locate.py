@@ -40,6 +40,7 @@ def test_drops_stay_in_order_beyond_ten_thousand() -> None:
         assert current_drops(instance)["t2i"] == drops
 
 
+@pytest.mark.integration
 def test_what_a_store_has_finished_is_read_once(s3_root: str) -> None:
     project, folder = Project(small_recipe(), s3_root), f"{s3_root}/curated/some"
     assert project.find_manifest(folder) is None

@@ -51,6 +51,7 @@ SCHEMA = pa.schema(
 )
 
 
+@pytest.mark.integration
 @given(ROWS, st.sets(st.sampled_from(["a#x", "c", "z"])), st.sets(st.sampled_from("pqz")), st.data())
 def test_rows_are_those_that_pass(
     tmp_path_factory: pytest.TempPathFactory,

@@ -35,7 +35,7 @@ def latest(instance: dg.DagsterInstance, key: dg.AssetKey, partition: str) -> dg
     return event
 
 
-@pytest.mark.chaos
+@pytest.mark.integration
 def test_a_walk_makes_every_drop_in_order(curated: Curated) -> None:
     _, instance, results = curated
     made = [(result.asset, result.partition) for result in results]

@@ -45,6 +45,7 @@ def requests(s3_root: str) -> Iterator[list[str]]:
     BUILTIN_HANDLERS.remove(handler)
 
 
+@pytest.mark.integration
 def test_only_new_drops_cost_requests(
     s3_root: str, requests: list[str], instance: dg.DagsterInstance
 ) -> None:
@@ -78,6 +79,7 @@ def test_a_listing_costs_one_request_per_page(
     assert requests == ["ListObjectsV2"] * 4
 
 
+@pytest.mark.integration
 def test_a_run_reads_each_fresh_manifest_once(tmp_path: Path, instance: dg.DagsterInstance) -> None:
     project = with_drops(tmp_path, 3)
     drops = report_drops(project, instance, ["t2i"])

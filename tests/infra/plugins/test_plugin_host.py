@@ -35,6 +35,7 @@ def f(items):
 """
 
 
+@pytest.mark.integration
 def test_each_bad_input_fails_alone_with_the_line(tmp_path):
     cases = {
         "1": 1.0,
@@ -52,7 +53,7 @@ def test_each_bad_input_fails_alone_with_the_line(tmp_path):
         assert details(host.each(list(cases), check=number)) == list(cases.values())
 
 
-@pytest.mark.chaos
+@pytest.mark.integration
 def test_a_hang_is_stopped_with_the_line_also_if_it_holds_the_lock(tmp_path, monkeypatch):
     skip_time_when_plugins_hang(monkeypatch, tmp_path)
     items = [f"{REPORT_HANG} and time.sleep(999)", "2", f"{REPORT_HANG} and ctypes.PyDLL(None).sleep(999)"]
@@ -61,7 +62,7 @@ def test_a_hang_is_stopped_with_the_line_also_if_it_holds_the_lock(tmp_path, mon
     assert details(found) == ["mine.py:4: no answer within 300 s", 2.0, "mine.py:4: no answer within 300 s"]
 
 
-@pytest.mark.chaos
+@pytest.mark.integration
 def test_what_always_hangs_or_hangs_while_loading_ends_the_run(tmp_path, monkeypatch):
     skip_time_when_plugins_hang(monkeypatch, tmp_path)
     with pytest.raises(PluginError, match=r"mine\.py:2: cannot load .* no answer"):
@@ -70,7 +71,7 @@ def test_what_always_hangs_or_hangs_while_loading_ends_the_run(tmp_path, monkeyp
         host.each(["time.sleep(999)"] * 9, check=number)
 
 
-@pytest.mark.chaos
+@pytest.mark.integration
 def test_arrays_and_tensors_are_values(tmp_path):
     text = "import numpy as np, torch\ndef f(items): return eval(items[0])"
     good = [
@@ -146,6 +147,7 @@ def test_two_files_of_one_name_with_their_helpers_options_and_devices(tmp_path):
     assert ["".join(host.stream(check=str)) for host in found] == ["0acpu", "1bcuda"]
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("way", ["fork", "spawn"])
 def test_it_can_pass_its_own_functions_to_a_process_pool(tmp_path, way):
     text = "import multiprocessing as mp, os\ndef twice(x): return 2 * x\ndef f(items):\n"
@@ -181,7 +183,7 @@ def test_a_machine_without_the_files_runs_their_copy(tmp_path):
         Host(here)
 
 
-@pytest.mark.chaos
+@pytest.mark.integration
 def test_its_processes_end_when_the_worker_is_killed(tmp_path):
     text = f"import ctypes, os\ndef f():\n    open({str(tmp_path / 'pid')!r}, 'w').write(str(os.getpid()))\n"
     one = plugin(tmp_path, text + "    ctypes.PyDLL(None).sleep(999)")

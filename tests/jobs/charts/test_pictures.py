@@ -88,6 +88,7 @@ def test_pictures_are_small_pngs_of_a_readable_size(name: str) -> None:
     assert 100 <= image.height <= 2000
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("name", PICTURES)
 def test_equal_data_gives_equal_bytes_and_other_data_does_not(name: str) -> None:
     assert PICTURES[name](1) == drawn(name)
@@ -99,6 +100,7 @@ def test_nothing_but_pixels_is_stored(name: str) -> None:
     assert not {"Software", "Creation Time", "date:create"} & set(_open(drawn(name)).info)
 
 
+@pytest.mark.integration
 def test_even_noise_stays_small() -> None:
     noise = np.random.default_rng(0).integers(0, 256, (24, 128, 128, 3), dtype=np.uint8)
     assert len(contact_sheet([Image.fromarray(pixels) for pixels in noise], ["noise"] * 24)) <= MAX_BYTES
@@ -151,6 +153,7 @@ def test_no_data_is_drawn_as_none(make: Callable[[], bytes]) -> None:
     assert _open(make()).format == "PNG"
 
 
+@pytest.mark.integration
 def test_long_and_foreign_labels_are_cut_to_fit() -> None:
     texts = ["word " * 200, "x" * 500, "ein Bild, 画像, صورة, 🎨", "", "new\nline"]
     short = contact_sheet(_images(5), ["three lines " * 4] * 5, columns=5)
@@ -161,6 +164,7 @@ def test_long_and_foreign_labels_are_cut_to_fit() -> None:
     bar_chart({str(n): rng.random() for n in range(500)}, "Very many")
 
 
+@pytest.mark.integration
 def test_captions_in_other_scripts_take_an_installed_font(tmp_path: Path) -> None:
     """A font with two Chinese letters, one a full and one a flat block, is all that is installed."""
     builder = FontBuilder(1000, isTTF=True)
@@ -202,6 +206,7 @@ def test_a_caption_without_spaces_goes_on_in_the_next_line() -> None:
     assert lines[1] > 5
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("name", ["train_$5_and_$6", "$x^$", "100 $ a year, or $"])
 def test_names_are_no_mathematics(name: str) -> None:
     """A subset may be called anything; what stands between dollar signs is shown as it is."""
@@ -241,6 +246,7 @@ def test_a_very_long_picture_is_scaled_down() -> None:
     assert len(encode_picture(Image.fromarray(noise))) <= MAX_BYTES
 
 
+@pytest.mark.integration
 def test_a_sheet_too_large_keeps_the_colours_of_small_things() -> None:
     """A palette would spend itself on the noise and paint the red patch like its neighbours."""
     rng = np.random.default_rng(0)
@@ -271,6 +277,7 @@ def test_pictures_on_a_sheet_keep_their_size(size: tuple[int, int]) -> None:
         assert abs(int(found) - count * size[0] * size[1]) <= 15 * 15 + 200  # the mark lies in a corner
 
 
+@pytest.mark.integration
 def test_words_on_a_sheet_of_large_pictures_stay_readable() -> None:
     noise = np.random.default_rng(0).integers(0, 256, (4, 400, 400, 3), dtype=np.uint8)
     png = sample_grid([SampleRow("a prompt", [Image.fromarray(pixels) for pixels in noise], [None] * 4)])

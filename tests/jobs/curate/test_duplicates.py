@@ -53,6 +53,7 @@ def search(scores: list[dict[str, Any]], limits: Duplicates | None = None) -> li
     return near_duplicates(found, limits.max_distance, limits.max_colour_difference)
 
 
+@pytest.mark.integration
 def test_planted_duplicates_are_found_and_nothing_else() -> None:
     originals = [measure(picture(seed)) for seed in range(60)]
     changes = [
@@ -133,6 +134,7 @@ def test_pages_signs_and_charts_are_no_copies_of_each_other(
     assert search([measure(one) for one in (*originals, *copies)], PHOTOS) == [*[None] * count, *range(count)]
 
 
+@pytest.mark.integration
 @given(
     st.lists(st.integers(0, 2**64 - 1), min_size=1, max_size=12),
     st.integers(0, 12),

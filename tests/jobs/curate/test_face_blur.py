@@ -42,6 +42,7 @@ def detail(image):
     return np.abs(np.diff(np.asarray(image.convert("L"), float)[FACE], 2)).mean()
 
 
+@pytest.mark.integration
 def test_a_face_is_gone_and_the_rest_stays():
     files, document, (noise, portrait) = written("subject", NOISE, PORTRAIT)
     assert noise == files[0]
@@ -86,6 +87,7 @@ def test_only_the_stages_that_write_a_sources_images_change():
     assert changed == new.keys() & {"t2i/captioned", "edit/audited", "subject/confirmed", "video/interleaved"}
 
 
+@pytest.mark.integration
 def test_a_small_face_is_found_in_a_large_photo():
     wide = Image.new("RGB", (4000, 400), "grey")
     wide.paste(PORTRAIT, (2500, 120))

@@ -121,7 +121,7 @@ def test_a_document_keeps_its_id_and_supervision():
     ]
 
 
-@pytest.mark.parametrize("is_on", [True, pytest.param(False, marks=pytest.mark.chaos)])
+@pytest.mark.parametrize("is_on", [True, pytest.param(False, marks=pytest.mark.integration)])
 def test_every_stage_that_publishes_documents_redacts_or_reads_only_redacted_ones(is_on):
     recipe = read_recipe(str(SHIPPED / "paper-7b.yaml"), [f"curation.redact={'{}' if is_on else 'null'}"])
     assets, clean = job_assets(recipe), set()

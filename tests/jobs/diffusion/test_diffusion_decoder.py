@@ -64,6 +64,7 @@ def test_the_condition_is_both_embeddings_and_the_decoded_semantics() -> None:
     torch.testing.assert_close(found[:, width:], decoded / decoded.norm(dim=1, keepdim=True))
 
 
+@pytest.mark.integration
 def test_a_new_unet_predicts_exactly_what_diffusers_does(backbones: Backbones) -> None:
     ours = build_backbone(backbones["unet"])
     theirs = diffusers.DiffusionPipeline.from_pretrained(backbones["unet"].pretrained)
@@ -75,6 +76,7 @@ def test_a_new_unet_predicts_exactly_what_diffusers_does(backbones: Backbones) -
     assert not torch.equal(ours.predict(noisy, times, condition, ours.read(["a cat", "x " * 200])), expected)
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize(
     ("prediction", "guidance"), [("epsilon", 1), ("v_prediction", 1), ("v_prediction", 3)]
 )
@@ -96,6 +98,7 @@ def test_a_new_unet_draws_the_picture_of_diffusers(tmp_path: Path, prediction: s
     assert (ours.draw(normal(1, 5, 2, 3), SCHEDULE, "a dog", 5, how) / 2 + 0.5 - expected).abs().max() > 1e-3
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("distilled", [True, False])
 def test_a_new_flux_draws_exactly_the_picture_of_diffusers(tmp_path: Path, distilled: bool) -> None:
     tiny_flux(distilled).save_pretrained(tmp_path, max_shard_size="20KB")
@@ -145,6 +148,7 @@ LEARNS = {
 }
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("kind", KINDS)
 def test_only_what_should_learn_has_gradients(backbones: Backbones, kind: str) -> None:
     decoder = disturbed(DiffusionDecoder(backbones[kind], DecoderConfig(5, 16, 2)))
@@ -165,6 +169,7 @@ def test_the_loss_decodes_no_pixels_and_the_codes_never_meet_the_text(backbones:
     assert torch.equal(*texts)
 
 
+@pytest.mark.integration
 def test_codes_and_captions_are_each_dropped_for_a_tenth(backbones: Backbones) -> None:
     decoder, seen = DiffusionDecoder(backbones["unet"], CONFIG), []
     decoder.backbone.text.register_forward_pre_hook(
@@ -203,6 +208,7 @@ def test_guidance_by_the_codes_leads_from_a_picture_without_them(backbones: Back
     assert differs(guidance=0, code_guidance=1)
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("kind", KINDS)
 def test_a_saved_decoder_draws_the_same_also_from_half_precision(
     backbones: Backbones, kind: str, tmp_path: Path
@@ -219,6 +225,7 @@ def test_a_saved_decoder_draws_the_same_also_from_half_precision(
     ).abs().max() < 0.05
 
 
+@pytest.mark.integration
 def test_weights_of_another_backbone_or_rank_are_refused(backbones: Backbones, tmp_path: Path) -> None:
     DiffusionDecoder(backbones["flux"], CONFIG).save(tmp_path)
     for other in (Small(), backbones["flux"].model_copy(update={"lora_rank": 4})):
@@ -231,6 +238,7 @@ def test_weights_of_another_backbone_or_rank_are_refused(backbones: Backbones, t
         DiffusionDecoder.load(str(tmp_path), backbones["flux"])
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("kind", KINDS)
 def test_on_a_gpu_it_draws_and_learns_from_the_same(backbones: Backbones, kind: str) -> None:
     decoder = disturbed(DiffusionDecoder(backbones[kind], CONFIG))
@@ -248,6 +256,7 @@ def test_on_a_gpu_it_draws_and_learns_from_the_same(backbones: Backbones, kind: 
         assert (one - other).abs().mean() < 0.05 * other.abs().mean()
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("kind", ["unet", "flux"])
 def test_frozen_parts_in_bfloat16_pass_gradients_to_weights_in_float32(
     backbones: Backbones, kind: str, monkeypatch: pytest.MonkeyPatch
@@ -289,6 +298,7 @@ def test_stable_diffusion_2_learns_whole(backbones: Backbones, tmp_path: Path) -
     assert decoder.latent_cells(square([1, 64], 16)) == (256, 256)
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize(("double", "single", "size"), [(19, 38, 11.9), (29, 57, 18.0)])
 def test_large_transformers_learn_in_a_lora(
     backbones: Backbones, tmp_path: Path, double: int, single: int, size: float
@@ -310,6 +320,7 @@ def test_large_transformers_learn_in_a_lora(
     assert decoder.latent_cells(square([1, 64], 16)) == (64, 64)  # a token for each cell of the codes
 
 
+@pytest.mark.integration
 def test_a_backbone_too_large_for_the_memory_is_refused_unread(
     backbones: Backbones, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -324,6 +335,7 @@ def test_a_backbone_too_large_for_the_memory_is_refused_unread(
     require_memory(outline(backbone, CONFIG), torch.device("cpu"), trains=True)
 
 
+@pytest.mark.integration
 def test_a_plan_counts_a_published_backbone_from_its_configuration(
     backbones: Backbones, tmp_path: Path
 ) -> None:
@@ -465,6 +477,7 @@ def test_four_times_the_pixels_of_flux_largest_size_double_the_noise(backbones: 
     assert float(larger / (1 - larger)) == pytest.approx(2 * math.exp(1.15))
 
 
+@pytest.mark.integration
 def test_a_cached_model_loads_by_name_without_a_network(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

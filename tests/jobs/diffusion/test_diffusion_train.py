@@ -25,6 +25,8 @@ from nextscale.jobs.scenes.draw import draw
 from nextscale.jobs.scenes.world import sample_scene
 from nextscale.jobs.tokenizer.settings import Level, TokenizerEvaluation
 
+pytestmark = pytest.mark.integration
+
 QUIET = SilentReporter()
 
 

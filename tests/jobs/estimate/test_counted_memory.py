@@ -72,6 +72,7 @@ def train_transformer(training):
     engine.update([batch, batch], 1.0, 1e-3)
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize(
     "how",
     [
@@ -93,11 +94,13 @@ def test_the_transformers_training(how):
     assert training.peak / real_peak(lambda: train_transformer(training)) == pytest.approx(1, abs=0.1)
 
 
+@pytest.mark.integration
 def test_a_step_with_checkpointing_is_not_mistaken_for_one_without():
     plain = TransformerTraining(Learner(TRANSFORMER), 256, zero_stage=None, compiled=False)
     assert plain.peak / real_peak(lambda: train_transformer(replace(plain, checkpointing=True))) > 1.2
 
 
+@pytest.mark.integration
 def test_a_model_with_every_option_is_counted():
     options = {"prefix_scales": 2, "prefix_rank": 4, "separate_heads": True, "residual_convolutions": 2}
     config = replace(TRANSFORMER, extra_inputs=get_args(ExtraInput), begin_id=1, **options)
@@ -126,6 +129,7 @@ def train_tokenizer(how, share, at_once):
         DiscriminatorLoss(judge)(images, decoded).backward()
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize(
     ("how", "share", "at_once"),
     [

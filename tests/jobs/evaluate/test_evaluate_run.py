@@ -30,6 +30,8 @@ from nextscale.jobs.scenes.world import sample_scene
 from nextscale.jobs.train.checkpoints import Checkpoints
 from nextscale.jobs.train.world import ALONE
 
+pytestmark = pytest.mark.integration
+
 Models = tuple[str, str]
 
 

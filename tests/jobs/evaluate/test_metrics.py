@@ -135,6 +135,7 @@ class KillAfter(SilentReporter):
             raise KilledError
 
 
+@pytest.mark.integration
 def test_kills_and_a_judge_that_comes_later_give_the_same_bytes(home, tmp_path, hub):
     spec = make_spec(home, tmp_path / "late", text_encoder="some/clip", searched=20)
     for unit in ("generated", "judged"):
@@ -158,6 +159,7 @@ def test_kills_and_a_judge_that_comes_later_give_the_same_bytes(home, tmp_path, 
     assert {Image.open(path).size for path in tmp_path.glob("late/data/*/*.png")} == {(32, 32)}
 
 
+@pytest.mark.integration
 def test_a_model_that_copies_is_flagged_and_a_collapsed_one_recalls_nothing(home, tmp_path, no_model):
     def blurred(schedule, reals):
         return [one.load(schedule).resize((24, 24)).resize((32, 32)) for one in reals]
@@ -176,6 +178,7 @@ def test_a_model_that_copies_is_flagged_and_a_collapsed_one_recalls_nothing(home
     assert collapsed["held_out"]["frechet_distance"] > collapsed["real"]["frechet_distance"]
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize(
     ("change", "said", "with_distance"),
     [
@@ -197,6 +200,7 @@ def test_with_too_few_images_the_other_scores_still_come(
     assert {"cosine", "picked", "copy"} <= figures["scores"]["training"].keys()
 
 
+@pytest.mark.integration
 def test_own_prompts_are_scored_and_a_wrong_judge_is_named(home, tmp_path, no_model):
     no_model(lambda schedule, reals: [one.load(schedule) for one in reals])
     own, prompts = tmp_path / "own", ["a bear", "A bear.", "very long " * 20]

@@ -129,6 +129,7 @@ def test_only_pictures_to_draw_have_to_be_large(tokenizer: ImageTokenizer) -> No
     assert {row["sample_id"] for row in piece.rows} == {pairs[0][0].sample_id, pairs[2][0].sample_id}
 
 
+@pytest.mark.integration
 def test_neither_the_order_nor_the_neighbours_change_a_row(tokenizer: ImageTokenizer) -> None:
     whole = by_id(encoder(tokenizer).encode(documents()).rows)
     assert by_id(encoder(tokenizer).encode(documents()[::-1]).rows) == whole

@@ -216,6 +216,7 @@ def test_units_of_several_folders_have_names_of_their_own(
     assert len(set(sources)) == 2
 
 
+@pytest.mark.integration
 def test_the_seed_and_the_level_decide_what_is_sampled(
     captioned: str, tokenizer: str, tmp_path: Path
 ) -> None:

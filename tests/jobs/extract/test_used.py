@@ -54,6 +54,7 @@ def find(curated, tmp_path_factory, monkeypatch):
     return found
 
 
+@pytest.mark.integration
 def test_each_stage_gets_enough_and_a_small_one_more_changes_nothing(find):
     first = {"tokens": 50 * LENGTH}
     best = {"tokens": 5 * LENGTH, "select": {"t2i": {"min_aesthetic": 6}}}
@@ -66,6 +67,7 @@ def test_each_stage_gets_enough_and_a_small_one_more_changes_nothing(find):
     assert set(added) == {7.0}
 
 
+@pytest.mark.integration
 def test_epochs_need_all_that_the_stage_selects(find):
     _, used = find({"epochs": 1, "select": {"t2i": {"min_aesthetic": 6}}})
     assert [one.metadata["aesthetic"] for one in used] == [7.0] * 100
@@ -89,7 +91,7 @@ def test_a_stage_reads_the_drops_that_it_names_and_all_of_other_families():
     assert [is_read(drop, ["t2i-0001"]) for drop in drops] == [False, True, True, True]
 
 
-@pytest.mark.chaos
+@pytest.mark.integration
 def test_a_run_packs_enough_loses_nothing_and_keeps_the_other_level(tmp_path):
     stage = {"learning_rate": 1e-3, "packs_per_step": 1, "packing": {"max_tokens": 512, "min_balance": 0}}
     recipe = {

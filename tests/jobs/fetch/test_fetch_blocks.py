@@ -158,6 +158,7 @@ def test_robots_txt_decides_before_the_request(module_server, limits, outcomes, 
     assert (found.reason, len(module_server.requests)) == ((None, 2) if is_allowed else ("robots", 1))
 
 
+@pytest.mark.integration
 def test_each_site_is_asked_once_and_redirects_obey_their_own_site(server, module_server, limits, outcomes):
     answer(server, "robots.txt", 404)
     answer(server, "away", 302, Location=module_server.url("/any/private"))

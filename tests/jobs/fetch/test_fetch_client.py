@@ -199,6 +199,7 @@ def test_a_host_that_answers_now_and_then_is_asked_on(
     assert {outcome.reason for outcome in found} == {"gone", "connection"}
 
 
+@pytest.mark.integration
 def test_a_dead_server_is_an_error_that_may_pass(limits: Callable[..., Fetch], tmp_path: Path) -> None:
     with socket.socket() as free:
         free.bind(("127.0.0.1", 0))
@@ -253,6 +254,7 @@ def test_a_redirect_to_an_address_that_is_not_permitted_is_refused(
     assert [outcome.reason for outcome in found] == ["private_address", None]
 
 
+@pytest.mark.integration
 def test_a_name_that_turns_to_a_private_address_later_is_refused(
     server: Any, limits: Callable[..., Fetch], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -36,6 +36,7 @@ def fetch(
     return asyncio.run(run())
 
 
+@pytest.mark.integration
 def test_links_come_back_in_their_order(server: Any, limits: Callable[..., Fetch], tmp_path: Path) -> None:
     paths = ["/last/6", "/picture/1", "/hiccup", "/picture/2", "/status/404", "/picture/3"]
     links = [Link(path, server.url(path)) for path in paths]
@@ -53,6 +54,7 @@ def test_what_is_known_is_not_asked_for(server: Any, limits: Callable[..., Fetch
     assert sorted(server.requests) == ["/picture/0", "/picture/2", "/picture/4"]
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize(("room", "timeout", "waits"), [(1, 0.8, False), (1 << 30, 20, True)])
 def test_pictures_that_wait_for_a_slow_one_have_bounded_room(
     server: Any,

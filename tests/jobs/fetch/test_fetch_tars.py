@@ -6,6 +6,7 @@ import asyncio
 import io
 from pathlib import Path
 
+import pytest
 import webdataset
 from hypothesis import given
 from hypothesis import strategies as st
@@ -31,6 +32,7 @@ def write(folder: Path, pictures: list[bytes], tar_bytes: int) -> list[str]:
     return asyncio.run(run())
 
 
+@pytest.mark.integration
 @given(pictures=st.lists(st.binary(min_size=1, max_size=40), max_size=12), tar_bytes=st.integers(1, 100))
 def test_what_was_written_is_read_and_no_tar_is_too_large(
     tmp_path_factory: object, pictures: list[bytes], tar_bytes: int

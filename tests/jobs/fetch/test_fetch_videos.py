@@ -66,6 +66,7 @@ def site() -> Iterator[str]:
         server.shutdown()
 
 
+@pytest.mark.integration
 def test_a_video_is_fetched_once(site: str, tmp_path: Path) -> None:
     clips = [
         VideoRecord(name, url=f"{site}/200/a.mp4", start=start) for name, start in (("a", 0.0), ("b", 5.0))
@@ -79,6 +80,7 @@ def test_a_video_is_fetched_once(site: str, tmp_path: Path) -> None:
     assert len(Site.asked) == asked
 
 
+@pytest.mark.integration
 def test_a_site_is_asked_once_about_all_clips_of_a_video(site: str, tmp_path: Path) -> None:
     clips = [
         VideoRecord(name, url=f"{site}/404/a.mp4", start=start) for name, start in (("a", 0.0), ("b", 5.0))
@@ -90,12 +92,14 @@ def test_a_site_is_asked_once_about_all_clips_of_a_video(site: str, tmp_path: Pa
     assert len(Site.asked) == asked
 
 
+@pytest.mark.integration
 def test_a_full_disk_is_not_the_fault_of_the_video(site: str, full_disk: Path) -> None:
     (full_disk / "others").write_bytes(bytes((1 << 20) - 8192))
     with pytest.raises(UserError, match="the disk is full"):
         fetch_video(VideoRecord("a", url=f"{site}/200/large.mp4"), full_disk, 1 << 20)
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize(
     ("path", "limit", "reason"),
     [
@@ -161,6 +165,7 @@ def listed(folder: Path, address: str) -> tuple[KoalaSource, ShardRows]:
     return source, ShardRows(shard, (row,))
 
 
+@pytest.mark.integration
 def test_later_stages_fetch_a_video_again(site: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """They may run on another machine, or much later."""
     monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path / "cache"))
@@ -179,6 +184,7 @@ def test_later_stages_fetch_a_video_again(site: str, tmp_path: Path, monkeypatch
         reason("busy", "503")
 
 
+@pytest.mark.integration
 def test_a_fetched_video_that_is_gone_costs_only_its_clips(
     site: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

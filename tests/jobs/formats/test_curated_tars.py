@@ -81,6 +81,7 @@ def pictured(image: Image.Image, width: int, height: int) -> tuple[Document, Med
     return Document(sample_id=1, family="t2i", segments=(segment,), metadata={}), {"a": buffer.getvalue()}
 
 
+@pytest.mark.integration
 def test_a_picture_that_curation_accepted_is_decoded_however_large() -> None:
     large = Image.new("1", (MAX_PIXELS // 2000 + 1, 2000))
     assert first_picture(*pictured(large, *large.size)).size == large.size

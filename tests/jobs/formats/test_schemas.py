@@ -58,6 +58,7 @@ def same(one: DocumentTokens, other: DocumentTokens) -> bool:
     return (one.sample_id, one.family, plain(one)) == (other.sample_id, other.family, plain(other))
 
 
+@pytest.mark.integration
 @given(documents)
 def test_a_document_survives_the_row_and_the_parquet_file(document: DocumentTokens) -> None:
     table = pa.Table.from_pylist([to_row(document, 7, 12)], schema=TOKENS_SCHEMA)
@@ -66,6 +67,7 @@ def test_a_document_survives_the_row_and_the_parquet_file(document: DocumentToke
     assert (back["tokens"], back["pairs"]) == (7, 12)
 
 
+@pytest.mark.integration
 @given(documents)
 def test_codes_take_two_bytes_and_changes_little_more(document: DocumentTokens) -> None:
     row = to_row(document, 0, 0)

@@ -182,6 +182,7 @@ def learnt(batch: PackedBatch) -> list[str]:
     return [*found, words] if words else found
 
 
+@pytest.mark.integration
 def test_of_a_dialogue_of_three_turns_the_answers_and_their_ends_are_learnt(tmp_path: Path) -> None:
     batch, _ = packed(tmp_path, dialogue=True)
     assert learnt(batch) == [f"{answer}<end>" for _, answer in TURNS]
@@ -189,6 +190,7 @@ def test_of_a_dialogue_of_three_turns_the_answers_and_their_ends_are_learnt(tmp_
     assert [ids.count(marker) for marker in (1024, 1025)] == [3, 3]
 
 
+@pytest.mark.integration
 def test_a_plain_dialogue_has_lines_but_no_markers(tmp_path: Path) -> None:
     batch, _ = packed(tmp_path, dialogue=False)
     assert learnt(batch) == ["".join(answer for _, answer in TURNS) + "<end>"]

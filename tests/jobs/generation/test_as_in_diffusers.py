@@ -66,6 +66,7 @@ def test_diffusers_names_mean_ours():
         checked({"num_inference_steps": 20})
 
 
+@pytest.mark.integration
 def test_an_edit_takes_them_too():
     model = nextscale.load("builtin")
     (image,), mask = model.generate("a red circle"), np.tri(64, dtype=bool)

@@ -61,11 +61,13 @@ def test_a_garbled_image_is_shown_beside_its_reconstruction(scenes):
     assert notice.picture.size == (128, 64)
 
 
+@pytest.mark.integration
 def test_images_that_the_tokenizer_knows_raise_no_warning(scenes):
     images = [decode(make_sample(0, place, 64).png) for place in range(12)]
     assert not [notice for image in images for notice in said(scenes.describe, image, max_text=1)]
 
 
+@pytest.mark.integration
 def test_a_task_that_the_model_never_learnt_is_named(scenes):
     only_generates = nextscale.Model(replace(scenes.trained, families=["t2i"]))
     image, mask = decode(make_sample(0, 0, 64).png), Image.new("1", (64, 64), 1)

@@ -75,6 +75,7 @@ def test_one_picture_is_written_as_it_is_and_says_how_it_was_made(models: Models
     assert made_by["model"] == read_manifest(models[0]).hash
 
 
+@pytest.mark.integration
 def test_several_pictures_are_a_grid(models: Models) -> None:
     grid = make(models, ["a red circle", "two blue stars"], samples=3)
     assert grid.width > 3 * 64
@@ -88,6 +89,7 @@ def test_pictures_of_any_shape_keep_their_size_on_a_sheet() -> None:
         assert (np.asarray(sheet) == (255, 0, 255)).all(axis=2).sum() == 6 * 88 * 176
 
 
+@pytest.mark.integration
 def test_the_seed_decides_the_picture(models: Models) -> None:
     one, same, other = (np.asarray(make(models, ["a star"], seed=seed)) for seed in (1, 1, 2))
     assert (one == same).all()
@@ -139,6 +141,7 @@ def test_a_picture_has_the_nearest_aspect_ratio_of_its_level(models: Models) -> 
     assert wide.width > wide.height
 
 
+@pytest.mark.integration
 def test_an_edit_depends_on_its_picture_and_on_where_it_stands(models: Models) -> None:
     asks = [
         Ask("make it blue", (picture("red"),)),
@@ -152,6 +155,7 @@ def test_an_edit_depends_on_its_picture_and_on_where_it_stands(models: Models) -
         assert not any((one == other).all() for other in made[number + 1 :])
 
 
+@pytest.mark.integration
 def test_the_size_of_a_picture_that_is_read_need_not_be_that_of_the_one_to_make(models: Models) -> None:
     level = Level(schedule="table14", scales=4)
     made = write(models, [Ask("taller", (picture("red", 90, 30),))], level=level, aspect=(1, 2))
@@ -159,6 +163,7 @@ def test_the_size_of_a_picture_that_is_read_need_not_be_that_of_the_one_to_make(
     assert image.height > image.width
 
 
+@pytest.mark.integration
 def test_text_is_written_about_a_picture(models: Models) -> None:
     ask = Ask("what is this?", (picture("red"),), mode="text", max_text=12)
     ((written, other),) = write(models, [ask], samples=2).written
@@ -166,6 +171,7 @@ def test_text_is_written_about_a_picture(models: Models) -> None:
     assert texts(written) != texts(other)
 
 
+@pytest.mark.integration
 def test_an_answer_ends_at_its_marker_if_documents_end_otherwise(models: Models) -> None:
     class Other:
         size, end_id = 1026, 0
@@ -194,6 +200,7 @@ def test_a_thought_comes_before_its_picture(models: Models) -> None:
     assert isinstance(image, Image.Image)
 
 
+@pytest.mark.integration
 def test_an_interleaved_document_is_markdown_with_its_pictures(models: Models) -> None:
     ask = Ask("a story", mode="interleaved", max_text=200, max_images=2)
     files = markdown_files(write(models, [ask], seed=10), "story")
@@ -206,6 +213,7 @@ def test_an_interleaved_document_is_markdown_with_its_pictures(models: Models) -
         assert PNG_KEY in Image.open(io.BytesIO(content)).info
 
 
+@pytest.mark.integration
 def test_an_interleaved_document_continues_after_its_last_picture(models: Models) -> None:
     frames = (picture("red"), picture("blue"))
     ask = Ask("<image> it turns <image>", frames, "interleaved", max_text=40, max_images=1)
@@ -214,6 +222,7 @@ def test_an_interleaved_document_continues_after_its_last_picture(models: Models
     assert len(images(others)) <= 1
 
 
+@pytest.mark.integration
 def test_what_cannot_be_asked_is_one_clear_line(models: Models) -> None:
     with pytest.raises(UserError, match=r"more <image> placeholders \(2\) than images \(1\)"):
         write(models, [Ask("<image> or <image>", (picture("red"),))])
@@ -223,6 +232,7 @@ def test_what_cannot_be_asked_is_one_clear_line(models: Models) -> None:
         write(models, [Ask("", mode="text")])
 
 
+@pytest.mark.integration
 def test_a_diverged_model_is_one_clear_line(models: Models, tmp_path: Path) -> None:
     publish_transformer(tmp_path)
     weights = load_file(tmp_path / "data/model.safetensors")
@@ -246,6 +256,7 @@ def test_an_output_without_a_model_and_an_unknown_text_tokenizer_are_named(
         make(models, ["a star"], text_tokenizer=str(tmp_path / "nothing"))
 
 
+@pytest.mark.integration
 def test_a_damaged_model_is_named_with_what_is_wrong(models: Models, tmp_path: Path) -> None:
     for folder, publish in (("transformer", publish_transformer), ("tokenizer", publish_tokenizer)):
         publish(tmp_path / folder)
@@ -260,6 +271,7 @@ def test_a_damaged_model_is_named_with_what_is_wrong(models: Models, tmp_path: P
         make((models[0], str(tmp_path / "tokenizer")), ["a star"])
 
 
+@pytest.mark.integration
 def test_a_model_of_another_vocabulary_is_refused(models: Models, tmp_path: Path) -> None:
     config = TokenizerConfig(**{**vars(TokenizerConfig.preset("tiny")), "codebook_size": 96})
     ImageTokenizer(config).save_pretrained(tmp_path / "data")

@@ -49,6 +49,7 @@ def room_for(rows, module):
         yield refused
 
 
+@pytest.mark.integration
 def test_a_seed_keeps_its_pixels_whatever_the_chunks(model, monkeypatch):
     options = QUICK | {"temperature": 1.0, "final_temperature": 1.0, "top_p": 0.95}
     expected = pixels(model.generate("two red circles", **options))
@@ -58,6 +59,7 @@ def test_a_seed_keeps_its_pixels_whatever_the_chunks(model, monkeypatch):
     assert len(set(expected)) == 3
 
 
+@pytest.mark.integration
 def test_skipped_scales_give_the_image_as_it_was_after_the_others(model, tmp_path):
     stages = model.generate("a red circle", level="small", show_scales=True)
     assert pixels(
@@ -101,6 +103,7 @@ def test_memory_that_runs_out_is_one_line_that_holds_no_tensors(model, part, wor
     assert str(raised.value).startswith(f"cpu: not enough memory to {work}")
 
 
+@pytest.mark.integration
 def test_a_folder_resumes_after_memory_ran_out(model, tmp_path):
     prompts, options = ["a star", "a red circle " * 20], {"level": "small"}
     with room_for(50, model.transformer.model), pytest.raises(UserError, match="prompt 2: not enough memory"):
@@ -118,6 +121,7 @@ def test_weights_that_do_not_fit_name_the_flags_to_change(tmp_path, monkeypatch)
         command(["a star"], tmp_path / "out.png", model="builtin")
 
 
+@pytest.mark.integration
 def test_a_gpu_without_bf16_computes_in_fp32_unless_told_otherwise():
     with pretend_cuda(), patch("torch.cuda.get_device_capability", return_value=(7, 5)):
         with pytest.warns(Notice, match="no bfloat16"):

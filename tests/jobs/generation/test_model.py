@@ -47,6 +47,7 @@ def showing(found, *looks):
     return sum(verify(image, truth).passed for image in found)
 
 
+@pytest.mark.integration
 def test_it_generates_and_edits_the_pixels_of_the_generator_that_releases_had(model):
     sampling, level = model.trained.sampling, model.trained.levels[model.trained.level]
     old = Generator.load("builtin/transformer", "builtin/decoder", level, "builtin")
@@ -69,6 +70,7 @@ def test_many_samples_come_in_several_batches(model, monkeypatch):
     assert told[-1] == (12, 12, "scales")
 
 
+@pytest.mark.integration
 def test_a_negative_prompt_leads_away_from_what_it_names(model):
     def red(**options):
         found = model.generate("a circle on a white background", n=4, guidance=3, **options)
@@ -78,6 +80,7 @@ def test_a_negative_prompt_leads_away_from_what_it_names(model):
     assert red(negative_prompt="a red circle") == 0
 
 
+@pytest.mark.integration
 def test_an_edit_and_a_description_see_the_whole_frame(model):
     (edited,) = model.edit(WIDE, "Change the background to black.")
     assert edited.size == (64, 32)
@@ -87,6 +90,7 @@ def test_an_edit_and_a_description_see_the_whole_frame(model):
     assert {"red", "green"} <= set(model.describe(WIDE).split())
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("prompt", ["a blue star", "a red circle left of a blue star"])
 def test_inpainting_draws_what_is_asked_on_the_image_s_background(model, prompt):
     found = model.edit(PAIR, prompt, mask=RIGHT, n=4)

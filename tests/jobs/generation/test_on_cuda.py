@@ -32,6 +32,7 @@ def models(tmp_path_factory: pytest.TempPathFactory) -> tuple[str, str]:
     return transformer, publish_tokenizer(folder / "tokenizer")
 
 
+@pytest.mark.integration
 def test_an_edit_is_written_as_on_the_cpu(models: tuple[str, str]) -> None:
     generator = Generator.load(*models, LEVEL, "builtin")
     ask = Ask("a red star", (Image.linear_gradient("L").convert("RGB"),))
@@ -46,6 +47,7 @@ def test_an_edit_is_written_as_on_the_cpu(models: tuple[str, str]) -> None:
     assert np.abs(np.asarray(found, int) - np.asarray(expected, int)).max() <= 1
 
 
+@pytest.mark.integration
 def test_models_are_loaded_onto_a_gpu_in_half_precision(models: tuple[str, str]) -> None:
     with pretend_cuda():
         generator = Generator.load(*models, LEVEL, "builtin")
@@ -55,6 +57,7 @@ def test_models_are_loaded_onto_a_gpu_in_half_precision(models: tuple[str, str])
     assert [image.size for image in images(written)] == [(64, 64)]
 
 
+@pytest.mark.integration
 def test_inpainting_with_a_negative_prompt_runs_on_a_gpu() -> None:
     image, mask = Image.new("RGB", (48, 32), "white"), Image.linear_gradient("L").resize((48, 32))
     with pretend_cuda():

@@ -66,6 +66,7 @@ def test_a_png_with_odd_chunks(name: str) -> None:
     assert_whole(PNG[:-12] + CHUNKS[name] + PNG[-12:], PNG)
 
 
+@pytest.mark.integration
 def test_a_text_that_would_fill_the_memory_is_not_inflated() -> None:
     bomb = zlib.compress(bytes(100_000_000), 9)
     data = PNG[:33] + chunk(b"zTXt", b"bomb\0\0" + bomb) + chunk(b"iCCP", b"bomb\0\0" + bomb) + PNG[33:]

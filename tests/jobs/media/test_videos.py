@@ -215,6 +215,7 @@ def test_a_size_that_changes() -> None:
     assert damage is None
 
 
+@pytest.mark.integration
 def test_a_recording_that_has_sound_for_a_while() -> None:
     """It is in the middle, so that FFmpeg does not know it when the file is opened."""
     noise = np.random.default_rng(0).integers(0, 256, (60, 64, 96, 3), np.uint8)
@@ -265,6 +266,7 @@ class Counted(io.BytesIO):
         return data
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("kind", [*(kind for kind in FORMATS if kind != "fragmented mp4"), "hevc"])
 def test_of_a_long_video_only_the_stretch_is_read(kind: str) -> None:
     """Otherwise, each of its clips would take as long as the whole video. Fragments are all looked at."""
@@ -305,6 +307,7 @@ def memory_in_use() -> int:
     return psutil.Process().memory_info().rss
 
 
+@pytest.mark.integration
 def test_many_videos_leave_nothing_behind() -> None:
     good, bad = make_video(moving(5, 320, 240)), make_video(moving(5, 320, 240), format="matroska")[:400]
 
@@ -353,6 +356,7 @@ def test_no_duration_and_no_frame_rate() -> None:
     assert times(still) == sorted(set(times(still)))
 
 
+@pytest.mark.integration
 def test_an_hour_needs_no_more_memory_than_a_minute() -> None:
     data = make_video(moving(60) * 60, codec="mpeg4", fps=1)
     count, before = 0, memory_in_use()

@@ -32,6 +32,8 @@ from nextscale.model.transformer.config import TransformerConfig
 from nextscale.model.transformer.lora import SCALE, is_lora
 from nextscale.model.transformer.model import NextScaleTransformer
 
+pytestmark = pytest.mark.integration
+
 SIZES = {"text_vocabulary": 1026, "codebook_size": 16, "codebook_width": 8, "end_id": 0}
 CONFIG = TransformerConfig(hidden=32, layers=1, heads=2, kv_heads=1, intermediate=48, **SIZES)
 WEIGHTS = "transformer/model.safetensors"

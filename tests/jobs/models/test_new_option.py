@@ -50,6 +50,7 @@ print(json.dumps(found | {"has_torch": "torch" in sys.modules}))
 """
 
 
+@pytest.mark.integration
 def test_a_new_option_reaches_recipe_reference_fingerprint_and_stored_models(tmp_path):
     last = "    def __post_init__"
     (tmp_path / "config.py").write_text(Path(config.__file__).read_text().replace(last, FIELDS + last))

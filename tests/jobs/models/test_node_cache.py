@@ -18,6 +18,8 @@ from nextscale.infra.manifest import Manifest, Output
 from nextscale.jobs.models import node_cache
 from nextscale.jobs.models.load import model_folder
 
+pytestmark = pytest.mark.integration
+
 SIZE = 3000
 
 

@@ -239,6 +239,7 @@ class _EndAt(SilentReporter):
             raise KilledError
 
 
+@pytest.mark.integration
 @pytest.mark.usefixtures("one_by_one", "small_units")
 def test_a_run_that_ends_anywhere_goes_on_to_the_same_bytes(
     write_tokens: WriteTokens, pack: Pack, tmp_path: Path
@@ -259,6 +260,7 @@ def test_a_run_that_ends_anywhere_goes_on_to_the_same_bytes(
     assert not (tmp_path / "b/work").exists()
 
 
+@pytest.mark.integration
 @pytest.mark.usefixtures("one_by_one", "small_units")
 def test_what_0_1_1_left_half_done_is_resumed(write_tokens, pack, tmp_path):
     """The archive has this packing as that release left it with `_EndAt(step, 1)`; `place` was `assign`."""
@@ -310,6 +312,7 @@ def test_of_two_runs_the_later_one_takes_what_the_other_finished(
     assert not (tmp_path / "b/work").exists()
 
 
+@pytest.mark.integration
 def test_packs_on_s3_are_those_of_a_folder(
     write_tokens: WriteTokens, pack: Pack, tmp_path: Path, s3_root: str
 ) -> None:
@@ -427,6 +430,7 @@ def in_cut_order(ids: Sequence[int], seed: int) -> list[int]:
     return sorted(ids, key=lambda i: shuffle_key(i, make_salt(seed, "mixture")))
 
 
+@pytest.mark.integration
 @pytest.mark.usefixtures("one_by_one", "small_units")
 @pytest.mark.parametrize("packer", ["balanced", "fixed_budget", "fixed_length"])
 def test_the_catalogue_names_the_packs_of_every_window(
@@ -495,6 +499,7 @@ def test_a_token_file_with_other_rows_than_its_manifest_says_is_refused(
         pack([folder], tmp_path / "out")
 
 
+@pytest.mark.integration
 @pytest.mark.usefixtures("one_by_one")
 @pytest.mark.parametrize(
     ("mixture", "repeats"),
@@ -575,6 +580,7 @@ def about_pictures(write_tokens: WriteTokens, pictures: int) -> list[str]:
     ]
 
 
+@pytest.mark.integration
 @pytest.mark.usefixtures("one_by_one", "small_units")
 def test_nothing_that_shows_a_held_out_picture_is_trained_on(
     write_tokens: WriteTokens, pack: Pack, tmp_path: Path
@@ -613,6 +619,7 @@ def test_held_out_packs_are_like_the_others_and_numbered_after_them(
     ]
 
 
+@pytest.mark.integration
 @pytest.mark.usefixtures("one_by_one", "small_units")
 def test_what_is_held_out_stays_so_when_data_is_added_and_in_every_stage(
     write_tokens: WriteTokens, pack: Pack, tmp_path: Path
@@ -644,6 +651,7 @@ def test_holding_out_changes_no_budget_and_takes_nothing_else_from_the_packs(
     assert not packed(tmp_path / "a", "held-out")
 
 
+@pytest.mark.integration
 @pytest.mark.usefixtures("one_by_one", "small_units")
 def test_of_many_held_out_documents_some_are_packed_and_none_is_trained_on(
     write_tokens: WriteTokens, pack: Pack, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
@@ -662,6 +670,7 @@ def test_of_many_held_out_documents_some_are_packed_and_none_is_trained_on(
 BEST = Portion(family="t2i", min_aesthetic=6.0)
 
 
+@pytest.mark.integration
 @pytest.mark.usefixtures("one_by_one", "small_units")
 def test_as_many_held_out_documents_are_packed_if_a_stage_selects_few(
     write_tokens: WriteTokens, pack: Pack, tmp_path: Path, monkeypatch: pytest.MonkeyPatch

@@ -21,6 +21,7 @@ def test_small_numbers(count: int, owner: list[int]) -> None:
     assert order_of(numbers, count).tolist() == np.argsort(numbers, kind="stable").tolist()
 
 
+@pytest.mark.integration
 @given(st.lists(KEYS, max_size=60))
 def test_keys(keys: list[int]) -> None:
     numbers = np.array(keys, np.uint64)

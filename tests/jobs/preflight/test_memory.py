@@ -79,6 +79,7 @@ def told(project, key, **given):
     return asset, fitted_to_gpus(project, asset, spec, SilentReporter()).settings
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize(
     ("name", "card", "gpus"),
     [
@@ -92,6 +93,7 @@ def test_every_stage_fits_its_card_with_a_tenth_to_spare(project_of, name, card,
     assert {key: share for key, share in shares(project_of(name), card, gpus).items() if share > 0.9} == {}
 
 
+@pytest.mark.integration
 def test_alignment_without_checkpointing_and_the_tokenizers_whole_batch_do_not(project_of):
     as_in_0_1_1 = [
         "stages.alignment.gradient_checkpointing=false",
@@ -104,6 +106,7 @@ def test_alignment_without_checkpointing_and_the_tokenizers_whole_batch_do_not(p
     assert found["tokenizer/joint"] > 0.9
 
 
+@pytest.mark.integration
 def test_muon_lora_and_experts_count(project_of):
     def share(*overrides):
         fixed = "stages.pretrain_256.gradient_checkpointing=true"
@@ -114,6 +117,7 @@ def test_muon_lora_and_experts_count(project_of):
     assert share("model.experts=8", "model.active_experts=2") > plain
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize(
     ("name", "cards", "overrides"),
     [
@@ -126,7 +130,7 @@ def test_muon_lora_and_experts_count(project_of):
             "paper-7b",
             [80] * 8,
             [LOCAL, "tokenizer.micro_batch=32", "tokenizer.gradient_checkpointing=false"],
-            marks=pytest.mark.chaos,
+            marks=pytest.mark.integration,
         ),
     ],
 )
@@ -141,6 +145,7 @@ def test_a_refusal_names_settings_that_fit(project_of, machine, name, cards, ove
     assert not [line for line in check(project_of(name, *overrides, *advice)) if refusal.value.where in line]
 
 
+@pytest.mark.integration
 def test_what_no_setting_helps_is_refused_unless_the_check_is_off(project_of, machine, monkeypatch):
     machine(12)
     project = project_of("one-gpu", SEVEN)
@@ -184,7 +189,7 @@ def test_the_smallest_of_mixed_cards_counts_and_one_without_bf16_is_refused(proj
     assert any("no bfloat16" in line for line in check(project_of("one-gpu")))
 
 
-@pytest.mark.chaos
+@pytest.mark.integration
 @pytest.mark.parametrize("key", ["tokenizer/decoder", "training/sft", "training/rl"])
 def test_another_card_runs_the_same_training_in_another_way(project_of, machine, key):
     project, found = project_of("paper-7b", LOCAL), []
@@ -244,7 +249,7 @@ def test_on_cpus_nothing_is_chosen(project_of, monkeypatch):
     assert settings == asset.settings(project.recipe, None)
 
 
-@pytest.mark.chaos
+@pytest.mark.integration
 def test_a_cluster_without_running_gpus_gets_settings_for_an_h100(project_of, machine, monkeypatch):
     machine()
     monkeypatch.setenv("RAY_ADDRESS", "auto")  # nothing connects: the machines are given
@@ -253,7 +258,7 @@ def test_a_cluster_without_running_gpus_gets_settings_for_an_h100(project_of, ma
     assert told(project, "tokenizer/decoder")[1].tokenizer.micro_batch
 
 
-@pytest.mark.chaos
+@pytest.mark.integration
 def test_a_run_is_refused_before_anything_is_made(tmp_path, machine):
     machine(12)
     with pytest.raises(UserError, match=r"training/\w+: needs about"):
@@ -275,7 +280,7 @@ def test_an_unknown_card_is_one_line_with_the_known_ones(name, tmp_path):
         plan("one-gpu", None, str(tmp_path), card=name)
 
 
-@pytest.mark.chaos
+@pytest.mark.integration
 @pytest.mark.parametrize("name", ["one-gpu", "one-node"])
 def test_plan_needs_neither_gpus_nor_the_hub(name, tmp_path, capsys):
     plan(name, ["expected.t2i.count=1e5"], str(tmp_path), card="8", as_json=True)

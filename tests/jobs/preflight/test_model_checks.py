@@ -44,6 +44,7 @@ def offline(monkeypatch):
     return lambda: monkeypatch.setattr(constants, "HF_HUB_OFFLINE", True)
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("command", [plan, run])
 @pytest.mark.parametrize(
     ("name", "told"),
@@ -62,6 +63,7 @@ def test_a_model_that_cannot_be_had(hub, tmp_path, command, name, told):
     assert told in error
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize(
     ("files", "told"),
     [
@@ -120,6 +122,7 @@ def test_a_detector_must_detect(hub, tmp_path):
     assert "of type siglip is not an object detector" in refusal(run, tmp_path / "home", DETECTED)
 
 
+@pytest.mark.integration
 def test_offline_one_line_says_what_to_download(hub, offline, tmp_path):
     hub.push("we/encoder", CONFIG | {"model.safetensors": WEIGHTS})
     hf_hub_download("we/encoder", "config.json")
@@ -137,6 +140,7 @@ def llama(tmp_path):
     return tmp_path / "llama"
 
 
+@pytest.mark.integration
 def test_offline_what_another_program_cached_is_enough(hub, offline, llama, capfd):
     (llama / "unread.json").write_text("{}")
     hub.push("we/llama", llama)

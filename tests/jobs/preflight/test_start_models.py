@@ -36,6 +36,7 @@ def test_shipped_recipes_pass_without_a_warning(recipe):
     assert checked(recipe) == []
 
 
+@pytest.mark.integration
 def test_misfits_are_found_before_anything_trains(tokenizers, other_text, tmp_path):
     def variant(name, **changes):
         folder = shutil.copytree(BUILTIN / "transformer", tmp_path / name)

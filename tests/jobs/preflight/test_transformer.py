@@ -73,6 +73,7 @@ def check(recipe, pretrained, *settings):
     check_transformer(read_recipe(recipe, [f"model.pretrained={pretrained}", *settings]))
 
 
+@pytest.mark.integration
 def test_setting_the_model_alone_replaces_the_preset_and_its_tokenizer(recipe, llama, tmp_path):
     home = str(tmp_path / "home")
     begin(home, recipe)
@@ -103,6 +104,7 @@ def test_a_tokenizer_with_other_ids_is_refused_but_its_home_opens(recipe, llama,
     assert new_transformer(stored.model, load_tokenizer("builtin/joint")).config.text_vocabulary == 1032
 
 
+@pytest.mark.integration
 def test_a_sibling_with_more_special_tokens_fits_if_they_have_rows(recipe, llama, tmp_path):
     sibling = save_tokenizer(tmp_path / "instruct", swapped=True, added=["<turn>"])
     check(recipe, llama, f"model.text_tokenizer={sibling}")

@@ -99,6 +99,7 @@ def test_replay_is_extracted_for_a_stage_without_other_text_to_image_data(home):
     assert assets["packs/finetune"].levels_read["tokens/replay"] == ("demo",)
 
 
+@pytest.mark.integration
 def test_a_model_without_known_prompts_warns_that_nothing_is_replayed(home, other):
     (other / "transformer/config.json").write_bytes((BUILTIN / "transformer/config.json").read_bytes())
     settings = [f"model.pretrained={other}", "sources.t2i.uri=./nowhere"]

@@ -5,6 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
+from tests.published import SD_VAE
 
 from nextscale.infra.yaml_model import load_yaml_model
 from nextscale.jobs.estimate.network_sizes import tokenizer_shapes
@@ -28,8 +29,17 @@ def test_what_ships() -> None:
     assert {"demo", "folder", "paper-7b"} <= set(RECIPES)
 
 
-@pytest.mark.parametrize("name", RECIPES)
+@pytest.mark.parametrize("name", [name for name in RECIPES if name != "photos"])
 def test_a_shipped_recipe_loads_and_fits_together(name: str, tmp_path: Path) -> None:
+    check_recipe_fits_together(name, tmp_path)
+
+
+def test_photos_loads_and_fits_its_published_autoencoder(published, tmp_path: Path) -> None:
+    published(SD_VAE)
+    check_recipe_fits_together("photos", tmp_path)
+
+
+def check_recipe_fits_together(name: str, tmp_path: Path) -> None:
     recipe = load_yaml_model(Recipe, str(SHIPPED / f"{name}.yaml"))
     assert recipe.name == name
     if name in ("scenes-crowded", "scenes-moves"):  # they continue exports, with the shapes of `builtin`

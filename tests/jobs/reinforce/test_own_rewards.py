@@ -63,6 +63,7 @@ def recipe(*rewards):
     return found, asset.compared_settings(found, None)
 
 
+@pytest.mark.integration
 def test_a_function_teaches_what_a_server_with_its_scores_teaches(reinforce, judge, tmp_path):
     reinforce("served", steps=2)
     reinforce("own", log := Listener(), steps=2, rewards={"bright": {"target": "mine.py:bright"}})
@@ -99,6 +100,7 @@ def test_a_version_or_a_source_identifies_a_judge_and_an_address_does_not():
     assert recipe("{target: 'mine.py:bright'}")[1] != before
 
 
+@pytest.mark.integration
 def test_a_bad_image_loses_only_its_own_score(monkeypatch, tmp_path_factory):
     skip_time_when_plugins_hang(monkeypatch, tmp_path_factory.mktemp("clock"))
     images = [Image.new("RGB", (width, 1)) for width in range(1, 6)]

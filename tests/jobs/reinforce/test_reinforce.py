@@ -23,8 +23,9 @@ from nextscale.jobs.scenes.sample import make_sample
 from nextscale.jobs.train.checkpoints import continued_runs
 from nextscale.jobs.train.loop import SPIKE, largest_norm
 
+pytestmark = pytest.mark.integration
 
-@pytest.mark.chaos
+
 @pytest.mark.parametrize("models", [TINY_MODEL], ids=["tiny"], indirect=True)
 def test_a_model_learns_what_a_server_rewards(reinforce: Callable[..., Manifest], tmp_path: Path) -> None:
     found = reinforce(
@@ -196,7 +197,6 @@ def test_one_prompt_is_drawn_differently_each_time(
     assert (len(tables), len(drawn)) == (3, 12)
 
 
-@pytest.mark.chaos
 def test_more_steps_continue_a_finished_training(
     reinforce: Callable[..., Manifest], judge: Judge, tmp_path: Path
 ) -> None:

@@ -79,6 +79,7 @@ def test_the_region_of_a_scene_is_where_its_shapes_are() -> None:
             assert box[2] - box[0] == pytest.approx(shape.side, rel=0.3)
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize(
     ("answer", "problem"),
     [
@@ -139,6 +140,7 @@ def test_a_scorer_of_flow_grpo_is_served_in_json() -> None:
         server.shutdown()
 
 
+@pytest.mark.integration
 def test_a_model_is_asked_about_each_picture_and_sees_what_was_edited() -> None:
     def answer(seen: Seen) -> dict[str, object]:
         if len(seen.pictures) == 2:
@@ -153,6 +155,7 @@ def test_a_model_is_asked_about_each_picture_and_sees_what_was_edited() -> None:
         try_judge(opened(VlmReward()), "own", [CAT])
 
 
+@pytest.mark.integration
 def test_clip_and_aesthetic_scores_come_from_the_embeddings(tmp_path: Path) -> None:
     name, weights = publish_clip(tmp_path / "clip"), str(tmp_path / "weights.safetensors")
     clip = OpenClip(name, "")
@@ -165,6 +168,7 @@ def test_clip_and_aesthetic_scores_come_from_the_embeddings(tmp_path: Path) -> N
     assert values(looks) == pytest.approx((clip.images(PICTURES)[:, 0] + 5).tolist())
 
 
+@pytest.mark.integration
 def test_clauses_are_held_against_what_a_detector_finds(tmp_path: Path) -> None:
     """This detector sees a mouse at the left of every picture, three times over."""
     from transformers import YolosConfig, YolosForObjectDetection, YolosImageProcessor

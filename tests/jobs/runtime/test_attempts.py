@@ -10,6 +10,7 @@ from pathlib import Path
 from tempfile import mkdtemp
 
 import pyarrow as pa
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -85,6 +86,7 @@ def unit(size: int, poison: frozenset[int] = frozenset()) -> Iterator[Unit]:
         shutil.rmtree(folder)
 
 
+@pytest.mark.integration
 @settings(max_examples=20)
 @given(st.data())
 def test_exactly_the_poisonous_records_are_given_up(data: st.DataObject) -> None:
@@ -98,6 +100,7 @@ def test_exactly_the_poisonous_records_are_given_up(data: st.DataObject) -> None
         assert deaths <= len(poison) * (2 * depth + DEATHS_OF_ONE)
 
 
+@pytest.mark.integration
 @settings(max_examples=40)
 @given(st.integers(2, 40), st.lists(st.integers(1, 60), max_size=12))
 def test_workers_killed_from_outside_blame_no_record(size: int, kills: list[int]) -> None:
@@ -178,6 +181,7 @@ def test_deaths_while_loading_are_counted_until_something_else_begins(tmp_path: 
     assert units_tried_again(output) == ["u"]
 
 
+@pytest.mark.integration
 def test_attempts_are_the_same_on_s3(s3_root: str) -> None:
     one = Unit(Output(f"{s3_root}/tokens/x"), 4, frozenset({2}))
     assert one.finish(new_session())[0] == [0, 1, 3]

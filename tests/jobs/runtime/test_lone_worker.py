@@ -59,6 +59,7 @@ def process_of(folder, work, count=1, **more):
     return receipt.counts.total
 
 
+@pytest.mark.integration
 def test_stages_share_one_process_and_replace_it_if_it_died_meanwhile(tmp_path):
     first = process_of(tmp_path / "a", tell_process)
     assert os.getpid() != first == process_of(tmp_path / "b", Loading)
@@ -66,6 +67,7 @@ def test_stages_share_one_process_and_replace_it_if_it_died_meanwhile(tmp_path):
     assert process_of(tmp_path / "c", tell_process, tries=1) != first
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("module", ["tabnanny", "no_such_module"])
 def test_a_worker_that_started_ahead_is_used_unless_its_import_failed(tmp_path, module):
     def check(unit):
@@ -76,6 +78,7 @@ def test_a_worker_that_started_ahead_is_used_unless_its_import_failed(tmp_path, 
     assert process_of(tmp_path, check, tries=1) != os.getpid()
 
 
+@pytest.mark.integration
 def test_a_unit_is_tried_again_when_its_worker_dies(tmp_path):
     def die_twice(unit):
         with (tmp_path / "starts").open("a") as file:
@@ -118,6 +121,7 @@ def test_anything_else_goes_to_ray_and_ends_the_waiting_worker(tmp_path, monkeyp
     wait_for_exit([waiting], "the idle worker")
 
 
+@pytest.mark.integration
 def test_work_ends_with_a_caller_that_is_killed(tmp_path):
     work = f"import os, time; open({str(tmp_path / 'pid')!r}, 'w').write(str(os.getpid())); time.sleep(3600)"
     code = f"""import functools, pickle

@@ -122,6 +122,7 @@ def watched(room=None):
         yield calls
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize(
     "name", ["transformers", "open_clip", "own encoder", "aesthetic", "clip reward", "detector"]
 )
@@ -170,6 +171,7 @@ def test_precision_follows_the_recipe_and_the_card(monkeypatch):
             _ = gpu(precision="bf16").in_bf16
 
 
+@pytest.mark.integration
 def test_a_tower_is_loaded_only_once_it_is_used(models):
     folder = models["folder"]
     clip, siglip = OpenClip(f"local-dir:{folder}/clip", ""), PublishedEncoder(folder / "siglip")
@@ -267,6 +269,7 @@ def extracted(runner):
     return encoder.encode([of_family("t2i", number) for number in range(3)])
 
 
+@pytest.mark.integration
 def test_extraction_encodes_in_bf16_quantises_in_fp32_and_halves_its_batches(monkeypatch):
     nearest_codes, searched = quantizer.nearest_codes, set()
 
@@ -285,6 +288,7 @@ def test_extraction_encodes_in_bf16_quantises_in_fp32_and_halves_its_batches(mon
 # The recipe --------------------------------------------------------------------------------------
 
 
+@pytest.mark.integration
 def test_the_section_decides_resources_and_no_fingerprint():
     def assets(*overrides):
         recipe = read_recipe(str(SHIPPED / "paper-7b.yaml"), list(overrides))
@@ -328,6 +332,7 @@ def test_ocr_does_not_fall_back_to_the_cpu_silently(monkeypatch):
         read.Recogniser(on_gpu=True)
 
 
+@pytest.mark.integration
 def test_a_stage_that_ran_out_of_memory_resumes_with_smaller_batches(models, tmp_path, monkeypatch):
     def in_this_process(output, pending, work, _resources, arguments, *_):
         yield from ((unit, units._do_alone(unit, output, work, arguments)) for unit in pending)

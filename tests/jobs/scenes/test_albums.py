@@ -42,6 +42,7 @@ def test_only_the_subject_appears_in_more_than_one_picture(seed: int, number: in
     assert {x.size for x in subjects} == {album.size}
 
 
+@pytest.mark.integration
 def test_the_subject_stands_elsewhere_among_others() -> None:
     moved = alone = pairs = 0
     for number in range(60):
@@ -56,6 +57,7 @@ def test_the_subject_stands_elsewhere_among_others() -> None:
     assert alone <= 60, "at most one picture of an album shows the subject by itself"
 
 
+@pytest.mark.integration
 def test_the_pixels_bear_the_truth_out() -> None:
     right = total = 0
     for index in range(150):

@@ -28,6 +28,7 @@ def _matching(shapes: tuple[Shape, ...], noun: re.Match[str]) -> list[Shape]:
     return [s for s in shapes if s.kind == kind and color in (None, s.color) and size in (None, s.size)]
 
 
+@pytest.mark.integration
 @settings(max_examples=400)
 @given(INDICES, INDICES)
 def test_every_noun_phrase_counts_right_and_nothing_is_left_out(seed: int, index: int) -> None:
@@ -38,6 +39,7 @@ def test_every_noun_phrase_counts_right_and_nothing_is_left_out(seed: int, index
     assert sum(NUMBERS[noun[1]] for noun in nouns) == len(scene.shapes)
 
 
+@pytest.mark.integration
 @settings(max_examples=400)
 @given(INDICES, INDICES)
 def test_relations_places_and_backgrounds_are_true(seed: int, index: int) -> None:
@@ -68,6 +70,7 @@ def test_a_shape_alone_is_in_the_middle_or_its_place_is_told() -> None:
     assert 0 < len(middle & told) < len(middle) / 2
 
 
+@pytest.mark.integration
 def test_two_different_shapes_are_side_by_side_or_their_relation_is_told() -> None:
     pairs = [(n, scene.shapes) for n in range(1000) if len((scene := sample_scene(0, n)).shapes) == 2]
     different = {n: shapes for n, shapes in pairs if shapes[0].kind != shapes[1].kind}

@@ -68,6 +68,7 @@ def changed_shapes(edit: SceneEdit) -> set[int]:
     return {n for n, (before, after) in enumerate(pairs) if before != after}
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("task", TASKS)
 @FEW
 @given(seed=SEEDS)
@@ -161,6 +162,7 @@ def test_zooming_in_brings_the_named_shape_to_the_middle(seed: int) -> None:
         assert shape.size != "large"
 
 
+@pytest.mark.integration
 @FEW
 @given(seed=SEEDS, task=st.sampled_from(list(TASKS)))
 def test_every_wrong_picture_is_found_out(seed: int, task: EditTask) -> None:
@@ -202,6 +204,7 @@ def records() -> list:
     return [r for shard in list_shards("edit", SOURCE) for r in read_edits(SOURCE, shard, 10**9)]
 
 
+@pytest.mark.integration
 def test_a_source_gives_edits_with_common_tasks_in_the_majority(records: list) -> None:
     assert len({record.source for record in records}) == SOURCE.count
     tasks = Counter(record.task for record in records)
@@ -210,6 +213,7 @@ def test_a_source_gives_edits_with_common_tasks_in_the_majority(records: list) -
     assert {r.subset for r in records if r.subset != CARELESS} == {f"clean-{t}" for t in TASKS.values()}
 
 
+@pytest.mark.integration
 def test_the_careless_subset_has_most_of_the_wrong_edits(records: list) -> None:
     wrong = Counter(r.subset == CARELESS for r in records if json.loads(r.truth)["wrong"])
     assert 0.03 <= wrong.total() / SOURCE.count <= 0.07
@@ -223,6 +227,7 @@ def test_wrong_edits_come_to_their_share(wrong: float) -> None:
     assert 0 <= clean <= careless <= 1
 
 
+@pytest.mark.integration
 def test_wanted_records_are_the_same_alone(records: list) -> None:
     (shard, *_) = list_shards("edit", SOURCE)
     wanted = records[17]

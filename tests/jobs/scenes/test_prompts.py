@@ -32,6 +32,7 @@ def test_prompts_cover_all_tags_in_a_fixed_order() -> None:
     assert prompts[21].text == "a photo of a red circle left of a blue square"
 
 
+@pytest.mark.integration
 def test_every_single_object_colour_and_counting_prompt_is_met_by_some_scene() -> None:
     scenes = [truth_of(sample_scene(0, index)) for index in range(3000)]
     for prompt in fixed_prompts():
@@ -47,6 +48,7 @@ def _names(asked: Truth, there: Truth) -> bool:
     return wanted.kind == group.kind and wanted.count == group.count and wanted.color in (None, group.color)
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("tag", ["single_object", "colors", "two_object", "counting"])
 def test_chance_is_what_blind_drawing_gets(tag: str) -> None:
     prompts = [prompt for prompt in fixed_prompts() if prompt.truth.tag == tag]
@@ -75,6 +77,7 @@ def _is_met(found: Found, truth: Truth) -> bool:
     return all(clause.passed for clause in judge(found, truth))
 
 
+@pytest.mark.integration
 def test_random_prompts_are_different_and_can_be_met() -> None:
     """Each is met by what it says, and rarely by what the one before says."""
     prompts = random_prompts(0, 400)
@@ -104,6 +107,7 @@ def _draw(truth: Truth) -> Found:
     return Found(truth.background or "white", tuple(regions))
 
 
+@pytest.mark.integration
 def test_prompts_about_places_name_what_sources_hold_out() -> None:
     places = {place_name(x, y): (x, y) for x in CENTRES for y in CENTRES}
     held_out = set()

@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from collections import Counter
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -19,6 +20,7 @@ DIRECTIONS = {"left of": (-1, 0), "right of": (1, 0), "above": (0, -1), "below":
 INDICES = st.integers(0, 2**64 - 1)
 
 
+@pytest.mark.integration
 @settings(max_examples=300)
 @given(INDICES, INDICES, INDICES)
 def test_the_reasoning_ends_in_the_scene_and_the_instruction_does_not_name_it(

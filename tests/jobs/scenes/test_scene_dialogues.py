@@ -37,6 +37,7 @@ def is_true(turns, png):
     return gone <= seen and all(found)
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("listing", [False, True])
 def test_answers_are_true_of_their_image_and_not_of_the_next(listing):
     made = list(dialogues(24, seed=1, listing=listing))

@@ -15,6 +15,8 @@ from nextscale.jobs.scenes.world import is_held_out
 from nextscale.jobs.sources import EditRecord, Record, VideoRecord
 from nextscale.jobs.sources.settings import SceneEditsSource, ScenesSource, SceneVideosSource
 
+pytestmark = pytest.mark.integration
+
 Source = type[ScenesSource] | type[SceneEditsSource] | type[SceneVideosSource]
 
 

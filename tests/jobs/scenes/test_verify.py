@@ -44,12 +44,14 @@ def _share(verdicts: list[Verdict]) -> float:
     return sum(clauses) / len(clauses)
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("size", [64, 128])
 def test_true_claims_pass_on_its_own_pictures(size: int) -> None:
     scenes = [sample_scene(11, index) for index in range(100)]
     assert _share([verify(draw(scene, size), truth_of(scene)) for scene in scenes]) >= 0.99
 
 
+@pytest.mark.integration
 def test_claims_about_another_picture_fail() -> None:
     scenes = [sample_scene(12, index) for index in range(100)]
     others = scenes[1:] + scenes[:1]
@@ -57,6 +59,7 @@ def test_claims_about_another_picture_fail() -> None:
     assert sum(verdict.passed for verdict in verdicts) <= 2
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("spoil", [_worsen, _coarsen])
 def test_soft_and_noisy_pictures_are_still_read(spoil: Callable[[Image.Image, int], Image.Image]) -> None:
     scenes = [sample_scene(13, index) for index in range(100)]

@@ -27,6 +27,7 @@ def test_shapes_lie_inside_and_never_touch(scene: Scene) -> None:
         assert max(abs(a.x - b.x), abs(a.y - b.y)) > (a.side + b.side) / 2
 
 
+@pytest.mark.integration
 def test_every_look_and_every_number_of_shapes_occur() -> None:
     world = [sample_scene(0, index) for index in range(2000)]
     numbers = Counter(len(scene.shapes) for scene in world)

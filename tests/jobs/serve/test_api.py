@@ -42,6 +42,7 @@ def test_it_draws_what_the_command_draws_and_says_how(circle: bytes, engine: Eng
     assert json.loads(drawn.info["nextscale"]).items() >= {"prompt": PROMPT, "seed": 3}.items()
 
 
+@pytest.mark.integration
 def test_number_size_and_format(client: openai.OpenAI) -> None:
     (model,) = client.models.list()
     assert client.models.retrieve(model.id) == model
@@ -65,6 +66,7 @@ def test_scales_are_streamed(client: openai.OpenAI, circle: bytes, asked: int, s
     assert (last.type, base64.b64decode(last.b64_json)) == ("image_generation.completed", circle)
 
 
+@pytest.mark.integration
 def test_it_edits_one_picture_or_several(client: openai.OpenAI, circle: bytes) -> None:
     one = client.images.edit(prompt="Change the background to black.", image=circle, extra_body=SEED)
     assert shows(opened(one.data[0].b64_json), "red", "circle", "black")
@@ -74,6 +76,7 @@ def test_it_edits_one_picture_or_several(client: openai.OpenAI, circle: bytes) -
     assert two.usage.input_tokens_details.image_tokens == 2 * one.usage.input_tokens_details.image_tokens
 
 
+@pytest.mark.integration
 def test_it_chats_about_a_picture(client: openai.OpenAI, circle: bytes) -> None:
     ask = {"model": "builtin", "messages": about(circle), "temperature": 0}
     (whole,) = client.chat.completions.create(**ask).choices
@@ -104,6 +107,7 @@ def test_it_answers_with_a_picture_that_can_be_sent_back(client: openai.OpenAI) 
     )
 
 
+@pytest.mark.integration
 def test_bad_requests_are_told_why(client: openai.OpenAI, circle: bytes) -> None:
     header = b"IHDR" + struct.pack(">II", 90_000, 90_000) + circle[24:29]
     bomb = circle[:12] + header + struct.pack(">I", zlib.crc32(header)) + circle[33:]
@@ -136,6 +140,7 @@ def test_bad_requests_are_told_why(client: openai.OpenAI, circle: bytes) -> None
         assert refused.value.status_code == status
 
 
+@pytest.mark.integration
 def test_orders_in_a_batch_do_not_touch_each_other(engine: Engine) -> None:
     class Impatient(Order):
         def tell(self, event: Any) -> None:

@@ -96,6 +96,7 @@ def test_open_webui_chats_with_tools_a_system_message_and_a_history(web_ui, circ
     assert ask(verbatim=True, max_tokens=8)[0] != "Red."
 
 
+@pytest.mark.integration
 def test_litellm_uses_the_official_client_and_a_form_of_its_own(client, circle):
     answer = client.images.generate(
         model="dall-e-3", prompt=PROMPT, size="1792x1024", quality="hd", user="u", extra_body=SEED
@@ -173,6 +174,7 @@ def test_sampling_options_give_what_they_give_in_python(client, circle, options)
     assert served.tobytes() == expected.tobytes() != Image.open(io.BytesIO(circle)).tobytes()
 
 
+@pytest.mark.integration
 def test_a_chat_applies_its_sampling_options_to_what_it_generates(client, circle):
     def answers(**options):
         ask = {"model": "builtin", "n": 3, "max_tokens": 6, "temperature": 2, **SEED, **options}
@@ -195,6 +197,7 @@ def test_compression_decides_the_size_of_a_file(client):
     assert 2 * len(small) < len(large)
 
 
+@pytest.mark.integration
 def test_a_mask_keeps_every_pixel_outside(client, circle):
     image = Image.open(io.BytesIO(circle)).resize((100, 100))
     erased, painted = Image.new("RGBA", image.size, "white"), Image.new("L", image.size)
@@ -213,6 +216,7 @@ def test_a_mask_keeps_every_pixel_outside(client, circle):
             client.images.edit(**ask, mask=png(mask))
 
 
+@pytest.mark.integration
 def test_masks_and_negative_prompts_share_a_batch_and_give_what_python_gives(engine, circle, monkeypatch):
     image, mask = Image.open(io.BytesIO(circle)), Image.new("1", (64, 64))
     mask.paste(1, (0, 0, 24, 24))
@@ -242,6 +246,7 @@ def test_masks_and_negative_prompts_share_a_batch_and_give_what_python_gives(eng
     assert batches == [3]
 
 
+@pytest.mark.integration
 def test_an_edit_keeps_its_frame_and_a_stream_ends_with_a_url(client, circle):
     wide = png(Image.open(io.BytesIO(circle)).resize((200, 100)))
     early, last = client.images.edit(

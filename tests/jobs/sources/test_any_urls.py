@@ -109,6 +109,7 @@ def test_every_bad_row_is_a_link_with_a_reason(tmp_path):
     assert [link.reason for link in links(tmp_path)] == reasons
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("name", ["a.tsv.gz", "a.jsonl.gz"])
 def test_a_list_that_is_cut_off_gives_as_many_links_as_were_listed(tmp_path, name):
     urls = [f"http://a.example/{number**3}.jpg" for number in range(8000)]

@@ -53,6 +53,7 @@ def written(rows, **options):
     return file.getvalue()
 
 
+@pytest.mark.integration
 def test_what_csv_writes_is_read_as_csv_and_pandas_read_it(tmp_path):
     for seed in range(150):
         rng = random.Random(seed)
@@ -73,6 +74,7 @@ def test_what_csv_writes_is_read_as_csv_and_pandas_read_it(tmp_path):
         assert [(r.offset, r.cells) for r in again] == [(r.offset, r.cells) for r in found[middle:]], seed
 
 
+@pytest.mark.integration
 def test_a_mistake_in_a_typed_table_costs_its_own_row_only(tmp_path):
     mistakes = [
         '"never closed',

@@ -138,6 +138,7 @@ def test_names_that_are_not_utf8_are_one_clear_line(tmp_path: Path) -> None:
         discover(recipe(FolderSource(uri=str(tmp_path / "in"))), str(tmp_path / "home"))
 
 
+@pytest.mark.integration
 def test_a_bucket_is_a_source_and_a_home(s3_root: str) -> None:
     storage.publish_bytes(f"{s3_root}/in/a.png", b"x")
     storage.publish_bytes(f"{s3_root}/in/a.txt", b"a caption")
@@ -152,6 +153,7 @@ def test_a_missing_bucket_is_one_clear_line(s3_root: str, tmp_path: Path) -> Non
         discover(recipe(FolderSource(uri="s3://no-such-bucket/in")), str(tmp_path))
 
 
+@pytest.mark.integration
 def test_discovery_is_light() -> None:
     script = (
         "import sys, nextscale.jobs.sources.discover as _; print(*{'torch', 'ray', 'cv2'} & {*sys.modules})"

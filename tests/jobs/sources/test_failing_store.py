@@ -182,6 +182,7 @@ def check_every_request(stores, reader, faults_of):
     assert failed
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("reader", ["megamath", "texts.gz", "tar", "zip", "realedit", "video"])
 def test_a_store_that_fails_at_any_request_loses_no_record(stores, reader):
     faults = cycle(["denied", "expired", "short"])

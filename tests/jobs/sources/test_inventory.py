@@ -145,6 +145,7 @@ def test_an_inventory_that_is_missing_or_damaged_is_written_again_but_not_a_newe
         listed(tmp_path)
 
 
+@pytest.mark.integration
 def test_status_dagster_and_the_overview_show_it_as_text(tmp_path, capsys):
     folder, home = write(tmp_path / "in", "a.jpg"), str(tmp_path / "home")
     workspace = begin(home, "folder", [f"sources.t2i.uri={folder}"])

@@ -15,6 +15,7 @@ VALUES = st.recursive(
 )
 
 
+@pytest.mark.integration
 @given(
     st.lists(VALUES, max_size=8),
     st.sampled_from([None, 0, 2]),

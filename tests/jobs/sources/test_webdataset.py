@@ -146,6 +146,7 @@ KEYS = st.sampled_from(["a", "c", "d/a", "d.e/b"])
 ENDINGS = st.sampled_from(["jpg", "txt", "json", "mask.png", "cls"])
 
 
+@pytest.mark.integration
 @given(st.sets(st.tuples(KEYS, ENDINGS), min_size=1))
 def test_samples_are_those_of_webdataset(members: set[tuple[str, str]]) -> None:
     said = {"json": b'{"caption": "from json"}', "txt": b"from text"}

@@ -24,6 +24,8 @@ from nextscale.jobs.tokenizer.settings import Level, TokenizerEvaluation, Tokeni
 from nextscale.model.scales import square, table14
 from nextscale.model.tokenizer import ImageTokenizer, TokenizerConfig
 
+pytestmark = pytest.mark.integration
+
 Spec = JobSpec[TokenizerEvaluationSettings]
 MakeSpec = Callable[..., Spec]
 

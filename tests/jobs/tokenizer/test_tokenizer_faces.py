@@ -58,6 +58,7 @@ def covered(box: tuple[int, int, int, int], region: tuple[float, ...]) -> float:
     return shared / (sum(areas) - shared)
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize(
     ("scale", "quality"), [(0.25, None), (0.25, 30), (0.5, 90), (1, None), (1, 30), (1.7, 90), (3, 30)]
 )
@@ -69,6 +70,7 @@ def test_a_face_is_found_where_it_is_at_any_scale_and_quality(scale: float, qual
     assert covered(box, tuple(scale * side for side in FACE)) > 0.6
 
 
+@pytest.mark.integration
 def test_every_face_counts_and_the_largest_comes_first() -> None:
     picture = Image.new("RGB", (900, 600), "grey")
     picture.paste(ImageOps.scale(portrait(), 0.5), (0, 100))
@@ -109,6 +111,7 @@ def test_the_same_photo_without_an_upright_face_shows_none(change: Any) -> None:
     assert find_faces(change(portrait())) == []
 
 
+@pytest.mark.integration
 def test_searching_leaves_the_picture_alone_and_is_the_same_on_any_number_of_threads() -> None:
     picture = portrait()
     before, threads = picture.tobytes(), cv2.getNumThreads()
@@ -123,6 +126,7 @@ def test_searching_leaves_the_picture_alone_and_is_the_same_on_any_number_of_thr
     assert picture.tobytes() == before
 
 
+@pytest.mark.integration
 @given(st.integers(1, 700), st.integers(1, 700), st.integers(0, 2**32 - 1))
 @settings(max_examples=15)
 def test_boxes_lie_within_pictures_of_any_size(width: int, height: int, seed: int) -> None:

@@ -38,6 +38,7 @@ def distance(found, expected):
     return (found - expected).norm() / expected.norm()
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize(("judged", "alone"), [(True, False), (False, False), (True, True)])
 def test_uneven_micro_batches_give_what_the_whole_batch_does(judged, alone):
     whole, parts = (step(at_once, judged=judged, alone=alone) for at_once in (5, 2))
@@ -47,6 +48,7 @@ def test_uneven_micro_batches_give_what_the_whole_batch_does(judged, alone):
     assert distance(parts[2], whole[2]) < 1e-4
 
 
+@pytest.mark.integration
 def test_a_discriminator_that_saw_only_micro_batches_would_give_another_gradient():
     naive = sum(len(part) / 5 * step(images=part)[2] for part in IMAGES.split(2))
     assert distance(naive, step()[2]) > 1e-2

@@ -199,6 +199,7 @@ class Blank(FeatureExtractorInceptionV3):
         """Keep the random weights."""
 
 
+@pytest.mark.integration
 def test_inception_is_torch_fidelitys_from_a_local_file(tmp_path: Path) -> None:
     nothing, file = str(tmp_path / "nothing.pth"), str(tmp_path / "inception.pth")
     torch.save({}, nothing)

@@ -81,6 +81,7 @@ def formula(weights: Weights, images_BCHW: Tensor, others_BCHW: Tensor) -> Tenso
     return total_B
 
 
+@pytest.mark.integration
 def test_it_is_the_formula(lpips: Lpips, weights: Weights) -> None:
     originals, others = images(2), images(2, seed=1)
     torch.testing.assert_close(
@@ -88,6 +89,7 @@ def test_it_is_the_formula(lpips: Lpips, weights: Weights) -> None:
     )
 
 
+@pytest.mark.integration
 def test_equal_pictures_have_no_distance_and_more_noise_has_more(lpips: Lpips) -> None:
     originals, noise = images(2), images(2, seed=1)
     little, much = ((originals + share * noise).clamp(-1, 1) for share in (0.05, 0.5))
@@ -96,6 +98,7 @@ def test_equal_pictures_have_no_distance_and_more_noise_has_more(lpips: Lpips) -
     assert (lpips(originals, little) < lpips(originals, much)).all()
 
 
+@pytest.mark.integration
 def test_figures_have_the_mean_over_pictures_as_they_are_written_to_files(lpips: Lpips) -> None:
     metrics = ReconstructionMetrics(4, lpips=lpips)
     originals, decoded = images(3), images(3, seed=1)

@@ -78,6 +78,7 @@ def test_the_limit_of_a_picture_is_the_size_that_its_document_says(write_drop: A
         Pictures([replace(refs[0], width=39)]).batch(Batch(SQUARE, [0]))
 
 
+@pytest.mark.integration
 def test_processes_that_decode_ahead_give_the_same_pictures_and_the_same_error(write_drop: Any) -> None:
     folder = write_drop(range(50, 58), (48, 40))
     refs = find_pictures([folder])

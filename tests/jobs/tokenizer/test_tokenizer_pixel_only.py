@@ -66,6 +66,7 @@ def with_dictionary(schedule=(1, 2), probability=0, **tokenizer):
     return Recipe.model_validate(recipe | {"tokens": {"self_correction": {"probability": probability}}})
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize(("fit", "is_exact"), [("dictionary", True), ("damped", False)])
 def test_a_dictionary_gives_a_tile_one_code_whatever_is_beside_it(write_drop, tmp_path, fit, is_exact):
     rng = np.random.default_rng(0)
@@ -100,6 +101,7 @@ def test_what_a_dictionary_cannot_do_is_refused(options, where):
         check_tokenizer(with_dictionary(**options))
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("decoder", [None, STEPS])
 def test_a_training_that_is_left_out_is_a_copy_of_the_one_before(write_drop, tmp_path, decoder):
     recipe = recipe_with(decoder=decoder)

@@ -139,6 +139,7 @@ def test_an_export_is_copied_byte_for_byte(name, export, repository, tmp_path):
         assert {path.name: path.read_bytes() for path in made.iterdir()} == wanted
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("name", ["{repository}/vae.pth", "owner/name/vae.pth", "{repository}", "owner/name"])
 def test_published_files_are_converted(name, repository, tmp_path):
     weights = var_reference.random_weights()
@@ -155,6 +156,7 @@ def test_published_files_are_converted(name, repository, tmp_path):
     assert config_of(recipe.tokenizer) == tokenizer.config
 
 
+@pytest.mark.integration
 def test_a_new_transformer_starts_with_the_residual_convolutions_and_stores_them(tmp_path):
     save_file(var_reference.random_weights(), tmp_path / "var.safetensors")
     recipe = recipe_with(tmp_path / "var.safetensors", cell=4)
@@ -164,6 +166,7 @@ def test_a_new_transformer_starts_with_the_residual_convolutions_and_stores_them
     assert filters.weight.equal(tokenizer.quantizer.filters_LF)
 
 
+@pytest.mark.integration
 def test_tokenflow_is_used_as_a_file_and_as_an_imported_folder(tmp_path):
     torch.save({"model": random_weights(SMALL_SIGLIP)}, tmp_path / "tokenflow.pt")
     first = make(recipe_with(tmp_path / "tokenflow.pt", cell=14), "tokenizer/joint", tmp_path / "first")
@@ -171,6 +174,7 @@ def test_tokenflow_is_used_as_a_file_and_as_an_imported_folder(tmp_path):
     assert read_manifest(first).hash == read_manifest(second).hash
 
 
+@pytest.mark.integration
 def test_it_is_measured_on_the_curated_images_however_few(tmp_path):
     recipe = recipe_with("builtin", schedule=(1, 2, 3, 4, 6, 8))
     publish_captioned(tmp_path / "t2i/captioned", {"only": range(1)})
@@ -245,6 +249,7 @@ def test_a_repository_with_only_a_tokenizer_is_not_taken_for_an_encoder(reposito
         check_before_a_run(recipe_with("owner/name", curation={"t2i": {"embedding": {}}}), tmp_path)
 
 
+@pytest.mark.integration
 def test_a_decoder_of_other_codes_is_refused(export, tmp_path):
     weights = {name: one.clone() for name, one in load_file(export / "decoder/model.safetensors").items()}
     weights["quantizer.pixel_VP"] += 1

@@ -68,6 +68,7 @@ def small_spec(make_spec: Any, few: str) -> Any:
     return partial(make_spec, folders=[few], batch_size=2)
 
 
+@pytest.mark.integration
 def test_the_job_publishes_a_tokenizer_that_learnt(make_spec: Any) -> None:
     spec = make_spec("run", steps=30, batch_size=8, learning_rate=2e-3, checkpoint_every=100)
     manifest = run(spec, SilentReporter())
@@ -84,6 +85,7 @@ def test_the_job_publishes_a_tokenizer_that_learnt(make_spec: Any) -> None:
     assert pictures == {"codes", "loss", "reconstructions"}
 
 
+@pytest.mark.integration
 def test_joint_training_starts_where_the_pixel_branch_stopped(
     small_spec: Any, pixel: dict[str, list[str]]
 ) -> None:
@@ -97,6 +99,7 @@ def test_joint_training_starts_where_the_pixel_branch_stopped(
     assert {"loss/semantic", "loss/reconstruction", "loss/l1", "loss/margin"} <= rows_of(warm)[0].keys()
 
 
+@pytest.mark.integration
 def test_a_teacher_of_another_size_needs_no_other_pixel_training(small_spec, pixel, tmp_path):
     teacher, _ = publish_encoder(tmp_path / "teacher", "dinov2")
     spec = small_spec("taught", "joint", inputs=pixel, steps=1, learning_rate=1e-9)
@@ -106,6 +109,7 @@ def test_a_teacher_of_another_size_needs_no_other_pixel_training(small_spec, pix
     torch.testing.assert_close(branch.encoder.state_dict(), teacher.encoder.state_dict())
 
 
+@pytest.mark.integration
 def test_the_decoder_stage_draws_the_same_indices_with_a_larger_decoder(
     make_spec: Any, joint: dict[str, list[str]], drop: str
 ) -> None:
@@ -138,6 +142,7 @@ def test_a_killed_run_ends_at_the_same_bytes(
     assert contents(killed, expected) == contents(whole, expected)
 
 
+@pytest.mark.integration
 def test_pictures_that_are_decoded_ahead_train_the_same_tokenizer(
     small_spec: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -151,6 +156,7 @@ def test_pictures_that_are_decoded_ahead_train_the_same_tokenizer(
     assert contents(ahead, expected) == contents(cached, expected)
 
 
+@pytest.mark.integration
 def test_a_killed_training_on_several_levels_ends_at_the_same_bytes(make_spec: Any, write_drop: Any) -> None:
     drop = write_drop(range(12), (64, 64))
     whole, killed = (
@@ -163,6 +169,7 @@ def test_a_killed_training_on_several_levels_ends_at_the_same_bytes(make_spec: A
     assert contents(killed, expected) == contents(whole, expected)
 
 
+@pytest.mark.integration
 def test_the_discriminator_takes_part_from_its_step_on(small_spec: Any) -> None:
     without, with_it = small_spec("without", steps=4), small_spec("with", steps=4, adversarial_start=2)
     for spec in (without, with_it):
@@ -172,6 +179,7 @@ def test_the_discriminator_takes_part_from_its_step_on(small_spec: Any) -> None:
     assert [a["loss"] == b["loss"] for a, b in zip(plain, judged, strict=True)] == [True, True, False, False]
 
 
+@pytest.mark.integration
 def test_the_moving_average_is_published(small_spec: Any) -> None:
     plain, averaged = (small_spec(f"{ema}", ema=ema, steps=3, checkpoint_every=3) for ema in (None, 0.99))
     for spec in (plain, averaged):
@@ -182,7 +190,7 @@ def test_the_moving_average_is_published(small_spec: Any) -> None:
     assert mean.abs().max() < last.abs().max()  # it started at zero and lags behind
 
 
-@pytest.mark.chaos
+@pytest.mark.integration
 @pytest.mark.usefixtures("ray_session")
 def test_two_workers_train_what_one_does(make_spec: Any, pixel: dict[str, list[str]]) -> None:
     one, two = (
@@ -269,6 +277,7 @@ def test_a_level_too_small_for_the_discriminator_is_refused_before_training(make
         run(spec.model_copy(update={"settings": settings}), SilentReporter())
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("stage", ["joint", "decoder"])  # the pixel branch continues in both
 def test_a_stage_continues_from_another_tokenizer(
     small_spec: Any, joint: dict[str, list[str]], tmp_path: Path, stage: Any
@@ -307,11 +316,13 @@ def test_an_unknown_preset_is_one_line(make_spec: Any) -> None:
         run(make_spec("run", preset="huge"), SilentReporter())
 
 
+@pytest.mark.integration
 def test_a_loss_that_is_not_finite_stops_with_its_step(make_spec: Any) -> None:
     with pytest.raises(UserError, match="not finite at step"):
         run(make_spec("run", learning_rate=1e30, warmup_steps=0), SilentReporter())
 
 
+@pytest.mark.integration
 def test_an_unfinished_run_has_no_receipt(make_spec: Any) -> None:
     spec = make_spec("run")
     with pytest.raises(KilledError):

@@ -91,6 +91,7 @@ def test_only_the_models_own_image_tokenizer_is_accepted(task, bare, way):
         assert "was trained with a different image tokenizer. Set tokenizer.pretrained to" in str(error)
 
 
+@pytest.mark.integration
 def test_a_model_goes_on_with_the_pixel_branch_of_its_own_tokenizer_only(task, tokenizers, tmp_path):
     whole = load_tokenizer("builtin/joint")
     pixel = ImageTokenizer(whole.config.pixel_branch())

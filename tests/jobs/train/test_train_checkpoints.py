@@ -44,6 +44,7 @@ def kept(output: str) -> list[int]:
     return sorted({int(file.uri.split("/")[-2][-8:]) for file in storage.list_files(output)})
 
 
+@pytest.mark.integration
 def test_the_best_and_every_nth_stay_too(root: str) -> None:
     losses = dict.fromkeys(range(1, 15), None) | {2: 4.0, 4: 1.0, 6: 3.0, 8: 2.0, 10: 2.5, 12: 1.5, 14: 1.4}
     with (
@@ -67,6 +68,7 @@ def place(output: str, step: int, name: str) -> str:
     return f"{output}/checkpoints/step-{step:08d}/{name}"
 
 
+@pytest.mark.integration
 def test_the_newest_two_stay_and_come_back_as_they_were(root: str) -> None:
     assert save(f"{root}/run", 2, 4, 6) == []
     assert not [f for f in storage.list_files(root) if "step-00000002" in f.uri]
@@ -83,6 +85,7 @@ def test_the_newest_two_stay_and_come_back_as_they_were(root: str) -> None:
     assert saved.metrics.num_rows == 4
 
 
+@pytest.mark.integration
 def test_a_finished_run_has_the_checkpoints_of_another_one_that_was_the_same_so_far(root: str) -> None:
     save(f"{root}/whole", 2, 4)
     for name, rows in (("short", range(2)), ("other", [7, 8])):
@@ -146,6 +149,7 @@ def test_a_damaged_checkpoint_is_named_and_the_one_before_serves(
     assert said == ["removed the checkpoint of step 4: it is incomplete or damaged"]
 
 
+@pytest.mark.integration
 def test_without_a_readable_checkpoint_training_begins_anew(root: str) -> None:
     output = f"{root}/run"
     save(output, 2)
@@ -158,6 +162,7 @@ def test_without_a_readable_checkpoint_training_begins_anew(root: str) -> None:
     assert load(output)[0] is not None
 
 
+@pytest.mark.integration
 def test_runs_with_the_same_history_share_checkpoints_and_others_do_not(root: str) -> None:
     save(f"{root}/run", 2)
     save(f"{root}/same", 4)

@@ -78,6 +78,7 @@ def test_settings_that_weights_and_biases_refuses_are_one_line(
     assert "\n" not in line
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("mode", ["offline", "dryrun"])
 def test_who_uses_weights_and_biases_finds_the_curves_there(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, mode: str
@@ -106,6 +107,7 @@ def test_weights_and_biases_gets_the_samples_and_the_settings(tmp_path, monkeypa
     assert re.search(rb"rank.{0,12}987", written, re.DOTALL)
 
 
+@pytest.mark.integration
 def test_a_training_continues_its_run_and_one_that_begins_anew_has_its_own(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -147,6 +149,7 @@ class WandbServer(BaseHTTPRequestHandler):
         """Log nothing."""
 
 
+@pytest.mark.integration
 def test_a_training_ends_also_if_weights_and_biases_is_gone(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

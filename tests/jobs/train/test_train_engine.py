@@ -57,6 +57,7 @@ def copied(engine: Engine) -> dict[str, Tensor]:
     return {name: tensor.detach().clone() for name, tensor in engine.tensors()}
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize(("zero_stage", "dtype", "offload"), ENGINES)
 def test_a_restored_engine_learns_the_same_again(
     zero_stage: int | None, dtype: torch.dtype, offload: bool
@@ -102,6 +103,7 @@ def test_embeddings_decay_if_asked_to() -> None:
     assert (after[unused].norm(dim=1) < before[unused].norm(dim=1)).all()
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize(("zero_stage", "dtype", "offload"), ENGINES)
 def test_a_gradient_that_is_too_large_changes_nothing(
     zero_stage: int | None, dtype: torch.dtype, offload: bool
@@ -155,6 +157,7 @@ def test_another_engine_continues_from_the_same_weights_and_moments(
         assert (learn(other, batch), learn(other, batch)) == pytest.approx(expected, rel=1e-5)
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("zero_stage", SHARDED)
 def test_updates_in_the_memory_of_the_cpu_continue_those_on_gpus_and_back(zero_stage: int) -> None:
     """With several batches in each step, whose gradients add up in fp32."""
@@ -220,6 +223,7 @@ def weights(engine: Engine) -> dict[str, Tensor]:
     return {name: tensor for name, tensor in copied(engine).items() if "/" not in name}
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("zero_stage", SHARDED)
 def test_gradients_in_bf16_add_up_in_fp32(zero_stage: int) -> None:
     """The mean of equal gradients is each of them. Summed in bf16, 16 are off by one percent."""

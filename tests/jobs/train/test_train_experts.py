@@ -75,6 +75,7 @@ def test_widths_that_do_not_fit_and_other_experts_name_the_setting() -> None:
     assert with_experts_of(EXPERTS, model, 1) is with_experts_of(Model(preset="tiny"), model, 1) is model
 
 
+@pytest.mark.integration
 @torch.no_grad()
 def test_the_builtin_model_gets_experts_and_keeps_its_logits(make_spec: Any, tmp_path: Path) -> None:
     joint = tmp_path / "joint"
@@ -91,6 +92,7 @@ def test_the_builtin_model_gets_experts_and_keeps_its_logits(make_spec: Any, tmp
     torch.testing.assert_close(start_stage(spec).state_dict(), model.state_dict(), atol=0, rtol=0)
 
 
+@pytest.mark.integration
 def test_a_stage_reports_the_loads_and_its_checkpoint_is_its_model(make_spec: Any) -> None:
     spec = spec_of(make_spec, steps=2)
     with alone(lambda *_: None) as world:
@@ -102,6 +104,7 @@ def test_a_stage_reports_the_loads_and_its_checkpoint_is_its_model(make_spec: An
     assert not any(torch.equal(trained[name], before[name]) for name in before if ".mlp." in name)
 
 
+@pytest.mark.integration
 def test_a_killed_stage_with_experts_ends_with_the_same_weights(make_spec: Any, tmp_path: Path) -> None:
     whole = spec_of(make_spec, steps=3, checkpoint_every=1)
     killed = whole.model_copy(update={"output": str(tmp_path / "elsewhere/killed")})

@@ -63,6 +63,7 @@ def reinforced(tmp_path_factory, tokenizer_folder):
     )
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize(
     "stage",
     [{"new_learning_rate": 0.1, "decay_embeddings": True}, {"lora": {}}, {"lora": {}, "trainable": "new"}],
@@ -89,6 +90,7 @@ def test_a_rate_of_0_has_no_changes(make_spec):
         make_spec("run", learning_rate=0, changes={2: {"learning_rate": 1e-3}})
 
 
+@pytest.mark.integration
 def test_the_published_model_is_the_one_that_was_trained(make_spec, before, tmp_path):
     """It has the loss that was measured with the factors, and differs from its start by their rank."""
     spec = make_spec("run", before, **LORA)
@@ -111,6 +113,7 @@ def test_the_published_model_is_the_one_that_was_trained(make_spec, before, tmp_
     assert all("lora" in name for name in load_file(file))
 
 
+@pytest.mark.integration
 def test_image_weights_learn_beside_it_if_asked_or_never_trained(make_spec, before):
     stage = {"steps": 1, "lora": {"targets": ["attention"]}}
     for spec in (make_spec("asked", before, trainable="new", **stage), make_spec("untrained", **stage)):
@@ -132,6 +135,7 @@ def test_experts_keep_their_weights(make_spec, before):
         start_stage(with_experts("refused", targets=["feed_forward"]))
 
 
+@pytest.mark.integration
 def test_checkpoints_resume_and_give_merged_models(make_spec, before):
     whole = trained(make_spec("whole", before, **LORA))
     shorter = weights(trained(make_spec("shorter", before, **LORA | {"steps": 2})).output)

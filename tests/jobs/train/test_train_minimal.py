@@ -44,6 +44,7 @@ def images(tmp_path):
     return tmp_path / "images"
 
 
+@pytest.mark.integration
 def test_its_losses_are_those_of_the_recipe_on_its_page(make_spec, packs_folder, tokenizer_folder):
     recipe, steps = yaml.safe_load(re.search("```yaml(.*?)```", PAGE, re.DOTALL)[1]), 26
     stage = recipe["stages"]["pretrain"] | {"steps": steps, "checkpoint_every": steps}
@@ -64,6 +65,7 @@ def test_its_losses_are_those_of_the_recipe_on_its_page(make_spec, packs_folder,
     assert losses(1.01 * defaults.learning_rate, 10) != pytest.approx(expected[:10], rel=1e-5)
 
 
+@pytest.mark.integration
 def test_what_it_saves_loads_and_follows_prompts(images, tmp_path):
     run(images, tmp_path / "out", "--steps=80")
     red, blue = nextscale.load(tmp_path / "out").generate(["red", "blue"], seed=0)
@@ -73,6 +75,7 @@ def test_what_it_saves_loads_and_follows_prompts(images, tmp_path):
         run(images, tmp_path / "out")
 
 
+@pytest.mark.integration
 def test_a_reused_tokenizer_gives_the_same_model(images, tmp_path):
     run(images, tmp_path / "first", "--steps=2")
     run(images, tmp_path / "again", "--steps=2", "--tokenizer", tmp_path / "first")
@@ -111,6 +114,7 @@ def test_bad_input_is_named(images, tmp_path):
         run(images, tmp_path / "out")
 
 
+@pytest.mark.integration
 def test_its_forward_passes_stay_on_a_gpu(images, tmp_path, monkeypatch):
     devices = []
     monkeypatch.setattr(minimal, "DEVICE", "cuda")

@@ -34,6 +34,7 @@ def test_muon_changes_how_the_decoders_matrices_learn_and_nothing_else(make_spec
     assert spreads[1][0] / spreads[1][8] < 1.5 < spreads[0][0] / spreads[0][8]
 
 
+@pytest.mark.integration
 def test_muon_resumes_to_the_same_bytes_and_leaves_moments_that_adamw_can_take(make_spec, before):
     whole = trained(make_spec("whole", before, optimizer="muon", steps=4))
     killed = trained(trained(make_spec("killed", before, optimizer="muon", steps=4), kill_at=3))

@@ -123,6 +123,7 @@ def test_a_training_on_another_machine_is_dead_after_a_long_silence(
     assert read_standing(place) == Standing(False, 0, 10, None)
 
 
+@pytest.mark.integration
 def test_a_training_in_a_bucket_is_seen_until_it_ends(s3_root: str) -> None:
     with shown_progress(s3_root + "/run"):
         assert read_standing(s3_root + "/run") == Standing(True, 0, None, None)

@@ -89,6 +89,7 @@ def test_shards_give_exactly_the_weights_and_moments_that_deepspeed_gathered(tmp
         newest(run, replace(config, codebook_size=9))
 
 
+@pytest.mark.integration
 def test_a_finished_training_in_a_bucket_needs_no_configuration(s3_root):
     source, output = RELEASE / "zero3-new", Output(f"{s3_root}/stage/run")
     for path, data in files(source / "checkpoints").items():
@@ -232,6 +233,7 @@ def test_a_half_finished_training_of_0_1_0_goes_on_with_the_rest_of_its_epoch(tm
     assert before.items() <= files(run).items()
 
 
+@pytest.mark.integration
 def test_a_new_model_for_packs_of_0_1_0_has_its_vocabulary_and_no_dialogues(tmp_path, make_spec):
     def start(packs=None, **stage):
         spec = make_spec("stage", **stage)

@@ -37,6 +37,7 @@ class Listener(SilentReporter):
         self.pictures.append(name)
 
 
+@pytest.mark.integration
 def test_the_job_publishes_a_model_its_measurements_and_curves(make_spec: Any) -> None:
     spec, report = make_spec("run"), Listener()
     manifest = run(spec, report)
@@ -57,6 +58,7 @@ def test_the_job_publishes_a_model_its_measurements_and_curves(make_spec: Any) -
     assert manifest.counts.total == 7
 
 
+@pytest.mark.integration
 def test_a_finished_loop_is_not_run_again(make_spec: Any) -> None:
     spec = make_spec("run")
     manifest = run(spec, SilentReporter())
@@ -66,6 +68,7 @@ def test_a_finished_loop_is_not_run_again(make_spec: Any) -> None:
     assert not report.steps
 
 
+@pytest.mark.integration
 def test_a_finished_loop_of_which_something_is_damaged_ends_anew_at_the_same(make_spec: Any) -> None:
     spec = make_spec("run")
     manifest = run(spec, SilentReporter())
@@ -84,6 +87,7 @@ def beside(spec: Spec, **stage: Any) -> Spec:
     return spec.model_copy(update={"settings": settings, "output": f"{Path(spec.output).parent}/beside"})
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize(
     ("stage", "steps"),
     [
@@ -107,6 +111,7 @@ def test_a_training_continues_where_another_trained_the_same(
         assert found.files == run(make_spec("alone", decay=0.0, **stage), SilentReporter()).files
 
 
+@pytest.mark.integration
 def test_a_stage_may_last_a_number_of_epochs(make_spec: Any) -> None:
     """Seven packs, two in each step."""
     report = Listener()
@@ -117,6 +122,7 @@ def test_a_stage_may_last_a_number_of_epochs(make_spec: Any) -> None:
         make_spec("both", epochs=1)
 
 
+@pytest.mark.integration
 def test_no_metadata_depends_on_the_clock(make_spec: Any) -> None:
     a, b = (run(make_spec(name, steps=2), SilentReporter()) for name in ("a", "b"))
     assert a == b
@@ -129,7 +135,7 @@ def test_without_packs_there_is_one_line(make_spec: Any, tmp_path: Path) -> None
         run(spec.model_copy(update={"inputs": empty}), SilentReporter())
 
 
-@pytest.mark.chaos
+@pytest.mark.integration
 @pytest.mark.usefixtures("ray_session")
 def test_two_workers_train_what_one_does(make_spec: Any) -> None:
     """Ranks hold different numbers of tokens, so this also holds the global normalisation."""

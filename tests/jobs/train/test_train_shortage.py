@@ -18,6 +18,7 @@ from nextscale.jobs.train.run import run
 from nextscale.jobs.train.settings import HOW_IT_RUNS, Stage
 
 
+@pytest.mark.integration
 def test_a_stage_continues_with_the_setting_that_its_error_names(make_spec, small_model):
     def train(report, **changes):
         run(make_spec("run", small_model, steps=4, **changes), report)

@@ -50,6 +50,7 @@ def equal(a: dict[str, torch.Tensor], b: dict[str, torch.Tensor]) -> bool:
     return a.keys() == b.keys() and all(torch.equal(a[name], b[name]) for name in a)
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize(
     "layout", [{"context_mode": "final"}, {"context_mode": "shifted"}, {"read_again": True}], ids=str
 )
@@ -81,6 +82,7 @@ def test_a_stage_starts_from_any_step_that_was_kept(make_spec: Any, before: Spec
         weights(make_spec, "before@3", before.output)
 
 
+@pytest.mark.integration
 def test_a_stage_starts_from_the_mean_of_checkpoints(make_spec: Any, before: Spec) -> None:
     """As numpy computes it from the files; `export` gives the same model."""
     files = [Path(before.output).glob(f"checkpoints/step-0000000{step}/*.safetensors") for step in (1, 2, 4)]
@@ -105,6 +107,7 @@ def test_a_mean_of_checkpoints_has_no_moments_and_is_read_only_when_asked_for(
     assert mean.keys() < one.keys()
 
 
+@pytest.mark.integration
 def test_a_stage_that_starts_at_a_checkpoint_goes_on_with_its_moments(
     make_spec: Any, commit_training: Any, small_model: str
 ) -> None:
@@ -138,6 +141,7 @@ def test_a_stage_that_starts_at_a_checkpoint_goes_on_with_its_moments(
     assert torch.equal(end(mean), end(exported)), "the moments of a mean are new"
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("start", ["before@4", "before@2+4"])
 def test_a_killed_stage_that_started_at_checkpoints_ends_at_the_same_weights(
     make_spec: Any, before: Spec, start: str
@@ -165,12 +169,14 @@ def test_a_damaged_checkpoint_is_not_started_from(make_spec: Any, before: Spec) 
         weights(make_spec, "before@2", before.output)
 
 
+@pytest.mark.integration
 def test_a_stage_starts_from_a_model_in_a_folder(make_spec: Any, before: Spec, tmp_path: Path) -> None:
     load_transformer(before.output).save_pretrained(tmp_path / "downloaded")
     found = weights(make_spec, str(tmp_path / "downloaded"))
     assert equal(found, load_file(f"{before.output}/model/model.safetensors"))
 
 
+@pytest.mark.integration
 def test_the_model_of_a_checkpoint_is_that_of_a_shorter_training(make_spec: Any, before: Spec) -> None:
     """Alignment trains only some of the weights; the others come from where the stage started."""
     spec = make_spec("aligned", previous=before.output, steps=4, checkpoint_every=2, trainable="new", decay=0)

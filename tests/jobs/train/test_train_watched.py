@@ -44,6 +44,7 @@ def files(spec):
     return {file.relative_to(root): file.read_bytes() for file in found}
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("by_signal", [False, True])
 def test_a_stop_writes_a_checkpoint_and_leaves_no_trace_in_the_end(make_spec, by_signal):
     whole, stopped = (make_spec(name, checkpoint_every=4) for name in ("whole", "stopped"))
@@ -80,6 +81,7 @@ def test_two_workers_sample_and_stop_together(make_spec):
     assert sampled_steps(spec.output)[0] == 2
 
 
+@pytest.mark.integration
 def test_a_sampler_that_fails_or_draws_random_numbers_changes_nothing(make_spec):
     calls = []
 
@@ -108,6 +110,7 @@ def test_added_steps_change_no_earlier_rate(steps, more, warmup, decay):
     assert max(rates[steps:]) == pytest.approx(1)
 
 
+@pytest.mark.integration
 def test_the_last_checkpoint_before_the_decay_stays_for_a_longer_training(make_spec):
     short = make_spec("run", steps=10, decay=0.5)
     run(short, SilentReporter())

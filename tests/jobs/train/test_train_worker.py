@@ -49,6 +49,7 @@ def published(spec: Spec) -> dict[str, bytes]:
     return {f.path: (Path(spec.output) / f.path).read_bytes() for f in files}
 
 
+@pytest.mark.integration
 def test_what_a_process_trained_before_changes_nothing(make_spec: Any) -> None:
     before, after = make_spec("before", steps=2), make_spec("after", steps=2)
     for spec in (before, make_spec("between", steps=1, zero_stage=3), after):
@@ -69,6 +70,7 @@ def test_a_killed_run_ends_at_the_same_bytes(make_spec: Any, zero_stage: int) ->
     assert published(killed) == published(whole)
 
 
+@pytest.mark.integration
 def test_gradient_checkpointing_changes_memory_and_not_what_is_learnt(make_spec: Any) -> None:
     kept, repeated = make_spec("kept", steps=2), make_spec("repeated", steps=2, gradient_checkpointing=True)
     for spec in (kept, repeated):
@@ -78,6 +80,7 @@ def test_gradient_checkpointing_changes_memory_and_not_what_is_learnt(make_spec:
         torch.testing.assert_close(value, other[name], atol=1e-6, rtol=1e-5)
 
 
+@pytest.mark.integration
 def test_other_seeds_give_other_weights(make_spec: Any) -> None:
     """A negative control: equal bytes are no accident of what is compared."""
     spec = make_spec("a", steps=1)
@@ -87,6 +90,7 @@ def test_other_seeds_give_other_weights(make_spec: Any) -> None:
     assert published(spec)["model/model.safetensors"] != published(other)["model/model.safetensors"]
 
 
+@pytest.mark.integration
 def test_training_learns_the_packs(make_spec: Any) -> None:
     spec = make_spec("run", steps=25, learning_rate=2e-2, packs_per_step=4, caption_dropout=0.0)
     run_to(spec)
@@ -108,6 +112,7 @@ def test_metrics_name_text_and_every_scale(make_spec: Any) -> None:
     assert by_scale == pytest.approx(row["loss"]) == pytest.approx(row["loss/family/t2i"])
 
 
+@pytest.mark.integration
 def test_steps_with_an_unusual_gradient_change_nothing_also_after_a_kill(
     make_spec: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -124,6 +129,7 @@ def test_steps_with_an_unusual_gradient_change_nothing_also_after_a_kill(
     assert published(killed) == published(whole)
 
 
+@pytest.mark.integration
 def test_too_many_unusual_gradients_end_the_run(make_spec: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(loop, "USUAL_STEPS", 12)
     monkeypatch.setattr(loop, "SPIKE", 1e-9)
@@ -135,6 +141,7 @@ def test_too_many_unusual_gradients_end_the_run(make_spec: Any, monkeypatch: pyt
     assert str(problem).endswith("The last good checkpoint is run/run@10")
 
 
+@pytest.mark.integration
 def test_the_loss_of_held_out_documents_is_that_of_the_weights(make_spec: Any, tmp_path: Path) -> None:
     """At each checkpoint, over packs that nothing is trained on."""
     folder = write_packs(tmp_path / "packs", [3], held_out=2)
@@ -176,6 +183,7 @@ def test_alignment_trains_only_what_images_brought(
     assert {name.partition(".")[0] for name in changed} == parts
 
 
+@pytest.mark.integration
 def test_a_stage_starts_from_the_one_before(make_spec: Any, commit_training: Any) -> None:
     first = make_spec("first", steps=2)
     run_to(first)
@@ -185,6 +193,7 @@ def test_a_stage_starts_from_the_one_before(make_spec: Any, commit_training: Any
     assert all(torch.equal(p, trained[name]) for name, p in second.named_parameters())
 
 
+@pytest.mark.integration
 def test_a_loss_that_is_not_finite_stops_with_step_and_packs(make_spec: Any) -> None:
     spec = make_spec("run", learning_rate=1e30, warmup_steps=0, packs_per_step=7)
     problem = run_to(spec)
@@ -194,6 +203,7 @@ def test_a_loss_that_is_not_finite_stops_with_step_and_packs(make_spec: Any) -> 
     assert not Output(spec.output).receipts()
 
 
+@pytest.mark.integration
 def test_an_unfinished_checkpoint_does_not_count(make_spec: Any) -> None:
     spec = make_spec("run", steps=9)
     with pytest.raises(KilledError):
@@ -205,6 +215,7 @@ def test_an_unfinished_checkpoint_does_not_count(make_spec: Any) -> None:
         read_checkpoint(spec.output, 6)
 
 
+@pytest.mark.integration
 def test_what_is_to_be_kept_is_also_written(make_spec: Any) -> None:
     """Whatever the interval of the checkpoints that a killed run continues from."""
     spec = make_spec("run", steps=9, checkpoint_every=4, keep_every=3)

@@ -198,6 +198,7 @@ def test_the_pairs_of_an_album_may_all_show_the_same_subject():
         assert all(reply.answer.shared for reply in open_vlm(server.settings(), None).ask(asked))
 
 
+@pytest.mark.integration
 def test_a_few_faults_and_the_same_choice_stop_nothing():
     tasks = [Question(str(n), "edit_task", EditTask, (picture(width=8 + n),), VALUES) for n in range(17)]
 

@@ -41,6 +41,7 @@ def test_replies_come_in_the_order_of_the_questions_whatever_comes_first() -> No
     assert [number_of(seen) for seen in server.seen].index(0) < 20
 
 
+@pytest.mark.integration
 def test_as_many_requests_are_under_way_as_the_recipe_says_and_no_more(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -68,6 +69,7 @@ def test_as_many_requests_are_under_way_as_the_recipe_says_and_no_more(
     assert server.most_at_once == 3
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize(("per_minute", "times"), [(1, [60, 120, 180]), (20, [3, 6, 9]), (None, [0, 0, 0])])
 def test_a_rate_limit_spaces_requests_evenly_and_the_first_one_waits_too(
     per_minute: int | None, times: list[int], monkeypatch: pytest.MonkeyPatch
@@ -95,6 +97,7 @@ def test_a_rate_limit_spaces_requests_evenly_and_the_first_one_waits_too(
     assert sent == times
 
 
+@pytest.mark.integration
 def test_few_questions_are_taken_before_their_turn() -> None:
     taken = 0
 
@@ -133,6 +136,7 @@ raise SystemExit("something else failed")
 """
 
 
+@pytest.mark.integration
 def test_a_process_that_fails_while_it_asks_ends() -> None:
     with VlmServer(script(GOOD)) as server:
         command = [sys.executable, "-c", FAILS_WHILE_ASKING, server.url]

@@ -147,6 +147,7 @@ def test_workers_that_answer_the_same_question_leave_one_entry(tmp_path: Path) -
     assert json.loads(entry.read_bytes())["answer"] == {"caption": "a red square"}
 
 
+@pytest.mark.integration
 def test_a_cache_may_be_in_an_object_store(s3_root: str) -> None:
     with VlmServer(script(GOOD)) as server:
         vlm = open_vlm(server.settings(), f"{s3_root}/cache")

@@ -74,6 +74,7 @@ def test_a_fault_is_asked_again_and_counted(fault: Answer, problem: str) -> None
     assert len(server.seen) == 3
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("slow", [Stall(), Trickle()])
 def test_a_server_that_does_not_answer_in_time_is_asked_again(
     slow: Answer, monkeypatch: pytest.MonkeyPatch
@@ -98,6 +99,7 @@ def test_the_last_problem_stands() -> None:
         assert ask_one(open_vlm(server.settings(attempts=2), None)).problem == "unreachable"
 
 
+@pytest.mark.integration
 def test_no_request_is_sent_while_the_server_asks_to_wait() -> None:
     arrivals: list[float] = []
 
@@ -155,6 +157,7 @@ def closed_port() -> str:
         return f"http://127.0.0.1:{free.getsockname()[1]}/v1"
 
 
+@pytest.mark.integration
 def test_without_a_server_few_questions_are_unreachable_and_many_are_an_error() -> None:
     settings = OpenAiEndpoint(base_url=closed_port(), model="m", api_key=None, attempts=2, retry_wait=0.01)
     vlm = open_vlm(settings, None)
@@ -164,6 +167,7 @@ def test_without_a_server_few_questions_are_unreachable_and_many_are_an_error() 
         list(vlm.ask(map(question, range(500))))
 
 
+@pytest.mark.integration
 def test_failures_between_answers_are_no_error_however_many() -> None:
     with VlmServer(lambda seen: Status(500) if number_of(seen) % 2 else GOOD) as server:
         settings = server.settings(attempts=1, concurrency=1)
@@ -171,6 +175,7 @@ def test_failures_between_answers_are_no_error_however_many() -> None:
     assert [reply.problem for reply in replies] == [None, "unreachable"] * (2 * GIVE_UP)
 
 
+@pytest.mark.integration
 def test_questions_that_the_server_does_not_take_between_answers_are_no_error(tmp_path: Path) -> None:
     """Not the first time, nor again, when what was answered comes from the cache."""
     count = 6 * (GIVE_UP + 2)
@@ -182,6 +187,7 @@ def test_questions_that_the_server_does_not_take_between_answers_are_no_error(tm
             assert [reply.problem for reply in replies] == problems
 
 
+@pytest.mark.integration
 def test_many_questions_in_a_row_may_not_be_taken_after_an_answer() -> None:
     with VlmServer(lambda seen: Status(413) if number_of(seen) else GOOD) as server:
         settings = server.settings(concurrency=1)
@@ -189,6 +195,7 @@ def test_many_questions_in_a_row_may_not_be_taken_after_an_answer() -> None:
     assert [reply.problem for reply in replies] == [None, *["no_answer"] * (3 * GIVE_UP - 1)]
 
 
+@pytest.mark.integration
 def test_failures_between_answers_of_the_cache_are_no_error(tmp_path: Path) -> None:
     with VlmServer(script(GOOD)) as server:
         settings = server.settings(concurrency=1)
@@ -199,6 +206,7 @@ def test_failures_between_answers_of_the_cache_are_no_error(tmp_path: Path) -> N
     assert [reply.problem for reply in replies] == ["unreachable", None] * (2 * GIVE_UP)
 
 
+@pytest.mark.integration
 def test_a_server_that_takes_no_question_is_an_error() -> None:
     with VlmServer(script(Status(400, "images are not supported"))) as server:
         vlm = open_vlm(server.settings(), None)

@@ -135,6 +135,7 @@ def test_on_a_gpu_the_model_and_its_inputs_meet(tiny, monkeypatch):
     assert waits, "the logits came from the GPU"
 
 
+@pytest.mark.integration
 def test_a_model_without_a_chat_template_writes_captions_and_nothing_else(tmp_path):
     words = ["[PAD]", "[UNK]", "[CLS]", "[SEP]", "[MASK]", "a", "red", "cat", "sits"]
     tokenizer = transformers.BertTokenizer(vocab={word: number for number, word in enumerate(words)})

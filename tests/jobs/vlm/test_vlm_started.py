@@ -75,6 +75,7 @@ def facts(tmp_path):
     return json.loads((tmp_path / "vllm.json").read_text())
 
 
+@pytest.mark.integration
 def test_a_server_is_started_on_loopback_asked_and_ended(settings, tmp_path, monkeypatch):
     monkeypatch.setenv("PYTHONPATH", "ours")
     settings = settings.model_copy(update={"extra_body": {"top_k": 3}})
@@ -125,6 +126,7 @@ def test_a_server_that_does_not_start_is_one_line(settings, command, error):
         open_vlm(settings.model_copy(update={"command": command}), None)
 
 
+@pytest.mark.integration
 def test_a_server_that_never_gets_ready_is_ended(settings):
     with pytest.raises(UserError, match=r"not ready after 0\.1 seconds"):
         open_vlm(settings.model_copy(update={"command": "sh -c 'sleep 600'", "start_timeout": 0.1}), None)

@@ -86,6 +86,7 @@ def test_the_documents_are_those_that_packing_takes(
     assert simulated.counts.rejected["held_out"] > 0
 
 
+@pytest.mark.integration
 def test_the_order_of_the_inputs_changes_nothing(folders: list[str], tokenizer: str, tmp_path: Path) -> None:
     one = simulate(folders, tokenizer, tmp_path / "one")
     other = simulate(folders[::-1], tokenizer, tmp_path / "other")
@@ -96,6 +97,7 @@ def test_the_order_of_the_inputs_changes_nothing(folders: list[str], tokenizer: 
     assert Output(str(tmp_path / "one")).pictures().keys() == {"packers"}
 
 
+@pytest.mark.integration
 def test_what_is_asked_for_changes_the_answer(folders: list[str], tokenizer: str, tmp_path: Path) -> None:
     answers = [
         simulate(folders, tokenizer, tmp_path / str(n), **changed).metadata["packers"]["balanced"]

@@ -66,6 +66,7 @@ def test_aspect_ratios_previews_self_correction_and_inpainting(tmp_path, kind):
     assert so_far.equal(codes[0])
 
 
+@pytest.mark.integration
 def test_one_on_the_hub_is_named_by_its_commit_and_not_copied(tmp_path, hub):
     save_autoencoder(tmp_path / "pipeline/vae")
     commit = hub.push("we/pipeline", tmp_path / "pipeline")
@@ -123,6 +124,7 @@ def test_latents_that_overflow_do_not_become_codes(tmp_path):
         tokenizer.encode(images(), SCHEDULE)
 
 
+@pytest.mark.integration
 def test_the_model_layer_needs_diffusers_only_for_an_autoencoder():
     code = (
         "import sys; sys.modules['diffusers'] = None\n"

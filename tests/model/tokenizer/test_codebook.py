@@ -5,6 +5,7 @@ from __future__ import annotations
 import io
 
 import numpy as np
+import pytest
 import torch
 from PIL import Image
 from torch import Tensor
@@ -39,6 +40,7 @@ def collapsed() -> ImageTokenizer:
     return tokenizer
 
 
+@pytest.mark.integration
 def test_a_fitted_codebook_is_used_and_near_the_data(images: Tensor, schedule: ScaleSchedule) -> None:
     tokenizer = collapsed()
     initialize_codebook(tokenizer, images, schedule, seeded(0))
@@ -48,6 +50,7 @@ def test_a_fitted_codebook_is_used_and_near_the_data(images: Tensor, schedule: S
     assert quantisation_error(tokenizer, images, schedule) > 1.1 * fitted
 
 
+@pytest.mark.integration
 def test_fitting_depends_on_the_generator_alone(images: Tensor, schedule: ScaleSchedule) -> None:
     def fitted(seed: int) -> Tensor:
         tokenizer = ImageTokenizer(TokenizerConfig.preset("tiny"))
@@ -78,6 +81,7 @@ def test_codes_in_use_stay_where_they_are(images: Tensor, schedule: ScaleSchedul
     assert torch.equal(tokenizer.codebook(), before)
 
 
+@pytest.mark.integration
 def test_reviving_depends_on_the_generator_alone(images: Tensor, schedule: ScaleSchedule) -> None:
     def revived(seed: int) -> Tensor:
         tokenizer = ImageTokenizer(TokenizerConfig.preset("tiny"))
@@ -103,6 +107,7 @@ def test_statistics_of_use() -> None:
     assert code_use(torch.zeros(4, dtype=torch.int64)).dead == 4
 
 
+@pytest.mark.integration
 def test_a_damped_fit_reconstructs_flat_images_better() -> None:
     schedule = square([1, 2, 4, 8], cell=8)
     scenes = [Image.open(io.BytesIO(make_sample(0, index, 64).png)) for index in range(16)]

@@ -51,6 +51,7 @@ def small_tokenizer() -> ImageTokenizer:
     return ImageTokenizer(config).eval()
 
 
+@pytest.mark.integration
 def test_files_bring_the_same_tokenizer_back(
     tokenizer: ImageTokenizer, images: Tensor, schedule: ScaleSchedule, tmp_path: Path
 ) -> None:

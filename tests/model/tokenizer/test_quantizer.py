@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 
+import pytest
 import quantizer_reference as reference
 import torch
 from hypothesis import given, settings
@@ -22,6 +23,7 @@ def make_quantizer(seed: int, weight: float = 1.0, unit_codes: bool = True) -> S
     return SharedQuantizer(replace(TINY, pixel_distance_weight=weight, unit_codes=unit_codes))
 
 
+@pytest.mark.integration
 @given(st.integers(0, 10**6), st.sampled_from([0.25, 1.0, 4.0]), st.booleans())
 @settings(max_examples=20, deadline=None)
 def test_indices_equal_the_reference(seed: int, weight: float, unit_codes: bool) -> None:

@@ -124,6 +124,7 @@ def agreement(first_BN: Tensor, second_BN: Tensor) -> float:
 # The same results ---------------------------------------------------------------------------------------
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize(("size", "pixels"), CASES)
 @torch.no_grad()
 def test_indices_pictures_and_semantics_are_tokenflows(size: Size, pixels: Pixels, tmp_path: Path) -> None:
@@ -150,6 +151,7 @@ def by_size(table_ND: Tensor, side: int) -> Tensor:
     return torch.cat([table_ND[:1], resized[0].flatten(1).T])
 
 
+@pytest.mark.integration
 @torch.no_grad()
 def test_the_comparison_sees_where_positions_are_sampled(monkeypatch: pytest.MonkeyPatch) -> None:
     weights, images = random_weights(SMALL_CLIPB), images_of(256)
@@ -158,6 +160,7 @@ def test_the_comparison_sees_where_positions_are_sampled(monkeypatch: pytest.Mon
     assert agreement(reference.encode(weights, SMALL_CLIPB, images), expected_BN) < 0.99
 
 
+@pytest.mark.integration
 @torch.no_grad()
 def test_the_comparison_sees_swapped_weights(tmp_path: Path) -> None:
     weights, images = random_weights(SMALL_CLIPB), images_of(224)
@@ -167,6 +170,7 @@ def test_the_comparison_sees_swapped_weights(tmp_path: Path) -> None:
     assert agreement(indices_BN, expected_BN) < 0.5
 
 
+@pytest.mark.integration
 def test_both_spellings_of_siglip_give_the_same_weights() -> None:
     with_prefix = convert(random_weights(TINY, vision_prefix="vision_model.")).weights
     without = convert(random_weights(TINY, vision_prefix="")).weights
@@ -174,6 +178,7 @@ def test_both_spellings_of_siglip_give_the_same_weights() -> None:
     assert all(torch.equal(with_prefix[name], without[name]) for name in with_prefix)
 
 
+@pytest.mark.integration
 def test_weights_of_half_precision_become_float32(tmp_path: Path) -> None:
     weights = {name: tensor.bfloat16() for name, tensor in random_weights(TINY).items()}
     tokenizer = loaded(weights, tmp_path)
@@ -195,6 +200,7 @@ def test_full_size_checkpoints(size: Size, tensors: int, values: int, some: dict
     assert {n: w.shape for n, w in converted.weights.items()} == {n: w.shape for n, w in wanted.items()}
 
 
+@pytest.mark.integration
 def test_the_published_files_have_the_presets_sizes() -> None:
     assert convert(full_size(CLIPB_ENHANCED)).config == TokenizerConfig.preset("tokenflow-clipb")
     assert convert(full_size(SIGLIP)).config == TokenizerConfig.preset("tokenflow-siglip")

@@ -104,6 +104,7 @@ def test_every_parameter_learns_but_the_teachers(images: Tensor, schedule: Scale
     assert {name.split(".")[0] for name in loss.state_dict()} == {"tokenizer"}  # no teacher
 
 
+@pytest.mark.integration
 def test_mixed_precision_changes_the_losses_little_and_leaves_sums_and_gradients_in_float32(
     images: Tensor, schedule: ScaleSchedule
 ) -> None:
@@ -135,6 +136,7 @@ def test_the_teacher_stays_when_the_encoder_learns(images: Tensor) -> None:
     assert not torch.equal(tokenizer.semantic_encoder(images), before)
 
 
+@pytest.mark.integration
 def test_only_the_pixel_decoder_learns_alone(images: Tensor, schedule: ScaleSchedule) -> None:
     tokenizer = ImageTokenizer(replace(TINY, scale_dropout=1.0)).train()
     loss = TokenizerLoss(tokenizer, LossWeights(), decoder_alone=True)
@@ -146,6 +148,7 @@ def test_only_the_pixel_decoder_learns_alone(images: Tensor, schedule: ScaleSche
     assert torch.allclose(reconstruction.clamp(-1, 1), decoded, atol=1e-5)  # with every scale
 
 
+@pytest.mark.integration
 def test_a_few_steps_on_schedules_of_several_shapes_lower_the_loss() -> None:
     loss = with_teacher(ImageTokenizer(TINY).train())
     wide, tall = (ScaleSchedule(name, ((1, 1), grid)) for name, grid in (("w", (2, 4)), ("t", (3, 2))))
@@ -175,6 +178,7 @@ def test_scale_dropout_keeps_the_first_and_the_last_scale(images: Tensor, schedu
     assert used_tokens(loss, images, schedule, 0) == schedule.tokens
 
 
+@pytest.mark.integration
 def test_scale_dropout_follows_the_generator(images: Tensor, schedule: ScaleSchedule) -> None:
     loss = TokenizerLoss(ImageTokenizer(TINY), LossWeights())
     draws = [used_tokens(loss, images[:1], schedule, seed) for seed in range(12)]
@@ -191,6 +195,7 @@ def test_the_hinge_losses_are_those_of_the_formula(images: Tensor) -> None:
     assert torch.allclose(adversarial_loss(judge, fakes), -fake.mean())
 
 
+@pytest.mark.integration
 def test_the_two_players_learn_from_their_own_loss_alone(images: Tensor) -> None:
     judge, fakes = PatchDiscriminator(), (images * 0.5).requires_grad_()
     adversarial_loss(judge, fakes).backward()
@@ -203,6 +208,7 @@ def test_the_two_players_learn_from_their_own_loss_alone(images: Tensor) -> None
     assert all(parameter.grad is not None for parameter in judge.parameters())
 
 
+@pytest.mark.integration
 def test_a_discriminator_learns_to_tell_noise_from_pictures(images: Tensor) -> None:
     torch.manual_seed(0)
     loss = DiscriminatorLoss(PatchDiscriminator(channels=8))

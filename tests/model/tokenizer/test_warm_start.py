@@ -55,6 +55,7 @@ def test_semantic_codes_are_means_of_the_features_that_the_pixel_branch_gave_the
     assert len(rows.unique()) > 1
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize(("unit_codes", "sides"), [(True, 4), (False, 4), (False, 12)])
 def test_warm_codes_choose_and_draw_what_the_pixel_branch_does(unit_codes: bool, sides: int) -> None:
     """On a deep pyramid too, where what many scales explain adds up."""
@@ -110,6 +111,7 @@ def test_a_larger_decoder_begins_by_drawing_the_same(name: str) -> None:
     assert not torch.allclose(large.pixel_decoder(codes), small.pixel_decoder(codes), atol=1e-2)
 
 
+@pytest.mark.integration
 def test_doubled_channels_learn_different_things(
     tokenizer: ImageTokenizer, images: Tensor, schedule: ScaleSchedule
 ) -> None:

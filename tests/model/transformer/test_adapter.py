@@ -49,6 +49,7 @@ def test_guidance_away_from_the_prompt_itself_is_no_guidance(context) -> None:
     assert not np.allclose(scores(3.0, ()), scores(1.0, ()), atol=1e-3)
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("read_again", [False, True])
 def test_a_new_adapter_changes_no_document(read_again: bool) -> None:
     base = make_model(read_again=read_again)

@@ -56,6 +56,7 @@ def assert_follows_the_rule(attention: type, batch: PackedBatch) -> None:
     assert torch.allclose(attention(batch)(0, *inputs), expected, atol=1e-5)
 
 
+@pytest.mark.integration
 @BOTH
 @settings(max_examples=8, deadline=None)
 @given(found=documents())
@@ -65,6 +66,7 @@ def test_attention_follows_the_rule(attention: type, found: list[list[Part]]) ->
     assert_follows_the_rule(attention, pack(found, CONFIG, length=len(batch.tokens_T) + 3))
 
 
+@pytest.mark.integration
 @BOTH
 @torch.no_grad()
 def test_long_documents_and_padding_follow_the_rule(attention: type) -> None:

@@ -10,6 +10,7 @@ from nextscale.model.transformer.cost import allowed_pairs, document_flops, flop
 from nextscale.model.transformer.layout import PADDING, Part, allowed, pack, position_count
 
 
+@pytest.mark.integration
 @given(documents(), st.sampled_from(MODES))
 def test_pairs_are_those_of_the_mask(found: list[list[Part]], config: TransformerConfig) -> None:
     batch = pack(found, config)

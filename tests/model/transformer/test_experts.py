@@ -283,6 +283,7 @@ def test_an_adapter_is_in_attention_alone() -> None:
         assert all(gradient.any() for gradient in gradients(model, model(PACK).loss_sum).values())
 
 
+@pytest.mark.integration
 @torch.no_grad()
 def test_a_gpu_computes_the_same_and_is_not_waited_for_more_often() -> None:
     counts = []

@@ -169,6 +169,7 @@ def described(parts: tuple[Part, ...]) -> list[tuple[str, list[int]]]:
     ]
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("image_guidance", [None, 1.5])
 def test_requests_of_every_kind_go_together_as_they_go_alone(image_guidance: float | None) -> None:
     model = make_model()

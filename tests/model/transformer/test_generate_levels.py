@@ -40,6 +40,7 @@ def model() -> NextScaleTransformer:
     return make_model(layers=1, hidden=16, heads=2, kv_heads=1, intermediate=16)
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("level", [256, *(pytest.param(n, marks=pytest.mark.chaos) for n in (512, 1024))])
 def test_an_image_of_every_row_has_the_codes_of_its_grids(model: NextScaleTransformer, level: int) -> None:
     """One request for each row, in one call."""

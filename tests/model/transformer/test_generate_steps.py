@@ -114,6 +114,7 @@ def steps_on_a_gpu(*prompt_lengths, **request):
     return launches.passes[1:]  # the first reads the prompts
 
 
+@pytest.mark.integration
 def test_a_step_on_a_gpu_is_the_same_graph_for_any_prompts_and_any_token(monkeypatch):
     scales = steps_on_a_gpu(3, 8, schedule=SMALL)
     assert len(scales) == 3
@@ -125,6 +126,7 @@ def test_a_step_on_a_gpu_is_the_same_graph_for_any_prompts_and_any_token(monkeyp
     assert first != second
 
 
+@pytest.mark.integration
 def test_windows_and_exact_slices_on_a_gpu_give_the_codes_of_the_cpu(monkeypatch):
     codes, expected = scored(make_model(layers=1))
     monkeypatch.setattr(kv_cache, "WINDOW", 4)  # two scales are smaller, and two larger

@@ -100,6 +100,7 @@ def test_only_parts_with_loss_are_predicted(text_loss: bool, image_loss: bool, s
     assert bool(((batch.weights_T > 0) == (batch.targets_T != IGNORED)).all())
 
 
+@pytest.mark.integration
 @given(documents(), st.sampled_from(MODES))
 def test_whatever_is_predicted_counts_in_the_loss(found: list[list[Part]], config: TransformerConfig) -> None:
     batch = pack(found, config)
@@ -135,6 +136,7 @@ def _may_see(document: list[Part], mode: ContextMode, query: int, key: int) -> b
     return key <= query or blocks[key] == blocks[query]
 
 
+@pytest.mark.integration
 @given(documents(), st.integers(0, 3), st.sampled_from(MODES))
 def test_the_mask_rule(found: list[list[Part]], padding: int, config: TransformerConfig) -> None:
     counts = [sum(sum(_blocks(part, config.context_mode)) for part in document) for document in found]
@@ -152,6 +154,7 @@ def test_the_mask_rule(found: list[list[Part]], padding: int, config: Transforme
     assert torch.equal(mask[:real], expected[:real])
 
 
+@pytest.mark.integration
 @given(documents(), st.sampled_from(MODES))
 def test_a_layout_gives_its_documents_back(found: list[list[Part]], config: TransformerConfig) -> None:
     batch = pack(found, config)

@@ -19,6 +19,7 @@ def logits_of(documents: list[list[Part]], length: int | None = None) -> torch.T
     return model.logits(model.hidden(pack(documents, CONFIG, length)))
 
 
+@pytest.mark.integration
 @settings(max_examples=25, deadline=None)
 @given(documents())
 def test_a_document_in_a_pack_is_as_if_alone(found: list[list[Part]]) -> None:
@@ -131,6 +132,7 @@ def learn(targets: list[ImagePart], steps: int = 60) -> float:
     return float(loss.detach())
 
 
+@pytest.mark.integration
 def test_one_document_is_learned_and_shuffled_targets_are_not() -> None:
     part = image(SMALL)
     shuffled = [replace(part, targets=np.random.default_rng(s).permutation(part.targets)) for s in range(60)]

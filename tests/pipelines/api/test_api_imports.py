@@ -3,6 +3,7 @@
 import subprocess
 import sys
 
+import pytest
 from PIL import Image
 
 import nextscale
@@ -32,6 +33,7 @@ loaded()
 """
 
 
+@pytest.mark.integration
 def test_generating_with_a_shipped_model_loads_no_slow_library(tmp_path, monkeypatch):
     """Except `emoji`, whose text tokenizer needs transformers, and `flowers`, which needs diffusers."""
     Image.new("RGB", (8, 8), "white").save(tmp_path / "in.png")

@@ -23,7 +23,7 @@ from nextscale.pipelines.api.host_process import as_guest
 
 
 @pytest.fixture(scope="module")
-def project(tmp_path_factory):
+def project(ray_session, tmp_path_factory):
     home = traced_home.copied(traced_home.build(tmp_path_factory), tmp_path_factory.mktemp("project"))
     return nextscale.Project(home=home)
 
@@ -49,6 +49,7 @@ def test_what_is_not_there_says_why(project, tmp_path):
     assert not (tmp_path / "new").exists()
 
 
+@pytest.mark.integration
 def test_a_reward_that_does_not_import_ends_the_run_before_any_stage(tmp_path, monkeypatch):
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "state"))
     (tmp_path / "mine.py").write_text("\nimport not_installed\ndef f(images, prompts): ...")

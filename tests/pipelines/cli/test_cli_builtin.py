@@ -18,6 +18,8 @@ from nextscale.jobs.models.resolve import find_exported
 from nextscale.jobs.scenes.prompts import Prompt, random_prompts
 from nextscale.jobs.scenes.verify import verify
 
+pytestmark = pytest.mark.integration
+
 Run = Callable[..., CompletedProcess[str]]
 
 

@@ -22,7 +22,7 @@ def add(folder: Path, name: str, picture: Image.Image, caption: str) -> None:
     (folder / name).with_suffix(".txt").write_text(caption)
 
 
-@pytest.mark.chaos
+@pytest.mark.integration
 def test_copies_are_left_out_told_and_forgotten(
     ray_session: None, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:

@@ -31,6 +31,7 @@ def findings(done: CompletedProcess[str]) -> dict[str, dict[str, object]]:
     return {row["name"]: row for row in json.loads(done.stdout)}
 
 
+@pytest.mark.integration
 def test_all_that_is_required_is_here(nextscale: Run, tmp_path: Path) -> None:
     with socket.create_server(("127.0.0.1", 0)) as server:
         port = server.getsockname()[1]
@@ -45,6 +46,7 @@ def test_all_that_is_required_is_here(nextscale: Run, tmp_path: Path) -> None:
     assert not (tmp_path / "home").exists()
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("arguments", [[], ["--json"]])
 def test_a_home_that_cannot_be_made_fails(nextscale: Run, tmp_path: Path, arguments: list[str]) -> None:
     (tmp_path / "file").write_text("")
@@ -57,6 +59,7 @@ def test_a_home_that_cannot_be_made_fails(nextscale: Run, tmp_path: Path, argume
         assert done.stdout.splitlines()[-1] == "missing: home"
 
 
+@pytest.mark.integration
 def test_a_missing_package_fails_and_says_how_to_get_it(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

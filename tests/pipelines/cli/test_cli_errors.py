@@ -29,6 +29,7 @@ def run_folder(nextscale: Run, uri: str) -> CompletedProcess[str]:
     )
 
 
+@pytest.mark.integration
 def test_an_empty_folder(nextscale: Run, tmp_path: Path) -> None:
     (tmp_path / "pictures").mkdir()
     message = line(run_folder(nextscale, "pictures"))
@@ -36,10 +37,12 @@ def test_an_empty_folder(nextscale: Run, tmp_path: Path) -> None:
     assert "sources.t2i.uri" in message
 
 
+@pytest.mark.integration
 def test_a_missing_folder(in_process: Run, tmp_path: Path) -> None:
     assert line(run_folder(in_process, "nowhere")).startswith(f"{tmp_path / 'nowhere'}: no such folder")
 
 
+@pytest.mark.integration
 def test_a_missing_bucket(nextscale: Run, s3_root: str) -> None:
     assert s3_root
     message = line(run_folder(nextscale, "s3://no-such-bucket-here/pictures"))
@@ -48,6 +51,7 @@ def test_a_missing_bucket(nextscale: Run, s3_root: str) -> None:
     )
 
 
+@pytest.mark.integration
 def test_a_missing_bucket_as_home(nextscale: Run, s3_root: str) -> None:
     assert s3_root
     message = line(nextscale("run", "--recipe", "demo", "--home", "s3://no-such-bucket-here/home"))
@@ -78,6 +82,7 @@ def test_an_unknown_selection(in_process: Run) -> None:
     assert message == "--select: 't2i/captoined' selects nothing. Did you mean 't2i/captioned'?"
 
 
+@pytest.mark.integration
 def test_a_run_that_cannot_begin_leaves_the_home_its_recipe(in_process: Run, tmp_path: Path) -> None:
     begun = begin(str(tmp_path / "home"), "demo")
     message = line(in_process("run", "--set", "sources.t2i={kind: folder, uri: nowhere}"))
@@ -100,6 +105,7 @@ def test_a_home_without_anything(in_process: Run, tmp_path: Path, command: list[
     assert not (tmp_path / "home").exists()
 
 
+@pytest.mark.integration
 def test_generate_without_a_trained_model(in_process: Run, tmp_path: Path) -> None:
     begin(str(tmp_path / "home"), "demo")
     assert "the default shipped model" in in_process("generate", "a red circle").stderr

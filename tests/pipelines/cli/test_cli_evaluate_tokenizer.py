@@ -62,6 +62,7 @@ def tokenizer(tmp_path: Path) -> Path:
     return folder
 
 
+@pytest.mark.integration
 def test_it_measures_at_each_size_and_writes_the_picture(
     nextscale: Run, pictures: Path, tokenizer: Path, tmp_path: Path
 ) -> None:
@@ -80,6 +81,7 @@ def test_it_measures_at_each_size_and_writes_the_picture(
     assert sheet.height > 3 * 128
 
 
+@pytest.mark.integration
 def test_the_table_has_a_row_for_each_size(say: Say, pictures: Path, tokenizer: Path) -> None:
     sizes = ("--size", "64", "--size", "32", "--square")
     code, table, errors = say(str(pictures), "--tokenizer", str(tokenizer), *sizes)
@@ -97,6 +99,7 @@ def test_the_help_teaches(say: Say) -> None:
         assert word in text
 
 
+@pytest.mark.integration
 def test_what_a_user_can_mend_is_one_line(say: Say, pictures: Path, tokenizer: Path, tmp_path: Path) -> None:
     (tmp_path / "empty").mkdir()
     known = ("--tokenizer", str(tokenizer))

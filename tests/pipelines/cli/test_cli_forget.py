@@ -279,7 +279,7 @@ def stages(home: Path, **settings: Any) -> dict[str, Any]:
     return {name: stage | settings for name, stage in recipe["stages"].items()}
 
 
-@pytest.mark.chaos
+@pytest.mark.integration
 def test_checkpoints_of_other_recipes_are_named_and_stay_known(built: Path, tmp_path: Path, say: Say) -> None:
     home, sample = traced_home.copied(built, tmp_path), sample_of(built)
     text = (home / "recipes/current.yaml").read_text()
@@ -310,7 +310,7 @@ def test_checkpoints_on_other_packs_are_not_named(built: Path, say: Say) -> None
     assert "/checkpoints/second/" in saw[0]
 
 
-@pytest.mark.chaos
+@pytest.mark.integration
 def test_packs_may_be_unequal_for_what_they_lost(built: Path, tmp_path: Path, say: Say) -> None:
     home = traced_home.copied(built, tmp_path)
     change(home, stages=stages(home, packs_per_step=8))
@@ -322,7 +322,7 @@ def test_packs_may_be_unequal_for_what_they_lost(built: Path, tmp_path: Path, sa
     assert {stage for stage, _ in packs(home)} == {"first", "second"}
 
 
-@pytest.mark.chaos
+@pytest.mark.integration
 def test_a_stage_that_lost_everything_keeps_no_other_from_being_packed(
     built: Path, tmp_path: Path, say: Say
 ) -> None:

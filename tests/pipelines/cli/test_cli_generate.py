@@ -70,6 +70,7 @@ def test_both_are_counted_where_both_are_written(
         assert said[-1] == "generate pretrain [scales]: 4/4 scales"
 
 
+@pytest.mark.integration
 def test_a_terminal_shows_a_bar_of_tokens_above_that_of_scales(models: Models) -> None:
     stream = io.StringIO()
     view = BarView(Console(file=stream, force_terminal=True, width=100, highlight=False))

@@ -31,6 +31,7 @@ def checkpoint(tmp_path: Path) -> Path:
     return path
 
 
+@pytest.mark.integration
 def test_a_checkpoint_becomes_a_tokenizer(nextscale: Run, checkpoint: Path, tmp_path: Path) -> None:
     done = nextscale("import-tokenizer", checkpoint.name, "-o", "new/tokenizer")
     assert done.returncode == 0, done.stderr
@@ -43,6 +44,7 @@ def test_a_checkpoint_becomes_a_tokenizer(nextscale: Run, checkpoint: Path, tmp_
     assert tokenizer.encode(torch.zeros(1, 3, 34, 34), schedule).shape == (1, 5)
 
 
+@pytest.mark.integration
 def test_every_tensor_is_reported(
     checkpoint: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -61,6 +63,7 @@ def test_every_tensor_is_reported(
     assert "pixel_decoder" in table
 
 
+@pytest.mark.integration
 def test_the_same_file_gives_the_same_bytes(checkpoint: Path, tmp_path: Path) -> None:
     first, second = tmp_path / "first", tmp_path / "second"
     (tmp_path / ".second.unfinished").mkdir()

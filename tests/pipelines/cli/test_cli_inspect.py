@@ -255,12 +255,14 @@ def test_names_and_captions_stay_text(inspect, tmp_path):
     assert pasted(tmp_path, out.splitlines()[-1]).sources.t2i.uri == str(folder)
 
 
+@pytest.mark.integration
 def test_a_bucket(inspect, s3_root):
     write(f"{s3_root}/in", LAYOUTS["imagefolder"][1])
     for uri in (f"{s3_root}/in/", f"{s3_root}/in/a/metadata.csv"):
         assert f"0.jpg (8x6)\n    {CAT}\n" in inspect(uri)[1]
 
 
+@pytest.mark.integration
 def test_it_loads_nothing_heavy(tmp_path):
     program = (
         "import sys; from nextscale.pipelines.cli.main import main;"

@@ -16,6 +16,8 @@ import psutil
 import pytest
 from tests.waiting import DEADLINE_SECONDS, child_process, wait_for_line
 
+pytestmark = pytest.mark.integration
+
 Run = Callable[..., "CompletedProcess[str]"]
 
 HEAVY = ("torch", "ray", "dagster", "cv2", "transformers", "deepspeed")

@@ -148,6 +148,7 @@ def test_kills_during_the_fit_and_the_views_change_no_byte(photos, tmp_path):
     assert files("killed") == files("whole")
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize(
     ("setting", "message"),
     [
@@ -239,6 +240,7 @@ def test_generate_saves_what_the_model_sees_of_a_photo(in_process, photos, tmp_p
     assert Image.open(tmp_path / "blue-reconstruction.png").size == (128, 64)
 
 
+@pytest.mark.integration
 def test_fine_tuning_says_before_it_trains_that_the_tokenizer_garbles_the_photos(in_process, photos):
     settings = ["sources.t2i.uri=photos", "curation.t2i.captions.fallback=noise", "replay=null"]
     settings += ["stages.finetune.steps=1", "stages.finetune.workers=1"]

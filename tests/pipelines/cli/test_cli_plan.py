@@ -123,6 +123,7 @@ def test_a_training_takes_the_gpus_that_it_names() -> None:
             estimate(work, Cluster(64, gpus), RATES)
 
 
+@pytest.mark.integration
 def test_the_papers_recipe_needs_no_data_and_writes_nothing(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:

@@ -99,7 +99,7 @@ def test_an_exposed_socket_of_a_grandchild_is_found(host, number):
     assert (len(seen), len(exposed(seen))) == (1, number)
 
 
-@pytest.mark.chaos
+@pytest.mark.integration
 @pytest.mark.parametrize("arguments", [["serve", "--model", "builtin"], ["up", "--recipe", "recipe.yaml"]])
 def test_servers_listen_on_loopback_only(command, arguments):
     port = next_free(21000)

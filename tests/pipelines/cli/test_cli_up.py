@@ -76,7 +76,7 @@ def up(home: Path, port: int) -> contextlib.AbstractContextManager[subprocess.Po
     )
 
 
-@pytest.mark.chaos
+@pytest.mark.integration
 def test_up_serves_and_ends(tmp_path: Path) -> None:
     port, home = free_port(), tmp_path / "home"
     with up(home, port) as process:

@@ -49,6 +49,7 @@ def test_subjects_among_the_expected_images_need_no_folder():
     assert survey(draft("home", "folder", ["expected.t2i.count=5"]).recipe, "subject").count == 5
 
 
+@pytest.mark.integration
 def test_a_shipped_model_is_found_in_any_home(tmp_path):
     command("generate", "a frog", "--model", "emoji", "--n", "1", "-o", "frog.png")
     assert (tmp_path / "frog.png").exists()

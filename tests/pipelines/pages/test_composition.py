@@ -41,6 +41,7 @@ def shares(client):
     return {re.sub("<[^>]*>", "", name).strip(): share for name, share in rows}
 
 
+@pytest.mark.integration
 def test_shares_on_both_levels_are_summed_over_drops(tmp_path):
     rows = pa.table(
         {"topic": ["animal", "animal", "animal", "<b>$"], "subtopic": ["pet", "pet", "bird", None]}

@@ -211,6 +211,7 @@ def test_a_damaged_catalogue_is_named(visitor: Visitor, damage: slice) -> None:
     visitor.read("/data/t2i/filtered")
 
 
+@pytest.mark.integration
 def test_an_empty_home_says_what_to_do(tmp_path: Path) -> None:
     with visit(begin(str(tmp_path), "demo").home) as visitor:
         for path in (

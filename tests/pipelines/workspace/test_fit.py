@@ -101,6 +101,7 @@ def test_only_many_large_images_get_the_papers_aspect_ratios(home):
     assert (shapes(500), shapes(1_000_000)) == (1, 41)
 
 
+@pytest.mark.integration
 def test_the_choice_changes_only_when_asked(home, images, monkeypatch):
     first = started(home, images((28, 28))).recipe
     source = images((600, 600))

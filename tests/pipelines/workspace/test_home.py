@@ -66,6 +66,7 @@ def test_a_home_may_have_any_name(tmp_path: Path, monkeypatch: pytest.MonkeyPatc
         assert instance.get_runs_count() == 0
 
 
+@pytest.mark.integration
 def test_settings_change_the_recipe_that_a_home_remembers(home: str) -> None:
     begin(home, "demo", ["seed=3"])
     changed = begin(home, None, ["name=mine"])
@@ -108,6 +109,7 @@ def test_line_breaks_in_names_are_kept(tmp_path: Path, name: str) -> None:
     assert resume(str(tmp_path)).recipe.name == name
 
 
+@pytest.mark.integration
 @settings(max_examples=15)
 @given(data=st.data(), uri=st.text(st.characters(exclude_categories=["Cs"]), min_size=1))
 def test_whatever_is_kept_loads_again_as_it_was(
@@ -174,6 +176,7 @@ def test_a_home_that_is_spelt_otherwise_has_not_moved(tmp_path: Path) -> None:
     assert resume(f"/{tmp_path}/home").recipe == recipe  # `$ROOT/home`, where ROOT is `/`
 
 
+@pytest.mark.integration
 def test_a_copied_prefix_of_a_bucket_has_its_own_pictures(
     s3_root: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

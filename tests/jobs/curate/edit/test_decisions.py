@@ -80,6 +80,7 @@ def test_a_repeated_edit_stays_once_and_no_rejected_one_stands_for_it() -> None:
     assert reasons(rows) == ["unchanged", None, "exact_duplicate", None]
 
 
+@pytest.mark.integration
 @given(
     st.lists(
         st.fixed_dictionaries(

@@ -45,6 +45,7 @@ def test_any_number_of_edits_is_a_sheet(count: int) -> None:
     assert sheet(edit_strips(strips, "kept")).width > 50
 
 
+@pytest.mark.integration
 def test_task_bars_are_one_picture_for_one_content() -> None:
     before, after, target = {"add": 90, "text": 3}, {"add": 10, "text": 3}, {"add": 0.5, "text": 0.5}
     png = task_bars(before, after, target, "Tasks")

@@ -30,6 +30,7 @@ def large() -> bytes:
     return buffer.getvalue()
 
 
+@pytest.mark.integration
 def test_a_mix_shows_it(large: bytes, tmp_path: Path) -> None:
     small = io.BytesIO()
     Image.new("RGB", (64, 64)).save(small, "PNG")
@@ -48,6 +49,7 @@ def test_a_mix_shows_it(large: bytes, tmp_path: Path) -> None:
     assert (tmp_path / "pictures" / "task-resize.png").stat().st_size > 0
 
 
+@pytest.mark.integration
 def test_a_model_is_shown_it_where_the_question_allows_it(large: bytes) -> None:
     assert SIDE * SIDE > MAX_PIXELS
     asked = Question("a", "edit_judge", EditVerdict, (large,), {"instruction": "x"}, max_pixels=SIDE * SIDE)

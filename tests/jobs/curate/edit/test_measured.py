@@ -27,6 +27,7 @@ def sample(index: int, wrong: bool = False) -> EditSample:
     return make_edit(sample_edit(3, index), 64, random.Random(index), wrong)
 
 
+@pytest.mark.integration
 def test_right_edits_of_scenes_are_right_and_wrong_ones_wrong() -> None:
     for index in range(30):
         right, wrong = sample(index), sample(index, wrong=True)

@@ -101,6 +101,7 @@ def test_most_everyday_instructions_are_understood() -> None:
     assert len(wrong) <= 0.05 * len(MODEL_LABELLED)
 
 
+@pytest.mark.integration
 def test_instructions_of_drawn_scenes_are_understood() -> None:
     edits = [sample_edit(7, index) for index in range(400)]
     wrong = [edit.instruction for edit in edits if task_by_words(edit.instruction) != edit.task]

@@ -75,6 +75,7 @@ def ground_of(pixels: np.ndarray) -> tuple[int, ...]:
     return color
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("task", sorted(CUTOUT_TASKS))
 @settings(max_examples=2)
 @given(seed=SEEDS)

@@ -51,6 +51,7 @@ def test_what_is_no_plain_noun_phrase_has_no_name(caption: str) -> None:
     assert name_of(caption) is None
 
 
+@pytest.mark.integration
 @given(st.text(max_size=200))
 def test_whatever_the_caption_a_name_is_short_and_on_one_line(caption: str) -> None:
     name = name_of(caption)

@@ -53,6 +53,7 @@ def test_no_picture_has_a_task_twice_or_one_it_does_not_allow(materials: list[Ma
     assert {one.task for one in planned if one.material.kind == "picture"} == WHOLE_TASKS
 
 
+@pytest.mark.integration
 def test_the_plan_is_of_ids_and_seed(materials: list[Material]) -> None:
     first, other = (
         [(one.source, one.task) for one in plan_edits(materials, 1.0, EVEN, seed)] for seed in (0, 1)

@@ -141,6 +141,7 @@ def fates(scores: pa.Table, settings: GroupSettings) -> dict[str, str]:
 REASONS = ("kept", "exact_duplicate", "near_duplicate", "blurred", "truncated", "alone")
 
 
+@pytest.mark.integration
 def test_each_filter_finds_what_was_planted_for_it(
     planted: Planted, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -160,6 +161,7 @@ def test_each_filter_finds_what_was_planted_for_it(
     assert rates(expected, fates(renamed, open_), "exact_duplicate") == Rates(0, 0)
 
 
+@pytest.mark.integration
 def test_large_groups_are_cut_by_lot(planted: Planted) -> None:
     scores, expected = planted.scores, planted.expected
     found = fates(scores, SETTINGS)
@@ -173,6 +175,7 @@ def test_large_groups_are_cut_by_lot(planted: Planted) -> None:
     assert {source.rpartition("/")[2] for source in over} != {"e2.png", "e3.png"}, "names do not decide"
 
 
+@pytest.mark.integration
 def test_the_order_of_records_changes_no_decision(planted: Planted) -> None:
     scores = planted.scores
     order = np.random.default_rng(0).permutation(len(scores))
@@ -207,6 +210,7 @@ def test_the_fetched_pictures_of_a_page_are_a_group(tmp_path: Path) -> None:
     assert [(row["group"], row["reason"]) for row in decided] == [("a", None), ("a", None), ("b", "alone")]
 
 
+@pytest.mark.integration
 def test_captions_tell_which_pairs_share_a_subject(
     planted: Planted, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -234,6 +238,7 @@ def test_captions_tell_which_pairs_share_a_subject(
     assert not rates(truth, dict.fromkeys(truth, "nothing"), "nothing").good
 
 
+@pytest.mark.integration
 def test_pairs_whose_pictures_lie_in_two_shards_are_published(planted: Planted, tmp_path: Path) -> None:
     usable = planted.scores.filter(planted.scores["reason"].is_null())
     decided = decide_groups(usable, SETTINGS, seed=0)

@@ -72,6 +72,7 @@ def embedded(given, family, home, cache):
     return output
 
 
+@pytest.mark.integration
 def test_both_families_embed_each_image_once_and_the_cache_changes_no_byte(given, tmp_path, monkeypatch):
     seen, over_images = [], Runner.over_images
 

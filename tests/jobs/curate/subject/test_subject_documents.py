@@ -33,6 +33,7 @@ def captioned(caption: str | None, group: str = "page") -> Told:
     return Told(b"", 0, caption, None, group)
 
 
+@pytest.mark.integration
 def test_a_scene_is_believed_only_where_its_pixels_bear_it_out() -> None:
     honest = own_verdict(scene(0), scene(1), ENGLISH)
     assert (honest.verdict.shared, honest.verdict.kind, honest.same) == (True, "object", True)

@@ -57,6 +57,7 @@ def test_the_predictor_agrees_with_an_independent_one(tmp_path: Path, suffix: st
     assert predictor.state_dict().keys() == state.keys()
 
 
+@pytest.mark.integration
 def test_a_picture_is_scored_by_its_clip_embedding_of_length_one(tmp_path: Path) -> None:
     state, weights = random_weights(), tmp_path / "weights.safetensors"
     save_file(state, weights)

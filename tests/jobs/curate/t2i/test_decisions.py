@@ -120,6 +120,7 @@ RECORDS = st.fixed_dictionaries(
 ).map(lambda scores: GOOD | scores)
 
 
+@pytest.mark.integration
 @given(st.lists(RECORDS, max_size=20))
 def test_every_record_is_kept_or_rejected_for_a_reason(records: list[dict[str, object]]) -> None:
     rows = [record | {"source": f"a#{n:03d}", "sample_id": n} for n, record in enumerate(records)]

@@ -73,7 +73,7 @@ def test_the_older_copy_stays_and_chains_do_not_grow(drop: Callable[..., str]) -
     assert fates(again) == {"n.jpg": "in_earlier_drop"}
 
 
-@pytest.mark.chaos
+@pytest.mark.integration
 def test_embeddings_find_what_hashes_miss(curate: Curate, encoder: str, tmp_path: Path) -> None:
     selection = Selection(min_similarity=0.9995)
     curation = T2ICuration(embedding=Embedding(), selection=selection, similar_across_drops=True)
@@ -108,6 +108,7 @@ def test_a_search_by_embedding_says_what_it_lacks(section: dict[str, bool], fix:
         T2ICuration.model_validate({"similar_across_drops": True, **section})
 
 
+@pytest.mark.integration
 @settings(max_examples=40, deadline=None)
 @given(
     st.lists(st.integers(0, 2**64 - 1), min_size=1, max_size=9),

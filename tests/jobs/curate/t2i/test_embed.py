@@ -88,6 +88,7 @@ def test_without_an_encoder_is_one_line() -> None:
 # Published models ----------------------------------------------------------------------------
 
 
+@pytest.mark.integration
 def test_a_published_model_embeds_as_open_clip_does(tmp_path: Path) -> None:
     name = publish_clip(tmp_path / "clip")
     embedding = Embedding(encoder=OpenClipEmbedder(model=name))

@@ -89,6 +89,7 @@ def test_a_dark_image_stays_dark_and_a_white_logo_shows():
         assert decode(saved(logo)).getpixel((0, 0)) == ground
 
 
+@pytest.mark.integration
 def test_a_name_does_not_make_a_caption_foreign():
     texts = ["Rio de Janeiro at night", "Rio de Janeiro à noite, vista do alto da montanha"]
     assert [score >= 0.01 for score, _ in Identifier(["en"])(texts)] == [True, False]

@@ -61,6 +61,7 @@ def files(folder):
     return {path.relative_to(folder): path.read_bytes() for path in Path(folder).rglob("*") if path.is_file()}
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("distance", [0, 2, 3, 7])
 def test_decisions_are_those_of_comparing_all_pairs(tmp_path, monkeypatch, distance):
     monkeypatch.setattr(hashes, "_SCANNED", 3)
@@ -146,6 +147,7 @@ def test_a_kill_or_damage_leads_to_the_same_index(tmp_path, monkeypatch):
         search(own, earlier, tmp_path)
 
 
+@pytest.mark.integration
 def test_a_home_in_a_store_has_its_tables_on_each_machine(s3_root, tmp_path, monkeypatch):
     earlier, own, expected = spread_out(s3_root, 2)
     for machine in ("one", "other"):
@@ -171,6 +173,7 @@ def unit(vectors):
     return vectors / np.linalg.norm(vectors, axis=-1, keepdims=True)
 
 
+@pytest.mark.integration
 def test_similar_embeddings_are_found_in_crowds_and_no_others(tmp_path):
     rng = np.random.default_rng(0)
     mean, centres = unit(rng.normal(size=96)), unit(rng.normal(size=(3, 96)))

@@ -15,6 +15,8 @@ from nextscale.jobs.curate.pictures.rules import REASONS, RULES
 from nextscale.jobs.curate.pictures.settings import Captions, Duplicates, Filters
 from nextscale.jobs.sources import Record
 
+pytestmark = pytest.mark.integration
+
 PHOTOS = Duplicates(max_distance=10, max_colour_difference=24)
 """Photographs that were scaled, cropped or recoloured still count as one; the defaults are for drawings."""
 

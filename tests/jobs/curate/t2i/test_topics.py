@@ -89,6 +89,7 @@ def test_words_are_no_patterns() -> None:
     assert TopicClassifier(Topics(taxonomy={"code": ["a.b"]}))("axb") == "other"
 
 
+@pytest.mark.integration
 def test_topics_by_caption_need_no_torch() -> None:
     code = "import sys, nextscale.jobs.curate.t2i.topics; sys.exit('torch' in sys.modules)"
     assert subprocess.run([sys.executable, "-c", code]).returncode == 0

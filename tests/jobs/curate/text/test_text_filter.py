@@ -58,6 +58,7 @@ def reasons(texts: list[str], filters: TextFilters = FILTERS) -> list[str | None
     return found
 
 
+@pytest.mark.integration
 def test_every_planted_flaw_is_found_and_sound_texts_stay() -> None:
     texts = [write_text(3, index) for index in range(1250)]
     found = reasons([text.text for text in texts])
@@ -104,6 +105,7 @@ def test_flaws_of_texts_without_blanks() -> None:
     assert reasons(["一二。" + "＃＄％＆ " * 60]) == ["not_words"]
 
 
+@pytest.mark.integration
 def test_without_thresholds_the_flaws_stay() -> None:
     """The planted flaws are found by the thresholds, and by nothing else."""
     texts = [write_text(3, index) for index in range(300)]
@@ -136,6 +138,7 @@ def test_bullets_and_ellipses_are_told_by_lines() -> None:
     assert reasons([bullets, ellipses]) == ["bullets", "ellipses"]
 
 
+@pytest.mark.integration
 @settings(max_examples=60, deadline=None)
 @given(st.integers(0, 10_000), st.integers(0, 60))
 def test_signatures_estimate_the_similarity_of_runs_of_words(seed: int, changes: int) -> None:
@@ -164,6 +167,7 @@ def test_any_text_can_be_measured(text: str) -> None:
     assert measure_text(text) == found
 
 
+@pytest.mark.integration
 def test_near_duplicates_at_the_limit_are_found() -> None:
     """Against every pair compared by brute force: buckets must not lose what is as similar as the limit."""
     similarity = 0.8

@@ -52,6 +52,7 @@ def bytes_of(folder: Path) -> dict[str, bytes]:
     return {p.name: p.read_bytes() for p in sorted((folder / "data").iterdir())}
 
 
+@pytest.mark.usefixtures("ray_session")
 def test_every_record_of_every_drop_has_its_fate(tmp_path: Path) -> None:
     folder = Curation(tmp_path, web_and_maths(tmp_path), drops=2).run()
     catalogue = read_catalogue(str(folder))
@@ -70,6 +71,7 @@ def test_every_record_of_every_drop_has_its_fate(tmp_path: Path) -> None:
     assert one.metadata["subset"] in ("web", "maths")
 
 
+@pytest.mark.usefixtures("ray_session")
 def test_weights_give_shares_of_characters(tmp_path: Path) -> None:
     source = web_and_maths(tmp_path)
     folder = Curation(tmp_path, source).run(weights={"web": 3.0, "maths": 1.0})
@@ -81,12 +83,14 @@ def test_weights_give_shares_of_characters(tmp_path: Path) -> None:
     assert "over_quota" in read_manifest(str(folder)).counts.rejected
 
 
+@pytest.mark.usefixtures("ray_session")
 def test_a_weight_of_no_subset_is_one_clear_line(tmp_path: Path) -> None:
     curation = Curation(tmp_path, web_and_maths(tmp_path))
     with pytest.raises(UserError, match=r"curation.text.weights: .*'wbe'.*'maths', 'web'"):
         curation.run(weights={"wbe": 1.0, "maths": 1.0})
 
 
+@pytest.mark.usefixtures("ray_session")
 def test_a_subset_without_a_text_that_passes_is_not_called_misspelt(tmp_path: Path) -> None:
     source = web_and_maths(tmp_path)
     pq.write_table(pa.table({"text": ["short"], "url": [""]}), tmp_path / "maths" / "m.parquet")
@@ -95,12 +99,14 @@ def test_a_subset_without_a_text_that_passes_is_not_called_misspelt(tmp_path: Pa
     Curation(tmp_path, source).run(weights={"web": 1.0, "maths": 0.0})
 
 
+@pytest.mark.usefixtures("ray_session")
 def test_the_catalogue_of_the_mix_has_no_signatures(tmp_path: Path) -> None:
     columns = read_catalogue(str(Curation(tmp_path, web_and_maths(tmp_path)).run())).column_names
     assert "signature" not in columns
     assert {"opening", "characters", "sha256"} <= set(columns)
 
 
+@pytest.mark.usefixtures("ray_session")
 def test_workers_change_nothing_and_finished_units_are_not_done_again(tmp_path: Path) -> None:
     source = web_and_maths(tmp_path)
     first = Curation(tmp_path / "one", source).run(workers=1)
@@ -121,6 +127,7 @@ def source_listing(source: Mix) -> Mix:
     return source
 
 
+@pytest.mark.usefixtures("ray_session")
 def test_a_text_that_changed_is_one_clear_line(tmp_path: Path) -> None:
     source = web_and_maths(tmp_path)
     curation = Curation(tmp_path, source)
@@ -132,6 +139,7 @@ def test_a_text_that_changed_is_one_clear_line(tmp_path: Path) -> None:
         curation.run()
 
 
+@pytest.mark.integration
 def test_a_file_that_was_cut_off_gives_the_texts_before_its_end(tmp_path: Path) -> None:
     (tmp_path / "in").mkdir()
     noise = random.Random(0)
@@ -147,6 +155,7 @@ def test_a_file_that_was_cut_off_gives_the_texts_before_its_end(tmp_path: Path) 
     assert len(list(iter_documents(str(folder)))) == counts.kept > 10
 
 
+@pytest.mark.integration
 def test_a_text_of_two_drops_is_kept_once(tmp_path: Path) -> None:
     lines = "\n".join(json.dumps({"text": write_text(0, n).text}) for n in range(20))
     for name in ("a", "b"):
@@ -165,6 +174,7 @@ def test_a_text_of_two_drops_is_kept_once(tmp_path: Path) -> None:
     assert verdict.passed, verdict.why
 
 
+@pytest.mark.usefixtures("ray_session")
 def test_repeats_over_drops_count_once_in_the_shares(tmp_path: Path) -> None:
     """Of one subset each drop has the same texts: what is left of it decides the shares, not what came."""
     lines = [json.dumps({"text": write_text(0, n).text}) for n in range(60)]

@@ -117,6 +117,7 @@ def _run(job: Any, name: str, folder: Path, key: str, given: Path, settings: Any
     return folder / name
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("write", [as_jsonl, as_parquet, as_tar])
 def test_every_triplet_has_its_fate(
     tmp_path: Path, write: Callable[[Path, Sequence[Triplet]], Source]
@@ -156,6 +157,7 @@ def test_a_changed_limit_keeps_others(tmp_path: Path) -> None:
     ]
 
 
+@pytest.mark.usefixtures("ray_session")
 def test_parts_of_a_mix_have_their_own_keys(tmp_path: Path) -> None:
     parts = {}
     for name, write in (("lines", as_jsonl), ("tables", as_parquet)):

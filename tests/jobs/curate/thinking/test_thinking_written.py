@@ -62,6 +62,7 @@ def texts(document: Document) -> list[str]:
     return [part.text for part in document.segments if isinstance(part, TextSegment)]
 
 
+@pytest.mark.integration
 def test_a_scene_is_asked_for_by_a_riddle_and_its_solution_is_learnt(tmp_path: Path) -> None:
     folder = captioned(tmp_path / "in", 20)
     rows = written(tmp_path / "out", folder)
@@ -91,6 +92,7 @@ def test_nobody_knows_why_a_picture_without_truth_was_drawn(tmp_path: Path) -> N
     assert not list(iter_documents(str(tmp_path / "out")))
 
 
+@pytest.mark.integration
 def test_a_larger_share_only_adds_pictures(tmp_path: Path) -> None:
     folder = captioned(tmp_path / "in", 12)
     chosen = []
@@ -114,6 +116,7 @@ ANSWERS: dict[str, tuple[Answer, str | None]] = {
 }
 
 
+@pytest.mark.integration
 def test_a_models_answers_are_kept_or_have_a_reason(tmp_path: Path) -> None:
     folder = captioned(tmp_path / "in", len(ANSWERS))
     pictures = {document.metadata["source"]: media for document, media in iter_documents(folder)}

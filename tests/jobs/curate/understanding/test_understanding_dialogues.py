@@ -115,6 +115,7 @@ def _run(
     return folder / name
 
 
+@pytest.mark.usefixtures("ray_session")
 def test_every_dialogue_has_its_fate(tmp_path: Path, source: LlavaOneVisionSource) -> None:
     folder = curate(tmp_path / "one", source)
     catalogue = read_catalogue(str(folder))
@@ -127,6 +128,7 @@ def test_every_dialogue_has_its_fate(tmp_path: Path, source: LlavaOneVisionSourc
     assert tars[0] == tars[1]
 
 
+@pytest.mark.usefixtures("ray_session")
 def test_pictures_stand_where_their_marks_are_and_answers_are_learnt(
     tmp_path: Path, source: LlavaOneVisionSource
 ) -> None:
@@ -152,6 +154,7 @@ def test_a_table_of_another_kind_is_one_clear_line(tmp_path: Path) -> None:
         curate(tmp_path, LlavaOneVisionSource(uri=str(tmp_path / "in")))
 
 
+@pytest.mark.integration
 def test_a_damaged_table_gives_the_dialogues_before_its_damage(tmp_path: Path) -> None:
     (tmp_path / "in").mkdir()
     rows = [row(("human", f"What is {n}?"), ("gpt", f"It is {n}."), image=png()) for n in range(20)]

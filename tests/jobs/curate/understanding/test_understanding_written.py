@@ -70,6 +70,7 @@ def captioned(tmp_path: Path) -> str:
     return publish_captioned(tmp_path / "captioned", {"000000": range(60), "000001": range(60, 120)})
 
 
+@pytest.mark.usefixtures("ray_session")
 def test_every_picture_has_its_fate_and_only_answers_are_learnt(tmp_path: Path, captioned: str) -> None:
     folder = written(tmp_path, captioned)
     rows = read_catalogue(str(folder)).to_pylist()
@@ -97,6 +98,7 @@ def test_every_picture_has_its_fate_and_only_answers_are_learnt(tmp_path: Path, 
     assert read_manifest(str(folder)).metadata["vlm"]["asked"] > 0
 
 
+@pytest.mark.integration
 def test_a_scene_answers_questions_of_knowledge_by_its_truth(tmp_path: Path) -> None:
     scenes = [curated_scene(place) for place in range(12)]
     silent = publish(tmp_path / "silent", scenes)
@@ -139,6 +141,7 @@ def test_pictures_with_enough_text_are_asked_about_it_and_others_are_not() -> No
     assert choose_task(1, FoundText("OPEN DAILY", 0.95, 0.1), SETTINGS, 0) != "text_rich"
 
 
+@pytest.mark.integration
 def test_text_is_really_read() -> None:
     recognise = Recogniser()
     found = recognise(sign("Open daily 9-17"))
@@ -148,6 +151,7 @@ def test_text_is_really_read() -> None:
     assert recognise(Image.new("RGB", (120, 120), "white")).characters == 0
 
 
+@pytest.mark.integration
 def test_what_was_read_becomes_the_answer(tmp_path: Path) -> None:
     captioned = publish(tmp_path / "in", [curated_scene(0), a_sign("Fresh bread 24")])
     inputs = {"t2i/captioned": [captioned]}
@@ -162,6 +166,7 @@ def test_what_was_read_becomes_the_answer(tmp_path: Path) -> None:
     assert decode(next(iter(picture.values()))).size == (300, 200), "the original bytes"
 
 
+@pytest.mark.usefixtures("ray_session")
 def test_workers_change_nothing_and_finished_tars_are_not_asked_again(tmp_path: Path, captioned: str) -> None:
     one = written(tmp_path, captioned, "one", workers=1)
     two = written(tmp_path, captioned, "two", workers=2)

@@ -66,6 +66,7 @@ def test_clips_of_a_folder_are_found_again_without_decoding(tmp_path: Path) -> N
     assert list(read_clips(source, shard, LIMIT, wanted, no_fetch)) == chosen
 
 
+@pytest.mark.integration
 def test_clips_of_a_bucket(s3_root: str) -> None:
     storage.publish_bytes(f"{s3_root}/in/a.mp4", make_video(moving(50)))
     (clip,) = clips(VideoFolderSource(uri=f"{s3_root}/in"))
@@ -74,6 +75,7 @@ def test_clips_of_a_bucket(s3_root: str) -> None:
         assert [frame.time for frame in video.frames(clip.start, 1.0, rate=2)] == [0.0, 0.52]
 
 
+@pytest.mark.integration
 def test_of_a_large_video_in_a_bucket_only_parts_are_fetched(
     s3_server: str, s3_root: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -50,6 +50,7 @@ def weights(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return folder
 
 
+@pytest.mark.integration
 def test_raft_gives_what_torchvision_gives(weights: Path) -> None:
     frames = np.stack([detailed(128, 136), detailed(136, 136)[8:]])
     model = raft_small().eval()
@@ -62,11 +63,13 @@ def test_raft_gives_what_torchvision_gives(weights: Path) -> None:
         np.testing.assert_allclose(found, expected, atol=1e-3)
 
 
+@pytest.mark.integration
 def test_raft_takes_frames_of_any_size(weights: Path) -> None:
     frames = np.stack([detailed(90, 141)] * 2)
     assert open_flow(RaftFlow(weights=str(weights / "small.pth")))(frames, frames).shape == (2, 90, 141, 2)
 
 
+@pytest.mark.integration
 def test_of_wide_frames_fewer_pairs_are_compared_at_once(
     weights: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -47,6 +47,7 @@ def put_thing(picture: Pixels, x: int, y: int = 56) -> None:
     picture[y : y + 48, x : x + 48] = THING
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize(
     ("motion", "side"),
     [
@@ -60,6 +61,7 @@ def test_the_scene_must_change_not_the_camera(motion: str, side: int) -> None:
     assert (change >= LEAST) == video.keep
 
 
+@pytest.mark.integration
 def test_the_camera_is_measured_apart_from_what_moves() -> None:
     pan = filmed(lambda _, picture: None, pan=5)
     assert pan.camera_kind == "pan"
@@ -73,6 +75,7 @@ def test_the_camera_is_measured_apart_from_what_moves() -> None:
     assert both.speed == pytest.approx(4 * math.hypot(5, 8) / math.hypot(HEIGHT, WIDTH), rel=0.2)
 
 
+@pytest.mark.integration
 def test_near_things_that_pass_faster_are_parallax() -> None:
     near = filmed(lambda number, picture: put_thing(picture, 150 - 8 * number), pan=5)
     assert near.change < LEAST
