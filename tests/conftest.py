@@ -15,6 +15,7 @@ from collections.abc import Callable, Generator, Iterator
 from contextlib import ExitStack
 from functools import cache
 from pathlib import Path
+from tempfile import TemporaryDirectory
 from typing import Any
 
 import pytest
@@ -124,9 +125,14 @@ def pytest_xdist_node_collection_finished(node: Any) -> None:
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    """The slower tiers compare charts with those of other processes, so they get no drafts."""
-    if config.option.markexpr == "quick":
-        draft_charts()
+    """Set up a run of the quick tier."""
+    if config.option.markexpr != "quick":
+        return
+    draft_charts()  # the slower tiers compare charts with those of other processes
+    if "PYTEST_XDIST_WORKER" not in os.environ:
+        # A quick test must not pass only because another tier has downloaded a model. Workers inherit this.
+        config.add_cleanup((empty_cache := TemporaryDirectory()).cleanup)
+        os.environ["HF_HUB_CACHE"] = empty_cache.name
 
 
 @pytest.hookimpl(wrapper=True)

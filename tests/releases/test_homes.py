@@ -43,6 +43,9 @@ LAST = ["training/pretrain", "evaluation/pretrain/fixed_prompts"]
 NOBODY = 65534
 MADE_IN = "/var/tmp/project"
 
+KEPT_IMAGES = {"0.1.0": 23, "0.1.1": 23, "0.2.0": 23, "0.3.0": 15}
+"""Of the 24 images in each home, one is too small, and 0.3.0 also rejected the eight squares as `solid`."""
+
 UNRECORDED = ("0.1.0", "0.1.1")
 """The releases that kept no record of recipes: their homes are migrated."""
 
@@ -77,7 +80,7 @@ def raise_version(monkeypatch, module, **fields):
 
 def test_a_finished_home_opens_and_no_stored_file_changes(old):
     theirs = (old.home / "recipes/current.yaml").read_text()
-    stored, outputs = old.files(), old.status()
+    stored, outputs, kept = old.files(), old.status(), KEPT_IMAGES[old.release]
     outdated = {key for key, one in outputs.items() if one["state"] == "outdated"}
     assert outdated == {"0.1.0": set(outputs), "0.3.0": set()}.get(old.release, {"t2i/scored"})
     assert {one["state"] for one in outputs.values()} <= {"outdated", "fresh"}
@@ -85,11 +88,11 @@ def test_a_finished_home_opens_and_no_stored_file_changes(old):
     assert (model["recipe"], model["step"], model["folder"]) == ("small", 12, outputs[LAST[0]]["folder"])
     assert model["model"] in old("models")
 
-    (document, *_) = old.json("trace", "03.png")["documents"]
+    (document, *_) = old.json("trace", "04.png")["documents"]
     assert [one["asset"] for one in document["checkpoints"]] == ["training/alignment", "training/pretrain"]
     assert "rejected small" in old("trace", "23.png")
     assert old.json("trace", model["model"])["checkpoint"]["before"] == ["training/alignment"]
-    forgotten = old.json("forget", "03.png", "--dry-run")["documents"]
+    forgotten = old.json("forget", "04.png", "--dry-run")["documents"]
     assert any(model["folder"] in one["checkpoints"] for one in forgotten)
 
     assert draws_as_then(old)
@@ -97,7 +100,7 @@ def test_a_finished_home_opens_and_no_stored_file_changes(old):
     old("export", "-o", "again")
     assert "[pretrain](data_cards/2-pretrain.md)" in Path("again/README.md").read_text()
     card = Path("again/data_cards/1-alignment.md").read_text()
-    assert "| t2i | `t2i` | `unknown` | 23 |" in card
+    assert f"| t2i | `t2i` | `unknown` | {kept} |" in card
     assert re.search(r"\| `small` \| pixels of the shorter side \| ≥ \d+ \| 1 \|", card)
     for exported in ("again", *Path().glob("exported")):
         old("generate", PROMPT, "--model", exported, "-o", "half.png")
@@ -108,7 +111,7 @@ def test_a_finished_home_opens_and_no_stored_file_changes(old):
         PackReader([outputs["packs/alignment"]["folder"]]),
     )
     packed = {one.sample_id for number in range(len(packs)) for one in packs[number]}
-    assert packed == {tokens[number].sample_id for number in range(23)}
+    assert packed == {tokens[number].sample_id for number in range(kept)}
 
     assert old.run() == []
     recipe = {
@@ -121,7 +124,7 @@ def test_a_finished_home_opens_and_no_stored_file_changes(old):
         assert (old.home / "recipes/current.yaml").read_text() == theirs.replace(
             MADE_IN, str(old.home.parent)
         )
-    assert old.json("trace", "./images/03.png")["documents"][0]["sample_id"] == document["sample_id"]
+    assert old.json("trace", "./images/04.png")["documents"][0]["sample_id"] == document["sample_id"]
 
 
 @pytest.mark.filterwarnings("ignore:.* use nextscale:DeprecationWarning")
@@ -224,11 +227,11 @@ def test_a_stale_model_says_why_and_stays_reachable(old):
     old("export", "--model", name, "-o", "again")
     assert "recipe `small`" in Path("again/README.md").read_text()
     assert old.json("trace", name)["checkpoint"]["stale"]
-    assert model["folder"] in old("trace", "03.png")
+    assert model["folder"] in old("trace", "04.png")
     with pytest.raises(UserError, match=r"no such model.*nextscale models"):
         old("generate", PROMPT, "--model", "pretrain/000000")
 
-    done = old.json("forget", "./images/03.png" if old.release != "0.1.0" else "03.png", "--yes")
+    done = old.json("forget", "./images/04.png" if old.release != "0.1.0" else "04.png", "--yes")
     assert {one["family"] for one in done["documents"]} >= {"t2i", "understanding"}
     assert any(model["folder"] in one["checkpoints"] for one in done["documents"])
     assert old.home / "packs/alignment" in [Path(one).parent for one in done["removed"]]
@@ -236,7 +239,8 @@ def test_a_stale_model_says_why_and_stays_reachable(old):
     old("export", "--model", name, "-o", "later")
     card = Path("later/data_cards/1-alignment.md").read_text()
     assert "**Documents forgotten after this model was trained on them: 1.**" in card
-    assert "| `t2i/filtered` | 24 | 23 | 1 | 0 |" in card
+    kept = KEPT_IMAGES[old.release]
+    assert f"| `t2i/filtered` | 24 | {kept} | {24 - kept} | 0 |" in card
 
 
 @pytest.mark.parametrize("old", UNRECORDED, indirect=True)
@@ -515,12 +519,12 @@ def test_a_read_only_home_opens(open_project, release):
     with TemporaryDirectory() as folder:  # which, unlike `tmp_path`, others can reach
         old = open_project(release, Path(folder))
         model = old.models("pretrain")[0]["model"]  # imports what another user may not be able to read
-        old("trace", "03.png")
+        old("trace", "04.png")
         stored, outputs = old.files(), old.status()
         os.chmod(folder, 0o777)
         with read_only(old.home):
             assert old.status() == outputs
-            assert "training/pretrain" in old("trace", "03.png")
+            assert "training/pretrain" in old("trace", "04.png")
             assert find_trained(None, model, None, None).transformer == outputs[LAST[0]]["folder"]
             with pytest.raises(UserError, match="the home is read-only"):
                 old("run")
