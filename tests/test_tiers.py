@@ -34,6 +34,9 @@ def test_browser(browser): subprocess.run(["./chromedriver"])
 def test_download(published): ...
 @pytest.mark.chaos
 def test_kill(ray_session): ...
+@pytest.mark.integration
+@pytest.mark.parametrize("size", [pytest.param("huge", marks=pytest.mark.chaos)])
+def test_two_markers(size): ...
 @pytest.mark.smoke
 def test_smoke(): subprocess.run(["./raylet"])
 
@@ -74,7 +77,7 @@ def test_fixtures_decide_the_tier_unless_a_marker_does(run_tier):
     outcomes, _ = run_tier("integration")
     assert outcomes == dict.fromkeys(["ray_through_another_fixture", "browser", "download"], "PASSED")
     outcomes, _ = run_tier("chaos")
-    assert outcomes == {"kill": "PASSED"}
+    assert outcomes == {"kill": "PASSED", "two_markers": "PASSED"}
 
 
 def test_a_quick_test_that_starts_ray_or_a_browser_fails(run_tier):

@@ -67,6 +67,8 @@ def pytest_collection_modifyitems(config, items):
     """Mark each test with its tier before `-m` is applied, and select the tests of `--part`."""
     for item in items:
         item.add_marker(find_tier(item))
+    if config.option.markexpr in EXPLICIT_TIERS:  # `-m` alone would run a test with two markers in both tiers
+        items[:] = [item for item in items if find_tier(item) == config.option.markexpr]
     if config.option.part == "core":
         items[:] = [item for item in items if item.get_closest_marker("core")]
     # The slowest tests start first, so that all test processes finish at about the same time.
