@@ -20,9 +20,12 @@ SLOW_FIXTURES = {"ray_session", "browser", "published"}
 """The fixtures that start Ray, start a browser, or download a model."""
 
 PARTS = {
-    "tutorials": ("docs/", "examples/"),
+    "web-ui": ("pipelines/test_ui", "pipelines/pages/", "docs/test_tutorial_ui", "docs/test_page_screenshots"),
+    "tutorials": ("docs/",),
     "commands": ("pipelines/cli/", "pipelines/api/", "releases/"),
-    "workflows": ("pipelines/", "assets/"),
+    "workflows": ("pipelines/",),
+    "assets": ("assets/", "examples/"),
+    "workers": tuple(f"jobs/train/test_train_{name}" for name in ("elastic", "harness", "kill")),
     "training": ("jobs/train/",),
     "reinforcement": ("jobs/reinforce/", "jobs/diffusion/", "jobs/benchmarks/"),
     "curation": ("jobs/curate/", "jobs/sources/", "jobs/fetch/", "jobs/vlm/"),
