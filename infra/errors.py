@@ -26,8 +26,21 @@ class UserError(Exception):
 
 
 def is_interrupt(error: BaseException) -> bool:
-    """Whether it stands for Ctrl-C. Dagster has an exception of its own, which cannot be imported cheaply."""
-    return isinstance(error, KeyboardInterrupt) or type(error).__name__ == "DagsterExecutionInterruptedError"
+    """Return whether Ctrl-C caused an error.
+
+    Ctrl-C can arrive in code that wraps every exception, such as the import of a C extension or the creation
+    of a class, so the causes of the error count too. A `UserError` keeps its own message.
+    """
+    chain: list[BaseException] = []
+    cause: BaseException | None = error
+    while cause is not None and cause not in chain and not isinstance(cause, UserError):
+        chain.append(cause)
+        cause = cause.__cause__ or cause.__context__
+    # Dagster has an exception of its own, which cannot be imported cheaply.
+    return any(
+        isinstance(one, KeyboardInterrupt) or type(one).__name__ == "DagsterExecutionInterruptedError"
+        for one in chain
+    )
 
 
 def one_line(error: BaseException) -> str:

@@ -20,9 +20,15 @@ SLOW_FIXTURES = {"ray_session", "browser", "published"}
 """The fixtures that start Ray, start a browser, or download a model."""
 
 PARTS = {
-    "web-ui": ("pipelines/test_ui", "pipelines/pages/", "docs/test_tutorial_ui", "docs/test_page_screenshots"),
+    "web-ui": (
+        "pipelines/test_ui",
+        "pipelines/pages/",
+        "docs/test_tutorial_ui",
+        "docs/test_page_screenshots",
+    ),
     "tutorials": ("docs/",),
-    "commands": ("pipelines/cli/", "pipelines/api/", "releases/"),
+    "api": ("pipelines/api/", "pipelines/cli/test_cli_plugins", "pipelines/cli/test_cli_own_judges"),
+    "commands": ("pipelines/cli/", "releases/"),
     "workflows": ("pipelines/",),
     "assets": ("assets/", "examples/"),
     "workers": tuple(f"jobs/train/test_train_{name}" for name in ("elastic", "harness", "kill")),

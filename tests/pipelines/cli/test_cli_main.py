@@ -101,6 +101,7 @@ def test_a_traceback_only_with_debug(nextscale: Run) -> None:
     ("error", "code", "message"),
     [
         ("KeyboardInterrupt()", 130, "interrupted: run the same command again"),
+        ("ImportError('initialization failed') from KeyboardInterrupt()", 130, "interrupted: run the same"),
         (
             f"OSError({errno.ENOSPC}, 'No space left on device', '/data/x')",
             1,

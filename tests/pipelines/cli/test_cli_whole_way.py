@@ -352,7 +352,7 @@ def test_ctrl_c_is_one_line_and_the_run_can_go_on(tmp_path: Path, run_in: RunIn)
         assert "t2i/scored" in wait_for_line(process.stderr, "the first stage to start")
         process.send_signal(signal.SIGINT)
         said = process.communicate(timeout=DEADLINE_SECONDS)[1].splitlines()
-        assert process.returncode == 130
+        assert process.returncode == 130, said
     assert said[-1].startswith("interrupted: ")
     assert not any("Traceback" in row for row in said)
     assert json.loads(run_in(home, *curate, "--json").stdout)["conserved"]
