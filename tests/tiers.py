@@ -20,13 +20,9 @@ SLOW_FIXTURES = {"ray_session", "browser", "published"}
 """The fixtures that start Ray, start a browser, or download a model."""
 
 PARTS = {
-    "web-ui": (
-        "pipelines/test_ui",
-        "pipelines/pages/",
-        "docs/test_tutorial_ui",
-        "docs/test_page_screenshots",
-    ),
+    "fine-tuning": ("docs/test_tutorial_fine_tune",),
     "tutorials": ("docs/",),
+    "web-ui": ("pipelines/test_ui", "pipelines/pages/"),
     "api": ("pipelines/api/", "pipelines/cli/test_cli_plugins", "pipelines/cli/test_cli_own_judges"),
     "commands": ("pipelines/cli/", "releases/"),
     "workflows": ("pipelines/",),
@@ -39,7 +35,8 @@ PARTS = {
     "model": ("model/", "bench/"),
     "rest": ("",),
 }
-"""A test belongs to the first part that has a prefix of its path below `tests/`."""
+"""A test belongs to the first part that has a prefix of its path below `tests/`. The parts are sized so that
+the chaos tests of each take at most 15 minutes, and the slowest come first."""
 
 REFUSALS_VARIABLE = "TESTS_REFUSALS"
 """Set while a quick test runs. It names the file in which any process records a refused program."""

@@ -48,7 +48,21 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        part: [tutorials, commands, workflows, training, curation, tokens, model, rest]
+        part:
+          - fine-tuning
+          - tutorials
+          - web-ui
+          - api
+          - commands
+          - workflows
+          - assets
+          - workers
+          - training
+          - reinforcement
+          - curation
+          - tokens
+          - model
+          - rest
     steps:
       - *prepare
       - uses: actions/checkout@v5

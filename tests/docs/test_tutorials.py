@@ -4,13 +4,11 @@ import ast
 import json
 import re
 import shlex
-import shutil
-from statistics import mean
 
 import pytest
 import typer
-from tests.docs.tutorial import TUTORIALS, Reader, blocks_of, images_folder, unprinted
-from tests.published import SD_VAE, SIGLIP, SMOLVLM
+from tests.docs.tutorial import TUTORIALS, Reader, blocks_of, unprinted
+from tests.published import SMOLVLM
 from typer.exceptions import TyperException
 
 import nextscale
@@ -83,25 +81,3 @@ def test_curate_photos(published, tmp_path):
     }
     assert rejected == {"clock_motion.png", "coffee_copy.png", "half_a_rocket.jpg"}
     assert len({row["text"] for row in rows}) == 9
-
-
-@pytest.mark.chaos
-def test_fine_tune(published, tmp_path):
-    from transformers import pipeline
-
-    judge = pipeline("zero-shot-image-classification", published(SIGLIP))
-    published(SD_VAE)
-    reader = Reader("fine-tune.md", tmp_path)
-    for step in range(1, 6):
-        reader.follow(step)
-    assert reader.has_finished()
-    for name in ("before", "after"):
-        shutil.copy(reader.folder / f"{name}.png", images_folder(tmp_path) / f"tutorial-{name}.png")
-
-    cats = []
-    for model in map(nextscale.load, ("flowers", reader.folder / "cat-model")):
-        answers = judge(
-            model.generate("a cat", n=4, seed=1), candidate_labels=["cat", "flower", "blurry pattern"]
-        )
-        cats.append(mean(answer[0]["label"] == "cat" for answer in answers))
-    assert cats[0] < 0.5 < cats[1]
