@@ -144,6 +144,8 @@ def pytest_collection() -> Generator[None, object, object]:
     finally:
         gc.freeze()
         gc.enable()
+        # An import has set this. Fixtures of a module would run before `_scripts_find_their_neighbours`.
+        os.environ.pop("PYTHONSAFEPATH", None)
 
 
 @pytest.fixture(autouse=True)
@@ -180,7 +182,7 @@ def _databases_are_closed() -> Iterator[None]:
 
 @pytest.fixture(autouse=True)
 def _scripts_find_their_neighbours() -> Iterator[None]:
-    """A command that ran in this process, or an import during collection, has set this for all later ones."""
+    """A command that ran in this process has set this for all later ones."""
     os.environ.pop("PYTHONSAFEPATH", None)
     yield
     os.environ.pop("PYTHONSAFEPATH", None)
