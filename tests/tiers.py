@@ -35,8 +35,8 @@ PARTS = {
     "model": ("model/", "bench/"),
     "rest": ("",),
 }
-"""A test belongs to the first part that has a prefix of its path below `tests/`. The parts are sized so that
-the chaos tests of each take at most 15 minutes, and the slowest come first."""
+"""A test belongs to the first part that has a prefix of its path below `tests/`. Slow parts come first.
+Split a part if its chaos tests take more than 15 minutes on two idle cores."""
 
 REFUSALS_VARIABLE = "TESTS_REFUSALS"
 """Set while a quick test runs. It names the file in which any process records a refused program."""
