@@ -15,7 +15,7 @@ Family = Literal["t2i", "understanding", "edit", "subject", "video", "text", "th
 """The names in `FAMILY_SPECS`, in the same order. Type checkers need them written out."""
 
 RecordKind = Literal["image", "edit", "dialogue", "video", "text"]
-"""What one record of a source is. `image` is a single image, with or without texts."""
+"""The type of a source's records. `image` is a single image, with or without texts."""
 
 
 @dataclass(frozen=True, kw_only=True)

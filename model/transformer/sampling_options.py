@@ -12,7 +12,7 @@ from dataclasses import dataclass, fields
 from typing import Annotated, Any, Literal, get_args, get_type_hints
 
 Branch = Literal["everything", "images", "nothing"]
-"""What a row of a document sees of its context."""
+"""The part of the context that one row of a guided batch is conditioned on."""
 
 _MAX_GUIDANCE = 1e15
 """Stronger guidance is computed as this, so that the logits stay finite in fp32."""
