@@ -59,13 +59,16 @@ def show_life(path: Path, note: str = "") -> Iterator[int]:
 
 
 @contextmanager
-def in_turn(path: Path, on_wait: Callable[[], None] = lambda: None) -> Iterator[None]:
-    """Run the block while no other live process holds the path; call `on_wait` once if it has to wait."""
+def in_turn(path: Path, on_wait: Callable[[], None] = lambda: None) -> Iterator[int]:
+    """Run the block while no other live process holds the path; call `on_wait` once if it has to wait.
+
+    Yields the file's descriptor, as `show_life` does.
+    """
     waits = False
     while True:
         try:
-            with show_life(path):
-                yield
+            with show_life(path) as descriptor:
+                yield descriptor
                 return
         except TakenError:
             if not waits:
@@ -77,6 +80,37 @@ def in_turn(path: Path, on_wait: Callable[[], None] = lambda: None) -> Iterator[
 def find_dead(folder: Path) -> list[Path]:
     """Files in the folder whose process died without removing them. The caller must delete them."""
     return [path for path in folder.glob("*") if _is_dead(path)]
+
+
+def replace_note(descriptor: int, note: str) -> None:
+    """Replace the note of a file that this process holds. A shorter note is padded with spaces."""
+    # Overwritten in one call and never truncated, so that a reader does not find it empty.
+    os.pwrite(descriptor, f"{machine_id()}\n{note}".encode().ljust(os.fstat(descriptor).st_size), 0)
+
+
+def read_live_notes(folder: Path) -> list[str]:
+    """Return the notes of the files in a folder whose processes are alive. Needs no permission to write."""
+    notes = []
+    for path in sorted(folder.glob("*")):
+        with suppress(OSError), path.open(errors="replace") as file:
+            machine, _, note = file.read().partition("\n")
+            if note and _is_seen_alive(file.fileno(), machine):
+                notes.append(note)
+    return notes
+
+
+def _is_seen_alive(descriptor: int, machine: str) -> bool:
+    """Like `_is_held`, for a file that is open for reading only. It uses this machine's clock."""
+    try:
+        fcntl.flock(descriptor, fcntl.LOCK_SH | fcntl.LOCK_NB)
+    except BlockingIOError:
+        return True
+    except OSError:
+        pass  # The file system has no locks.
+    else:
+        if machine == machine_id():
+            return False
+    return abs(time.time() - os.fstat(descriptor).st_mtime) < SILENCE_SECONDS
 
 
 def _open_unless_taken(path: Path) -> int:

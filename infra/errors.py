@@ -25,6 +25,10 @@ class UserError(Exception):
         return f"{place}{self.what}{fix}".replace("\n", " ")
 
 
+class StoppedError(UserError):
+    """A job has ended early because somebody asked it to. It is reported as stopped, and not as failed."""
+
+
 def is_interrupt(error: BaseException) -> bool:
     """Return whether Ctrl-C caused an error.
 

@@ -22,7 +22,7 @@ from typing import TYPE_CHECKING, Any, Protocol, cast
 
 from nextscale.infra import job_server as server
 from nextscale.infra import storage
-from nextscale.infra.errors import UserError
+from nextscale.infra.errors import StoppedError, UserError
 from nextscale.infra.job import JobSpec, load_job
 from nextscale.infra.job_server import FINAL as FINAL
 from nextscale.infra.job_server import MISSING as MISSING
@@ -108,6 +108,7 @@ class RayJobsLauncher:
 
         Raises:
             UserError: the job reported something the user has to fix, or the server cannot be reached.
+            StoppedError: somebody has stopped the job, for example with `ray job stop`.
             RuntimeError: the job failed for another reason; contains the end of its log.
         """
         client = server.connect(self.address)
@@ -129,6 +130,8 @@ class RayJobsLauncher:
             raise UserError(
                 f"the cluster no longer knows job {name}, perhaps after a restart", self.address, fix
             )
+        if state == "STOPPED":
+            raise StoppedError("stopped on the cluster", f"Ray job {name}", "Launch it again to continue")
         if manifest is None:
             raise RuntimeError(f"Ray job {name} {state.lower()} without a manifest\n{''.join(own_lines)}")
         return manifest

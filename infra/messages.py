@@ -16,7 +16,7 @@ from dagster_pipes import (
     PipesStreamMessageWriterChannel,
 )
 
-from nextscale.infra.errors import UserError
+from nextscale.infra.errors import StoppedError, UserError
 from nextscale.infra.reporter import Reporter
 
 _KINDS = {"progress", "figures", "picture", "log", "error"}
@@ -47,7 +47,8 @@ class MessageReporter:
 
     def error(self, error: UserError) -> None:
         """Send an error that the user has to fix; the receiver raises it."""
-        self._send("error", what=error.what, where=error.where, fix=error.fix)
+        stopped = {"stopped": True} if isinstance(error, StoppedError) else {}
+        self._send("error", what=error.what, where=error.where, fix=error.fix, **stopped)
 
     def _send(self, kind: str, **content: Any) -> None:
         message = {
@@ -78,6 +79,7 @@ def deliver(line: str, report: Reporter) -> bool:
         return False
     kind = payload.pop("kind")
     if kind == "error":
-        raise UserError(payload["what"], payload["where"], payload["fix"])
+        error_type = StoppedError if payload.get("stopped") else UserError
+        raise error_type(payload["what"], payload["where"], payload["fix"])
     getattr(report, kind)(**payload)
     return True

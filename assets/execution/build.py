@@ -17,6 +17,7 @@ from nextscale.assets.compat.legacy_outputs import is_exempt_from_checks, is_sta
 from nextscale.assets.compat.old_checks import old_check_results, old_check_specs
 from nextscale.assets.execution.at_launch import as_launched, form, with_given
 from nextscale.assets.execution.before_training import WATCHED, describe_data, some_captioned, with_previews
+from nextscale.assets.execution.canceling import mark_canceling
 from nextscale.assets.execution.gpu_setup import check_gpu_setup_of
 from nextscale.assets.execution.memory_check import check_gpus_of, fitted_to_gpus
 from nextscale.assets.execution.metadata import output_metadata, page_description
@@ -26,6 +27,7 @@ from nextscale.assets.execution.pools import pool_of
 from nextscale.assets.execution.reporter import DagsterReporter
 from nextscale.assets.execution.sources import raw_assets
 from nextscale.assets.graph import job_assets
+from nextscale.assets.home import running_jobs
 from nextscale.assets.home.checked_output import published
 from nextscale.assets.home.dagster_records import CHECKS_TAG as CHECKS_TAG
 from nextscale.assets.home.dagster_records import InstanceRecords
@@ -40,9 +42,10 @@ from nextscale.assets.home.project import Project
 from nextscale.assets.job_asset import JobAsset
 from nextscale.assets.namespace import UNPREFIXED
 from nextscale.assets.partitions import Drops, dagster_mapping, partitions_of
+from nextscale.assets.stage_result import StageResult
 from nextscale.infra import storage
 from nextscale.infra.alive import in_turn
-from nextscale.infra.errors import UserError
+from nextscale.infra.errors import StoppedError, UserError
 from nextscale.infra.job import JobSpec
 from nextscale.infra.launch import submission_id
 from nextscale.infra.manifest import Manifest, find_manifest
@@ -113,6 +116,10 @@ def _build_asset(asset: JobAsset, assets: Mapping[str, JobAsset], project: Proje
                     own = next(one for one in job_assets(launched.recipe) if one.key == asset.key)
                 result = _materialize(replace(own, checks=asset.checks), launched, context)
             yield result
+        except StoppedError as stop:
+            # After a `Failure`, Dagster would go on with the run's other steps.
+            mark_canceling(context.instance, context.run.run_id, str(stop))
+            raise dg.DagsterExecutionInterruptedError(str(stop)) from stop
         except UserError as error:
             raise dg.Failure(str(error), allow_retries=False) from error
 
@@ -167,6 +174,9 @@ def _materialize(
     timing = {} if reused else {SECONDS: round(time.monotonic() - start, 2)}
     metadata = {REUSED: reused, **timing, **_describe_provenance(asset, place, project)}
     passed = all(verdict.passed for check, verdict in verdicts if check.blocks)
+    if passed and project.on_result:
+        seconds = time.monotonic() - start
+        project.on_result(StageResult(asset.key, partition, manifest.counts, seconds, reused, place.folder))
     return dg.MaterializeResult(
         metadata=output_metadata(asset.key, place.folder, manifest, metadata, project.has_pages),
         data_version=dg.DataVersion(manifest.hash),
@@ -299,9 +309,12 @@ def _launch_job(
     # The lock is in the home if possible, where runs of all Dagster instances meet.
     locks = instance.root_directory if storage.is_remote(project.home) else dagster_home(project.home)
     try:
-        with in_turn(
-            Path(locks, "at_work", submission_id(spec)),
-            lambda: report.log("another process is building this output; waiting for it to finish"),
+        with (
+            in_turn(
+                Path(locks, running_jobs.FOLDER, submission_id(spec)),
+                lambda: report.log("another process is building this output; waiting for it to finish"),
+            ) as descriptor,
+            running_jobs.publishing_progress(descriptor, spec, report.latest),
         ):
             made = find_manifest(spec.output)
             return made or project.launcher.run(job, spec, report), made is not None

@@ -15,6 +15,7 @@ from typing import Any
 import dagster as dg
 import yaml
 from dagster._core.remote_origin import RegisteredCodeLocationOrigin, RemoteRepositoryOrigin
+from dagster._utils.interrupts import check_captured_interrupt as check_captured_interrupt
 
 _MOST_ENGINES = 16
 

@@ -9,6 +9,7 @@ from typing import Any
 import dagster as dg
 
 from nextscale.assets.execution.metadata import picture_markdown
+from nextscale.infra.job_progress import JobProgress
 from nextscale.infra.reporter import Reporter
 
 SECONDS = 2.0
@@ -21,6 +22,8 @@ class DagsterReporter:
     def __init__(self, context: dg.AssetExecutionContext, watch: Reporter) -> None:
         self._context = context
         self._watch = watch
+        self.latest = JobProgress()
+        """The job's latest count and metrics."""
         self._lock = threading.Lock()
         self._last: dict[str, float] = {}
         self._waiting: dict[str, Any] = {}
@@ -28,6 +31,7 @@ class DagsterReporter:
     def progress(self, done: int, total: int, unit: str) -> None:
         """Log the job's progress, periodically and at the end."""
         self._watch.progress(done, total, unit)
+        self.latest.progress(done, total, unit)
         with self._lock:
             if done == total or self._due("progress"):
                 self._context.log.info(f"{done} of {total} {unit}")
@@ -38,6 +42,7 @@ class DagsterReporter:
         Some are there only at some steps, such as the loss of held-out documents.
         """
         self._watch.figures(step, values)
+        self.latest.figures(step, values)
         with self._lock:
             self._waiting |= {"step": step, **values}
             if self._due("figures"):

@@ -7,6 +7,7 @@ from typing import Any
 
 import dagster as dg
 
+from nextscale.assets.execution.canceling import canceling_on_request
 from nextscale.assets.execution.dagster_internals import listing_runs_under
 from nextscale.assets.execution.killed import living
 
@@ -34,7 +35,7 @@ def execute(
     if parent and parent.remote_job_origin:
         origin = parent.remote_job_origin.repository_origin
         place = origin.code_location_origin.location_name, origin.repository_name
-    with living(instance, run_id):
+    with living(instance, run_id), canceling_on_request(instance, run_id, parent):
         dg.define_asset_job(name, keys).resolve(graph).execute_in_process(
             _QUIET,
             listing_runs_under(instance, *place, name),

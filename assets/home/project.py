@@ -12,6 +12,7 @@ from nextscale.assets.compat.legacy_home import OldHome, find_legacy_home
 from nextscale.assets.home.forgotten import merge_forgotten
 from nextscale.assets.home.reviews import merge_reviews
 from nextscale.assets.namespace import UNPREFIXED, Namespace
+from nextscale.assets.stage_result import StageResult
 from nextscale.infra import storage
 from nextscale.infra.launch import InProcessLauncher, Launcher, RayJobsLauncher
 from nextscale.infra.manifest import MANIFEST, Manifest, find_manifest
@@ -46,6 +47,8 @@ class Project:
     change_stage: Callable[[str, Mapping[str, Any]], Recipe] | None = None
     """Stores other hyperparameters of a stage in the home's recipe, and returns that; None if the recipe is a
     file of the user's."""
+    on_result: Callable[[StageResult], None] | None = None
+    """Called as soon as a step has built or reused an output, and the output has passed its checks."""
     _manifests: dict[str, Manifest] = field(default_factory=dict, init=False, repr=False, compare=False)
 
     def __post_init__(self) -> None:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import uuid
 from collections.abc import Container, Iterator
-from dataclasses import dataclass
 from functools import cache
 from itertools import groupby
 
@@ -30,20 +29,8 @@ from nextscale.assets.planner.status import StageStatus as StageStatus
 from nextscale.assets.planner.status import State as State
 from nextscale.assets.planner.status import all_statuses, status_of
 from nextscale.assets.selection import select
-from nextscale.infra.catalogue import Counts
+from nextscale.assets.stage_result import StageResult as StageResult
 from nextscale.infra.errors import UserError
-
-
-@dataclass(frozen=True)
-class StageResult:
-    """One output after a run: its counts, how long it took, and whether it was reused."""
-
-    asset: str
-    partition: str | None
-    counts: Counts
-    seconds: float
-    reused: bool
-    folder: str
 
 
 def materialize_stale(

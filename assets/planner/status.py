@@ -19,7 +19,7 @@ from nextscale.assets.job_asset import JobAsset
 from nextscale.assets.partitions import Drops, partition_keys
 from nextscale.infra.catalogue import Counts
 
-State = Literal["fresh", "outdated", "stale", "missing", "failed"]
+State = Literal["fresh", "outdated", "stale", "missing", "failed", "running"]
 
 
 @dataclass(frozen=True)
@@ -27,7 +27,8 @@ class StageStatus:
     """The state of one output.
 
     `missing`: never made. `stale`: made from something else. `failed`: made, but a check failed. `outdated`:
-    made from the same settings and inputs by older code, and still in use.
+    made from the same settings and inputs by older code, and still in use. `running`: a job is building
+    it; only `nextscale status` and `Project.status` report this.
     """
 
     asset: str

@@ -59,6 +59,7 @@ from nextscale.jobs.runtime.attempts import (
     new_session,
 )
 from nextscale.jobs.runtime.earlier import Earlier
+from nextscale.jobs.runtime.unit_progress import track
 from nextscale.jobs.runtime.units import TRIES_IF_COUNTED, Unit, run_units
 from nextscale.jobs.sources import AnyRecord
 from nextscale.jobs.sources.shards import Shard, publish_shards, read_shards, without_versions
@@ -247,7 +248,7 @@ def _with_care(
 def _table(measures: Measures[Any], shard: Shard, start: int = 0, end: int | None = None) -> pa.Table:
     """Measure a shard's records, or a span of them, holding one record in memory at a time."""
     records = islice(measures.read(shard), start, end)
-    rows = [row for record in records for row in _rows(measures, record, shard)]
+    rows = [row for record in track(records) for row in _rows(measures, record, shard)]
     return pa.Table.from_pylist(rows, schema=measures.schema)
 
 
@@ -313,7 +314,7 @@ def _write_unit(
     blur: FaceBlur | None,
     earlier: Earlier[tuple[Document, Media]] | None,
 ) -> Receipt:
-    written = list(blurred(redacted(documents(unit.payload), redact), blur, earlier))
+    written = list(track(blurred(redacted(documents(unit.payload), redact), blur, earlier)))
     entry = output.publish(f"data/{unit.name}.tar", tar_bytes(written), unit.size)
     faces = [[format_id(one.sample_id), one.metadata[FACES]] for one, _ in written if FACES in one.metadata]
     counts = Counts(total=unit.size, kept=unit.size)

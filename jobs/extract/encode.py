@@ -25,6 +25,7 @@ from nextscale.jobs.formats.sequences import LINE_BREAK, as_dialogue, to_parts
 from nextscale.jobs.runtime.ahead import ahead
 from nextscale.jobs.runtime.attempts import die
 from nextscale.jobs.runtime.decoding import decoding_threads
+from nextscale.jobs.runtime.unit_progress import advance_to
 from nextscale.model.scales import ScaleSchedule
 from nextscale.model.text import TextTokenizer
 from nextscale.model.transformer.config import ContextMode
@@ -130,6 +131,7 @@ class Encoder:
                 place.codes[place.number] = codes
                 if len(place.codes) == len(place.owner.pictures):
                     self._finish(place.owner, place.codes, piece)
+            advance_to(len(piece.rows) + len(piece.refused))
         return join([piece])
 
     def _places(self, prepared: Iterable[Prepared | Refusal], piece: Piece) -> Iterator[_Place]:
@@ -143,6 +145,7 @@ class Encoder:
                 yield _Place(**vars(picture), owner=one, number=number, codes=codes)
             if not one.pictures:
                 self._finish(one, codes, piece)
+                advance_to(len(piece.rows) + len(piece.refused))
 
     def _finish(self, prepared: Prepared, codes: Mapping[int, Codes], piece: Piece) -> None:
         try:

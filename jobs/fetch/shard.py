@@ -22,6 +22,7 @@ from nextscale.jobs.fetch.client import Client
 from nextscale.jobs.fetch.outcome import LEDGER_SCHEMA, Outcome, Row
 from nextscale.jobs.fetch.rounds import Pointer, pointer_uri, read_pointer
 from nextscale.jobs.fetch.stream import fetch_in_order
+from nextscale.jobs.runtime.unit_progress import advance_to
 from nextscale.jobs.runtime.units import Unit
 from nextscale.jobs.sources.fetched import Link, iter_pictures, picture_members, pictures_tar
 from nextscale.jobs.sources.read import read_links, read_pictures
@@ -107,6 +108,7 @@ async def _fetch(
             if picture is not None:
                 row |= await tars.add(link, str(outcome.suffix), picture)
             rows.append(row)
+            advance_to(len(rows))
     await tars.publish()
     return rows
 

@@ -32,6 +32,7 @@ from nextscale.jobs.generation.prompt_files import read_prompt_file
 from nextscale.jobs.models.resolve import require_export
 from nextscale.jobs.reinforce.settings import OwnPrompts
 from nextscale.jobs.replay.settings import SOURCE, ReplaySettings
+from nextscale.jobs.runtime.unit_progress import track
 from nextscale.jobs.runtime.units import Unit, run_units
 from nextscale.jobs.scenes.draw import png_bytes
 from nextscale.jobs.scenes.prompts import HELD_OUT, TAGS, random_prompts
@@ -110,7 +111,7 @@ class _Sampler:
     def __call__(self, unit: Unit[Numbered]) -> Receipt:
         at_once = max(1, _TOKENS_AT_ONCE // self._generator.schedule.tokens)
         batches = (unit.payload[n : n + at_once] for n in range(0, unit.size, at_once))
-        made = (image for batch in batches for image in self._generate(batch))
+        made = track(image for batch in batches for image in self._generate(batch))
         documents = [_document(*one, image) for one, image in zip(unit.payload, made, strict=True)]
         tar = Output(self._spec.output).publish(f"data/{unit.name}.tar", tar_bytes(documents), unit.size)
         rows = [

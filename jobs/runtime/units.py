@@ -34,6 +34,7 @@ from nextscale.infra.manifest import Output, Receipt
 from nextscale.infra.preflight import require_version
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.runtime.single_worker import LoneWorker, WorkerDiedError
+from nextscale.jobs.runtime.unit_progress import JobCounter, tracking_unit
 
 P = TypeVar("P")
 
@@ -106,7 +107,8 @@ def run_units(
         units: the work, with unique names.
         work: a function `unit -> Receipt`, or a class that is built once per worker from `arguments`
             (so a model is loaded once) and called with units.
-        report: receives the progress, in `noun`.
+        report: receives the progress, in `noun`. Work that is slow also reports within a unit, with
+            `unit_progress.track`.
         resources: the number of workers, and the GPUs of each.
         arguments: for the constructor of the class.
         noun: what `Unit.size` counts.
@@ -121,18 +123,18 @@ def run_units(
     receipts = output.receipts()
     pending = [unit for unit in units if unit.name not in receipts]
     total = sum(unit.size for unit in units)
-    done = total - sum(unit.size for unit in pending)
-    report.progress(done, total, noun)
-    # Closed explicitly: a traceback would keep the workers of a failed run alive.
-    with closing(_outcomes(output, pending, work, resources, arguments, tries, worker_bytes)) as outcomes:
+    with (
+        JobCounter(output.uri, {unit.name: unit.size for unit in pending}, total, report, noun) as counter,
+        # Closed explicitly: a traceback would keep the workers of a failed run alive.
+        closing(_outcomes(output, pending, work, resources, arguments, tries, worker_bytes)) as outcomes,
+    ):
         for unit, outcome in outcomes:
             if isinstance(outcome, UserError):
                 raise outcome
             if isinstance(outcome, _Failure):
                 raise RuntimeError(f"unit {unit.name} failed in a worker\n{outcome.trace}")
             receipts[unit.name] = outcome
-            done += unit.size
-            report.progress(done, total, noun)
+            counter.finish_unit(unit.name)
     return [receipts[unit.name] for unit in units]
 
 
@@ -314,7 +316,8 @@ def _do(unit: Unit[Any], output: Output, work: Callable[[Unit[Any]], Receipt]) -
     """Run one unit in a worker. Errors are returned as data, so that they arrive unchanged."""
     try:
         require_version()
-        return output.finish_unit(work(unit))
+        with tracking_unit(output.uri, unit.name, unit.size):
+            return output.finish_unit(work(unit))
     except UserError as error:
         return error
     except Exception:

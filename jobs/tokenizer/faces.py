@@ -34,6 +34,7 @@ from nextscale.jobs.charts.sheets import contact_sheet
 from nextscale.jobs.charts.style import ORANGE
 from nextscale.jobs.formats.curated_tars import iter_unit
 from nextscale.jobs.media.images import DecodeError, decode
+from nextscale.jobs.runtime.unit_progress import track
 from nextscale.jobs.runtime.units import Unit, run_units
 from nextscale.jobs.tokenizer.settings import FaceSettings
 
@@ -145,7 +146,7 @@ class FaceCounter:
         """Publish `data/<unit>.faces.parquet`, with a row per picture in the order of the tar."""
         fix = "Lower it, then run again: finished work is kept"
         with enough_memory("there is too little memory to find faces", "inference.workers", fix):
-            rows = [_look(*picture) for picture in _pictures(self._captioned, unit.payload)]
+            rows = [_look(*picture) for picture in track(_pictures(self._captioned, unit.payload))]
         table = pa.Table.from_pylist(rows, schema=_SCHEMA)
         outcomes = [("rejected", row["reason"]) if row["reason"] else ("kept", None) for row in rows]
         return Receipt(

@@ -16,7 +16,7 @@ import torch
 from pydantic import BaseModel
 from torch import Tensor
 
-from nextscale.infra.errors import UserError
+from nextscale.infra.errors import StoppedError, UserError
 from nextscale.infra.inference import Inference
 from nextscale.infra.job import JobSpec
 from nextscale.infra.manifest import digest, input_hashes
@@ -182,7 +182,7 @@ def train_to_end(
                 # Either returns once everything is written.
                 if stops:
                     fix = "Launch it again to continue from there"
-                    return UserError(f"stopped at step {step + 1:,}, on request", "training", fix)
+                    return StoppedError(f"stopped at step {step + 1:,}, on request", "training", fix)
                 if is_due and step + 1 < steps and world.can_grow():
                     return Pause()
         trainer.publish(rows)

@@ -12,6 +12,7 @@ import pyarrow as pa
 from nextscale.infra import storage
 from nextscale.infra.errors import UserError
 from nextscale.infra.manifest import FileEntry, Output
+from nextscale.jobs.runtime.unit_progress import track
 from nextscale.jobs.vlm.answer_monitor import UselessAnswersError, should_differ, topic_of
 from nextscale.jobs.vlm.question import A, Question, Reply, Vlm
 from nextscale.jobs.vlm.settings import Asked, VlmSettings
@@ -58,7 +59,7 @@ class Transcript:
                 yield question
 
         try:
-            for reply in vlm.ask(noted()):
+            for reply in track(vlm.ask(noted())):
                 question = waiting.popleft()
                 replies.append(reply)
                 if isinstance(settings, Asked):

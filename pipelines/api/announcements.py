@@ -14,6 +14,7 @@ from nextscale.assets.home.history.judges import describe_judges
 from nextscale.assets.home.incomplete_outputs import has_gaps
 from nextscale.assets.home.project import Project
 from nextscale.assets.planner.status import StageStatus, all_statuses
+from nextscale.infra.errors import StoppedError
 from nextscale.infra.families import BUILT_FROM
 from nextscale.jobs.recipe import Recipe
 from nextscale.pipelines.api.suggested_commands import command
@@ -26,11 +27,13 @@ if TYPE_CHECKING:
 _MOST_NAMED = 6
 
 
-def announce(project: Project, instance: dg.DagsterInstance, keys: Container[str]) -> set[str]:
+def announce(
+    project: Project, instance: dg.DagsterInstance, keys: Container[str]
+) -> tuple[int, list[StageStatus]]:
     """Print to stderr what a run of some assets will reuse, continue and make; nothing if it makes all.
 
     Returns:
-        The keys of the assets that have anything to make.
+        The number of the assets' outputs, and the outputs that are left to make.
     """
     from nextscale.jobs.train.progress import read_standing
 
@@ -43,7 +46,7 @@ def announce(project: Project, instance: dg.DagsterInstance, keys: Container[str
         print("nothing to rebuild: none of the selected assets was built by older code", file=sys.stderr)
     older = sum(one.state == "outdated" for one in reused)
     if not reused or not (left or older):
-        return {one.asset for one in left}
+        return len(outputs), left
     of_older_code = f" ({older:,} built by older code; see `nextscale status`)" if older else ""
     lines = [f"reusing {len(reused):,} finished outputs{of_older_code}"]
     trainings = {asset.key for asset in job_assets(project.recipe) if asset.is_training}
@@ -57,7 +60,7 @@ def announce(project: Project, instance: dg.DagsterInstance, keys: Container[str
             lines.append(f"continuing {one.asset} from step {standing.step:,}")
     lines += [f"left to do: {_names(left)}"] if left else []
     print("\n".join(lines), file=sys.stderr)
-    return {one.asset for one in left}
+    return len(outputs), left
 
 
 def with_account_of_failure(results: Iterable[StageResult], home: str) -> Iterator[StageResult]:
@@ -67,8 +70,8 @@ def with_account_of_failure(results: Iterable[StageResult], home: str) -> Iterat
         for result in results:
             computed += [] if result.reused else [result.asset]
             yield result
-    except Exception:
-        if computed:
+    except Exception as error:
+        if computed and not isinstance(error, StoppedError):
             kept = f"{len(computed):,} new output{'s' * (len(computed) > 1)}, up to {computed[-1]}"
             print(f"stopped after {kept}; the next run reuses all finished work", file=sys.stderr)
             print(f"to see what is left: {command(home, 'status')}", file=sys.stderr, flush=True)

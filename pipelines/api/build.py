@@ -20,15 +20,16 @@ from nextscale.assets.job_asset import JobAsset
 from nextscale.assets.partitions import Drops
 from nextscale.assets.planner.plan import StageResult, materialize_stale
 from nextscale.assets.selection import select as selected
-from nextscale.infra.errors import UserError
+from nextscale.infra.errors import StoppedError, UserError
 from nextscale.jobs.recipe import Recipe
 from nextscale.jobs.recipe.variants_section import BASELINE
 from nextscale.pipelines.api.announcements import announce, unread_sources, with_account_of_failure
 from nextscale.pipelines.api.check_warnings import Warnings
 from nextscale.pipelines.api.conservation import broken_links
-from nextscale.pipelines.api.console import done_line, make_view
 from nextscale.pipelines.api.first_samples import first_samples, in_turn, print_forecast, print_samples
+from nextscale.pipelines.api.result_lines import done_line
 from nextscale.pipelines.api.suggested_commands import command
+from nextscale.pipelines.api.views import make_view
 from nextscale.pipelines.workspace.home import Workspace
 from nextscale.pipelines.workspace.variants import Run, runs_of
 
@@ -81,6 +82,8 @@ def build(workspace: Workspace, select: str | None = None, rebuild: str | None =
             continue
         try:
             result = _build(Workspace(workspace.home, run.recipe), chosen, again or None, is_own=False)
+        except StoppedError:
+            raise
         except UserError as error:  # a variant that diverges must not hold up the others
             print(f"warning: {run.title} failed: {error}", file=sys.stderr, flush=True)
             failed.append((run, error))
@@ -144,9 +147,15 @@ def _build(workspace: Workspace, select: str | None, rebuild: str | None, is_own
     results: list[StageResult] = []
     workspace.remember_outputs()
     with make_view() as view, workspace.open_instance() as instance:
-        project = replace(workspace.project(view.watch), rebuild=again, models_checked=True)
+        project = replace(
+            workspace.project(view.watch), rebuild=again, models_checked=True, on_result=view.finish
+        )
+        view.show_phase("listing the sources")
         drops = report_drops(project, instance, needed)
-        left = announce(project, instance, {asset.key for asset in chosen})
+        view.show_phase("checking what the run needs")
+        total, pending = announce(project, instance, {asset.key for asset in chosen})
+        view.position.expect(total, ((one.asset, one.partition) for one in pending))
+        left = {one.asset for one in pending}
         to_make = [one for one in chosen if one.key in left]
         _start_lone_worker(project, to_make, drops)
         _check_needs(project, to_make)
@@ -157,19 +166,21 @@ def _build(workspace: Workspace, select: str | None, rebuild: str | None, is_own
         _print_notes(workspace, trains=is_own and any(one.group == "training" for one in chosen))
         parts: Sequence[str | None] = [selection]
         if first := is_own and first_samples(workspace, chosen, left):
+            view.show_phase("estimating the time")
             print_forecast(workspace, chosen, left, first)
             parts = in_turn(chosen, first)
         warnings, locator = Warnings(project), Locator(project, drops)
+        view.show_phase("preparing the next asset")
         made = (materialize_stale(project, instance, part, drops, wanted=named) for part in parts)
         for result in with_account_of_failure(chain.from_iterable(made), project.home):
-            if result.seconds or not result.reused:  # `announce` has counted the others
-                view.finish(result)
+            view.position.finish(result.asset, result.partition)  # Also an output that needed no step.
             results.append(result)
             if result.asset == first:
                 print_samples(workspace, result)
             if left or not result.counts.kept:  # a run with nothing to do reads no other catalogue
                 for line in warnings.check(locator.place(result.asset, result.partition)):
                     print(f"warning: {line}", file=sys.stderr, flush=True)
+        view.show_phase("checking that no record was lost")
         if first:  # the results are listed in the order of the graph
             order = {asset.key: number for number, asset in enumerate(chosen)}
             results.sort(key=lambda result: order[result.asset])

@@ -86,16 +86,25 @@ class Project:
         It neither protects the process's state nor stops Ray after an interrupt, and leaves lost records to
         the result's `require_whole`.
         """
-        from nextscale.pipelines.api.build import build
+        from nextscale.pipelines.api.views import make_view
 
-        workspace = fitted(self.home, self._recipe, self._overrides, self._fit, downloads=select is None)
+        with make_view() as view:
+            view.show_phase("preparing the run")
+            from nextscale.pipelines.api.build import build  # Importing Dagster takes seconds.
+
+            workspace = fitted(self.home, self._recipe, self._overrides, self._fit, downloads=select is None)
         return build(_with_selected(workspace, _joined(select)), _joined(select), _joined(rebuild))
 
     def status(self) -> list[StageStatus]:
-        """The state of every output, upstream first: `fresh`, `outdated`, `stale`, `missing` or `failed`."""
+        """The state of every output, upstream first.
+
+        A state is `fresh`, `outdated`, `stale`, `missing`, `failed` or `running`.
+        """
+        from nextscale.assets.home.running_jobs import find_running_jobs
+        from nextscale.pipelines.workspace.running import mark_running
         from nextscale.pipelines.workspace.source_changes import statuses_now
 
-        return statuses_now(self._workspace())[0]
+        return mark_running(statuses_now(self._workspace())[0], find_running_jobs(self.home))
 
     def compare(self, *models: str) -> dict[str, Any]:
         """The results of some models, or of the recipe's variants, as `nextscale compare --json`."""

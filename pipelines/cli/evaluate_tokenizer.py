@@ -102,7 +102,7 @@ def evaluate_tokenizer(
     from nextscale.jobs.tokenizer.folder import find_files, measure_folder, sheet
     from nextscale.jobs.tokenizer.metrics import ReconstructionMetrics, load_inception
     from nextscale.jobs.tokenizer.perceptual import Lpips
-    from nextscale.pipelines.api.console import make_view
+    from nextscale.pipelines.api.views import make_view
 
     files = find_files(pictures)
     device = "cuda" if torch.cuda.is_available() else "cpu"

@@ -33,12 +33,16 @@ def export_dataset(
     - `nextscale run --recipe finetune --set sources.t2i.uri=./my-dataset --home ./tuned`: train on it
     """
     require_new_folder(out)
+    from nextscale.pipelines.api.views import make_view
     from nextscale.pipelines.datasets.export import export
     from nextscale.pipelines.workspace.home import resume
 
-    records = export(
-        resume(home), out / UNFINISHED, form, lambda line: print("warning:", line, file=sys.stderr)
-    )
+    workspace = resume(home)
+    with make_view() as view:
+        report = view.watch("export-dataset", None)
+        records = export(
+            workspace, out / UNFINISHED, form, lambda line: print("warning:", line, file=sys.stderr), report
+        )
     written = records.licences.total()
     notes = [f"{number:,} {why} and left out" for why, number in records.left_out.items()]
     notes += [f"{records.converted:,} converted to JPEG or PNG"] * bool(records.converted)

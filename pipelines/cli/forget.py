@@ -124,7 +124,7 @@ def _forget(
     from nextscale.assets.lineage.forget import packed_stages, remove_packs, superseded_packs
     from nextscale.assets.lineage.purge import remove_unfinished
     from nextscale.assets.planner.plan import materialize_stale
-    from nextscale.pipelines.api.console import make_view
+    from nextscale.pipelines.api.views import make_view
     from nextscale.pipelines.workspace.purge import purge_home
 
     workspace.remember_outputs()

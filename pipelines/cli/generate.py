@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 
     from nextscale.jobs.generation.output_files import Generation
     from nextscale.model.transformer.generate import Progress
-    from nextscale.pipelines.api.console import View
+    from nextscale.pipelines.api.views import View
 
 
 class Mode(StrEnum):
@@ -131,7 +131,7 @@ class _Call:
     options: Options
 
     def into_folder(self, model: nextscale.Model, out: Path) -> None:
-        from nextscale.pipelines.api.console import make_view
+        from nextscale.pipelines.api.views import make_view
 
         with make_view() as view:
             report = view.watch(f"generate {model.trained.name}", None)
@@ -140,7 +140,7 @@ class _Call:
         print(out)
 
     def into_file(self, model: nextscale.Model, out: Path) -> None:
-        from nextscale.pipelines.api.console import make_view
+        from nextscale.pipelines.api.views import make_view
 
         name, different = f"generate {model.trained.name}", list(dict.fromkeys(self.prompts))
         with make_view() as view:

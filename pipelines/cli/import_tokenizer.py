@@ -59,7 +59,8 @@ def import_tokenizer(
 
     from nextscale.model.tokenizer.conversion import read_checkpoint
     from nextscale.model.tokenizer.detect_format import convert
-    from nextscale.pipelines.api.console import make_console, make_view, start_table
+    from nextscale.pipelines.api.console import make_console, start_table
+    from nextscale.pipelines.api.views import make_view
 
     path = _local(file)
     with make_view() as view:

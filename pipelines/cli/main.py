@@ -1,7 +1,8 @@
 """The command `nextscale`: registers the subcommands and reports every failure in one line.
 
 Exit codes: 0 success; 1 a problem that the user can fix, or a bug; 2 an invalid command line; 130
-interrupted. Importing this module loads no torch, ray or dagster, so that `--help` is fast.
+interrupted, or stopped on request. Importing this module loads no torch, ray or dagster, so that `--help` is
+fast.
 """
 
 from __future__ import annotations
@@ -17,6 +18,7 @@ import sqlite3
 import sys
 import warnings
 from collections.abc import Callable
+from contextlib import suppress
 from functools import cache
 from typing import Annotated, NoReturn
 
@@ -24,7 +26,7 @@ import typer
 from typer.exceptions import TyperException
 
 from nextscale import __version__
-from nextscale.infra.errors import UserError, is_interrupt
+from nextscale.infra.errors import StoppedError, UserError, is_interrupt
 from nextscale.infra.notices import Notice
 from nextscale.infra.terminal_text import printable
 from nextscale.pipelines.cli import (
@@ -139,13 +141,15 @@ def main() -> int:
     try:
         code = int(app(args=arguments, standalone_mode=False) or 0)
     except NothingWritten as advice:
-        _end_at_once(f"nothing was written{advice}")
+        _end_at_once(f"interrupted: nothing was written{advice}")
+    except StoppedError as stop:
+        _end_at_once(printable(f"{stop.where} {stop.what}; run the same command again to continue"))
     except BaseException as error:
         if debug:
             raise
         code = _report(error)
     if code == INTERRUPTED:
-        _end_at_once("run the same command again to continue")
+        _end_at_once("interrupted: run the same command again to continue")
     return code
 
 
@@ -171,7 +175,15 @@ def _end_on_signals() -> None:
     signal.signal(signal.SIGINT, signal.default_int_handler)
     for number in (signal.SIGTERM, signal.SIGHUP):
         if signal.getsignal(number) != signal.SIG_IGN:  # `nohup` ignores SIGHUP
-            signal.signal(number, lambda *_: signal.raise_signal(signal.SIGINT))
+            signal.signal(number, _interrupt)
+
+
+def _interrupt(number: int, _frame: object) -> None:
+    # When a terminal closes, both the shell and the kernel send SIGHUP. A training would take the second one
+    # for a request to stop without a checkpoint.
+    if number == signal.SIGHUP:
+        signal.signal(signal.SIGHUP, signal.SIG_IGN)
+    signal.raise_signal(signal.SIGINT)
 
 
 class _Stderr(logging.Handler):
@@ -252,13 +264,14 @@ def _warn_once(line: str) -> None:
     print(f"warning: {line}", file=sys.stderr)
 
 
-def _end_at_once(advice: str) -> NoReturn:
+def _end_at_once(line: str) -> NoReturn:
     """Print one line and kill all child processes: Ray's own shutdown is slow and leaves some behind."""
     for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
         signal.signal(number, signal.SIG_IGN)
     from nextscale.infra.processes import kill_descendants
 
-    print(f"interrupted: {advice}", file=sys.stderr, flush=True)
+    with suppress(OSError):  # The terminal may have been closed.
+        print(line, file=sys.stderr, flush=True)
     # Ray logs errors in this process when its processes are killed.
     os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stderr.fileno())
     kill_descendants()

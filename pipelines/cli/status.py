@@ -14,6 +14,7 @@ from nextscale.pipelines.cli.options import HomeOption, JsonOption
 
 if TYPE_CHECKING:
     from nextscale.assets.home.project import Project
+    from nextscale.assets.home.running_jobs import RunningJob
     from nextscale.assets.planner.status import StageStatus
     from nextscale.pipelines.workspace.home import Workspace
 
@@ -29,20 +30,25 @@ def status(home: HomeOption = None, as_json: JsonOption = False) -> None:
 
     `fresh` matches the current recipe and inputs. So does `outdated`, but older code built it: it stays in
     use until `run --rebuild`. `stale` was built from other settings or inputs, which are named, and `missing`
-    was never built. It shows the time left of a running training, and the step from which an interrupted one
-    resumes. For each source, it shows how many files the last run read, and why it ignored others. With
-    `variants` or `seeds`, the table is of the first run, and the finished assets of every run are counted.
-    Local sources are checked for added, removed and resized files. This changes nothing.
+    was never built. A `running` output is shown with its progress and the time left, and an interrupted
+    training with the step from which it resumes. For each source, it shows how many files the last run read,
+    and why it ignored others. With `variants` or `seeds`, the table is of the first run, and the finished
+    assets of every run are counted. Local sources are checked for added, removed and resized files. This
+    changes nothing.
     """
+    from nextscale.assets.home.running_jobs import find_running_jobs
     from nextscale.jobs.sources.discover import inventories
     from nextscale.pipelines.api.announcements import cautions, explain
     from nextscale.pipelines.cli.metrics_table import print_metrics, read_metrics
     from nextscale.pipelines.workspace.home import resume
+    from nextscale.pipelines.workspace.running import mark_running
     from nextscale.pipelines.workspace.source_changes import statuses_now
 
     workspace = resume(home)
     project = workspace.project()
     outputs, changes = statuses_now(workspace)
+    jobs = find_running_jobs(workspace.home)
+    outputs = mark_running(outputs, jobs)
     rows = [(output, _published(project, output)) for output in outputs]
     sources = [
         (family, uri, summary)
@@ -55,7 +61,8 @@ def status(home: HomeOption = None, as_json: JsonOption = False) -> None:
         assets = [_as_json(output) | published for output, published in rows]
         files = [{"family": family, "inventory": uri} | one.model_dump() for family, uri, one in sources]
         about = {"home": workspace.home, "recipe": workspace.recipe.name, "changes": changes}
-        print(json.dumps(about | {"assets": assets, "sources": files, "metrics": metrics, "runs": runs}))
+        contents = {"assets": assets, "sources": files, "metrics": metrics, "runs": runs}
+        print(json.dumps(about | contents | {"running": [_job_as_json(job) for job in jobs]}))
         return
     first = f", run 1 of {len(runs)} ({_title(runs[0])})" if runs else ""
     print(f"{workspace.home}: recipe {workspace.recipe.name}{first}")
@@ -64,14 +71,34 @@ def status(home: HomeOption = None, as_json: JsonOption = False) -> None:
         print(*summary.lines(f"raw/{family} {summary.part}".strip()), sep="\n")
     for line in (*changes, *explain(outputs), *cautions(project, outputs)):
         print(line)
-    for output, published in rows:
-        if published["training"]:
-            print(f"{output.asset} {_describe(**published['training'])}")
     print_metrics(metrics)
     _print_runs(runs, workspace.home)
     if pictures := [uri for _, published in rows for uri in published["pictures"]]:
         print(f"{len(pictures):,} images; to view them: {command(workspace.home, 'up')}")
         print(f"the latest: {posixpath.dirname(pictures[-1])}")
+    _print_unfinished(rows, jobs)
+
+
+def _print_unfinished(rows: list[tuple[StageStatus, dict[str, Any]]], jobs: list[RunningJob]) -> None:
+    """Print a line for each interrupted training and each running job, also for those of other recipes."""
+    from nextscale.infra.job_progress import format_duration
+    from nextscale.infra.terminal_text import printable
+    from nextscale.pipelines.api.console import title
+    from nextscale.pipelines.workspace.running import find_job
+
+    for output, published in rows:
+        if published["training"] and not find_job(output, jobs):
+            print(f"{output.asset} {_describe(**published['training'])}")
+    for job in jobs:
+        is_own = any(find_job(output, [job]) for output, _ in rows)
+        name = title(job.asset, job.partition) + ("" if is_own else " (with other settings)")
+        progress = job.progress.describe() or f"started {format_duration(job.progress.seconds)} ago"
+        print(printable(f"{name} is running: {progress}"))
+
+
+def _job_as_json(job: RunningJob) -> dict[str, Any]:
+    about = {"asset": job.asset, "partition": job.partition, "fingerprint": job.fingerprint}
+    return about | asdict(job.progress) | {"seconds_left": job.progress.seconds_left}
 
 
 def _as_json(output: StageStatus) -> dict[str, Any]:
@@ -131,14 +158,13 @@ def _title(run: dict[str, Any]) -> str:
 def _published(project: Project, output: StageStatus) -> dict[str, Any]:
     """Number and size of an output's files, its images, and the progress of an unfinished training."""
     from nextscale.infra.manifest import Output
-    from nextscale.jobs.train.progress import read_standing
+    from nextscale.pipelines.workspace.running import find_standing
 
     folder = output.folder
     manifest = project.find_manifest(folder) if folder else None
     files = manifest.files if manifest else ()
     pictures = sorted(Output(folder).pictures().values()) if folder else []
-    is_training = output.asset.startswith(("training/", "tokenizer/", "diffusion/"))
-    training = read_standing(folder) if folder and is_training and manifest is None else None
+    training = find_standing(output) if manifest is None else None
     return {
         "files": len(files),
         "bytes": sum(file.bytes for file in files),

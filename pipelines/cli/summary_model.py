@@ -10,12 +10,16 @@ from nextscale.infra import storage
 from nextscale.infra.manifest import Output, read_manifest, read_table
 from nextscale.jobs.train.so_far import name_of
 from nextscale.pipelines.api.first_samples import sample_grid_of
+from nextscale.pipelines.api.result_lines import describe_training, format_count
 from nextscale.pipelines.api.suggested_commands import shortened
 
 if TYPE_CHECKING:
     from nextscale.assets.planner.plan import StageResult
     from nextscale.jobs.recipe import Recipe
     from nextscale.pipelines.api.build import RunResult
+
+FEW_HELD_OUT = 30
+"""A score over fewer held-out documents than this comes with a caution."""
 
 _FIXED = "fixed_prompts"
 _MAIN_METRICS = {
@@ -38,6 +42,7 @@ class Trained:
     folder: str
     evaluations: Mapping[str, StageResult]
     """By the last part of their keys."""
+    packs: StageResult | None = None
 
     @property
     def name(self) -> str:
@@ -46,7 +51,9 @@ class Trained:
 
     def figures(self) -> Iterator[str]:
         """A line for the training, and one for each evaluation that has scores."""
-        yield _training(read_manifest(self.folder).metadata)
+        metadata = read_manifest(self.folder).metadata
+        caution = _describe_held_out(self.packs) if "loss/held_out" in metadata["last"] else ""
+        yield f"training: {describe_training(metadata)}{caution}"
         for kind, result in self.evaluations.items():
             figures, stage = read_manifest(result.folder).metadata, result.asset.split("/")[1]
             if kind in self.recipe.benchmarks:
@@ -83,32 +90,35 @@ def last_trained(made: RunResult) -> Trained | None:
         for one in made.outputs
         if one.asset.startswith(f"evaluation/{stage}/")
     }
-    return Trained(made.recipe, stages[-1], folders[f"training/{stages[-1]}"], evaluations)
+    packs = next((one for one in made.outputs if one.asset == f"packs/{stages[-1]}"), None)
+    return Trained(made.recipe, stages[-1], folders[f"training/{stages[-1]}"], evaluations, packs)
 
 
 def tokenizer_lines(outputs: Sequence[StageResult]) -> Iterator[str]:
     """The PSNR and the reconstructions of the image tokenizer, if it was evaluated."""
-    for folder in (one.folder for one in outputs if one.asset == "evaluation/tokenizer"):
+    for result in (one for one in outputs if one.asset == "evaluation/tokenizer"):
+        folder = result.folder
         figures = read_manifest(folder).metadata
         levels: dict[str, Any] = next(
             (figures[stage] for stage in ("decoder", "joint", "pixel") if stage in figures), {}
         )
         scores = [f"{row['psnr']:.1f} dB at level {name}" for name, row in levels.items() if row.get("psnr")]
         if scores:
-            yield f"tokenizer: PSNR {', '.join(scores)}"
+            yield f"tokenizer: PSNR {', '.join(scores)} ({_describe_sample(result.counts.kept, 'image')})"
         if grids := [uri for name, uri in Output(folder).pictures().items() if name.startswith("recon")]:
             yield f"reconstructions: {shortened(grids[0])}"
 
 
-def _training(figures: Mapping[str, Any]) -> str:
-    """Means over the first and the last steps. The loss of a policy says nothing, so rewards replace it."""
-    first, last = figures["first"], figures["last"]
-    titles = {name: name.replace("/", " ", 1) for name in last if name.startswith("reward/")}
-    parts = []
-    for name, title in (titles or {"loss": "loss", "loss/held_out": "held-out loss"}).items():
-        ends = dict.fromkeys(f"{means[name]:.2f}" for means in (first, last) if name in means)
-        parts += [f"{title} {' to '.join(ends)}"] if ends else []
-    return ", ".join([f"training: {figures['steps']:,} step{'s' * (figures['steps'] != 1)}", *parts])
+def _describe_held_out(packs: StageResult | None) -> str:
+    """Say how many documents the held-out loss is measured on, if they are few."""
+    documents = packs.counts.rejected.get("held_out", 0) if packs else 0
+    return f" ({_describe_sample(documents, 'held-out document')})" if 0 < documents < FEW_HELD_OUT else ""
+
+
+def _describe_sample(number: int, noun: str) -> str:
+    """Format the size of an evaluation set, with a caution if it is small."""
+    count = format_count(number, noun)
+    return f"only {count}, so a rough estimate" if number < FEW_HELD_OUT else count
 
 
 def _accuracy(figures: Mapping[str, Any]) -> str:
@@ -133,7 +143,8 @@ def _metrics(figures: Mapping[str, Any]) -> str:
     for name, prompts in sets.items():
         scores = figures["scores"].get(name) or {}
         if shown := [explained(one, scores[one]) for one in _MAIN_METRICS if one in scores]:
-            return "\n".join([f"on {prompts}", *shown])
+            size = f" ({_describe_sample(scores['images'], 'image')})" if "images" in scores else ""
+            return "\n".join([f"on {prompts}{size}", *shown])
     return ""
 
 

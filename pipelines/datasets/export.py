@@ -11,6 +11,7 @@ from pathlib import Path
 from nextscale.assets.data_cards import dataset_settings
 from nextscale.assets.graph import job_assets
 from nextscale.infra.errors import UserError
+from nextscale.infra.reporter import Reporter
 from nextscale.infra.terminal_text import printable
 from nextscale.jobs.data_cards.card import make_card
 from nextscale.jobs.data_cards.contents import Licensed
@@ -25,14 +26,16 @@ _CARD = "README.md"
 _ENTRIES = (IMAGES, DATA, _CARD, METADATA)
 
 
-def export(workspace: Workspace, unfinished: Path, form: str, warn: Callable[[str], None]) -> Records:
+def export(
+    workspace: Workspace, unfinished: Path, form: str, warn: Callable[[str], None], report: Reporter
+) -> Records:
     """Write a dataset into a folder, and then move it up into that folder's parent.
 
     Raises:
         UserError: curation has not finished, or its output is damaged.
     """
     recipe, folders = workspace.project().recipe, _finished(workspace)
-    records = Records(recipe, folders[ASSET], _removed_files(workspace, warn), folders["t2i/fetched"])
+    records = Records(recipe, folders[ASSET], _removed_files(workspace, warn), folders["t2i/fetched"], report)
     for left in (folder / name for folder in (unfinished, unfinished.parent) for name in _ENTRIES):
         shutil.rmtree(left) if left.is_dir() else left.unlink(missing_ok=True)  # by an export that was killed
     unfinished.mkdir(parents=True, exist_ok=True)

@@ -15,6 +15,7 @@ from nextscale.infra.catalogue import CATALOGUE
 from nextscale.infra.document import Document, ImageSegment, TextSegment, format_id
 from nextscale.infra.errors import UserError
 from nextscale.infra.manifest import read_manifest, read_table
+from nextscale.infra.reporter import Reporter, SilentReporter
 from nextscale.jobs.curate.redaction.apply import redact
 from nextscale.jobs.curate.scores.licence_settings import COLUMN, UNKNOWN
 from nextscale.jobs.curate.scores.licences import Unlicensed, values_of
@@ -56,12 +57,14 @@ class Records:
     Attributes:
         removed: names of files that the source no longer has.
         fetched: the folders of `t2i/fetched`, which have the URLs.
+        report: receives the number of images read.
     """
 
     recipe: Recipe
     folders: Sequence[str]
     removed: Collection[str] = ()
     fetched: Sequence[str] = ()
+    report: Reporter = field(default_factory=SilentReporter)
     left_out: Counter[str] = field(default_factory=Counter)
     licences: Counter[tuple[str, str]] = field(default_factory=Counter)
     """By part of a mix, and licence."""
@@ -74,7 +77,8 @@ class Records:
             UserError: a tar is damaged.
         """
         forgotten, suffix = set(self.recipe.forgotten), self._common_format() if one_format else None
-        seen = set[int]()
+        seen, done, total = set[int](), 0, sum(read_manifest(one).counts.kept for one in self.folders)
+        self.report.progress(done, total, "images")
         for folder, fetched in zip(self.folders, self.fetched or [""] * len(self.folders), strict=True):
             metadata = _column(folder, "metadata")
             urls = _column(fetched, "url") if fetched else {}
@@ -90,6 +94,7 @@ class Records:
                     seen.add(document.sample_id)
                     said = {"url": urls.get(source)} | json.loads(metadata.get(source) or "{}")
                     yield self._exported(document, media, said, suffix)
+                self.report.progress(done := done + 1, total, "images")
 
     def _common_format(self) -> str:
         tables = (read_table(storage.join(one, CATALOGUE), ["format", "unit"]) for one in self.folders)

@@ -14,7 +14,6 @@ from pathlib import Path
 from nextscale.infra import storage
 from nextscale.infra.errors import UserError
 from nextscale.infra.processes import Child
-from nextscale.pipelines.cli.main import INTERRUPTED
 from nextscale.pipelines.cli.up import LOOPBACK, next_free
 
 LINES = 12
@@ -38,7 +37,6 @@ class Commands:
     def __init__(self, home: str, folder: Path) -> None:
         self._home, self._log, self._lock = home, folder / "command.log", threading.Lock()
         self._last: tuple[str, Child] | None = None
-        self._is_stopped = False
         self._board: tuple[int, Child] | None = None
 
     def start(self, *arguments: str) -> None:
@@ -51,7 +49,6 @@ class Commands:
             self.require_idle()
             command = [sys.executable, "-P", "-u", "-c", _MAIN, *arguments, "--home", self._home]
             self._last = shlex.join(["nextscale", *arguments]), Child(command, log=self._log.open("w+b"))
-            self._is_stopped = False
 
     def require_idle(self) -> None:
         """Raise a UserError if a command runs."""
@@ -64,17 +61,12 @@ class Commands:
             return None
         command, child = self._last
         code = child.process.poll()
-        code = INTERRUPTED if code and self._is_stopped else code
         return Told(command, "\n".join(child.printed()[-8192:].splitlines()[-LINES:]), code)
 
     def stop(self) -> None:
         """Interrupt the command; started again, it continues."""
         if self._last:
             self._last[1].process.terminate()
-
-    def expect_stop(self) -> None:
-        """Its training is asked to stop, so the running command has not failed when it ends with an error."""
-        self._is_stopped = self._last is not None and self._last[1].is_running()
 
     def tensorboard(self) -> str:
         """The address of a TensorBoard with the home's trainings, once it answers.

@@ -160,7 +160,6 @@ def stop(site: Here, run: Annotated[str, Form()]) -> Response:
     """Make a training write a checkpoint and end, whoever started it."""
     for folder in running_trainings(site.home.uri):
         if folder.endswith(f"/checkpoints/{run}"):
-            site.commands.expect_stop()
             ask_to_stop(folder)
     return RedirectResponse("/training", 303)
 

@@ -49,10 +49,10 @@ KILLED = {
 NEVER_FINISHING = """
 import sys, threading
 from nextscale.infra.manifest import Output
-from nextscale.pipelines.api import console
+from nextscale.pipelines.api.views import lines
 from nextscale.pipelines.cli.main import main
 
-console.SECONDS_BETWEEN_LINES = 0
+lines.SECONDS_BETWEEN_LINES = 0
 held, commit = sys.argv.pop(1), Output.commit
 Output.commit = lambda self, made: threading.Event().wait() if made.asset == held else commit(self, made)
 sys.exit(main())

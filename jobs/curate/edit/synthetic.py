@@ -38,6 +38,7 @@ from nextscale.jobs.curate.oracle import oracle
 from nextscale.jobs.curate.originals import UNIT_BYTES, cut, tar_units
 from nextscale.jobs.formats.curated_tars import Media, tar_bytes
 from nextscale.jobs.media.images import DecodeError, decode, picture_format
+from nextscale.jobs.runtime.unit_progress import track
 from nextscale.jobs.runtime.units import Unit, run_units
 
 ROWS_SCHEMA = pa.schema(
@@ -99,7 +100,8 @@ def make_unit(
     rows: list[Row] = []
 
     def documents() -> Iterator[Pair]:
-        for planned in plan_edits(materials, settings.synthetic.per_picture, settings.target, seed):
+        plans = list(plan_edits(materials, settings.synthetic.per_picture, settings.target, seed))
+        for planned in track(plans, len(plans)):
             rng = edit_rng(seed, planned.material, planned.task)
             row, document = make_edit(planned, materials, settings, rng)
             rows.append(row)

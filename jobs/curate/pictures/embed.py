@@ -40,6 +40,7 @@ from nextscale.jobs.media.images import decode
 from nextscale.jobs.runtime.batch_runner import ON_CPU, Runner
 from nextscale.jobs.runtime.decoding import LazyImage
 from nextscale.jobs.runtime.earlier import Earlier, earlier_rows
+from nextscale.jobs.runtime.unit_progress import track
 from nextscale.jobs.runtime.units import Unit, run_units
 from nextscale.jobs.sources.shards import read_shards
 
@@ -130,7 +131,8 @@ class EmbedWorker:
         models = (self._embedder if vectors_ND is None else None, self._predictor)
         networks, found = [model.network for model in models if model], []
         if networks:
-            found = self._runner.over_images(itertools.starmap(self._lazy, originals), *networks)
+            images = itertools.starmap(self._lazy, track(originals, len(originals)))
+            found = self._runner.over_images(images, *networks)
         if vectors_ND is None:
             vectors_ND = torch.stack(found[0]).cpu().numpy().astype("<f2")
             if self._cache and np.isfinite(vectors_ND).all():

@@ -36,6 +36,7 @@ from nextscale.jobs.media.images import DecodeError
 from nextscale.jobs.runtime.ahead import Load, ahead
 from nextscale.jobs.runtime.decoding import decoding_threads
 from nextscale.jobs.runtime.earlier import Earlier, earlier_rows
+from nextscale.jobs.runtime.unit_progress import track
 from nextscale.jobs.runtime.units import Unit, _require_gpus, run_units
 from nextscale.jobs.sources import UNREADABLE
 from nextscale.jobs.sources.shards import read_shards
@@ -146,7 +147,7 @@ class Caller:
         columns = schema.names[schema.names.index("shard") + 1 :]
         found = {row["source"]: self._known(row) for row in unit.payload.rows}
         if left := tuple(row for row in unit.payload.rows if not found[row["source"]]):
-            values = self._values(replace(unit.payload, rows=left))
+            values = track(self._values(replace(unit.payload, rows=left)), len(left))
             found |= {row["source"]: _outcome(columns, value) for row, value in values}
         rows = [(found[row["source"]] or {}) | self._identity(row) for row in unit.payload.rows]
         schema = schema.append(pa.field(_READ, pa.string())) if self._first == "metadata" else schema

@@ -29,6 +29,7 @@ from nextscale.jobs.curate.originals import tar_units
 from nextscale.jobs.curate.understanding.settings import ReadTextSettings
 from nextscale.jobs.formats.curated_tars import Media, first_picture, iter_unit
 from nextscale.jobs.runtime.decoding import AnyImage, LazyImage, prepared_ahead
+from nextscale.jobs.runtime.unit_progress import track
 from nextscale.jobs.runtime.units import Unit, run_units
 
 _CUDA = "CUDAExecutionProvider"
@@ -88,7 +89,7 @@ class Reader:
         rows = []
         documents, pairs = tee(iter_unit(self._folder, unit.payload))
         texts = self._recognise.read(_first_image(*pair) for pair in pairs)
-        for (document, _), found in zip(documents, texts, strict=True):
+        for (document, _), found in track(zip(documents, texts, strict=True)):
             row = {
                 "sample_id": document.sample_id,
                 "source": document.metadata["source"],

@@ -32,6 +32,7 @@ from nextscale.jobs.curate.video.settings import RaftFlow, TrackSettings
 from nextscale.jobs.curate.video.show import flow_colours, show_flows
 from nextscale.jobs.media.encoding import encoded
 from nextscale.jobs.media.videos import Frame
+from nextscale.jobs.runtime.unit_progress import track
 from nextscale.jobs.runtime.units import Unit, run_units
 from nextscale.jobs.sources import VideoRecord
 from nextscale.jobs.sources.shards import read_shards
@@ -85,7 +86,7 @@ class Tracker:
     def __call__(self, unit: Unit[ShardRows]) -> Receipt:
         """Publish `data/<unit>.motion.parquet`."""
         clips = read_again(unit.payload, self._settings.source, self._settings.max_bytes)
-        rows = [self._row(clip) for _, clip in clips]
+        rows = [self._row(clip) for _, clip in track(clips)]
         entry = self._output.publish_table(
             f"data/{unit.name}.motion.parquet", pa.Table.from_pylist(rows, schema=TRACKS)
         )

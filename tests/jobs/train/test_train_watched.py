@@ -11,7 +11,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from tests.waiting import wait_until
 
-from nextscale.infra.errors import UserError
+from nextscale.infra.errors import StoppedError
 from nextscale.infra.reporter import SilentReporter
 from nextscale.jobs.pack.settings import Packing
 from nextscale.jobs.train.ceiling import Ceiling
@@ -55,7 +55,7 @@ def test_a_stop_writes_a_checkpoint_and_leaves_no_trace_in_the_end(make_spec, by
         wait_until(report.has_logged.is_set, "the training to log the interrupt")
 
     report = At(5, interrupt if by_signal else lambda: ask_to_stop(stopped.output))
-    with pytest.raises(KeyboardInterrupt if by_signal else UserError):
+    with pytest.raises(KeyboardInterrupt if by_signal else StoppedError):
         run(stopped, report)
     assert finished_steps(stopped.output) == [4, 5]
     run(stopped, again := At())
@@ -75,7 +75,7 @@ def test_a_second_interrupt_does_not_wait(make_spec):
 @pytest.mark.chaos
 def test_two_workers_sample_and_stop_together(make_spec):
     spec = make_spec("run", workers=2, steps=5000, checkpoint_every=2)
-    with pytest.raises(UserError, match="on request") as raised:
+    with pytest.raises(StoppedError, match="on request") as raised:
         run(spec, At(3, lambda: ask_to_stop(spec.output)), lambda _: {"a prompt": b"png"})
     assert f"at step {finished_steps(spec.output)[-1]:,}," in str(raised.value)
     assert sampled_steps(spec.output)[0] == 2

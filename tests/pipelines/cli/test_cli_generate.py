@@ -11,8 +11,9 @@ from tests.jobs.support import LEVEL, publish_tokenizer, publish_transformer
 
 from nextscale.jobs.evaluate.settings import Sampling
 from nextscale.jobs.generation.generator import Ask, generate
-from nextscale.pipelines.api import console
-from nextscale.pipelines.api.console import BarView, LineView, View
+from nextscale.pipelines.api.views import View
+from nextscale.pipelines.api.views.bars import BarView
+from nextscale.pipelines.api.views.lines import LineView
 from nextscale.pipelines.cli.generate import Mode, watch_writing
 
 Models = tuple[str, str]
@@ -39,13 +40,14 @@ def write(models: Models, mode: Mode, view: View) -> None:
 
 
 def lines(models: Models, mode: Mode, capsys: pytest.CaptureFixture[str]) -> list[str]:
+    """Return the progress lines without the rate and the time left."""
     write(models, mode, LineView())
-    return capsys.readouterr().err.splitlines()
+    return [line.partition(",")[0] for line in capsys.readouterr().err.splitlines()]
 
 
 @pytest.fixture(autouse=True)
 def talkative(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(console, "SECONDS_BETWEEN_LINES", 0.0)
+    monkeypatch.setattr("nextscale.pipelines.api.views.lines.SECONDS_BETWEEN_LINES", 0.0)
 
 
 def test_pictures_are_counted_in_scales(models: Models, capsys: pytest.CaptureFixture[str]) -> None:

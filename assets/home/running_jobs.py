@@ -1,0 +1,82 @@
+"""The jobs that are running in a home, with their progress, for `status` in another process.
+
+The process that runs a job holds a liveness file (`infra/alive.py`) for its output, and writes the job's
+progress into that file's note. A killed job therefore stops being shown at once. Importing this module
+loads no Dagster.
+"""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from pathlib import Path
+from typing import Any
+
+from pydantic import BaseModel, ValidationError
+
+from nextscale.infra.alive import read_live_notes, replace_note
+from nextscale.infra.job import JobSpec
+from nextscale.infra.job_progress import JobProgress, ProgressSnapshot
+from nextscale.infra.settings import dagster_home
+
+FOLDER = "at_work"
+"""The folder of the liveness files, next to Dagster's records."""
+
+WRITE_SECONDS = 1.0
+"""The interval between two versions of a job's note."""
+
+
+class RunningJob(BaseModel, ser_json_inf_nan="constants"):
+    """A job that is running, identified by its output."""
+
+    asset: str
+    partition: str | None
+    fingerprint: str
+    progress: ProgressSnapshot
+
+    def writes_to(self, asset: str, partition: str | None, folder: str | None) -> bool:
+        """Return whether the job builds this output. The home may have another path in the job's process."""
+        is_same_asset = (asset, partition) == (self.asset, self.partition)
+        return is_same_asset and folder is not None and folder.endswith(f"/{self.fingerprint}")
+
+
+@contextmanager
+def publishing_progress(descriptor: int, spec: JobSpec[Any], progress: JobProgress) -> Iterator[None]:
+    """Keep the note of a job's open liveness file up to date, for the time of the block."""
+    finished = threading.Event()
+
+    def write_note() -> None:
+        job = RunningJob(
+            asset=spec.asset,
+            partition=spec.partition,
+            fingerprint=spec.fingerprint,
+            progress=progress.snapshot(),
+        )
+        with suppress(OSError):  # A full disk must not end the job here.
+            replace_note(descriptor, job.model_dump_json())
+
+    def keep_writing() -> None:
+        while not finished.wait(WRITE_SECONDS):
+            write_note()
+
+    write_note()
+    thread = threading.Thread(target=keep_writing, name="job-note", daemon=True)
+    thread.start()
+    try:
+        yield
+    finally:
+        finished.set()
+        thread.join()
+
+
+def find_running_jobs(home: str) -> list[RunningJob]:
+    """Return the running jobs of a home, whoever started them and with whichever recipe. Read-only.
+
+    For a home in an object store, only the jobs that were started on this machine are found.
+    """
+    jobs = []
+    for note in read_live_notes(Path(dagster_home(home), FOLDER)):
+        with suppress(ValidationError):  # The job has not written its note yet.
+            jobs.append(RunningJob.model_validate_json(note))
+    return jobs

@@ -1,0 +1,98 @@
+"""One line about a finished output, in the terms of its kind: records, steps, packs or images."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import TYPE_CHECKING, Any
+
+from nextscale.infra.catalogue import Counts
+from nextscale.infra.manifest import find_manifest
+from nextscale.pipelines.api.console import format_reasons, title
+
+if TYPE_CHECKING:
+    from nextscale.assets.stage_result import StageResult
+
+_NOT_RECORDS = ("training", "tokenizer", "diffusion", "packs", "cards", "evaluation", "used")
+"""The first parts of the keys of assets whose counts are not records that pass through a stage."""
+
+_EVALUATION_VERBS = {
+    "tokenizer": "reconstructed",
+    "fixed_prompts": "generated",
+    "metrics": "generated and scored",
+}
+"""By the last part of an evaluation's key."""
+
+
+def done_line(result: StageResult) -> str:
+    """Describe a finished output, and say how long it took."""
+    name = title(result.asset, result.partition)
+    how = "reused" if result.reused else f"{result.seconds:.1f} s"
+    if description := _describe_contents(result):
+        return f"{name}: {description} ({how})"
+    why = f"; rejected: {reasons}" if (reasons := format_reasons(result.counts)) else ""
+    return f"{name}: {result.counts.describe()} ({how}){why}"
+
+
+def describe_training(metadata: Mapping[str, Any]) -> str:
+    """Describe a training's steps, and its mean losses over the first and the last of them.
+
+    The loss of a policy says nothing, so rewards take its place. `metadata` is that of the manifest.
+    """
+    first, last = metadata["first"], metadata["last"]
+    titles = {name: name.replace("/", " ", 1) for name in last if name.startswith("reward/")}
+    parts = [format_count(metadata["steps"], "step")]
+    for name, label in (titles or {"loss": "loss", "loss/held_out": "held-out loss"}).items():
+        ends = dict.fromkeys(f"{means[name]:.2f}" for means in (first, last) if name in means)
+        parts += [f"{label} {' to '.join(ends)}"] if ends else []
+    return ", ".join(parts)
+
+
+def format_count(number: int, noun: str) -> str:
+    """Format a number with a regular noun: `1 step`, `1,200 steps`."""
+    return f"{number:,} {noun}{'s' * (number != 1)}"
+
+
+def _describe_contents(result: StageResult) -> str:
+    """Describe an output that is not a set of records. Return an empty string if the counts say it best."""
+    kind, counts = result.asset.partition("/")[0], result.counts
+    if kind not in _NOT_RECORDS:
+        return ""
+    manifest = find_manifest(result.folder)
+    metadata = manifest.metadata if manifest else {}
+    if {"steps", "first", "last"} <= metadata.keys():
+        return describe_training(metadata) + _describe_training_data(result)
+    if kind == "packs" and "packs" in metadata:
+        packed = f"{counts.kept:,} of {format_count(counts.total, 'document')}"
+        return f"{packed} in {format_count(metadata['packs'], 'pack')}{_describe_left_out(counts)}"
+    if kind == "cards":
+        return f"wrote the data card of {format_count(counts.total, 'document')}"
+    if kind == "tokenizer":
+        return _describe_untrained_tokenizer(metadata)
+    if verb := _EVALUATION_VERBS.get(result.asset.rpartition("/")[2]):
+        return f"{verb} {format_count(counts.kept, 'image')}"
+    return "" if counts.total else "finished"
+
+
+def _describe_untrained_tokenizer(metadata: Mapping[str, Any]) -> str:
+    if "copy_of" in metadata:
+        return f"needs no training, and is a copy of {metadata['copy_of']}"
+    if {"codebook_size", "images"} <= metadata.keys():
+        return f"fitted {metadata['codebook_size']:,} codes to {format_count(metadata['images'], 'image')}"
+    return "imported the pretrained weights"
+
+
+def _describe_training_data(result: StageResult) -> str:
+    """Say which of a training's inputs it did not learn from. Stages count packs, all others images."""
+    counts = result.counts
+    if unread := counts.rejected.get("not_reached"):
+        return f"; too few steps to reach {unread:,} of {format_count(counts.total, 'pack')}"
+    if counts.kept == counts.total:
+        return ""
+    images = format_count(counts.total, "image")
+    return f"; learnt from {counts.kept:,} of {images}{_describe_left_out(counts)}"
+
+
+def _describe_left_out(counts: Counts) -> str:
+    errors = f"errored {counts.errored:,}" if counts.errored else ""
+    reasons = ", ".join(filter(None, (format_reasons(counts), errors)))
+    return f"; left out: {reasons}" if reasons else ""

@@ -1,0 +1,108 @@
+"""Progress for a pipe, a log file or a notebook: plain lines, without control characters."""
+
+from __future__ import annotations
+
+import sys
+import threading
+import time
+from contextlib import suppress
+from typing import TYPE_CHECKING, Self
+
+from nextscale.infra.job_progress import JobProgress, format_duration
+from nextscale.infra.reporter import Reporter
+from nextscale.pipelines.api.console import title
+from nextscale.pipelines.api.result_lines import done_line
+from nextscale.pipelines.api.views.position import RunPosition
+
+if TYPE_CHECKING:
+    from nextscale.assets.stage_result import StageResult
+
+SECONDS_BETWEEN_LINES = 5.0
+"""The least time between two progress lines of one job."""
+
+LONGEST_SILENCE_SECONDS = 8.0
+"""After this long without a line, the view prints one even if the job has reported nothing."""
+
+
+class LineView:
+    """Prints one line when a job starts, every few seconds while it runs, and when its asset is finished."""
+
+    def __init__(self) -> None:
+        self.lock = threading.Lock()
+        self.position = RunPosition()
+        self._jobs: dict[str, _JobLines] = {}
+        self._phase = ""
+        self._last_line = time.monotonic()
+        self._closed = threading.Event()
+
+    def __enter__(self) -> Self:
+        self._closed.clear()
+        self._heartbeat = threading.Thread(target=self._break_silences, name="progress-lines", daemon=True)
+        self._heartbeat.start()
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self._closed.set()
+        self._heartbeat.join()
+
+    def show_phase(self, phase: str) -> None:
+        """Set the text to print if no job is running and nothing has been printed for a while."""
+        self._phase = phase
+
+    def watch(self, asset: str, partition: str | None) -> Reporter:
+        """Print that the job has started."""
+        name, place = title(asset, partition), self.position.describe(asset, partition)
+        self.say(f"{name}: started ({place})" if place else f"{name}: started")
+        job = self._jobs[name] = _JobLines(self, name)
+        return job
+
+    def unwatch(self, asset: str, partition: str | None) -> None:
+        """Print no more lines about the job."""
+        self._jobs.pop(title(asset, partition), None)
+
+    def finish(self, result: StageResult) -> None:
+        """Print the asset's result."""
+        self.unwatch(result.asset, result.partition)
+        self.position.finish(result.asset, result.partition)
+        self.say(done_line(result))
+
+    def say(self, line: str) -> None:
+        """Write one line; jobs report from several threads."""
+        with self.lock:
+            self._last_line = time.monotonic()
+            print(f"{line}\n", end="", file=sys.stderr, flush=True)
+
+    def _break_silences(self) -> None:
+        while not self._closed.wait(LONGEST_SILENCE_SECONDS / 16):
+            if time.monotonic() - self._last_line < LONGEST_SILENCE_SECONDS:
+                continue
+            # If the reader of stderr is gone, the job's own next line raises the error.
+            with suppress(OSError, ValueError):
+                if jobs := list(self._jobs.values()):
+                    self.say(jobs[-1].describe_waiting())
+                elif self._phase:
+                    self.say(f"{self._phase}...")
+
+
+class _JobLines(JobProgress):
+    """The reporter of one job without a terminal."""
+
+    def __init__(self, view: LineView, name: str) -> None:
+        super().__init__()
+        self._view, self._name = view, name
+        self._last_line = time.monotonic()
+
+    def progress(self, done: int, total: int, unit: str) -> None:
+        super().progress(done, total, unit)
+        if time.monotonic() - self._last_line >= SECONDS_BETWEEN_LINES:
+            self._last_line = time.monotonic()
+            self._view.say(f"{self._name}: {self.snapshot().describe()}")
+
+    def log(self, message: str) -> None:
+        self._view.say(f"{self._name}: {message}")
+
+    def describe_waiting(self) -> str:
+        """Return the line for a job that has not reported for a while."""
+        progress = self.snapshot()
+        parts = (f"running for {format_duration(progress.seconds)}", progress.describe())
+        return f"{self._name}: {', '.join(filter(None, parts))}"
