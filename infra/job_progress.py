@@ -80,7 +80,8 @@ class JobProgress(SilentReporter):
             rate = None
         # The rate starts from the first report, since the work before it may come from an earlier run.
         if self._samples and done > previous:
-            first_time, first_done = self._samples[0]
+            # The first interval includes loading models, so it is left out once there are others.
+            first_time, first_done = self._samples[1 if len(self._samples) > 2 else 0]
             rate = (done - first_done) / (now - first_time) if now > first_time else None
         if not self._samples or (done > previous and now - self._samples[-1][0] >= 1):
             self._samples.append((now, done))

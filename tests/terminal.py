@@ -34,6 +34,9 @@ class Terminal:
         with self._lock:
             return "\n".join(line.rstrip() for line in self._screen.display).rstrip()
 
+    def shows_cursor(self):
+        return not self._screen.cursor.hidden
+
     def wait_for(self, pattern):
         """Return the match of a regular expression, once the screen of the running command has one."""
         return wait_until(

@@ -41,8 +41,11 @@ def evaluate(
     from nextscale.pipelines.workspace.resolve import find_stored
 
     stored = find_stored(model, home, stage, step)
+    results = []
     with make_view() as view:
-        results = list(evaluate_model(stored, view.watch, benchmarks))
+        for result in evaluate_model(stored, view.watch, benchmarks):
+            view.unwatch(result.asset, result.partition)
+            results.append(result)
     print(f"model: {stored.name}")
     for result in results:
         if (accuracy := read_manifest(result.folder).metadata.get("overall_accuracy")) is not None:

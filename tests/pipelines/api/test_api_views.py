@@ -119,6 +119,18 @@ def test_the_bar_and_the_counts_fit_beside_a_long_name_and_large_numbers(clock, 
     assert metrics == "  loss 3.215  held-out loss 3.402"
 
 
+@pytest.mark.parametrize("encoding", ["utf-8", "ascii"])
+def test_a_narrow_terminal_keeps_the_count_and_gets_no_stacked_lines(encoding):
+    stream = type("Stream", (io.StringIO,), {"encoding": encoding})()
+    with BarView(Console(file=stream, force_terminal=True, width=30, _environ={})) as view:
+        report = view.watch("evaluation/pretrain_256/fixed_prompts", None)
+        for done in range(1, 6):
+            report.progress(done, 120, "steps")
+            _heading, bar = draw(view, 30)
+    assert "5/120 steps" in bar
+    assert stream.getvalue().isascii() == (encoding == "ascii")
+
+
 def test_the_rate_starts_again_with_each_phase_of_a_job(clock):
     with make_bars(80) as view:
         report = view.watch("evaluation/sft/metrics", None)

@@ -87,7 +87,7 @@ def test_a_running_stage_is_on_the_screen_and_in_status(forked_python, in_proces
     screen = terminal.screen()
     assert screen.count("t2i/score_slow [t2i-0000]: 12 in = 12 kept") == 1
     assert "━" not in screen, "the bars must be erased"
-    assert "running" not in in_process("status").stdout
+    assert " running" not in in_process("status").stdout
     assert not list((tmp_path / "home").rglob("in_progress"))
 
     with run_on_terminal([forked_python, COMMAND, "export-dataset", "-o", "out"], cwd=tmp_path) as terminal:
@@ -112,9 +112,10 @@ def test_ctrl_c_cancels_the_run_and_a_kill_fails_it(forked_python, in_process, t
         terminal.wait_for(HELD_BAR % 20)
         terminal.process.kill() if is_killed else terminal.press_ctrl_c()
         assert terminal.wait_for_exit() == (-signal.SIGKILL if is_killed else 130)
-    wait_until(lambda: "running" not in in_process("status").stdout, "status to notice the end")
+    wait_until(lambda: " running" not in in_process("status").stdout, "status to notice the end")
     if not is_killed:
         assert terminal.screen().endswith("interrupted: run the same command again to continue")
+        assert terminal.shows_cursor()
         assert "error" not in terminal.screen().replace("errored", "")
     (tmp_path / "go").touch()
     assert in_process(*gated_run(tmp_path)).returncode == 0
