@@ -6,7 +6,7 @@ import copy
 import os
 import sys
 from collections import OrderedDict
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from functools import cache, partial
 from pathlib import Path
@@ -14,9 +14,28 @@ from typing import Any
 
 import dagster as dg
 import yaml
+from dagster._config import ConfigType, ConfigTypeKind, PostProcessingError
 from dagster._core.remote_origin import RegisteredCodeLocationOrigin, RemoteRepositoryOrigin
 
 _MOST_ENGINES = 16
+
+
+class ConvertedType(ConfigType):
+    """A type of run configuration whose values are checked and converted by a function.
+
+    Dagster calls the function when a run is launched, and refuses the run if it raises `ValueError`.
+    """
+
+    def __init__(self, name: str, convert: Callable[[Any], Any]) -> None:
+        super().__init__(key=name, kind=ConfigTypeKind.ANY, given_name=name)
+        self.convert = convert
+
+    def post_process(self, value: Any) -> Any:
+        """Return the converted value."""
+        try:
+            return self.convert(value)
+        except ValueError as error:
+            raise PostProcessingError(str(error)) from None
 
 
 def listing_runs_under(

@@ -28,7 +28,7 @@ def compare(
     none, all models of the home. It also works during a run. `nextscale up` adds curves and samples.
 
     - `nextscale compare finetune/4f0c2a19 finetune/91e27b3d@best`
-    - `nextscale run --set 'variants.two_heads={model.separate_heads: true}' --set 'seeds=[0, 1, 2]'`
+    - `nextscale run --set 'variants.noisier={tokens.self_correction.top_k: 16}' --set 'seeds=[0, 1, 2]'`
     - `nextscale compare --json`: also the value of each seed, and the names of the models
     """
     from nextscale.pipelines.api.suggested_commands import command

@@ -17,7 +17,7 @@ def models(home: HomeOption = None, as_json: JsonOption = False) -> None:
     """List the models in a home with their recipe, step and date, the newest last; and the shipped ones.
 
     `fresh` belongs to the current recipe, and so does `outdated`, which older code trained. `stale` belongs
-    to an earlier recipe or to earlier data. All of them can be used:
+    to an earlier recipe or to earlier data. All of them can be used, as here in the demo's home:
 
     - `nextscale generate "a red circle" --model pretrain_256/4f0c2a19`, and `serve`, `evaluate` and `export`
     - `nextscale continue --model pretrain_256/4f0c2a19 --steps 500`

@@ -89,7 +89,7 @@ def run(
     - `nextscale run --recipe folder --set sources.t2i.uri=./holiday`
     - `nextscale run --fit 128`: the same images at 128 pixels, in place of the size that was chosen
     - `nextscale run --recipe my.yaml --select group:curation_t2i --home s3://bucket/project`
-    - `nextscale run --set stages.pretrain_256.steps=500`
+    - `nextscale run --recipe photos --set sources.t2i.uri=./holiday --set stages.pretrain.steps=500`
     - `nextscale run --rebuild training/sft+`: after an upgrade, train this stage with the corrected code
     """
     _run(nextscale.Project(recipe, home, settings, fit=fit), verbose, select, rebuild, as_json)

@@ -82,12 +82,12 @@ class _Launch:
 def _number(name: str, text: str) -> float:
     is_whole, least = name in ("steps", "lora_rank"), int(name == "steps")
     try:
-        number = int(text) if is_whole else float(text)
+        number = float(text)
     except ValueError:
         number = math.nan
-    if not least <= number < 1e9:
+    if not least <= number < 1e9 or (is_whole and not number.is_integer()):
         raise UserError(f"cannot be {text[:40]!r}", name, f"Give a {'whole ' * is_whole}number from {least}")
-    return number
+    return int(number) if is_whole else number
 
 
 def find_model(workspace: Workspace, name: str, finished: bool = True) -> StoredModel:

@@ -19,6 +19,7 @@ from nextscale.assets.partitions import Drops
 from nextscale.infra import storage
 from nextscale.infra.formats import require_json_format
 from nextscale.infra.plugins.settings import plugins_in
+from nextscale.jobs.fingerprints.pins import ORIGINS
 from nextscale.jobs.recipe import Recipe
 
 FORMAT = 1
@@ -108,4 +109,4 @@ def remember(project: Project, drops: Drops) -> None:
 
 
 def _uri(home: str, folder: str) -> str:
-    return storage.join(home, "recipes/outputs", f"{folder.removeprefix(f'{home}/')}.json")
+    return storage.join(home, ORIGINS, f"{folder.removeprefix(f'{home}/')}.json")
