@@ -9,6 +9,7 @@ import dagster as dg
 from pydantic import Field
 
 from nextscale.assets.execution.killed import living_executor
+from nextscale.assets.execution.launch_numbers import config_type
 from nextscale.assets.execution.metadata import counts_metadata, picture_markdown
 from nextscale.assets.execution.pools import CORES
 from nextscale.assets.home.project import Project
@@ -60,14 +61,21 @@ class ComparePackers(dg.Config):
 def compare_packers(project: Project) -> dg.JobDefinition:
     """The Dagster job for a project."""
     names = project.namespace
+    # The schema that Dagster would derive from the class refuses numbers such as `5e-1`.
+    fields = {
+        key: dg.Field(config_type(field.annotation), default_value=None, description=field.description)
+        for key, field in ComparePackers.model_fields.items()
+    }
 
     @dg.op(
         name=names.name("simulate"),
         pool=names.pool(CORES),
         out=dg.Out(dg.Nothing),
+        config_schema=dg.Field(fields, description=ComparePackers.__doc__),
         description="Simulate every packer on the documents' lengths and costs.",
     )
-    def simulate(context: dg.OpExecutionContext, config: ComparePackers) -> None:
+    def simulate(context: dg.OpExecutionContext) -> None:
+        config = ComparePackers(**context.op_config)
         packing = {
             "max_tokens": config.max_tokens,
             "fill": config.fill,

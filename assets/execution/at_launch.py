@@ -8,12 +8,12 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import replace
-from types import NoneType
-from typing import Any, get_args
+from typing import Any
 
 import dagster as dg
 from pydantic import ValidationError
 
+from nextscale.assets.execution.launch_numbers import NUMBER, WHOLE_NUMBER, config_type
 from nextscale.assets.home.project import Project
 from nextscale.assets.job_asset import JobAsset
 from nextscale.infra.errors import UserError
@@ -29,10 +29,10 @@ _WITH_HYPERPARAMETERS = (
     "stored in the home's recipe; the model of the earlier ones stays."
 )
 _HYPERPARAMETERS: dict[str, tuple[Any, str]] = {
-    "learning_rate": (float, "Peak learning rate."),
-    "steps": (int, "Optimizer steps."),
-    "mixture": ({str: float}, "The relative share of tokens of each family."),
-    "lora_rank": (int, "Train a LoRA of this rank; 0: all weights."),
+    "learning_rate": (NUMBER, "Peak learning rate."),
+    "steps": (WHOLE_NUMBER, "Optimizer steps."),
+    "mixture": ({str: NUMBER}, "The relative share of tokens of each family."),
+    "lora_rank": (WHOLE_NUMBER, "Train a LoRA of this rank; 0: all weights."),
     "start_from": (str, "A model or checkpoint, such as `finetune/4f0c2a19@best`; empty: the default."),
 }
 """They have no default, which would overwrite a recipe that has changed since Dagster loaded it."""
@@ -46,7 +46,7 @@ def form(asset: JobAsset, recipe: Recipe, hyperparameters: bool = False) -> dg.F
     section = getattr(asset.settings(recipe, None), name)
     fields = {
         key: dg.Field(
-            _type(field.annotation), default_value=getattr(section, key), description=field.description
+            config_type(field.annotation), default_value=getattr(section, key), description=field.description
         )
         for key, field in type(section).model_fields.items()
         if key in shown
@@ -68,16 +68,18 @@ def as_launched(project: Project, run_config: Mapping[str, Any]) -> Project:
         step = project.namespace.key(f"training/{stage}").to_python_identifier()
         config = run_config.get("ops", {}).get(step, {}).get("config", {})
         if project.change_stage and (
-            given := {key: config[key] for key in _HYPERPARAMETERS if key in config}
+            given := {key: _convert(key, config[key]) for key in _HYPERPARAMETERS if key in config}
         ):
             project = replace(project, recipe=project.change_stage(stage, given))
     return project
 
 
-def _type(annotation: Any) -> Any:
-    """Dagster's type for `int`, `bool`, or one of them and None."""
-    options = [one for one in get_args(annotation) if one is not NoneType]
-    return dg.Noneable(options[0]) if options else annotation
+def _convert(key: str, value: Any) -> Any:
+    """Convert a hyperparameter as its field does: a run's configuration is stored as it was typed."""
+    kind = _HYPERPARAMETERS[key][0]
+    if isinstance(kind, dict):
+        return {name: kind[str].convert(one) for name, one in value.items()}
+    return value if kind is str else kind.convert(value)
 
 
 def with_given(asset: JobAsset, spec: JobSpec[Any], given: Mapping[str, Any] | None) -> JobSpec[Any]:
