@@ -2,6 +2,7 @@
 
 Loaders get a local path from here, so they never use the network, and all fail in the same words.
 huggingface_hub comes with transformers. Its parts are imported late, as most commands need none of them.
+`download_progress.py` shows the progress of downloads, or passes it to a caller.
 """
 
 from __future__ import annotations
@@ -10,9 +11,8 @@ import glob
 import json
 import os
 import re
-import sys
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager, nullcontext, suppress
+from contextlib import contextmanager, suppress
 from functools import partial
 from logging import ERROR
 from pathlib import Path
@@ -20,6 +20,7 @@ from pathlib import Path
 import huggingface_hub
 from safetensors import SafetensorError, safe_open
 
+from nextscale.model.download_progress import track_download
 from nextscale.model.git_lfs import naming_pointers
 
 PIN = "@@"
@@ -114,24 +115,45 @@ def open_clip_name(name: str, weights: bool = True) -> str:
 
 
 def commit_of(name: str) -> str:
-    """The commit that a hub name means now; if the hub cannot serve that, the newest one in the cache.
+    """The commit whose files the hub serves for a name now; if it serves none, the newest one in the cache.
 
     Raises:
         UnavailableError: as `local_folder`.
     """
     repository, _, revision = split_name(name)
-    snapshots = [] if revision else _cached(repository, "main").parent.glob("*")
-    cached = [one for one in snapshots if any(one.glob("**/*.safetensors"))]
+    commit = None
     try:
         with _explained(name):
             commit = huggingface_hub.resolve_revision(repository, revision=revision).resolved
-            if cached and commit not in {one.name for one in cached}:  # the branch has moved: is it served?
-                next(iter(huggingface_hub.list_repo_tree(repository, revision=commit)), None)
-    except UnavailableError:
+            if commit == revision or _has_weights(_cached(repository, commit)):
+                return commit
+            return commit if _is_served(repository, commit) else _find_served_commit(repository, revision)
+    except UnavailableError as error:
+        snapshots = [] if revision else list(_cached(repository, "main").parent.glob("*"))
+        cached = [one for one in snapshots if _has_weights(one)]
+        if not cached and commit and isinstance(error, UnreachableError):
+            # A text tokenizer, for example, is complete without safetensors.
+            cached = [one for one in [_cached(repository, commit)] if one.is_dir()] or snapshots
         if not cached:
             raise
         return max(cached, key=lambda one: one.stat().st_mtime_ns).name
-    return commit
+
+
+def find_replacement_commit(name: str, commit: str) -> str | None:
+    """Return the commit that a name means now, if an earlier commit of it is neither cached nor served.
+
+    Returns None if the earlier commit can be used, if there is no other, or if the hub does not answer.
+    """
+    repository, _, revision = split_name(name)
+    if commit == revision or _has_weights(_cached(repository, commit)):
+        return None
+    with suppress(UnavailableError):
+        with _explained(name):
+            if _is_served(repository, commit):
+                return None
+        if (current := commit_of(name)) != commit:
+            return current
+    return None
 
 
 def split_name(name: str) -> tuple[str, str, str | None]:
@@ -145,6 +167,47 @@ def split_name(name: str) -> tuple[str, str, str | None]:
             f"{name!r} is not a valid Hugging Face name", "Write owner/name, or give a path"
         )
     return found[1], found[2].lstrip("/"), found[4] or found[3]
+
+
+def _has_weights(snapshot: Path) -> bool:
+    return any(snapshot.glob("**/*.safetensors"))
+
+
+def _is_served(repository: str, commit: str) -> bool:
+    """Return whether the hub serves a commit's files. A mirror may name a commit that it does not have."""
+    from huggingface_hub import errors
+
+    if _listing(repository, commit).exists() and any(_cached(repository, commit).glob("*")):
+        return True  # it has done so before
+    try:
+        _request_file_commit(repository, commit)
+    except errors.HfHubHTTPError:
+        return False
+    return True
+
+
+def _find_served_commit(repository: str, branch: str | None) -> str:
+    """Return the commit that a branch's files come from. Raises the hub's error if it is not served."""
+    commit = _request_file_commit(repository, branch or "main")
+    _request_file_commit(repository, commit)
+    return commit
+
+
+def _request_file_commit(repository: str, revision: str) -> str:
+    """Make the two requests that start a download, and return the commit that the hub reports for a file."""
+    entries = huggingface_hub.list_repo_tree(repository, revision=revision, recursive=True)
+    files = [one.path for one in entries if isinstance(one, huggingface_hub.RepoFile)]
+    if not files:
+        return revision
+    # A mirror may list files that it does not have, so prefer one that loaders read.
+    file = max(files, key=lambda path: (path.endswith("config.json"), path.endswith(".json"), -len(path)))
+    url = huggingface_hub.hf_hub_url(repository, file, revision=revision)
+    return huggingface_hub.get_hf_file_metadata(url).commit_hash or revision
+
+
+def _listing(repository: str, commit: str) -> Path:
+    """Return the file in which the cache stores the list of a commit's files."""
+    return _cached(repository, commit).parent.with_name("trees") / f"{commit}.json"
 
 
 def _cached(name: str, commit: str) -> Path:
@@ -190,7 +253,6 @@ def _conversion(name: str, commit: str) -> str | None:
 def _download(name: str, commit: str, patterns: Sequence[str]) -> None:
     """Fill the cache. If it has everything, nothing is asked and no progress is shown."""
     from huggingface_hub import errors
-    from huggingface_hub.utils.tqdm import disable_progress_bars
 
     repository, path, _ = split_name(name)
     others = [one for one in _NOT_OURS if not path]
@@ -202,13 +264,13 @@ def _download(name: str, commit: str, patterns: Sequence[str]) -> None:
         ignore_patterns=others,
     )
     # Without the repository's listing, the cache takes any part of it for the whole.
-    listing = _cached(repository, commit).parent.with_name("trees") / f"{commit}.json"
+    listing = _listing(repository, commit)
     with _explained(name):
         with suppress(errors.LocalEntryNotFoundError):
             if listing.exists() and get(local_files_only=True):
                 return
-        with nullcontext() if sys.stderr.isatty() else disable_progress_bars():
-            get()
+        with track_download(repository) as counting_bar:
+            get(tqdm_class=counting_bar)
         if not listing.exists():
             raise ConnectionError  # it fell back on the cache
 
@@ -223,7 +285,10 @@ def _explained(name: str) -> Iterator[None]:
     shown, verbosity = name.partition(PIN)[0], logging.get_verbosity()
     logging.set_verbosity(ERROR)
     try:
-        yield
+        with _explain_unserved_commit(repository, revision):
+            yield
+    except UnavailableError:
+        raise
     except errors.GatedRepoError as error:
         fix = f"Accept its terms at https://huggingface.co/{repository}, then run `hf auth login`"
         raise UnavailableError(f"{repository} is gated", fix) from error
@@ -244,6 +309,28 @@ def _explained(name: str) -> Iterator[None]:
         raise UnreachableError(what, f"Run `{_command(name)}` with network access") from error
     finally:
         logging.set_verbosity(verbosity)
+
+
+@contextmanager
+def _explain_unserved_commit(repository: str, revision: str | None) -> Iterator[None]:
+    """Raise `UnavailableError` if the revision is a commit, and the hub answers that it does not have it."""
+    from huggingface_hub import errors
+
+    try:
+        yield
+    except errors.RepositoryNotFoundError:
+        raise
+    except (errors.HfHubHTTPError, errors.LocalEntryNotFoundError) as error:
+        answer = error if isinstance(error, errors.HfHubHTTPError) else error.__cause__
+        is_missing = isinstance(answer, errors.HfHubHTTPError) and answer.response.status_code == 404
+        if not (is_missing and re.fullmatch("[0-9a-f]{40}", revision or "")):
+            raise
+        what = f"{repository} is pinned to commit {revision}, which is not cached and which the hub lacks"
+        fix = (
+            "Set HF_ENDPOINT to a hub that has it, or name another revision after @, "
+            "which makes earlier outputs stale"
+        )
+        raise UnavailableError(what, fix) from error
 
 
 def _command(name: str) -> str:

@@ -16,6 +16,14 @@ class Hub(ThreadingHTTPServer):
     def __init__(self):
         super().__init__(("127.0.0.1", 0), _Handler)
         self.commits, self.branches, self.parents, self.gated, self.requests = {}, {}, {}, set(), []
+        self.unserved, self.before_download = {}, lambda path: None
+
+    def name_unserved_commit(self, repository, refuses=("tree", "resolve")):
+        """Act as a mirror that names a commit for `main` but answers 404 to these requests for it."""
+        commit = hashlib.sha1(f"unserved {repository}".encode()).hexdigest()
+        self.commits[commit] = self.commits[self.branches[repository, "main"]]
+        self.unserved[repository] = commit, refuses
+        return commit
 
     def push(self, repository, files, branch="main"):
         """Publish a folder, or bytes by path, and return the commit."""
@@ -45,6 +53,9 @@ class _Handler(BaseHTTPRequestHandler):
         commit = hub.branches.get((repository, revision), revision)
         if commit not in hub.commits:
             return self.answer(404, b"", {"X-Error-Code": "RevisionNotFound"})
+        unserved, refuses = hub.unserved.get(repository, (None, ()))
+        if commit == unserved and verb in refuses:
+            return self.answer(404, b"", {})
         files = hub.commits[commit]
         if verb == "commits":
             same = {"authors": [], "date": "2024-01-01T00:00:00.000Z", "title": "", "message": ""}
@@ -54,14 +65,22 @@ class _Handler(BaseHTTPRequestHandler):
                 [{"type": "file", "path": k, "size": len(v), "oid": _tag(v)} for k, v in files.items()]
             )
         if verb != "resolve":
-            return self.json({"id": repository, "sha": commit})
+            return self.json(
+                {"id": repository, "sha": unserved if unserved and revision == "main" else commit}
+            )
+        return self.file(repository, commit, file)
+
+    do_HEAD = do_GET
+
+    def file(self, repository, commit, file):
+        hub, files = self.server, self.server.commits[commit]
         if repository in hub.gated:
             return self.answer(401, b"", {"X-Error-Code": "GatedRepo"})
         if file not in files:
             return self.answer(404, b"", {"X-Error-Code": "EntryNotFound"})
+        if self.command == "GET":
+            hub.before_download(file)
         return self.answer(200, files[file], {"ETag": f'"{_tag(files[file])}"', "X-Repo-Commit": commit})
-
-    do_HEAD = do_GET
 
     def discussions(self, repository):
         """Every branch `refs/pr/N` is a conversion to safetensors."""

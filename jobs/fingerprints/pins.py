@@ -2,6 +2,7 @@
 
 Jobs load that commit from then on, so one home never mixes two versions of a model. Fingerprints cover the
 name as the recipe has it, which needs no network: to move on, a recipe names `owner/name@commit`.
+The only pin that is ever replaced is one that the hub does not serve and that no output was built with.
 """
 
 from __future__ import annotations
@@ -17,17 +18,64 @@ from nextscale.infra import storage
 from nextscale.infra.errors import UserError
 from nextscale.jobs.fingerprints.named_models import named_models
 from nextscale.jobs.fingerprints.places import map_places
-from nextscale.model.hub import PIN, UnavailableError, commit_of
+from nextscale.model.hub import PIN, UnavailableError, commit_of, find_replacement_commit
 
 S = TypeVar("S", bound=BaseModel)
+
+ORIGINS = "recipes/outputs"
+"""The folder of a home with a record for each output, `<output's folder>.json`, which has its commits."""
 
 
 def pin(home: str, settings: BaseModel) -> None:
     """Record today's commit of each model that has none yet. One that cannot be found is left to its job."""
+    replace_unserved_pins(home, settings)
     for model in named_models(settings):
         if model.hub_name and find_pin(home, model.hub_name) is None:
             with suppress(UnavailableError):
                 storage.publish_bytes(_uri(home, model.hub_name), commit_of(model.hub_name).encode())
+
+
+def replace_unserved_pins(home: str, settings: BaseModel) -> list[str]:
+    """Replace each pin that the hub does not serve and that no output was built with.
+
+    Returns:
+        A message for each pin that was replaced.
+    """
+    messages = []
+    for name in dict.fromkeys(model.hub_name for model in named_models(settings) if model.hub_name):
+        old, new = find_pin(home, name), find_usable_pin(home, name)
+        if old and new and new != old:
+            # Jobs that failed have recorded the old commit for their outputs, and a record is written once.
+            for record in _find_records(home, old):
+                storage.remove(record)
+            storage.publish_bytes(_uri(home, name), new.encode())
+            messages.append(
+                f"{name} is now pinned to commit {new}: the hub does not serve {old}, "
+                "and nothing was built with it"
+            )
+    return messages
+
+
+def find_usable_pin(home: str, hub_name: str) -> str | None:
+    """Return a name's pin as `replace_unserved_pins` would leave it, without writing to the home.
+
+    This asks the hub unless the pinned commit is cached.
+    """
+    commit = find_pin(home, hub_name)
+    if commit is None or (replacement := find_replacement_commit(hub_name, commit)) is None:
+        return commit
+    outputs = (
+        storage.join(home, record.rpartition(f"{ORIGINS}/")[2].removesuffix(".json"))
+        for record in _find_records(home, commit)
+    )
+    # An unfinished output counts too, because its job would resume from the files that it has.
+    return commit if any(storage.list_everything(folder)[0] for folder in outputs) else replacement
+
+
+def _find_records(home: str, commit: str) -> list[str]:
+    """Return the URIs of the records of all outputs whose jobs were started with a commit."""
+    files, _ = storage.list_everything(storage.join(home, ORIGINS))
+    return [file.uri for file in files if commit.encode() in storage.read_bytes(file.uri)]
 
 
 def find_pin(home: str, hub_name: str) -> str | None:

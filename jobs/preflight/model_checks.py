@@ -12,7 +12,7 @@ from pydantic import BaseModel
 from nextscale.infra.errors import UserError
 from nextscale.jobs.evaluate.settings import MetricsSettings
 from nextscale.jobs.fingerprints.named_models import Named, named_models
-from nextscale.jobs.fingerprints.pins import pin, pinned
+from nextscale.jobs.fingerprints.pins import find_pin, find_usable_pin, pin, pinned, replace_unserved_pins
 from nextscale.jobs.preflight.architecture_checks import fit_checks
 from nextscale.jobs.preflight.benchmarks import require_benchmarks, retired_models
 from nextscale.jobs.recipe import Recipe
@@ -33,8 +33,8 @@ def check_models(
         was_trained: whether the home has trained the recipe's `model` before.
 
     Returns:
-        A warning for each model that could not be checked here, though its job may find it, and for each
-        hosted one that is shut down or will be.
+        A warning for each model that could not be checked here, though its job may find it, for each
+        pin that was replaced, and for each hosted model that is shut down or will be.
 
     Raises:
         UserError: names the setting.
@@ -42,6 +42,9 @@ def check_models(
     is_here = recipe.launcher == "in_process"  # a cluster has other files, and maybe another network
     if is_here:
         require_benchmarks(jobs, runs)
+    replaced = [line for one in jobs.values() if runs for line in replace_unserved_pins(home, one)]
+    if not runs:
+        _require_usable_pins(home, recipe, jobs)
     judged = [pinned(home, one) for one in jobs.values() if isinstance(one, MetricsSettings)]
     jobs = {key: one for key, one in jobs.items() if not isinstance(one, MetricsSettings)}
     named = (one for settings in jobs.values() for one in named_models(pinned(home, settings)))
@@ -60,7 +63,17 @@ def check_models(
             if not (warnings and _is_about_files(error)):
                 raise
     unusable = _unusable_judges(judged[0]) if judged and is_here else ()
-    return [*warnings.values(), *unusable, *retired_models(jobs)]
+    return [*replaced, *warnings.values(), *unusable, *retired_models(jobs)]
+
+
+def _require_usable_pins(home: str, recipe: Recipe, jobs: Mapping[str, BaseModel]) -> None:
+    """Refuse a pin that only a run can replace, because other commands do not write to the home."""
+    needed = {model.name for settings in jobs.values() for model in named_models(settings)}
+    for model in named_models(recipe):
+        name = model.hub_name
+        if name and model.name in needed and (commit := find_pin(home, name)) != find_usable_pin(home, name):
+            what = f"{name} is pinned to commit {commit}, which the hub does not serve"
+            raise UserError(what, model.setting, "Nothing was built with it, so `nextscale run` replaces it")
 
 
 def _unusable_judges(settings: MetricsSettings) -> Iterator[str]:

@@ -16,7 +16,7 @@ from pydantic import TypeAdapter, ValidationError
 from nextscale.infra.errors import UserError
 from nextscale.infra.text import decode_text
 from nextscale.jobs.extract.settings import FrameLevel
-from nextscale.jobs.fingerprints.pins import find_pin
+from nextscale.jobs.fingerprints.pins import find_usable_pin
 from nextscale.jobs.fingerprints.shipped_models import SETTINGS, find_shipped
 from nextscale.jobs.models.errors import blaming
 from nextscale.jobs.models.resolve import find_export
@@ -95,7 +95,7 @@ def _offered(name: str, values: Values, is_needed: bool, home: str | None) -> Va
     """The values that a model suggests for a recipe; none if it is not ours."""
     if not (is_needed or find_shipped(name) or Path(name).expanduser().is_dir()):
         return {}
-    commit = find_pin(home, name) if home and is_hub_name(name) else None
+    commit = find_usable_pin(home, name) if home and is_hub_name(name) else None
     with blaming(_WHERE, "Check the name"):
         export = find_export(f"{name}{PIN}{commit}" if commit else name)
     if export:
@@ -157,10 +157,16 @@ def _with(values: Values, offered: Values) -> Values:
         if key not in found or (key == "prompts" and found[key] is None):
             found[key] = value
         elif key == "levels":
-            found[key] = value | found[key] if isinstance(found[key], dict) else found[key]
+            found[key] = _with_levels(found[key], value) if isinstance(found[key], dict) else found[key]
         elif isinstance(value, dict) and isinstance(found[key], dict) and not _trains(key, found[key]):
             found[key] = _with(found[key], value)
     return found
+
+
+def _with_levels(own: Values, offered: Values) -> Values:
+    """Add the model's levels to a recipe's. A level that sets nothing but `pad` is the model's, padded."""
+    padded = {name for name in own.keys() & offered.keys() if _group(own[name]).keys() == {"pad"}}
+    return offered | own | {name: offered[name] | own[name] for name in padded}
 
 
 def _trains(key: str, section: Values) -> bool:

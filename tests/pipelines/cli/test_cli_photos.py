@@ -2,6 +2,7 @@
 
 import json
 import os
+import shutil
 import signal
 import subprocess
 import sys
@@ -59,6 +60,34 @@ def photos(tmp_path):
 def commit(hub, tmp_path):
     save_autoencoder(tmp_path / "vae")
     return hub.push("we/vae", tmp_path / "vae")
+
+
+@pytest.mark.usefixtures("ray_session")
+def test_a_home_recovers_from_a_commit_that_a_mirror_only_names(hub, commit, in_process, photos, tmp_path):
+    unserved = hub.name_unserved_commit("we/vae")
+    pin = tmp_path / "home/recipes/models/we%2Fvae"
+    pin.parent.mkdir(parents=True)
+    pin.write_text(unserved)
+    options = ["--recipe", "photos", "--home", str(tmp_path / "home"), *sets()]
+
+    planned = in_process("plan", *options)
+    assert planned.returncode != 0
+    assert "`nextscale run` replaces it" in planned.stderr
+    assert pin.read_text() == unserved
+
+    done = in_process("run", *options, "--select", "tokenizer/joint")
+    assert done.returncode == 0, done.stderr
+    assert f"we/vae is now pinned to commit {commit}" in done.stderr
+    assert pin.read_text() == commit
+
+    # Now an output was built with the pin, so it stays even if the hub and the cache lose that commit.
+    hub.unserved.clear()
+    hub.push("we/vae", hub.commits.pop(commit))
+    shutil.rmtree(tmp_path / "hub-cache")
+    refused = in_process("run", *options, "--select", "tokens/t2i")
+    assert refused.returncode != 0
+    assert f"we/vae is pinned to commit {commit}" in refused.stderr
+    assert pin.read_text() == commit
 
 
 def test_from_a_folder_without_captions_to_an_export(published, in_process, photos, tmp_path):
