@@ -246,10 +246,17 @@ def _explain(
     override = next((key for key in typed if f"{dotted}.".startswith(f"{key}.")), None)
     if override is not None and not _is_yaml(typed[override]):
         return UserError(f"the value of {override!r} is not valid YAML", "--set")
-    place = f"{path}:{_line(node, plain)}" if override is None else "--set"
+    # An override also creates the groups above its key, such as `pretrain` for `pretrain.steps`.
+    group = plain[:-1] if error["type"] == "missing" else plain
+    prefix = "".join(f"{part}." for part in group)
+    below = None if _is_written(node, group) else next((key for key in typed if key.startswith(prefix)), None)
+    place = f"{path}:{_line(node, plain)}" if override is None and below is None else "--set"
     if error["type"] == "extra_forbidden":
         known = _known_keys(model, location[:-1])
-        close = _elsewhere(model, dotted) or difflib.get_close_matches(str(location[-1]), known, n=1)
+        close = _elsewhere(model, dotted)
+        if below or (override and (close or len(plain) == 1)):
+            close, dotted = _find_meant_keys(model, data, below or dotted) or close, below or dotted
+        close = close or difflib.get_close_matches(str(location[-1]), known, n=1)
         guess = " or ".join(map(repr, close))
         fix = f"Did you mean {guess}?" if close else f"Known keys: {', '.join(sorted(known))}"
         return UserError(f"unknown key {dotted!r}", place, fix)
@@ -296,6 +303,15 @@ def _line(node: yaml.Node | None, location: list[Key]) -> int:
     return line
 
 
+def _is_written(node: yaml.Node | None, location: list[Key]) -> bool:
+    """Return whether the file has a value at a location."""
+    for part in location:
+        if (child := _child(node, part)) is None:
+            return False
+        node = child[1]
+    return True
+
+
 def _child(node: yaml.Node | None, part: Key) -> tuple[yaml.Node, yaml.Node] | None:
     if isinstance(node, yaml.MappingNode):
         # Keys that a group merges from another (`<<: *other`) come before its own.
@@ -327,6 +343,61 @@ def _elsewhere(model: type[BaseModel], dotted: str) -> list[str]:
     pairs = [zip(place, here, strict=False) for place in places]
     shared = [len(list(takewhile(lambda pair: pair[0] == pair[1], both))) for both in pairs]
     return [".".join(place) for place, n in zip(places, shared, strict=True) if n == max(shared)]
+
+
+def _find_meant_keys(model: type[BaseModel], data: dict[str, Any], dotted: str) -> list[str]:
+    """Return the keys of these settings that an unknown key may mean: it may lack groups, or be misspelt."""
+    typed, keys = dotted.split("."), list(dict.fromkeys(_list_keys(model, data)))
+    if any(_places(model, typed[-1])):  # the last part is spelt correctly
+        keys = [key for key in keys if key[-1] == typed[-1]]
+
+    def has_typed_parts(key: tuple[str, ...], similarity: float) -> bool:
+        """Return whether the key ends in the last typed part, and has the others before it in their order."""
+        groups = iter(key[:-1])
+        return _is_similar(typed[-1], key[-1], similarity) and all(
+            any(_is_similar(part, group, similarity) for group in groups) for part in typed[:-1]
+        )
+
+    exact = [key for key in keys if has_typed_parts(key, 1)]
+    similar = [key for key in keys if has_typed_parts(key, 0.8)]
+    found = exact or [key for key in similar if len(key) == len(typed)] or similar
+    found = found or [key for key in keys if key[-1] == typed[-1]]
+    # A section that the settings leave out is often unused, such as the training of a pretrained part.
+    written = [key for key in found if _has_group(data, key[:-1])]
+    return [".".join(key) for key in written or found]
+
+
+def _has_group(data: Any, location: tuple[str, ...]) -> bool:
+    for part in location:
+        data = data.get(part) if isinstance(data, dict) else None
+    return isinstance(data, dict)
+
+
+def _is_similar(one: str, other: str, least: float) -> bool:
+    return one == other or (least < 1 and difflib.SequenceMatcher(None, one, other).ratio() >= least)
+
+
+def _list_keys(annotation: Any, value: Any, groups: tuple[str, ...] = ()) -> Iterator[tuple[str, ...]]:
+    """Yield the keys that apply to a value, with its own names and kinds. A null section has no keys."""
+    if isinstance(value, BaseModel):
+        annotation, value = type(value), dict(value)
+    if not isinstance(value, dict):
+        return
+    if isinstance(annotation, type) and issubclass(annotation, BaseModel):
+        for name, field in annotation.model_fields.items():
+            yield (*groups, name)
+            default = {} if field.is_required() else field.default
+            yield from _list_keys(field.annotation, value.get(name, default), (*groups, name))
+    elif get_origin(annotation) is dict:
+        for name, one in value.items():
+            yield (*groups, str(name))
+            yield from _list_keys(get_args(annotation)[1], one, (*groups, str(name)))
+    else:
+        options = get_args(annotation)
+        tags = [one for one in value.values() if isinstance(one, str)]
+        tagged = [one for one in options if any(_has_tag(m, tag) for m in _models_in(one) for tag in tags)]
+        for option in tagged or options:
+            yield from _list_keys(option, value, groups)
 
 
 def _places(annotation: Any, name: str, groups: tuple[str, ...] = ()) -> Iterator[tuple[str, ...]]:

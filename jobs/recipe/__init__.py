@@ -36,6 +36,7 @@ from nextscale.jobs.evaluate.settings import Evaluation, Metrics
 from nextscale.jobs.extract.settings import FrameLevel, Tokens
 from nextscale.jobs.models.card_settings import Card
 from nextscale.jobs.models.settings import Model
+from nextscale.jobs.recipe.added_stages import adapt_packing_defaults, check_added_stages
 from nextscale.jobs.recipe.formats import FORMAT, upgrade
 from nextscale.jobs.recipe.inherited import inherit
 from nextscale.jobs.recipe.variants_section import Seeds, Variants
@@ -294,7 +295,14 @@ class Recipe(Section):
         for (before, earlier), (name, one) in pairwise(self.stages.items()):
             if one.packing.held_out > earlier.packing.held_out:
                 what = f"{name} would hold out documents that {before} trains on"
-                raise ValueError(f"stages.{name}.packing.held_out is above that of {before}: {what}")
+                earlier_stages = list(self.stages)[: list(self.stages).index(name)]
+                options = " ".join(
+                    f"--set stages.{key}.packing.held_out={one.packing.held_out:g}"
+                    for key in earlier_stages
+                    if self.stages[key].packing.held_out < one.packing.held_out
+                )
+                fix = f"Use at most {earlier.packing.held_out:g}, or train earlier stages with {options}"
+                raise ValueError(f"stages.{name}.packing.held_out is above that of {before}: {what}. {fix}")
         return self
 
     @model_validator(mode="after")
@@ -312,12 +320,11 @@ class Recipe(Section):
         if not isinstance(values, dict):
             return handler(values)
         context = info.context or {}
-        overridden = context.get("overridden", ())
-        values = inherit(
-            with_one_length(values, overridden), context.get("written", {}), context.get("home"), overridden
-        )
+        written, overridden = context.get("written", {}), context.get("overridden", ())
+        values = inherit(with_one_length(values, overridden), written, context.get("home"), overridden)
         values, notices = upgrade(values, context)
-        recipe = handler(values)
+        notices += check_added_stages(values, written, overridden)
+        recipe = handler(adapt_packing_defaults(values, written, overridden))
         for notice in notices:
             warn(notice)
         return recipe

@@ -33,7 +33,8 @@ SetOption = Annotated[
     list[str] | None,
     typer.Option(
         "--set",
-        help="Change one recipe setting, such as `stages.alignment.steps=20`. Repeatable; values are YAML.",
+        help="Change one recipe setting by its dotted key, such as `evaluation.samples_per_prompt=8`. "
+        "Repeatable; values are YAML.",
         metavar="KEY=VALUE",
     ),
 ]

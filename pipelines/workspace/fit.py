@@ -8,7 +8,9 @@ without one runs the file as it is written.
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import replace
 from typing import Any
 
@@ -19,10 +21,11 @@ from nextscale.infra.errors import UserError
 from nextscale.infra.settings import resolve_home
 from nextscale.infra.yaml_model import _split, _value
 from nextscale.jobs.recipe import Recipe, read_recipe
+from nextscale.jobs.recipe.added_stages import DEFAULT_HELD_OUT
 from nextscale.pipelines.compat.shipped_recipes import select_recipe_file
 from nextscale.pipelines.workspace import fit_photos
 from nextscale.pipelines.workspace.drafting import SHIPPED, draft
-from nextscale.pipelines.workspace.fit_choice import LEVEL, YIELDS_TO, choose, unfitted
+from nextscale.pipelines.workspace.fit_choice import FITTED_HELD_OUT, LEVEL, YIELDS_TO, choose, unfitted
 from nextscale.pipelines.workspace.fit_finetune import FINETUNE, for_model, for_sources, padded
 from nextscale.pipelines.workspace.home import Workspace, _find_stored
 
@@ -68,6 +71,9 @@ def fitted(
         written = read_recipe(str(select_recipe_file(SHIPPED, name, stored)))
         before = _undone(fit.settings_of(fit.parts if asked else yielded), resumed, written)
     is_new = fit is None and LEVEL not in yielded and not began_unfitted(place, name)
+    holds_out = asked != "off" and (asked or is_new or (fit and "held_out" in fit.parts))
+    if name == FOLDER and holds_out and LEVEL not in yielded:
+        own = [*_as_overrides(_align_held_out(own, resumed)), *own]
     if asked or is_new:
         fit = _choose(name, draft(home, recipe, [*before, *own]).recipe, asked or "auto", downloads)
     if fit and (asked or not resumed):
@@ -105,6 +111,28 @@ def _finetuning(home: str | None, recipe: str | None, own: list[str], stored: Re
     return draft(home, recipe, [*_as_overrides(suited), *own]) if suited else plain
 
 
+def _align_held_out(overrides: Iterable[str], resumed: Recipe | None) -> dict[str, float]:
+    """Return the `held_out` of the fitted stages, where the file's default would conflict with the user's.
+
+    A fit's `held_out` yields to the user's, but no stage may hold out more than the one before it. The stage
+    `alignment`, which a fit reduces to one step, is raised as far as the next stage needs.
+    """
+    first, second = FITTED_HELD_OUT
+    wanted = {}
+    for name, text in map(_split, overrides):
+        for key, value in _flatten(name, _value(text)):
+            with suppress(TypeError, ValueError):  # validation reports invalid values
+                if re.fullmatch(r"stages\.[^.]+\.packing\.held_out", key) and 0 <= float(value) <= 0.5:
+                    wanted[key] = float(value)
+    values = {}
+    if wanted.get(first, DEFAULT_HELD_OUT) < DEFAULT_HELD_OUT:
+        values = {second: wanted[first]}
+    elif first not in wanted and max(wanted.values(), default=0) > DEFAULT_HELD_OUT:
+        values = FITTED_HELD_OUT | {first: max(FITTED_HELD_OUT[first], wanted.get(second, 0))}
+    # A value that the user has set in an earlier run stays.
+    return {key: values[key] for key in values if not resumed or _at(resumed, key) == FITTED_HELD_OUT[key]}
+
+
 def _as_shipped(recipe: Recipe, home: str | None) -> Recipe:
     """The file of `finetune` with a recipe's model and LoRA."""
     keys = ("model.pretrained", f"stages.{FINETUNE}.lora")
@@ -127,7 +155,8 @@ def _own_models(stored: Recipe) -> list[str]:
 
 def _yielded(overrides: Iterable[str]) -> dict[str, str]:
     """The parts of a fit that overrides rule out, each with the key that does."""
-    keys = [key for name, text in map(_split, overrides) for key in (*_keys(name, _value(text)), f"{name}=")]
+    settings = ((name, dict(_flatten(name, _value(text)))) for name, text in map(_split, overrides))
+    keys = [key for name, values in settings for key in (*values, f"{name}=")]
     found = {
         part: key
         for part, groups in YIELDS_TO.items()
@@ -139,13 +168,13 @@ def _yielded(overrides: Iterable[str]) -> dict[str, str]:
     return found
 
 
-def _keys(key: str, value: Any) -> Iterator[str]:
-    """The dotted keys to which an override gives a value."""
+def _flatten(key: str, value: Any) -> Iterator[tuple[str, Any]]:
+    """Yield the dotted keys to which an override gives a value, each with that value."""
     if isinstance(value, dict) and value:
         for name, one in value.items():
-            yield from _keys(f"{key}.{name}", one)
+            yield from _flatten(f"{key}.{name}", one)
     elif value is not None:
-        yield key
+        yield key, value
 
 
 def _undone(settings: Mapping[str, Any], stored: Recipe, written: Recipe) -> list[str]:

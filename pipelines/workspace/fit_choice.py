@@ -14,6 +14,8 @@ from nextscale.jobs.recipe import Recipe
 
 LEVEL = "level"
 _HELD_OUT = ("stages.alignment.packing.held_out", "stages.pretrain_256.packing.held_out")
+FITTED_HELD_OUT = dict.fromkeys(_HELD_OUT, 0.12)
+"""Distances between generated and real images need a few dozen that were not trained on."""
 _OWN_MODEL = ("model.preset", "model.pretrained")
 
 YIELDS_TO = {
@@ -83,8 +85,7 @@ def choose(recipe: Recipe, asked: str, downloads: bool) -> Fit:
         "decoder": {"tokenizer.decoder": None},
         "transformer": _transformer(pixels),
         "workers": _one_worker("pretrain_256") if pixels <= _ON_A_CPU else {},
-        # Distances between generated and real images need a few dozen that were not trained on.
-        "held_out": dict.fromkeys(_HELD_OUT, 0.12),
+        "held_out": dict(FITTED_HELD_OUT),
     }
     if _is_available(_ENCODER, downloads):
         encoder = {"kind": "transformers", "model": _ENCODER, "precision": "full"}

@@ -169,7 +169,7 @@ class Old(Strict):
         ("limits.sizes", "'plans.<name>.sizes'"),
         ("plans.a.size", "'plans.<name>.steps.<name>.size'"),
         ("limits.radius", "'plans.<name>.shape.radius'"),
-        ("limits.name", "'plans.<name>.name' or 'name'"),
+        ("limits.name", "'name'"),
     ],
 )
 def test_a_key_that_has_moved_is_found(file: Path, key: str, place: str) -> None:
