@@ -23,21 +23,24 @@ _LINE_SECONDS = 5.0
 _BYTES_BAR = "huggingface_hub.snapshot_download"
 """The name of the bar in which `snapshot_download` adds up the bytes of all files."""
 
-_callbacks: list[DownloadCallback] = []
+_callbacks: list[tuple[DownloadCallback, Callable[[str], None]]] = []
 
 
 @contextmanager
-def report_downloads_to(callback: DownloadCallback) -> Iterator[None]:
+def report_downloads_to(
+    callback: DownloadCallback, on_end: Callable[[str], None] = lambda _: None
+) -> Iterator[None]:
     """Send the progress of this process's model downloads to a callback, and print none of it.
 
     The callback is called from a background thread four times a second, and once more when a download ends.
     The total is 0 until the first file starts, and grows as more files start. Cached files are not reported.
+    `on_end` gets the model's name after the last call, also if the download has failed.
     """
-    _callbacks.append(callback)
+    _callbacks.append((callback, on_end))
     try:
         yield
     finally:
-        _callbacks.remove(callback)
+        _callbacks.remove((callback, on_end))
 
 
 @contextmanager
@@ -48,7 +51,7 @@ def track_download(name: str) -> Iterator[Any]:
     bars: dict[str | None, tqdm] = {}
     lock, ended = threading.Lock(), threading.Event()
     printer = _ProgressPrinter()
-    callback = _callbacks[-1] if _callbacks else printer.show
+    callback, on_end = _callbacks[-1] if _callbacks else (printer.show, lambda _: printer.close())
 
     class CountingBar(tqdm):
         def __init__(self, *args: Any, **kwargs: Any) -> None:
@@ -76,7 +79,7 @@ def track_download(name: str) -> Iterator[Any]:
         reporter.join()
         if any(counts := count_bytes()):
             callback(name, *counts)
-        printer.close()
+        on_end(name)
 
 
 class _ProgressPrinter:

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Iterator
+from contextlib import ExitStack
 from typing import TYPE_CHECKING, Self
 
 from rich.console import Console
@@ -21,6 +22,7 @@ from nextscale.infra.reporter import Reporter
 from nextscale.infra.terminal_text import printable
 from nextscale.pipelines.api.console import title
 from nextscale.pipelines.api.result_lines import done_line
+from nextscale.pipelines.api.views.downloads import showing_downloads
 from nextscale.pipelines.api.views.position import RunPosition
 
 if TYPE_CHECKING:
@@ -40,13 +42,15 @@ class BarView:
         self.bars = _LiveLines(console)
         self.tasks: dict[str, TaskID] = {}
         self.position = RunPosition()
+        self._contexts = ExitStack()
 
     def __enter__(self) -> Self:
-        self.bars.start()
+        self._contexts.enter_context(showing_downloads(self.watch, self.unwatch))
+        self._contexts.enter_context(self.bars)
         return self
 
     def __exit__(self, *_: object) -> None:
-        self.bars.stop()
+        self._contexts.close()
 
     def show_phase(self, phase: str) -> None:
         """Show a spinner with this text while no job is running."""

@@ -5,13 +5,14 @@ from __future__ import annotations
 import sys
 import threading
 import time
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from typing import TYPE_CHECKING, Self
 
 from nextscale.infra.job_progress import JobProgress, format_duration
 from nextscale.infra.reporter import Reporter
 from nextscale.pipelines.api.console import title
 from nextscale.pipelines.api.result_lines import done_line
+from nextscale.pipelines.api.views.downloads import showing_downloads
 from nextscale.pipelines.api.views.position import RunPosition
 
 if TYPE_CHECKING:
@@ -33,17 +34,19 @@ class LineView:
         self._jobs: dict[str, _JobLines] = {}
         self._phase = ""
         self._last_line = time.monotonic()
-        self._closed = threading.Event()
+        self._contexts = ExitStack()
 
     def __enter__(self) -> Self:
-        self._closed.clear()
-        self._heartbeat = threading.Thread(target=self._break_silences, name="progress-lines", daemon=True)
-        self._heartbeat.start()
+        closed = threading.Event()
+        heartbeat = threading.Thread(target=self._break_silences, args=(closed,), name="lines", daemon=True)
+        heartbeat.start()
+        self._contexts.callback(heartbeat.join)
+        self._contexts.callback(closed.set)
+        self._contexts.enter_context(showing_downloads(self.watch, self.unwatch))
         return self
 
     def __exit__(self, *_: object) -> None:
-        self._closed.set()
-        self._heartbeat.join()
+        self._contexts.close()
 
     def show_phase(self, phase: str) -> None:
         """Set the text to print if no job is running and nothing has been printed for a while."""
@@ -72,8 +75,8 @@ class LineView:
             self._last_line = time.monotonic()
             print(f"{line}\n", end="", file=sys.stderr, flush=True)
 
-    def _break_silences(self) -> None:
-        while not self._closed.wait(LONGEST_SILENCE_SECONDS / 16):
+    def _break_silences(self, closed: threading.Event) -> None:
+        while not closed.wait(LONGEST_SILENCE_SECONDS / 16):
             if time.monotonic() - self._last_line < LONGEST_SILENCE_SECONDS:
                 continue
             # If the reader of stderr is gone, the job's own next line raises the error.

@@ -2,6 +2,7 @@
 
 import io
 import re
+from contextlib import suppress
 from itertools import count
 from types import SimpleNamespace
 
@@ -13,6 +14,7 @@ from tests.waiting import wait_until
 from nextscale.assets.stage_result import StageResult
 from nextscale.infra.catalogue import Counts
 from nextscale.infra.manifest import Manifest, Output
+from nextscale.model.download_progress import track_download
 from nextscale.pipelines.api.result_lines import done_line
 from nextscale.pipelines.api.views import lines
 from nextscale.pipelines.api.views.bars import BarView
@@ -148,6 +150,18 @@ def test_a_policy_shows_its_rewards_and_a_name_cannot_control_the_terminal():
         heading, metrics = draw(view, 80)
     assert r"[red]rl\x1b[2J" in heading
     assert metrics == "  reward colour 0.5"
+
+
+def test_a_download_has_a_bar_until_it_ends():
+    with make_bars(80) as view:
+        with suppress(ConnectionError), track_download("owner/model") as hub_bar:
+            hub_bar(name="huggingface_hub.snapshot_download", total=335_000_000).update(20_000_000)
+            wait_until(
+                lambda: draw(view, 80)[-1:] and "20/335 MB" in draw(view, 80)[-1], "the download's bar"
+            )
+            assert "download owner/model" in draw(view, 80)[0]
+            raise ConnectionError
+        assert draw(view, 80) == []
 
 
 LOSSES = {"steps": 120, "first": {"loss": 5.1}, "last": {"loss": 3.2, "loss/held_out": 3.4}}
