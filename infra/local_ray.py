@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import os
+import signal
 import socket
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from functools import partial
 from traceback import walk_tb
 from typing import Literal
@@ -21,7 +23,8 @@ _STARTED: set[str] = set()
 def ensure_ray() -> None:
     """Connect to the Ray this process already uses, or to `RAY_ADDRESS`, or start a local one.
 
-    A local Ray listens on loopback only and shares the cores of this machine.
+    A local Ray listens on loopback only and shares the cores of this machine. The signal handlers of this
+    process stay in place.
 
     Raises:
         UserError: no Ray answers at `RAY_ADDRESS`, or a local one does not start in time.
@@ -45,7 +48,8 @@ def ensure_ray() -> None:
     start = partial(ray.init, job_config=job, log_to_driver=False, logging_level="error")
     if address:
         _require_answer(address)
-        start(address=address)
+        with _keep_sigterm_handler():
+            start(address=address)
         return
     # Otherwise workers that share a training would look for each other under this machine's name, which
     # may lead nowhere, or on a network that the user's settings name for a cluster.
@@ -55,10 +59,44 @@ def ensure_ray() -> None:
     ray_constants.ENABLE_RAY_CLUSTER = False
     os.environ[ray_constants.ENABLE_RAY_CLUSTERS_ENV_VAR] = "0"
     try:
-        _start_patiently(partial(start, address="local", include_dashboard=False))
+        with _keep_sigterm_handler(), _block_hangup_in_children():
+            _start_patiently(partial(start, address="local", include_dashboard=False))
     finally:
         del os.environ[ray_constants.ENABLE_RAY_CLUSTERS_ENV_VAR]  # its processes have inherited it
     _STARTED.add(ray.get_runtime_context().get_session_name())
+
+
+@contextmanager
+def _keep_sigterm_handler() -> Iterator[None]:
+    """Prevent `ray.init` from replacing this process's SIGTERM handler, if it has one.
+
+    Ray's handler exits at once, without a checkpoint. Restoring ours afterwards would leave Ray's in place
+    for the many seconds that the start takes.
+    """
+    from ray._private import utils
+
+    set_handler = utils.set_sigterm_handler
+    if signal.getsignal(signal.SIGTERM) != signal.SIG_DFL:
+        utils.set_sigterm_handler = lambda _handler: None
+    try:
+        yield
+    finally:
+        utils.set_sigterm_handler = set_handler
+
+
+@contextmanager
+def _block_hangup_in_children() -> Iterator[None]:
+    """Block SIGHUP in the processes that start during the block, as Ray itself does with SIGINT.
+
+    A closed terminal sends SIGHUP to the whole process group, but a training needs its workers to write a
+    checkpoint. They still end with this process. SIGTERM cannot be blocked too, because Ray uses it to stop
+    its own processes.
+    """
+    before = signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGHUP})
+    try:
+        yield
+    finally:
+        signal.pthread_sigmask(signal.SIG_SETMASK, before)
 
 
 def _start_patiently(start: Callable[[], object]) -> None:
