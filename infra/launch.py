@@ -109,6 +109,7 @@ class RayJobsLauncher:
         Raises:
             UserError: the job reported something the user has to fix, or the server cannot be reached.
             RuntimeError: the job failed for another reason; contains the end of its log.
+            KeyboardInterrupt: the job has stopped on request.
         """
         client = server.connect(self.address)
         name = self._start(client, job, spec, report)

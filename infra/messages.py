@@ -19,7 +19,7 @@ from dagster_pipes import (
 from nextscale.infra.errors import UserError
 from nextscale.infra.reporter import Reporter
 
-_KINDS = {"progress", "figures", "picture", "log", "error"}
+_KINDS = {"progress", "figures", "picture", "log", "error", "stopped"}
 
 
 class MessageReporter:
@@ -49,6 +49,10 @@ class MessageReporter:
         """Send an error that the user has to fix; the receiver raises it."""
         self._send("error", what=error.what, where=error.where, fix=error.fix)
 
+    def stopped(self) -> None:
+        """Report that the job has stopped on request; the receiver raises KeyboardInterrupt."""
+        self._send("stopped")
+
     def _send(self, kind: str, **content: Any) -> None:
         message = {
             PIPES_PROTOCOL_VERSION_FIELD: PIPES_PROTOCOL_VERSION,
@@ -67,6 +71,7 @@ def deliver(line: str, report: Reporter) -> bool:
 
     Raises:
         UserError: the message is an error.
+        KeyboardInterrupt: the job has stopped on request.
     """
     if PIPES_PROTOCOL_VERSION_FIELD not in line:
         return False
@@ -79,5 +84,7 @@ def deliver(line: str, report: Reporter) -> bool:
     kind = payload.pop("kind")
     if kind == "error":
         raise UserError(payload["what"], payload["where"], payload["fix"])
+    if kind == "stopped":
+        raise KeyboardInterrupt
     getattr(report, kind)(**payload)
     return True

@@ -19,7 +19,11 @@ from nextscale.infra.preflight import require_version
 
 
 def main(arguments: list[str] | None = None) -> int:
-    """Run one job; return 0 if its manifest is published, 2 if the user has to fix something."""
+    """Run one job.
+
+    Returns:
+        0 if its manifest is published, 2 if the user has to fix something, 130 if it stopped on request.
+    """
     parser = argparse.ArgumentParser(prog="nextscale.jobs.main", description=__doc__)
     parser.add_argument("--job", required=True, help="nextscale.jobs.module:function")
     parser.add_argument("--spec", required=True, help="URI of the spec, JSON")
@@ -33,6 +37,9 @@ def main(arguments: list[str] | None = None) -> int:
     except UserError as error:
         report.error(error)
         return 2
+    except KeyboardInterrupt:
+        report.stopped()
+        return 130
     return 0
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import multiprocessing
 import os
 import pickle
+import signal
 import threading
 from collections.abc import Callable, Generator, Iterable
 from typing import Any, TypeVar
@@ -104,6 +105,9 @@ def _end_with_parent(_worker: int) -> None:
     """End this worker when the training process is killed; torch watches the process that forked it."""
     parent = multiprocessing.parent_process()
     assert parent is not None
+    # A terminal signals the whole process group, but a training that stops still needs its last batch.
+    for number in (signal.SIGINT, signal.SIGHUP):
+        signal.signal(number, signal.SIG_IGN)
 
     def wait() -> None:
         parent.join()

@@ -30,7 +30,7 @@ from nextscale.infra.reporter import Reporter
 from nextscale.jobs.train.display import displayed
 from nextscale.jobs.train.out_of_memory import Advice, explained, more_memory
 from nextscale.jobs.train.stopping import StopRequest, stoppable
-from nextscale.jobs.train.world import Ending, Log, Past, Pause, Samples, World
+from nextscale.jobs.train.world import Ending, Log, Past, Pause, Samples, Stop, World
 
 if TYPE_CHECKING:
     from ray.actor import ActorHandle
@@ -103,6 +103,7 @@ def run_loop(
     Raises:
         UserError: there are too few GPUs, or memory ran out, or the loop returned one, or raised one more
             often than it is restarted.
+        KeyboardInterrupt: the training was stopped, by a signal or by `ask_to_stop`.
     """
     found = 0 if resources.gpus == 0 else _count_gpus()
     if 0 < found <= spare_gpus and resources.gpus is None:
@@ -117,11 +118,14 @@ def run_loop(
         report.log(f"there are {found} GPUs for {workers} workers; {team.most} workers share each step")
     with (
         displayed(output, report, getattr(task, "settings", None)) as display,
-        stoppable(output, lambda: display.reached > 0, report.log),
+        stoppable(output, lambda: display.reached > 0, report.log) as install_handlers,
     ):
-        here = World(
-            0, 1, torch.device("cpu"), display.tell, report.log, None, display.show, StopRequest(output)
-        )
+
+        def tell(done: int, steps: int, figures: dict[str, float]) -> None:
+            install_handlers()  # any library that the loop has started may have replaced them
+            display.tell(done, steps, figures)
+
+        here = World(0, 1, torch.device("cpu"), tell, report.log, None, display.show, StopRequest(output))
         try:
             is_alone = team.most == 1 and not team.gpus
             ending = loop(here, task) if is_alone else _run_on_ray(loop, task, team, output, here)
@@ -130,6 +134,9 @@ def run_loop(
             if isinstance(error, OutOfMemoryError) or not is_out_of_memory(error):
                 raise
             raise explained(error, bool(team.gpus), team.most, display.reached, less_memory) from error
+        if isinstance(ending, Stop):
+            report.log(message := f"stopped at step {ending.step:,}, on request")
+            raise KeyboardInterrupt(message)
     if isinstance(ending, UserError):
         raise ending
 
@@ -198,7 +205,7 @@ def _run_on_ray(loop: Loop[T], task: T, team: Team, output: str, here: World) ->
     relay, failures, log = _Relay(queue, here), 0, here.log
     try:
         while True:
-            scaling = find_room(team, log)
+            scaling = find_room(team, log, StopRequest(output))
             config = {"loop": loop, "task": task, "output": output, "queue": queue}
             if scaling.num_workers < team.most:
                 config["needs"] = scaling.resources_per_worker
@@ -213,6 +220,9 @@ def _run_on_ray(loop: Loop[T], task: T, team: Team, output: str, here: World) ->
             try:
                 ending: Ending = relay.follow(trainer.fit).return_value
             except (TrainingFailedError, RayActorError) as error:
+                if StopRequest(output)():
+                    log("the workers ended before they could write a checkpoint")
+                    raise KeyboardInterrupt from error
                 if shortage := _shortage(error, was_killed=relay.saw_oom_kill and not relay.standstill):
                     raise shortage from shortage.__cause__  # a restart would only get as far
                 failures = failures + 1 if relay.reached == before else 1
@@ -230,10 +240,13 @@ def _run_on_ray(loop: Loop[T], task: T, team: Team, output: str, here: World) ->
         queue.shutdown(force=True)
 
 
-def find_room(team: Team, log: Log) -> ScalingConfig:
+def find_room(team: Team, log: Log, is_asked_to_stop: Callable[[], bool] = lambda: False) -> ScalingConfig:
     """Wait until there is room for enough workers, and a while longer for all that the cluster could run.
 
     Meanwhile, clusters that start nodes on demand are asked for room for all.
+
+    Raises:
+        KeyboardInterrupt: a stop was requested during the wait.
     """
     import ray
     from ray.autoscaler.sdk import request_resources
@@ -247,6 +260,8 @@ def find_room(team: Team, log: Log) -> ScalingConfig:
             possible, room = (min(team.most, _count_room(there, needs)) for there in (cluster, free))
             if room >= team.least and (room == possible or polls >= patience):
                 return replace(scaling, num_workers=room)
+            if is_asked_to_stop():
+                raise KeyboardInterrupt
             if polls % _ASK_AGAIN == 0:
                 request_resources(bundles=[needs] * team.most)
             if polls == patience:

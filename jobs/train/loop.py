@@ -25,7 +25,7 @@ from nextscale.jobs.train.ceiling import Ceiling
 from nextscale.jobs.train.checkpoints import Checkpoints
 from nextscale.jobs.train.publish import Row, loss_names, to_table
 from nextscale.jobs.train.so_far import name_of
-from nextscale.jobs.train.world import Ending, Past, Pause, SharedError, World
+from nextscale.jobs.train.world import Ending, Past, Pause, SharedError, Stop, World
 
 S = TypeVar("S", bound=BaseModel)
 D = TypeVar("D")
@@ -148,7 +148,7 @@ def train_to_end(
     an earlier training, `{model}`, if this one has to start over.
 
     Returns:
-        An error if either lasts or the training was stopped; a pause if more processes could join.
+        An error if either lasts; a stop if one was requested; a pause if more processes could join.
     """
     keep_freed_memory()
     with trainer.checkpoints as checkpoints:
@@ -181,8 +181,7 @@ def train_to_end(
                     checkpoints.save(step + 1, trainer.tensors(), to_table(rows), interim=not is_due)
                 # Either returns once everything is written.
                 if stops:
-                    fix = "Launch it again to continue from there"
-                    return UserError(f"stopped at step {step + 1:,}, on request", "training", fix)
+                    return Stop(step + 1)
                 if is_due and step + 1 < steps and world.can_grow():
                     return Pause()
         trainer.publish(rows)

@@ -15,6 +15,7 @@ from contextlib import contextmanager, suppress
 from nextscale.infra import storage
 
 _FILE = "stop"
+_SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 _REMOTE_SECONDS = 5
 """Between two looks into a bucket."""
 
@@ -40,33 +41,64 @@ class StopRequest:
 
 
 @contextmanager
-def stoppable(output: str, has_begun: Callable[[], bool], log: Callable[[str], None]) -> Iterator[None]:
-    """Turn the first Ctrl-C or SIGTERM after a step into a request. No request outlives the block.
+def stoppable(
+    output: str, has_begun: Callable[[], bool], log: Callable[[str], None]
+) -> Iterator[Callable[[], None]]:
+    """Turn Ctrl-C, SIGTERM or SIGHUP into a stop request. No request outlives the block.
+
+    A signal before the first step interrupts at once, and so does Ctrl-C after an earlier signal. A repeated
+    SIGTERM or SIGHUP does not: shells, `timeout` and batch scripts often deliver these twice. Signals that
+    the process ignores, as under `nohup`, stay ignored.
+
+    Yields a function that installs the handlers again, in case a library has replaced them.
 
     Raises:
-        KeyboardInterrupt: at the end of the block if there was such a signal, and at once for any other.
+        KeyboardInterrupt: a signal has arrived. It also replaces any error that follows the signal.
     """
     asking = threading.Thread(target=_ask_or_interrupt, args=(output, log), daemon=True)
-
-    def on_signal(*_: object) -> None:
-        if asking.ident or not has_begun():
-            raise KeyboardInterrupt
-        asking.start()  # not in this thread, which may hold a lock of the log or the storage
-
-    numbers = (signal.SIGINT, signal.SIGTERM) if threading.current_thread() is threading.main_thread() else ()
-    handlers = {number: handler for number in numbers if callable(handler := signal.getsignal(number))}
+    handlers = _SignalHandlers(asking, has_begun)
     storage.tidy(storage.join(output, _FILE))  # of a run that was killed before it could stop
-    for number in handlers:
-        signal.signal(number, on_signal)
+    handlers.install()
     try:
-        yield
-        if asking.ident:
+        yield handlers.install
+    except Exception as error:
+        if handlers.is_signalled:  # the signal may have ended the workers too
+            raise KeyboardInterrupt from error
+        raise
+    else:
+        if handlers.is_signalled:
             asking.join()
             raise KeyboardInterrupt
     finally:
-        for number, handler in handlers.items():
-            signal.signal(number, handler)
+        handlers.restore()
         storage.tidy(storage.join(output, _FILE))
+
+
+class _SignalHandlers:
+    """The handlers of `stoppable`. They start the thread `asking`, which writes the stop request."""
+
+    def __init__(self, asking: threading.Thread, has_begun: Callable[[], bool]) -> None:
+        self._asking, self._has_begun = asking, has_begun
+        self.is_signalled = False
+        is_main = threading.current_thread() is threading.main_thread()  # other threads cannot set handlers
+        before = {number: signal.getsignal(number) for number in _SIGNALS if is_main}
+        # None stands for a handler that was not set from Python, and could not be restored.
+        self._before = {number: one for number, one in before.items() if one not in (None, signal.SIG_IGN)}
+
+    def install(self) -> None:
+        for number in self._before:
+            signal.signal(number, self._handle)
+
+    def restore(self) -> None:
+        for number, handler in self._before.items():
+            signal.signal(number, handler)
+
+    def _handle(self, number: int, _frame: object) -> None:
+        if not self._has_begun() or (self.is_signalled and number == signal.SIGINT):
+            raise KeyboardInterrupt
+        if not self.is_signalled:
+            self.is_signalled = True
+            self._asking.start()  # not in this thread, which may hold a lock of the log or the storage
 
 
 def _ask_or_interrupt(output: str, log: Callable[[str], None]) -> None:
@@ -75,4 +107,5 @@ def _ask_or_interrupt(output: str, log: Callable[[str], None]) -> None:
     except Exception:  # then no checkpoint could be written either
         signal.raise_signal(signal.SIGINT)
     else:
-        log("stopping after this step, with a checkpoint; interrupt again to stop at once")
+        with suppress(OSError):  # the terminal may be closed
+            log("stopping after this step, with a checkpoint; interrupt again to stop at once")

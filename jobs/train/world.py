@@ -47,13 +47,21 @@ class Pause:
     """A training loop that stopped at a checkpoint, because more processes could join."""
 
 
+@dataclass(frozen=True)
+class Stop:
+    """A training loop that ended on request, after writing a checkpoint."""
+
+    step: int
+    """The number of finished steps."""
+
+
 class SharedError(UserError):
     """Raised in all processes at once, so that a loop may end with it instead of being restarted."""
 
 
-Ending = UserError | Pause | None
+Ending = UserError | Pause | Stop | None
 """How a training loop ends, the same in all processes: with an error that no restart can fix, with a pause,
-after which it is started again, or at its end."""
+after which it is started again, with a stop on request, or at its end."""
 
 
 @dataclass(frozen=True)

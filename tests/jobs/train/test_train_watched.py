@@ -11,7 +11,6 @@ from hypothesis import given
 from hypothesis import strategies as st
 from tests.waiting import wait_until
 
-from nextscale.infra.errors import UserError
 from nextscale.infra.reporter import SilentReporter
 from nextscale.jobs.pack.settings import Packing
 from nextscale.jobs.train.ceiling import Ceiling
@@ -45,23 +44,54 @@ def files(spec):
 
 
 @pytest.mark.integration
-@pytest.mark.parametrize("by_signal", [False, True])
-def test_a_stop_writes_a_checkpoint_and_leaves_no_trace_in_the_end(make_spec, by_signal):
+@pytest.mark.parametrize(
+    "signals", [[], [signal.SIGINT], [signal.SIGTERM, signal.SIGTERM], [signal.SIGHUP, signal.SIGTERM]]
+)
+def test_a_stop_writes_a_checkpoint_and_leaves_no_trace_in_the_end(make_spec, signals):
     whole, stopped = (make_spec(name, checkpoint_every=4) for name in ("whole", "stopped"))
     run(whole, SilentReporter())
 
     def interrupt():
-        signal.raise_signal(signal.SIGINT)
+        for number in signals:
+            signal.raise_signal(number)
         wait_until(report.has_logged.is_set, "the training to log the interrupt")
 
-    report = At(5, interrupt if by_signal else lambda: ask_to_stop(stopped.output))
-    with pytest.raises(KeyboardInterrupt if by_signal else UserError):
+    report = At(5, interrupt if signals else lambda: ask_to_stop(stopped.output))
+    with pytest.raises(KeyboardInterrupt, match="stopped at step 5, on request"):
         run(stopped, report)
     assert finished_steps(stopped.output) == [4, 5]
     run(stopped, again := At())
     assert again.steps == [6]
     assert files(stopped) == files(whole)
     assert list(read_progress(stopped.output).curves["loss"]) == [1, 2, 3, 4, 5, 6]
+
+
+def test_a_handler_that_a_library_installs_during_the_training_is_replaced(make_spec):
+    spec, received, before = make_spec("run", checkpoint_every=4), [], signal.getsignal(signal.SIGTERM)
+
+    class Intruder(At):
+        def progress(self, done, total, unit):
+            if done == 1:
+                signal.signal(signal.SIGTERM, lambda number, _: received.append(number))
+            super().progress(done, total, unit)
+
+    def terminate():
+        signal.raise_signal(signal.SIGTERM)
+        assert not received
+        wait_until(report.has_logged.is_set, "the training to log the signal")
+
+    with pytest.raises(KeyboardInterrupt):
+        run(spec, report := Intruder(2, terminate))
+    assert (finished_steps(spec.output), signal.getsignal(signal.SIGTERM)) == ([2], before)
+
+
+def test_a_signal_that_the_process_ignores_stops_nothing(make_spec):
+    before = signal.signal(signal.SIGHUP, signal.SIG_IGN)  # as under `nohup`
+    try:
+        run(make_spec("run"), report := At(2, lambda: signal.raise_signal(signal.SIGHUP)))
+    finally:
+        signal.signal(signal.SIGHUP, before)
+    assert report.steps == [1, 2, 3, 4, 5, 6]
 
 
 def test_a_second_interrupt_does_not_wait(make_spec):
@@ -75,7 +105,7 @@ def test_a_second_interrupt_does_not_wait(make_spec):
 @pytest.mark.chaos
 def test_two_workers_sample_and_stop_together(make_spec):
     spec = make_spec("run", workers=2, steps=5000, checkpoint_every=2)
-    with pytest.raises(UserError, match="on request") as raised:
+    with pytest.raises(KeyboardInterrupt, match="on request") as raised:
         run(spec, At(3, lambda: ask_to_stop(spec.output)), lambda _: {"a prompt": b"png"})
     assert f"at step {finished_steps(spec.output)[-1]:,}," in str(raised.value)
     assert sampled_steps(spec.output)[0] == 2
