@@ -18,8 +18,19 @@ set -euo pipefail
 command -v nextscale >/dev/null || { echo "nextscale is not on the PATH: activate its environment, then submit" >&2; exit 2; }
 echo "job $SLURM_JOB_ID on $SLURM_JOB_NODELIST, start $((${SLURM_RESTART_COUNT:-0} + 1))"
 
+# Signal only the run, so that Ray's workers can write a checkpoint. The wait must end before the time limit.
+run=
+stop_run() {
+  kill -TERM "$run" 2>/dev/null || return 0
+  for _ in {1..100}; do
+    kill -0 "$run" 2>/dev/null || return 0
+    sleep 1 || true
+  done
+}
 # Slurm requeues a job that is preempted or loses a node, but not one that runs out of time.
-trap 'echo "the time limit is near: requeueing"; scontrol requeue "$SLURM_JOB_ID"; wait' USR1
+trap 'echo "the time limit is near: requeueing"; stop_run; scontrol requeue "$SLURM_JOB_ID"; wait' USR1
+# Slurm kills whatever is left when this script ends.
+trap 'stop_run; exit 143' TERM
 
 unset RAY_ADDRESS  # on one node, the run starts its own Ray, on loopback
 if ((SLURM_JOB_NUM_NODES > 1)); then
@@ -59,4 +70,5 @@ fi
 
 # In the background, because bash handles a signal only while it waits.
 nextscale run "$@" &
-wait $!
+run=$!
+wait $run
