@@ -125,6 +125,18 @@ def own_ray() -> str | None:
     return session if session in _STARTED else None
 
 
+def has_lost_own_ray() -> bool:
+    """Return whether this process started a Ray whose raylet or GCS server has ended since.
+
+    Any call to such a Ray blocks for a minute, after which Ray ends this process.
+    """
+    from ray._private import ray_constants, worker
+
+    essential = {ray_constants.PROCESS_TYPE_RAYLET, ray_constants.PROCESS_TYPE_GCS_SERVER}
+    node = worker._global_node
+    return node is not None and any(kind in essential for kind, _ in node.dead_processes())
+
+
 def capacity(resource: Literal["CPU", "GPU"]) -> float:
     """How many the cluster has, or may start: it grows only if it gets more work than it has room for.
 

@@ -13,6 +13,7 @@ import time
 from collections import deque
 from collections.abc import Callable, Mapping
 from concurrent.futures import Future
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Any, TypeVar, cast
 
@@ -23,7 +24,7 @@ from pyarrow.fs import FSSpecHandler, PyFileSystem
 from nextscale.infra import storage
 from nextscale.infra.errors import UserError
 from nextscale.infra.job import Resources
-from nextscale.infra.local_ray import ensure_ray
+from nextscale.infra.local_ray import ensure_ray, has_lost_own_ray
 from nextscale.infra.out_of_memory import OutOfMemoryError, is_out_of_memory, oom_kills
 from nextscale.infra.preflight import require_version
 from nextscale.infra.reporter import Reporter
@@ -237,7 +238,7 @@ def _run_on_ray(loop: Loop[T], task: T, team: Team, output: str, here: World) ->
                     return ending
                 log("resources for more workers are available; training continues with them")
     finally:
-        queue.shutdown(force=True)
+        relay.close()
 
 
 def find_room(team: Team, log: Log, is_asked_to_stop: Callable[[], bool] = lambda: False) -> ScalingConfig:
@@ -310,7 +311,7 @@ class _Relay:
         threading.Thread(target=work, name="ray-train", daemon=True).start()
         self._workers, self.standstill, polls = [], "", 0
         self._oom_kills.clear()
-        while not future.done() or not self._queue.empty():
+        while not future.done() or not self._call_queue("empty"):
             self._oom_kills.append(oom_kills())
             messages = self._listen()
             for message in messages:
@@ -322,15 +323,36 @@ class _Relay:
                 polls = 0
         return future.result()
 
+    def close(self) -> None:
+        """End the queue's actor, unless it has ended together with Ray."""
+        if not has_lost_own_ray():
+            self._queue.shutdown(force=True)
+
     def _listen(self) -> list[Any]:
         """What the workers told, after waiting for it a little."""
         from ray.util.queue import Empty
 
         try:
-            first = self._queue.get(timeout=_POLL_SECONDS)
+            first = self._call_queue("get", _POLL_SECONDS)
         except Empty:
             return []
-        return [first, *self._queue.get_nowait_batch(self._queue.qsize())]
+        return [first, *self._call_queue("get_nowait_batch", self._call_queue("qsize"))]
+
+    def _call_queue(self, method: str, *arguments: Any) -> Any:
+        """Call a method of the queue's actor. The queue's own methods would block if Ray has ended.
+
+        Raises:
+            UserError: the local Ray has ended, for example because every process received SIGTERM.
+        """
+        import ray
+        from ray.exceptions import GetTimeoutError
+
+        answer = getattr(self._queue.actor, method).remote(*arguments)
+        while not has_lost_own_ray():
+            with suppress(GetTimeoutError):
+                return ray.get(answer, timeout=1)
+        fix = "The same command continues from the last checkpoint"
+        raise UserError("Ray's processes were stopped", "training", fix)
 
     def _take(self, first: ActorHandle | str | int | Past | Samples, *progress: Any) -> None:
         """A worker that has started, a line of the log, the progress, or something to show."""

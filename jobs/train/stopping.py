@@ -13,6 +13,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 
 from nextscale.infra import storage
+from nextscale.infra.errors import one_line
 
 _FILE = "stop"
 _SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
@@ -63,6 +64,8 @@ def stoppable(
         yield handlers.install
     except Exception as error:
         if handlers.is_signalled:  # the signal may have ended the workers too
+            with suppress(OSError):
+                log(f"the training ended before it could write a checkpoint ({one_line(error)})")
             raise KeyboardInterrupt from error
         raise
     else:

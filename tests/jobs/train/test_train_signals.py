@@ -95,3 +95,4 @@ def test_sigterm_to_every_process_stops_the_training_without_a_restart(make_spec
                 one.terminate()
         output = wait_for_stop(process)
     assert "training continues" not in output
+    assert "ended before" in output or "on request" in output
