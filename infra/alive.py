@@ -18,6 +18,8 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
+from nextscale.infra.permissions import explain_denied_writes
+
 BEAT_SECONDS = 20
 """Interval between two touches of a file."""
 
@@ -33,28 +35,34 @@ class TakenError(Exception):
 
 
 @contextmanager
-def show_life(path: Path, note: str = "") -> Iterator[int]:
+def show_life(path: Path, note: str = "", keep_on_error: bool = False) -> Iterator[int]:
     """Mark this process as alive with a file, until the block or the process ends.
 
     Yields the file's descriptor, for adding notes. A child process that inherits it also holds the lock.
+    With `keep_on_error`, an exception leaves the file behind for `find_dead`, as a kill does.
 
     Raises:
         TakenError: another live process holds this file.
     """
-    path.parent.mkdir(parents=True, exist_ok=True)
-    descriptor = _open_unless_taken(path)
-    over = threading.Event()
+    with explain_denied_writes(path):
+        path.parent.mkdir(parents=True, exist_ok=True)
+        descriptor = _open_unless_taken(path)
+    over, is_kept = threading.Event(), False
     thread = threading.Thread(target=_beat, args=(descriptor, over), name=f"alive-{path.name}", daemon=True)
     try:
         os.truncate(descriptor, 0)
         os.write(descriptor, f"{machine_id()}\n{note}".encode())
         thread.start()
         yield descriptor
+    except Exception:
+        is_kept = keep_on_error and thread.ident is not None
+        raise
     finally:
         over.set()
         if thread.ident is not None:
             thread.join()
-        path.unlink(missing_ok=True)
+        if not is_kept:
+            path.unlink(missing_ok=True)
         os.close(descriptor)
 
 
@@ -81,7 +89,7 @@ def find_dead(folder: Path) -> list[Path]:
 
 def _open_unless_taken(path: Path) -> int:
     while True:
-        descriptor = os.open(path, os.O_RDWR | os.O_CREAT, 0o644)
+        descriptor = os.open(path, os.O_RDWR | os.O_CREAT, 0o666)
         if _is_held(descriptor, path.parent):
             with open(descriptor) as file:
                 raise TakenError(file.read().partition("\n")[2])
@@ -93,7 +101,8 @@ def _open_unless_taken(path: Path) -> int:
 
 def _is_dead(path: Path) -> bool:
     try:
-        descriptor = os.open(path, os.O_RDWR)
+        # NFS locks only files that are open for writing.
+        descriptor = os.open(path, os.O_RDWR if os.access(path, os.W_OK) else os.O_RDONLY)
     except FileNotFoundError:
         return False
     try:
@@ -116,8 +125,16 @@ def _is_held(descriptor: int, folder: Path) -> bool:
     machine = os.pread(descriptor, 100, 0).partition(b"\n")[0].decode()
     if not machine or (is_sure and machine == machine_id()):
         return False
-    with tempfile.TemporaryFile(dir=folder) as now:
-        return os.fstat(now.fileno()).st_mtime - os.fstat(descriptor).st_mtime < SILENCE_SECONDS
+    return _read_clock(folder) - os.fstat(descriptor).st_mtime < SILENCE_SECONDS
+
+
+def _read_clock(folder: Path) -> float:
+    """Return the time of a folder's file system, or of this machine if no file can be created there."""
+    try:
+        with tempfile.TemporaryFile(dir=folder) as file:
+            return os.fstat(file.fileno()).st_mtime
+    except OSError:
+        return time.time()
 
 
 def _beat(descriptor: int, over: threading.Event) -> None:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import os
 import sys
+from contextlib import suppress
 
 LONGEST_TEMPORARY = 36
 """Maximum length of TMPDIR: Ray's socket paths add 68 characters to it, and end at 107."""
@@ -54,18 +55,23 @@ def _find_temporary_folders() -> None:
     import shutil
     import tempfile
 
-    folder = tempfile.gettempdir()
+    try:
+        folder = tempfile.gettempdir()
+    except FileNotFoundError:  # every candidate is full or read-only, but `clean` and `status` must work
+        folder = tempfile.tempdir = "/dev/shm" if os.access("/dev/shm", os.W_OK) else "/tmp"
     if len(folder) > LONGEST_TEMPORARY or not folder.isascii() or " " in folder:
-        place = tempfile.mkdtemp(prefix="nextscale-", dir="/tmp")
-        atexit.register(shutil.rmtree, place)
-        link = os.path.join(place, "tmp")
-        os.symlink(folder, link)
-        folder = tempfile.tempdir = link
+        with suppress(OSError):  # /tmp may be full; only Ray needs the short name
+            place = tempfile.mkdtemp(prefix="nextscale-", dir="/tmp")
+            atexit.register(shutil.rmtree, place)
+            link = os.path.join(place, "tmp")
+            os.symlink(folder, link)
+            folder = tempfile.tempdir = link
     os.environ["TMPDIR"] = folder
     shared = os.path.join(folder, "ray")
     if "RAY_TMPDIR" not in os.environ and os.path.exists(shared) and not os.access(shared, os.W_OK | os.X_OK):
-        os.environ["RAY_TMPDIR"] = place = tempfile.mkdtemp(prefix="nextscale-", dir="/tmp")
-        atexit.register(shutil.rmtree, place, ignore_errors=True)
+        with suppress(OSError):
+            os.environ["RAY_TMPDIR"] = place = tempfile.mkdtemp(prefix="nextscale-", dir="/tmp")
+            atexit.register(shutil.rmtree, place, ignore_errors=True)
 
 
 def _name_user() -> None:

@@ -19,7 +19,7 @@ from urllib.parse import unquote
 import yaml
 
 from nextscale.infra.errors import UserError
-from nextscale.infra.storage import absolute, is_remote, publish_bytes
+from nextscale.infra.storage import absolute, is_remote, publish_bytes, publish_if_changed
 
 HOME_VARIABLE = "NEXTSCALE_HOME"
 RECIPE_VARIABLE = "NEXTSCALE_RECIPE"
@@ -102,7 +102,7 @@ def prepare_dagster_home(home: str) -> str:
         if not chosen.exists():
             publish_bytes(str(chosen), _DAGSTER_YAML.encode())
         if chosen != config:
-            publish_bytes(str(config), chosen.read_bytes())
+            publish_if_changed(str(config), chosen.read_bytes())
     except OSError as error:
         fix = "Choose another --home, or free space"
         raise UserError(f"cannot be written ({error.strerror})", str(folder), fix) from error
@@ -119,6 +119,12 @@ def default_history(home: str) -> Path | None:
         return None
     is_plain = keys.isdisjoint({"storage", "instance_class", "custom_instance_class_data", *_OLD_STORAGES})
     return folder / "history" if is_plain else None
+
+
+def has_custom_history(home: str) -> bool:
+    """Return whether a home has a `dagster.yaml` that may replace the SQLite files, as PostgreSQL does."""
+    config = (_shared_folder() or Path(dagster_home(home))) / "dagster.yaml"
+    return os.path.exists(config) and default_history(home) is None
 
 
 def _shared_folder() -> Path | None:

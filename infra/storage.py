@@ -15,9 +15,10 @@ import logging
 import os
 import posixpath
 import secrets
+import shutil
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
+from contextlib import contextmanager, nullcontext
 from dataclasses import dataclass
 from datetime import datetime
 from functools import cache
@@ -29,6 +30,7 @@ import fsspec
 
 from nextscale.infra import object_stores
 from nextscale.infra.errors import UserError
+from nextscale.infra.permissions import explain_denied_writes
 from nextscale.infra.remote_file import RemoteFile
 from nextscale.infra.walk import BROKEN_LINK, walk
 
@@ -310,6 +312,12 @@ def publish_bytes(uri: str, data: bytes) -> str:
     return hashlib.sha256(data).hexdigest()
 
 
+def publish_if_changed(uri: str, data: bytes) -> None:
+    """Publish a small file unless it already has this content, in which case a full disk is no obstacle."""
+    if find_bytes(uri) != data:
+        publish_bytes(uri, data)
+
+
 def publish_parts(uri: str, parts: Sequence[bytes | memoryview]) -> None:
     """Write a file from several parts, like `publish_bytes`, but without computing a checksum."""
     if is_remote(uri):
@@ -323,8 +331,9 @@ def remove(uri: str) -> None:
 
     def delete(fs: Any, path: str) -> None:
         try:
-            if fs.exists(path):
-                fs.rm(path, recursive=True)
+            with nullcontext() if is_remote(uri) else explain_denied_writes(Path(path)):
+                if fs.exists(path):
+                    fs.rm(path, recursive=True)
         except OSError:
             if not is_remote(uri):
                 raise
@@ -361,10 +370,18 @@ def temporary_folder(uri: str) -> Iterator[str]:
 
     It is on the same disk if that is local: in many containers, there is no room for a large model in /tmp.
     """
-    if not is_remote(uri):
-        os.makedirs(uri, exist_ok=True)
-    with TemporaryDirectory(prefix=TEMPORARY_PREFIX, dir=None if is_remote(uri) else uri) as folder:
-        yield folder
+    if is_remote(uri):
+        with TemporaryDirectory(prefix=TEMPORARY_PREFIX) as folder:
+            yield folder
+        return
+    # `TemporaryDirectory` ignores the umask, so a colleague could not remove what a killed process leaves.
+    path = Path(uri, f"{TEMPORARY_PREFIX}{secrets.token_hex(8)}").absolute()
+    with explain_denied_writes(path):
+        path.mkdir(parents=True)
+    try:
+        yield str(path)
+    finally:
+        shutil.rmtree(path, ignore_errors=True)
 
 
 def clear_unfinished(uri: str) -> None:
@@ -375,17 +392,18 @@ def clear_unfinished(uri: str) -> None:
 
 
 def _publish_local(path: Path, parts: Sequence[bytes | memoryview]) -> None:
-    path.parent.mkdir(parents=True, exist_ok=True)
     temporary = path.parent / f"{TEMPORARY_PREFIX}{secrets.token_hex(8)}"
-    try:
-        with temporary.open("wb") as stream:
-            stream.writelines(parts)
-            stream.flush()
-            os.fsync(stream.fileno())
-        temporary.replace(path)
-    except BaseException:
-        temporary.unlink(missing_ok=True)
-        raise
+    with explain_denied_writes(temporary):
+        path.parent.mkdir(parents=True, exist_ok=True)
+        try:
+            with temporary.open("wb") as stream:
+                stream.writelines(parts)
+                stream.flush()
+                os.fsync(stream.fileno())
+            temporary.replace(path)
+        except BaseException:
+            temporary.unlink(missing_ok=True)
+            raise
 
 
 def _guard(uri: str, act: Callable[[Any, str], T]) -> T:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import copy
 import os
+import runpy
 import sys
 from collections import OrderedDict
 from collections.abc import Iterator
@@ -76,4 +77,9 @@ def code_server(instance: dg.DagsterInstance, module: str, location: str, file: 
 
 def daemon_command(workspace: Path) -> list[str]:
     """`dagster-daemon run` in this Python, whether or not its scripts are on the PATH."""
-    return [sys.executable, "-m", "dagster._daemon", "run", "--workspace", str(workspace)]
+    return [sys.executable, "-m", "nextscale.assets.execution.daemon", "run", "--workspace", str(workspace)]
+
+
+def run_daemon() -> None:
+    """Run the command `dagster-daemon` in this process, with the arguments in `sys.argv`."""
+    runpy.run_module("dagster._daemon", run_name="__main__")

@@ -13,7 +13,6 @@ from collections import defaultdict
 from collections.abc import Iterable, Mapping
 from contextlib import closing
 from dataclasses import dataclass
-from pathlib import Path
 from typing import TYPE_CHECKING, Any, Protocol
 
 from nextscale.assets.compat.legacy_home import list_legacy_drops
@@ -21,6 +20,7 @@ from nextscale.assets.home.locate import _in_order, current_drops, latest, lates
 from nextscale.assets.home.project import Project
 from nextscale.assets.partitions import FAMILIES, Drops
 from nextscale.infra.settings import default_history
+from nextscale.infra.sqlite_reading import connect_for_reading
 from nextscale.jobs.sources.discover import raw_outputs
 
 if TYPE_CHECKING:
@@ -111,7 +111,7 @@ def read_records(project: Project) -> Records | None:
         return None
     made: dict[str, dict[str | None, Record]] = defaultdict(dict)
     try:
-        with _open(folder / "runs/index.db") as events:
+        with closing(connect_for_reading(folder / "runs/index.db")) as events:
             if events.execute("SELECT 1 FROM asset_keys WHERE wipe_timestamp IS NOT NULL").fetchone():
                 return None
             known = events.execute("SELECT partitions_def_name, partition FROM dynamic_partitions").fetchall()
@@ -132,11 +132,6 @@ def drops_of_home(project: Project, known: Drops) -> Drops:
         listed = raw_outputs(project.recipe, project.home, family)
         found[family] = _in_order(listed or known[family] or list_legacy_drops(old, family))
     return {**known, **found}
-
-
-def _open(file: Path) -> closing[sqlite3.Connection]:
-    # Not `ro`, which would leave the files of the write-ahead log behind; `rw` creates no database.
-    return closing(sqlite3.connect(f"{file.as_uri()}?mode=rw", uri=True))
 
 
 def _of_json(partition: str | None, event: dict[str, Any]) -> Record:

@@ -24,6 +24,7 @@ import uvicorn
 from starlette.types import ASGIApp, Receive, Scope, Send
 
 from nextscale.assets.execution.dagster_internals import code_server, daemon_command
+from nextscale.assets.execution.history_files import share_history_files
 from nextscale.assets.execution.runs import LOCATION
 from nextscale.infra.processes import Child
 from nextscale.infra.settings import resolve_home
@@ -38,6 +39,7 @@ _GRACE_SECONDS = 5
 
 def main(port: int) -> None:
     """Serve until interrupted, or until the daemon ends."""
+    share_history_files()
     token = os.environ.pop(TOKEN_VARIABLE, "")
     workspace: Future[Any] = Future()
     dagster: Future[ASGIApp] = Future()

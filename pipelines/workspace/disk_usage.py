@@ -7,11 +7,13 @@ import re
 from collections import Counter
 from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass
+from pathlib import Path
 
 from nextscale.assets.home.history.stored import AREAS
 from nextscale.infra import storage
 from nextscale.infra.errors import UserError
 from nextscale.infra.manifest import MANIFEST
+from nextscale.infra.permissions import explain_denied_writes
 from nextscale.jobs.fingerprints.places import map_places
 from nextscale.jobs.recipe import Recipe
 from nextscale.jobs.train.progress import running_trainings
@@ -129,16 +131,18 @@ def _output_of(folder: str) -> str:
 
 
 def require_idle(workspace: Workspace) -> None:
-    """Raise a UserError if anything runs in the home."""
+    """Raise a UserError if anything runs in the home, or if it is read-only. This needs no free space."""
     import dagster as dg
 
-    from nextscale.assets.execution.killed import end_killed_runs
+    from nextscale.assets.execution.killed import find_killed_runs
 
+    workspace.require_writable()
     running = [name_of(folder) for folder in running_trainings(workspace.home)]
-    with workspace.open_instance() as instance:
-        end_killed_runs(instance)
+    with workspace.look_at_instance() as instance:
+        killed = find_killed_runs(instance)
         states = [dg.DagsterRunStatus.QUEUED, dg.DagsterRunStatus.STARTING, dg.DagsterRunStatus.STARTED]
-        running += [run.job_name for run in instance.get_runs(dg.RunsFilter(statuses=states), limit=1)]
+        runs = instance.get_runs(dg.RunsFilter(statuses=states), limit=len(killed) + 1)
+        running += [run.job_name for run in runs if run.run_id not in killed]
     if running:
         raise UserError(f"{running[0]} is running", workspace.home, "Wait until it has ended, or stop it")
 
@@ -146,7 +150,8 @@ def require_idle(workspace: Workspace) -> None:
 def remove(folder: str) -> None:
     """Remove an output or a checkpoint. If this is killed, what is left never counts as finished."""
     if os.path.islink(folder):  # to another home's, perhaps
-        os.unlink(folder)
+        with explain_denied_writes(Path(folder)):
+            os.unlink(folder)
         return
     uris = [file.uri for file in storage.list_files(folder)]
     manifests = [uri for uri in uris if uri.endswith(f"/{MANIFEST}")]

@@ -8,11 +8,9 @@ from __future__ import annotations
 
 import os
 import shlex
-import sqlite3
-from contextlib import closing, contextmanager, suppress
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
-from tempfile import TemporaryDirectory
 from typing import TYPE_CHECKING
 
 from nextscale.assets.home.history.fit import Fit, find_fit, store_fit
@@ -29,9 +27,10 @@ from nextscale.infra import storage
 from nextscale.infra.alive import in_turn
 from nextscale.infra.errors import UserError
 from nextscale.infra.formats import NewerFormatError
+from nextscale.infra.permissions import explain_unwritable, nearest_existing
 from nextscale.infra.plugins.settings import Plugin, map_plugins, plugins_in
 from nextscale.infra.plugins.trust import is_trusted, trust
-from nextscale.infra.settings import dagster_home, prepare_dagster_home, resolve_home
+from nextscale.infra.settings import dagster_home, has_custom_history, prepare_dagster_home, resolve_home
 from nextscale.jobs.recipe import Recipe, read_recipe
 
 if TYPE_CHECKING:
@@ -105,7 +104,7 @@ class Workspace:
         """What Dagster has recorded of this home; if possible, without the time that importing it takes."""
         from nextscale.assets.home.dagster_records import InstanceRecords, read_records
 
-        if not self.is_read_only and (records := read_records(self.project())):
+        if records := read_records(self.project()):
             yield records
             return
         with self.look_at_instance() as instance:
@@ -138,10 +137,11 @@ class Workspace:
         from dagster import DagsterInstance
 
         from nextscale.assets.execution.dagster_internals import reuse_sqlite_engines
+        from nextscale.assets.execution.history_files import share_history_files
 
         reuse_sqlite_engines()
-        if self.is_read_only:
-            raise UserError("the home is read-only", self.home, "Choose another --home")
+        share_history_files()
+        self.require_writable()
         folder = prepare_dagster_home(self.home)
         # Two processes that create its tables at the same time would conflict.
         with in_turn(Path(folder, "opening")):
@@ -149,18 +149,24 @@ class Workspace:
 
     @contextmanager
     def look_at_instance(self) -> Iterator[DagsterInstance]:
-        """The same for commands that change nothing; for a read-only home, a copy."""
-        from dagster import DagsterInstance
+        """Open the home's Dagster instance for a command that only reads it.
 
-        if not self.is_read_only:
-            with self.open_instance() as instance:
-                yield instance
-            return
-        with TemporaryDirectory() as folder:
-            for name in _HISTORY:
-                _copy_database(Path(dagster_home(self.home)) / name, Path(folder) / name)
-            with self._with_drops(DagsterInstance.from_config(folder)) as instance:
-                yield instance
+        If the home is read-only or its disk is full, this yields a copy of the history in memory.
+        """
+        from dagster import DagsterInstance
+        from sqlalchemy.exc import OperationalError
+
+        from nextscale.assets.execution.history_files import load_history_into_memory
+
+        try:
+            instance = self.open_instance()
+        except (OSError, OperationalError, UserError):
+            if self.is_read_only or not has_custom_history(self.home):
+                instance = self._with_drops(load_history_into_memory(Path(dagster_home(self.home))))
+            else:  # a database server needs no space here, unlike the lock that `open_instance` takes
+                instance = self._with_drops(DagsterInstance.from_config(prepare_dagster_home(self.home)))
+        with instance:
+            yield instance
 
     def _with_drops(self, instance: DagsterInstance) -> DagsterInstance:
         """Restore the drops from their listings: a home may have been copied without its history."""
@@ -172,10 +178,20 @@ class Workspace:
     @property
     def is_read_only(self) -> bool:
         """Whether this user cannot write Dagster's records, as in a colleague's home."""
+        return self._find_unwritable() is not None
+
+    def require_writable(self) -> None:
+        """Raise a UserError that names a file and its owner if this user cannot write Dagster's records."""
+        if path := self._find_unwritable():
+            scope = Path(self.home) if path.is_relative_to(self.home) else None
+            raise explain_unwritable(path, scope, "the home is read-only")
+
+    def _find_unwritable(self) -> Path | None:
         folder = Path(dagster_home(self.home))
-        there = next(parent for parent in (folder, *folder.parents) if os.path.exists(parent))
         files = [folder / name for name in _HISTORY if os.path.exists(folder / name)]
-        return not all(os.access(path, os.W_OK) for path in (there, *files))
+        return next(
+            (path for path in (nearest_existing(folder), *files) if not os.access(path, os.W_OK)), None
+        )
 
     def keep_recipe(self) -> None:
         """Store the recipe in the home: `up`, `status` and `generate` use it from now on.
@@ -271,9 +287,14 @@ def _stored(home: str) -> Workspace:
     except UserError:
         require_not_newer(storage.join(home, CURRENT))
         raise
+    return Workspace(home, relocate_paths(recipe, home))
+
+
+def relocate_paths(recipe: Recipe, home: str) -> Recipe:
+    """Update the paths in a home's stored recipe, if the home has moved since that file was written."""
     then = storage.find_bytes(storage.join(home, LAY)) or home.encode()
     moved = follow_move(recipe, then.decode(), home)
-    return Workspace(home, recipe if moved is recipe else map_plugins(moved, Plugin.refreshed))
+    return recipe if moved is recipe else map_plugins(moved, Plugin.refreshed)
 
 
 def _find_stored(home: str) -> Workspace | None:
@@ -292,31 +313,11 @@ def _find_stored(home: str) -> Workspace | None:
         return None
 
 
-def _copy_database(source: Path, target: Path) -> None:
-    """Copy a read-only SQLite database, if it exists."""
-    if not source.exists():
-        return
-    target.parent.mkdir(parents=True, exist_ok=True)
-    # SQLite can read while another process writes. Alone, it would also write, unless the file is immutable.
-    for mode in ("mode=ro", "immutable=1"):
-        try:
-            with (
-                closing(sqlite3.connect(f"{source.as_uri()}?{mode}", uri=True)) as old,
-                closing(sqlite3.connect(target)) as new,
-            ):
-                old.backup(new)
-            return
-        except sqlite3.OperationalError as error:
-            failure = error
-    fix = "Ask its owner for permission to read it"
-    raise UserError(f"cannot be read ({failure})", str(source), fix) from failure
-
-
 def _local_recipe(home: str) -> str:
     """The home's recipe as a local file; for a remote home, a copy next to Dagster's records."""
     uri = storage.join(home, CURRENT)
     if not storage.is_remote(home):
         return uri
     path = storage.join(prepare_dagster_home(home), "recipe.yaml")
-    storage.publish_bytes(path, storage.read_bytes(uri))
+    storage.publish_if_changed(path, storage.read_bytes(uri))
     return path

@@ -97,3 +97,15 @@ def test_what_works_stays(tmp_path: Path) -> None:
     home, spared = ask("[os.environ['HOME'], os.environ['NO_PROXY']]", tmp_path, **given)
     assert home == str(tmp_path)
     assert spared.split(",")[:2] == ["example.org", "localhost"]
+
+
+def test_the_command_line_starts_if_no_temporary_file_can_be_written() -> None:
+    limit = "import resource, tempfile; resource.setrlimit(resource.RLIMIT_FSIZE, (0, 0))"
+
+    def exit_code(code: str) -> int:
+        return subprocess.run(
+            [sys.executable, "-B", "-c", f"{limit}; {code}"], capture_output=True
+        ).returncode
+
+    assert exit_code("tempfile.gettempdir()") == 1
+    assert exit_code("import nextscale.pipelines.cli; tempfile.gettempdir()") == 0

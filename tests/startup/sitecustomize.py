@@ -16,7 +16,7 @@ FORKED = (
     "/ray/_private/runtime_env/agent/main.py ",
     "/ray/dashboard/agent.py ",
     "/ray/dashboard/dashboard.py ",
-    "-m dagster._daemon ",
+    "-m nextscale.assets.execution.daemon ",
     "-c from multiprocessing.spawn ",  # Dagster's runs
     "-c from multiprocessing.forkserver ",
 )

@@ -76,4 +76,6 @@ def test_a_home_that_can_only_be_read(home: Path, say: Say) -> None:
     with only_reading(home):
         assert say("status", "--json") == status
         refused = say("run", "--set", "seed=3")
-    assert refused == (1, "", f"error: {home}: the home is read-only. Choose another --home\n")
+    assert refused[:2] == (1, "")
+    assert refused[2].startswith(f"error: {home}/dagster: the home is read-only (this folder belongs to ")
+    assert refused[2].endswith(f"+rwX {home}\n")
