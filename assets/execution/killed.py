@@ -28,7 +28,13 @@ _process = ExitStack()
 
 def living(instance: dg.DagsterInstance, run_id: str) -> AbstractContextManager[int]:
     """Show that the run with this id has a live process."""
-    return show_life(_signs(instance) / run_id)
+    # After an error such as a full disk, Dagster may have been unable to record the end of the run.
+    return show_life(_signs(instance) / run_id, keep_on_error=True)
+
+
+def find_killed_runs(instance: dg.DagsterInstance) -> set[str]:
+    """Return the ids of the runs whose process is gone, whatever their status. This writes nothing."""
+    return {sign.name for sign in find_dead(_signs(instance))}
 
 
 def end_killed_runs(instance: dg.DagsterInstance) -> list[str]:

@@ -14,7 +14,7 @@ from nextscale.jobs.fingerprints.places import is_own_path, map_places
 from nextscale.jobs.recipe import Recipe, read_recipe
 from nextscale.pipelines.compat.earlier_defaults import keep_earlier_defaults
 from nextscale.pipelines.compat.shipped_recipes import select_recipe_file, undo_recipe_changes
-from nextscale.pipelines.workspace.home import Workspace, _find_stored, resume
+from nextscale.pipelines.workspace.home import Workspace, _find_stored, relocate_paths, resume
 from nextscale.pipelines.workspace.resolve import choose_model, is_stored_model
 
 SHIPPED = Path(__file__).parents[1] / "recipes"
@@ -51,6 +51,8 @@ def draft(home: str | None, recipe: str | None, overrides: list[str] | None = No
     model = read_recipe(path, overrides, stored.recipe.format if stored else None, resolve_home(home))
     if recipe is not None:
         trust(model)
+    else:  # on a full or read-only disk, `resume` cannot update the file of a home that has moved
+        model = relocate_paths(model, resolve_home(home))
     model = keep_earlier_defaults(model, resolve_home(home), stored)
 
     def anchored(one: Recipe) -> Recipe:
