@@ -6,6 +6,7 @@ import os
 import signal
 import socket
 import sys
+import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from functools import partial
@@ -70,18 +71,22 @@ def ensure_ray() -> None:
 def _keep_sigterm_handler() -> Iterator[None]:
     """Prevent `ray.init` from replacing this process's SIGTERM handler, if it has one.
 
-    Ray's handler exits at once, without a checkpoint. Restoring ours afterwards would leave Ray's in place
-    for the many seconds that the start takes.
+    Ray installs two handlers. The one in Python exits at once, without a checkpoint, and would be active
+    for the many seconds that the start takes. The one in C++ is invisible to `signal.getsignal`; it prints
+    a stack trace and aborts the process.
     """
     from ray._private import utils
 
-    set_handler = utils.set_sigterm_handler
-    if signal.getsignal(signal.SIGTERM) != signal.SIG_DFL:
-        utils.set_sigterm_handler = lambda _handler: None
+    handler, set_handler = signal.getsignal(signal.SIGTERM), utils.set_sigterm_handler
+    if handler in (signal.SIG_DFL, None) or threading.current_thread() is not threading.main_thread():
+        yield
+        return
+    utils.set_sigterm_handler = lambda _handler: None
     try:
         yield
     finally:
         utils.set_sigterm_handler = set_handler
+        signal.signal(signal.SIGTERM, handler)
 
 
 @contextmanager

@@ -49,6 +49,23 @@ def test_a_ray_that_does_not_answer_is_one_line() -> None:
     assert message.endswith(f"RAY_ADDRESS={address}: no Ray cluster responds. {MEND}")
 
 
+TERMINATED = """
+import signal
+from nextscale.infra.local_ray import ensure_ray
+
+signal.signal(signal.SIGTERM, lambda *_: print("our handler"))
+ensure_ray()
+signal.raise_signal(signal.SIGTERM)
+"""
+
+
+@pytest.mark.chaos
+def test_starting_ray_keeps_the_handler_of_sigterm() -> None:
+    done = subprocess.run([sys.executable, "-c", TERMINATED], capture_output=True, text=True)
+    assert (done.returncode, done.stdout) == (0, "our handler\n"), done.stderr
+    assert "SIGTERM received" not in done.stderr
+
+
 FAILING_STARTS = """
 import itertools, psutil, ray, shutil, sys
 from unittest.mock import patch

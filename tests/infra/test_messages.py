@@ -69,3 +69,9 @@ def test_damaged_and_foreign_messages_are_no_messages() -> None:
     foreign = json.dumps(json.loads(line) | {"params": {"payload": {"kind": "close"}}})
     assert not deliver(line[:-10], SilentReporter())
     assert not deliver(foreign, SilentReporter())
+
+
+def test_a_job_that_stopped_on_request_interrupts_the_receiver() -> None:
+    MessageReporter(stream := io.StringIO()).stopped()
+    with pytest.raises(KeyboardInterrupt):
+        deliver(stream.getvalue(), MessageReporter(io.StringIO()))
