@@ -3,9 +3,12 @@
 from __future__ import annotations
 
 import os
+import signal
 import socket
 import sys
-from collections.abc import Callable
+import threading
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from functools import partial
 from traceback import walk_tb
 from typing import Literal
@@ -21,7 +24,8 @@ _STARTED: set[str] = set()
 def ensure_ray() -> None:
     """Connect to the Ray this process already uses, or to `RAY_ADDRESS`, or start a local one.
 
-    A local Ray listens on loopback only and shares the cores of this machine.
+    A local Ray listens on loopback only and shares the cores of this machine. The signal handlers of this
+    process stay in place.
 
     Raises:
         UserError: no Ray answers at `RAY_ADDRESS`, or a local one does not start in time.
@@ -45,7 +49,8 @@ def ensure_ray() -> None:
     start = partial(ray.init, job_config=job, log_to_driver=False, logging_level="error")
     if address:
         _require_answer(address)
-        start(address=address)
+        with _keep_sigterm_handler():
+            start(address=address)
         return
     # Otherwise workers that share a training would look for each other under this machine's name, which
     # may lead nowhere, or on a network that the user's settings name for a cluster.
@@ -55,10 +60,48 @@ def ensure_ray() -> None:
     ray_constants.ENABLE_RAY_CLUSTER = False
     os.environ[ray_constants.ENABLE_RAY_CLUSTERS_ENV_VAR] = "0"
     try:
-        _start_patiently(partial(start, address="local", include_dashboard=False))
+        with _keep_sigterm_handler(), _block_hangup_in_children():
+            _start_patiently(partial(start, address="local", include_dashboard=False))
     finally:
         del os.environ[ray_constants.ENABLE_RAY_CLUSTERS_ENV_VAR]  # its processes have inherited it
     _STARTED.add(ray.get_runtime_context().get_session_name())
+
+
+@contextmanager
+def _keep_sigterm_handler() -> Iterator[None]:
+    """Prevent `ray.init` from replacing this process's SIGTERM handler, if it has one.
+
+    Ray installs two handlers. The one in Python exits at once, without a checkpoint, and would be active
+    for the many seconds that the start takes. The one in C++ is invisible to `signal.getsignal`; it prints
+    a stack trace and aborts the process.
+    """
+    from ray._private import utils
+
+    handler, set_handler = signal.getsignal(signal.SIGTERM), utils.set_sigterm_handler
+    if handler in (signal.SIG_DFL, None) or threading.current_thread() is not threading.main_thread():
+        yield
+        return
+    utils.set_sigterm_handler = lambda _handler: None
+    try:
+        yield
+    finally:
+        utils.set_sigterm_handler = set_handler
+        signal.signal(signal.SIGTERM, handler)
+
+
+@contextmanager
+def _block_hangup_in_children() -> Iterator[None]:
+    """Block SIGHUP in the processes that start during the block, as Ray itself does with SIGINT.
+
+    A closed terminal sends SIGHUP to the whole process group, but a training needs its workers to write a
+    checkpoint. They still end with this process. SIGTERM cannot be blocked too, because Ray uses it to stop
+    its own processes.
+    """
+    before = signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGHUP})
+    try:
+        yield
+    finally:
+        signal.pthread_sigmask(signal.SIG_SETMASK, before)
 
 
 def _start_patiently(start: Callable[[], object]) -> None:
@@ -85,6 +128,18 @@ def own_ray() -> str | None:
 
     session: str = ray.get_runtime_context().get_session_name()
     return session if session in _STARTED else None
+
+
+def has_lost_own_ray() -> bool:
+    """Return whether this process started a Ray whose raylet or GCS server has ended since.
+
+    Any call to such a Ray blocks for a minute, after which Ray ends this process.
+    """
+    from ray._private import ray_constants, worker
+
+    essential = {ray_constants.PROCESS_TYPE_RAYLET, ray_constants.PROCESS_TYPE_GCS_SERVER}
+    node = worker._global_node
+    return node is not None and any(kind in essential for kind, _ in node.dead_processes())
 
 
 def capacity(resource: Literal["CPU", "GPU"]) -> float:

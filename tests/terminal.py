@@ -71,15 +71,18 @@ class Terminal:
 
     def _read(self):
         stream = pyte.ByteStream(self._screen)
-        while (
-            is_readable := select.select([self._descriptor], [], [], 0.1)[0]
-        ) or not self._closing.is_set():
-            try:
-                data = os.read(self._descriptor, 65536) if is_readable else b""
-            except OSError:  # Every process has closed the other side.
-                return
+        for data in iter(self._receive, None):
             with self._lock:
                 stream.feed(data)
+
+    def _receive(self):
+        """Return the next output, which may be empty, or None once the terminal is closed and drained."""
+        if not select.select([self._descriptor], [], [], 0.1)[0]:
+            return None if self._closing.is_set() else b""
+        try:
+            return os.read(self._descriptor, 65536)
+        except OSError:  # Every process has closed the other side.
+            return None
 
 
 @contextmanager

@@ -13,6 +13,7 @@ import time
 from collections import deque
 from collections.abc import Callable, Mapping
 from concurrent.futures import Future
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Any, TypeVar, cast
 
@@ -21,9 +22,9 @@ import torch
 from pyarrow.fs import FSSpecHandler, PyFileSystem
 
 from nextscale.infra import storage
-from nextscale.infra.errors import UserError
+from nextscale.infra.errors import StoppedError, UserError
 from nextscale.infra.job import Resources
-from nextscale.infra.local_ray import ensure_ray
+from nextscale.infra.local_ray import ensure_ray, has_lost_own_ray
 from nextscale.infra.out_of_memory import OutOfMemoryError, is_out_of_memory, oom_kills
 from nextscale.infra.preflight import require_version
 from nextscale.infra.reporter import Reporter
@@ -103,6 +104,8 @@ def run_loop(
     Raises:
         UserError: there are too few GPUs, or memory ran out, or the loop returned one, or raised one more
             often than it is restarted.
+        StoppedError: the training was stopped by `ask_to_stop`.
+        KeyboardInterrupt: the training was stopped by a signal.
     """
     found = 0 if resources.gpus == 0 else _count_gpus()
     if 0 < found <= spare_gpus and resources.gpus is None:
@@ -117,11 +120,14 @@ def run_loop(
         report.log(f"there are {found} GPUs for {workers} workers; {team.most} workers share each step")
     with (
         displayed(output, report, getattr(task, "settings", None)) as display,
-        stoppable(output, lambda: display.reached > 0, report.log),
+        stoppable(output, lambda: display.reached > 0, report.log) as install_handlers,
     ):
-        here = World(
-            0, 1, torch.device("cpu"), display.tell, report.log, None, display.show, StopRequest(output)
-        )
+
+        def tell(done: int, steps: int, figures: dict[str, float]) -> None:
+            install_handlers()  # any library that the loop has started may have replaced them
+            display.tell(done, steps, figures)
+
+        here = World(0, 1, torch.device("cpu"), tell, report.log, None, display.show, StopRequest(output))
         try:
             is_alone = team.most == 1 and not team.gpus
             ending = loop(here, task) if is_alone else _run_on_ray(loop, task, team, output, here)
@@ -130,6 +136,8 @@ def run_loop(
             if isinstance(error, OutOfMemoryError) or not is_out_of_memory(error):
                 raise
             raise explained(error, bool(team.gpus), team.most, display.reached, less_memory) from error
+        if isinstance(ending, StoppedError):
+            report.log(ending.what)  # After a signal, this is the only line that names the step.
     if isinstance(ending, UserError):
         raise ending
 
@@ -198,7 +206,7 @@ def _run_on_ray(loop: Loop[T], task: T, team: Team, output: str, here: World) ->
     relay, failures, log = _Relay(queue, here), 0, here.log
     try:
         while True:
-            scaling = find_room(team, log)
+            scaling = find_room(team, log, StopRequest(output))
             config = {"loop": loop, "task": task, "output": output, "queue": queue}
             if scaling.num_workers < team.most:
                 config["needs"] = scaling.resources_per_worker
@@ -213,6 +221,8 @@ def _run_on_ray(loop: Loop[T], task: T, team: Team, output: str, here: World) ->
             try:
                 ending: Ending = relay.follow(trainer.fit).return_value
             except (TrainingFailedError, RayActorError) as error:
+                if StopRequest(output)():
+                    raise StoppedError("stopped on request, without a new checkpoint", "training") from error
                 if shortage := _shortage(error, was_killed=relay.saw_oom_kill and not relay.standstill):
                     raise shortage from shortage.__cause__  # a restart would only get as far
                 failures = failures + 1 if relay.reached == before else 1
@@ -227,13 +237,16 @@ def _run_on_ray(loop: Loop[T], task: T, team: Team, output: str, here: World) ->
                     return ending
                 log("resources for more workers are available; training continues with them")
     finally:
-        queue.shutdown(force=True)
+        relay.close()
 
 
-def find_room(team: Team, log: Log) -> ScalingConfig:
+def find_room(team: Team, log: Log, is_asked_to_stop: Callable[[], bool] = lambda: False) -> ScalingConfig:
     """Wait until there is room for enough workers, and a while longer for all that the cluster could run.
 
     Meanwhile, clusters that start nodes on demand are asked for room for all.
+
+    Raises:
+        StoppedError: a stop was requested during the wait.
     """
     import ray
     from ray.autoscaler.sdk import request_resources
@@ -247,6 +260,8 @@ def find_room(team: Team, log: Log) -> ScalingConfig:
             possible, room = (min(team.most, _count_room(there, needs)) for there in (cluster, free))
             if room >= team.least and (room == possible or polls >= patience):
                 return replace(scaling, num_workers=room)
+            if is_asked_to_stop():
+                raise StoppedError("stopped on request, while waiting for workers", "training")
             if polls % _ASK_AGAIN == 0:
                 request_resources(bundles=[needs] * team.most)
             if polls == patience:
@@ -295,7 +310,7 @@ class _Relay:
         threading.Thread(target=work, name="ray-train", daemon=True).start()
         self._workers, self.standstill, polls = [], "", 0
         self._oom_kills.clear()
-        while not future.done() or not self._queue.empty():
+        while not future.done() or not self._call_queue("empty"):
             self._oom_kills.append(oom_kills())
             messages = self._listen()
             for message in messages:
@@ -307,15 +322,36 @@ class _Relay:
                 polls = 0
         return future.result()
 
+    def close(self) -> None:
+        """End the queue's actor, unless it has ended together with Ray."""
+        if not has_lost_own_ray():
+            self._queue.shutdown(force=True)
+
     def _listen(self) -> list[Any]:
         """What the workers told, after waiting for it a little."""
         from ray.util.queue import Empty
 
         try:
-            first = self._queue.get(timeout=_POLL_SECONDS)
+            first = self._call_queue("get", _POLL_SECONDS)
         except Empty:
             return []
-        return [first, *self._queue.get_nowait_batch(self._queue.qsize())]
+        return [first, *self._call_queue("get_nowait_batch", self._call_queue("qsize"))]
+
+    def _call_queue(self, method: str, *arguments: Any) -> Any:
+        """Call a method of the queue's actor. The queue's own methods would block if Ray has ended.
+
+        Raises:
+            UserError: the local Ray has ended, for example because every process received SIGTERM.
+        """
+        import ray
+        from ray.exceptions import GetTimeoutError
+
+        answer = getattr(self._queue.actor, method).remote(*arguments)
+        while not has_lost_own_ray():
+            with suppress(GetTimeoutError):
+                return ray.get(answer, timeout=1)
+        fix = "The same command continues from the last checkpoint"
+        raise UserError("Ray's processes were stopped", "training", fix)
 
     def _take(self, first: ActorHandle | str | int | Past | Samples, *progress: Any) -> None:
         """A worker that has started, a line of the log, the progress, or something to show."""

@@ -233,6 +233,8 @@ def _describe(error: BaseException) -> str:
         return str(error)
     if (full := _full_disk(error)) is not None:
         return f"{full}. Free space, then run the same command again"
+    if isinstance(error, PermissionError) and isinstance(error.filename, str):
+        return f"{error.filename}: access denied. Check the permissions of this file and of its folder"
     text = " ".join(str(error).split())
     return f"{type(error).__name__}: {text}. This is a defect: run again with --debug for the traceback"
 

@@ -10,7 +10,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from nextscale.infra.errors import UserError
+from nextscale.infra.errors import StoppedError, UserError
 from nextscale.infra.messages import MessageReporter, deliver
 from nextscale.infra.reporter import SilentReporter
 
@@ -69,3 +69,11 @@ def test_damaged_and_foreign_messages_are_no_messages() -> None:
     foreign = json.dumps(json.loads(line) | {"params": {"payload": {"kind": "close"}}})
     assert not deliver(line[:-10], SilentReporter())
     assert not deliver(foreign, SilentReporter())
+
+
+@pytest.mark.parametrize("error_type", [StoppedError, UserError])
+def test_a_stop_on_request_stays_distinct_from_an_error(error_type: type[UserError]) -> None:
+    MessageReporter(stream := io.StringIO()).error(error_type("stopped at step 5, on request"))
+    with pytest.raises(UserError) as raised:
+        deliver(stream.getvalue(), MessageReporter(io.StringIO()))
+    assert raised.type is error_type
