@@ -15,6 +15,9 @@ if TYPE_CHECKING:
 _NOT_RECORDS = ("training", "tokenizer", "diffusion", "packs", "cards", "evaluation", "used")
 """The first parts of the keys of assets whose counts are not records that pass through a stage."""
 
+_EDIT_AUDIT = "edit/subsets"
+"""The one stage of curation that judges groups of records, and so has no counts."""
+
 _EVALUATION_VERBS = {
     "tokenizer": "reconstructed",
     "fixed_prompts": "generated",
@@ -42,7 +45,7 @@ def describe_training(metadata: Mapping[str, Any]) -> str:
     titles = {name: name.replace("/", " ", 1) for name in last if name.startswith("reward/")}
     parts = [format_count(metadata["steps"], "step")]
     for name, label in (titles or {"loss": "loss", "loss/held_out": "held-out loss"}).items():
-        ends = dict.fromkeys(f"{means[name]:.2f}" for means in (first, last) if name in means)
+        ends = dict.fromkeys(_format_mean(means[name]) for means in (first, last) if name in means)
         parts += [f"{label} {' to '.join(ends)}"] if ends else []
     return ", ".join(parts)
 
@@ -52,10 +55,14 @@ def format_count(number: int, noun: str) -> str:
     return f"{number:,} {noun}{'s' * (number != 1)}"
 
 
+def _format_mean(value: float) -> str:
+    return f"{value:.2g}" if 0 < abs(value) < 0.1 else f"{value:.2f}"
+
+
 def _describe_contents(result: StageResult) -> str:
     """Describe an output that is not a set of records. Return an empty string if the counts say it best."""
     kind, counts = result.asset.partition("/")[0], result.counts
-    if kind not in _NOT_RECORDS:
+    if kind not in _NOT_RECORDS and result.asset != _EDIT_AUDIT:
         return ""
     manifest = find_manifest(result.folder)
     metadata = manifest.metadata if manifest else {}
@@ -64,6 +71,8 @@ def _describe_contents(result: StageResult) -> str:
     if kind == "packs" and "packs" in metadata:
         packed = f"{counts.kept:,} of {format_count(counts.total, 'document')}"
         return f"{packed} in {format_count(metadata['packs'], 'pack')}{_describe_left_out(counts)}"
+    if {"subsets", "dropped"} <= metadata.keys():
+        return f"audited {format_count(metadata['subsets'], 'subset')} and dropped {metadata['dropped']:,}"
     if kind == "cards":
         return f"wrote the data card of {format_count(counts.total, 'document')}"
     if kind == "tokenizer":

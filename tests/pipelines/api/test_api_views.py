@@ -194,6 +194,7 @@ HELD_OUT = Counts(total=40, kept=39, rejected={"held_out": 1})
         ("tokenizer/joint", Counts(), {}, "imported the pretrained weights"),
         ("packs/sft", HELD_OUT, {"packs": 27}, "39 of 40 documents in 27 packs; left out: held_out 1"),
         ("evaluation/tokenizer", Counts(total=1, kept=1), {}, "reconstructed 1 image"),
+        ("edit/subsets", Counts(), {"subsets": 5, "dropped": 1}, "audited 5 subsets and dropped 1"),
         ("used/t2i", Counts(), {}, "finished"),
         ("tokens/t2i", Counts(), {}, "0 in = 0 kept + 0 rejected + 0 errored"),
     ],
