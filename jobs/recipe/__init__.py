@@ -38,6 +38,7 @@ from nextscale.jobs.models.card_settings import Card
 from nextscale.jobs.models.settings import Model
 from nextscale.jobs.recipe.formats import FORMAT, upgrade
 from nextscale.jobs.recipe.inherited import inherit
+from nextscale.jobs.recipe.nightly_section import Nightly
 from nextscale.jobs.recipe.variants_section import Seeds, Variants
 from nextscale.jobs.reinforce.settings import NAME as RL
 from nextscale.jobs.reinforce.settings import Reinforcement
@@ -139,6 +140,8 @@ class Recipe(Section):
     data_cards: bool = True
     """Whether a job writes each stage's data card, `cards/<stage>`; exports and pages have it either way.
     Leaving it out means false for generated scenes, in format 1, and in a home that has run without."""
+    nightly: Nightly = Field(default=Nightly(), exclude_if=lambda section: section == Nightly())
+    """When Dagster's schedule `nightly` updates the packs, once it is enabled: docs/scheduling.md."""
     forgotten: list[SampleId] = Field(default_factory=list)
     """Sample ids to exclude from all packs. `nextscale forget` adds to a separate list in the home."""
 

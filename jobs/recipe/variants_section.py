@@ -12,7 +12,7 @@ from nextscale.infra.safe_yaml import with_types
 BASELINE = "baseline"
 """The name of the recipe itself among its variants."""
 
-_SHARED = ("format", "name", "seeds", "variants", "forgotten")
+_SHARED = ("format", "name", "seeds", "variants", "nightly", "forgotten")
 """Keys that hold for all variants."""
 
 
