@@ -148,7 +148,12 @@ def _group_of(output: Published) -> dict[str, str]:
     """The group of each picture that could be paired, by its source."""
     (folder,) = output.inputs["subject/grouped"]
     pictures = read_table(storage.join(folder, CATALOGUE), ["source", "status", "group"]).to_pylist()
-    return {row["source"]: row["group"] for row in pictures if row["status"] == "kept"}
+    groups = {row["source"]: row["group"] for row in pictures if row["status"] == "kept"}
+    for embedded in output.inputs.get("subject/embedded", ()):  # an image that changed has no embedding
+        for row in read_table(storage.join(embedded, CATALOGUE), ["source", "status"]).to_pylist():
+            if row["status"] != "kept":
+                groups.pop(row["source"], None)
+    return groups
 
 
 def _every_pair(output: Published) -> Verdict:

@@ -20,6 +20,10 @@ Status = Literal["kept", "rejected", "errored"]
 PLUGIN_FAILED = "plugin_failed"
 """The reason of a record for which a plug-in raised, hung, crashed or returned no usable value."""
 
+SOURCE_CHANGED = "source_changed"
+"""The reason of a record whose file changed or vanished during the run. As a key of a manifest's metadata, it
+counts these records, and makes the next run build the output again."""
+
 BASE_FIELDS = (
     pa.field("sample_id", pa.uint64(), nullable=False),
     pa.field("source", pa.string(), nullable=False),

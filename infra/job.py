@@ -9,10 +9,11 @@ from typing import Any, Generic, TypeVar, cast
 
 from pydantic import BaseModel, ConfigDict, field_serializer
 
-from nextscale.infra.catalogue import Counts
+from nextscale.infra import storage
+from nextscale.infra.catalogue import CATALOGUE, SOURCE_CHANGED, Counts
 from nextscale.infra.compat.job_names import resolve_job_module
 from nextscale.infra.inference import Inference
-from nextscale.infra.manifest import FileEntry, Manifest, Output
+from nextscale.infra.manifest import FileEntry, Manifest, Output, read_table
 from nextscale.infra.reporter import Reporter
 
 S = TypeVar("S", bound=BaseModel)
@@ -77,12 +78,17 @@ def commit(
     spec: JobSpec[Any], files: Iterable[FileEntry], counts: Counts, metadata: dict[str, Any]
 ) -> Manifest:
     """Publish a stage's manifest. Counts are those of the stage's own input records."""
+    files = tuple(files)
+    if counts.errored and any(file.path == CATALOGUE for file in files):
+        reasons = read_table(storage.join(spec.output, CATALOGUE), ["reason"])["reason"].to_pylist()
+        if changed := reasons.count(SOURCE_CHANGED):
+            metadata = metadata | {SOURCE_CHANGED: changed}
     return Output(spec.output).commit(
         Manifest(
             asset=spec.asset,
             partition=spec.partition,
             fingerprint=spec.fingerprint,
-            files=tuple(files),
+            files=files,
             counts=counts,
             metadata=metadata,
         )

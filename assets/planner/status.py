@@ -17,9 +17,12 @@ from nextscale.assets.home.locate import Locator
 from nextscale.assets.home.project import Project
 from nextscale.assets.job_asset import JobAsset
 from nextscale.assets.partitions import Drops, partition_keys
-from nextscale.infra.catalogue import Counts
+from nextscale.infra.catalogue import SOURCE_CHANGED, Counts
 
 State = Literal["fresh", "outdated", "stale", "missing", "failed"]
+
+FILES_CHANGED = "files of the source changed while it was built"
+"""The reason why an output is stale although the source may be as it was listed again."""
 
 
 @dataclass(frozen=True)
@@ -71,7 +74,7 @@ def status_of(records: Records, locator: Locator, asset: JobAsset, partition: st
 def _explained(status: StageStatus, locator: Locator, asset: JobAsset) -> StageStatus:
     if status.state == "outdated":
         return replace(status, why=why_outdated(locator.place(asset.key, status.partition)))
-    if status.state != "stale":
+    if status.state != "stale" or status.why:
         return status
     if status.counts is not None:
         return replace(status, why="finished, but not yet checked with the current recipe")
@@ -90,6 +93,9 @@ def _status_after(
         earlier = asset.folder(locator.project.home, partition, name) if name else None
         return StageStatus(asset.key, partition, "stale" if event else "missing", None, folder, earlier)
     tags = event.tags
+    if SOURCE_CHANGED in place.manifest.metadata and tags.get(CHECKS_TAG) == "passed":
+        counts = place.manifest.counts
+        return StageStatus(asset.key, partition, "stale", counts, place.folder, why=FILES_CHANGED)
     # Whichever version last checked an output of older code, from the one that made it to today's.
     versions = (asset.version, *(asset.earlier_versions if place.older else ()))
     checked = (replace(asset, version=one).code_version(locator.project.recipe) for one in versions)

@@ -7,7 +7,7 @@ the last stage can account for every record of the drop from its own inputs.
 
 from __future__ import annotations
 
-from collections.abc import Hashable, Iterable, Sequence
+from collections.abc import Container, Hashable, Iterable, Sequence
 from typing import Any
 
 import numpy as np
@@ -15,10 +15,11 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from nextscale.infra import storage
-from nextscale.infra.catalogue import BASE_FIELDS, PLUGIN_FAILED
+from nextscale.infra.catalogue import BASE_FIELDS, PLUGIN_FAILED, SOURCE_CHANGED
 from nextscale.infra.catalogue import CATALOGUE as CATALOGUE
 from nextscale.infra.manifest import FileEntry, Output, read_manifest, read_table
 from nextscale.jobs.runtime.attempts import UNEXPECTED, WORKER_DIED
+from nextscale.jobs.sources.changed_files import CHANGED_DETAIL
 from nextscale.jobs.sources.shards import publish_shards, read_shards
 from nextscale.jobs.vlm.answer_monitor import excerpt
 from nextscale.jobs.vlm.question import Reply
@@ -26,8 +27,13 @@ from nextscale.jobs.vlm.transcript import REPLIES
 
 EARLIER = "data/earlier.parquet"
 
-ERRORED = frozenset({"vlm_unreachable", "not_fetched", WORKER_DIED, UNEXPECTED, PLUGIN_FAILED})
+ERRORED = frozenset(
+    {"vlm_unreachable", "not_fetched", WORKER_DIED, UNEXPECTED, PLUGIN_FAILED, SOURCE_CHANGED}
+)
 """Reasons that say nothing about the record itself: a retry may succeed."""
+
+CHANGED_OUTCOME = {"status": "errored", "reason": SOURCE_CHANGED, "detail": CHANGED_DETAIL}
+"""The columns of a record that the source no longer has as it was measured."""
 
 
 def read_catalogue(folder: str) -> pa.Table:
@@ -77,6 +83,20 @@ def reject(table: pa.Table, reasons: list[str | None], details: list[str | None]
     table = set_column(table, "status", status, pa.string())
     table = set_column(table, "reason", list(reasons), pa.string())
     return set_column(table, "detail", list(details), pa.string())
+
+
+def mark_changed(table: pa.Table, sources: Container[str]) -> pa.Table:
+    """Set the rows of the given records to `CHANGED_OUTCOME`, and leave the other rows as they are."""
+    is_changed = [source in sources for source in table["source"].to_pylist()]
+    for name, value in CHANGED_OUTCOME.items() if any(is_changed) else ():
+        pairs = zip(table[name].to_pylist(), is_changed, strict=True)
+        table = set_column(table, name, [value if changed else old for old, changed in pairs], pa.string())
+    return table
+
+
+def list_changed(table: pa.Table) -> set[str]:
+    """Return the records of a catalogue whose files changed during the run."""
+    return set(table.filter(pc.equal(table["reason"], SOURCE_CHANGED))["source"].to_pylist())
 
 
 def reject_with_copies(table: pa.Table, reasons: list[str | None], details: list[str | None]) -> pa.Table:

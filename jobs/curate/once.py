@@ -17,6 +17,7 @@ from nextscale.infra.manifest import Output, Receipt, digest
 from nextscale.jobs.fetch.rounds import Pointer, read_pointer
 from nextscale.jobs.fingerprints.places import as_compared
 from nextscale.jobs.runtime.units import Unit
+from nextscale.jobs.sources.read import has_changed_files
 from nextscale.jobs.sources.settings import Source
 from nextscale.jobs.sources.shards import Shard, contents
 
@@ -40,18 +41,21 @@ def _once(unit: Unit[Shard], work: Work, output: Output, source: Source, folder:
     if files is None:
         return work(unit)
     place = storage.join(folder, f"{digest([unit.name, shard.start, shard.records, files])[:32]}.json")
-    return _once_at(place, output, partial(work, unit))
+    # A file that changes after its checksum was taken must not leave its result under that checksum.
+    return _once_at(place, output, partial(work, unit), lambda: not has_changed_files(source, shard))
 
 
-def _once_at(place: str, output: Output, work: Callable[[], Receipt]) -> Receipt:
-    """The same for any work, given the place of its pointer."""
+def _once_at(
+    place: str, output: Output, work: Callable[[], Receipt], is_reusable: Callable[[], bool] = lambda: True
+) -> Receipt:
+    """The same for any work, given the place of its pointer. `is_reusable` is called after the work."""
     if (made := read_pointer(place)) is not None:
         found = [(file, storage.join(made.output, file.path)) for file in made.receipt.files]
         # Copied to this output, the files must be as the receipt says.
         if all(output.publish(file.path, storage.read_bytes(uri), file.rows) == file for file, uri in found):
             return made.receipt
     receipt = work()
-    if receipt.counts.errored:  # a retry may succeed
+    if receipt.counts.errored or not is_reusable():  # a retry may succeed
         return receipt
     pointer = Pointer(output=storage.way(place, output.uri), receipt=receipt)
     storage.publish_bytes(place, pointer.model_dump_json().encode())

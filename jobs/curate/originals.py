@@ -9,6 +9,7 @@ from itertools import groupby
 from pathlib import PurePosixPath
 from typing import Any, TypeVar
 
+from nextscale.infra.catalogue import SOURCE_CHANGED
 from nextscale.infra.errors import UserError
 from nextscale.infra.manifest import read_manifest
 from nextscale.jobs.runtime.units import Unit
@@ -78,11 +79,13 @@ def cut(items: Iterable[T], size_of: Callable[[T], int], limit: int | None) -> I
         yield part
 
 
-def read_originals(part: ShardRows, source: Source) -> Iterator[tuple[Row, bytes]]:
+def read_originals(
+    part: ShardRows, source: Source, *, skip_changed: bool = False
+) -> Iterator[tuple[Row, bytes]]:
     """Yield each row of a part with the bytes of its picture, one at a time, in the order of the shard.
 
     Raises:
-        UserError: the source no longer matches the catalogue.
+        UserError: the source no longer matches the catalogue, unless `skip_changed` is set; see `match`.
     """
 
     def same(row: Row, record: Record) -> bool:
@@ -90,13 +93,18 @@ def read_originals(part: ShardRows, source: Source) -> Iterator[tuple[Row, bytes
 
     largest = max(row["bytes"] for row in part.rows)
     records = read_pictures(source, part.shard, largest, part.sources)
-    for row, record in match(part, records, same, "image"):
+    for row, record in match(part, records, same, "image", skip_changed=skip_changed):
         assert record.image is not None
         yield row, record.image
 
 
 def match(
-    part: ShardRows, records: Iterable[R], same: Callable[[Row, R], bool], noun: str
+    part: ShardRows,
+    records: Iterable[R],
+    same: Callable[[Row, R], bool],
+    noun: str,
+    *,
+    skip_changed: bool = False,
 ) -> Iterator[tuple[Row, R]]:
     """Yield each row of a part with its record, one at a time, in the order of the records.
 
@@ -105,6 +113,8 @@ def match(
         records: the part's records as the source has them now, and any reports of damaged files.
         same: whether a record is still the one that its row describes.
         noun: what errors call a record.
+        skip_changed: leave out the rows whose record has changed or vanished, instead of raising. The caller
+            must account for them with the reason `source_changed`.
 
     Raises:
         UserError: the source no longer matches the catalogue.
@@ -114,11 +124,17 @@ def match(
         row = rows.pop(record.source, None)
         if row is None:  # a reader reports a damaged file whichever records were requested
             continue
-        if not same(row, record):
+        if record.reason != SOURCE_CHANGED and same(row, record):
+            yield row, record
+        elif not skip_changed:
             raise _changed(noun, record.source)
-        yield row, record
-    if rows:
+    if rows and not skip_changed:
         raise _changed(noun, min(rows))
+
+
+def list_unread(part: ShardRows, read: Iterable[str]) -> list[str]:
+    """Return the records of a part that `match` has left out, given the names of those that were read."""
+    return sorted(part.sources.difference(read))
 
 
 def _changed(noun: str, place: str) -> UserError:

@@ -17,7 +17,7 @@ import numpy.typing as npt
 import pyarrow as pa
 from pydantic import create_model
 
-from nextscale.infra.catalogue import PLUGIN_FAILED
+from nextscale.infra.catalogue import PLUGIN_FAILED, SOURCE_CHANGED
 from nextscale.infra.section import Section
 from nextscale.jobs.curate.scores.builtin_settings import BUILTINS
 from nextscale.jobs.curate.scores.settings import Bounds
@@ -121,7 +121,7 @@ def judge(
             if reasons[row] is None:
                 reasons[row], details[row] = rule.reason, detail
     for row, reason in enumerate(records["reason"].to_pylist() if scores else ()):
-        if reason == PLUGIN_FAILED and reasons[row] is None:
+        if reason in (PLUGIN_FAILED, SOURCE_CHANGED) and reasons[row] is None:
             reasons[row], details[row] = reason, records["detail"][row].as_py()
     return reasons, details
 

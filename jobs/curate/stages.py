@@ -5,7 +5,8 @@ decodes nothing again. `publish_decided` publishes decisions made from stored me
 the kept records and publishes them as documents.
 
 A record that kills its worker, or on which the code fails, is `errored`; it does not affect the others.
-If this happens to most records, they are not to blame, and the run ends.
+If this happens to most records, they are not to blame, and the run ends. A record whose file changes
+during the run is also `errored`, with the reason `source_changed`, but never ends the run.
 """
 
 from __future__ import annotations
@@ -14,16 +15,16 @@ from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, replace
 from functools import partial
 from itertools import islice
-from typing import Any, Generic, TypeVar
+from typing import Any, Generic, TypeVar, cast
 
 import pyarrow as pa
 
 from nextscale.infra import storage
-from nextscale.infra.catalogue import Counts, count_rows
+from nextscale.infra.catalogue import SOURCE_CHANGED, Counts, count_rows
 from nextscale.infra.document import Document, format_id
 from nextscale.infra.errors import UserError
 from nextscale.infra.job import JobSpec, commit
-from nextscale.infra.manifest import FileEntry, Manifest, Output, Receipt, read_manifest, read_table
+from nextscale.infra.manifest import FileEntry, Manifest, Output, Receipt, read_manifest
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.curate.catalogue import (
     CATALOGUE,
@@ -31,6 +32,8 @@ from nextscale.jobs.curate.catalogue import (
     ERRORED,
     in_order,
     kept_rows,
+    list_changed,
+    mark_changed,
     merge,
     publish_stage,
     read_parts,
@@ -43,7 +46,7 @@ from nextscale.jobs.curate.faces.blur import FACES, blurred, earlier_blurred
 from nextscale.jobs.curate.faces.settings import FaceBlur
 from nextscale.jobs.curate.forgotten import REASON, ForgottenImages, read_signatures
 from nextscale.jobs.curate.once import once
-from nextscale.jobs.curate.originals import ShardRows, plan_units
+from nextscale.jobs.curate.originals import ShardRows, list_unread, plan_units
 from nextscale.jobs.curate.redaction.apply import redacted
 from nextscale.jobs.curate.redaction.settings import Redaction
 from nextscale.jobs.formats.curated_tars import Media, tar_bytes
@@ -60,7 +63,8 @@ from nextscale.jobs.runtime.attempts import (
 )
 from nextscale.jobs.runtime.earlier import Earlier
 from nextscale.jobs.runtime.units import TRIES_IF_COUNTED, Unit, run_units
-from nextscale.jobs.sources import AnyRecord
+from nextscale.jobs.sources import AnyRecord, VideoRecord
+from nextscale.jobs.sources.changed_files import is_missing_file, make_changed_record
 from nextscale.jobs.sources.shards import Shard, publish_shards, read_shards, without_versions
 
 SUFFIX = ".scores.parquet"
@@ -112,10 +116,10 @@ def measure(
     counted = noun if all(shard.records for shard in shards) else "shards"
     receipts = run_units(output, units, work, report, spec.resources, noun=counted, tries=TRIES_IF_COUNTED)
     close_attempts(output, report)
-    _check_errors(output, receipts, noun, report)
     files = [file for receipt in receipts for file in receipt.files]
     scores = read_parts(spec.output, files, _without(measures.schema, measures.hidden))
     catalogue = in_order(_decide(scores))
+    _check_errors(output, receipts, catalogue, noun, report)
     published = [
         output.publish_table(CATALOGUE, catalogue),
         publish_shards(output, without_versions(shards)),
@@ -170,7 +174,8 @@ def write(
 
     Returns:
         The catalogue: these rows, with the `unit` whose tar has the document, and those that earlier stages
-        rejected, each with its `stage`. Then its file, and the tars.
+        rejected, each with its `stage`. Then its file, and the tars. A row that `documents` has left out
+        is errored as `source_changed` in the catalogue, so the caller must apply `mark_changed` to its own.
     """
     output = Output(spec.output)
     units = plan_units(kept_rows(own).to_pylist(), read_shards(folder))
@@ -178,7 +183,9 @@ def write(
     earlier = earlier_blurred(spec.earlier) if blur and spec.asset.startswith("t2i/") else None
     work = partial(_write_unit, output=output, documents=documents, redact=redact, blur=blur, earlier=earlier)
     receipts = run_units(output, units, work, report, spec.resources, noun=noun)
-    names = {row["source"]: unit.name for unit in units for row in unit.payload.rows}
+    changed = {source for receipt in receipts for source in receipt.metadata.get(SOURCE_CHANGED, ())}
+    own = mark_changed(own, changed)
+    names = {source: unit.name for unit in units for source in unit.payload.sources - changed}
     own = set_column(own, "unit", [names.get(source) for source in own["source"].to_pylist()], pa.string())
     if blur:
         faces = {id_: number for receipt in receipts for id_, number in receipt.metadata[FACES]}
@@ -191,25 +198,28 @@ def write(
     return catalogue, output.publish_table(CATALOGUE, catalogue), tars
 
 
-def _check_errors(output: Output, receipts: list[Receipt], noun: str, report: Reporter) -> None:
+def _check_errors(
+    output: Output, receipts: list[Receipt], catalogue: pa.Table, noun: str, report: Reporter
+) -> None:
     """Log how many records errored. If it is most of them, end the run; the next one measures them again.
 
     Raises:
         UserError: most records errored.
     """
     counts = sum((receipt.counts for receipt in receipts), Counts())
-    if counts.errored <= max(1, counts.total // 2):
-        if counts.errored:
+    errored = counts.errored - len(list_changed(catalogue))
+    if errored <= max(1, counts.total // 2):
+        if errored:
             again = f"to retry them, remove {output.uri}"
-            report.log(f"{counts.errored} {noun} could not be measured; the catalogue says why; {again}")
+            report.log(f"{errored} {noun} could not be measured; the catalogue says why; {again}")
         return
     failed = [receipt for receipt in receipts if receipt.counts.errored]
-    scores = read_table(storage.join(output.uri, failed[0].files[0].path), ["source", "reason", "detail"])
-    first = next(row for row in scores.to_pylist() if row["reason"] in ERRORED)
+    rows = catalogue.select(["source", "reason", "detail"]).to_pylist()
+    first = next(row for row in rows if row["reason"] in ERRORED - {SOURCE_CHANGED})
     for receipt in failed:
         output.forget_unit(receipt.unit)
     why = f"{first['reason']}: {first['detail']}"
-    what = f"{counts.errored} of {counts.total} {noun} could not be measured, the first because of {why}"
+    what = f"{errored} of {counts.total} {noun} could not be measured, the first because of {why}"
     raise UserError(what, first["source"], "Fix the cause and run again")
 
 
@@ -261,16 +271,27 @@ def _rows(measures: Measures[Any], record: AnyRecord, shard: Shard) -> Iterator[
             row = measures.row(part, shard)
         except StopIteration:
             return
-        except UserError:
-            raise
         except MemoryError:
             die()
         except Exception as error:
-            if isinstance(error, OSError) and error.errno and type(error).__module__ == "builtins":
-                raise  # the disk failed, which says nothing about the record
-            detail = " ".join(f"{type(error).__name__}: {error}".split())[:200]
-            row = measures.row(measures.record(part.source, reason=UNEXPECTED, detail=detail), shard)
+            row = measures.row(_explain_failure(measures.record, part, error), shard)
         yield row
+
+
+def _explain_failure(kind: type[R], record: AnyRecord, error: Exception) -> R:
+    """Return the errored record that stands for one that could not be measured.
+
+    Raises:
+        Exception: the error itself, if it says nothing about the record, as when the disk has failed.
+    """
+    # Readers do not open videos, so a video that has vanished is noticed only here.
+    if isinstance(record, VideoRecord) and is_missing_file(error):
+        return make_changed_record(kind, record.source)
+    is_of_disk = isinstance(error, OSError) and error.errno and type(error).__module__ == "builtins"
+    if is_of_disk or isinstance(error, UserError):
+        raise error
+    detail = " ".join(f"{type(error).__name__}: {error}".split())[:200]
+    return cast(R, kind(record.source, reason=UNEXPECTED, detail=detail))
 
 
 def _unless_forgotten(
@@ -313,8 +334,12 @@ def _write_unit(
     blur: FaceBlur | None,
     earlier: Earlier[tuple[Document, Media]] | None,
 ) -> Receipt:
-    written = list(blurred(redacted(documents(unit.payload), redact), blur, earlier))
-    entry = output.publish(f"data/{unit.name}.tar", tar_bytes(written), unit.size)
+    originals = list(documents(unit.payload))
+    written = list(blurred(redacted(originals, redact), blur, earlier))
+    files = (output.publish(f"data/{unit.name}.tar", tar_bytes(written), len(written)),) if written else ()
     faces = [[format_id(one.sample_id), one.metadata[FACES]] for one, _ in written if FACES in one.metadata]
-    counts = Counts(total=unit.size, kept=unit.size)
-    return Receipt(unit=unit.name, files=(entry,), counts=counts, metadata={FACES: faces} if blur else {})
+    metadata: dict[str, Any] = {FACES: faces} if blur else {}
+    if changed := list_unread(unit.payload, (one.metadata["source"] for one, _ in originals)):
+        metadata[SOURCE_CHANGED] = changed
+    counts = Counts(total=unit.size, kept=len(written), errored=len(changed))
+    return Receipt(unit=unit.name, files=files, counts=counts, metadata=metadata)

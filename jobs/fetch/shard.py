@@ -14,7 +14,7 @@ from tempfile import TemporaryDirectory
 import pyarrow as pa
 
 from nextscale.infra import storage
-from nextscale.infra.catalogue import count
+from nextscale.infra.catalogue import SOURCE_CHANGED, Status, count
 from nextscale.infra.document import Family, sample_id
 from nextscale.infra.manifest import FileEntry, Output, Receipt, read_table
 from nextscale.infra.storage import FileInfo
@@ -24,7 +24,7 @@ from nextscale.jobs.fetch.rounds import Pointer, pointer_uri, read_pointer
 from nextscale.jobs.fetch.stream import fetch_in_order
 from nextscale.jobs.runtime.units import Unit
 from nextscale.jobs.sources.fetched import Link, iter_pictures, picture_members, pictures_tar
-from nextscale.jobs.sources.read import read_links, read_pictures
+from nextscale.jobs.sources.read import has_changed_files, read_links, read_pictures
 from nextscale.jobs.sources.settings import Fetch, Source, UrlSource, part_of
 from nextscale.jobs.sources.shards import Shard
 
@@ -58,7 +58,7 @@ def fetch_shard(
         links = read_links(source, shard)
         rows = asyncio.run(_fetch(links, one.fetch, pointer, tars, family, Path(folder)))
     receipt = _publish(output, shard, rows, tars.files)
-    if place:
+    if place and not has_changed_files(source, shard):
         text = Pointer(output=storage.way(place, output.uri), receipt=receipt).model_dump_json()
         storage.publish_bytes(place, text.encode())
     return receipt
@@ -85,7 +85,8 @@ async def _fetch(
     def known(link: Link) -> Outcome | None:
         """The outcome if it is certain: the link has no URL, or its picture was fetched or refused before."""
         if link.reason is not None:
-            return Outcome("rejected", link.reason, link.detail)
+            status: Status = "errored" if link.reason == SOURCE_CHANGED else "rejected"
+            return Outcome(status, link.reason, link.detail)
         row = before.get(link.source)
         outcome = Outcome.of_row(row) if row else None
         return outcome if outcome and client._is_final(outcome) else None

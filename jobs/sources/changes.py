@@ -9,6 +9,7 @@ from nextscale.jobs.recipe import Recipe
 from nextscale.jobs.sources.discover import list_drops, raw_outputs
 from nextscale.jobs.sources.entries import facts_of
 from nextscale.jobs.sources.shards import Shard, read_shards
+from nextscale.jobs.sources.stamps import parse_version
 
 _Files = dict[str, object]
 
@@ -16,7 +17,7 @@ _Files = dict[str, object]
 @dataclass(frozen=True)
 class Changes:
     """Files by name. One counts as changed if its size, or what a list says about it, is another: times
-    change with every copy."""
+    change with every copy. It also counts as changed if its stamp shows that it was replaced."""
 
     added: frozenset[str]
     removed: frozenset[str]
@@ -53,4 +54,5 @@ def changes_of(recipe: Recipe, home: str, family: Family) -> Changes:
 
 
 def _files(shards: list[Shard]) -> _Files:
-    return {file.uri: (file.bytes, facts_of(file)) for shard in shards for file in shard.files}
+    files = (file for shard in shards for file in shard.files)
+    return {file.uri: (file.bytes, facts_of(file), parse_version(file.version)[1]) for file in files}

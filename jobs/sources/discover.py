@@ -5,7 +5,8 @@ and a version that changes when the file does, so a drop with a changed file get
 others keep theirs. Shards are numbered over all files in name order: if a file is added or removed among
 others, the shards after it change; their records' results are then reused (`runtime.earlier`).
 A source's current listing is named in `raw/<family>/current/<source>.json`, and what became of each of its
-files is in `raw/<family>/inventory/<source>.parquet`.
+files is in `raw/<family>/inventory/<source>.parquet`. The tables in `raw/<family>/stamps/` reveal local files
+that were replaced by others of the same size and time (see `stamps`).
 """
 
 from __future__ import annotations
@@ -25,13 +26,17 @@ from nextscale.infra.manifest import MANIFEST, Manifest, Output, digest, fingerp
 from nextscale.infra.terminal_text import printable
 from nextscale.jobs.fingerprints.places import as_compared
 from nextscale.jobs.recipe import Recipe
+from nextscale.jobs.sources import is_text
+from nextscale.jobs.sources.changed_files import is_missing_file
 from nextscale.jobs.sources.entries import without_columns
 from nextscale.jobs.sources.places import Root
 from nextscale.jobs.sources.read import reader_of
 from nextscale.jobs.sources.settings import FolderSource, Listed, Mix, OneSource, Source, part_of
 from nextscale.jobs.sources.shards import Shard, publish_shards
+from nextscale.jobs.sources.stamps import revise_versions
+from nextscale.jobs.sources.survey.advice import NoRecordsError
 from nextscale.jobs.sources.survey.inventory import Entry, Summary, publish_inventory, read_summaries
-from nextscale.jobs.sources.survey.scan import scan, tree_of
+from nextscale.jobs.sources.survey.scan import Scan, scan, tree_of
 from nextscale.jobs.sources.survey.setting import Setting
 
 VERSION = "2"
@@ -39,7 +44,14 @@ VERSION = "2"
 _HAS_SIDECARS = "lists_sidecars"
 """In the metadata of a listing since 0.3.0."""
 
+_ATTEMPTS = 5
+"""How often a source is listed if a file vanishes before the reader has opened it."""
+
 _LOG = logging.getLogger(__name__)
+
+
+class NoDataYetError(UserError):
+    """A source exists but has no records, and the home has never found any in it."""
 
 
 @dataclass
@@ -62,6 +74,7 @@ def discover(recipe: Recipe, home: str, families: Container[Family] | None = Non
     """Publish the listing of every drop of all sources, or of some families'; return the drops' names.
 
     Raises:
+        NoDataYetError: a source is empty, and the home has never listed it.
         UserError: a source has nothing to read, or cannot be reached.
     """
     found: dict[Family, list[str]] = {}
@@ -70,7 +83,9 @@ def discover(recipe: Recipe, home: str, families: Container[Family] | None = Non
         if families is not None and family not in families:
             continue
         owner = _owner(recipe, family)
-        result = listed[owner] = listed.get(owner) or _told(_list(owner, source, home, _settings(recipe)))
+        if owner not in listed:
+            listed[owner] = _told(_list(owner, source, home, _settings(recipe), record=True))
+        result = listed[owner]
         drops = _drops(recipe, home, family, result.shards)
         stored = {file.uri for file in storage.list_files(storage.join(home, raw_asset(family)))}
         current = {drop: _publish(home, family, source, drop, some, stored) for drop, some in drops.items()}
@@ -106,6 +121,12 @@ def raw_outputs(recipe: Recipe, home: str, family: Family) -> dict[str, str]:
     """The drops of a source's last discovery, each with the folder of its listing."""
     current = json.loads(_read_current(_current_uri(home, family, recipe.sources.given()[family])))
     return {drop: storage.join(home, raw_asset(family), drop, name) for drop, name in current.items()}
+
+
+def identify_listing(recipe: Recipe, family: Family) -> str:
+    """Return a key that is equal for recipes in which discovery lists a family's source in the same way."""
+    source = recipe.sources.given()[family].model_dump(mode="json")
+    return digest([family, source, _needs_metadata(recipe, family)])
 
 
 def list_shards(family: str, source: Source) -> list[Shard]:
@@ -158,13 +179,17 @@ def _drops(recipe: Recipe, home: str, family: Family, shards: list[Shard]) -> di
     source = recipe.sources.given()[family]
     size, current = source.drop_shards, raw_outputs(recipe, home, family)
     drops = {f"{family}-{n // size:04d}": shards[n : n + size] for n in range(0, len(shards), size)}
-    scores = getattr(getattr(recipe.curation, family), "scores", {})
-    for drop in () if any(one.of == "metadata" for one in scores.values()) else drops.keys() & current:
+    for drop in () if _needs_metadata(recipe, family) else drops.keys() & current:
         bare = [_without_metadata(source, shard) for shard in drops[drop]]
         is_same = bare != drops[drop] and current[drop].endswith(_name(family, source, bare))
         if is_same and _HAS_SIDECARS not in read_manifest(current[drop]).metadata:
             drops[drop] = bare
     return drops
+
+
+def _needs_metadata(recipe: Recipe, family: Family) -> bool:
+    scores = getattr(getattr(recipe.curation, family), "scores", {})
+    return any(one.of == "metadata" for one in scores.values())
 
 
 def _without_metadata(source: Source, shard: Shard) -> Shard:
@@ -184,13 +209,27 @@ def _name(family: Family, source: Source, shards: list[Shard]) -> str:
     return fingerprint(raw_asset(family), VERSION, as_compared(source), {"files": listed})
 
 
-def _list(family: str, source: Source, home: str | None = None, settings: Sequence[Setting] = ()) -> _Found:
+def _list(
+    family: str,
+    source: Source,
+    home: str | None = None,
+    settings: Sequence[Setting] = (),
+    *,
+    record: bool = False,
+) -> _Found:
+    """List all parts of a source. With `record`, the stamps of its files are stored in the home."""
     found = _Found()
     for part, one in _parts(source).items():
         if isinstance(one, Listed):
             setting = Setting(family, one, part)
             others = [other for other in settings if other.source is not one]
-            result = scan(setting, tree_of(setting, home), others)
+            stamps = _stamps_uri(home, family, source, part) if home else None
+            try:
+                result = _scan_part(setting, others, home, stamps, record)
+            except NoRecordsError as error:
+                if home is None or storage.exists(_current_uri(home, family, source)):
+                    raise
+                raise NoDataYetError(error.what, error.where, error.fix) from error
             shards = [_named(shard, setting.root) for shard in result.shards]
             found.entries += result.entries
             found.summaries.append(result.summary)
@@ -199,6 +238,25 @@ def _list(family: str, source: Source, home: str | None = None, settings: Sequen
             shards = reader_of(one).list_shards(one, ())
         found.shards += (replace(s, name=f"{part}-{s.name}", part=part) if part else s for s in shards)
     return found
+
+
+def _scan_part(
+    setting: Setting, others: Sequence[Setting], home: str | None, stamps: str | None, record: bool
+) -> Scan:
+    """List one part of a source, and start again if a file vanishes meanwhile."""
+    attempts_left = _ATTEMPTS
+    while True:
+        tree = tree_of(setting, home)
+        # `scan` refuses names that are not UTF-8, which the table of stamps cannot store.
+        is_storable = all(is_text(file.uri) for file in tree.files)
+        if stamps and is_storable and not storage.is_remote(setting.root.folder):
+            tree = replace(tree, files=revise_versions(tree.files, setting.root, stamps, record=record))
+        try:
+            return scan(setting, tree, others)
+        except (UserError, OSError) as error:
+            attempts_left -= 1
+            if not attempts_left or not is_missing_file(error):
+                raise
 
 
 def _named(shard: Shard, root: Root) -> Shard:
@@ -257,6 +315,11 @@ def _current_uri(home: str, family: str, source: Source) -> str:
 
 def _inventory_uri(home: str, family: str, source: Source) -> str:
     return storage.join(home, raw_asset(family), "inventory", f"{_source_id(source)}.parquet")
+
+
+def _stamps_uri(home: str, family: str, source: Source, part: str) -> str:
+    name = digest([_source_id(source), part])[:16]
+    return storage.join(home, raw_asset(family), "stamps", f"{name}.parquet")
 
 
 def _source_id(source: Source) -> str:

@@ -16,9 +16,11 @@ from typing import Any
 from unicodedata import normalize
 
 from nextscale.infra import storage
+from nextscale.infra.catalogue import SOURCE_CHANGED
 from nextscale.infra.errors import UserError
 from nextscale.infra.storage import FileInfo
 from nextscale.jobs.sources import EditRecord, is_text
+from nextscale.jobs.sources.changed_files import CHANGED_DETAIL, has_changed, is_missing_file
 from nextscale.jobs.sources.image_folders import find_folders
 from nextscale.jobs.sources.json_array import DamagedError, Element, iter_elements
 from nextscale.jobs.sources.shards import Shard, in_parts
@@ -176,8 +178,16 @@ def read_files(
 ) -> tuple[list[bytes], str | None, str | None]:
     """The pictures of an entry, or none of them and the reason and detail."""
     reason, detail = (entry.reason, entry.detail) if entry.reason else _problem(entry, uri, files, max_bytes)
-    found = () if reason else filter(None, (find_file(path, files) for path in entry.pictures))
-    return [_read(file) for file in found], reason, detail
+    found = [] if reason else list(filter(None, (find_file(path, files) for path in entry.pictures)))
+    try:
+        images = [_read(file) for file in found]
+    except UserError as error:
+        if not is_missing_file(error):
+            raise
+        return [], SOURCE_CHANGED, CHANGED_DETAIL
+    if any(has_changed(file, compare_time=False) for file in found):
+        return [], SOURCE_CHANGED, CHANGED_DETAIL
+    return images, reason, detail
 
 
 def folder_of_shard(uri: str, shard: Shard, entries: Iterable[Entry]) -> str:

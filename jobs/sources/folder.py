@@ -11,9 +11,11 @@ import math
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 
+from nextscale.infra.errors import UserError
 from nextscale.infra.git_lfs import POINTER, pointer_error
 from nextscale.infra.storage import FileInfo
 from nextscale.jobs.sources import MAX_CAPTION_BYTES, UNREADABLE, Record, json_caption
+from nextscale.jobs.sources.changed_files import has_changed, is_missing_file, make_changed_record
 from nextscale.jobs.sources.entries import facts_of
 from nextscale.jobs.sources.layouts.caption_files import decode_caption
 from nextscale.jobs.sources.layouts.folder_listing import recognise
@@ -92,8 +94,29 @@ def describe(
     for group in groups_of(shard.files, kind):
         for file in group.media:
             if wanted is None or file.uri in wanted:
-                record, sidecar = _record(file, group, max_bytes), group.sidecar_of(file)
-                yield _with_sidecar(record, sidecar, caption_key) if sidecar and not record.reason else record
+                yield _describe_file(file, group, max_bytes, caption_key, is_reread=wanted is not None)
+
+
+def _describe_file(
+    file: FileInfo, group: Group, max_bytes: int, caption_key: str | None, *, is_reread: bool
+) -> Record:
+    """Return the record of one file, or the reason `source_changed` if its files are no longer as listed.
+
+    A stage that reads a record again has stored its caption, and compares the content itself.
+    """
+    sidecar = group.sidecar_of(file)
+    try:
+        record = _record(file, group, max_bytes)
+        record = _with_sidecar(record, sidecar, caption_key) if sidecar and not record.reason else record
+    except UserError as error:
+        if not is_missing_file(error):
+            raise
+        return Record(file.uri, group=folder_of(file)) if is_reread else make_changed_record(Record, file.uri)
+    if is_reread or record.reason:
+        return record
+    files = filter(None, (file, group.caption_of(file), sidecar))
+    is_resized = any(has_changed(one, compare_time=False) for one in files)
+    return make_changed_record(Record, file.uri) if is_resized else record
 
 
 def _record(file: FileInfo, group: Group, max_bytes: int) -> Record:

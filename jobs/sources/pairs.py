@@ -8,10 +8,12 @@ from dataclasses import replace
 from pathlib import PurePosixPath
 
 from nextscale.infra import storage
+from nextscale.infra.catalogue import SOURCE_CHANGED
 from nextscale.infra.errors import UserError
 from nextscale.infra.storage import FileInfo
 from nextscale.infra.text import decode_text
 from nextscale.jobs.sources import EditRecord
+from nextscale.jobs.sources.changed_files import CHANGED_DETAIL, is_missing_file
 from nextscale.jobs.sources.edit_files import Entry, Files, by_path, leaves, read_entries
 from nextscale.jobs.sources.listing import Listing
 from nextscale.jobs.sources.settings import PairsSource
@@ -98,3 +100,7 @@ def _entry(source: PairsSource, paths: Sequence[str], known: Files) -> Entry:
         )
     except UnicodeDecodeError:
         return replace(entry, reason="not_utf8", detail=f"{text} is not UTF-8")
+    except UserError as error:
+        if not is_missing_file(error):
+            raise
+        return replace(entry, reason=SOURCE_CHANGED, detail=CHANGED_DETAIL)

@@ -23,6 +23,7 @@ from nextscale.jobs.sources import (
     VideoRecord,
 )
 from nextscale.jobs.sources import settings as kinds
+from nextscale.jobs.sources.changed_files import has_changed, tolerate_changes
 from nextscale.jobs.sources.fetched import Link
 from nextscale.jobs.sources.places import Root, root_of_part
 from nextscale.jobs.sources.settings import OneSource, Source, UrlSource, part_of
@@ -135,8 +136,18 @@ def read_links(source: Source, shard: Shard) -> Iterator[Link]:
     """
     one, root = part_of(source, shard.part), root_of_part(source, shard.part)
     assert root is not None, f"{one.kind} lists no URLs"
-    links = cast(Any, reader_of(one)).links(one, _at_places(shard, root))
-    return (_named(link, root) for link in links)
+    located = _at_places(shard, root)
+
+    def read() -> Iterator[Link]:
+        yield from cast(Any, reader_of(one)).links(one, located)
+
+    return (_named(link, root) for link in tolerate_changes(read(), Link, located, root, is_whole=True))
+
+
+def has_changed_files(source: Source, shard: Shard) -> bool:
+    """Return whether any local file of a listed shard has changed or vanished since it was listed."""
+    root = root_of_part(source, shard.part)
+    return root is not None and any(map(has_changed, _at_places(shard, root).files))
 
 
 def _read(
@@ -148,7 +159,12 @@ def _read(
         records = reader_of(one).read(one, shard, max_bytes, wanted)
     else:
         places = None if wanted is None else frozenset(map(root.place, wanted))
-        found = reader_of(one).read(one, _at_places(shard, root), max_bytes, places)
+        located = _at_places(shard, root)
+
+        def read() -> Iterator[AnyRecord]:  # a generator, because some readers open their file at once
+            yield from reader_of(one).read(one, located, max_bytes, places)
+
+        found = tolerate_changes(read(), kind, located, root, is_whole=wanted is None)
         records = (_named(record, root) for record in found)
     for record in records:
         assert isinstance(record, kind), f"{one.kind} gives {type(record).__name__}"

@@ -17,6 +17,7 @@ import pyarrow as pa
 
 from nextscale.infra import storage
 from nextscale.infra.checksums import checksum
+from nextscale.infra.errors import UserError
 from nextscale.infra.formats import require_format
 from nextscale.infra.manifest import FileEntry, Output, digest, read_table
 from nextscale.infra.storage import FileInfo
@@ -139,9 +140,14 @@ def contents(source: Source, shard: Shard) -> list[tuple[str, str]] | None:
 
 
 def _content(file: FileInfo, path: Path) -> str:
-    if not isinstance(file, Entry):
-        return checksum(path)
-    return digest([file.facts, None if "reason" in facts_of(file) else checksum(path)])
+    try:
+        if not isinstance(file, Entry):
+            return checksum(path)
+        return digest([file.facts, None if "reason" in facts_of(file) else checksum(path)])
+    except (FileNotFoundError, NotADirectoryError, UserError):
+        if path.exists():
+            raise
+        return "vanished"
 
 
 def without_versions(shards: Iterable[Shard]) -> list[Shard]:

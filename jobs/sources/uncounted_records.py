@@ -28,6 +28,8 @@ def lost_records(family: str, source: Source, shards: list[Shard], rows: pa.Tabl
         if shard.records:
             if shard.records != len(names):
                 yield f"shard {shard.name} lists {shard.records} records, the catalogue has {len(names)}"
+        elif read.has_changed_files(source, shard):  # reading it again would prove nothing
+            continue
         elif not names:
             if record := next(records_of(family, source, shard, None), None):
                 yield f"shard {shard.name} gave no row, but has the record {record.source!r}"

@@ -14,7 +14,7 @@ from nextscale.infra.catalogue import count_rows
 from nextscale.infra.job import JobSpec, commit, only_input
 from nextscale.infra.manifest import Manifest, Output, read_table
 from nextscale.infra.reporter import Reporter
-from nextscale.jobs.curate.catalogue import kept_rows, read_catalogue, reject
+from nextscale.jobs.curate.catalogue import kept_rows, list_changed, mark_changed, read_catalogue, reject
 from nextscale.jobs.curate.edit.documents import documents
 from nextscale.jobs.curate.edit.settings import EditAuditSettings
 from nextscale.jobs.curate.edit.show import show_audited
@@ -42,6 +42,7 @@ def run(spec: JobSpec[EditAuditSettings], report: Reporter) -> Manifest:
     catalogue, entry, tars = write(
         spec, report, own, folder, partial(documents, source=settings.source), "edits", redact=settings.redact
     )
+    own = mark_changed(own, list_changed(catalogue))
     scored = only_input(spec, "edit/scored")
     show_audited(Output(spec.output), report, catalogue, own, scored)
     kept = kept_rows(own)

@@ -16,14 +16,17 @@ from nextscale.jobs.sources.read import read_edits
 from nextscale.jobs.sources.settings import Source
 
 
-def read_again(part: ShardRows, source: Source) -> Iterator[tuple[Row, EditRecord]]:
+def read_again(
+    part: ShardRows, source: Source, *, skip_changed: bool = False
+) -> Iterator[tuple[Row, EditRecord]]:
     """The rows of a unit with their pictures, in source order.
 
     Raises:
-        UserError: the source no longer matches the catalogue.
+        UserError: the source no longer matches the catalogue, unless `skip_changed` is set; see `match`.
     """
     largest = max(size for row in part.rows for size in row["picture_bytes"])
-    return match(part, read_edits(source, part.shard, largest, part.sources), _same, "edit")
+    records = read_edits(source, part.shard, largest, part.sources)
+    return match(part, records, _same, "edit", skip_changed=skip_changed)
 
 
 def _same(row: Row, record: EditRecord) -> bool:
@@ -33,9 +36,9 @@ def _same(row: Row, record: EditRecord) -> bool:
 
 
 def documents(rows: ShardRows, source: Source) -> Iterator[tuple[Document, Media]]:
-    """The documents of these rows."""
+    """The documents of these rows, except those whose files have changed or vanished."""
     names = ("format", "width", "height", "sha256")  # lists, with one entry per picture
-    for row, record in read_again(rows, source):
+    for row, record in read_again(rows, source, skip_changed=True):
         assert record.output is not None
         pictures = [
             dict(zip(names, one, strict=True)) for one in zip(*(row[name] for name in names), strict=True)

@@ -18,6 +18,7 @@ from nextscale.infra.job import JobSpec, commit, only_input
 from nextscale.infra.manifest import Manifest, Output, Receipt
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.curate.catalogue import (
+    CHANGED_OUTCOME,
     kept_rows,
     publish_stage,
     read_catalogue,
@@ -29,7 +30,7 @@ from nextscale.jobs.curate.edit.documents import read_again
 from nextscale.jobs.curate.edit.measured import judged_by, measured_verdict, task_of_truth
 from nextscale.jobs.curate.edit.settings import TASKS, EditJudgeSettings
 from nextscale.jobs.curate.edit.tasks import task_by_words
-from nextscale.jobs.curate.originals import Row, ShardRows, plan_units
+from nextscale.jobs.curate.originals import Row, ShardRows, list_unread, plan_units
 from nextscale.jobs.runtime.units import Unit, run_units
 from nextscale.jobs.sources.shards import read_shards
 from nextscale.jobs.vlm.answers import EditTask, EditVerdict
@@ -100,6 +101,8 @@ class Judge:
         replies = _ask(self._judge, self._settings.judge, self._questions(unit.payload), transcript)
         by_key = {format_id(row["sample_id"]): row for row in unit.payload.rows}
         rows = [self._row(by_key[reply.key], tasks[reply.key], reply) for reply in replies]
+        changed = list_unread(unit.payload, (row["source"] for row in rows))
+        rows += [{"source": source} | CHANGED_OUTCOME for source in changed]
         table = pa.Table.from_pylist(rows, schema=VERDICTS_SCHEMA).sort_by("source")
         entry = self._output.publish_table(f"data/{unit.name}.verdicts.parquet", table)
         files, spent = (entry, *transcript.publish()), {"usage": transcript.usage}
@@ -127,7 +130,7 @@ class Judge:
 
     def _questions(self, part: ShardRows) -> Iterator[Question[EditVerdict]]:
         measures = isinstance(self._settings.judge, SourceText)  # a model judges without seeing them
-        for row, record in read_again(part, self._settings.source):
+        for row, record in read_again(part, self._settings.source, skip_changed=True):
             yield Question(
                 format_id(row["sample_id"]),
                 "edit_judge",

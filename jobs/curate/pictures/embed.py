@@ -24,7 +24,14 @@ from nextscale.infra.manifest import Manifest, Output, Receipt
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.charts.bars import histogram
 from nextscale.jobs.charts.sheets import contact_sheet
-from nextscale.jobs.curate.catalogue import CATALOGUE, kept_rows, quantiles, read_catalogue, read_parts
+from nextscale.jobs.curate.catalogue import (
+    CATALOGUE,
+    kept_rows,
+    mark_changed,
+    quantiles,
+    read_catalogue,
+    read_parts,
+)
 from nextscale.jobs.curate.originals import Row, ShardRows, plan_units, read_originals
 from nextscale.jobs.curate.pictures.aesthetic import LaionScorer
 from nextscale.jobs.curate.pictures.embedders import Embedder, _identify, _weights_of, open_embedder
@@ -56,7 +63,7 @@ def run(spec: JobSpec[EmbedSettings], report: Reporter) -> Manifest:
     """Embed every decodable picture of the drop; rejects nothing.
 
     Raises:
-        UserError: there is no encoder, its output is not finite, or a picture changed since it was scored.
+        UserError: there is no encoder, or its output is not finite.
     """
     output = Output(spec.output)
     trained = spec.inputs.get(SEMANTIC, [])
@@ -80,11 +87,13 @@ def run(spec: JobSpec[EmbedSettings], report: Reporter) -> Manifest:
     )
     files = [file for receipt in receipts for file in receipt.files]
     scores = {row["source"]: row["aesthetic"] for row in read_parts(spec.output, files, _SCORES).to_pylist()}
-    aesthetic = [scores[source] for source in kept["source"].to_pylist()]
+    aesthetic = [scores.get(source) for source in kept["source"].to_pylist()]
     catalogue = kept.select(_COLUMNS).append_column("aesthetic", pa.array(aesthetic, pa.float64()))
-    _show(output, report, catalogue, folder)
+    catalogue = mark_changed(catalogue, set(kept["source"].to_pylist()) - scores.keys())
+    embedded = kept_rows(catalogue)
+    _show(output, report, embedded, folder)
     files.insert(0, output.publish_table(CATALOGUE, catalogue))
-    figures = {"aesthetic": quantiles(catalogue["aesthetic"]), ENCODER: encoder}
+    figures = {"aesthetic": quantiles(embedded["aesthetic"]), ENCODER: encoder}
     return commit(spec, files, count_rows(catalogue), figures)
 
 
@@ -112,7 +121,7 @@ class EmbedWorker:
 
     def __call__(self, unit: Unit[ShardRows]) -> Receipt:
         """Publish the embeddings of one unit."""
-        originals = list(read_originals(unit.payload, self._settings.source))
+        originals = list(read_originals(unit.payload, self._settings.source, skip_changed=True))
         found = {row["source"]: self._earlier and self._earlier.get(row["sample_id"]) for row, _ in originals}
         if left := [(row, data) for row, data in originals if not found[row["source"]]]:
             made = zip((row for row, _ in left), *self._embed(left), strict=True)
@@ -121,7 +130,8 @@ class EmbedWorker:
             [(row or {}) | {"source": name} for name, row in found.items()], schema=SCHEMA
         )
         entry = self._output.publish_table(f"data/{unit.name}{SUFFIX}", table)
-        return Receipt(unit=unit.name, files=(entry,), counts=Counts(total=unit.size, kept=unit.size))
+        counts = Counts(total=unit.size, kept=len(table), errored=unit.size - len(table))
+        return Receipt(unit=unit.name, files=(entry,), counts=counts)
 
     def _embed(self, originals: list[tuple[Row, bytes]]) -> tuple[Halves, list[float]]:
         """The embeddings [N, D] and aesthetic scores. An image is decoded once for both, or not at all."""

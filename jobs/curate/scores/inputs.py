@@ -44,8 +44,7 @@ def read_items(
 ) -> Iterator[Item]:
     """The records of a unit, in a fixed order; without images, the source is read only for its texts.
 
-    Raises:
-        UserError: the source no longer matches the catalogue.
+    Records that have changed or vanished since they were measured are left out.
     """
     kind = SOURCE_SPECS[family].record_kind
     if kind == "text":
@@ -74,14 +73,14 @@ def _item(row: Row, text: str, files: Sequence[bytes], **named: bytes) -> Item:
 
 
 def _images(part: ShardRows, settings: PerRecordSettings) -> Iterator[Item]:
-    for row, data in read_originals(part, settings.source):
+    for row, data in read_originals(part, settings.source, skip_changed=True):
         yield _item(row, _text_of(row), [data])
 
 
 def _edits(part: ShardRows, settings: PerRecordSettings) -> Iterator[Item]:
     from nextscale.jobs.curate.edit.documents import read_again
 
-    for row, edit in read_again(part, settings.source):
+    for row, edit in read_again(part, settings.source, skip_changed=True):
         assert edit.output is not None
         yield _item(row, _text_of(row), [edit.output, *edit.inputs], before=edit.inputs[row["compared"]])
 
@@ -110,7 +109,7 @@ def _clips(part: ShardRows, settings: PerRecordSettings) -> Iterator[Item]:
             found = (next(video.frames(clip.start + n * step, clip.end), None) for n in range(OTHER_FRAMES))
             return [Image.fromarray(frame.pixels_hw3) for frame in found if frame]
 
-    for row, clip in read_again(part, settings.source, settings.max_bytes):
+    for row, clip in read_again(part, settings.source, settings.max_bytes, skip_changed=True):
         images: dict[str, Any] = {"image": partial(middle, clip), "others": partial(others, clip)}
         yield Item(row, _text_of(row), images, partial(files, clip))
 
@@ -119,7 +118,10 @@ def _dialogues(part: ShardRows, settings: PerRecordSettings) -> Iterator[Item]:
     from nextscale.jobs.curate.understanding.check import IMAGE_MARK, record_id
 
     records = read_dialogues(settings.source, part.shard, settings.max_bytes, part.sources)
-    for row, one in match(part, records, lambda row, one: record_id(one) == row["sample_id"], "dialogue"):
+    pairs = match(
+        part, records, lambda row, one: record_id(one) == row["sample_id"], "dialogue", skip_changed=True
+    )
+    for row, one in pairs:
         text = "\n".join(turn.text.replace(IMAGE_MARK, "").strip() for turn in one.turns)
         yield _item(row, text, one.images)
 
@@ -128,5 +130,5 @@ def _texts(part: ShardRows, settings: PerRecordSettings) -> Iterator[Item]:
     from nextscale.jobs.curate.text.score import _is_same
 
     records = read_texts(settings.source, part.shard, settings.max_bytes, part.sources)
-    for row, record in match(part, records, _is_same, "text"):
+    for row, record in match(part, records, _is_same, "text", skip_changed=True):
         yield Item(row, record.text or "", files=partial(list, [(record.text or "").encode()]))

@@ -14,6 +14,7 @@ from functools import cached_property
 from typing import Any
 
 import pyarrow as pa
+import pyarrow.compute as pc
 
 from nextscale.infra import storage
 from nextscale.infra.catalogue import CATALOGUE, MEASURED_FIELDS, PLUGIN_FAILED, count_rows
@@ -25,7 +26,15 @@ from nextscale.infra.plugins import return_values
 from nextscale.infra.plugins.host import Host, PluginError
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.charts.bars import histogram
-from nextscale.jobs.curate.catalogue import in_order, kept_rows, quantiles, read_catalogue, read_parts, reject
+from nextscale.jobs.curate.catalogue import (
+    CHANGED_OUTCOME,
+    in_order,
+    kept_rows,
+    quantiles,
+    read_catalogue,
+    read_parts,
+    reject,
+)
 from nextscale.jobs.curate.once import _once_at
 from nextscale.jobs.curate.originals import Row, ShardRows, cut, plan_units
 from nextscale.jobs.curate.scores.inputs import OTHER_FRAMES, Item, read_items
@@ -107,7 +116,7 @@ def _schema(spec: JobSpec[PerRecordSettings]) -> pa.Schema:
 
 def _require_most(spec: JobSpec[PerRecordSettings], catalogue: pa.Table, receipts: list[Receipt]) -> None:
     """If most records errored, they are not to blame: end the run, and let the next one try them again."""
-    failed = catalogue.filter(catalogue["reason"].is_valid())
+    failed = catalogue.filter(pc.equal(catalogue["reason"], PLUGIN_FAILED))
     if len(failed) <= max(1, len(catalogue) // 2):
         return
     for receipt in receipts:
@@ -148,7 +157,7 @@ class Caller:
         if left := tuple(row for row in unit.payload.rows if not found[row["source"]]):
             values = self._values(replace(unit.payload, rows=left))
             found |= {row["source"]: _outcome(columns, value) for row, value in values}
-        rows = [(found[row["source"]] or {}) | self._identity(row) for row in unit.payload.rows]
+        rows = [(found[row["source"]] or CHANGED_OUTCOME) | self._identity(row) for row in unit.payload.rows]
         schema = schema.append(pa.field(_READ, pa.string())) if self._first == "metadata" else schema
         table = pa.Table.from_pylist(rows, schema=schema)
         entry = Output(self._spec.output).publish_table(f"data/{unit.name}{_SUFFIX}", table)

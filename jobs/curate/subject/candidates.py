@@ -25,7 +25,15 @@ from nextscale.infra.document import sample_id
 from nextscale.infra.job import JobSpec, commit, only_input
 from nextscale.infra.manifest import Manifest, Output
 from nextscale.infra.reporter import Reporter
-from nextscale.jobs.curate.catalogue import CATALOGUE, in_order, kept_rows, read_catalogue, reject
+from nextscale.jobs.curate.catalogue import (
+    CATALOGUE,
+    in_order,
+    kept_rows,
+    list_changed,
+    mark_changed,
+    read_catalogue,
+    reject,
+)
 from nextscale.jobs.curate.pictures.embeddings import read_embeddings
 from nextscale.jobs.curate.pictures.thresholds import encoder_figures, with_thresholds
 from nextscale.jobs.curate.rules import Verdicts, judge
@@ -49,7 +57,8 @@ def run(spec: JobSpec[CandidateSettings], report: Reporter) -> Manifest:
     folder, embedded = only_input(spec, "subject/grouped"), only_input(spec, "subject/embedded")
     figures = encoder_figures(embedded, spec.settings)
     limits = with_thresholds(spec.settings, figures)
-    pictures = kept_rows(read_catalogue(folder)).sort_by([("group", "ascending"), ("source", "ascending")])
+    grouped = mark_changed(read_catalogue(folder), list_changed(read_catalogue(embedded)))
+    pictures = kept_rows(grouped).sort_by([("group", "ascending"), ("source", "ascending")])
     embeddings_ND = read_embeddings(embedded, pictures["source"].to_pylist())
     pairs = pairs_within(pictures["group"].to_pylist(), pictures["sha256"].to_pylist(), embeddings_ND)
     reference, target = pa.array(pairs.reference_P), pa.array(pairs.target_P)

@@ -25,6 +25,7 @@ from nextscale.infra.reporter import Reporter
 from nextscale.jobs.curate.captions import judge_caption, normalise
 from nextscale.jobs.curate.catalogue import (
     CATALOGUE,
+    CHANGED_OUTCOME,
     in_order,
     kept_rows,
     merge,
@@ -164,19 +165,24 @@ class ConfirmWorker:
         """Publish `data/<unit>.verdicts.parquet`, and `data/<unit>.tar` if any pair is confirmed.
 
         Raises:
-            UserError: the source changed since it was scored, or the model is not available.
+            UserError: the model is not available.
         """
         part, vlm = unit.payload, self._settings.vlm
         images: dict[str, bytes] = {}
         for shard in part.shards:
             rows = tuple(row for row in part.pictures.values() if row["shard"] == shard.name)
-            originals = read_originals(ShardRows(shard, rows), self._settings.source)
+            originals = read_originals(ShardRows(shard, rows), self._settings.source, skip_changed=True)
             images |= {row["source"]: image for row, image in originals}
-        asked = [self._ask(pair, part, images) for pair in part.pairs]
+        pairs, verdicts, documents = [], list[Row](), []
+        for pair in part.pairs:
+            if all(pair[side] in images for side in SIDES):
+                pairs.append(pair)
+            else:
+                verdicts.append({"source": pair["source"]} | CHANGED_OUTCOME)
+        asked = [self._ask(pair, part, images) for pair in pairs]
         transcript = Transcript(self._output, unit.name)
         replies = transcript.ask(self._vlm, vlm, (question for question, _ in asked))
-        verdicts, documents = [], []
-        for pair, reply, (_, own) in zip(part.pairs, replies, asked, strict=True):
+        for pair, reply, (_, own) in zip(pairs, replies, asked, strict=True):
             row = judge_pair(pair, part.pictures[pair["target"]], reply, own)
             if row["status"] == "kept":
                 row["unit"] = unit.name

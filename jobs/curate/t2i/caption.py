@@ -25,7 +25,10 @@ from nextscale.infra.manifest import FileEntry, Manifest, Output, Receipt
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.curate.captions import Verdict, fallback_caption, judge_caption, templated
 from nextscale.jobs.curate.catalogue import (
+    CHANGED_OUTCOME,
     kept_rows,
+    list_changed,
+    mark_changed,
     quantiles,
     read_catalogue,
     read_parts,
@@ -33,7 +36,7 @@ from nextscale.jobs.curate.catalogue import (
     set_column,
     unanswered,
 )
-from nextscale.jobs.curate.originals import Row, ShardRows, cut, plan_units, read_originals
+from nextscale.jobs.curate.originals import Row, ShardRows, cut, list_unread, plan_units, read_originals
 from nextscale.jobs.curate.pictures.settings import Captions
 from nextscale.jobs.curate.redaction.apply import redact
 from nextscale.jobs.curate.scores.join import rows_for
@@ -71,7 +74,7 @@ def run(spec: JobSpec[CaptionSettings], report: Reporter) -> Manifest:
     """Caption the pictures of the drop and publish its documents.
 
     Raises:
-        UserError: the model is not available, or a picture changed since it was scored.
+        UserError: the model is not available.
     """
     output, settings, folder = Output(spec.output), spec.settings, only_input(spec, "t2i/deduplicated")
     catalogue = kept_rows(read_catalogue(folder))
@@ -121,6 +124,7 @@ def run(spec: JobSpec[CaptionSettings], report: Reporter) -> Manifest:
     own = reject(set_column(catalogue, "text", texts, pa.string()), reasons, details)
     documents = partial(_documents, source=settings.source)
     catalogue, entry, tars = write(spec, report, own, folder, documents, "images", with_offsets)
+    own = mark_changed(own, list_changed(catalogue))
     show_captioned(output, report, catalogue, [tar.path for tar in tars])
     kept = kept_rows(own)
     lengths = pa.array([len(text) for text in kept["text"].to_pylist()], pa.int64())
@@ -144,7 +148,7 @@ def _smaller(units: list[Unit[ShardRows]]) -> list[Unit[ShardRows]]:
 
 
 def _documents(part: ShardRows, source: Source) -> Iterator[tuple[Document, Media]]:
-    for row, image in read_originals(part, source):
+    for row, image in read_originals(part, source, skip_changed=True):
         document = document_of(row)
         yield document, {one.member: image for one in document.segments if isinstance(one, ImageSegment)}
 
@@ -163,11 +167,13 @@ class Describer:
         transcript = Transcript(self._output, unit.name)
         replies = transcript.ask(self._vlm, self._model, self._questions(unit.payload))
         by_id = {format_id(row["sample_id"]): row for row in unit.payload.rows}
-        answers = []
+        answers: list[Row] = []
         for reply in replies:
             row = by_id[reply.key]
             text, reason, detail = judge_reply(reply, row, self._settings.captions)
             answers.append({"source": row["source"], "text": text, "reason": reason, "detail": detail})
+        changed = list_unread(unit.payload, (answer["source"] for answer in answers))
+        answers += [{"source": source} | CHANGED_OUTCOME for source in changed]
         table = pa.Table.from_pylist(answers, schema=_ANSWERS)
         entry = self._output.publish_table(f"data/{unit.name}.parquet", table)
         counts = Counts(total=unit.size, kept=unit.size)
@@ -175,7 +181,7 @@ class Describer:
         return Receipt(unit=unit.name, files=files, counts=counts, metadata=transcript.usage)
 
     def _questions(self, part: ShardRows) -> Iterator[Question[Caption]]:
-        for row, image in read_originals(part, self._settings.source):
+        for row, image in read_originals(part, self._settings.source, skip_changed=True):
             text, _, _ = judge_caption(row["caption"], row["caption_problem"], self._settings.captions)
             yield Question(
                 key=format_id(row["sample_id"]),

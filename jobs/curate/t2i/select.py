@@ -13,7 +13,16 @@ from nextscale.infra.document import format_id
 from nextscale.infra.job import JobSpec, only_input
 from nextscale.infra.manifest import Manifest, Output
 from nextscale.infra.reporter import Reporter
-from nextscale.jobs.curate.catalogue import kept_rows, quantiles, read_catalogue, reject, set_column
+from nextscale.jobs.curate.catalogue import (
+    kept_rows,
+    list_changed,
+    mark_changed,
+    merge,
+    quantiles,
+    read_catalogue,
+    reject,
+    set_column,
+)
 from nextscale.jobs.curate.pictures.decisions import by_worth
 from nextscale.jobs.curate.pictures.duplicates import embedding_duplicates
 from nextscale.jobs.curate.pictures.embeddings import Halves, read_embeddings
@@ -31,7 +40,8 @@ def run(spec: JobSpec[SelectSettings], report: Reporter) -> Manifest:
     catalogue, rated = kept_rows(read_catalogue(folder)), read_catalogue(embedded)  # both sorted by source
     rated = rated.filter(pc.is_in(rated["source"], catalogue["source"].combine_chunks()))
     assert rated["source"].equals(catalogue["source"]), "some filtered images have no embedding"
-    catalogue = catalogue.append_column("aesthetic", rated["aesthetic"])
+    marked = mark_changed(catalogue.append_column("aesthetic", rated["aesthetic"]), list_changed(rated))
+    catalogue, changed = kept_rows(marked), marked.filter(pc.not_equal(marked["status"], "kept"))
     vectors_ND = read_embeddings(embedded, catalogue["source"].to_pylist())
     order = by_worth(catalogue, spec.settings.captions)
     figures = encoder_figures(embedded, spec.settings.selection)
@@ -39,6 +49,7 @@ def run(spec: JobSpec[SelectSettings], report: Reporter) -> Manifest:
     scored = only_input(spec, "t2i/scored")
     show_decided(Output(spec.output), report, catalogue, scored, lambda row: f"{row['aesthetic']:.2f}")
     figures |= {"aesthetic": quantiles(kept_rows(catalogue)["aesthetic"])}
+    catalogue = merge([catalogue, changed]) if len(changed) else catalogue
     return publish_decided(spec, report, catalogue, folder, figures, "images")
 
 

@@ -14,7 +14,7 @@ from itertools import groupby
 
 import pyarrow as pa
 
-from nextscale.infra.catalogue import Counts, count_rows
+from nextscale.infra.catalogue import SOURCE_CHANGED, Counts, count_rows
 from nextscale.infra.document import Document, TextSegment
 from nextscale.infra.errors import UserError
 from nextscale.infra.job import JobSpec, commit
@@ -25,13 +25,14 @@ from nextscale.jobs.curate.catalogue import (
     CATALOGUE,
     exact_duplicates,
     kept_rows,
+    mark_changed,
     merge,
     read_catalogue,
     reject,
     rejected_before,
     with_stage,
 )
-from nextscale.jobs.curate.originals import UNIT_BYTES, Row, ShardRows, cut, match
+from nextscale.jobs.curate.originals import UNIT_BYTES, Row, ShardRows, cut, list_unread, match
 from nextscale.jobs.curate.quotas import choose
 from nextscale.jobs.curate.redaction.apply import redacted
 from nextscale.jobs.curate.show import show, show_stages
@@ -67,10 +68,12 @@ def run(spec: JobSpec[TextMixSettings], report: Reporter) -> Manifest:
         passed.append(rows.append_column("drop", pa.array([drop] * len(rows), pa.string())))
     rejected = {_part(subset) for subset in earlier["subset"].to_pylist()}
     catalogue, subsets = _choose(merge(passed), rejected, spec.settings.weights, spec.seed)
-    kept = kept_rows(catalogue)
-    units = _plan(kept.select(_ROW).to_pylist(), drops)
+    units = _plan(kept_rows(catalogue).select(_ROW).to_pylist(), drops)
     work = partial(write_unit, output=output, settings=spec.settings)
     receipts = run_units(output, units, work, report, spec.resources, noun="texts")
+    changed = {source for receipt in receipts for source in receipt.metadata.get(SOURCE_CHANGED, ())}
+    catalogue = mark_changed(catalogue, changed)
+    kept = kept_rows(catalogue)
     whole = merge([with_stage(catalogue.drop_columns(["drop"]), spec.asset), earlier])
     files = [output.publish_table(CATALOGUE, whole), *(f for r in receipts for f in r.files)]
     show_stages(output, report, whole, STAGES, "Texts kept by each stage")
@@ -169,24 +172,25 @@ def _plan(rows: list[Row], drops: Mapping[str, str]) -> list[Unit[ShardRows]]:
 
 
 def write_unit(unit: Unit[ShardRows], output: Output, settings: TextMixSettings) -> Receipt:
-    """Publish the tars of one shard's chosen texts.
-
-    Raises:
-        UserError: the source no longer matches the catalogue.
-    """
+    """Publish the tars of one shard's chosen texts."""
     entries: list[FileEntry] = []
+    written: list[str] = []
     for part in cut(_documents(unit.payload, settings), lambda one: one[1], UNIT_BYTES):
         name = f"data/{unit.name}-{len(entries):03d}.tar"
         documents = redacted(((document, {}) for document, _ in part), settings.redact)
         entries.append(output.publish(name, tar_bytes(documents), len(part)))
+        written += [document.metadata["source"] for document, _ in part]
         part.clear()  # only one tar's texts are in memory
-    return Receipt(unit=unit.name, files=tuple(entries), counts=Counts(total=unit.size, kept=unit.size))
+    changed = list_unread(unit.payload, written)
+    counts = Counts(total=unit.size, kept=len(written), errored=len(changed))
+    metadata = {SOURCE_CHANGED: changed} if changed else {}
+    return Receipt(unit=unit.name, files=tuple(entries), counts=counts, metadata=metadata)
 
 
 def _documents(part: ShardRows, settings: TextMixSettings) -> Iterator[tuple[Document, int]]:
     """The chosen texts of a shard, each with its length in bytes."""
     records = read_texts(settings.source, part.shard, settings.max_bytes, part.sources)
-    for row, record in match(part, records, _is_same, "text"):
+    for row, record in match(part, records, _is_same, "text", skip_changed=True):
         assert record.text is not None
         turns = record.turns if isinstance(record, ChatRecord) else (Turn("assistant", record.text),)
         document = Document(

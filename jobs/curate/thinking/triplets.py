@@ -10,7 +10,13 @@ from nextscale.infra.document import Document
 from nextscale.infra.job import JobSpec, commit, only_input
 from nextscale.infra.manifest import Manifest, Output
 from nextscale.infra.reporter import Reporter
-from nextscale.jobs.curate.catalogue import kept_rows, read_catalogue, reject_with_copies
+from nextscale.jobs.curate.catalogue import (
+    kept_rows,
+    list_changed,
+    mark_changed,
+    read_catalogue,
+    reject_with_copies,
+)
 from nextscale.jobs.curate.originals import ShardRows, read_originals
 from nextscale.jobs.curate.rules import judge
 from nextscale.jobs.curate.scores.join import with_scores
@@ -32,9 +38,11 @@ def run(spec: JobSpec[TripletSettings], report: Reporter) -> Manifest:
     catalogue, entry, tars = write(
         spec, report, own, folder, documents, "triplets", redact=spec.settings.redact
     )
+    own = mark_changed(own, list_changed(catalogue))
     show_thinking(Output(spec.output), report, catalogue, ("scored", "triplets"), tars)
     return commit(spec, [entry, *tars], count_rows(own), {"units": len(tars)})
 
 
 def _documents(part: ShardRows, source: Source) -> Iterator[tuple[Document, Media]]:
-    return (triplet_document(row, image, {}) for row, image in read_originals(part, source))
+    originals = read_originals(part, source, skip_changed=True)
+    return (triplet_document(row, image, {}) for row, image in originals)

@@ -15,7 +15,13 @@ from nextscale.infra.document import Document, ImageSegment, Segment, TextSegmen
 from nextscale.infra.job import JobSpec, commit, only_input
 from nextscale.infra.manifest import Manifest, Output
 from nextscale.infra.reporter import Reporter
-from nextscale.jobs.curate.catalogue import kept_rows, read_catalogue, reject_with_copies
+from nextscale.jobs.curate.catalogue import (
+    kept_rows,
+    list_changed,
+    mark_changed,
+    read_catalogue,
+    reject_with_copies,
+)
 from nextscale.jobs.curate.documents import picture_segment
 from nextscale.jobs.curate.originals import ShardRows, match
 from nextscale.jobs.curate.rules import judge
@@ -41,6 +47,7 @@ def run(spec: JobSpec[DialoguesSettings], report: Reporter) -> Manifest:
     catalogue, entry, tars = write(
         spec, report, own, folder, documents, "dialogues", redact=spec.settings.redact
     )
+    own = mark_changed(own, list_changed(catalogue))
     show_dialogues(Output(spec.output), report, catalogue, [tar.path for tar in tars])
     return commit(spec, [entry, *tars], count_rows(own), {"units": len(tars)})
 
@@ -52,7 +59,13 @@ def decide(rows: pa.Table, limits: Dialogues, bounds: Mapping[str, Bounds] = {})
 
 def _documents(part: ShardRows, settings: DialoguesSettings) -> Iterator[tuple[Document, Media]]:
     records = read_dialogues(settings.source, part.shard, settings.dialogues.max_bytes, part.sources)
-    same = match(part, records, lambda row, record: record_id(record) == row["sample_id"], "dialogue")
+    same = match(
+        part,
+        records,
+        lambda row, record: record_id(record) == row["sample_id"],
+        "dialogue",
+        skip_changed=True,
+    )
     for row, record in same:
         id_ = row["sample_id"]
         pictures = [picture_segment(id_, n, picture, loss=False) for n, picture in enumerate(row["pictures"])]

@@ -17,6 +17,7 @@ from nextscale.infra.manifest import Manifest, Output, Receipt
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.curate.catalogue import (
     CATALOGUE,
+    CHANGED_OUTCOME,
     in_order,
     kept_rows,
     merge,
@@ -28,7 +29,7 @@ from nextscale.jobs.curate.catalogue import (
     with_stage,
 )
 from nextscale.jobs.curate.faces.blur import blurred
-from nextscale.jobs.curate.originals import Row, ShardRows, plan_units
+from nextscale.jobs.curate.originals import Row, ShardRows, list_unread, plan_units
 from nextscale.jobs.curate.redaction.apply import redacted
 from nextscale.jobs.curate.video.clips import open_video
 from nextscale.jobs.curate.video.documents import Still, interleave, questions
@@ -56,7 +57,7 @@ def run(spec: JobSpec[InterleaveSettings], report: Reporter) -> Manifest:
     """Publish the documents of the drop.
 
     Raises:
-        UserError: the model is not available, or a video changed since it was scored.
+        UserError: the model is not available.
     """
     output, folder = Output(spec.output), only_input(spec, "video/selected")
     clips = kept_rows(read_catalogue(folder))
@@ -100,9 +101,9 @@ class Interleaver:
         """Publish `data/<unit>.outcomes.parquet`, and `data/<unit>.tar` if there are any documents.
 
         Raises:
-            UserError: the source changed since it was scored, or the model is not available.
+            UserError: the model is not available.
         """
-        clips = read_again(unit.payload, self._settings.source, self._settings.max_bytes)
+        clips = read_again(unit.payload, self._settings.source, self._settings.max_bytes, skip_changed=True)
         shown = [(row, _stills(clip, row["frames"])) for row, clip in clips]
         asked = [questions(row, stills) if stills else [] for row, stills in shown]
         transcript = Transcript(self._output, unit.name)
@@ -116,6 +117,8 @@ class Interleaver:
                 outcome["unit"] = unit.name
                 documents.append(interleave(row, stills, [_text(reply) for reply in answers]))
             outcomes.append(outcome)
+        changed = list_unread(unit.payload, (row["source"] for row, _ in shown))
+        outcomes += [{"source": source} | CHANGED_OUTCOME for source in changed]
         table = pa.Table.from_pylist(outcomes, schema=OUTCOMES)
         files = [self._output.publish_table(f"data/{unit.name}.outcomes.parquet", table)]
         if documents:

@@ -18,6 +18,7 @@ from nextscale.jobs.curate.originals import Row, ShardRows, match
 from nextscale.jobs.curate.video.clips import Fetch, cropped, read_clips
 from nextscale.jobs.fetch.videos import fetch_video
 from nextscale.jobs.sources import VideoRecord
+from nextscale.jobs.sources.changed_files import is_missing_file
 from nextscale.jobs.sources.settings import Source
 
 UNAVAILABLE = "unavailable"
@@ -26,29 +27,36 @@ CROP = "crop"
 """A column that catalogues have only with `crop_bars`: the box inside a clip's bars, or null."""
 
 
-def read_again(part: ShardRows, source: Source, max_bytes: int) -> Iterator[tuple[Row, VideoRecord]]:
+def read_again(
+    part: ShardRows, source: Source, max_bytes: int, *, skip_changed: bool = False
+) -> Iterator[tuple[Row, VideoRecord]]:
     """Yield each row of a part with its clip, one at a time, in the order of the shard.
 
     A clip has the reason `unavailable` if its video was fetched, is no longer in the cache, and cannot be had
-    again. It is cropped as its row says.
+    again. It is cropped as its row says. See `match` for `skip_changed`.
 
     Raises:
         UserError: the source no longer matches the catalogue, or a site refuses to answer at the moment.
     """
 
     def same(row: Row, clip: VideoRecord) -> bool:
-        return clip.reason is None and content_of(clip)[1] == row["sha256"]
+        try:
+            return clip.reason is None and content_of(clip)[1] == row["sha256"]
+        except (UserError, OSError) as error:
+            if not is_missing_file(error):
+                raise
+            return False
 
     def same_if_ours(row: Row, clip: VideoRecord) -> bool:
         return clip.url is not None or same(row, clip)
 
     clips = read_clips(source, part.shard, max_bytes, part.sources, fetching(max_bytes))
-    for row, clip in match(part, clips, same_if_ours, "video"):
+    for row, clip in match(part, clips, same_if_ours, "video", skip_changed=skip_changed):
         if clip.reason == "not_fetched":
             raise UserError(
                 f"this video cannot be fetched now: {clip.detail}", clip.source, "Run again later"
             )
-        if same(row, clip):
+        if clip.url is None or same(row, clip):
             yield row, cropped(clip, row.get(CROP))
         else:
             yield row, replace(clip, video=None, reason=UNAVAILABLE)

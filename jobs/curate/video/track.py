@@ -15,13 +15,13 @@ import numpy as np
 import pyarrow as pa
 from PIL import Image
 
-from nextscale.infra.catalogue import Counts
+from nextscale.infra.catalogue import SOURCE_CHANGED, Counts
 from nextscale.infra.inference import Inference
 from nextscale.infra.job import JobSpec, only_input
 from nextscale.infra.manifest import Manifest, Output, Receipt
 from nextscale.infra.reporter import Reporter
-from nextscale.jobs.curate.catalogue import kept_rows, read_catalogue, read_parts, reject
-from nextscale.jobs.curate.originals import ShardRows, plan_units
+from nextscale.jobs.curate.catalogue import kept_rows, mark_changed, read_catalogue, read_parts, reject
+from nextscale.jobs.curate.originals import ShardRows, list_unread, plan_units
 from nextscale.jobs.curate.pictures.measures import THUMBNAIL_SIDE
 from nextscale.jobs.curate.stages import publish_decided
 from nextscale.jobs.curate.video.clips import open_video
@@ -53,7 +53,7 @@ def run(spec: JobSpec[TrackSettings], report: Reporter) -> Manifest:
     """Measure the motion in every kept clip of the drop; rejects only fetched videos that are gone.
 
     Raises:
-        UserError: the weights of the method cannot be loaded, or a video changed since it was scored.
+        UserError: the weights of the method cannot be loaded.
     """
     output, folder = Output(spec.output), only_input(spec, "video/filtered")
     kept = kept_rows(read_catalogue(folder))
@@ -70,6 +70,8 @@ def run(spec: JobSpec[TrackSettings], report: Reporter) -> Manifest:
     assert found["source"].equals(kept["source"]), "some clips were not measured"
     reasons = [UNAVAILABLE if is_lost else None for is_lost in found["intervals"].is_null().to_pylist()]
     catalogue = reject(kept.append_column("intervals", found["intervals"]), reasons, [None] * len(kept))
+    changed = {source for receipt in receipts for source in receipt.metadata.get(SOURCE_CHANGED, ())}
+    catalogue = mark_changed(catalogue, changed)
     show_flows(output, report, kept_rows(catalogue))
     return publish_decided(spec, report, catalogue, folder, {}, "clips", tuple(files))
 
@@ -84,12 +86,16 @@ class Tracker:
 
     def __call__(self, unit: Unit[ShardRows]) -> Receipt:
         """Publish `data/<unit>.motion.parquet`."""
-        clips = read_again(unit.payload, self._settings.source, self._settings.max_bytes)
+        clips = read_again(unit.payload, self._settings.source, self._settings.max_bytes, skip_changed=True)
         rows = [self._row(clip) for _, clip in clips]
+        changed = list_unread(unit.payload, (row["source"] for row in rows))
+        rows += [{"source": source} for source in changed]
         entry = self._output.publish_table(
             f"data/{unit.name}.motion.parquet", pa.Table.from_pylist(rows, schema=TRACKS)
         )
-        return Receipt(unit=unit.name, files=(entry,), counts=Counts(total=unit.size, kept=unit.size))
+        counts = Counts(total=unit.size, kept=unit.size - len(changed), errored=len(changed))
+        metadata = {SOURCE_CHANGED: changed} if changed else {}
+        return Receipt(unit=unit.name, files=(entry,), counts=counts, metadata=metadata)
 
     def _row(self, clip: VideoRecord) -> dict[str, Any]:
         if clip.reason is not None:

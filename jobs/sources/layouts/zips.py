@@ -16,8 +16,10 @@ from dataclasses import replace
 from typing import NamedTuple
 
 from nextscale.infra import storage
+from nextscale.infra.errors import UserError
 from nextscale.infra.storage import FileInfo
 from nextscale.jobs.sources import Record
+from nextscale.jobs.sources.changed_files import is_missing_file, make_changed_record
 from nextscale.jobs.sources.entries import facts_of, with_facts
 from nextscale.jobs.sources.files import why_damaged
 
@@ -88,11 +90,15 @@ def read_file(file: FileInfo, limit: int | None = None) -> bytes:
 
 
 def with_content(record: Record, file: FileInfo) -> Record:
-    """A record with the bytes of its file, unless it has a reason, or they are damaged."""
+    """A record with the bytes of its file, unless it has a reason, or they are damaged or gone."""
     try:
         return record if record.reason else replace(record, image=read_file(file))
     except DamagedZipError as error:
         return replace(record, reason="damaged", detail=str(error))
+    except UserError as error:
+        if not is_missing_file(error):
+            raise
+        return make_changed_record(Record, record.source)
 
 
 def _members(archive: FileInfo, infos: list[zipfile.ZipInfo]) -> Iterator[FileInfo]:

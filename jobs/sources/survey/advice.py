@@ -47,6 +47,10 @@ def explain_refusal(setting: Setting, tree: Tree, error: UserError) -> None:
         raise UserError(problem, error.where, _fix(find, setting)) from error
 
 
+class NoRecordsError(UserError):
+    """A source can be listed, but holds no data of any known kind."""
+
+
 def require_records(setting: Setting, tree: Tree, listing: Listing) -> None:
     """Refuse a source without shards, and a folder whose records are all something else, such as tars.
 
@@ -67,7 +71,7 @@ def require_records(setting: Setting, tree: Tree, listing: Listing) -> None:
     if other:
         raise UserError(f"{problem}, but {other}", uri, _fix(other, setting))
     fix = f"Correct {setting.key}.uri in the recipe"
-    raise UserError(f"{problem} {tree.describe(listing.ignored)}", uri, fix)
+    raise NoRecordsError(f"{problem} {tree.describe(listing.ignored)}", uri, fix)
 
 
 def warning(setting: Setting, tree: Tree, uses: Uses, others: Sequence[Setting]) -> str | None:

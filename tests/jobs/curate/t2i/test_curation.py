@@ -7,13 +7,11 @@ from collections.abc import Callable
 from pathlib import Path
 
 import pyarrow as pa
-import pytest
 from curate.t2i.hostile import encode, photo
 from damage import write_damaged_parquet
 from support import iter_documents
 
 from nextscale.infra.document import ImageSegment, TextSegment
-from nextscale.infra.errors import UserError
 from nextscale.infra.manifest import read_manifest
 from nextscale.jobs.curate.catalogue import read_catalogue
 from nextscale.jobs.curate.pictures.settings import Embedding, Filters
@@ -94,8 +92,8 @@ def test_finished_units_are_not_done_again(
     before = read_catalogue(curate(moved, home)["scored"])
     (pictures / "a01.png").write_bytes(b"")
     shutil.rmtree(home / "captioned")
-    with pytest.raises(UserError, match=r"a01.png: this image changed after it was measured"):
-        curate(moved, home)
+    rows = read_catalogue(curate(moved, home)["captioned"]).to_pylist()
+    assert [row["source"] for row in rows if row["reason"] == "source_changed"] == ["a01.png"]
     assert read_catalogue(str(home / "scored")).equals(before)
 
 

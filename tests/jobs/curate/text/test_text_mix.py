@@ -128,15 +128,17 @@ def source_listing(source: Mix) -> Mix:
 
 
 @pytest.mark.usefixtures("ray_session")
-def test_a_text_that_changed_is_one_clear_line(tmp_path: Path) -> None:
+def test_a_text_that_changed_is_errored(tmp_path: Path) -> None:
     source = web_and_maths(tmp_path)
     curation = Curation(tmp_path, source)
     curation.run()
     shutil.rmtree(tmp_path / "mixed")
     texts = [f"{write_text(9, n).text} changed" for n in range(81)]
     pq.write_table(pa.table({"text": texts, "url": [""] * 81}), tmp_path / "maths" / "m.parquet")
-    with pytest.raises(UserError, match="this text changed after it was measured"):
-        curation.run()
+    curation.run()
+    rows = read_catalogue(str(tmp_path / "mixed")).to_pylist()
+    assert {row["subset"].split("/")[0] for row in rows if row["reason"] == "source_changed"} == {"maths"}
+    assert {row["subset"].split("/")[0] for row in rows if row["status"] == "kept"} == {"web"}
 
 
 @pytest.mark.integration

@@ -1,0 +1,112 @@
+"""Keep reading a shard whose files have changed or vanished since they were listed.
+
+The records that this affects get the reason `source_changed`. It says nothing about their content, so they
+count as errored, and the next run reads them again. A source that has vanished as a whole, as an unmounted
+share does, is still an error.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable, Iterator
+from typing import TypeVar
+
+from nextscale.infra import storage
+from nextscale.infra.catalogue import SOURCE_CHANGED
+from nextscale.infra.errors import UserError
+from nextscale.infra.storage import FileInfo
+from nextscale.jobs.sources import AnyRecord
+from nextscale.jobs.sources.entries import facts_of
+from nextscale.jobs.sources.fetched import Link
+from nextscale.jobs.sources.places import Root
+from nextscale.jobs.sources.shards import Shard
+from nextscale.jobs.sources.stamps import parse_version
+
+R = TypeVar("R", bound=AnyRecord | Link)
+
+CHANGED_DETAIL = "its file changed or vanished during the run"
+
+
+def make_changed_record(kind: Callable[..., R], source: str) -> R:
+    """Return a record of the given type that stands for one whose file has changed."""
+    return kind(source, reason=SOURCE_CHANGED, detail=CHANGED_DETAIL)
+
+
+def is_missing_file(error: BaseException) -> bool:
+    """Return whether an error says that a file does not exist, on a disk or in an object store."""
+    return any(isinstance(one, FileNotFoundError | NotADirectoryError) for one in (error, error.__cause__))
+
+
+def has_changed(file: FileInfo, *, compare_time: bool = True) -> bool:
+    """Return whether a local file, given by location, is gone or has another size or time than is listed.
+
+    Objects in a store are not checked: they are never half written, and each check would cost a request.
+    """
+    if storage.is_remote(file.uri):
+        return False
+    try:
+        status = os.stat(file.uri)
+    except (FileNotFoundError, NotADirectoryError):
+        # Members of archives and rows of lists are listed too, although they are no files.
+        return "#" not in file.uri and "reason" not in facts_of(file)
+    modified = parse_version(file.version)[0] if compare_time else None
+    return status.st_size != file.bytes or modified not in (None, status.st_mtime_ns)
+
+
+def tolerate_changes(
+    records: Iterator[R], kind: Callable[..., R], shard: Shard, root: Root, *, is_whole: bool
+) -> Iterator[R]:
+    """Yield a reader's records, and replace those that a changed file has spoilt.
+
+    Args:
+        records: the records as the reader finds them now.
+        kind: their type.
+        shard: the listed shard, with its files by location.
+        root: the source's folder.
+        is_whole: whether all records of the shard were requested. The result then has as many records as the
+            listing has counted. If it has counted none, one more record marks a file that has changed.
+
+    Raises:
+        UserError: the whole source has vanished.
+    """
+    files = {file.uri: file for file in shard.files}
+    count, is_cut_short = 0, False
+    try:
+        for record in records:
+            if is_whole and 0 < shard.records == count and any(map(has_changed, shard.files)):
+                return
+            count += 1
+            if _is_spoilt(record, files):
+                _require_source(root)
+                yield make_changed_record(kind, record.source)
+            else:
+                yield record
+    except Exception as error:
+        # A reader may fail in any way on a file that no longer matches its listing.
+        if not is_missing_file(error) and not any(map(has_changed, shard.files)):
+            raise
+        _require_source(root)
+        is_cut_short = True
+    missing = shard.records - count if shard.records else int(is_cut_short or len(files) == 1)
+    if is_whole and missing > 0 and (is_cut_short or any(map(has_changed, shard.files))):
+        for number in range(count, count + missing):
+            yield make_changed_record(kind, f"{shard.files[0].uri}#{shard.name}-changed-{number:09d}")
+
+
+def _is_spoilt(record: AnyRecord | Link, files: dict[str, FileInfo]) -> bool:
+    """Return whether a record is unusable, and the file that holds it has changed."""
+    if record.reason in (None, "too_many_bytes"):
+        return False
+    file = files.get(record.source) or files.get(record.source.rpartition("#")[0])
+    return record.reason == SOURCE_CHANGED or (file is not None and has_changed(file))
+
+
+def _require_source(root: Root) -> None:
+    """Raise a `UserError` if a source's folder is gone, or is empty like the mount point of a lost share."""
+    if storage.is_there(root.folder):
+        if storage.is_remote(root.folder):
+            return
+        with os.scandir(root.folder) as entries:
+            if any(entries):
+                return
+    raise UserError("the source vanished during the run", root.folder, "Restore or mount it, then run again")
