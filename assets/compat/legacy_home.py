@@ -6,7 +6,7 @@ which is None for any other home, and then return an empty result.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping
+from collections.abc import Callable, Collection, Mapping
 
 from nextscale.assets.compat.first_release.adoption import adopt
 from nextscale.assets.compat.first_release.fingerprints import Key, OldOutput
@@ -46,12 +46,14 @@ def adopt_legacy_outputs(
     assets: Mapping[str, JobAsset],
     drops: Drops,
     rebuild: Collection[str],
+    find_listings: Callable[[Family], Mapping[str, str]],
 ) -> dict[Key, OldOutput]:
     """Return the legacy outputs that a recipe uses instead of building its own, by asset key and partition.
 
     An output is adopted if its settings and data are unchanged, and its asset is not in `rebuild`.
+    `find_listings` gives the folder of each drop's listing, by which the data is compared.
     """
-    return adopt(old, recipe, assets, drops, rebuild) if old else {}
+    return adopt(old, recipe, assets, drops, rebuild, find_listings) if old else {}
 
 
 def list_legacy_drops(old: OldHome | None, family: Family) -> list[str]:

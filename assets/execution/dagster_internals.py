@@ -6,7 +6,7 @@ import copy
 import os
 import sys
 from collections import OrderedDict
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from functools import cache, partial
 from pathlib import Path
@@ -29,6 +29,25 @@ def listing_runs_under(
     origin = RemoteRepositoryOrigin(RegisteredCodeLocationOrigin(location), repository).get_job_origin(job)
     view: Any = copy.copy(instance)
     view.create_run_for_job = partial(instance.create_run_for_job, remote_job_origin=origin)
+    same: dg.DagsterInstance = view
+    return same
+
+
+def freeze_partitions(instance: dg.DagsterInstance, keys: Mapping[str, Sequence[str]]) -> dg.DagsterInstance:
+    """Return a view of an instance in which some dynamic partitions, by name, have fixed keys.
+
+    A run in this view can start and finish although its partition has been deleted from the instance.
+    """
+
+    def list_keys(partitions_def_name: str) -> Sequence[str]:
+        name = partitions_def_name
+        return list(keys[name]) if name in keys else instance.get_dynamic_partitions(name)
+
+    view: Any = copy.copy(instance)
+    view.get_dynamic_partitions = list_keys
+    view.has_dynamic_partition = lambda partitions_def_name, partition_key: (
+        partition_key in list_keys(partitions_def_name)
+    )
     same: dg.DagsterInstance = view
     return same
 

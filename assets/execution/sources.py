@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection
+from pathlib import Path
 from typing import Any
 
 import dagster as dg
@@ -10,9 +11,11 @@ import dagster as dg
 from nextscale.assets.execution.metadata import output_metadata, page_description
 from nextscale.assets.home.dagster_records import drops_of_home
 from nextscale.assets.home.locate import current_drops, latest, latest_by_partition
+from nextscale.assets.home.pinned_listings import pin_listings_once
 from nextscale.assets.home.project import Project
 from nextscale.assets.namespace import UNPREFIXED, Namespace
-from nextscale.assets.partitions import FAMILIES, Drops, partitions_of
+from nextscale.assets.partitions import FAMILIES, SEPARATOR, Drops, partitions_of
+from nextscale.infra.alive import in_turn
 from nextscale.infra.document import Family
 from nextscale.infra.families import SOURCE_SPECS
 from nextscale.infra.manifest import read_manifest
@@ -64,11 +67,27 @@ def report_drops(
     for family in FAMILIES if families is None else families:
         drops, old = found.get(family, []), set(known[family])
         _add_drops(project, instance, family, [drop for drop in drops if drop not in old])
-        for drop in old - set(drops):
-            instance.delete_dynamic_partition(project.namespace.drops(family), drop)
+        if removed := old - set(drops):
+            for drop in removed - _list_drops_in_use(instance):
+                instance.delete_dynamic_partition(project.namespace.drops(family), drop)
         if drops:
             _report_listings(project, instance, family)
-    return current_drops(instance, project.namespace)
+    return {**current_drops(instance, project.namespace), **found}
+
+
+def pin_listings_of_run(project: Project, instance: dg.DagsterInstance, run: dg.DagsterRun) -> Project:
+    """Return the project with the listings that a run, or the backfill that it is part of, started with."""
+    if project.listings is not None:  # the planner has started this run
+        return project
+    name = run.tags.get("dagster/backfill", run.run_id)
+    with in_turn(Path(instance.root_directory, "at_work", f"listings-{name}")):  # steps may start together
+        return pin_listings_once(project, name)
+
+
+def _list_drops_in_use(instance: dg.DagsterInstance) -> set[str]:
+    """Return the drops that running runs are for. Dagster fails a run whose partition is deleted."""
+    runs = instance.get_runs(dg.RunsFilter(statuses=[dg.DagsterRunStatus.STARTED]))
+    return {run.tags.get("dagster/partition", "").partition(SEPARATOR)[0] for run in runs}
 
 
 def _add_drops(project: Project, instance: dg.DagsterInstance, family: Family, drops: list[str]) -> None:

@@ -10,7 +10,6 @@ from nextscale.assets.home.locate import Locator, Place
 from nextscale.assets.home.project import Project
 from nextscale.assets.partitions import FAMILIES, level_of, partition_keys
 from nextscale.infra.manifest import Manifest
-from nextscale.jobs.sources.discover import raw_outputs
 
 
 def published(place: Place, manifest: Manifest, project: Project) -> Published:
@@ -23,7 +22,7 @@ def published(place: Place, manifest: Manifest, project: Project) -> Published:
 
 def _all_drops(place: Place, project: Project) -> Iterator[Published | None]:
     asset, given = place.asset, project.recipe.sources.given()
-    listed = {family: raw_outputs(project.recipe, project.home, family) for family in given}
+    listed = {family: project.find_listings(family) for family in given}
     drops = {
         family: sorted(listed.get(family, ()), key=lambda drop: (len(drop), drop)) for family in FAMILIES
     }

@@ -17,11 +17,10 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Protocol
 
 from nextscale.assets.compat.legacy_home import list_legacy_drops
-from nextscale.assets.home.locate import _in_order, current_drops, latest, latest_by_partition
+from nextscale.assets.home.locate import _in_order, find_drops, latest, latest_by_partition
 from nextscale.assets.home.project import Project
 from nextscale.assets.partitions import FAMILIES, Drops
 from nextscale.infra.settings import default_history
-from nextscale.jobs.sources.discover import raw_outputs
 
 if TYPE_CHECKING:
     import dagster as dg
@@ -65,11 +64,11 @@ class InstanceRecords:
     """`Records` of any Dagster instance, as they are at each call."""
 
     def __init__(self, project: Project, instance: dg.DagsterInstance) -> None:
-        self._namespace, self._instance = project.namespace, instance
+        self._project, self._namespace, self._instance = project, project.namespace, instance
 
     def drops(self) -> Drops:
-        """Return the drops of every family's last discovery, in order."""
-        return current_drops(self._instance, self._namespace)
+        """Return the drops of every family's pinned listing or last discovery, in order."""
+        return find_drops(self._project, self._instance)
 
     def latest(self, asset: str, partition: str | None) -> Record | None:
         """Return the latest materialization of a partition, or of the asset if `partition` is None."""
@@ -129,7 +128,7 @@ def drops_of_home(project: Project, known: Drops) -> Drops:
     given, old = project.recipe.sources.given(), project.old_home
     found = {}
     for family in given:
-        listed = raw_outputs(project.recipe, project.home, family)
+        listed = project.find_listings(family)
         found[family] = _in_order(listed or known[family] or list_legacy_drops(old, family))
     return {**known, **found}
 

@@ -8,7 +8,7 @@ is used.
 from __future__ import annotations
 
 import difflib
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from functools import cached_property
@@ -31,7 +31,7 @@ from nextscale.infra import storage
 from nextscale.infra.document import Family
 from nextscale.infra.errors import UserError
 from nextscale.infra.manifest import Manifest, digest, find_manifest, fingerprint
-from nextscale.jobs.sources.discover import raw_asset, raw_outputs
+from nextscale.jobs.sources.discover import raw_asset
 
 if TYPE_CHECKING:
     import dagster as dg
@@ -92,14 +92,14 @@ class Locator:
         self._drops = drops
         self._assets = {asset.key: asset for asset in job_assets(project.recipe)}
         self._places: dict[tuple[str, str | None], Place] = {}
-        self._listings: dict[Family, dict[str, str]] = {}
+        self._listings: dict[Family, Mapping[str, str]] = {}
         self._raw: dict[str, tuple[str, str]] = {}
         self._numbers = {drop: number for some in drops.values() for number, drop in enumerate(some)}
         self._chains: dict[str, list[tuple[Place | None, list[str]]]] = {}
         self._recalled: dict[str, int] = {}
         self._asked: set[tuple[str, str | None]] = set()
         self._adopted = adopt_legacy_outputs(
-            project.old_home, project.recipe, self._assets, drops, project.rebuild
+            project.old_home, project.recipe, self._assets, drops, project.rebuild, self._listing
         )
 
     def place(self, key: str, partition: str | None = None) -> Place:
@@ -309,9 +309,9 @@ class Locator:
             self._raw[drop] = (folder, manifest.hash)
         return self._raw[drop]
 
-    def _listing(self, family: Family) -> dict[str, str]:
+    def _listing(self, family: Family) -> Mapping[str, str]:
         if family not in self._listings:
-            self._listings[family] = raw_outputs(self.project.recipe, self.project.home, family)
+            self._listings[family] = self.project.find_listings(family)
         return self._listings[family]
 
 
@@ -346,6 +346,12 @@ def all_places(project: Project, drops: Drops) -> list[Place]:
 def current_drops(instance: dg.DagsterInstance, namespace: Namespace = UNPREFIXED) -> Drops:
     """The drops of every family's last discovery, in order."""
     return {one: _in_order(instance.get_dynamic_partitions(namespace.drops(one))) for one in FAMILIES}
+
+
+def find_drops(project: Project, instance: dg.DagsterInstance) -> Drops:
+    """Return the drops of a project in order: those of its pinned listings, or else Dagster's partitions."""
+    pinned = {family: _in_order(listing) for family, listing in (project.listings or {}).items() if listing}
+    return {**current_drops(instance, project.namespace), **pinned}
 
 
 def _in_order(drops: Iterable[str]) -> list[str]:

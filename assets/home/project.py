@@ -13,10 +13,12 @@ from nextscale.assets.home.forgotten import merge_forgotten
 from nextscale.assets.home.reviews import merge_reviews
 from nextscale.assets.namespace import UNPREFIXED, Namespace
 from nextscale.infra import storage
+from nextscale.infra.document import Family
 from nextscale.infra.launch import InProcessLauncher, Launcher, RayJobsLauncher
 from nextscale.infra.manifest import MANIFEST, Manifest, find_manifest
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.recipe import Recipe
+from nextscale.jobs.sources.discover import raw_outputs
 
 Watch = Callable[[str, str | None], Reporter]
 """Maps an asset's key and partition to a second reporter for its progress, such as a terminal."""
@@ -46,10 +48,18 @@ class Project:
     change_stage: Callable[[str, Mapping[str, Any]], Recipe] | None = None
     """Stores other hyperparameters of a stage in the home's recipe, and returns that; None if the recipe is a
     file of the user's."""
+    listings: Mapping[Family, Mapping[str, str]] | None = None
+    """The listings that a run works on: the folder of each drop, by family. None follows every discovery."""
     _manifests: dict[str, Manifest] = field(default_factory=dict, init=False, repr=False, compare=False)
 
     def __post_init__(self) -> None:
         object.__setattr__(self, "recipe", merge_reviews(merge_forgotten(self.recipe, self.home), self.home))
+
+    def find_listings(self, family: Family) -> Mapping[str, str]:
+        """Return the folder of each drop's listing: the pinned one, or else that of the last discovery."""
+        if self.listings is None:
+            return raw_outputs(self.recipe, self.home, family)
+        return self.listings.get(family, {})
 
     def find_manifest(self, folder: str) -> Manifest | None:
         """The manifest of a folder, or None while it is not finished.

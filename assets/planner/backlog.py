@@ -13,10 +13,12 @@ from dataclasses import dataclass
 import dagster as dg
 
 from nextscale.assets.graph import job_assets
-from nextscale.assets.home.locate import current_drops, data_version, data_versions
+from nextscale.assets.home.locate import data_version, data_versions, find_drops
+from nextscale.assets.home.pinned_listings import pin_listings
 from nextscale.assets.home.project import Project
 from nextscale.assets.job_asset import JobAsset
 from nextscale.assets.planner.plan import StageStatus, statuses
+from nextscale.assets.planner.status import FILES_CHANGED
 from nextscale.assets.selection import select
 from nextscale.infra.manifest import digest
 from nextscale.jobs.sources.discover import raw_asset
@@ -49,11 +51,15 @@ class Backlog:
 
 
 def find_backlog(project: Project, instance: dg.DagsterInstance) -> Backlog:
-    """What the packs are missing, according to the drops of the last discovery."""
+    """What the packs are missing, according to the drops of the pinned listings or the last discovery."""
+    project = pin_listings(project)
     assets = select(job_assets(project.recipe), PACKS)
     wanted = {asset.key for asset in assets}
     behind = [s for s in statuses(project, instance) if s.asset in wanted and not s.is_usable]
     keys = {status.asset for status in behind}
+    # An output that is built again in place may make the fresh outputs after it stale.
+    if repeated := {f"{status.asset}+" for status in behind if status.why == FILES_CHANGED}:
+        keys |= {asset.key for asset in select(assets, ",".join(repeated))}
     # Trainings that are not fresh, and everything made from them; inputs come first.
     waiting: set[str] = set()
     for asset in assets:
@@ -81,11 +87,7 @@ def _words(behind: Sequence[StageStatus]) -> str:
 def _state(project: Project, instance: dg.DagsterInstance, assets: Sequence[JobAsset]) -> str:
     """A hash that changes with the recipe, the data and the trained weights, but not as outputs are made."""
     families, key = {asset.family for asset in assets}, project.namespace.key
-    drops = {
-        family: keys
-        for family, keys in current_drops(instance, project.namespace).items()
-        if family in families
-    }
+    drops = {family: keys for family, keys in find_drops(project, instance).items() if family in families}
     versions = {family: data_versions(instance, key(raw_asset(family))) for family in drops}
     data = {drop: versions[f].get(drop) for f, keys in drops.items() for drop in keys}
     weights = {a.key: data_version(instance, key(a.key)) for a in assets if a.job in TRAININGS}

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import uuid
-from collections.abc import Container, Iterator
+from collections.abc import Collection, Container, Iterator
 from dataclasses import dataclass
 from functools import cache
 from itertools import groupby
@@ -14,6 +14,7 @@ from nextscale.assets.checks.kept_records import KEEPS_RECORDS, all_empty, is_de
 from nextscale.assets.checks.missing_captions import require_captions
 from nextscale.assets.compat.legacy_outputs import can_be_checked
 from nextscale.assets.execution.build import REUSED, _build_assets, run_checks
+from nextscale.assets.execution.dagster_internals import freeze_partitions
 from nextscale.assets.execution.killed import end_killed_runs
 from nextscale.assets.execution.runs import execute
 from nextscale.assets.execution.sources import report_drops
@@ -21,7 +22,8 @@ from nextscale.assets.graph import families_read, job_assets
 from nextscale.assets.home.checked_output import published
 from nextscale.assets.home.dagster_records import CHECKS_TAG, InstanceRecords, Records
 from nextscale.assets.home.incomplete_outputs import has_gaps
-from nextscale.assets.home.locate import Locator, Place, current_drops, describe
+from nextscale.assets.home.locate import Locator, Place, current_drops, describe, find_drops
+from nextscale.assets.home.pinned_listings import pin_listings
 from nextscale.assets.home.project import Project
 from nextscale.assets.job_asset import JobAsset
 from nextscale.assets.partitions import Drops, partition_keys
@@ -31,6 +33,7 @@ from nextscale.assets.planner.status import State as State
 from nextscale.assets.planner.status import all_statuses, status_of
 from nextscale.assets.selection import select
 from nextscale.infra.catalogue import Counts
+from nextscale.infra.document import Family
 from nextscale.infra.errors import UserError
 
 
@@ -57,6 +60,8 @@ def materialize_stale(
 ) -> Iterator[StageResult]:
     """Discover the drops that are needed, or take those given, and make stale outputs here, inputs first.
 
+    All outputs are built from the listings that the project has pinned, or else from those at the start.
+
     Yields the outputs of each group when its run ends, including fresh ones, as reused. The stages
     `wanted` must keep a record, even if no training needs them. If a run, `parent`, does this, the new
     runs are listed under its code location.
@@ -68,11 +73,11 @@ def materialize_stale(
     everything = job_assets(project.recipe)
     assets = select(everything, selection)
     needed = select(everything, selection, upstream=True)
-    definitions = cache(lambda: dg.Definitions(_build_assets(project, needed)))  # if anything is stale
-    records = InstanceRecords(project, instance)
     jobs = {asset.key: name for name, members in grouped(everything).items() for asset in members}
     end_killed_runs(instance)
-    drops = drops or report_drops(project, instance, families_read(everything, assets))
+    project, instance, drops = _pin_drops(project, instance, drops, families_read(everything, assets))
+    definitions = cache(lambda: dg.Definitions(_build_assets(project, needed)))  # if anything is stale
+    records = InstanceRecords(project, instance)
     locator = Locator(project, records.drops())
     locator.read_ahead(assets)
     # Once, if anything is stale: somebody may have removed outputs that steps would recall.
@@ -117,6 +122,22 @@ def materialize_stale(
 def statuses(project: Project, instance: dg.DagsterInstance) -> list[StageStatus]:
     """The state of every output, inputs first. Read-only."""
     return all_statuses(project, InstanceRecords(project, instance))
+
+
+def _pin_drops(
+    project: Project, instance: dg.DagsterInstance, drops: Drops | None, families: Collection[Family]
+) -> tuple[Project, dg.DagsterInstance, Drops]:
+    """Discover the families' sources, unless drops are given or pinned, and shut out all later discoveries.
+
+    Returns:
+        The project with pinned listings, a view of the instance with their partitions, and the drops.
+    """
+    if not drops and project.listings is None:
+        report_drops(project, instance, families)
+    project = pin_listings(project)
+    pinned = find_drops(project, instance)
+    partitions = {project.namespace.drops(family): keys for family, keys in pinned.items()}
+    return project, freeze_partitions(instance, partitions), drops or pinned
 
 
 def _is_done(records: Records, locator: Locator, asset: JobAsset, partition: str | None) -> bool:

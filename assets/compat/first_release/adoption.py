@@ -8,7 +8,7 @@ curation: those are made again when something needs them.
 from __future__ import annotations
 
 import json
-from collections.abc import Collection, Mapping
+from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress
 
 from nextscale.assets.compat.first_release.fingerprints import Key, OldHome, OldOutput
@@ -16,11 +16,12 @@ from nextscale.assets.home.input_partitions import NotReadyError, partitions_rea
 from nextscale.assets.job_asset import JobAsset
 from nextscale.assets.partitions import Drops, partition_keys
 from nextscale.infra import storage
+from nextscale.infra.document import Family
 from nextscale.infra.errors import UserError
 from nextscale.infra.formats import require_json_format
 from nextscale.jobs.fingerprints.places import as_compared
 from nextscale.jobs.recipe import Recipe
-from nextscale.jobs.sources.discover import raw_asset, raw_outputs
+from nextscale.jobs.sources.discover import raw_asset
 from nextscale.jobs.sources.places import root_of_part
 from nextscale.jobs.sources.settings import Source
 from nextscale.jobs.sources.shards import read_shards
@@ -30,12 +31,17 @@ _REBUILT = "recipes/0.1.0-rebuilt.json"
 
 
 def adopt(
-    old: OldHome, recipe: Recipe, assets: Mapping[str, JobAsset], drops: Drops, rebuild: Collection[str]
+    old: OldHome,
+    recipe: Recipe,
+    assets: Mapping[str, JobAsset],
+    drops: Drops,
+    rebuild: Collection[str],
+    find_listings: Callable[[Family], Mapping[str, str]],
 ) -> dict[Key, OldOutput]:
     """The old outputs that stand for those of a recipe's assets, apart from the assets in `rebuild`."""
     rebuilt = {*rebuild, *read_rebuilt(old.home)}
     read = _inputs(assets, drops)
-    same = _same_listings(old, recipe)
+    same = _same_listings(old, recipe, find_listings)
     for (key, partition), parts in read.items():
         output, asset = old.outputs.get((key, partition)), assets[key]
         if (
@@ -99,14 +105,16 @@ def _has_same_settings(old: OldHome, recipe: Recipe, asset: JobAsset, partition:
     return before == (asset.earlier_drops, asset.compared_settings(recipe, partition))
 
 
-def _same_listings(old: OldHome, recipe: Recipe) -> set[Key]:
+def _same_listings(
+    old: OldHome, recipe: Recipe, find_listings: Callable[[Family], Mapping[str, str]]
+) -> set[Key]:
     """The drops whose files have not changed, as far as the last discovery knows."""
     same: set[Key] = set()
     before, sources = old.recipe.sources.given(), recipe.sources.given()
     for family in sources.keys() & before.keys():
         if as_compared(sources[family]) != as_compared(before[family]):
             continue
-        today = raw_outputs(recipe, old.home, family)
+        today = find_listings(family)
         for drop in old.drops[family]:
             key = raw_asset(family), drop
             then = old.listings[key].folder
