@@ -24,7 +24,7 @@ from nextscale.assets.execution.model_check import check_models_of
 from nextscale.assets.execution.plugin_check import check_plugins_of, require_named
 from nextscale.assets.execution.pools import pool_of
 from nextscale.assets.execution.reporter import DagsterReporter
-from nextscale.assets.execution.sources import raw_assets
+from nextscale.assets.execution.sources import pin_listings_of_run, raw_assets
 from nextscale.assets.graph import job_assets
 from nextscale.assets.home.checked_output import published
 from nextscale.assets.home.dagster_records import CHECKS_TAG as CHECKS_TAG
@@ -35,7 +35,7 @@ from nextscale.assets.home.history.causes import why_outdated
 from nextscale.assets.home.history.origins import find_origin, record, remember
 from nextscale.assets.home.history.repeats import refuse_repeat
 from nextscale.assets.home.incomplete_outputs import has_gaps, reopen
-from nextscale.assets.home.locate import Locator, Place, current_drops, describe, input_partitioning
+from nextscale.assets.home.locate import Locator, Place, describe, find_drops, input_partitioning
 from nextscale.assets.home.project import Project
 from nextscale.assets.job_asset import JobAsset
 from nextscale.assets.namespace import UNPREFIXED
@@ -111,6 +111,7 @@ def _build_asset(asset: JobAsset, assets: Mapping[str, JobAsset], project: Proje
                 launched, own = as_launched(project, context.run.run_config), asset
                 if launched is not project:
                     own = next(one for one in job_assets(launched.recipe) if one.key == asset.key)
+                launched = pin_listings_of_run(launched, context.instance, context.run)
                 result = _materialize(replace(own, checks=asset.checks), launched, context)
             yield result
         except UserError as error:
@@ -280,7 +281,7 @@ def _inspect_training_data(
     spec: JobSpec[Any], place: Place, project: Project, instance: dg.DagsterInstance, report: Reporter
 ) -> JobSpec[Any]:
     """Log a description of a training's data, and return its spec with the settings of its previews."""
-    drops = current_drops(instance, project.namespace)
+    drops = find_drops(project, instance)
     locator = Locator(project, drops, recall=True)
     captioned = some_captioned(locator, drops)
     for line in describe_data(place, locator, captioned):

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from itertools import chain
@@ -14,7 +14,8 @@ from nextscale.assets.execution.model_check import check_models_of
 from nextscale.assets.execution.plugin_check import check_plugins_of
 from nextscale.assets.execution.sources import report_drops
 from nextscale.assets.graph import families_read, job_assets
-from nextscale.assets.home.locate import Locator, all_places, current_drops
+from nextscale.assets.home.locate import Locator, all_places, find_drops
+from nextscale.assets.home.pinned_listings import share_listings
 from nextscale.assets.home.project import Project
 from nextscale.assets.job_asset import JobAsset
 from nextscale.assets.partitions import Drops
@@ -31,6 +32,9 @@ from nextscale.pipelines.api.first_samples import first_samples, in_turn, print_
 from nextscale.pipelines.api.suggested_commands import command
 from nextscale.pipelines.workspace.home import Workspace
 from nextscale.pipelines.workspace.variants import Run, runs_of
+
+_Listings = dict[str, Mapping[str, str]]
+"""The listings that all variants of one run share; see `share_listings`."""
 
 
 @dataclass(frozen=True, repr=False)
@@ -68,11 +72,12 @@ def build(workspace: Workspace, select: str | None = None, rebuild: str | None =
         UserError: also if another run than the first fails, but only after all were tried.
     """
     first, *others = runs_of(workspace.recipe, workspace.home)
+    listings: _Listings = {}
     if not others:
-        return _build(workspace, select, rebuild)
+        return _build(workspace, select, rebuild, listings)
     _check_variants(workspace, others, select)
     print(f"run 1 of {len(others) + 1}: {first.title}", file=sys.stderr, flush=True)
-    made = _build(workspace, select, rebuild)
+    made = _build(workspace, select, rebuild, listings)
     warnings, broken, failed = list(made.warnings), list(made.broken), []
     for number, run in enumerate(others, 2):
         print(f"run {number} of {len(others) + 1}: {run.title}", file=sys.stderr, flush=True)
@@ -80,7 +85,9 @@ def build(workspace: Workspace, select: str | None = None, rebuild: str | None =
         if chosen == "":
             continue
         try:
-            result = _build(Workspace(workspace.home, run.recipe), chosen, again or None, is_own=False)
+            result = _build(
+                Workspace(workspace.home, run.recipe), chosen, again or None, listings, is_own=False
+            )
         except UserError as error:  # a variant that diverges must not hold up the others
             print(f"warning: {run.title} failed: {error}", file=sys.stderr, flush=True)
             failed.append((run, error))
@@ -89,7 +96,7 @@ def build(workspace: Workspace, select: str | None = None, rebuild: str | None =
         broken += result.broken
         made = replace(made, made_by_others=made.made_by_others + sum(not o.reused for o in result.outputs))
     # Dagster knows one output of each asset, the latest. That has to be the home's own.
-    _build(workspace, select, None)
+    _build(workspace, select, None, listings)
     if failed:
         print(f"to compare the finished runs: {command(workspace.home, 'compare')}", file=sys.stderr)
         (run, why), count = failed[0], f"{len(failed)} of {len(others) + 1} runs failed"
@@ -131,7 +138,9 @@ def _terms_in(recipe: Recipe, selection: str | None) -> str | None:
     return ",".join(terms)
 
 
-def _build(workspace: Workspace, select: str | None, rebuild: str | None, is_own: bool = True) -> RunResult:
+def _build(
+    workspace: Workspace, select: str | None, rebuild: str | None, listings: _Listings, is_own: bool = True
+) -> RunResult:
     """Build one recipe; with `is_own`, it becomes that of the home."""
     assets = job_assets(workspace.recipe)
     # An empty option, as from an unset shell variable, is an error and does not select everything.
@@ -145,7 +154,9 @@ def _build(workspace: Workspace, select: str | None, rebuild: str | None, is_own
     workspace.remember_outputs()
     with make_view() as view, workspace.open_instance() as instance:
         project = replace(workspace.project(view.watch), rebuild=again, models_checked=True)
-        drops = report_drops(project, instance, needed)
+        report_drops(project, instance, needed)
+        project = share_listings(project, needed, listings)
+        drops = find_drops(project, instance)
         left = announce(project, instance, {asset.key for asset in chosen})
         to_make = [one for one in chosen if one.key in left]
         _start_lone_worker(project, to_make, drops)
@@ -174,7 +185,7 @@ def _build(workspace: Workspace, select: str | None, rebuild: str | None, is_own
             order = {asset.key: number for number, asset in enumerate(chosen)}
             results.sort(key=lambda result: order[result.asset])
         touched = {(result.asset, result.partition) for result in results}
-        places = all_places(workspace.project(), current_drops(instance))
+        places = all_places(replace(workspace.project(), listings=project.listings), drops)
         broken = broken_links(p for p in places if (p.asset.key, p.partition) in touched)
         return RunResult(workspace.home, workspace.recipe, results, warnings.summary(), broken)
 
@@ -188,7 +199,7 @@ def _print_notes(workspace: Workspace, trains: bool) -> None:
 
 def _start_lone_worker(project: Project, left: Sequence[JobAsset], drops: Drops) -> None:
     """If the run begins with a source of one shard, load the worker for it while Dagster sets the run up."""
-    from nextscale.jobs.sources.discover import raw_asset, raw_output
+    from nextscale.jobs.sources.discover import raw_asset
     from nextscale.jobs.sources.shards import read_shards
 
     if not left or project.recipe.launcher != "in_process":
@@ -196,7 +207,7 @@ def _start_lone_worker(project: Project, left: Sequence[JobAsset], drops: Drops)
     first, own = left[0], drops[left[0].family]
     if raw_asset(first.family) not in first.inputs or len(own) != 1:
         return
-    if len(read_shards(raw_output(project.recipe, project.home, first.family, own[0]))) == 1:
+    if len(read_shards(project.find_listings(first.family)[own[0]])) == 1:
         from nextscale.jobs.runtime.units import _start_ahead
 
         _start_ahead(first.job.partition(":")[0])
