@@ -3,6 +3,9 @@
 None of them starts a training: they report which trainings are needed, and continue once a user has run them.
 Each tick reloads the project, as runs do: the server is long-lived, and the recipe and the list of forgotten
 documents can change in the meantime.
+
+A tick fails if the recipe cannot be read or a source cannot be listed, so that alerts fire. It is skipped if
+a source is merely waiting for its first data.
 """
 
 from __future__ import annotations
@@ -15,12 +18,15 @@ from nextscale.assets.execution.killed import end_killed_runs
 from nextscale.assets.execution.pools import ensure_limits
 from nextscale.assets.execution.sources import report_drops
 from nextscale.assets.graph import job_assets
+from nextscale.assets.home.locate import find_drops
 from nextscale.assets.home.project import Project
 from nextscale.assets.namespace import UNPREFIXED, Namespace
 from nextscale.assets.planner.backlog import Backlog, find_backlog
 from nextscale.assets.planner.grouping import grouped
-from nextscale.infra.errors import UserError
+from nextscale.jobs.recipe.nightly_section import Nightly
+from nextscale.jobs.sources.discover import NoDataYetError
 from nextscale.pipelines.bring_up_to_date import NAME, run_config
+from nextscale.pipelines.in_op import failing_in_one_line
 
 Load = Callable[[], Project]
 """Loads the project as it is now."""
@@ -28,8 +34,8 @@ Load = Callable[[], Project]
 DISCOVERY_SECONDS = 60
 PACKING_SECONDS = 60
 
-NIGHT = "0 2 * * *"
-"""When `nightly` runs, in UTC."""
+NIGHT = Nightly().cron
+"""When `nightly` runs by default, in UTC."""
 
 ASKED = {"nextscale/asked_by": "pack_new_drops"}
 
@@ -61,10 +67,11 @@ def discovery(load: Load, namespace: Namespace = UNPREFIXED) -> dg.SensorDefinit
     def discover(context: dg.SensorEvaluationContext) -> dg.SkipReason:
         end_killed_runs(context.instance)
         ensure_limits(context.instance, namespace)
-        try:
-            drops = report_drops(load(), context.instance)
-        except UserError as error:
-            return dg.SkipReason(str(error))
+        with failing_in_one_line():
+            try:
+                drops = report_drops(load(), context.instance)
+            except NoDataYetError as error:
+                return _skip_without_data(error)
         return dg.SkipReason(f"{sum(map(len, drops.values()))} drops; materialize the ones you need")
 
     return discover
@@ -82,11 +89,11 @@ def packing(load: Load, job: dg.JobDefinition, namespace: Namespace = UNPREFIXED
         "has changed, once per change. Never starts a training run.",
     )
     def pack_new_drops(context: dg.SensorEvaluationContext) -> dg.RunRequest | dg.SkipReason:
-        try:
+        with failing_in_one_line():
             project = load()
+            if not any(find_drops(project, context.instance).values()):
+                return dg.SkipReason(f"no data has been discovered yet; see {namespace.name('discover')}")
             backlog = find_backlog(project, context.instance)
-        except UserError as error:
-            return dg.SkipReason(str(error))
         context.update_cursor(backlog.words)
         asked = dg.RunsFilter(job_name=job.name, tags=ASKED)
         last = next(iter(context.instance.get_runs(asked, limit=1)), None)
@@ -97,26 +104,37 @@ def packing(load: Load, job: dg.JobDefinition, namespace: Namespace = UNPREFIXED
     return pack_new_drops
 
 
-def nightly(load: Load, job: dg.JobDefinition, namespace: Namespace = UNPREFIXED) -> dg.ScheduleDefinition:
-    """Update the packs every night, as far as that needs no training."""
+def nightly(
+    load: Load, job: dg.JobDefinition, namespace: Namespace = UNPREFIXED, times: Nightly | None = None
+) -> dg.ScheduleDefinition:
+    """Update the packs at the given times, by default every night, as far as that needs no training."""
+    times = times or Nightly()
 
     @dg.schedule(
         name=namespace.name("nightly"),
         job=job,
-        cron_schedule=NIGHT,
+        cron_schedule=times.cron,
+        execution_timezone=times.timezone,
         default_status=dg.DefaultScheduleStatus.STOPPED,
         description="Finds new drops and updates curation, tokens and packs. Never starts a training run.",
     )
     def bring_up_to_date_nightly(context: dg.ScheduleEvaluationContext) -> dg.RunRequest | dg.SkipReason:
-        try:
+        with failing_in_one_line():
             project = load()
-            report_drops(project, context.instance)
+            try:
+                report_drops(project, context.instance)
+            except NoDataYetError as error:
+                return _skip_without_data(error)
             backlog = find_backlog(project, context.instance)
-        except UserError as error:
-            return dg.SkipReason(str(error))
         return _answer(backlog, _why_not(project, backlog, context.instance))
 
     return bring_up_to_date_nightly
+
+
+def _skip_without_data(error: NoDataYetError) -> dg.SkipReason:
+    return dg.SkipReason(
+        f"there is no data yet: {error.where}: {error.what}. Add files there, or correct `uri`"
+    )
 
 
 def _answer(
@@ -127,7 +145,7 @@ def _answer(
         return dg.SkipReason(f"{reason}. {backlog.words}".removesuffix(". "))
     return dg.RunRequest(
         run_key=run_key,
-        run_config=run_config(",".join(backlog.ready)),
+        run_config=run_config(",".join(backlog.ready), refresh_selection=True),
         tags={WHY_TAG: backlog.words, **(tags or {})},
     )
 

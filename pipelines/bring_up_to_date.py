@@ -4,6 +4,7 @@ The run goes through the assets in its own process; each group of assets that it
 No postponed annotations here: Dagster reads the types of an op's arguments when the op is defined.
 """
 
+from collections.abc import Iterator
 from dataclasses import replace
 
 import dagster as dg
@@ -14,6 +15,7 @@ from nextscale.assets.execution.pools import CORES, GPU
 from nextscale.assets.execution.sources import report_drops
 from nextscale.assets.graph import job_assets
 from nextscale.assets.home.locate import describe
+from nextscale.assets.home.pinned_listings import pin_listings
 from nextscale.assets.home.project import Project
 from nextscale.assets.planner.backlog import PACKS, find_backlog
 from nextscale.assets.planner.plan import StageResult, materialize_stale
@@ -38,6 +40,11 @@ class BringUpToDate(dg.Config):
     )
     rebuild: str = Field(
         default="", description="Assets to rebuild if they are outdated. Same syntax as `selection`."
+    )
+    refresh_selection: bool = Field(
+        default=False,
+        description="Replace `selection` with what the packs lack when the run starts, as far as that needs "
+        "no training. The sensor and the schedule set this, because data may arrive after their request.",
     )
 
 
@@ -72,7 +79,7 @@ def bring_up_to_date(project: Project) -> dg.JobDefinition:
             select(assets, config.selection, "selection")  # for an error that names this field
             again = select(assets, config.rebuild, "rebuild") if config.rebuild else []
             watched = replace(watched, rebuild=frozenset(asset.key for asset in again))
-            for result in materialize_stale(watched, context.instance, config.selection, parent=context.run):
+            for result in _build_selection(watched, context, config):
                 context.log.info(_line(result))
                 results.append(result)
         reused = sum(result.reused for result in results)
@@ -97,9 +104,22 @@ def bring_up_to_date(project: Project) -> dg.JobDefinition:
     return job
 
 
-def run_config(selection: str) -> dg.RunConfig:
+def run_config(selection: str, *, refresh_selection: bool = False) -> dg.RunConfig:
     """The run configuration for a selection."""
-    return dg.RunConfig(ops={"make": BringUpToDate(selection=selection)})
+    return dg.RunConfig(ops={"make": BringUpToDate(selection=selection, refresh_selection=refresh_selection)})
+
+
+def _build_selection(
+    project: Project, context: dg.OpExecutionContext, config: BringUpToDate
+) -> Iterator[StageResult]:
+    """Build the configured selection, or the backlog of the listings that `look` has just published."""
+    selection = config.selection
+    if config.refresh_selection:
+        project = pin_listings(project)
+        selection = ",".join(find_backlog(project, context.instance).ready)
+        if not selection:
+            return
+    yield from materialize_stale(project, context.instance, selection, parent=context.run)
 
 
 def _line(result: StageResult) -> str:

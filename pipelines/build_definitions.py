@@ -24,7 +24,7 @@ def build_definitions(load: Load) -> dg.Definitions:
         assets=build_assets(project),
         jobs=[*asset_jobs(project), update, compare_packers(project)],
         sensors=[discovery(load, names), packing(load, update, names)],
-        schedules=[nightly(load, update, names)],
+        schedules=[nightly(load, update, names, project.recipe.nightly)],
         metadata={
             names.name("recipe"): project.recipe.name,
             names.name("home"): project.home,
