@@ -62,7 +62,16 @@ def report_drops(
     Raises:
         UserError: a source has nothing to read, or cannot be reached.
     """
-    found = discover(project.recipe, project.home, families)
+    # One at a time, or a slow discovery would replace a later listing, or both would add the same drop.
+    with in_turn(Path(instance.root_directory, "at_work", project.namespace.name("discovery"))):
+        found = discover(project.recipe, project.home, families)
+        _update_partitions(project, instance, found, families)
+    return {**current_drops(instance, project.namespace), **found}
+
+
+def _update_partitions(
+    project: Project, instance: dg.DagsterInstance, found: Drops, families: Collection[Family] | None
+) -> None:
     known = current_drops(instance, project.namespace)
     for family in FAMILIES if families is None else families:
         drops, old = found.get(family, []), set(known[family])
@@ -72,7 +81,6 @@ def report_drops(
                 instance.delete_dynamic_partition(project.namespace.drops(family), drop)
         if drops:
             _report_listings(project, instance, family)
-    return {**current_drops(instance, project.namespace), **found}
 
 
 def pin_listings_of_run(project: Project, instance: dg.DagsterInstance, run: dg.DagsterRun) -> Project:

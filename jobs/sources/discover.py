@@ -227,7 +227,7 @@ def _list(
             try:
                 result = _scan_part(setting, others, home, stamps, record)
             except NoRecordsError as error:
-                if home is None or storage.exists(_current_uri(home, family, source)):
+                if home is None or "current" in storage.list_folders(storage.join(home, raw_asset(family))):
                     raise
                 raise NoDataYetError(error.what, error.where, error.fix) from error
             shards = [_named(shard, setting.root) for shard in result.shards]
