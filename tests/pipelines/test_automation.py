@@ -5,12 +5,15 @@ from __future__ import annotations
 import shutil
 from collections.abc import Callable, Iterator
 from dataclasses import replace
+from datetime import UTC, datetime
+from itertools import islice
 from pathlib import Path
 from typing import Any
 
 import dagster as dg
 import pytest
 import yaml
+from dagster._utils.schedules import schedule_execution_time_iterator
 from small_project import small_recipe
 
 from nextscale.assets.execution.pools import CORES, GPU, ensure_limits
@@ -337,16 +340,15 @@ def test_a_server_finds_the_drops_of_the_recipe_of_now(
 
 
 @pytest.mark.integration
-def test_a_recipe_that_cannot_be_read_is_a_reason(
+def test_a_recipe_that_cannot_be_read_fails_the_tick(
     folder: Project, instance: dg.DagsterInstance, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     recipe = serve(folder, tmp_path, monkeypatch)
     server = build_definitions(project_from_environment)
     recipe.write_text("seeds: 7\n")
     for sensor in ("discover", "pack_new_drops"):
-        request, words = tick(server, instance, sensor)
-        assert request is None
-        assert words.startswith(f"{recipe}:1: ")
+        with pytest.raises(dg.Failure, match=f"^{recipe}:1: "):
+            tick(server, instance, sensor)
 
 
 @pytest.mark.integration
@@ -362,13 +364,55 @@ def test_the_schedule_finds_drops_itself_and_asks_again_each_night(
     assert selected(ask_at_night(folder, instance)) == CURATION
 
 
-def test_a_source_that_cannot_be_read_is_a_reason(
+@pytest.mark.parametrize("leaves_mount_point", [False, True])
+def test_a_source_that_is_gone_fails_the_tick(
+    folder: Project, instance: dg.DagsterInstance, tmp_path: Path, leaves_mount_point: bool
+) -> None:
+    report_drops(folder, instance)
+    shutil.rmtree(tmp_path / "pictures")
+    if leaves_mount_point:
+        (tmp_path / "pictures").mkdir()
+    message = "pictures: no images found" if leaves_mount_point else "pictures: no such folder"
+    with pytest.raises(dg.Failure, match=message):
+        ask_at_night(folder, instance)
+    with pytest.raises(dg.Failure, match=message):
+        tick(definitions_of(folder), instance, "discover")
+    assert current_drops(instance)["t2i"] == ["t2i-0000"]
+
+
+def test_a_home_without_data_yet_skips_the_tick(
     folder: Project, instance: dg.DagsterInstance, tmp_path: Path
 ) -> None:
     shutil.rmtree(tmp_path / "pictures")
+    (tmp_path / "pictures").mkdir()
     night = ask_at_night(folder, instance)
     assert isinstance(night, dg.SkipReason)
-    assert "no such folder" in str(night.skip_message)
+    assert str(night.skip_message).startswith(f"there is no data yet: {tmp_path / 'pictures'}: ")
+    assert tick(definitions_of(folder), instance, "discover") == (None, night.skip_message)
+    assert ask(folder, instance) == (None, "no data has been discovered yet; see discover")
+
+
+@pytest.mark.parametrize(
+    ("section", "day", "hours_in_utc"),
+    [
+        ("{}", "2027-03-27", [2, 2, 2]),
+        ("{timezone: Europe/Berlin}", "2027-03-27", [1, 1, 0]),  # 02:00 does not exist on the second day
+        ("{timezone: Europe/Berlin}", "2027-10-30", [0, 1, 1]),  # and here it exists twice
+        ("{cron: 30 4 * * *, timezone: America/New_York}", "2027-03-13", [9, 8, 8]),
+        ("{cron: 30 4 * * *, timezone: America/New_York}", "2027-11-06", [8, 9, 9]),
+    ],
+)
+def test_the_schedule_ticks_once_a_day_across_clock_changes(
+    section: str, day: str, hours_in_utc: list[int], tmp_path: Path
+) -> None:
+    project = Project(small_recipe(f"nightly={section}"), str(tmp_path))
+    (schedule,) = definitions_of(project).schedules or ()
+    start = datetime.fromisoformat(day).replace(tzinfo=UTC)
+    ticks = schedule_execution_time_iterator(
+        start.timestamp() - 1, schedule.cron_schedule, schedule.execution_timezone
+    )
+    times = [one.astimezone(UTC) for one in islice(ticks, 3)]
+    assert [((one - start).days, one.hour) for one in times] == list(enumerate(hours_in_utc))
 
 
 def test_nothing_but_the_search_for_data_is_on_from_the_start(folder: Project) -> None:

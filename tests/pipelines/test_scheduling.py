@@ -7,23 +7,29 @@ from __future__ import annotations
 
 import json
 import os
+import random
+import shutil
 import signal
 import socket
 import subprocess
 import sys
+import time
 import urllib.request
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
+from datetime import datetime
 from itertools import pairwise
 from pathlib import Path
 from typing import Any
+from zoneinfo import ZoneInfo
 
 import dagster as dg
 import psutil
 import pytest
 import yaml
 from tests.forked_workers import descendants, warm_python
+from tests.pipelines.inbox import add_images, read_captions, read_documents, read_packs, start_project
 from tests.waiting import (
     DEADLINE_SECONDS,
     JOB_DEADLINE_SECONDS,
@@ -35,9 +41,12 @@ from tests.waiting import (
 
 from nextscale.assets.execution.build import asset_key
 from nextscale.assets.execution.pools import CORES, GPU
+from nextscale.assets.execution.sources import report_drops
 from nextscale.assets.home.project import Project
+from nextscale.assets.planner.backlog import PACKS, find_backlog
 from nextscale.assets.planner.plan import materialize_stale, statuses
 from nextscale.infra.settings import prepare_dagster_home
+from nextscale.jobs.sources.changes import changes_of
 from nextscale.pipelines.automation import ASKED
 from nextscale.pipelines.definitions import build_definitions
 from nextscale.pipelines.project import load_recipe
@@ -66,6 +75,8 @@ LIMIT = """mutation ($pool: String!, $limit: Int!) {
   setConcurrencyLimit(concurrencyKey: $pool, limit: $limit) }"""
 TERMINATE = "mutation ($run: String!) { terminateRun(runId: $run) { __typename } }"
 TURN_ON = "mutation ($sensor: SensorSelector!) { startSensor(sensorSelector: $sensor) { __typename } }"
+SCHEDULE = """mutation ($schedule: ScheduleSelector!) {
+  startSchedule(scheduleSelector: $schedule) { __typename } }"""
 
 
 @dataclass(frozen=True)
@@ -144,10 +155,11 @@ def serve(home: Path) -> Iterator[Served]:
     environment = {k: v for k, v in os.environ.items() if not k.startswith(("NEXTSCALE_", "DAGSTER_"))}
     command = [warm_python(), COMMAND, "up", "--home", str(home), "--port", str(port)]
     with (
+        # First, because two processes cannot create the databases of a new home at the same time.
+        dg.DagsterInstance.from_config(prepare_dagster_home(str(home))) as instance,
         child_process(
             command, stop_signal=signal.SIGINT, env=environment, stdout=subprocess.PIPE, text=True
         ) as process,
-        dg.DagsterInstance.from_config(prepare_dagster_home(str(home))) as instance,
     ):
         assert wait_for_line(process.stdout, "the first line of `nextscale up`").startswith("starting")
         assert wait_for_line(process.stdout, "the address of `nextscale up`").startswith("nextscale is at")
@@ -289,3 +301,85 @@ def made_by_a_walk(served: Served) -> str | None:
     """A run that a walk has begun."""
     started = dg.RunsFilter(job_name="curate_t2i", statuses=[dg.DagsterRunStatus.STARTED])
     return next((run.run_id for run in served.instance.get_runs(started)), None)
+
+
+def copy_slowly(files: list[Path], folder: Path) -> Iterator[Path]:
+    """Copy files into a folder, and yield in the middle of each. Every third file is preallocated."""
+    for number, file in enumerate(files):
+        content = file.read_bytes()
+        with (folder / file.name).open("wb", buffering=0) as copy:
+            if number % 3 == 0:
+                copy.truncate(len(content))
+            copy.write(content[: len(content) // 2])
+            yield file
+            copy.write(content[len(content) // 2 :])
+        shutil.copystat(file, folder / file.name)
+
+
+@pytest.mark.usefixtures("ray_session")
+def test_no_run_fails_while_files_are_copied_in(tmp_path: Path) -> None:
+    inbox, drops = tmp_path / "inbox", ("sources.t2i.shard_records=32", "sources.t2i.drop_shards=2")
+    add_images(inbox, *range(0, 108, 14))
+    add_images(tmp_path / "camera", *(number for number in range(108) if number % 14))
+    files = list((tmp_path / "camera").iterdir())
+    random.Random(0).shuffle(files)  # so that files also arrive in earlier drops, and before their captions
+    assert len(files) == 200
+    project = start_project(tmp_path / "home", inbox, *drops)
+    copying, started = copy_slowly(files, inbox), dg.RunsFilter(statuses=[dg.DagsterRunStatus.STARTED])
+
+    def continue_copy() -> bool:
+        """If a run is going, finish one file and begin the next. Return whether all files are there."""
+        if not served.instance.get_runs(started, limit=1):
+            return False
+        file = next(copying, None)
+        if file and files.index(file) % 20 == 0:  # as another command does, besides the sensor `discover`
+            report_drops(project, served.instance)
+        return file is None
+
+    def is_packed() -> bool:
+        runs = served.instance.get_runs()
+        assert not [run.run_id for run in runs if run.is_failure]
+        return (
+            all(run.is_finished for run in runs)
+            and len(read_captions(project)) == 108
+            and not changes_of(project.recipe, project.home, "t2i")
+            and not find_backlog(project, served.instance).words
+        )
+
+    with serve(tmp_path / "home") as served:
+        served.ask(TURN_ON, sensor=REPOSITORY | {"sensorName": "pack_new_drops"})
+        waiting = {"seconds": JOB_DEADLINE_SECONDS, "process": served.process}
+        wait_until(continue_copy, "runs during which to copy the files", interval=0.5, **waiting)
+        wait_until(is_packed, "the sensor to pack all files", interval=5, **waiting)
+        assert len(served.instance.get_runs(dg.RunsFilter(tags=ASKED))) > 1
+    new = start_project(tmp_path / "new", inbox, *drops)
+    with dg.DagsterInstance.from_config(prepare_dagster_home(new.home)) as instance:
+        list(materialize_stale(new, instance, PACKS))
+    assert read_documents(project) == read_documents(new)
+    assert read_packs(project) == read_packs(new)
+    assert len(read_packs(new)) == 108
+
+
+def test_the_schedule_fires_in_the_time_zone_of_the_recipe(tmp_path: Path) -> None:
+    """The schedule names every minute of this hour and the next in New York, which are other hours in UTC."""
+    zone = ZoneInfo("America/New_York")
+    hours = {datetime.fromtimestamp(time.time() + 3600 * n, zone).hour for n in range(2)}
+    section = f"nightly={{cron: '* {','.join(map(str, hours))} * * *', timezone: {zone.key}}}"
+    add_images(tmp_path / "inbox", *range(4))
+    project = start_project(tmp_path / "home", tmp_path / "inbox", section)
+    with serve(tmp_path / "home") as served:
+        served.ask(SCHEDULE, schedule=REPOSITORY | {"scheduleName": "nightly"})
+        scheduled = dg.RunsFilter(tags={"dagster/schedule_name": "nightly"})
+        *_, run = served.poll(lambda: served.instance.get_runs(scheduled), "the schedule to request a run")
+        tick_time = datetime.fromisoformat(run.tags[".dagster/scheduled_execution_time"])
+        assert tick_time.astimezone(zone).hour in hours
+        assert served.wait(run.run_id, *ENDS) == dg.DagsterRunStatus.SUCCESS
+        assert len(read_packs(project)) == 4
+        (tmp_path / "inbox").rename(tmp_path / "unmounted")
+        state = next(one for one in served.instance.all_instigator_state() if one.name == "nightly")
+
+        def list_errors() -> list[str]:
+            ticks = served.instance.get_ticks(state.instigator_origin_id, state.selector_id)
+            return [str(tick.error) for tick in ticks if tick.is_failure]
+
+        assert "inbox: no such folder" in served.poll(list_errors, "a tick of the schedule to fail")[0]
