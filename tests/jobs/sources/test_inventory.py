@@ -128,7 +128,7 @@ def test_only_what_has_changed_is_written(tmp_path):
     assert written() == before
     write(folder, "README.md")
     assert "README.md" in listed(tmp_path)[1]
-    assert [path.parent.name for path, _ in written().items() - before.items()] == ["inventory"]
+    assert {path.parent.name for path, _ in written().items() - before.items()} == {"inventory", "stamps"}
 
 
 def test_an_inventory_that_is_missing_or_damaged_is_written_again_but_not_a_newer_one(tmp_path):
