@@ -14,10 +14,12 @@ from nextscale.assets.home.reviews import merge_reviews
 from nextscale.assets.namespace import UNPREFIXED, Namespace
 from nextscale.assets.stage_result import StageResult
 from nextscale.infra import storage
+from nextscale.infra.document import Family
 from nextscale.infra.launch import InProcessLauncher, Launcher, RayJobsLauncher
 from nextscale.infra.manifest import MANIFEST, Manifest, find_manifest
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.recipe import Recipe
+from nextscale.jobs.sources.discover import raw_outputs
 
 Watch = Callable[[str, str | None], Reporter]
 """Maps an asset's key and partition to a second reporter for its progress, such as a terminal."""
@@ -49,10 +51,18 @@ class Project:
     file of the user's."""
     on_result: Callable[[StageResult], None] | None = None
     """Called as soon as a step has built or reused an output, and the output has passed its checks."""
+    listings: Mapping[Family, Mapping[str, str]] | None = None
+    """The listings that a run works on: the folder of each drop, by family. None follows every discovery."""
     _manifests: dict[str, Manifest] = field(default_factory=dict, init=False, repr=False, compare=False)
 
     def __post_init__(self) -> None:
         object.__setattr__(self, "recipe", merge_reviews(merge_forgotten(self.recipe, self.home), self.home))
+
+    def find_listings(self, family: Family) -> Mapping[str, str]:
+        """Return the folder of each drop's listing: the pinned one, or else that of the last discovery."""
+        if self.listings is None:
+            return raw_outputs(self.recipe, self.home, family)
+        return self.listings.get(family, {})
 
     def find_manifest(self, folder: str) -> Manifest | None:
         """The manifest of a folder, or None while it is not finished.
