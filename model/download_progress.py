@@ -55,7 +55,7 @@ def track_download(name: str) -> Iterator[Any]:
 
     class CountingBar(tqdm):
         def __init__(self, *args: Any, **kwargs: Any) -> None:
-            super().__init__(*args, **kwargs | {"disable": True})
+            super().__init__(*args, **kwargs | {"disable": True})  # type: ignore[no-untyped-call]
             bars[kwargs.get("name")] = self
 
         def update(self, n: float | None = 1) -> None:

@@ -27,7 +27,8 @@ def _parse_float(value: Any) -> float:
 
 def _parse_integer(value: Any) -> int:
     if isinstance(value, dict) and list(value) == ["env"] and isinstance(value["env"], str):
-        return int(dg.IntSource.post_process(value))  # Dagster's syntax for an environment variable
+        # This is Dagster's syntax for an environment variable.
+        return int(dg.IntSource.post_process(value))  # type: ignore[no-untyped-call]
     if not (number := _parse_float(value)).is_integer():
         raise ValueError(f"{value!r} is not a whole number. Write one such as 200 or 1e3")
     return value if isinstance(value, int) else int(number)

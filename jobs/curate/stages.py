@@ -15,7 +15,7 @@ from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, replace
 from functools import partial
 from itertools import islice
-from typing import Any, Generic, TypeVar, cast
+from typing import Any, Generic, TypeVar
 
 import pyarrow as pa
 
@@ -292,7 +292,7 @@ def _explain_failure(kind: type[R], record: AnyRecord, error: Exception) -> R:
     if is_of_disk or isinstance(error, UserError):
         raise error
     detail = " ".join(f"{type(error).__name__}: {error}".split())[:200]
-    return cast(R, kind(record.source, reason=UNEXPECTED, detail=detail))
+    return kind(record.source, reason=UNEXPECTED, detail=detail)
 
 
 def _unless_forgotten(
