@@ -54,11 +54,13 @@ jobs:
           - web-ui
           - api
           - commands
+          - scheduling
           - workflows
           - assets
           - workers
           - training
           - reinforcement
+          - benchmarks
           - curation
           - tokens
           - model
