@@ -174,14 +174,19 @@ def _has_weights(snapshot: Path) -> bool:
 
 
 def _is_served(repository: str, commit: str) -> bool:
-    """Return whether the hub serves a commit's files. A mirror may name a commit that it does not have."""
+    """Return whether the hub serves a commit's files. A mirror may name a commit that it does not have.
+
+    A rate limit or a server error says nothing about the commit, so the hub's error is raised.
+    """
     from huggingface_hub import errors
 
     if _listing(repository, commit).exists() and any(_cached(repository, commit).glob("*")):
         return True  # it has done so before
     try:
         _request_file_commit(repository, commit)
-    except errors.HfHubHTTPError:
+    except errors.HfHubHTTPError as error:
+        if error.response.status_code == 429 or error.response.status_code >= 500:
+            raise
         return False
     return True
 

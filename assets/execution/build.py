@@ -196,7 +196,7 @@ def _prepare_output(key: str, partition: str | None, project: Project, drops: Dr
     place = locator.place(key, partition)
     locator.remember()
     remember(project, drops)
-    if has_gaps(place.manifest):
+    if has_gaps(place.manifest) and place.folder not in project.settled:
         place = reopen(place, project)
     if not place.manifest:
         locator.forget(place)

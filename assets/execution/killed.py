@@ -33,7 +33,7 @@ def living(instance: dg.DagsterInstance, run_id: str) -> AbstractContextManager[
 
 
 def find_killed_runs(instance: dg.DagsterInstance) -> set[str]:
-    """Return the ids of the runs whose process is gone, whatever their status. This writes nothing."""
+    """Return the ids of the runs that were killed or raised an error, whatever their status. Read-only."""
     return {sign.name for sign in find_dead(_signs(instance))}
 
 

@@ -344,7 +344,7 @@ def all_places(project: Project, drops: Drops) -> list[Place]:
 
 
 def current_drops(instance: dg.DagsterInstance, namespace: Namespace = UNPREFIXED) -> Drops:
-    """The drops of every family's last discovery, in order."""
+    """Return Dagster's drop partitions in order. They may include a vanished drop that a run still uses."""
     return {one: _in_order(instance.get_dynamic_partitions(namespace.drops(one))) for one in FAMILIES}
 
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Container, Mapping
 from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass, field
 from functools import cached_property
@@ -51,6 +51,9 @@ class Project:
     file of the user's."""
     on_result: Callable[[StageResult], None] | None = None
     """Called as soon as a step has built or reused an output, and the output has passed its checks."""
+    settled: Container[str] = ()
+    """The folders of outputs that this command has already built. They are reused even if they are
+    incomplete, so that all variants of a recipe get the same data."""
     listings: Mapping[Family, Mapping[str, str]] | None = None
     """The listings that a run works on: the folder of each drop, by family. None follows every discovery."""
     _manifests: dict[str, Manifest] = field(default_factory=dict, init=False, repr=False, compare=False)

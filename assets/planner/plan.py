@@ -77,7 +77,7 @@ def materialize_stale(
         members = list(neighbours)
         partitions = partition_keys(kind, levels, drops[family])
         for partition in partitions:
-            usable = {asset.key: _is_done(records, locator, asset, partition) for asset in members}
+            usable = _find_usable(records, locator, members, partition)
             stale = [asset for asset in members if not usable[asset.key]]
             for asset in members:
                 if usable[asset.key]:
@@ -127,9 +127,20 @@ def _pin_drops(
     return project, freeze_partitions(instance, partitions), drops or pinned
 
 
-def _is_done(records: Records, locator: Locator, asset: JobAsset, partition: str | None) -> bool:
-    is_usable = status_of(records, locator, asset, partition).is_usable
-    return is_usable and not has_gaps(locator.place(asset.key, partition).manifest)
+def _find_usable(
+    records: Records, locator: Locator, assets: list[JobAsset], partition: str | None
+) -> dict[str, bool]:
+    """Return, by key, whether the output of each asset needs no step. The assets must come inputs first."""
+    usable, repeated = {}, set[str]()
+    for asset in assets:
+        place = locator.find(asset.key, partition)
+        # An incomplete output is built again in place, which may change the outputs after it.
+        if (place and has_gaps(place.manifest)) or not repeated.isdisjoint(asset.inputs):
+            repeated.add(asset.key)
+        usable[asset.key] = (
+            asset.key not in repeated and status_of(records, locator, asset, partition).is_usable
+        )
+    return usable
 
 
 def _materialize(

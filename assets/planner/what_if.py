@@ -6,7 +6,8 @@ from collections.abc import Mapping
 
 import dagster as dg
 
-from nextscale.assets.home.locate import current_drops, locate
+from nextscale.assets.home.locate import find_drops, locate
+from nextscale.assets.home.pinned_listings import pin_listings
 from nextscale.assets.home.project import Project
 from nextscale.infra import storage
 from nextscale.infra.job import JobSpec
@@ -40,7 +41,8 @@ def compare_packers(
     Raises:
         UserError: the stage does not exist, its tokens are not finished, or nothing can be packed.
     """
-    drops = current_drops(instance, project.namespace)
+    project = pin_listings(project)
+    drops = find_drops(project, instance)
     place = locate(project, drops, f"packs/{stage or list(project.recipe.stages)[-1]}")
     pack = place.asset.settings(project.recipe, None)
     assert isinstance(pack, PackSettings)

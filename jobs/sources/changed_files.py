@@ -48,7 +48,8 @@ def has_changed(file: FileInfo, *, compare_time: bool = True) -> bool:
         status = os.stat(file.uri)
     except (FileNotFoundError, NotADirectoryError):
         # Members of archives and rows of lists are listed too, although they are no files.
-        return "#" not in file.uri and "reason" not in facts_of(file)
+        is_member = os.path.isfile(file.uri.rpartition("#")[0])
+        return not is_member and "reason" not in facts_of(file)
     modified = parse_version(file.version)[0] if compare_time else None
     return status.st_size != file.bytes or modified not in (None, status.st_mtime_ns)
 

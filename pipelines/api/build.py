@@ -5,7 +5,7 @@ from __future__ import annotations
 import sys
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from itertools import chain
 
 from nextscale.assets.execution.gpu_setup import check_gpu_setup_of
@@ -34,8 +34,15 @@ from nextscale.pipelines.api.views import make_view
 from nextscale.pipelines.workspace.home import Workspace
 from nextscale.pipelines.workspace.variants import Run, runs_of
 
-_Listings = dict[str, Mapping[str, str]]
-"""The listings that all variants of one run share; see `share_listings`."""
+
+@dataclass
+class _SharedData:
+    """The state through which all variants of one command get the same data."""
+
+    listings: dict[str, Mapping[str, str]] = field(default_factory=dict)
+    """See `share_listings`."""
+    folders: set[str] = field(default_factory=set)
+    """The outputs so far; see `Project.settled`."""
 
 
 @dataclass(frozen=True, repr=False)
@@ -73,12 +80,12 @@ def build(workspace: Workspace, select: str | None = None, rebuild: str | None =
         UserError: also if another run than the first fails, but only after all were tried.
     """
     first, *others = runs_of(workspace.recipe, workspace.home)
-    listings: _Listings = {}
+    shared = _SharedData()
     if not others:
-        return _build(workspace, select, rebuild, listings)
+        return _build(workspace, select, rebuild, shared)
     _check_variants(workspace, others, select)
     print(f"run 1 of {len(others) + 1}: {first.title}", file=sys.stderr, flush=True)
-    made = _build(workspace, select, rebuild, listings)
+    made = _build(workspace, select, rebuild, shared)
     warnings, broken, failed = list(made.warnings), list(made.broken), []
     for number, run in enumerate(others, 2):
         print(f"run {number} of {len(others) + 1}: {run.title}", file=sys.stderr, flush=True)
@@ -87,7 +94,7 @@ def build(workspace: Workspace, select: str | None = None, rebuild: str | None =
             continue
         try:
             result = _build(
-                Workspace(workspace.home, run.recipe), chosen, again or None, listings, is_own=False
+                Workspace(workspace.home, run.recipe), chosen, again or None, shared, is_own=False
             )
         except StoppedError:
             raise
@@ -99,7 +106,7 @@ def build(workspace: Workspace, select: str | None = None, rebuild: str | None =
         broken += result.broken
         made = replace(made, made_by_others=made.made_by_others + sum(not o.reused for o in result.outputs))
     # Dagster knows one output of each asset, the latest. That has to be the home's own.
-    _build(workspace, select, None, listings)
+    _build(workspace, select, None, shared)
     if failed:
         print(f"to compare the finished runs: {command(workspace.home, 'compare')}", file=sys.stderr)
         (run, why), count = failed[0], f"{len(failed)} of {len(others) + 1} runs failed"
@@ -142,7 +149,7 @@ def _terms_in(recipe: Recipe, selection: str | None) -> str | None:
 
 
 def _build(
-    workspace: Workspace, select: str | None, rebuild: str | None, listings: _Listings, is_own: bool = True
+    workspace: Workspace, select: str | None, rebuild: str | None, shared: _SharedData, is_own: bool = True
 ) -> RunResult:
     """Build one recipe; with `is_own`, it becomes that of the home."""
     assets = job_assets(workspace.recipe)
@@ -161,7 +168,7 @@ def _build(
         )
         view.show_phase("listing the sources")
         report_drops(project, instance, needed)
-        project = share_listings(project, needed, listings)
+        project = replace(share_listings(project, needed, shared.listings), settled=shared.folders)
         drops = find_drops(project, instance)
         view.show_phase("checking what the run needs")
         total, pending = announce(project, instance, {asset.key for asset in chosen})
@@ -186,6 +193,7 @@ def _build(
         for result in with_account_of_failure(chain.from_iterable(made), project.home):
             view.position.finish(result.asset, result.partition)  # Also an output that needed no step.
             results.append(result)
+            shared.folders.add(result.folder)
             if result.asset == first:
                 print_samples(workspace, result)
             if left or not result.counts.kept:  # a run with nothing to do reads no other catalogue

@@ -33,8 +33,8 @@ def status(home: HomeOption = None, as_json: JsonOption = False) -> None:
     was never built. A `running` output is shown with its progress and the time left, and an interrupted
     training with the step from which it resumes. For each source, it shows how many files the last run read,
     and why it ignored others. With `variants` or `seeds`, the table is of the first run, and the finished
-    assets of every run are counted. Local sources are checked for added, removed and resized files. This
-    changes nothing.
+    assets of every run are counted. Local sources are checked for added, removed, resized and
+    replaced files. This changes nothing.
     """
     from nextscale.assets.home.running_jobs import find_running_jobs
     from nextscale.jobs.sources.discover import inventories

@@ -154,6 +154,25 @@ def test_a_folder_that_comes_back_unchanged_is_read_again(
     assert not find_backlog(project, instance).words
 
 
+def test_the_stages_after_a_repeated_one_are_built_in_the_same_run(
+    inbox: Path, instance: dg.DagsterInstance, tmp_path: Path
+) -> None:
+    add_images(inbox / "shoot #3", 4)
+    project = start_project(tmp_path / "home", inbox)
+    actions = {"t2i/scored": lambda: (inbox / "shoot #3").rename(tmp_path / "away")}
+    results = list(materialize_stale(interfere(project, actions), instance, CURATION))
+    assert count_errored(results) == {"t2i/scored": 1}
+    (tmp_path / "away").rename(inbox / "shoot #3")
+
+    # A later variant of the same command keeps what the first one got.
+    settled = replace(project, settled={result.folder for result in results})
+    assert all(result.reused for result in materialize_stale(settled, instance, CURATION))
+    assert "shoot #3/004.png" not in read_captions(project)
+
+    list(materialize_stale(project, instance, CURATION))
+    assert "shoot #3/004.png" in read_captions(project)
+
+
 def test_half_copied_and_swapped_files_are_noticed_but_a_copy_recomputes_nothing(
     inbox: Path, instance: dg.DagsterInstance, tmp_path: Path
 ) -> None:
