@@ -30,7 +30,7 @@ from nextscale.model.text import load_text_tokenizer
 from nextscale.model.tokenizer import ImageTokenizer, TokenizerConfig
 from nextscale.model.tokenizer.codebook import initialize_codebook, revive_dead_codes
 from nextscale.model.tokenizer.losses import LossWeights, TokenizerLoss
-from nextscale.model.transformer.config import TransformerConfig
+from nextscale.model.transformer.config import Passes, TransformerConfig
 from nextscale.model.transformer.layout import IGNORED, ImagePart, PackedBatch, Part, TextPart, pack
 from nextscale.model.transformer.model import NextScaleTransformer
 
@@ -58,6 +58,7 @@ parser.add_argument("--batch", type=int, default=16, help="images per step")
 parser.add_argument("--learning-rate", type=float, default=2e-2, help="at its peak")
 parser.add_argument("--layers", type=int, default=2, help="of the transformer")
 parser.add_argument("--heads", type=int, default=2, help="each adds 48 to its width")
+parser.add_argument("--passes", type=int, default=1, choices=[1, 2, 4, 8, 16], help="most per scale")
 parser.add_argument("--seed", type=int, default=0, help="of the weights and the batches")
 
 
@@ -136,13 +137,13 @@ def rate_share(step: int, steps: int, warmup: int = 20) -> float:
 
 
 def new_transformer(
-    tokenizer: ImageTokenizer, layers: int, heads: int, width: int = 0
+    tokenizer: ImageTokenizer, layers: int, heads: int, width: int = 0, passes: Passes = 1
 ) -> NextScaleTransformer:
     """Random weights, with the tokenizer's codebook as the embeddings of codes."""
     width = width or 48 * heads
     config = TransformerConfig(
         hidden=width, intermediate=width // 6 * 16, layers=layers, heads=heads, kv_heads=heads,
-        text_vocabulary=TEXT.size, end_id=TEXT.end_id, rope_theta=100.0,
+        text_vocabulary=TEXT.size, end_id=TEXT.end_id, rope_theta=100.0, passes=passes,
         codebook_size=tokenizer.config.codebook_size, codebook_width=tokenizer.config.codebook_width,
         # These three help a small model. Without them, it is the paper's transformer.
         input_features="accumulated", extra_inputs=("position", "neighbours"), separate_heads=True,
@@ -252,7 +253,7 @@ def main(args: argparse.Namespace) -> None:
 
     random.seed(args.seed)
     torch.manual_seed(args.seed)
-    model = new_transformer(tokenizer, args.layers, args.heads)
+    model = new_transformer(tokenizer, args.layers, args.heads, passes=args.passes)
     log(f"{schedule.tokens} codes per image, {sum(p.numel() for p in model.parameters()):,} parameters")
     data = packs(documents[held_out:], model.config, args.batch)
     for step, loss in enumerate(train(model, data, args.steps, args.learning_rate), 1):

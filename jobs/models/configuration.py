@@ -42,6 +42,7 @@ def reconfigured(transformer: NextScaleTransformer, model: Model, seed: int) -> 
         with blaming("model.sizes.kv_heads", "Set it to null to keep those of the model to start from"):
             transformer = transformer.with_kv_heads(kv_heads)
     transformer = with_experts_of(model, transformer, seed).with_extra_inputs(model.extra_inputs or (), seed)
+    transformer = transformer.with_passes(model.passes or transformer.config.passes, seed)
     with blaming("model", "Set it to null to keep that of the model to start from"):
         return transformer.with_config(configured(transformer.config, model, is_trained=True))
 

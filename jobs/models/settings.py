@@ -7,7 +7,7 @@ from typing import Annotated, Any, Self
 from pydantic import Field, ValidationInfo, create_model, model_validator
 
 from nextscale.infra.section import Section, Weights, is_none
-from nextscale.model.transformer.config import OPTIONS, ExtraInput, InputFeatures, TransformerConfig
+from nextscale.model.transformer.config import OPTIONS, ExtraInput, InputFeatures, Passes, TransformerConfig
 from nextscale.model.transformer.config import ContextMode as ContextMode
 
 
@@ -72,6 +72,10 @@ class Model(Section):
     separate_heads: bool | None = Field(default=None, exclude_if=is_none)
     """Whether text and codes each have their own output head and softmax in training (Figure 9), as they
     always do in generation; that saves compute. null: as the model to start from, or else no (paper 2.2)."""
+    passes: Passes | None = Field(default=None, exclude_if=is_none)
+    """The most passes in which the codes of a scale are sampled, each conditioned on the earlier ones. More
+    passes give more coherent detail at the same training cost, but take more forward calls to generate. A
+    grid gets no more passes than its side. null: as the model to start from, or else 1 (the paper)."""
     experts: int | None = Field(default=None, ge=4, exclude_if=is_none)
     """Experts per feed-forward layer, for a mixture of experts (MoE), such as 8; null: dense. A dense model
     to start from is upcycled, and computes the same at first."""

@@ -98,7 +98,8 @@ def start_model(
     had = model.config
     model = built(partial(_as_the_recipe_says, model, base, task))
     config = model.config
-    has_new_inputs = (had.extra_inputs, had.codebook_width) != (config.extra_inputs, config.codebook_width)
+    inputs = ("extra_inputs", "codebook_width", "passes")
+    has_new_inputs = any(getattr(had, name) != getattr(config, name) for name in inputs)
     # Packs were filled by the recipe's layout, whatever the model to start from was trained on.
     if (had.context_mode, had.read_again) != (config.context_mode, config.read_again) and world.rank == 0:
         was = f"context_mode: {had.context_mode}, read_again: {str(had.read_again).lower()}"

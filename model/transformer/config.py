@@ -19,6 +19,7 @@ InputFeatures = Literal["residual", "accumulated"]
 ContextMode = Literal["shifted", "native", "final"]
 AttentionBias = Literal["qkv", "none", "all"]
 ExtraInput = Literal["position", "neighbours", "source", "prompt"]
+Passes = Literal[1, 2, 4, 8, 16]
 
 _T = TypeVar("_T")
 Option = Annotated[_T, "option"]
@@ -106,6 +107,9 @@ class TransformerConfig:
     of the text before the image, its `prompt`."""
     separate_heads: Option[bool] = False
     """Whether training leaves text ids out of the softmax where codes are predicted, as generation does."""
+    passes: Option[Passes] = 1
+    """The most passes in which a scale is predicted, each conditioned on the earlier ones; see `passes.py`.
+    Small grids get fewer."""
 
     def __post_init__(self) -> None:
         if (

@@ -52,7 +52,11 @@ def flops_per_pair(config: TransformerConfig) -> float:
 
 
 def allowed_pairs(parts: Sequence[Part], context_mode: ContextMode) -> int:
-    """P: the number of (query, key) pairs that a document's attention mask allows."""
+    """P: the number of (query, key) pairs that a document's attention mask allows without passes.
+
+    A model with passes costs the same: its cells are interleaved, so the kernels compute the scores of a
+    whole scale and then mask some of them.
+    """
     pairs = seen = 0
     for part in parts:
         for queries in step_lengths(part, context_mode):

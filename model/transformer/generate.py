@@ -8,8 +8,8 @@ any batch, up to rounding in batched products.
 Guidance uses up to three rows per document: one that sees everything, one that sees only its images, and one
 that sees nothing. The last two also see a negative prompt, if there is one.
 
-Shapes: B documents, R rows, L codes of a scale, N codes so far, V codes, W ids allowed in text, E hidden
-width, C x H x W features of an image.
+Shapes: B documents, R rows, L codes of a scale, P of one of its passes, N codes so far, V codes, W ids
+allowed in text, E hidden width, C x H x W features of an image.
 """
 
 from __future__ import annotations
@@ -29,6 +29,7 @@ from nextscale.model.transformer.config import TransformerConfig
 from nextscale.model.transformer.guided_sampling import GuidedStates, draw_scale
 from nextscale.model.transformer.layout import ImagePart, Part, TextPart, position_count
 from nextscale.model.transformer.model import NextScaleTransformer
+from nextscale.model.transformer.passes import Indices, list_pass_cells
 from nextscale.model.transformer.sampling import (
     Branch,
     SamplingOptions,
@@ -281,20 +282,10 @@ def _write_scale(
         _restart_unconditional(session, writers)
     elif session.model.visual.accumulated:
         _add_last_scale(session, [writer.image for writer in writers if writer.image])
-    states = _guided_states(session, writers, schedule, scale, sampling)
-    if coarse is not None and scale <= session.model.config.prefix_scales:
-        with adapted(session.model):
-            if scale == 1:
-                _read_adapted(coarse, writers)
-            states = _guided_states(coarse, writers, schedule, scale, sampling)
     temperature = sampling.temperature_at(scale_progress(scale, scales))
-    uniforms_BL = _uniforms([w.generator for w in writers], schedule.lengths[scale - 1], session.device)
-    is_scored = any(scale <= writer.request.scored_scales for writer in writers)
-    drawn = draw_scale(session.model, states, uniforms_BL, temperature, sampling, is_scored)
-    codes_BL = _receive(drawn.codes_BL, drawn.finite, f"at scale {scale}")
+    codes_BL, logits_BLV = _draw_passes(session, coarse, writers, temperature, sampling)
     for number, (writer, codes_L) in enumerate(zip(writers, codes_BL, strict=True)):
-        logits_LV = None if drawn.logits_BLV is None else drawn.logits_BLV[number]
-        writer.take_codes(codes_L, logits_LV, temperature)
+        writer.take_codes(codes_L, None if logits_BLV is None else logits_BLV[number], temperature)
     continuing = [writer for writer in writers if scale == scales and not writer.finished]
     if continuing:
         rows = [writer.rows["everything"] for writer in continuing]
@@ -308,6 +299,42 @@ def _write_scale(
                 session.set_source(row, written)
         if session.model.config.read_again:
             _read_again(session, continuing, schedule, text)
+
+
+def _draw_passes(
+    session: Session,
+    coarse: Session | None,
+    writers: Sequence[Writer],
+    temperature: float,
+    sampling: SamplingOptions,
+) -> tuple[Tensor, Tensor | None]:
+    """Draw the next scale pass by pass. Return its codes [B, L], and its logits [B, L, V] if it is scored."""
+    image, config = writers[0].image, session.model.config
+    assert image is not None
+    schedule, scale = image.schedule, image.scale
+    length, passes = schedule.lengths[scale - 1], list_pass_cells(schedule.grids[scale - 1], config.passes)
+    uniforms_BL = _uniforms([writer.generator for writer in writers], length, torch.device("cpu"))
+    is_scored = any(scale <= writer.request.scored_scales for writer in writers)
+    codes_BL, logits = torch.zeros(len(writers), length, dtype=torch.int64), []
+    for number, cells in enumerate(passes):
+        known_BL = codes_BL
+        if number:  # This pass is conditioned on the codes that the image will get, not on those drawn.
+            known_BL = torch.stack([w.constrain_codes(one) for w, one in zip(writers, codes_BL, strict=True)])
+        own = (cells, known_BL) if len(passes) > 1 else None
+        states = _guided_states(session, writers, schedule, scale, sampling, own)
+        if coarse is not None and scale <= config.prefix_scales:
+            with adapted(session.model):
+                if scale == 1:
+                    _read_adapted(coarse, writers)
+                states = _guided_states(coarse, writers, schedule, scale, sampling, own)
+        uniforms_BP = uniforms_BL[:, cells].to(session.device, non_blocking=True)
+        drawn = draw_scale(session.model, states, uniforms_BP, temperature, sampling, is_scored)
+        codes_BL[:, cells] = _receive(drawn.codes_BL, drawn.finite, f"at scale {scale}")
+        logits += [] if drawn.logits_BLV is None else [drawn.logits_BLV]
+    if len(logits) <= 1:
+        return codes_BL, logits[0] if logits else None
+    order_L = torch.from_numpy(np.argsort(np.concatenate(passes))).to(session.device, non_blocking=True)
+    return codes_BL, torch.cat(logits, dim=1)[:, order_L]
 
 
 def _restart_unconditional(session: Session, writers: Sequence[Writer]) -> None:
@@ -366,8 +393,12 @@ def _guided_states(
     schedule: ScaleSchedule,
     scale: int,
     sampling: SamplingOptions,
+    own: tuple[Indices, Tensor] | None,
 ) -> GuidedStates:
-    """Feed a scale to the rows of all branches that have a weight, now or later."""
+    """Feed a scale to the rows of all branches that have a weight, now or later.
+
+    For one of several passes, `own` has its cells and the scale's codes so far [B, L].
+    """
     scales = len(schedule.grids)
     ahead = {
         reads_images: [sampling.branch_weights(one, scales, reads_images) for one in range(scale, scales + 1)]
@@ -383,9 +414,13 @@ def _guided_states(
     ]
     rows = [writer.rows[branch] for branch, _, writer in fed]
     codes_RN = torch.stack([writer.codes for *_, writer in fed])
+    if own:
+        codes_RN = torch.cat([codes_RN, own[1][[number for _, number, _ in fed]]], dim=1)
     sums = [w.image.sum_CHW for *_, w in fed if w.image and w.image.sum_CHW is not None]
     return GuidedStates(
-        session.scale_states(rows, codes_RN, schedule, scale, torch.stack(sums) if sums else None),
+        session.pass_states(
+            rows, codes_RN, schedule, scale, own[0] if own else None, torch.stack(sums) if sums else None
+        ),
         [number for _, number, _ in fed],
         [ahead[writer.reads_images][0].get(branch, 0.0) for branch, _, writer in fed],
     )

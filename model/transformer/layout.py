@@ -8,6 +8,9 @@ of a document predicts the end token. An image of N tokens takes N + 1 positions
 is read but not predicted depends on `TransformerConfig.context_mode`. A predicted image may be followed by
 itself, to be read. For a model with a `begin_id`, that token comes first in every document.
 
+A *step* is a set of positions that attend to one another: a text token or a block. In a model with `passes`,
+each pass of a predicted block is a step, so steps do not grow monotonically within a block.
+
 Shapes: T positions of a pack, I images of one schedule, N tokens of an image, M positions of an image.
 """
 
@@ -26,6 +29,7 @@ from torch import Tensor
 
 from nextscale.model.scales import ScaleSchedule
 from nextscale.model.transformer.config import ContextMode, TransformerConfig
+from nextscale.model.transformer.passes import assign_passes
 from nextscale.model.transformer.positions import Positions, grid_positions, text_positions
 
 IGNORED = -100
@@ -129,7 +133,7 @@ def image_mode(part: ImagePart, context_mode: ContextMode) -> ContextMode:
 
 
 def step_lengths(part: Part, context_mode: ContextMode) -> list[int]:
-    """Number of positions in each step of a part; those of one step attend to one another."""
+    """Number of positions in each step of a part, for a model without passes."""
     if isinstance(part, TextPart):
         return [1] * len(part.ids)
     mode, lengths = image_mode(part, context_mode), part.schedule.lengths
@@ -243,7 +247,7 @@ def _document(parts: Sequence[Part], config: TransformerConfig, alpha: float) ->
             if isinstance(before, ImagePart) and before.loss:  # which is read again, as the document goes on
                 row.announced[0] = config.boi
         rows.append(row)
-        at, step = at + len(row.tokens), step + len(step_lengths(part, config.context_mode))
+        at, step = at + len(row.tokens), int(row.step.max(initial=step - 1)) + 1
         time += duration(part)
     names = ("tokens", "announced", "step", "positions", "scale", "targets", "weights")
     joined = _Row(**{n: np.concatenate([getattr(r, n) for r in rows]) for n in names}, images=tuple(images))
@@ -298,8 +302,7 @@ def _image_layout(
     """All of an image's row but its codes, from step 0. Images share its arrays, so they must not change."""
     no_codes = np.zeros(schedule.tokens, np.int64)
     part = ImagePart(schedule, no_codes, no_codes, loss, scales)
-    lengths = step_lengths(part, config.context_mode)
-    count = sum(lengths)
+    count = position_count([part], config.context_mode)
     tokens = np.full(count, BLOCK_INPUT, np.int64)
     tokens[0], tokens[-1] = config.boi, config.eoi
     none = np.zeros(count, np.int64)
@@ -314,12 +317,21 @@ def _image_layout(
     return _Row(
         tokens=tokens,
         announced=announced,
-        step=np.repeat(np.arange(len(lengths)), lengths),
+        step=_image_steps(part, config),
         positions=_image_positions(part, config, time),
         scale=scale,
         targets=none + IGNORED,
         weights=weights.astype(np.float32),
     )
+
+
+def _image_steps(part: ImagePart, config: TransformerConfig) -> Ids:
+    """Return the step of each position of an image, counted from its `<boi>`."""
+    blocks = [np.zeros(length, np.int64) for length in step_lengths(part, config.context_mode)]
+    if image_mode(part, config.context_mode) == "shifted":
+        blocks[:-1] = [assign_passes(grid, config.passes) for grid in part.schedule.grids[: part.scales]]
+    starts = np.cumsum([0, *(block.max() + 1 for block in blocks)])
+    return np.concatenate([start + block for start, block in zip(starts, blocks, strict=False)])
 
 
 def _image_positions(part: ImagePart, config: TransformerConfig, time: int) -> Positions:

@@ -19,7 +19,7 @@ from nextscale.model.meta_init import unallocated
 from nextscale.model.transformer.adapter import AdaptedLinear, adapted, adapter_parameters
 from nextscale.model.transformer.attention import pack_attention
 from nextscale.model.transformer.checkpoint import MAX_FILE_BYTES, load_weights, save_model
-from nextscale.model.transformer.config import ExtraInput, TransformerConfig
+from nextscale.model.transformer.config import ExtraInput, Passes, TransformerConfig
 from nextscale.model.transformer.cpu_training import in_loss
 from nextscale.model.transformer.decoder import Decoder
 from nextscale.model.transformer.experts import BALANCE_WEIGHT, balance, upcycled
@@ -27,6 +27,7 @@ from nextscale.model.transformer.extra_inputs import ExtraInputs
 from nextscale.model.transformer.layout import IGNORED, PADDING, PackedBatch
 from nextscale.model.transformer.lora import add_factors, merged
 from nextscale.model.transformer.loss import LossReport, OutputHead, weighted_loss
+from nextscale.model.transformer.passes import PassInputs
 from nextscale.model.transformer.positions import rotations
 from nextscale.model.transformer.visual import VisualEmbedding
 
@@ -253,6 +254,25 @@ class NextScaleTransformer(nn.Module):
             extra.reset_parameters(is_trained=True)
         return self._rebuilt(config, extra.state_dict(prefix="visual.extra.") | self.state_dict())
 
+    def with_passes(self, passes: Passes, seed: int) -> Self:
+        """Return this model with another number of passes. Weights are shared.
+
+        A new input network for passes adds nothing at first. The attention mask changes at once, so the
+        model needs some training before its images are as good as before.
+        """
+        if passes == self.config.passes:
+            return self
+        config, weights = replace(self.config, passes=passes), self.state_dict()
+        if passes == 1:
+            weights = {name: w for name, w in weights.items() if not name.startswith("visual.passes.")}
+        elif self.visual.passes is None:
+            with torch.random.fork_rng(devices=[]):
+                torch.manual_seed(seed)
+                network = PassInputs(config)
+                network.reset_parameters(is_trained=True)
+            weights |= network.state_dict(prefix="visual.passes.")
+        return self._rebuilt(config, weights)
+
     def with_kv_heads(self, kv_heads: int) -> Self:
         """This model with more key and value heads, copies of its own. It computes the same.
 
@@ -278,8 +298,13 @@ class NextScaleTransformer(nn.Module):
             "visual.codebook.weight": codebook_VC.clone(),
             "visual.widen.weight": self.visual.widen.weight.detach()[:, -width:].clone(),
         }
-        kept = {name: w for name, w in self.state_dict().items() if not name.startswith("visual.extra.")}
-        return self._rebuilt(replace(self.config, codebook_width=width, extra_inputs=()), kept | changed)
+        kept = {
+            name: w
+            for name, w in self.state_dict().items()
+            if not name.startswith(("visual.extra.", "visual.passes."))
+        }
+        config = replace(self.config, codebook_width=width, extra_inputs=(), passes=1)
+        return self._rebuilt(config, kept | changed)
 
     def with_config(self, config: TransformerConfig) -> Self:
         """This model with other options, also in modules that read them when they are built; shares weights.

@@ -21,6 +21,7 @@ from nextscale.model.transformer.chunks import row_chunks
 from nextscale.model.transformer.kv_cache import KeyValueCache
 from nextscale.model.transformer.layout import ImagePart, Part, duration, pack, position_count, with_begin
 from nextscale.model.transformer.model import NextScaleTransformer
+from nextscale.model.transformer.passes import Indices, list_pass_cells
 from nextscale.model.transformer.positions import Positions, grid_positions, rotations, text_positions
 
 _SHARED_FROM = 64
@@ -106,7 +107,10 @@ class Session:
     def scale_logits(
         self, rows: Sequence[int], codes_BN: Tensor, schedule: ScaleSchedule, scale: int
     ) -> Tensor:
-        """Logits [B, Q, V] of a scale's codes, given those of coarser scales. Call in order of scales."""
+        """Logits [B, Q, V] of a scale's codes, given those of coarser scales. Call in order of scales.
+
+        For a model with passes, `codes_BN` must also include the codes of this scale.
+        """
         return self.model.code_logits(self.scale_states(rows, codes_BN, schedule, scale))
 
     def scale_states(
@@ -117,14 +121,44 @@ class Session:
         scale: int,
         sum_BCHW: Tensor | None = None,
     ) -> Tensor:
-        """As `scale_logits`, but the last hidden states [B, Q, E]. `sum_BCHW`: as in `visual.block`."""
+        """As `scale_logits`, but the last hidden states [B, Q, E]. `sum_BCHW`: as in `visual.block`.
+
+        Raises:
+            ValueError: the scale has several passes, and `codes_BN` lacks its codes.
+        """
+        passes = list_pass_cells(schedule.grids[scale - 1], self.model.config.passes)
+        if len(passes) == 1:
+            return self.pass_states(rows, codes_BN, schedule, scale, None, sum_BCHW)
+        if codes_BN.shape[1] < sum(schedule.lengths[:scale]):
+            raise ValueError(f"scale {scale} is predicted in passes, so its states depend on its own codes")
+        states = [self.pass_states(rows, codes_BN, schedule, scale, cells, sum_BCHW) for cells in passes]
+        order_Q = torch.from_numpy(np.argsort(np.concatenate(passes))).to(self.device, non_blocking=True)
+        return torch.cat(states, dim=1)[:, order_Q]
+
+    def pass_states(
+        self,
+        rows: Sequence[int],
+        codes_BN: Tensor,
+        schedule: ScaleSchedule,
+        scale: int,
+        cells: Indices | None,
+        sum_BCHW: Tensor | None = None,
+    ) -> Tensor:
+        """Append one pass of a scale, and return its last hidden states [B, Q, E]. Call in order of passes.
+
+        Args:
+            codes_BN: the codes of the coarser scales, and then those of this scale, of which only the earlier
+                passes are read.
+            cells: the cells of the pass, from `list_pass_cells`; None for a scale with a single pass.
+        """
         codes_BN, sources = codes_BN.to(self.device, non_blocking=True), [self._sources.get(r) for r in rows]
-        inputs_BQE = self.model.visual.block(codes_BN, schedule, scale, sources, sum_BCHW)
+        cells_Q = None if cells is None else torch.from_numpy(cells).to(self.device, non_blocking=True)
+        inputs_BQE = self.model.visual.block(codes_BN, schedule, scale, sources, sum_BCHW, cells_Q)
         if scale == 1:
             self._begin(rows)
             positions = [text_positions(self._times[row], 1) for row in rows]
         else:
-            positions = self._cells(rows, schedule, scale)
+            positions = [one if cells is None else one[cells] for one in self._cells(rows, schedule, scale)]
         if (extra := self.model.visual.extra) and "prompt" in extra:
             inputs_BQE = inputs_BQE + extra["prompt"](self._mean_texts(rows))[:, None]
         return self._extend(rows, inputs_BQE, positions)

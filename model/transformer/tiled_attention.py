@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from dataclasses import dataclass
-from itertools import pairwise
+from itertools import accumulate, pairwise
 from typing import Any
 
 import torch
@@ -38,7 +38,7 @@ def tiles(batch: PackedBatch) -> Iterator[Tile]:
     """Tiles that cover every pair of a query and a key that `layout.allowed` allows."""
     steps = batch.step_T.tolist()
     for start, stop in batch.spans:
-        bounds = [start, *(at for at in range(start + 1, stop) if steps[at] != steps[at - 1]), stop]
+        bounds = [start + at for at in _find_bounds(steps[start:stop])]
         cuts, masked = [start], 0
         for first, end in pairwise(bounds):
             masked += (first - cuts[-1]) * (end - first)
@@ -47,10 +47,19 @@ def tiles(batch: PackedBatch) -> Iterator[Tile]:
                 masked = 0
         for first, end in pairwise([*cuts, stop]):
             mask_q1q = None
-            if steps[first] != steps[end - 1]:
+            if len(set(steps[first:end])) > 1:
                 step_q = batch.step_T[first:end]
                 mask_q1q = torch.where(step_q <= step_q[:, None, None], 0.0, -torch.inf)
             yield Tile(slice(first, end), slice(start, end), mask_q1q)
+
+
+def _find_bounds(steps: list[int]) -> list[int]:
+    """Return the places where a document may be cut, because no position before attends to one after.
+
+    The passes of a scale are interleaved, so there is no such place within a scale.
+    """
+    latest, earliest = list(accumulate(steps, max)), list(accumulate(reversed(steps), min))[::-1]
+    return [0, *(at for at in range(1, len(steps)) if latest[at - 1] < earliest[at]), len(steps)]
 
 
 class TiledAttention(torch.autograd.Function):

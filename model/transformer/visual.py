@@ -18,6 +18,7 @@ from nextscale.model.scales import ScaleSchedule
 from nextscale.model.transformer.config import ContextMode, TransformerConfig
 from nextscale.model.transformer.extra_inputs import ExtraInputs, source_features, source_features_of_some
 from nextscale.model.transformer.layout import ImageGroup
+from nextscale.model.transformer.passes import PassInputs
 
 Blocks = dict[int, Tensor]
 """Features of the grid cells, image after image, [P, C or more], by the scale that labels the block."""
@@ -45,6 +46,7 @@ class VisualEmbedding(nn.Module):
         if config.residual_convolutions:
             self.filters = nn.Embedding(config.residual_convolutions, filter_width(config.codebook_width))
         self.extra = ExtraInputs(config) if config.extra_inputs else None
+        self.passes = PassInputs(config) if config.passes > 1 else None
 
     def reset_parameters(self) -> None:
         """Initialise to features of unit size, and ignore the number of scales at first."""
@@ -52,6 +54,8 @@ class VisualEmbedding(nn.Module):
         nn.init.zeros_(self.scale_count.weight)
         if self.extra:
             self.extra.reset_parameters(is_trained=False)
+        if self.passes:
+            self.passes.reset_parameters(is_trained=False)
 
     @torch.no_grad()
     def set_filters(self, filters_KF: Tensor | None) -> None:
@@ -85,7 +89,7 @@ class VisualEmbedding(nn.Module):
             )
             for group, rows_PC, source_PC in zip(images, rows, rows[len(images) :], strict=False)
         ]
-        no_cells = pad(no_rows, (0, sum(self.extra.widths))) if self.extra else no_rows
+        no_cells = pad(no_rows, (0, sum(self._feature_widths()[1:])))
         cells = [cells_PC for found in blocks for cells_PC in found.values()]
         *shown, nothing = _in_one_call(self._connect, [*cells, no_cells])
         labels_LE = self._labels(
@@ -120,7 +124,8 @@ class VisualEmbedding(nn.Module):
                 source_IMF = source_features(source_ICHW, features_ICHW)
             if not self.accumulated:
                 features_ICHW = _resample(_on_grid(rows_INC, schedule, scale - behind), grid)
-            blocks[scale] = self._cells(features_ICHW, source_IMF).flatten(0, 1)
+            own_ICHW = _on_grid(rows_INC, schedule, scale) if behind and self.passes else None
+            blocks[scale] = self._cells(features_ICHW, source_IMF, own_ICHW).flatten(0, 1)
         return blocks
 
     def block(
@@ -130,11 +135,15 @@ class VisualEmbedding(nn.Module):
         scale: int,
         sources: Sequence[Tensor | None] = (),
         sum_ICHW: Tensor | None = None,
+        cells_P: Tensor | None = None,
     ) -> Tensor:
         """Inputs that query the codes of a scale, where scale 1 is `<boi>`: [I, H * W, E].
 
         Only codes of coarser scales are needed. `sources` has the `summed` image before each, if it has one.
         `sum_ICHW` is the sum of the coarser scales' `contribution`s, if the caller has kept it.
+
+        A model with passes also reads this scale's codes of earlier passes; the others may have any value.
+        `cells_P` selects the cells of one pass, and the result is then [I, P, E].
         """
         label_1E = self._labels([(scale, len(schedule.grids))])
         if scale == 1:
@@ -147,7 +156,12 @@ class VisualEmbedding(nn.Module):
         source_IMF = source_features_of_some(sources, features_ICHW) if has_source else None
         if not self.accumulated:
             features_ICHW = _resample(_on_grid(self.codebook(codes_IN), schedule, scale - 1), grid)
-        return self._connect(self._cells(features_ICHW, source_IMF)) + label_1E
+        own_ICHW = None
+        if self.passes:
+            missing = max(0, sum(schedule.lengths[:scale]) - codes_IN.shape[1])
+            own_ICHW = _on_grid(self.codebook(pad(codes_IN, (0, missing))), schedule, scale)
+        cells_IMF = self._cells(features_ICHW, source_IMF, own_ICHW)
+        return self._connect(cells_IMF if cells_P is None else cells_IMF[:, cells_P]) + label_1E
 
     def contribution(self, codes_IN: Tensor, schedule: ScaleSchedule, scale: int) -> Tensor:
         """What the codes of a scale add to the sum of all scales: [I, C, H, W] on the last grid."""
@@ -172,16 +186,34 @@ class VisualEmbedding(nn.Module):
 
     def _connect(self, features: Tensor) -> Tensor:
         """The features of `_cells` to inputs [..., E]."""
-        features, width = features.to(self.codebook.weight.dtype), self.codebook.embedding_dim
-        inputs: Tensor = self.connect(gelu(self.widen(features[..., :width])))
-        return inputs + self.extra(features[..., width:]) if self.extra and self.extra.widths else inputs
+        own, extra, passes = torch.split(
+            features.to(self.codebook.weight.dtype), self._feature_widths(), dim=-1
+        )
+        inputs: Tensor = self.connect(gelu(self.widen(own)))
+        if self.extra and self.extra.widths:
+            inputs = inputs + self.extra(extra)
+        return inputs + self.passes(passes) if self.passes else inputs
 
-    def _cells(self, features_ICHW: Tensor, source_IMF: Tensor | None = None) -> Tensor:
-        """The cells of a grid, row by row, [I, H * W, C], followed by the features of any extra inputs."""
-        cells_IMC = _cells(features_ICHW)
-        if not self.extra:
-            return cells_IMC
-        return torch.cat([cells_IMC, *self.extra.features(features_ICHW, source_IMF)], dim=2)
+    def _feature_widths(self) -> list[int]:
+        """Return the widths of a cell's own features, of its extra inputs, and of its input for passes."""
+        extra, passes = sum(self.extra.widths) if self.extra else 0, self.passes.width if self.passes else 0
+        return [self.codebook.embedding_dim, extra, passes]
+
+    def _cells(
+        self, features_ICHW: Tensor, source_IMF: Tensor | None = None, own_ICHW: Tensor | None = None
+    ) -> Tensor:
+        """The cells of a grid, row by row, [I, H * W, C], followed by the features of any other inputs.
+
+        `own_ICHW` has the code rows of a scale that is predicted in passes.
+        """
+        parts = [cells_IMC := _cells(features_ICHW)]
+        if self.extra:
+            parts += self.extra.features(features_ICHW, source_IMF)
+        if self.passes and own_ICHW is not None:
+            parts.append(self.passes.features(features_ICHW, own_ICHW))
+        elif self.passes:
+            parts.append(cells_IMC.new_zeros(*cells_IMC.shape[:2], self.passes.width))
+        return torch.cat(parts, dim=2) if len(parts) > 1 else cells_IMC
 
     def _marker(self, which: int, codes_IN: Tensor) -> Tensor:
         """`<boi>` (0) or `<eoi>` (1): [I, 1, E]."""

@@ -45,7 +45,9 @@ class Request:
     negative: Sequence[Part] = ()
     """The context with a negative prompt in place of its own. Guidance leads away from it."""
     revise: Callable[[Tensor, Tensor], Tensor] | None = None
-    """Maps an image's codes so far [N] and those drawn for the next scale [L] to the codes to use [L]."""
+    """Maps an image's codes so far [N] and those drawn for the next scale [L] to the codes to use [L].
+    With passes, it is also called before each pass, while later codes are still arbitrary. So the result for
+    a cell must not depend on the codes drawn for other cells."""
 
     def __post_init__(self) -> None:
         if self.images < 0 or self.max_text < 0 or (self.images and self.schedule is None):
@@ -204,16 +206,20 @@ class Writer:
         assert self.hidden_E is not None
         return self.hidden_E
 
+    def constrain_codes(self, codes_L: Tensor) -> Tensor:
+        """Return the drawn codes of the next scale, with those replaced that the request determines."""
+        if self.request.revise:
+            codes_L = self.request.revise(self.codes, codes_L)
+        given = self.request.prefix[len(self.codes) :][: len(codes_L)]
+        return torch.cat([torch.tensor(given, dtype=torch.int64), codes_L[len(given) :]])
+
     def take_codes(self, codes_L: Tensor, logits_LV: Tensor | None, temperature: float) -> None:
         """Add the codes of a scale; the last completes the image, and may end the document.
 
         Only scored scales need their logits. The codes of skipped scales are 0.
         """
         assert self.image is not None
-        if self.request.revise:
-            codes_L = self.request.revise(self.codes, codes_L)
-        given = self.request.prefix[len(self.codes) :][: len(codes_L)]
-        codes_L[: len(given)] = torch.tensor(given, dtype=torch.int64)
+        codes_L = self.constrain_codes(codes_L)
         scored = self.image.log_probabilities
         if self.image.scale <= self.request.scored_scales:
             assert logits_LV is not None

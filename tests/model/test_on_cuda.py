@@ -72,7 +72,7 @@ def write(model: NextScaleTransformer, requests: list[Request], **more: Any) -> 
     return [[described(part) for part in parts] for parts in written]
 
 
-EXTRAS = {"extra_inputs": ("position", "neighbours", "source", "prompt"), "separate_heads": True}
+EXTRAS = {"extra_inputs": ("position", "neighbours", "source", "prompt"), "separate_heads": True, "passes": 4}
 
 
 @pytest.mark.integration

@@ -103,7 +103,7 @@ def test_a_step_with_checkpointing_is_not_mistaken_for_one_without():
 @pytest.mark.integration
 def test_a_model_with_every_option_is_counted():
     options = {"prefix_scales": 2, "prefix_rank": 4, "separate_heads": True, "residual_convolutions": 2}
-    config = replace(TRANSFORMER, extra_inputs=get_args(ExtraInput), begin_id=1, **options)
+    config = replace(TRANSFORMER, extra_inputs=get_args(ExtraInput), begin_id=1, passes=2, **options)
     step, plain = (
         transformer_step(Learner(one), 256, False, torch.bfloat16, True) for one in (config, TRANSFORMER)
     )

@@ -117,6 +117,14 @@ def test_beside_a_lora_the_image_weights_learn_only_if_some_are_new(task, inputs
     assert "extra" in learning if inputs else not learning
 
 
+def test_fine_tuning_can_switch_passes_on_and_trains_their_weights_beside_a_lora(task):
+    found = start_model(
+        task(model={"pretrained": "builtin", "passes": 4}, lora={"rank": 2}, dialogue=True), None
+    )
+    assert found.config.passes == 4
+    assert all(one.requires_grad for one in found.visual.passes.parameters())
+
+
 def test_another_text_tokenizer_of_the_same_size_is_refused(task, other_text, tmp_path):
     files = publish_folder(Output(str(tmp_path)), str(BUILTIN / "transformer"))
     stored = commit(tmp_path, "training/sft", files, text_tokenizer="builtin")

@@ -1,0 +1,119 @@
+"""Predict each scale in several interleaved passes, and not all its codes at once as in the paper.
+
+Codes that are sampled together are independent of each other, which smears fine detail. With passes, the
+cells of a grid are divided in the order of a Bayer matrix, and each pass is conditioned on the earlier ones:
+
+    4 passes:  0 2 0 2      16 passes:   0  8  2 10
+               3 1 3 1                  12  4 14  6
+               0 2 0 2                   3 11  1  9
+               3 1 3 1                  15  7 13  5
+
+The cells keep their row-major positions in the sequence, so stored tokens and packs stay valid. Two things
+change: a cell attends only to its own and earlier passes (`layout.py`), and its input gains the nearby codes
+of earlier passes (`PassInputs`). Attention alone could not provide those codes, because no position's input
+holds the code that it predicts.
+
+The order of the passes follows Progressive Checkerboards (arXiv 2602.03811). HMAR (arXiv 2506.04421) removes
+the same independence by masked prediction.
+
+Shapes: I images, C width of a code's row, H x W cells of a grid, M = H * W, K cells of a window,
+F features of a cell.
+"""
+
+from __future__ import annotations
+
+import math
+from functools import lru_cache
+
+import numpy as np
+import numpy.typing as npt
+import torch
+from torch import Tensor, nn
+from torch.nn.functional import unfold
+
+from nextscale.model.scales import Grid
+from nextscale.model.transformer.config import TransformerConfig
+
+Indices = npt.NDArray[np.int64]
+
+_BAYER = np.array([[0, 8, 2, 10], [12, 4, 14, 6], [3, 11, 1, 9], [15, 7, 13, 5]], np.int64)
+
+_WINDOW = 5
+"""The side of the window of earlier codes. The first four of 16 passes are two cells apart."""
+_COARSE_WINDOW = 3
+"""The side of the window of the coarser scales' features, with which the earlier codes are combined."""
+
+
+@lru_cache(maxsize=1024)
+def assign_passes(grid: Grid, most_passes: int) -> Indices:
+    """Return the pass of each cell, row by row and counted from 0: [M]. Callers must not change the array.
+
+    A grid gets the largest power of two that exceeds neither `most_passes` nor the square root of its number
+    of cells. Passes that a narrow grid leaves empty are not counted.
+    """
+    height, width = grid
+    count = min(most_passes, 1 << (math.isqrt(height * width).bit_length() - 1))
+    ranks_HW = _BAYER[np.arange(height)[:, None] % 4, np.arange(width) % 4] // (_BAYER.size // count)
+    return np.unique(ranks_HW.ravel(), return_inverse=True)[1].astype(np.int64)
+
+
+@lru_cache(maxsize=1024)
+def list_pass_cells(grid: Grid, most_passes: int) -> tuple[Indices, ...]:
+    """Return the row-major indices of the cells of each pass. Callers must not change the arrays."""
+    passes_M = assign_passes(grid, most_passes)
+    return tuple(np.flatnonzero(passes_M == number) for number in range(passes_M.max() + 1))
+
+
+class PassInputs(nn.Sequential):
+    """A small network that adds the codes of earlier passes to a cell's input. It maps zeros to zeros."""
+
+    def __init__(self, config: TransformerConfig) -> None:
+        codes, hidden = config.codebook_width, config.hidden
+        width = (_COARSE_WINDOW**2 + _WINDOW**2) * codes + _WINDOW**2 + _BAYER.size
+        super().__init__(
+            nn.Linear(width, hidden, bias=False), nn.GELU(), nn.Linear(hidden, hidden, bias=False)
+        )
+        self.width, self._most_passes = width, config.passes
+
+    def reset_parameters(self, is_trained: bool) -> None:
+        """Initialise the network. For a transformer that `is_trained`, it adds nothing at first."""
+        first, last = (layer for layer in self if isinstance(layer, nn.Linear))
+        for layer in (first, last):
+            nn.init.normal_(layer.weight, std=(2 * layer.in_features) ** -0.5)
+        if is_trained:
+            nn.init.zeros_(last.weight)
+
+    def features(self, coarse_ICHW: Tensor, own_ICHW: Tensor) -> Tensor:
+        """Return the network's input for each cell of a scale: [I, M, F].
+
+        Args:
+            coarse_ICHW: the features that the coarser scales give each cell.
+            own_ICHW: the code rows of this scale. A cell's features depend only on those of earlier passes.
+        """
+        images, codes, height, width = own_ICHW.shape
+        is_earlier_KM, pass_MF = (
+            torch.from_numpy(array).to(own_ICHW.device, non_blocking=True)
+            for array in _describe_passes((height, width), self._most_passes)
+        )
+        windows_ICKM = unfold(own_ICHW.float(), _WINDOW, padding=_WINDOW // 2).unflatten(1, (codes, -1))
+        coarse_IFM = unfold(coarse_ICHW.float(), _COARSE_WINDOW, padding=_COARSE_WINDOW // 2)
+        earlier_IFM = (windows_ICKM * is_earlier_KM).flatten(1, 2)
+        return torch.cat([coarse_IFM.mT, earlier_IFM.mT, pass_MF.expand(images, -1, -1)], dim=2)
+
+
+@lru_cache(maxsize=256)
+def _describe_passes(grid: Grid, most_passes: int) -> tuple[npt.NDArray[np.float32], npt.NDArray[np.float32]]:
+    """Return the features that depend only on the grid.
+
+    Returns:
+        1 for the cells of each window that are in an earlier pass, and otherwise 0: [K, M]. Then the same
+        values followed by the one-hot number of the cell's own pass: [M, F].
+    """
+    passes_M = assign_passes(grid, most_passes)
+    padded_HW = np.pad(passes_M.reshape(grid), _WINDOW // 2, constant_values=_BAYER.size)
+    windows_MK = np.lib.stride_tricks.sliding_window_view(padded_HW, (_WINDOW, _WINDOW)).reshape(
+        -1, _WINDOW**2
+    )
+    is_earlier_MK = (windows_MK < passes_M[:, None]).astype(np.float32)
+    own_MF = np.eye(_BAYER.size, dtype=np.float32)[passes_M]
+    return is_earlier_MK.T.copy(), np.concatenate([is_earlier_MK, own_MF], axis=1)
