@@ -66,6 +66,11 @@ _PICTURES = {
     "frame": "Share of the area in bands along the sides.",
     "perceptual_hash": "64-bit perceptual hash; similar images differ in only a few bits.",
     "aesthetic": "Aesthetic score; higher is better.",
+    "crop_left": "Left edge of the square around the main subject, in pixels; null if the image stays whole.",
+    "crop_top": "Top edge of that square, in pixels.",
+    "crop_side": "Side of that square, in pixels.",
+    "subject_prominence": "How clearly one subject stands out: near 0 for a scene, above 0.5 for a close-up.",
+    "subject_typicality": "Cosine similarity of the image's embedding to the centre of its folder's images.",
 }
 
 _LISTINGS = {

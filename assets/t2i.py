@@ -29,6 +29,7 @@ from nextscale.assets.reader_corrections import reading_version
 from nextscale.assets.tokenizer import semantic_assets
 from nextscale.assets.vlm_stages import asking
 from nextscale.infra import storage
+from nextscale.infra.job import Resources
 from nextscale.infra.manifest import read_manifest, read_table
 from nextscale.jobs.curate.pictures.rules import RULES
 from nextscale.jobs.curate.pictures.settings import Captions, EmbedSettings, ScoreSettings
@@ -41,8 +42,10 @@ from nextscale.jobs.curate.t2i.settings import (
     CaptionSettings,
     DeduplicateSettings,
     FilterSettings,
+    LocateSettings,
     SelectSettings,
     TopicSettings,
+    TypicalSettings,
 )
 from nextscale.jobs.media.words import letters
 from nextscale.jobs.recipe import Recipe
@@ -65,7 +68,9 @@ def assets(recipe: Recipe, listed: str) -> list[JobAsset]:
     # What is required of the source's captions, if they are used.
     captions = curation.captions if curation.captions.by == "source" and not curation.captioner else None
     first, semantic = _filtering(recipe, source, captions, listed), semantic_assets(recipe)
-    rest = [*_selection(recipe, source, captions), *_balancing(recipe), *_writing(recipe, source, captions)]
+    choosing = _selection(recipe, source, captions)
+    choosing += _main_subject(recipe, source, (choosing or first)[-1].key)
+    rest = [*choosing, *_balancing(recipe, (choosing or first)[-1].key), *_writing(recipe, source, captions)]
     is_last = any("t2i/captioned" in asset.inputs for asset in semantic)
     return [*first, *rest, *semantic] if is_last else [*first, *semantic, *rest]
 
@@ -122,9 +127,36 @@ def _selection(recipe: Recipe, source: Source, captions: Captions | None) -> lis
     ]
 
 
-def _balancing(recipe: Recipe) -> list[JobAsset]:
+def _main_subject(recipe: Recipe, source: Source, kept: str) -> list[JobAsset]:
+    curation, inference = recipe.curation.t2i, recipe._inference
+    if (section := curation.main_subject) is None:
+        return []
+    max_pixels = curation.filters.max_pixels
+    return [
+        stage(
+            "t2i/located",
+            "curate.t2i.main_subject.locate",
+            ("t2i/scored",),
+            LocateSettings(
+                source=source, max_pixels=max_pixels, encoder=section.encoder, min_side=section.min_side
+            ),
+            "The square around the main subject of each decodable image, and its embedding.",
+            resources=Resources(workers=inference.workers, gpus=inference.gpus),
+        ),
+        stage(
+            "t2i/typical",
+            "curate.t2i.main_subject.typical",
+            (kept, "t2i/located", "t2i/scored"),
+            TypicalSettings(crop=section.crop, max_images=section.max_images),
+            "The typical images of each folder, with their crops.",
+            (UNIQUE_IDS,),
+            only_decides=True,
+        ),
+    ]
+
+
+def _balancing(recipe: Recipe, kept: str) -> list[JobAsset]:
     curation, topics = recipe.curation.t2i, recipe.curation.t2i.topics
-    kept = "t2i/filtered" if curation.embedded is None else "t2i/selected"
     embedding = curation.embedded if topics.by == "picture" else None
     encoder = Encoder.of(recipe, embedding)
     return [
@@ -155,7 +187,8 @@ def _balancing(recipe: Recipe) -> list[JobAsset]:
 def _writing(recipe: Recipe, source: Source, captions: Captions | None) -> list[JobAsset]:
     curation, plugin = recipe.curation.t2i, recipe.curation.t2i.captioner
     captioner = recipe.vlm if not plugin and (captions is None or fills_captions(recipe.vlm)) else None
-    max_bytes = curation.filters.max_bytes
+    max_bytes, subject = curation.filters.max_bytes, curation.main_subject
+    crops = subject.model_copy(update={"max_images": None}) if subject and subject.crop else None
     described = [per_record(CAPTIONER, "t2i/scored", plugin, source, max_bytes)] if plugin else []
     return [
         stage(
@@ -177,7 +210,7 @@ def _writing(recipe: Recipe, source: Source, captions: Captions | None) -> list[
             "t2i/captioned",
             "curate.t2i.caption",
             ("t2i/deduplicated", *(one.key for one in described)),
-            CaptionSettings(source=source, captions=curation.captions, vlm=captioner),
+            CaptionSettings(source=source, captions=curation.captions, vlm=captioner, crops=crops),
             "The curated documents: images with clean captions, as WebDataset tars.",
             (UNIQUE_IDS, ANSWERED, DECODABLE, DOCUMENTS, CAPTIONS),
             thresholds={"vlm": SPEED_ONLY},

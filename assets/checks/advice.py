@@ -87,6 +87,7 @@ _HINTS = {
     "no_caption": "Add captions, or name their column or key in {source}: {inspect}",
     "no_answer": _MODEL,
     "plugin_failed": "Fix the plug-in",
+    "atypical": "Raise curation.t2i.main_subject.max_images",
     "source_changed": "Run again when the files are complete",
     "vlm_": "Check the model that the recipe's section vlm names, and its limit on tokens",
     "understanding/written not_chosen": _SHARES,

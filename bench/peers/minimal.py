@@ -35,7 +35,7 @@ class Minimal(Peer):
         self, tokenizer: ImageTokenizer, schedule: ScaleSchedule, classes: Sequence[str], **size: int
     ) -> None:
         super().__init__()
-        self.network, self.schedule = train_minimal.new_transformer(tokenizer, **size), schedule
+        self.network, self.schedule = train_minimal.new_transformer(tokenizer, passes=1, **size), schedule
         self.captions = [TextPart(train_minimal.TEXT.encode(name), loss=False) for name in classes]
 
     def optimizers(self) -> list[torch.optim.Optimizer]:

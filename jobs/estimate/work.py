@@ -115,6 +115,8 @@ def work_of(
     """
     flow = _Flow(recipe, sources, rates)
     ways: dict[str, Callable[[Step], Work]] = {
+        "curate.t2i.main_subject.locate": flow.locate,
+        "curate.t2i.main_subject.typical": flow.typical,
         "semantic.train": flow.semantic,
         "tokenizer.train": flow.tokenizer,
         "tokenizer.pretrained": Work,
@@ -191,6 +193,17 @@ class _Flow:
             workers=1 if step.only_decides else max(1, found.shards / jobs),
             note=own_code,
         )
+
+    def locate(self, step: Step) -> Work:
+        work, encoder = self.curate(step), encoder_pass(step.settings.encoder) or PUBLISHED_ENCODER
+        # That pass is for 256 patches. A photo of 4:3 has 192 here.
+        return replace(work, passes=((0.75 * work.records, encoder),))
+
+    def typical(self, step: Step) -> Work:
+        work, found = self.curate(step), self._kept[step.inputs[0]]
+        most = (step.settings.max_images or math.inf) * found.drops
+        self._kept[step.key] = found.times(min(1, most / max(1, found.count)))
+        return work
 
     def semantic(self, step: Step) -> Work:
         settings = self._recipe.tokenizer.semantic

@@ -10,7 +10,7 @@ from pydantic import BaseModel
 from nextscale.infra.errors import UserError
 from nextscale.infra.notices import Notice, warn
 from nextscale.jobs.curate.pictures.settings import EmbedSettings
-from nextscale.jobs.curate.t2i.settings import TopicSettings
+from nextscale.jobs.curate.t2i.settings import LocateSettings, TopicSettings
 from nextscale.jobs.diffusion.settings import DiffusionSettings, Small
 from nextscale.jobs.preflight.filters import filter_checks
 from nextscale.jobs.recipe import Recipe
@@ -72,6 +72,8 @@ def _of_job(recipe: Recipe, settings: BaseModel, runs_here: bool) -> Iterator[Ch
         from nextscale.jobs.semantic.check import check_encoder
 
         yield partial(check_encoder, recipe, settings)
+    if isinstance(settings, LocateSettings):
+        yield partial(_subject_encoder, settings)
     if isinstance(settings, TokenizerSettings) and settings.pretrained:
         from nextscale.jobs.tokenizer.start import configure
 
@@ -92,6 +94,15 @@ def _is_published(settings: EmbedSettings | TopicSettings) -> bool:
     return bool(
         settings.pretrained or (settings.embedding and settings.embedding.encoder.kind == "transformers")
     )
+
+
+def _subject_encoder(settings: LocateSettings) -> None:
+    from nextscale.jobs.curate.t2i.main_subject.attention import require_dinov2
+    from nextscale.jobs.curate.t2i.main_subject.locate import BLAMED
+    from nextscale.jobs.models.errors import blaming
+
+    with blaming(*BLAMED):
+        require_dinov2(settings.encoder)
 
 
 def _fetch_autoencoder(recipe: Recipe) -> None:

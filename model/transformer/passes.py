@@ -95,7 +95,9 @@ class PassInputs(nn.Sequential):
             torch.from_numpy(array).to(own_ICHW.device, non_blocking=True)
             for array in _describe_passes((height, width), self._most_passes)
         )
-        windows_ICKM = unfold(own_ICHW.float(), _WINDOW, padding=_WINDOW // 2).unflatten(1, (codes, -1))
+        windows_ICKM = torch.unflatten(
+            unfold(own_ICHW.float(), _WINDOW, padding=_WINDOW // 2), 1, (codes, -1)
+        )
         coarse_IFM = unfold(coarse_ICHW.float(), _COARSE_WINDOW, padding=_COARSE_WINDOW // 2)
         earlier_IFM = (windows_ICKM * is_earlier_KM).flatten(1, 2)
         return torch.cat([coarse_IFM.mT, earlier_IFM.mT, pass_MF.expand(images, -1, -1)], dim=2)

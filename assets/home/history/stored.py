@@ -26,7 +26,7 @@ from nextscale.jobs.recipe import Recipe
 AREAS = ("curated", "tokens", "packs", "checkpoints", "evals")
 
 _ALSO_READ = {
-    "t2i/topics": ("t2i/filtered", "t2i/selected"),
+    "t2i/topics": ("t2i/filtered", "t2i/selected", "t2i/typical"),
     "t2i/captioned": ("t2i/balanced",),
     "edit/mixed": ("edit/audited", "edit/synthetic"),
     "packing": ("tokens/*",),

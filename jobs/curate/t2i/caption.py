@@ -4,7 +4,8 @@ A vision-language model receives the original picture and the source's caption, 
 seen. Its answer is judged like any caption. With `vlm.fill_captions`, it gets only the pictures without a
 usable caption.
 
-Each unit re-reads the original bytes of its kept pictures from the source and publishes one tar. The
+Each unit re-reads the original bytes of its kept pictures from the source and publishes one tar. A
+picture with a crop from `t2i/typical` is cropped there, while its row still describes the original. The
 catalogue has one row per input record of the drop, including those that earlier stages rejected.
 """
 
@@ -42,6 +43,8 @@ from nextscale.jobs.curate.redaction.apply import redact
 from nextscale.jobs.curate.scores.join import rows_for
 from nextscale.jobs.curate.scores.settings import CAPTIONER
 from nextscale.jobs.curate.stages import write
+from nextscale.jobs.curate.t2i.main_subject.columns import CROP
+from nextscale.jobs.curate.t2i.main_subject.crop import crop_original
 from nextscale.jobs.curate.t2i.settings import CaptionSettings
 from nextscale.jobs.curate.t2i.show import show_captioned
 from nextscale.jobs.curate.t2i.tar_offsets import document_of, with_offsets
@@ -127,11 +130,12 @@ def run(spec: JobSpec[CaptionSettings], report: Reporter) -> Manifest:
     own = mark_changed(own, list_changed(catalogue))
     show_captioned(output, report, catalogue, [tar.path for tar in tars])
     kept = kept_rows(own)
+    sides = [name for name in ("width", "height", CROP[-1]) if name in kept.column_names]
     lengths = pa.array([len(text) for text in kept["text"].to_pylist()], pa.int64())
     figures |= {
         "units": len(tars),
         "media_bytes": sum(kept["bytes"].to_pylist()),
-        LARGEST_SQUARE: pc.max(pc.min_element_wise(kept["width"], kept["height"])).as_py() or 0,
+        LARGEST_SQUARE: pc.max(pc.min_element_wise(*(kept[name] for name in sides))).as_py() or 0,
         "caption_characters": quantiles(lengths),
     }
     return commit(spec, [entry, *asked, *tars], count_rows(own), figures)
@@ -148,7 +152,8 @@ def _smaller(units: list[Unit[ShardRows]]) -> list[Unit[ShardRows]]:
 
 
 def _documents(part: ShardRows, source: Source) -> Iterator[tuple[Document, Media]]:
-    for row, image in read_originals(part, source, skip_changed=True):
+    for original in read_originals(part, source, skip_changed=True):
+        row, image = crop_original(*original)
         document = document_of(row)
         yield document, {one.member: image for one in document.segments if isinstance(one, ImageSegment)}
 

@@ -49,6 +49,20 @@ class Balance(Section):
         return self
 
 
+class MainSubject(Section):
+    """Cropping to the main subject, and keeping the typical photos of each class; both help small models."""
+
+    encoder: Annotated[str, Weights()] = "facebook/dinov2-small"
+    """A DINOv2, by folder or hub name. Its attention finds the subject, and its embedding compares photos."""
+    crop: bool = True
+    """Crop each photo to a square around its subject. A photo without a clear subject stays whole."""
+    min_side: int = Field(default=112, ge=1)
+    """The smallest side of a crop, in the photo's own pixels. Keep it near the size that you train at."""
+    max_images: int | None = Field(default=None, ge=1)
+    """How many photos of a drop to keep, split evenly among its folders; the least typical are rejected. A
+    folder with too few keeps all that it has. null: all."""
+
+
 class T2ICuration(Section):
     """Curation of text-to-image data."""
 
@@ -63,6 +77,8 @@ class T2ICuration(Section):
     embedding: Embedding | None = None
     """Image embeddings and aesthetic scores; null: none, unless `topics.by` is `picture`."""
     selection: Selection = Selection()
+    main_subject: MainSubject | None = Field(default=None, exclude_if=is_none)
+    """Crop photos to their subject, and keep the typical ones (docs/photos.md); null: neither."""
     topics: Topics = Topics()
     balance: Balance = Balance()
     captions: Captions = Captions()
@@ -114,8 +130,24 @@ class SelectSettings(Section):
     """As in t2i/filtered."""
 
 
+class LocateSettings(Section):
+    """t2i/located, input t2i/scored."""
+
+    source: Source
+    max_pixels: int
+    encoder: Annotated[str, Weights()]
+    min_side: int
+
+
+class TypicalSettings(Section):
+    """t2i/typical, inputs t2i/selected or t2i/filtered, t2i/located and t2i/scored (thumbnails)."""
+
+    crop: bool
+    max_images: int | None
+
+
 class TopicSettings(Section):
-    """t2i/topics, input t2i/selected, or t2i/filtered if nothing is embedded; by image also t2i/embedded and,
+    """t2i/topics, input the last of t2i/filtered, selected and typical; by image also t2i/embedded and,
     if it is trained, tokenizer/semantic for the words."""
 
     topics: Topics
@@ -151,3 +183,6 @@ class CaptionSettings(Blurring, Redacting):
     captions: Captions
     vlm: VlmSettings | None = Field(default=None)
     """The model that writes the captions, if the source's are not used."""
+    crops: MainSubject | None = Field(default=None, exclude_if=is_none)
+    """The settings that chose the rows' crops, if there are any. Earlier outputs with other crops differ in
+    them, so their images are not reused."""

@@ -24,7 +24,17 @@ from nextscale.jobs.formats.curated_tars import first_picture, iter_unit
 
 SHEET_PICTURES = 24
 PAIR_GAP = 6
-STAGES = ("fetched", "scored", "filtered", "selected", "topics", "balanced", "deduplicated", "captioned")
+STAGES = (
+    "fetched",
+    "scored",
+    "filtered",
+    "selected",
+    "typical",
+    "topics",
+    "balanced",
+    "deduplicated",
+    "captioned",
+)
 
 
 def show_scored(output: Output, report: Reporter, catalogue: pa.Table) -> None:

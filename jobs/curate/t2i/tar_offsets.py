@@ -23,6 +23,7 @@ from nextscale.infra.document import Document, ImageSegment, TextSegment, format
 from nextscale.infra.manifest import read_manifest
 from nextscale.jobs.curate.documents import picture_segment
 from nextscale.jobs.curate.faces.blur import FACES
+from nextscale.jobs.curate.t2i.main_subject.columns import CROP
 from nextscale.jobs.formats.token_readers import damage_named
 
 Row = Mapping[str, Any]
@@ -63,9 +64,9 @@ def document_of(row: Row) -> Document:
 def with_offsets(catalogue: pa.Table) -> pa.Table:
     """Add the column `offset`: the first byte of each kept image in the tar of its `unit`.
 
-    Not if faces were blurred, since the rows have the sizes of the originals.
+    Not if faces were blurred or images were cropped, since the rows have the sizes of the originals.
     """
-    if FACES in catalogue.column_names:
+    if _has_edited_images(catalogue.column_names):
         return catalogue
     rows = catalogue.select(_readable(catalogue.column_names)).to_pylist()
     ends: defaultdict[str, int] = defaultdict(int)
@@ -101,6 +102,10 @@ def documents_in(
     yield from zip(_refs(folder, rows), map(document_of, rows.to_pylist()), strict=True)
 
 
+def _has_edited_images(columns: Collection[str]) -> bool:
+    return FACES in columns or CROP[-1] in columns
+
+
 def _kept(folder: str, documents: bool) -> pa.Table | None:
     """The kept rows with their offsets, or None if the catalogue cannot tell them."""
     if CATALOGUE not in read_manifest(folder).paths(".parquet"):
@@ -109,7 +114,7 @@ def _kept(folder: str, documents: bool) -> pa.Table | None:
     with storage.open_input(uri) as stream, damage_named("the catalogue", uri):
         file = pq.ParquetFile(stream)
         names = file.schema_arrow.names
-        if FACES in names or not {*_IMAGE, *_DOCUMENT} <= {*names, "offset"}:
+        if _has_edited_images(names) or not {*_IMAGE, *_DOCUMENT} <= {*names, "offset"}:
             return None
         is_stored = "offset" in names
         rows = file.read(_IMAGE if is_stored and not documents else _readable(names), use_threads=False)

@@ -28,7 +28,8 @@ from nextscale.jobs.media.words import fold, whole_words
 
 def run(spec: JobSpec[TopicSettings], report: Reporter) -> Manifest:
     """Assign a topic to every kept picture of the drop; rejects nothing."""
-    folder = only_input(spec, "t2i/selected" if "t2i/selected" in spec.inputs else "t2i/filtered")
+    kept = next(key for key in ("t2i/typical", "t2i/selected", "t2i/filtered") if key in spec.inputs)
+    folder = only_input(spec, kept)
     catalogue = kept_rows(read_catalogue(folder))
     by_picture = spec.settings.topics.by == "picture"
     if by_picture:

@@ -44,7 +44,9 @@ def test_kept_images_are_exported_and_read_back(built, export, tmp_path):
     catalogue = nextscale.Project(home=built).catalogue("t2i/captioned").to_pylist()
     kept = {row["source"]: row["text"] for row in catalogue if row["status"] == "kept"}
     assert 0 < len(kept) < len(catalogue)
-    assert export(built) == (0, f"{out}: {len(kept)} captioned images\n")
+    code, output = export(built)
+    results = [line for line in output.splitlines() if not line.startswith("export-dataset: ")]  # progress
+    assert (code, results) == (0, [f"{out}: {len(kept)} captioned images"])
     rows = rows_of(out)
     assert {row["source"]: row["text"] for row in rows} == kept
     assert set(out.rglob("*")) == {

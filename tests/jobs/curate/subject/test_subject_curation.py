@@ -21,7 +21,6 @@ from vlm.server import Seen, Status, VlmServer
 
 from nextscale.infra.catalogue import Counts
 from nextscale.infra.document import ImageSegment, TextSegment, format_id
-from nextscale.infra.errors import UserError
 from nextscale.infra.manifest import Output, Receipt, read_manifest, read_table
 from nextscale.jobs.charts.style import MAX_BYTES
 from nextscale.jobs.curate.catalogue import kept_rows, read_catalogue
@@ -245,12 +244,13 @@ def test_pictures_are_scored_and_embedded_alike_in_any_process_and_order(
             assert entry in read_manifest(curated[name]).files
 
 
-def test_a_picture_that_changed_since_it_was_scored_is_one_clear_line(
+def test_pairs_whose_pictures_changed_since_they_were_scored_are_errored(
     curated: Folders, tmp_path: Path
 ) -> None:
     # The same places drawn by another seed: other pictures than were scored.
-    with pytest.raises(UserError, match="this image changed"):
-        confirm_here(curated, tmp_path, 1, source=SOURCE.model_copy(update={"seed": 1}))
+    receipts = confirm_here(curated, tmp_path, 1, source=SOURCE.model_copy(update={"seed": 1}))
+    assert all(receipt.counts.errored == receipt.counts.total > 0 for receipt in receipts)
+    assert not list(tmp_path.rglob("*.tar"))
 
 
 def test_a_drop_without_a_picture(curate: Curate, tmp_path: Path) -> None:

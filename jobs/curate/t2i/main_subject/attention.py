@@ -1,0 +1,115 @@
+"""Find the main subject of a photo in the attention of DINOv2's class token.
+
+Shapes: H x W patches of a photo, S x S patches of a square, D width of an embedding.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import Any
+
+import numpy as np
+import torch
+import transformers
+from PIL import Image
+from torch import Tensor
+from torch.nn import functional
+
+from nextscale.jobs.runtime.batch_runner import Runner
+from nextscale.model.encoder_config import read_encoder_config
+from nextscale.model.pretrained import load_published
+
+SHORT_SIDE = 12
+"""The number of patches along a photo's shorter side. With DINOv2's patches, that is 168 pixels."""
+
+_MAX_ASPECT = 3
+"""Of a longer panorama, only the middle is searched."""
+
+_SQUARE_SIDES = (12, 10, 8, 7)
+"""The sides of the squares that are tried, in patches."""
+
+_SIZE_PREFERENCE = 0.3
+"""A square's contrast is multiplied by its relative side to this power, so a smaller one must be clearer."""
+
+_MEAN, _DEVIATION = np.array([[0.485, 0.456, 0.406], [0.229, 0.224, 0.225]], np.float32)
+"""ImageNet's channel statistics, with which DINOv2 was trained."""
+
+
+@dataclass(frozen=True)
+class Square:
+    """A square within an image or a grid, and how clearly a subject fills its middle, from -1 to 1."""
+
+    left: int
+    top: int
+    side: int
+    prominence: float
+
+
+def require_dinov2(name: str) -> None:
+    """Raise a `ValueError` unless a model is a DINOv2. This reads no weights."""
+    if (config := read_encoder_config(name)).architecture != "Dinov2Model":
+        raise ValueError(f"{name} is a {config.architecture}, but finding subjects needs a Dinov2Model")
+
+
+def find_square(attention_HW: Tensor, min_side: float) -> Square:
+    """Return the square of patches in which the middle has the most attention relative to the edge.
+
+    The largest square is always tried, and smaller ones only if they have at least `min_side` patches.
+    """
+    # A few patches get most of the attention, and would otherwise decide alone.
+    capped_HW = attention_HW.clamp(max=attention_HW.quantile(0.9))
+    relative_11HW = (capped_HW / capped_HW.max().clamp(min=1e-12))[None, None]
+    candidates = []
+    for side in (one for one in _SQUARE_SIDES if one == SHORT_SIDE or one >= min_side):
+        offsets_S = (torch.arange(side) + 0.5) / side - 0.5
+        radius_SS = torch.hypot(offsets_S[:, None], offsets_S)
+        middle_SS, edge_SS = (radius_SS < 0.3).float(), (radius_SS > 0.45).float()
+        kernel_SS = middle_SS / middle_SS.sum() - edge_SS / edge_SS.sum()
+        contrasts = functional.conv2d(relative_11HW, kernel_SS[None, None])[0, 0]
+        top, left = divmod(int(contrasts.argmax()), contrasts.shape[1])
+        prominence = float(contrasts.max()) * (side / SHORT_SIDE) ** _SIZE_PREFERENCE
+        candidates.append(Square(left, top, side, prominence))
+    return max(candidates, key=lambda square: square.prominence)
+
+
+class SubjectFinder:
+    """Runs a published DINOv2 on one photo at a time, because photos differ in their numbers of patches.
+
+    Raises:
+        ValueError: the model does not exist, is incomplete, or is not a DINOv2.
+    """
+
+    def __init__(self, name: str, runner: Runner) -> None:
+        require_dinov2(name)
+        with runner.loading():
+            self._model: Any = load_published(transformers.Dinov2Model, name).eval().to(runner.device)
+        self._model.set_attn_implementation("eager")  # The fused kernels do not return attention weights.
+        self._runner = runner
+
+    @torch.no_grad()
+    def find(self, image: Image.Image, min_side: int) -> tuple[Square, Tensor]:
+        """Return the square around an RGB photo's subject, in pixels, and the photo's unit embedding [D].
+
+        The square has at least `min_side` pixels, unless the photo itself is smaller.
+        """
+        short, patch = min(image.size), self._model.config.patch_size
+        width, height = (min(side, _MAX_ASPECT * short) for side in image.size)
+        left, top = (image.width - width) // 2, (image.height - height) // 2
+        columns, rows = (round(side * SHORT_SIDE / short) for side in (width, height))
+        box = (left, top, left + width, top + height)
+        small = image.resize((columns * patch, rows * patch), Image.Resampling.BICUBIC, box, reducing_gap=3)
+        pixels_1CHW = torch.from_numpy((np.asarray(small, np.float32) / 255 - _MEAN) / _DEVIATION).permute(
+            2, 0, 1
+        )[None]
+        with self._runner.one_at_a_time():
+            outputs = self._model(pixel_values=pixels_1CHW.to(self._runner.device), output_attentions=True)
+        attention_HW = outputs.attentions[-1][0, :, 0, 1:].mean(0).view(rows, columns).cpu()
+        found = find_square(attention_HW, min_side * SHORT_SIDE / short)
+        side = max(1, round(found.side * short / SHORT_SIDE))
+        square = Square(
+            left + min(width - side, round(found.left * width / columns)),
+            top + min(height - side, round(found.top * height / rows)),
+            side,
+            found.prominence,
+        )
+        return square, functional.normalize(outputs.pooler_output[0], dim=0).cpu()

@@ -1,0 +1,37 @@
+"""Apply the crops that `t2i/typical` has chosen. A photo without a crop keeps its original bytes."""
+
+from __future__ import annotations
+
+import hashlib
+import sys
+
+from PIL import Image, ImageDraw
+
+from nextscale.jobs.curate.originals import Row
+from nextscale.jobs.curate.t2i.main_subject.columns import CROP
+from nextscale.jobs.media.images import decode_rgba
+from nextscale.jobs.media.portable import encoded
+
+
+def crop_original(row: Row, data: bytes) -> tuple[Row, bytes]:
+    """Return a catalogue row and its image as they go into a document: cropped, if the row has a crop.
+
+    The sample id stays that of the original, so that lineage and takedowns still find the document.
+    """
+    left, top, side = (row.get(name) for name in CROP)
+    if left is None or top is None or side is None or side == row["width"] == row["height"]:
+        return row, data
+    image = decode_rgba(data, sys.maxsize).crop((left, top, left + side, top + side))
+    suffix, data = encoded(image, row["format"])
+    checksum = hashlib.sha256(data).hexdigest()
+    return row | {"format": suffix, "width": side, "height": side, "sha256": checksum}, data
+
+
+def outline_crop(thumbnail: Image.Image, row: Row) -> Image.Image:
+    """Return a copy of a photo's thumbnail with the outline of its crop."""
+    left, top, side = (row[name] * thumbnail.width / row["width"] for name in CROP)
+    outlined = thumbnail.convert("RGB")
+    ImageDraw.Draw(outlined).rectangle(
+        (left, top, left + max(0, side - 1), top + max(0, side - 1)), outline="cyan", width=2
+    )
+    return outlined

@@ -1,0 +1,102 @@
+"""t2i/located: the square around the main subject of each decodable photo, and the photo's embedding.
+
+No threshold applies here, so changing a filter or the number of photos to keep measures nothing again. Each
+photo is measured alone and on one thread, so a kill changes no result.
+"""
+
+from __future__ import annotations
+
+from functools import cached_property
+
+import pyarrow as pa
+import torch
+
+from nextscale.infra.catalogue import CATALOGUE, Counts, count_rows
+from nextscale.infra.job import JobSpec, commit, only_input
+from nextscale.infra.manifest import Manifest, Output, Receipt
+from nextscale.infra.reporter import Reporter
+from nextscale.jobs.curate.catalogue import kept_rows, mark_changed, quantiles, read_catalogue, read_parts
+from nextscale.jobs.curate.originals import Row, ShardRows, plan_units, read_originals
+from nextscale.jobs.curate.t2i.main_subject.attention import SubjectFinder
+from nextscale.jobs.curate.t2i.main_subject.columns import EMBEDDING, MEASURES, PROMINENCE, SCHEMA, SUFFIX
+from nextscale.jobs.curate.t2i.settings import LocateSettings
+from nextscale.jobs.encoders.memory import worker_bytes
+from nextscale.jobs.media.images import decode
+from nextscale.jobs.models.errors import blaming
+from nextscale.jobs.runtime.batch_runner import Runner
+from nextscale.jobs.runtime.earlier import Earlier, earlier_rows
+from nextscale.jobs.runtime.unit_progress import track
+from nextscale.jobs.runtime.units import Unit, run_units
+from nextscale.jobs.sources.shards import read_shards
+
+BLAMED = ("curation.t2i.main_subject.encoder", "Use a DINOv2, such as facebook/dinov2-small")
+"""The setting that an error of the model is reported for, and its fix."""
+
+_COPIED_COLUMNS = ("sample_id", "source", "status", "reason", "detail", "shard", "width", "height")
+_UNIT_COLUMNS = ("sample_id", "source", "shard", "bytes", "sha256")
+
+
+def run(spec: JobSpec[LocateSettings], report: Reporter) -> Manifest:
+    """Measure every decodable photo of the drop. This rejects nothing.
+
+    Raises:
+        UserError: the encoder cannot be loaded.
+    """
+    output, folder = Output(spec.output), only_input(spec, "t2i/scored")
+    kept = kept_rows(read_catalogue(folder))
+    units = plan_units(kept.select(_UNIT_COLUMNS).to_pylist(), read_shards(folder))
+    receipts = run_units(
+        output,
+        units,
+        LocateWorker,
+        report,
+        spec.resources,
+        arguments=(spec, earlier_rows(spec.earlier, SUFFIX)),
+        noun="images",
+        worker_bytes=worker_bytes([spec.settings.encoder]) if len(units) > 1 else 0,
+    )
+    files = [file for receipt in receipts for file in receipt.files]
+    schema = pa.schema([SCHEMA.field(name) for name in ("source", *MEASURES)])
+    measured = {row["source"]: row for row in read_parts(spec.output, files, schema).to_pylist()}
+    catalogue, sources = kept.select(_COPIED_COLUMNS), kept["source"].to_pylist()
+    for name in MEASURES:
+        values = [measured.get(source, {}).get(name) for source in sources]
+        catalogue = catalogue.append_column(name, pa.array(values, SCHEMA.field(name).type))
+    catalogue = mark_changed(catalogue, set(sources) - measured.keys())
+    figures = {PROMINENCE: quantiles(kept_rows(catalogue)[PROMINENCE])}
+    return commit(spec, [output.publish_table(CATALOGUE, catalogue), *files], count_rows(catalogue), figures)
+
+
+class LocateWorker:
+    """A worker that loads the encoder when it first needs it, and measures unit after unit."""
+
+    def __init__(self, spec: JobSpec[LocateSettings], earlier: Earlier[Row]) -> None:
+        torch.set_num_threads(1)
+        self._spec, self._earlier = spec, earlier
+
+    def __call__(self, unit: Unit[ShardRows]) -> Receipt:
+        """Publish `data/<unit>.subjects.parquet`."""
+        rows = [
+            (self._earlier.get(row["sample_id"]) or self._measure(data))
+            | {"sample_id": row["sample_id"], "source": row["source"]}
+            for row, data in track(
+                read_originals(unit.payload, self._spec.settings.source, skip_changed=True)
+            )
+        ]
+        table = pa.Table.from_pylist(rows, schema=SCHEMA)
+        entry = Output(self._spec.output).publish_table(f"data/{unit.name}{SUFFIX}", table)
+        counts = Counts(total=unit.size, kept=len(rows), errored=unit.size - len(rows))
+        return Receipt(unit=unit.name, files=(entry,), counts=counts)
+
+    def _measure(self, data: bytes) -> Row:
+        settings = self._spec.settings
+        square, embedding_D = self._finder.find(decode(data, settings.max_pixels), settings.min_side)
+        values = (square.left, square.top, square.side, round(square.prominence, 4))
+        return dict(zip(MEASURES, values, strict=True)) | {
+            EMBEDDING: embedding_D.numpy().astype("<f2").tobytes()
+        }
+
+    @cached_property
+    def _finder(self) -> SubjectFinder:
+        with blaming(*BLAMED):
+            return SubjectFinder(self._spec.settings.encoder, Runner.of(self._spec))

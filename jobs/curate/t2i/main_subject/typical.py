@@ -1,0 +1,128 @@
+"""t2i/typical: choose each photo's crop, and keep the most typical photos of each class.
+
+This reads only the stored measures of `t2i/located`. Photos beyond their class's quota are rejected as
+`atypical`.
+
+Shapes: N photos of a class, D width of an embedding.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Mapping, Sequence
+
+import numpy as np
+import numpy.typing as npt
+import pyarrow as pa
+import pyarrow.compute as pc
+
+from nextscale.infra.job import JobSpec, only_input
+from nextscale.infra.manifest import Manifest, Output, read_manifest
+from nextscale.infra.reporter import Reporter
+from nextscale.jobs.charts.sheets import contact_sheet
+from nextscale.jobs.curate.catalogue import (
+    kept_rows,
+    mark_changed,
+    merge,
+    read_catalogue,
+    read_parts,
+    reject,
+    set_column,
+)
+from nextscale.jobs.curate.originals import Row
+from nextscale.jobs.curate.pictures.thumbnails import thumbnails_of
+from nextscale.jobs.curate.show import sample, show
+from nextscale.jobs.curate.stages import publish_decided
+from nextscale.jobs.curate.t2i.main_subject.columns import (
+    CROP,
+    EMBEDDING,
+    PROMINENCE,
+    SCHEMA,
+    SUFFIX,
+    TYPICALITY,
+)
+from nextscale.jobs.curate.t2i.main_subject.crop import outline_crop
+from nextscale.jobs.curate.t2i.settings import TypicalSettings
+from nextscale.jobs.curate.t2i.show import SHEET_PICTURES, show_decided
+
+ATYPICAL = "atypical"
+
+MIN_PROMINENCE = 0.25
+"""A photo with a lower prominence has no clear subject, and is not cropped."""
+
+PROMINENCE_WEIGHT = 0.5
+"""Photos are ranked by their typicality plus this multiple of their prominence."""
+
+
+def run(spec: JobSpec[TypicalSettings], report: Reporter) -> Manifest:
+    """Add the crops and the typicality to the catalogue, apply the quotas, and publish contact sheets."""
+    folder = only_input(spec, "t2i/selected" if "t2i/selected" in spec.inputs else "t2i/filtered")
+    located, catalogue = only_input(spec, "t2i/located"), kept_rows(read_catalogue(folder))
+    files = [file for file in read_manifest(located).files if file.path.endswith(SUFFIX)]
+    measured = {row["source"]: row for row in read_parts(located, files, SCHEMA).to_pylist()}
+    marked = mark_changed(catalogue, set(catalogue["source"].to_pylist()) - measured.keys())
+    catalogue, changed = kept_rows(marked), marked.filter(pc.not_equal(marked["status"], "kept"))
+    rows = [measured[source] for source in catalogue["source"].to_pylist()]
+    catalogue = _apply_quotas(_add_crops(catalogue, rows, spec.settings.crop), rows, spec.settings.max_images)
+    output, scored = Output(spec.output), only_input(spec, "t2i/scored")
+    show_decided(output, report, catalogue, scored, lambda row: f"{row[TYPICALITY]:.2f}")
+    cropped = kept_rows(catalogue).filter(pc.field(CROP[-1]).is_valid())
+    _show_crops(output, report, cropped, scored)
+    catalogue = merge([catalogue, changed]) if len(changed) else catalogue
+    return publish_decided(spec, report, catalogue, folder, {"cropped": len(cropped)}, "images")
+
+
+def name_class(source: str) -> str:
+    """Return a photo's class: the folder that holds it, also within an archive. Loose photos share one."""
+    return source.rpartition("/")[0]
+
+
+def split_quota(sizes: Mapping[str, int], total: int) -> dict[str, int]:
+    """Split a total evenly among classes. A class with too few photos keeps all, and others get the rest."""
+    quotas = {}
+    for number, (name, size) in enumerate(sorted(sizes.items(), key=lambda pair: (pair[1], pair[0]))):
+        quotas[name] = min(size, total // (len(sizes) - number))
+        total -= quotas[name]
+    return quotas
+
+
+def measure_typicality(embeddings_ND: npt.NDArray[np.float64]) -> npt.NDArray[np.float64]:
+    """Return the cosine similarity [N] of unit embeddings to the centre of their class.
+
+    The centre is the mean of the half that is nearest to the mean of all, so that outliers do not move it.
+    """
+    similarities_N = embeddings_ND @ embeddings_ND.mean(axis=0)
+    centre_D = embeddings_ND[similarities_N >= np.median(similarities_N)].mean(axis=0)
+    typicality_N: npt.NDArray[np.float64] = embeddings_ND @ centre_D / max(np.linalg.norm(centre_D), 1e-12)
+    return typicality_N.round(4)
+
+
+def _add_crops(catalogue: pa.Table, rows: Sequence[Row], crops: bool) -> pa.Table:
+    for name in CROP:
+        values = [row[name] if crops and row[PROMINENCE] >= MIN_PROMINENCE else None for row in rows]
+        catalogue = set_column(catalogue, name, values, pa.int32())
+    return set_column(catalogue, PROMINENCE, [row[PROMINENCE] for row in rows], pa.float64())
+
+
+def _apply_quotas(catalogue: pa.Table, rows: Sequence[Row], max_images: int | None) -> pa.Table:
+    members = defaultdict(list)
+    for number, row in enumerate(rows):
+        members[name_class(row["source"])].append(number)
+    quotas = split_quota({name: len(numbers) for name, numbers in members.items()}, max_images or len(rows))
+    typicality, details = np.zeros(len(rows)), list[str | None]([None] * len(rows))
+    for name, numbers in members.items():
+        embeddings_ND = np.stack([np.frombuffer(rows[number][EMBEDDING], "<f2") for number in numbers])
+        typicality[numbers] = measure_typicality(embeddings_ND.astype(np.float64))
+        ranked = sorted(numbers, key=lambda one: -typicality[one] - PROMINENCE_WEIGHT * rows[one][PROMINENCE])
+        for rank, number in enumerate(ranked[quotas[name] :], quotas[name] + 1):
+            details[number] = f"rank {rank} of {len(numbers)}, the quota is {quotas[name]}"
+    catalogue = set_column(catalogue, TYPICALITY, typicality.tolist(), pa.float64())
+    return reject(catalogue, [detail and ATYPICAL for detail in details], details)
+
+
+def _show_crops(output: Output, report: Reporter, cropped: pa.Table, scored: str) -> None:
+    if rows := sample(cropped, SHEET_PICTURES):
+        thumbnails = thumbnails_of(scored, rows)
+        images = [outline_crop(thumbnails[row["source"]], row) for row in rows]
+        labels = [f"{row[PROMINENCE]:.2f}" for row in rows]
+        show(output, report, "crops", contact_sheet(images, labels, title="Crops, with their prominence"))

@@ -1,0 +1,148 @@
+"""Cropping photos to their main subject, and keeping the typical photos of each class."""
+
+import io
+import json
+import random
+
+import numpy as np
+import pytest
+import torch
+import transformers
+from hypothesis import given
+from hypothesis import strategies as st
+from PIL import Image, ImageDraw, ImageFilter
+from tests.published import DINOV2
+
+import nextscale
+from nextscale.infra.errors import UserError
+from nextscale.jobs.curate.t2i.main_subject.attention import find_square
+from nextscale.jobs.curate.t2i.main_subject.crop import crop_original
+from nextscale.jobs.curate.t2i.main_subject.typical import MIN_PROMINENCE, measure_typicality, split_quota
+from nextscale.jobs.curate.t2i.tar_offsets import images_in
+from nextscale.jobs.media.images import decode
+
+
+def attend_to_disc(row, column, radius, shape=(12, 18)):
+    rows_H, columns_W = (torch.arange(side) + 0.5 for side in shape)
+    return (torch.hypot(rows_H[:, None] - row, columns_W - column) < radius) + 0.05
+
+
+def test_the_square_is_centred_on_the_attention_and_not_smaller_than_allowed():
+    tight = find_square(attend_to_disc(4, 13, 2.8), min_side=1)
+    assert tight.side < 12
+    assert abs(tight.left + tight.side / 2 - 13) <= 1
+    assert abs(tight.top + tight.side / 2 - 4) <= 1
+    assert tight.prominence > MIN_PROMINENCE
+    assert find_square(attend_to_disc(4, 13, 2.8), min_side=50).side == 12
+
+
+@pytest.mark.parametrize("attention_HW", [torch.ones(12, 16), torch.zeros(12, 12)])
+def test_even_attention_has_no_prominence(attention_HW):
+    assert abs(find_square(attention_HW, min_side=1).prominence) < 1e-5
+
+
+@given(st.dictionaries(st.text(max_size=2), st.integers(1, 300), max_size=6), st.integers(1, 900))
+def test_quotas_use_the_whole_total_and_are_even_among_the_larger_classes(sizes, total):
+    quotas = split_quota(sizes, total)
+    assert sum(quotas.values()) == min(total, sum(sizes.values()))
+    assert all(quotas[name] <= sizes[name] for name in sizes)
+    assert all(quotas[name] >= max(quotas.values()) - 1 for name in sizes if quotas[name] < sizes[name])
+
+
+def test_outliers_are_least_typical_and_a_lone_photo_is_typical():
+    embeddings_ND = np.eye(8)[[0] * 7 + [1, 2, 3]] + np.random.default_rng(0).normal(0, 0.05, (10, 8))
+    embeddings_ND /= np.linalg.norm(embeddings_ND, axis=1, keepdims=True)
+    typicality_N = measure_typicality(embeddings_ND)
+    assert typicality_N[:7].min() > 0.9 > 0.3 > typicality_N[7:].max()
+    assert measure_typicality(embeddings_ND[:1]).tolist() == [1.0]
+
+
+def test_a_crop_applies_to_the_upright_photo_and_drops_its_metadata():
+    upright = Image.new("RGB", (60, 40), "blue")
+    upright.paste("red", (30, 10, 50, 30))
+    exif = Image.Exif()
+    exif[0x0112] = 6  # A viewer turns the stored pixels clockwise.
+    upright.transpose(Image.Transpose.ROTATE_90).save(file := io.BytesIO(), "PNG", exif=exif)
+    row = {"format": "png", "width": 60, "height": 40, "crop_left": 30, "crop_top": 10, "crop_side": 20}
+    cropped_row, data = crop_original(row, file.getvalue())
+    assert decode(data).getcolors() == [(400, (255, 0, 0))]
+    assert (cropped_row["width"], cropped_row["height"]) == (20, 20)
+    assert not Image.open(io.BytesIO(data)).getexif()
+    assert crop_original(row | {"crop_side": None}, file.getvalue())[1] == file.getvalue()
+
+
+def paint_meadow(seed, size):
+    rng = random.Random(seed)
+    noise = Image.frombytes("L", (24, 16), rng.randbytes(384)).resize(size, Image.Resampling.BICUBIC)
+    return Image.merge("RGB", [noise.point(lambda v, low=low: low + v // 4) for low in (30, 90, 20)])
+
+
+def paint_flower(seed, centre):
+    """Return a blurred meadow with one daisy, whose petals differ from seed to seed."""
+    image, rng = paint_meadow(seed, (360, 240)).filter(ImageFilter.GaussianBlur(3)), random.Random(seed)
+    draw, (x, y) = ImageDraw.Draw(image), centre
+    for angle in np.linspace(0, 2 * np.pi, 14, endpoint=False):
+        length = rng.uniform(42, 52)
+        draw.line((x, y, x + length * np.cos(angle), y + length * np.sin(angle)), "white", width=12)
+    draw.ellipse((x - 15, y - 15, x + 15, y + 15), "gold")
+    return image
+
+
+CENTRES = [(80, 80), (280, 160), (90, 160), (270, 80), (180, 120), (250, 120)]
+
+
+def start_project(folder, encoder, **section):
+    overrides = {
+        "model.pretrained": "scenes",
+        "sources.t2i.uri": str(folder / "photos"),
+        "curation.t2i.filters": {"min_sharpness": 0, "min_entropy": 0, "max_border": 1, "max_frame": 1},
+        "curation.t2i.captions.fallback": "{folder} photo",
+        "curation.t2i.main_subject": {"encoder": encoder, **section},
+        "replay": None,
+        "metrics": None,
+    }
+    return nextscale.Project("finetune", folder / "home", overrides)
+
+
+@pytest.mark.usefixtures("ray_session")
+def test_a_run_crops_the_subjects_and_rejects_the_odd_photo(published, tmp_path):
+    for name in ("daisy", "few"):
+        (tmp_path / "photos" / name).mkdir(parents=True)
+    for number, centre in enumerate(CENTRES):
+        paint_flower(number, centre).save(tmp_path / f"photos/daisy/{number}.jpg", quality=92)
+    paint_meadow(10, (360, 240)).save(tmp_path / "photos/daisy/no-flower.png")
+    for number, size in enumerate([(2000, 100), (100, 100), (90, 300)]):
+        paint_meadow(20 + number, size).save(tmp_path / f"photos/few/{number}.png")
+    project = start_project(tmp_path, published(DINOV2), max_images=8)
+    project.run("tokens/t2i")
+
+    rows = {row["source"]: row for row in project.catalogue("t2i/captioned").to_pylist()}
+    assert rows["daisy/no-flower.png"]["reason"] == "atypical"
+    assert all(row["reason"] != "atypical" for source, row in rows.items() if source.startswith("few/"))
+    (folder,) = project.folders("t2i/captioned")
+    sizes = {image.sample_id: (image.width, image.height) for image in images_in(folder)}
+    daisies = [(rows[f"daisy/{number}.jpg"], centre) for number, centre in enumerate(CENTRES)]
+    cropped = [(row, centre) for row, centre in daisies if row["crop_side"]]
+    assert len(cropped) >= 4, "DINOv2 finds most of these drawings, though less clearly than photos"
+    for row, (x, y) in cropped:
+        left, top, side = row["crop_left"], row["crop_top"], row["crop_side"]
+        assert 112 <= side < 240
+        assert max(abs(left + side / 2 - x), abs(top + side / 2 - y)) < side / 4, json.dumps(row, default=str)
+        assert sizes[row["sample_id"]] == (side, side)
+    assert set(project.catalogue("tokens/t2i")["status"].to_pylist()) == {"kept"}
+
+    whole = start_project(tmp_path, published(DINOV2), crop=False)
+    assert "t2i/located" in [one.asset for one in whole.run("t2i/captioned").outputs if one.reused]
+    (folder,) = whole.folders("t2i/captioned")
+    assert sum((image.width, image.height) == (360, 240) for image in images_in(folder)) == 7
+
+
+@pytest.mark.integration
+def test_another_kind_of_encoder_is_refused_before_any_work(tmp_path):
+    (tmp_path / "photos").mkdir()
+    paint_flower(0, CENTRES[0]).save(tmp_path / "photos/0.jpg")
+    sizes = {"hidden_size": 8, "intermediate_size": 8, "num_hidden_layers": 1, "num_attention_heads": 1}
+    transformers.CLIPVisionModel(transformers.CLIPVisionConfig(**sizes)).save_pretrained(tmp_path / "clip")
+    with pytest.raises(UserError, match=r"main_subject\.encoder: .*needs a Dinov2Model"):
+        start_project(tmp_path, str(tmp_path / "clip")).run("t2i/captioned")
+    assert not (tmp_path / "home/curated").exists()
