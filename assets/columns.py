@@ -66,11 +66,6 @@ _PICTURES = {
     "frame": "Share of the area in bands along the sides.",
     "perceptual_hash": "64-bit perceptual hash; similar images differ in only a few bits.",
     "aesthetic": "Aesthetic score; higher is better.",
-    "crop_left": "Left edge of the square around the main subject, in pixels; null if the image stays whole.",
-    "crop_top": "Top edge of that square, in pixels.",
-    "crop_side": "Side of that square, in pixels.",
-    "subject_prominence": "How clearly one subject stands out: near 0 for a scene, above 0.5 for a close-up.",
-    "subject_typicality": "Cosine similarity of the image's embedding to the centre of its folder's images.",
 }
 
 _LISTINGS = {
@@ -97,6 +92,14 @@ _T2I = _PICTURES | {
     "subtopic": "The subtopic within it; null if the topic has none.",
     "topic_probability": "The encoder's probability for this topic, from 0 to 1.",
     "text": "The document's caption: the source's or a model's.",
+}
+
+_MAIN_SUBJECT = {
+    "crop_left": "Left edge of the square around the main subject, in pixels; null if the image stays whole.",
+    "crop_top": "Top edge of that square, in pixels.",
+    "crop_side": "Side of that square, in pixels.",
+    "subject_prominence": "How clearly one subject stands out: near 0 for a scene, above 0.5 for a close-up.",
+    "subject_typicality": "Cosine similarity of the image's embedding to the centre of its folder's images.",
 }
 
 _FOUND_TEXT = {
@@ -365,7 +368,7 @@ _INDEX = _T2I | {
 _GLOSSARIES: tuple[tuple[str, Glossary], ...] = (
     ("raw/*", _LISTINGS),
     ("*/fetched", _FETCHED),
-    ("t2i/*", _T2I),
+    ("t2i/*", _T2I | _MAIN_SUBJECT),
     ("understanding/read", _FOUND_TEXT),
     ("understanding/*", _UNDERSTANDING),
     ("edit/synthetic", _SYNTHETIC),

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Annotated, Any, Self
 
-from pydantic import Field, ValidationInfo, create_model, model_validator
+from pydantic import BeforeValidator, Field, ValidationInfo, create_model, model_validator
 
 from nextscale.infra.section import Section, Weights, is_none
 from nextscale.model.transformer.config import OPTIONS, ExtraInput, InputFeatures, Passes, TransformerConfig
@@ -25,6 +25,11 @@ class ModelSizes(Section):
     its own."""
     intermediate: int | None = Field(default=None, ge=1, le=2**17)
     """Hidden size of the feed-forward layers (MLP)."""
+
+
+def _parse_digits(value: Any) -> Any:
+    """A recipe's numbers arrive as text, which pydantic does not convert for a `Literal`."""
+    return int(value) if isinstance(value, str) and value.isdecimal() else value
 
 
 def _with_other_options(section: type[Section]) -> type[Section]:
@@ -72,7 +77,7 @@ class Model(Section):
     separate_heads: bool | None = Field(default=None, exclude_if=is_none)
     """Whether text and codes each have their own output head and softmax in training (Figure 9), as they
     always do in generation; that saves compute. null: as the model to start from, or else no (paper 2.2)."""
-    passes: Passes | None = Field(default=None, exclude_if=is_none)
+    passes: Annotated[Passes, BeforeValidator(_parse_digits)] | None = Field(default=None, exclude_if=is_none)
     """The most passes in which the codes of a scale are sampled, each conditioned on the earlier ones. More
     passes give more coherent detail at the same training cost, but take more forward calls to generate. A
     grid gets no more passes than its side. null: as the model to start from, or else 1 (the paper)."""

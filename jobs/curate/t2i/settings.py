@@ -49,6 +49,17 @@ class Balance(Section):
         return self
 
 
+_MAIN_SUBJECT_NAMES = (
+    "crop_left",
+    "crop_top",
+    "crop_side",
+    "subject_prominence",
+    "subject_typicality",
+    "atypical",
+)
+"""Its columns and its reason. A recipe without the section may use them as the names of scores."""
+
+
 class MainSubject(Section):
     """Cropping to the main subject, and keeping the typical photos of each class; both help small models."""
 
@@ -97,6 +108,8 @@ class T2ICuration(Section):
             )
         if self.captioner and self.captions.by == "vlm":
             raise ValueError("captioner and `captions.by: vlm` are mutually exclusive; remove one of them")
+        if self.main_subject and (taken := [name for name in _MAIN_SUBJECT_NAMES if name in self.scores]):
+            raise ValueError(f"main_subject uses the name {taken[0]!r}; give the score another name")
         target = self.balance.target
         topics = sorted({*self.topics.taxonomy, self.topics.other})
         if isinstance(target, dict) and (unknown := sorted(target.keys() - set(topics))):

@@ -69,6 +69,7 @@ def test_a_mistake_in_the_line_is_named(override, message):
 def test_no_score_can_take_the_name_of_a_column_or_a_reason(family):
     names = {name for keys, glossary in columns._GLOSSARIES if keys == f"{family}/*" for name in glossary}
     rules = vars(import_module(f"nextscale.jobs.curate.{family}.rules")).get("RULES", ())
+    names -= columns._MAIN_SUBJECT.keys()  # These are refused only beside `main_subject`.
     free = []
     for name in sorted(names | set(columns._RECORDS) | {rule.reason for rule in rules}):
         with suppress(ValueError):

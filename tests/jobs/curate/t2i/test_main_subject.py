@@ -14,10 +14,12 @@ from PIL import Image, ImageDraw, ImageFilter
 from tests.published import DINOV2
 
 import nextscale
+from nextscale.assets.columns import _MAIN_SUBJECT
 from nextscale.infra.errors import UserError
 from nextscale.jobs.curate.t2i.main_subject.attention import find_square
 from nextscale.jobs.curate.t2i.main_subject.crop import crop_original
 from nextscale.jobs.curate.t2i.main_subject.typical import MIN_PROMINENCE, measure_typicality, split_quota
+from nextscale.jobs.curate.t2i.settings import T2ICuration
 from nextscale.jobs.curate.t2i.tar_offsets import images_in
 from nextscale.jobs.media.images import decode
 
@@ -69,6 +71,14 @@ def test_a_crop_applies_to_the_upright_photo_and_drops_its_metadata():
     assert (cropped_row["width"], cropped_row["height"]) == (20, 20)
     assert not Image.open(io.BytesIO(data)).getexif()
     assert crop_original(row | {"crop_side": None}, file.getvalue())[1] == file.getvalue()
+
+
+@pytest.mark.parametrize("name", [*_MAIN_SUBJECT, "atypical"])
+def test_a_score_may_have_the_name_of_a_column_only_without_the_section(name):
+    scores = {name: {"target": "builtin:language"}}
+    with pytest.raises(ValueError, match="give the score another name"):
+        T2ICuration(scores=scores, main_subject={})
+    assert name in T2ICuration(scores=scores).scores
 
 
 def paint_meadow(seed, size):

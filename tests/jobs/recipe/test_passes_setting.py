@@ -1,0 +1,20 @@
+"""The recipe key `model.passes`."""
+
+import pytest
+
+from nextscale.infra.errors import UserError
+from nextscale.jobs.recipe import read_recipe
+from nextscale.pipelines.workspace.drafting import SHIPPED
+
+PHOTOS = str(SHIPPED / "photos.yaml")
+
+
+def test_passes_are_read_from_an_override_and_are_not_stored_unless_set():
+    assert read_recipe(PHOTOS, ["model.passes=16"]).model.options()["passes"] == 16
+    assert "passes" not in read_recipe(PHOTOS).model.model_dump()
+
+
+@pytest.mark.parametrize("value", ["3", "0", "32", "-4", "many"])
+def test_a_number_that_no_grid_divides_into_gets_one_line(value):
+    with pytest.raises(UserError, match=r"model\.passes: Input should be 1, 2, 4, 8 or 16"):
+        read_recipe(PHOTOS, [f"model.passes={value}"])
