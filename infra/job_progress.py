@@ -37,7 +37,7 @@ class ProgressSnapshot:
         return max(0, self.total - self.done) / self.per_second
 
     def describe_count(self) -> list[str]:
-        """Return those of the count, the rate and the time left that are known, as text."""
+        """Return the count, the rate and the time left as text, omitting values that are not known."""
         if self.total is None:
             return []
         parts = [f"{self.done:,}/{self.total:,} {self.unit}"]

@@ -349,7 +349,7 @@ def current_drops(instance: dg.DagsterInstance, namespace: Namespace = UNPREFIXE
 
 
 def find_drops(project: Project, instance: dg.DagsterInstance) -> Drops:
-    """Return the drops of a project in order: those of its pinned listings, or else Dagster's partitions."""
+    """Return each family's drops in order, from the pinned listings or else from Dagster's partitions."""
     pinned = {family: _in_order(listing) for family, listing in (project.listings or {}).items() if listing}
     return {**current_drops(instance, project.namespace), **pinned}
 

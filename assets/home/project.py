@@ -62,7 +62,7 @@ class Project:
         object.__setattr__(self, "recipe", merge_reviews(merge_forgotten(self.recipe, self.home), self.home))
 
     def find_listings(self, family: Family) -> Mapping[str, str]:
-        """Return the folder of each drop's listing: the pinned one, or else that of the last discovery."""
+        """Return each drop's listing folder. Pinned listings take precedence over the last discovery."""
         if self.listings is None:
             return raw_outputs(self.recipe, self.home, family)
         return self.listings.get(family, {})

@@ -51,7 +51,7 @@ class Backlog:
 
 
 def find_backlog(project: Project, instance: dg.DagsterInstance) -> Backlog:
-    """What the packs are missing, according to the drops of the pinned listings or the last discovery."""
+    """Return the work that remains before the packs cover all listed source files."""
     project = pin_listings(project)
     assets = select(job_assets(project.recipe), PACKS)
     wanted = {asset.key for asset in assets}

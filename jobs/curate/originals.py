@@ -133,7 +133,7 @@ def match(
 
 
 def list_unread(part: ShardRows, read: Iterable[str]) -> list[str]:
-    """Return the records of a part that `match` has left out, given the names of those that were read."""
+    """Return the names of the part's records that are not in `read`, because `match` skipped them."""
     return sorted(part.sources.difference(read))
 
 

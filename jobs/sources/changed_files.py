@@ -57,7 +57,7 @@ def has_changed(file: FileInfo, *, compare_time: bool = True) -> bool:
 def tolerate_changes(
     records: Iterator[R], kind: Callable[..., R], shard: Shard, root: Root, *, is_whole: bool
 ) -> Iterator[R]:
-    """Yield a reader's records, and replace those that a changed file has spoilt.
+    """Yield a reader's records, marking a record `source_changed` if its file changed after the listing.
 
     Args:
         records: the records as the reader finds them now.

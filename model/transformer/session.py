@@ -107,7 +107,7 @@ class Session:
     def scale_logits(
         self, rows: Sequence[int], codes_BN: Tensor, schedule: ScaleSchedule, scale: int
     ) -> Tensor:
-        """Logits [B, Q, V] of a scale's codes, given those of coarser scales. Call in order of scales.
+        """Return a scale's logits [B, Q, V], given the codes of coarser scales. Call in order of scales.
 
         For a model with passes, `codes_BN` must also include the codes of this scale.
         """

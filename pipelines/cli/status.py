@@ -80,7 +80,7 @@ def status(home: HomeOption = None, as_json: JsonOption = False) -> None:
 
 
 def _print_unfinished(rows: list[tuple[StageStatus, dict[str, Any]]], jobs: list[RunningJob]) -> None:
-    """Print a line for each interrupted training and each running job, also for those of other recipes."""
+    """Print a line for each interrupted training and each running job, including other recipes' jobs."""
     from nextscale.infra.job_progress import format_duration
     from nextscale.infra.terminal_text import printable
     from nextscale.pipelines.api.console import title

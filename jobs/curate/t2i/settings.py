@@ -57,7 +57,7 @@ _MAIN_SUBJECT_NAMES = (
     "subject_typicality",
     "atypical",
 )
-"""Its columns and its reason. A recipe without the section may use them as the names of scores."""
+"""The columns and the rejection reason of `main_subject`. Only recipes with that section reserve them."""
 
 
 class MainSubject(Section):

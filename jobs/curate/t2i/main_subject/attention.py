@@ -23,7 +23,7 @@ SHORT_SIDE = 12
 """The number of patches along a photo's shorter side. With DINOv2's patches, that is 168 pixels."""
 
 _MAX_ASPECT = 3
-"""Of a longer panorama, only the middle is searched."""
+"""The largest aspect ratio that is searched whole. In a longer photo, only the middle is searched."""
 
 _SQUARE_SIDES = (12, 10, 8, 7)
 """The sides of the squares that are tried, in patches."""
