@@ -1,7 +1,11 @@
-"""Blocking checks: what must be true of a published output before anything downstream uses it.
+"""This package defines the data quality checks that run on each finished output.
 
-A check reads the published files, never the job's memory, and can fail. These are the checks that several
-families share.
+A check reads the output's files, never the job's memory, and returns a *verdict*. If a *blocking* check
+fails, no downstream asset uses the output. Other checks only warn.
+
+Read this file first. It defines `Check`, `Verdict` and `Published` (the output as a check reads it), and the
+checks that several families share. The other modules detect stages that keep too few records, and suggest
+fixes. Checks for a single family are declared next to its assets.
 """
 
 from __future__ import annotations
@@ -38,14 +42,14 @@ T = TypeVar("T")
 Row = dict[str, Any]
 
 DECODED = 64
-"""How many pictures the decoding check opens in an output, spread evenly over its tars."""
+"""The maximum number of images that the decoding check opens in an output, spread evenly over its tars."""
 
 ROUNDING = 0.005
-"""Tolerance for the length of a half-precision vector, which should be 1, and for the cosine of two."""
+"""The tolerance for half-precision rounding in the norm of a unit vector, or in a cosine similarity."""
 
 
 class Checked(Protocol):
-    """What checks read of the `JobAsset` that lists them."""
+    """The attributes of a `JobAsset` that its checks may read."""
 
     @property
     def key(self) -> str: ...  # noqa: D102
@@ -61,35 +65,42 @@ class Checked(Protocol):
 
 @dataclass(frozen=True)
 class Context:
-    """What some checks need to know beyond one output."""
+    """The recipe, the asset and the asset's other outputs, for checks that look beyond one output."""
 
     recipe: Recipe
     asset: Checked
     all_drops: Callable[[], Iterator[Published | None]]
-    """The asset's outputs for all drops, at the same level, from the last one back; None if unfinished."""
+    """A function that yields the asset's outputs for all drops at the same level, the last drop first.
+
+    It yields None for an output that is not finished.
+    """
 
 
 @dataclass(frozen=True)
 class Published:
-    """An output as its checks see it."""
+    """A finished output with its inputs and settings, and with methods by which checks read its files."""
 
     folder: str
     manifest: Manifest
     inputs: dict[str, list[str]]
-    """Folders of the inputs, by asset key."""
+    """The folders of the output's inputs, by asset key."""
     settings: Any
-    """The settings as the job receives them."""
+    """The settings of the job that built the output."""
     records_from: tuple[str, ...] = ()
-    """Inputs whose kept records the output accounts for."""
+    """The keys of the inputs whose kept records this output must each keep, reject or mark as errored."""
     context: Context | None = field(default=None, kw_only=True)
-    """None outside a project; checks that need it then pass."""
+    """The recipe and the asset's other outputs. Outside a project this is None, and checks that need it pass.
+    """
 
     def table(self, path: str, columns: list[str] | None = None) -> pa.Table:
-        """A published Parquet file."""
+        """Read one of the output's Parquet files, given its path relative to the output folder."""
         return read_table(storage.join(self.folder, path), columns)
 
     def catalogue(self) -> pa.Table:
-        """The stage's own rows in its catalogue; the last curation stage's also has those of earlier ones."""
+        """Return the catalogue rows of the records that this stage processed.
+
+        The last curation stage's catalogue also has rows from earlier stages, which are left out.
+        """
         table = self.table(CATALOGUE)
         if "stage" not in table.column_names:
             return table
@@ -97,17 +108,17 @@ class Published:
         return table.filter(pc.equal(table["stage"], own))
 
     def kept(self) -> pa.Table:
-        """The rows that the stage passes on."""
+        """Return the catalogue rows of the records that this stage kept."""
         table = self.catalogue()
         return table.filter(pc.equal(table["status"], "kept"))
 
     def handed_on(self) -> int:
-        """How many records its inputs passed on."""
+        """Return the total number of records that the stage's inputs kept and passed on to it."""
         return sum(manifest.counts.kept for manifest in _read_manifests(_accounted_for(self)))
 
     @contextmanager
     def tar(self, path: str) -> Iterator[tarfile.TarFile]:
-        """A published tar."""
+        """Open one of the output's tar files for reading, given its path relative to the output folder."""
         with (
             storage.open_input(storage.join(self.folder, path)) as stream,
             tarfile.open(fileobj=stream, mode="r:") as tar,
@@ -115,7 +126,7 @@ class Published:
             yield tar
 
     def documents(self) -> Iterator[tuple[str, str, Row]]:
-        """Each document in the tars: the path of its tar, its name there, its content."""
+        """Yield the tar's path, the member name and the parsed JSON of each document in the output's tars."""
         for path in self.manifest.paths(".tar"):
             with self.tar(path) as tar:
                 for member in tar:
@@ -124,19 +135,19 @@ class Published:
 
 
 def read_member(tar: tarfile.TarFile, member: str | tarfile.TarInfo) -> bytes:
-    """The content of a file in a tar."""
+    """Return the bytes of a file in a tar, or empty bytes if the member is not a file."""
     content = tar.extractfile(member)
     return content.read() if content else b""
 
 
 def spread(items: Sequence[T], number: int) -> Sequence[T]:
-    """At most `number` of the items, spread evenly over them."""
+    """Return at most `number` evenly spaced items, starting with the first."""
     return items[:: max(1, -(-len(items) // number))]
 
 
 @dataclass(frozen=True)
 class Verdict:
-    """The result of a check: whether it passed, why (in one line), and the figures behind it."""
+    """The result of a check: whether it passed, a one-line explanation, and the metrics behind it."""
 
     passed: bool
     why: str
@@ -145,25 +156,31 @@ class Verdict:
 
 @dataclass(frozen=True)
 class Check:
-    """A named property of an output. Its description is the sentence shown in the UI."""
+    """A named data quality test of an output. Its description is the sentence shown in the UI."""
 
     name: str
     description: str
     run: Callable[[Published], Verdict]
     blocks: bool = field(default=True, kw_only=True)
-    """Whether nothing is made from an output that fails it; otherwise it only warns."""
+    """Whether a failure stops downstream assets from using the output. Otherwise the check only warns."""
 
 
 @dataclass(frozen=True)
 class ThresholdCheck(Check):
-    """The check of a stage's rules. Their limits are at `curation.<family>.<section>` in the recipe."""
+    """A check that the kept records satisfy a stage's filter rules.
+
+    The rules' limits are at `curation.<family>.<section>` in the recipe.
+    """
 
     rules: tuple[Rule, ...]
     section: str
 
 
 def no_problems(problems: list[str], fine: str, **figures: float | int | str) -> Verdict:
-    """The verdict of a check that collects problems: it passes if there are none."""
+    """Return a verdict that passes with the message `fine` if `problems` is empty.
+
+    Otherwise the verdict fails, and its message gives the first problem and the number of others.
+    """
     more = f" (and {len(problems) - 1} more)" if len(problems) > 1 else ""
     return Verdict(not problems, problems[0] + more if problems else fine, figures)
 
@@ -172,13 +189,16 @@ def no_problems(problems: list[str], fine: str, **figures: float | int | str) ->
 
 
 def _accounted_for(output: Published) -> list[str]:
-    """The folders of the inputs whose records an output accounts for; none if it makes its own records."""
+    """Return the folders of the inputs whose records an output must account for.
+
+    The list is empty if the stage creates its own records.
+    """
     keys = [key for key in output.inputs if key.startswith("raw/") or key in output.records_from]
     return [folder for key in keys for folder in output.inputs[key]]
 
 
 def _uncounted(output: Published) -> list[Shard]:
-    """The shards of the listing that an output is made from, if their records were not all counted."""
+    """Return the shards of an output's raw listing if discovery did not count their records, or else `[]`."""
     for folder in (
         one for key, folders in output.inputs.items() if key.startswith("raw/") for one in folders
     ):
@@ -241,13 +261,13 @@ UNIQUE_IDS = Check("unique_ids", "No two kept records have the same sample id.",
 
 
 def thresholds_hold(rules: Sequence[Rule], section: str = "") -> Check:
-    """The check for every stage that has rules: no kept record breaks one.
+    """Build the check that no kept record violates any of a stage's filter rules.
 
-    It compares by itself, so that it also finds mistakes in the stage's own comparison.
+    The check does its own comparisons, so that it also finds mistakes in the stage's comparisons.
 
     Args:
         rules: the stage's rules.
-        section: the section of the job's settings that has the limits; empty if the settings have them.
+        section: the section of the job's settings that holds the limits, or "" for the top level.
     """
 
     def run(output: Published) -> Verdict:
@@ -263,7 +283,7 @@ def thresholds_hold(rules: Sequence[Rule], section: str = "") -> Check:
                 continue
             low, high = (limit, math.inf) if rule.setting.startswith("min_") else (-math.inf, limit)
             values = rule.values(records)
-            wrong = ~((low <= values) & (values <= high))  # NaN is never within
+            wrong = ~((low <= values) & (values <= high))  # NaN is never within the limits.
             if rule.may_be_missing:
                 wrong &= ~np.isnan(values)
             problems += [
@@ -290,7 +310,7 @@ def _answered(output: Published) -> Verdict:
 ANSWERED = Check("enough_answered", "Enough requests reached the model and got usable answers.", _answered)
 
 
-# Documents: they match the kept records, and their pictures decode ---------------------------
+# Documents: they match the kept records, and their images decode -----------------------------
 
 
 def _decodable(output: Published) -> Verdict:
@@ -328,7 +348,7 @@ DECODABLE = Check("decodable", f"Published images decode ({DECODED} tested per t
 DOCUMENTS = Check("documents_published", "The tars contain each kept record once, and no others.", _documents)
 
 
-# Pictures: one of several duplicates is kept, embeddings are complete ------------------------
+# Images: one of several duplicates is kept, embeddings are complete --------------------------
 
 
 def _duplicates(output: Published) -> Verdict:
@@ -368,7 +388,7 @@ def _embeddings(output: Published) -> Verdict:
 
 
 def stored_embeddings(folder: str) -> Iterator[tuple[str, npt.NDArray[np.float32], float]]:
-    """Source, vector and aesthetic score of each row in an output's embedding files."""
+    """Yield the record name, embedding and aesthetic score of each image in an output folder."""
     for path in read_manifest(folder).paths(".embeddings.parquet"):
         table = read_table(storage.join(folder, path), ["source", "embedding", "aesthetic"])
         for row in table.to_pylist():

@@ -1,4 +1,7 @@
-"""The likeliest fix for a stage that kept nothing: a setting with a value, or what to look at in the data."""
+"""This module suggests a fix when a curation stage rejects most or all of its records.
+
+The advice is either a new value for a setting, or a hint about what to inspect in the data.
+"""
 
 from __future__ import annotations
 
@@ -33,7 +36,10 @@ def _each(column: str, measure: Callable[[str], float]) -> Callable[[pa.Table], 
 
 
 def _stated(pattern: str) -> Callable[[pa.Table], list[float]]:
-    """A measure that only a row's `detail` has: the product of the pattern's groups."""
+    """Return a function that parses a measured value from the `detail` text of each catalogue row.
+
+    The value is the product of the pattern's groups, or NaN if the pattern does not match.
+    """
 
     def measure(detail: str) -> float:
         found = re.search(pattern, detail)
@@ -71,7 +77,7 @@ _OTHER_RULES: dict[str, dict[str, Sequence[Rule]]] = {
     "text/scored": {"": (_BYTES,)},
     "thinking/scored": {"filters": (_BYTES, _PIXELS)},
 }
-"""Limits that no `ThresholdCheck` has, by asset and by section below `curation.<family>`."""
+"""The filter rules that no `ThresholdCheck` covers, by asset key and by section below `curation.<family>`."""
 
 _MODEL = (
     f"Set {{vlm.kind=transformers}} and vlm.model={SUGGESTED_MODEL} or a larger model; or, for a server, "
@@ -113,14 +119,21 @@ _HINTS = {
     "unused": "No stage selects them; to encode all documents, set {tokens.only_used=false}",
     "too_small": "Use larger images, or a smaller level in the section levels",
 }
-"""By asset and reason, else by reason, else by asset. `{path=value}` and `{path}` get the present value."""
+"""The advice for rejections that no numeric limit explains.
+
+The lookup tries the asset key with the reason, then the reason, and then the asset key. The placeholders
+`{path=value}` and `{path}` are expanded to show the setting's current value.
+"""
 
 _DATA = "Correct the data or {source}: {inspect}"
 _PLACEHOLDER = re.compile(r"\{(?P<path>[\w.]+)(?:=(?P<value>\{\}|[^}]+))?\}")
 
 
 def advise(output: Published, reason: str | None) -> str:
-    """How to keep records that an output rejected for a reason; without one, how to get any record."""
+    """Return advice on how to keep the records that a stage rejected for `reason`.
+
+    If `reason` is None, the advice is for a stage that has no records at all.
+    """
     assert output.context is not None
     recipe, asset = output.context.recipe, output.context.asset
     rows = output.catalogue()
@@ -153,7 +166,11 @@ def _for_score(recipe: Recipe, path: str, rejected: pa.ChunkedArray) -> str:
 
 
 def for_captions(recipe: Recipe, record: str = "") -> str:
-    """How to get captions for text-to-image records that have none, such as the one with this name."""
+    """Return advice on how to get captions for text-to-image records that have none.
+
+    Args:
+        record: the name of one such record. It identifies the affected part if the source is a mix.
+    """
     setting, inspect = _source(recipe, "t2i", record)
     model = f"--set vlm.kind=transformers --set vlm.model={SUGGESTED_MODEL}"
     if isinstance(recipe.vlm, Asked):
@@ -163,14 +180,14 @@ def for_captions(recipe: Recipe, record: str = "") -> str:
 
 
 def change(recipe: Recipe, path: str, value: object = None) -> str:
-    """A setting as `--set` takes it, with its present value: `curation.t2i.filters.min_side=32 (now 64)`."""
+    """Format a suggested setting with its current value: `curation.t2i.filters.min_side=32 (now 64)`."""
     now = present(recipe, path)
     shown = now if isinstance(now, str) else json.dumps(now).removesuffix(".0")
     return f"{path}{'' if value is None else f'={value}'} (now {shown})"
 
 
 def present(recipe: Recipe, path: str) -> Any:
-    """The value of a setting or section, by its dotted path."""
+    """Return the current value of a recipe's setting or section, given its dotted path."""
     node: Any = recipe
     for key in path.split("."):
         node = node[key] if isinstance(node, dict) else getattr(node, key)
@@ -180,9 +197,10 @@ def present(recipe: Recipe, path: str) -> Any:
 def _limits_for(
     rows: pa.Table, reason: str | None, rules: Sequence[Rule], limits: BaseModel
 ) -> dict[str, float]:
-    """Limits with which some of the rows meet all rules; none if the settings allow no such values.
+    """Return relaxed limits, by setting name, with which some of the rejected rows would pass all rules.
 
-    A limit changes only if it lets no row through, and then as far as it takes for half of them.
+    A limit is changed only if it rejects all remaining rows. It is then relaxed until half of them pass. The
+    result is empty if the settings do not allow such values.
     """
     changes: dict[str, float] = {}
     left = np.ones(len(rows), bool)
@@ -203,7 +221,10 @@ def _limits_for(
 
 
 def _admitting(values: npt.NDArray[np.float64], is_minimum: bool, like: float) -> float:
-    """A limit that half of the values meet: a whole number if `like` is one, else with two digits."""
+    """Return a lower or upper limit that at least half of the values satisfy.
+
+    The limit is rounded to an integer if `like` is an integer, and otherwise to two significant digits.
+    """
     middle = float(np.quantile(values, 0.5, method="lower" if is_minimum else "higher"))
     rounding = ROUND_FLOOR if is_minimum else ROUND_CEILING
     limit = Decimal(repr(middle))
@@ -212,7 +233,7 @@ def _admitting(values: npt.NDArray[np.float64], is_minimum: bool, like: float) -
 
 
 def _source(recipe: Recipe, family: str, record: str) -> tuple[str, str]:
-    """The setting of the source that a record comes from, and how to look at that source."""
+    """Return the recipe key of a record's source, and a hint on how to inspect that source."""
     family = BUILT_FROM.get(family, family)
     family = "t2i" if getattr(recipe.sources, family) in (None, "t2i") else family
     setting, source = f"sources.{family}", getattr(recipe.sources, family)

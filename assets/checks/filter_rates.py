@@ -1,4 +1,4 @@
-"""Warnings that a filter does far more or far less than its user is likely to expect."""
+"""This module defines the checks that warn if a filter rejects most records, or has no data to filter on."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ _TEXTS = ("caption", "instruction", "reasoning")
 def _keeps_most(output: Published) -> Verdict:
     counts = output.manifest.counts
     reason, number = next(iter(Counter(counts.rejected).most_common(1)), ("", 0))
-    # If nothing is kept, `not_empty` says so.
+    # If nothing is kept, the check `not_empty` reports that instead.
     if output.context is None or not counts.kept or 2 * number <= counts.total or reason == "alone":
         return Verdict(True, counts.describe())
     why = f"{number:,} of {counts.total:,} records are rejected as {reason}. If that is not intended: "
@@ -44,6 +44,7 @@ def _has_input(output: Published) -> Verdict:
 
 
 def _missing(output: Published, found: list[str]) -> str | None:
+    """Return a warning if the texts or metadata in `found` lack what the plug-in scores, or else None."""
     plugin, total = output.settings.plugin, output.manifest.counts.total
     keys = sorted({key for one in found[:100] for key in json.loads(one)}) if plugin.of == "metadata" else []
     hint = f"Their metadata has the keys {', '.join(keys)[:200]}" if keys else "See `nextscale inspect`"

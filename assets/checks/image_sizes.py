@@ -1,7 +1,8 @@
-"""Warn of images that pass curation but are too small for a level, as soon as their sizes are measured.
+"""This module warns about images that pass curation but are too small for a training resolution (level).
 
-Extraction leaves them out as `too_small`, but only after the tokenizer was trained. Images that a model only
-reads, as in dialogues, can have any size.
+The warning comes as soon as the sizes are measured. Token extraction rejects such images as `too_small`, but
+only after the tokenizer has been trained. Images that the model only reads, as in dialogues, can have any
+size.
 """
 
 from __future__ import annotations
@@ -21,16 +22,22 @@ from nextscale.jobs.recipe import Recipe
 from nextscale.jobs.tokenizer.settings import Level
 
 Sizes = npt.NDArray[np.float64]
-"""Width and height in pixels, a row for each image or schedule."""
+"""An array of shape (N, 2) with the width and height in pixels of each image or scale schedule."""
 
 MEASURED_BY: dict[str, tuple[Family, str]] = {
     key: (spec.name, setting) for spec in FAMILY_SPECS for key, setting in spec.min_side_settings.items()
 }
-"""The stages that first know the sizes of a family's usable images, with the setting that admits them."""
+"""The first stages that know the sizes of a family's usable images.
+
+Each asset key maps to the family, and to the path of the setting for the minimum side length.
+"""
 
 
 def admitted(keys: Iterable[str], recipe: Recipe) -> Iterator[str]:
-    """For stages that have not run yet: a line for each that admits images which no level can use."""
+    """Yield a warning for each stage whose minimum side length admits images too small for every level.
+
+    This reads only the recipe, so it works for stages that have not run yet.
+    """
     for key in (key for key in keys if key in MEASURED_BY):
         sides, setting = (
             {name: _side_needed(recipe.levels[name]) for name in _levels(key, recipe)},
@@ -43,23 +50,26 @@ def admitted(keys: Iterable[str], recipe: Recipe) -> Iterator[str]:
 
 
 def _levels(key: str, recipe: Recipe) -> list[str]:
-    """The levels at which a training generates the images of one of these stages."""
+    """Return the resolution levels at which the model learns to generate the images of the stage `key`."""
     levels = recipe.levels_of(MEASURED_BY[key][0])
-    # Reasoning is written about the text-to-image data, and measures no size of its own.
+    # Reasoning is written for the text-to-image images, so that family has no size check of its own.
     if key == "t2i/filtered" and recipe.curation.thinking and recipe.curation.thinking.share:
         levels += recipe.levels_of("thinking")
     return list(dict.fromkeys(levels))
 
 
 def _side_needed(level: Level) -> int:
-    """The shorter side in pixels from which an image of any shape is large enough for a level."""
+    """Return the shorter side, in pixels, that makes an image of any shape large enough for a level."""
     from nextscale.jobs.media.images import MAX_ENLARGEMENT
 
     return math.ceil(float(_sizes_of(level).min(axis=1).max()) / MAX_ENLARGEMENT)
 
 
 def _too_small(images: Sizes, level: Level) -> int:
-    """How many images extraction will leave out; it fits each to the schedule of the nearest aspect ratio."""
+    """Count the images that token extraction will reject as too small for a level.
+
+    Extraction resizes each image to the scale schedule with the nearest aspect ratio.
+    """
     from nextscale.jobs.media.images import MAX_ENLARGEMENT
 
     schedules = _sizes_of(level)
@@ -73,7 +83,7 @@ def _sizes_of(level: Level) -> Sizes:
 
 
 def _generated(rows: pa.Table) -> Sizes:
-    """The sizes in a catalogue; of an edit, which has several, that of its result."""
+    """Return the width and height of each row's image. For an edit, this is the size of the result image."""
     sides: list[Sequence[int | list[int]]] = [rows[name].to_pylist() for name in ("width", "height")]
     return np.array(
         [[one[-1] if isinstance(one, list) else one for one in side] for side in sides], np.float64
@@ -103,7 +113,8 @@ def _large_enough(output: Published) -> Verdict:
         fixes.append(
             f"or train on all at a lower resolution with levels.{name}.scales={scales} (now {level.scales})"
         )
-    if len(counts) == len(levels) and counts[name] < len(images):  # no other level has a use for them
+    # Suggest rejecting the images only if no other level can use them.
+    if len(counts) == len(levels) and counts[name] < len(images):
         fixes.append(f"or reject them in curation with {change(recipe, MEASURED_BY[key][1], side)}")
     return Verdict(False, f"{what}. {', '.join(fixes)}", {f"too_small/{one}": n for one, n in counts.items()})
 

@@ -1,4 +1,7 @@
-"""The checks that a stage keeps something: a warning for one drop, a failure for all drops together."""
+"""This module defines the checks that a stage keeps at least one record.
+
+A single empty drop gives a warning. If all drops of a required stage are empty, a blocking check fails.
+"""
 
 from __future__ import annotations
 
@@ -16,13 +19,17 @@ _MOST_REASONS = 3
 
 
 def is_derived(asset: Checked, recipe: Recipe) -> bool:
-    """Whether a stage makes more of the text-to-image data, instead of curating a source of its own."""
+    """Return whether a stage derives its records from other curated data, instead of from its own source."""
     family = _family(asset)
     return asset.family != family or not _has_source(family, recipe)
 
 
 def is_needed(asset: Checked, recipe: Recipe) -> bool:
-    """Whether a stage must keep something: it curates a source, or is all that a mixed family has."""
+    """Return whether the project requires a stage to keep at least one record.
+
+    This is true if the stage curates a source. It is also true for a derived stage whose family is in a
+    training mixture and has no source of its own.
+    """
     family = _family(asset)
     mixed = {portion.family for stage in recipe.stages.values() for portion in stage.portions.values()}
     return not is_derived(asset, recipe) or (family in mixed and not _has_source(family, recipe))
@@ -37,7 +44,7 @@ def _has_source(family: str, recipe: Recipe) -> bool:
 
 
 def all_empty(output: Published) -> list[Published]:
-    """The outputs of an asset for all drops, if all are finished and none kept a record; else none."""
+    """Return an asset's outputs for all drops if they are all finished and empty, or else an empty list."""
     if output.manifest.counts.kept or output.context is None:
         return []
     found = []
@@ -49,7 +56,10 @@ def all_empty(output: Published) -> list[Published]:
 
 
 def why_empty(outputs: Sequence[Published]) -> str:
-    """Why outputs of a stage kept nothing, and the likeliest fix; empty if an earlier stage is to blame."""
+    """Return a message that explains why a stage's outputs kept no record, and suggests a fix.
+
+    The message is empty if an earlier stage passed on no records.
+    """
     if not (fed := [output for output in outputs if _was_fed(output)]):
         return ""
     counts = sum((output.manifest.counts for output in fed), Counts())
@@ -58,7 +68,7 @@ def why_empty(outputs: Sequence[Published]) -> str:
         return f"there is no record{drops}. {advise(fed[0], None)}"
     reasons = Counter(counts.rejected) + Counter(errored=counts.errored)
     most = ", ".join(f"{reason} {number:,}" for reason, number in reasons.most_common(_MOST_REASONS))
-    # Most records are not chosen even when all goes well, so that explains least.
+    # Most records are `not_chosen` even when all goes well, so prefer any other reason.
     cause = max(reasons, key=lambda reason: (reason != "not_chosen", reasons[reason]))
     output = max(fed, key=lambda one: one.manifest.counts.rejected.get(cause, one.manifest.counts.errored))
     rows = output.catalogue().select(["source", "status", "reason", "detail"]).to_pylist()
@@ -70,7 +80,7 @@ def why_empty(outputs: Sequence[Published]) -> str:
 
 
 def _was_fed(output: Published) -> bool:
-    """Whether the stage had anything to work on."""
+    """Return whether a stage received any records, or reads raw data directly."""
     assert output.context is not None
     first = output.context.asset.inputs[0]
     if output.manifest.counts.total or first.startswith("raw/"):

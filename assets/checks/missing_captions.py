@@ -1,4 +1,4 @@
-"""Refuse a source without captions before it is curated, unless a model is to write them."""
+"""This module rejects a source without captions before curation starts, unless a model will write them."""
 
 from __future__ import annotations
 
@@ -11,10 +11,12 @@ from nextscale.jobs.vlm.settings import Asked
 
 
 def require_captions(recipe: Recipe, home: str) -> None:
-    """Look for a caption in the discovered text-to-image source. Usually, the first record has one.
+    """Raise an error if the text-to-image source needs captions but has none.
+
+    The search stops at the first caption, which is usually in the first record.
 
     Raises:
-        UserError: there are images, but no caption, and no model writes any.
+        UserError: the source has images but no captions, and the recipe does not generate any.
     """
     model, captions = recipe.vlm, recipe.curation.t2i.captions
     if (
