@@ -1,4 +1,4 @@
-"""The reasons that `status` gives for outputs of earlier releases that are outdated or stale."""
+"""This module provides the reasons that `status` shows for outdated or stale outputs of earlier releases."""
 
 from __future__ import annotations
 
@@ -6,13 +6,13 @@ from nextscale.assets.compat.first_release import VERSION
 from nextscale.assets.job_asset import JobAsset
 
 STAND_IN_CAUSE = f"nextscale {VERSION} had no such stage"
-"""The reason why a stand-in is outdated."""
+"""The reason shown for an output that is outdated because release 0.1.0 did not have its stage."""
 
 UNRECORDED_CAUSE = "made with other settings or inputs, before nextscale 0.2.0 recorded them"
-"""The reason why an output without a recorded origin is stale."""
+"""The reason shown for a stale output whose settings and inputs were never recorded."""
 
 _CORRECTED_IN_0_1_1 = {"training": ["the loss now includes the first token after a conditioning image"]}
-"""By group."""
+"""Descriptions of the fixes in release 0.1.1, by asset group."""
 
 
 def describe_legacy_code(asset: JobAsset) -> tuple[str, list[str]]:

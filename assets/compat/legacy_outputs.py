@@ -1,4 +1,4 @@
-"""The ways in which legacy outputs are treated differently from others.
+"""This module handles the special cases for legacy outputs, which release 0.1.0 built.
 
 In a home without legacy outputs, no function here has any effect.
 """
@@ -16,29 +16,32 @@ from nextscale.jobs.recipe import Recipe
 
 
 def is_legacy_version(version: str) -> bool:
-    """Return whether the job version of an output marks it as a legacy output."""
+    """Return whether an output's job version marks it as a legacy output, built by release 0.1.0."""
     return version == VERSION
 
 
 def is_stand_in(place: Place) -> bool:
-    """Return whether an output only borrows the folder of its input, because the home predates its stage.
+    """Return whether an output only borrows its input's folder, because release 0.1.0 lacked its stage.
 
-    Code that lists or records folders must skip a stand-in, or it would attribute the folder to two assets.
+    Code that lists or records folders must skip such a stand-in, or it would attribute the folder to two
+    assets.
     """
     return place.older == VERSION and place.asset.key == LATER_STAGE
 
 
 def can_be_checked(place: Place) -> bool:
-    """Return whether the current checks can read all files of an output."""
+    """Return whether the current checks can read an output's files, which is false for legacy outputs."""
     return place.older != VERSION
 
 
 def is_exempt_from_checks(place: Place, last: Record | None) -> bool:
-    """Return whether an output is accepted without checks: they cannot read it, and none has failed on it.
+    """Return whether an output is accepted without running its checks.
+
+    This applies to a legacy output, which the current checks cannot read, unless a check has failed on it.
 
     Args:
         place: a finished output.
-        last: the latest materialization of its asset and partition.
+        last: the latest materialisation of its asset and partition.
     """
     tags = last.tags if last else {}
     has_failed = (tags.get("dagster/data_version"), tags.get(CHECKS_TAG)) == (place.content, "failed")
@@ -46,7 +49,7 @@ def is_exempt_from_checks(place: Place, last: Record | None) -> bool:
 
 
 def retire_legacy_outputs(project: Project, key: str) -> None:
-    """If the user asked to rebuild an asset, keep later runs from going back to its legacy outputs."""
+    """Stop later runs from using an asset's legacy outputs, if the user asked to rebuild that asset."""
     if project.old_home and key in project.rebuild:
         mark_rebuilt(project.home, key)
 
@@ -62,6 +65,6 @@ def find_legacy_output(project: Project, folder: str) -> tuple[Place, Recipe] | 
 
 
 def find_legacy_recipe(project: Project, wanted_id: str) -> Recipe | None:
-    """Return the legacy recipe if it has this id, or else None. The history of recipes may lack it."""
+    """Return the home's legacy recipe if it has this id, or else None. The recipe history may lack it."""
     old = project.old_home
     return old.recipe if old and wanted_id == recipe_id(old.recipe) else None

@@ -1,4 +1,7 @@
-"""The recipe file of a legacy home. It is kept unchanged, because the home's outputs are found from it."""
+"""This module recognises the recipe file of a legacy home, which release 0.1.0 wrote.
+
+The file is kept unchanged, because it is needed to locate the home's outputs.
+"""
 
 import re
 
@@ -7,6 +10,6 @@ LEGACY_RECIPE = "recipes/0.1.0.yaml"
 
 
 def is_legacy_recipe(stored: bytes) -> bool:
-    """Return whether the content of a stored recipe file is that of a legacy home."""
+    """Return whether release 0.1.0 wrote a stored recipe file, given the file's content."""
     # Every release stores all keys, and release 0.1.0 had no `device`.
     return bool(re.search(rb"^ray_address:", stored, re.M)) and not re.search(rb"^device:", stored, re.M)

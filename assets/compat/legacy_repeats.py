@@ -1,4 +1,4 @@
-"""Recognise a costly job that would only repeat a legacy output."""
+"""This module recognises a training or model queries that would only repeat an output of release 0.1.0."""
 
 from __future__ import annotations
 
@@ -26,7 +26,10 @@ def explain_legacy_repeat(project: Project, asset: JobAsset, then: Origin | None
 
 
 def _is_old_recipe_of(project: Project, asset: JobAsset) -> bool:
-    """Whether release 0.1.0 had these settings for an asset and all before it, and it was never rebuilt."""
+    """Return whether an asset and all its upstream assets still have the settings of the 0.1.0 recipe.
+
+    The result is False if the user has ever asked to rebuild the asset.
+    """
     old = project.old_home
     if old is None or asset.key in read_rebuilt(project.home):
         return False
@@ -38,7 +41,10 @@ def _is_old_recipe_of(project: Project, asset: JobAsset) -> bool:
 
 
 def _has_forgotten(project: Project, then: Origin, now: Origin) -> bool:
-    """Whether documents were forgotten between two trainings, which the recipe does not show."""
+    """Return whether two trainings' packs excluded different forgotten documents.
+
+    The recipes do not show this difference, so the packs' recorded settings are compared.
+    """
     key = now.asset.replace("training/", "packs/", 1)
     packs = [storage.join(project.home, folder) for one in (then, now) for folder in one.inputs.get(key, ())]
     origins = filter(None, (find_origin(project, folder) for folder in packs))

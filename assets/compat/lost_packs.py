@@ -1,6 +1,7 @@
-"""The warning about stages that release 0.1.1 trained on only some of each step's packs.
+"""This module warns about stages that a bug in release 0.1.1 trained on only some of each step's packs.
 
-The settings that caused it are in no fingerprint, so a version of the asset cannot tell these stages apart.
+The settings that triggered the bug are in no fingerprint, so a new job version cannot single out the affected
+stages.
 """
 
 from __future__ import annotations
@@ -13,7 +14,11 @@ from nextscale.jobs.train.settings import _ALL_PACKS, _LOSSY_FROM
 
 
 def lost_packs(project: Project, key: str, folder: str | None) -> Iterator[str]:
-    """A line if an asset's output is such a stage, as far as its settings are still the recipe's."""
+    """Yield a warning if release 0.1.1 trained the stage in `folder` on only some of each step's packs.
+
+    The bug required optimizer offloading and a ZeRO stage above 1. This function assumes that the current
+    recipe still has the settings that the stage was trained with.
+    """
     stage = project.recipe.stages.get(key.removeprefix("training/"))
     if not (folder and stage and stage.offload_optimizer and stage.zero_stage > 1):
         return

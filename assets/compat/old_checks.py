@@ -1,6 +1,7 @@
-"""Checks under the names that release 0.1.0 gave them, for alerts and queries that use those.
+"""This module reports renamed checks under their names from release 0.1.0, for existing alerts and queries.
 
-Each reports the verdicts of the checks that replaced it, so nothing is read twice. Only Dagster has them.
+Each old check repeats the verdicts of the checks that replaced it, so no file is read twice. The old checks
+exist only in Dagster.
 """
 
 from __future__ import annotations
@@ -18,11 +19,11 @@ _REPLACED: dict[str, dict[str, tuple[str, ...]]] = {
     "subject/embedded": {"embeddings": ("embeddings_whole",)},
     "subject/candidates": {"similarity_holds": ("thresholds_hold", "pairs_per_picture")},
 }
-"""By asset and old name, today's checks."""
+"""The names of the current checks that replace each old check, by asset key and old name."""
 
 
 def old_check_specs(asset: str, key: dg.AssetKey) -> list[dg.AssetCheckSpec]:
-    """An asset's checks with old names; `key` is Dagster's for it."""
+    """Return Dagster's specs for an asset's deprecated check names. `key` is the asset's key in Dagster."""
     return [
         dg.AssetCheckSpec(old, asset=key, description=_deprecated(new), blocking=True)
         for old, new in _REPLACED.get(asset, {}).items()
@@ -30,7 +31,7 @@ def old_check_specs(asset: str, key: dg.AssetKey) -> list[dg.AssetCheckSpec]:
 
 
 def old_check_results(key: str, verdicts: Sequence[tuple[Check, Verdict]]) -> list[dg.AssetCheckResult]:
-    """Their results, given the verdicts of today's checks."""
+    """Return Dagster's results for an asset's deprecated checks, from the verdicts of their replacements."""
     by_name = {check.name: verdict for check, verdict in verdicts}
     return [
         dg.AssetCheckResult(

@@ -29,5 +29,5 @@ def list_legacy_names(source: Source | None, names: Iterable[str]) -> list[str]:
         for name in names
         for root in roots(source)
         if root.has(name)
-        for mark in "#/"  # in a folder of images, and elsewhere
+        for mark in "#/"  # Release 0.1.0 used `#` in a folder of images, and `/` elsewhere.
     ]

@@ -1,7 +1,7 @@
-"""Whether a home has already trained a pretrained model with some text tokenizer.
+"""This module detects whether a home has already trained a pretrained model with a given text tokenizer.
 
-Before 0.2.0, the shipped recipes gave every pretrained model the built-in text tokenizer. That combination is
-refused now, except in a home that has already trained with it.
+Before release 0.2.0, the shipped recipes gave every pretrained model the built-in text tokenizer. That
+combination is refused now, except in a home that has already trained with it.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ _KEYS = ("pretrained", "text_tokenizer")
 
 
 def was_trained(home: str, recipe: Recipe) -> bool:
-    """Whether one of the recipe's stages has begun with the same model and the same text tokenizer."""
+    """Return whether a stage of the recipe has begun training with the same base model and text tokenizer."""
     begun = [
         name for name in storage.list_folders(storage.join(home, "checkpoints")) if name in recipe.stages
     ]
@@ -33,7 +33,8 @@ def was_trained(home: str, recipe: Recipe) -> bool:
             wanted = as_compared(recipe.model)
             models = (json.loads(storage.read_bytes(file.uri))["settings"]["model"] for file in origins)
             return any(all(model[key] == wanted[key] for key in _KEYS) for model in models)
-        # Until this release writes to it, a home has only its recipe, whose paths may have moved.
+        # Until a current release writes to it, an old home has only its recipe. The paths in it may have
+        # moved, so only their last parts are compared.
         stored = load_stored(storage.find_bytes(storage.join(home, CURRENT)) or b"")["model"]
         return bool(begun) and all(
             PurePath(stored[key]).name == PurePath(getattr(recipe.model, key)).name for key in _KEYS

@@ -1,8 +1,8 @@
-"""Which outputs of release 0.1.0 stand for today's assets.
+"""This module decides which outputs of release 0.1.0 are adopted, that is, reused for the current assets.
 
-One does as long as its settings and data, and those of everything before it, are what they were. Today's jobs
-read the release's models, tokens, packs and curated documents, but not its catalogues from the middle of
-curation: those are made again when something needs them.
+An output is adopted as long as its settings and data are unchanged, and those of all its upstream outputs
+too. The current jobs can read the release's models, tokens, packs and curated documents. They cannot read its
+intermediate curation catalogues, so those are rebuilt when a job needs them.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ from nextscale.jobs.sources.settings import Source
 from nextscale.jobs.sources.shards import read_shards
 
 _REBUILT = "recipes/0.1.0-rebuilt.json"
-"""The assets that a user has asked to rebuild."""
+"""The path in the home of the list of assets whose 0.1.0 outputs the user has asked to rebuild."""
 
 
 def adopt(
@@ -38,7 +38,10 @@ def adopt(
     rebuild: Collection[str],
     find_listings: Callable[[Family], Mapping[str, str]],
 ) -> dict[Key, OldOutput]:
-    """The old outputs that stand for those of a recipe's assets, apart from the assets in `rebuild`."""
+    """Return the outputs of release 0.1.0 that a recipe can reuse, by asset key and partition.
+
+    The assets in `rebuild`, and the assets that were rebuilt earlier, are left out.
+    """
     rebuilt = {*rebuild, *read_rebuilt(old.home)}
     read = _inputs(assets, drops)
     same = _same_listings(old, recipe, find_listings)
@@ -64,13 +67,13 @@ def adopt(
 
 
 def mark_rebuilt(home: str, key: str) -> None:
-    """Adopt no output of an asset from now on."""
+    """Record in the home that an asset was rebuilt, so that its 0.1.0 outputs are never used again."""
     text = json.dumps({"format": 1, "assets": sorted({key, *read_rebuilt(home)})})
     storage.publish_bytes(storage.join(home, _REBUILT), text.encode())
 
 
 def read_rebuilt(home: str) -> list[str]:
-    """The keys of the assets that were marked."""
+    """Return the keys of the assets whose 0.1.0 outputs must no longer be used, because they were rebuilt."""
     uri = storage.join(home, _REBUILT)
     data = storage.find_bytes(uri) or b'{"assets": []}'
     require_json_format(data, 1, "the list of rebuilt assets", uri)
@@ -82,7 +85,7 @@ def read_rebuilt(home: str) -> list[str]:
 
 
 def _inputs(assets: Mapping[str, JobAsset], drops: Drops) -> dict[Key, dict[str, list[str | None]]]:
-    """The partitions that each output reads of each input; inputs first."""
+    """Return the partitions that each output reads from each of its inputs, in dependency order."""
     found = {}
     for asset in assets.values():
         for part in partition_keys(asset.partitioning, asset.levels, drops[asset.family]):
@@ -94,12 +97,13 @@ def _inputs(assets: Mapping[str, JobAsset], drops: Drops) -> dict[Key, dict[str,
 
 
 def _is_readable(asset: JobAsset) -> bool:
+    """Return whether the current jobs can read the files that release 0.1.0 wrote for an asset."""
     return bool(asset.tokens) or not asset.group.startswith("curation")
 
 
 def _has_same_settings(old: OldHome, recipe: Recipe, asset: JobAsset, partition: str | None) -> bool:
     if recipe == old.stored_recipe:
-        return True  # wherever its relative paths lead from here
+        return True  # An identical recipe matches, wherever its relative paths now lead.
     was = old.assets[asset.key]
     before = was.earlier_drops, was.compared_settings(old.recipe, partition)
     return before == (asset.earlier_drops, asset.compared_settings(recipe, partition))
@@ -108,7 +112,7 @@ def _has_same_settings(old: OldHome, recipe: Recipe, asset: JobAsset, partition:
 def _same_listings(
     old: OldHome, recipe: Recipe, find_listings: Callable[[Family], Mapping[str, str]]
 ) -> set[Key]:
-    """The drops whose files have not changed, as far as the last discovery knows."""
+    """Return the raw data keys and drops whose files are unchanged since 0.1.0, as of the last discovery."""
     same: set[Key] = set()
     before, sources = old.recipe.sources.given(), recipe.sources.given()
     for family in sources.keys() & before.keys():
@@ -124,7 +128,10 @@ def _same_listings(
 
 
 def _files(listing: str, source: Source) -> set[tuple[str, int, str]]:
-    """Name, size and version of a drop's files. The release listed them by location, today's by name."""
+    """Return the name, size and version of each file in a drop's listing.
+
+    Release 0.1.0 listed files by location, so locations are converted to names relative to the source.
+    """
     return {
         (root.name(file.uri), file.bytes, file.version)
         for shard in read_shards(listing)

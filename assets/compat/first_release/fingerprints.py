@@ -1,4 +1,4 @@
-"""The outputs that release 0.1.0 made for the recipe that it stored in a home."""
+"""This module locates the outputs of release 0.1.0, by recomputing their fingerprints from its recipe."""
 
 from __future__ import annotations
 
@@ -23,38 +23,41 @@ from nextscale.jobs.recipe import Recipe
 from nextscale.jobs.sources.discover import raw_asset
 
 LATER_STAGE, BEFORE_IT = "t2i/deduplicated", "t2i/balanced"
-"""The release lacked the first, so the output of the second stands for it."""
+"""The stage that release 0.1.0 lacked, and the preceding stage whose output is used in its place."""
 
 Key = tuple[str, str | None]
-"""An asset's key and a partition."""
+"""An asset key and a partition key, which together identify an output."""
 
 
 @dataclass(frozen=True)
 class OldOutput:
-    """An output, or a training that has begun."""
+    """An output of release 0.1.0: either a finished output, or a training that has begun."""
 
     folder: str
     content: str | None
-    """The hash of its manifest; None while it is not finished."""
+    """The hash of the output's manifest, or None if the output is not finished."""
     partitions: dict[str, list[str | None]] = field(default_factory=dict)
-    """Those that it read, by today's input."""
+    """The partitions that the output read from each input, by the input's current asset key."""
     upstream: dict[str, list[str]] = field(default_factory=dict)
-    """Their folders."""
+    """The folders of the output's inputs, by asset key."""
     version: ClassVar[str] = VERSION
 
 
 @dataclass(frozen=True)
 class OldHome:
-    """A home with a recipe of release 0.1.0."""
+    """A home that release 0.1.0 wrote, with its stored recipe and the outputs of that recipe."""
 
     home: str
     values: Values
-    """Of the recipe, as they were stored."""
+    """The raw values of the stored recipe, as parsed from its YAML file."""
     weights: Sequence[str] = ()
-    """The names of the weights in the home's present recipe."""
+    """The names or paths of the model weights in the home's current recipe."""
 
     def locate(self, name: str) -> str:
-        """Where weights are. The release stored relative paths, but not the folder that it ran in."""
+        """Return the absolute path of the weights that the old recipe names, or `name` if none is found.
+
+        Release 0.1.0 stored relative paths but not its working directory, so several candidates are tried.
+        """
         if storage.is_absolute(name) or f"{name}/".startswith(BUILTIN):
             return name
         ending = "/" + "/".join(part for part in name.split("/") if part.strip("."))
@@ -63,24 +66,24 @@ class OldHome:
 
     @cached_property
     def recipe(self) -> Recipe:
-        """The recipe in today's terms."""
+        """The old recipe as a current `Recipe`, with the paths of its weights resolved."""
         return map_places(self.stored_recipe, str, self.locate)
 
     @cached_property
     def stored_recipe(self) -> Recipe:
-        """The same with its paths as they were stored."""
+        """The old recipe as a current `Recipe`, with its paths exactly as they were stored."""
         with warnings.catch_warnings():
-            warnings.simplefilter("ignore")  # old spellings in a file that nobody should edit
+            warnings.simplefilter("ignore")  # The file uses deprecated keys, but the user should not edit it.
             return Recipe.model_validate(self.values | {"format": 1})
 
     @cached_property
     def assets(self) -> dict[str, JobAsset]:
-        """Today's assets of the recipe, by key."""
+        """The assets that the current code declares for the old recipe, by key."""
         return {asset.key: asset for asset in job_assets(self.recipe)}
 
     @cached_property
     def listings(self) -> dict[Key, OldOutput]:
-        """The raw data of every drop."""
+        """The source listings that release 0.1.0 stored, by raw data key and drop."""
         found: dict[Key, OldOutput] = {}
         for family in self.recipe.sources.given():
             area = storage.join(self.home, raw_asset(family))
@@ -92,7 +95,7 @@ class OldHome:
 
     @cached_property
     def drops(self) -> Drops:
-        """The drops of every family, in order."""
+        """The sorted names of the drops that release 0.1.0 discovered, for each family."""
         return {
             family: sorted(str(drop) for key, drop in self.listings if key == raw_asset(family))
             for family in FAMILIES
@@ -100,18 +103,18 @@ class OldHome:
 
     @cached_property
     def outputs(self) -> dict[Key, OldOutput]:
-        """The listings, and everything that was made from them."""
+        """The old recipe's listings and all outputs built from them, by asset key and partition."""
         found = dict(self.listings)
         for asset in self.assets.values():
             for partition in partition_keys(asset.partitioning, asset.levels, self.drops[asset.family]):
-                with suppress(KeyError, NotReadyError):  # an input was never made
+                with suppress(KeyError, NotReadyError):  # These errors mean that an input was never built.
                     if output := self._find(asset, partition, found):
                         found[asset.key, partition] = output
         return found
 
     @cached_property
     def keys(self) -> dict[str, Key]:
-        """The asset and partition of each folder that a job made."""
+        """A mapping from the folder of each output that a job built to its asset key and partition."""
         made = (key for key in self.outputs if key[0] in self.assets and key[0] != LATER_STAGE)
         return {self.outputs[key].folder: key for key in made}
 

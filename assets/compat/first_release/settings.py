@@ -1,6 +1,7 @@
-"""What release 0.1.0 hashed into each asset's fingerprint, given the values of the recipe that it stored.
+"""This module reproduces the settings that release 0.1.0 hashed into each asset's fingerprint.
 
-This describes a release, so it never changes.
+Its functions take the raw values of the recipe that the release stored. The module describes a past release,
+so its behaviour must never change.
 """
 
 from __future__ import annotations
@@ -21,7 +22,7 @@ _VERSIONS = {
     "understanding/checked text tokens",
     "4": "packs",
 }
-"""Asset keys, or their first parts, by version; all others had version 1."""
+"""The asset keys or key prefixes that had each job version in release 0.1.0. All others had version 1."""
 
 _VLM_SPEED = (
     "base_url api_key concurrency requests_per_minute timeout retry_wait input_price output_price engines "
@@ -46,13 +47,13 @@ _WEIGHTS = {"pretrained", "text_tokenizer", "vgg16", "inception", "weights", "cl
 
 
 def version_of(key: str) -> str:
-    """The version of an asset's job."""
+    """Return the version that an asset's job had in release 0.1.0."""
     names = {key, key.partition("/")[0]}
     return next((version for version, keys in _VERSIONS.items() if names & set(keys.split())), "1")
 
 
 def source_of(recipe: Values, family: str) -> Values:
-    """A family's source."""
+    """Return a family's source settings from a raw 0.1.0 recipe, resolving a reference to another family."""
     source: Values | str = recipe["sources"][family]
     return recipe["sources"][source] if isinstance(source, str) else source
 
@@ -60,7 +61,10 @@ def source_of(recipe: Values, family: str) -> Values:
 def settings_of(
     recipe: Values, key: str, partition: str | None, locate: Callable[[str], str] = str
 ) -> Values:
-    """The settings in the fingerprint of an output; `locate` says where weights with a name are.
+    """Return the settings that release 0.1.0 hashed into the fingerprint of an output.
+
+    Args:
+        locate: a function that returns the path of the model weights with a given name.
 
     Raises:
         KeyError: the release had no such asset.
@@ -180,7 +184,7 @@ def _tokenizer(recipe: Values, own: Values, name: str) -> Values:
 
 
 def _tokens(recipe: Values, partition: str | None) -> Values:
-    if partition is None:  # texts
+    if partition is None:  # Only text is unpartitioned.
         return _only(recipe["model"], "text_tokenizer") | {"level_name": None, "level": None}
     return _only(recipe["model"], "text_tokenizer context_mode") | {
         "tokens": _only(recipe["tokens"], "self_correction device"),
@@ -233,7 +237,10 @@ def _weights(settings: Values, section: str = "") -> Iterator[str]:
 
 
 def _file_versions(name: str) -> str | None:
-    """A hash of the sizes and modification times of local weights; None for a name on a hub."""
+    """Return a hash of the sizes and modification times of local weight files, or None if there are none.
+
+    A model on the Hugging Face Hub has no local path, and so gives None.
+    """
     place = Path(name).expanduser()
     if not place.exists():
         return None
