@@ -1,4 +1,9 @@
-"""Group `cards`: the data card of each stage, from the recipe and the outputs behind its packs."""
+"""This package declares the asset that writes the data card of each training stage.
+
+A *data card* is a publishable summary of a stage's training data: its sources, licences, filters and
+forgotten records. Read this file first. It collects the card's settings from the recipe and from the assets
+upstream of the stage's packs. `publishable.py` removes paths and secrets from these settings.
+"""
 
 from __future__ import annotations
 
@@ -24,12 +29,16 @@ _OF_PACKING = {"held_out", "max_tokens", "oversize", "repeats", "repeat_scarce"}
 
 
 def assets(recipe: Recipe, stage: str, earlier: Sequence[JobAsset]) -> list[JobAsset]:
-    """The card of a stage, given all assets up to its packs; none if the recipe has no `data_cards`."""
+    """Return the data card asset of a training stage, or an empty list if `data_cards` is off.
+
+    Args:
+        earlier: all assets up to and including the stage's packs.
+    """
     return [card_asset(recipe, stage, earlier)] if recipe.data_cards else []
 
 
 def card_asset(recipe: Recipe, stage: str, earlier: Sequence[JobAsset]) -> JobAsset:
-    """The same, whatever the recipe says."""
+    """Build the data card asset of a training stage, even if the recipe has `data_cards` turned off."""
     known = {asset.key: asset for asset in earlier}
     packs = known[f"packs/{stage}"]
     passed = set(_before(packs, known))
@@ -57,33 +66,42 @@ def card_asset(recipe: Recipe, stage: str, earlier: Sequence[JobAsset]) -> JobAs
 
 
 def dataset_settings(recipe: Recipe, documents: str, assets: Sequence[JobAsset]) -> CardSettings:
-    """What the card of an exported dataset tells, given the key of its documents and all assets."""
+    """Build the settings for the data card of an exported dataset.
+
+    Args:
+        documents: the key of the asset whose curated documents are exported.
+        assets: all assets of the recipe.
+    """
     known = {asset.key: asset for asset in assets}
     passed = set(_before(known[documents], known))
     return _settings(recipe, "", [asset for asset in assets if asset.key in passed], {})
 
 
 def _made_from(asset: JobAsset, known: Assets) -> list[JobAsset]:
-    """The assets whose records an asset goes on with."""
+    """Return the input assets whose records an asset processes further."""
     return [known[key] for key in asset.records_from or asset.inputs[:1] if key in known]
 
 
 def _before(asset: JobAsset, known: Assets) -> Iterator[str]:
-    """An asset and all that its records have passed through, the latest first."""
+    """Yield an asset's key, and then the keys of all upstream assets that its records passed through."""
     yield asset.key
     for one in _made_from(asset, known):
         yield from _before(one, known)
 
 
 def _by_drop(documents: JobAsset, known: Assets) -> list[JobAsset]:
-    """The assets that list some documents drop by drop: itself, or what it mixes."""
+    """Return the assets that list a dataset's documents per drop: the asset itself, or its inputs."""
     if documents.partitioning == "drop":
         return [documents]
     return [one for one in _made_from(documents, known) if one.partitioning == "drop"]
 
 
 def _licensor(recipe: Recipe, documents: JobAsset, known: Assets) -> str:
-    """The score of licences of the family that documents come from; else the stage with their metadata."""
+    """Return the key of the asset that knows the licences of a dataset's documents.
+
+    This is the family's licence score if it has one, and otherwise the stage that stores the source's
+    metadata.
+    """
     for name, score in _scores(recipe, documents.family).items():
         if score._label == "licence":
             return score_key(documents.family, name)
@@ -141,7 +159,10 @@ def _parts(source: Any) -> Mapping[str, Any]:
 
 
 def _conditions(portion: Any) -> dict[str, str]:
-    """`sources` are names of folders and files, so only their number is told."""
+    """Return the conditions that select the documents of a mixture's portion, as publishable text.
+
+    `sources` holds names of folders and files, so only their number is given.
+    """
     told = public_settings(portion, {"sources": True})
     told |= {"sources": f"{len(portion.sources)} named"} if portion.sources else {}
     return told | {name: _limit(one.min, one.max) for name, one in portion.scores.items()}

@@ -1,4 +1,7 @@
-"""Settings in words that may be published: only what is known to be no path and no secret is told."""
+"""This module formats settings for a public data card.
+
+It includes only the values that are known to be neither a path nor a secret.
+"""
 
 from __future__ import annotations
 
@@ -25,7 +28,10 @@ _HUB = "hf-hub:"
 
 
 def origin_of(source: OneSource) -> str:
-    """Where a source is. Names of folders and buckets are left out: they may name people and projects."""
+    """Return a publishable description of where a source's data comes from, such as "local files".
+
+    The names of folders and buckets are left out, because they may identify people and projects.
+    """
     if isinstance(source, Plugin):
         return f"the plug-in `{_target(source)}`"
     if not isinstance(source, Listed):
@@ -38,7 +44,10 @@ def origin_of(source: OneSource) -> str:
 
 
 def plugin_in_words(plugin: Plugin) -> str:
-    """Its target; for a built-in score with its options. Those of other plug-ins may hold keys."""
+    """Return a publishable description of a plug-in: its target and, for a built-in score, its options.
+
+    The options of other plug-ins are left out, because they may contain API keys.
+    """
     options: object = plugin.options
     told = public_settings(options) if isinstance(options, BaseModel) else {}
     return ", ".join([f"`{_target(plugin)}`", *(f"`{key}: {value}`" for key, value in told.items())])
@@ -49,10 +58,12 @@ def _target(plugin: Plugin) -> str:
 
 
 def public_settings(section: BaseModel, exclude: Mapping[str, Any] = {}) -> dict[str, str]:
-    """The numbers, switches, plain words and models of a section, by dotted key.
+    """Return the publishable values of a settings section as text, by dotted key.
+
+    Only numbers, booleans, plain words and the names of models and plug-ins are included.
 
     Args:
-        exclude: fields to leave out, as pydantic's `exclude`.
+        exclude: the fields to leave out, in the format of pydantic's `exclude`.
     """
     return dict(_fields(section, exclude))
 
@@ -82,7 +93,7 @@ def _model(name: str) -> str:
 
 
 def _plain(value: Any) -> str | None:
-    """None for what is empty, long, or anything but numbers and plain words."""
+    """Format a value as text, or return None if it is empty, long, or not only numbers and plain words."""
     if isinstance(value, bool):
         return str(value).lower()
     if isinstance(value, int | float):
