@@ -1,7 +1,7 @@
-"""The form for launching a training.
+"""This module defines the settings that users can enter in Dagster's launchpad when they start a training.
 
-Settings that say how it runs are part of no output's name, and apply to one run. Hyperparameters change the
-home's recipe. So what is launched is always what the recipe describes.
+Runtime settings are not part of any fingerprint, and apply to one run only. Hyperparameters are saved in the
+home's recipe. The training that is launched is therefore always the one that the recipe describes.
 """
 
 from __future__ import annotations
@@ -35,11 +35,18 @@ _HYPERPARAMETERS: dict[str, tuple[Any, str]] = {
     "lora_rank": (WHOLE_NUMBER, "Train a LoRA of this rank; 0: all weights."),
     "start_from": (str, "A model or checkpoint, such as `finetune/4f0c2a19@best`; empty: the default."),
 }
-"""They have no default, which would overwrite a recipe that has changed since Dagster loaded it."""
+"""The type and description of each hyperparameter that the launchpad accepts.
+
+The fields have no defaults, because a default would overwrite a recipe that has changed since Dagster loaded
+it.
+"""
 
 
 def form(asset: JobAsset, recipe: Recipe, hyperparameters: bool = False) -> dg.Field | None:
-    """Dagster's schema for an asset's settings that may be given at launch; None if there are none."""
+    """Return Dagster's config schema for the settings that an asset accepts at launch, or else None.
+
+    If `hyperparameters` is true, a training stage also accepts hyperparameters such as the learning rate.
+    """
     if asset.at_launch is None:
         return None
     name, shown = asset.at_launch
@@ -59,7 +66,9 @@ def form(asset: JobAsset, recipe: Recipe, hyperparameters: bool = False) -> dg.F
 
 
 def as_launched(project: Project, run_config: Mapping[str, Any]) -> Project:
-    """The project with the hyperparameters that a run was given for its stages; each of its steps needs them.
+    """Save the hyperparameters in a run's config to the home's recipe, and return the updated project.
+
+    Every step of the run must call this, so that all steps use the same recipe.
 
     Raises:
         UserError: a value is not allowed.
@@ -75,7 +84,7 @@ def as_launched(project: Project, run_config: Mapping[str, Any]) -> Project:
 
 
 def _convert(key: str, value: Any) -> Any:
-    """Convert a hyperparameter as its field does: a run's configuration is stored as it was typed."""
+    """Convert a hyperparameter to its field's type. Dagster stores a run's config as the user typed it."""
     kind = _HYPERPARAMETERS[key][0]
     if isinstance(kind, dict):
         return {name: kind[str].convert(one) for name, one in value.items()}
@@ -83,7 +92,7 @@ def _convert(key: str, value: Any) -> Any:
 
 
 def with_given(asset: JobAsset, spec: JobSpec[Any], given: Mapping[str, Any] | None) -> JobSpec[Any]:
-    """What an asset's job is told, with the settings that were given at launch.
+    """Return a job's spec with the runtime settings that the user entered in the launchpad.
 
     Raises:
         UserError: a value is not allowed.
@@ -99,6 +108,6 @@ def with_given(asset: JobAsset, spec: JobSpec[Any], given: Mapping[str, Any] | N
         first = error.errors()[0]
         what = ": ".join([*map(str, first["loc"]), first["msg"]])
         raise UserError(what, f"launching {asset.key}", "Correct it in the launchpad") from error
-    # Only what differs, so that settings which the recipe leaves to the GPUs stay unset.
+    # Update only the changed values, so that the settings which are chosen to fit the GPUs stay unset.
     changed = section.model_copy(update={key: new for key, new in valid if new != getattr(section, key)})
     return spec.model_copy(update={"settings": spec.settings.model_copy(update={name: changed})})

@@ -1,4 +1,4 @@
-"""Between the launch of a stage and its first step: say what it will train on, set up samples."""
+"""This module describes a training stage's data before its first step, and configures its preview images."""
 
 from __future__ import annotations
 
@@ -20,21 +20,24 @@ from nextscale.jobs.tokenizer.settings import Level
 from nextscale.jobs.train.settings import Previews
 
 WATCHED = "nextscale.jobs.evaluate.watched:run"
-"""The job of a stage that has `previews`."""
+"""The entry point of the training job that also generates preview images. Stages with `previews` use it."""
 
 _MUCH = 0.25
-"""A share of an image that is worth a line if cropping takes it."""
+"""The fraction of an image's area that cropping may remove before the image is counted in a warning."""
 
 
 def some_captioned(locator: Locator, drops: Drops) -> list[str]:
-    """The finished `t2i/captioned` of a few drops, the same that `prompts: captions` reads."""
+    """Return the folders of the finished `t2i/captioned` outputs for a few evenly spaced drops.
+
+    These are the same drops that an evaluation with `prompts: captions` reads.
+    """
     spread = drops["t2i"][:: math.ceil(len(drops["t2i"]) / CAPTIONS) or 1]
     places = (locator.find("t2i/captioned", drop) for drop in spread)
     return [place.folder for place in places if place and place.manifest]
 
 
 def with_previews(spec: JobSpec[Any], locator: Locator, captioned: list[str]) -> JobSpec[Any]:
-    """A stage that the recipe evaluates also samples while it trains."""
+    """Return a training's spec with settings for preview images, if the recipe evaluates its stage."""
     recipe, stage = locator.project.recipe, spec.settings.stage_name
     if stage not in recipe.evaluation.stages or (recipe.evaluation.prompts == "captions" and not captioned):
         return spec
@@ -44,7 +47,11 @@ def with_previews(spec: JobSpec[Any], locator: Locator, captioned: list[str]) ->
 
 
 def describe_data(place: Place, locator: Locator, captioned: list[str]) -> Iterator[str]:
-    """Lines about a stage's data: how much of what, the sheets of its images, and how many are cropped."""
+    """Yield log lines that describe a training stage's data.
+
+    They give the number of documents and epochs, the token mixture, the paths of the contact sheets, and the
+    number of heavily cropped images.
+    """
     recipe, name = locator.project.recipe, place.asset.key.removeprefix("training/")
     stage, packs = recipe.stages[name], locator.place(f"packs/{name}")
     figures = packs.manifest.metadata if packs.manifest else {}

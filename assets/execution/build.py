@@ -1,6 +1,10 @@
-"""Turn a JobAsset into a Dagster asset: reuse a finished output or run the job, then check and show it.
+"""This module turns each `JobAsset` into a Dagster asset.
 
-No postponed annotations here: Dagster reads the type of a step's `context` when it is defined.
+The asset's step reuses a finished output or runs the job. It then checks the output and reports it to
+Dagster.
+
+The module must not use postponed annotations, because Dagster reads the type of a step's `context` when the
+step is defined.
 """
 
 import time
@@ -57,31 +61,38 @@ from nextscale.jobs.fingerprints.pins import pin, pinned, revisions
 from nextscale.jobs.train.settings import TrainSettings
 
 REUSED = "reused"
-"""Metadata of a materialization: whether the output was already finished, so that nothing ran."""
+"""The materialisation metadata key that says whether the output was already finished, so that no job ran."""
 
 SECONDS = "seconds"
-"""Metadata of a materialization that was not reused: how long this attempt took, with its checks."""
+"""The materialisation metadata key for the duration of the step and its checks. Reused outputs lack it."""
 
 _KINDS = {"packing": ["packs"], "cards": ["data-card"], "training": ["model"]}
-"""By group. Dagster's graph shows only the last part of a key, which these three have in common."""
+"""The additional Dagster kind labels for each asset group.
+
+Dagster's graph shows only the last part of a key, which is the stage's name in all three groups.
+"""
 
 
 def build_assets(project: Project) -> list[dg.AssetsDefinition | dg.AssetSpec]:
-    """Every asset of a project's recipe, including the raw data."""
+    """Build the Dagster definitions of all assets in a project's recipe, including the raw data."""
     return _build_assets(project, job_assets(project.recipe))
 
 
 def _build_assets(project: Project, some: list[JobAsset]) -> list[dg.AssetsDefinition | dg.AssetSpec]:
-    """The raw data and some assets, among which must be all that they are made from."""
+    """Build the Dagster definitions of the raw data and of the assets in `some`.
+
+    The list must include the upstream assets of all its members.
+    """
     assets = {asset.key: asset for asset in some}
     raw = raw_assets(project.recipe, project.namespace, project.has_pages)
     return [*raw, *(_build_asset(asset, assets, project) for asset in assets.values())]
 
 
 def _build_asset(asset: JobAsset, assets: Mapping[str, JobAsset], project: Project) -> dg.AssetsDefinition:
-    """One asset. Its step runs the job through the recipe's launcher."""
+    """Build the Dagster definition of one asset, whose step runs the job through the recipe's launcher."""
     names, deps = project.namespace, []
-    # A card reads all that its packs were made from, and an edge from each would hide the rest of the graph.
+    # A data card reads every asset upstream of its packs. Only the first edge is shown, because the others
+    # would hide the rest of the graph.
     for key in asset.inputs[:1] if asset.group == "cards" else asset.inputs:
         partitioning, family = input_partitioning(key, assets)
         own = asset.partitioning if family == asset.family else "none"
@@ -128,12 +139,12 @@ def _build_asset(asset: JobAsset, assets: Mapping[str, JobAsset], project: Proje
 
 
 def asset_key(key: str) -> dg.AssetKey:
-    """Dagster's key for one of our assets, without a prefix."""
+    """Convert an asset key such as `t2i/filtered` to Dagster's `AssetKey`, without a project prefix."""
     return UNPREFIXED.key(key)
 
 
 def run_checks(place: Place, manifest: Manifest, project: Project) -> list[tuple[Check, Verdict]]:
-    """Every check of an output with its verdict."""
+    """Run all checks of a finished output, and return each check with its verdict."""
     output = published(place, manifest, project)
     return [(check, check.run(output)) for check in place.asset.checks]
 
@@ -181,7 +192,8 @@ def _materialize(
     return dg.MaterializeResult(
         metadata=output_metadata(asset.key, place.folder, manifest, metadata, project.has_pages),
         data_version=dg.DataVersion(manifest.hash),
-        # Dagster's own code version is that of the recipe that it loaded, which a launch may have changed.
+        # Dagster would use the code version of the recipe that it loaded, but hyperparameters from the
+        # launchpad may have changed that recipe.
         tags={
             CHECKS_TAG: "passed" if passed else "failed",
             "dagster/code_version": asset.code_version(project.recipe),
@@ -249,7 +261,7 @@ def _check_remaining_steps(
 ) -> None:
     """Check the GPUs, models and plug-ins of a training and of all later steps of its run.
 
-    A run from the UI must not train for days before a later step finds a wrong model or plug-in.
+    Otherwise a run from the UI could train for days before a later step finds a wrong model or plug-in.
     """
     keys = context.job_def.asset_layer.selected_asset_keys
     assets = list(dropwhile(lambda one: one.key != asset.key, job_assets(project.recipe)))
@@ -307,7 +319,7 @@ def _launch_job(
     Returns:
         The output's manifest, and whether the other process wrote it.
     """
-    # The lock is in the home if possible, where runs of all Dagster instances meet.
+    # Keep the lock in the home if it is local, so that the runs of all Dagster instances share it.
     locks = instance.root_directory if storage.is_remote(project.home) else dagster_home(project.home)
     try:
         with (

@@ -18,7 +18,7 @@ _INTERRUPTS = ("KeyboardInterrupt", "DagsterExecutionInterruptedError")
 
 
 def mark_canceling(instance: dg.DagsterInstance, run_id: str, reason: str) -> None:
-    """Set the status of a running run to CANCELING. Any other run stays as it is."""
+    """Set a run's status to CANCELING if the run is in progress, and otherwise do nothing."""
     run = instance.get_run_by_id(run_id)
     if run and run.status == dg.DagsterRunStatus.STARTED:
         instance.report_run_canceling(run, reason)
@@ -28,17 +28,17 @@ def mark_canceling(instance: dg.DagsterInstance, run_id: str, reason: str) -> No
 def canceling_on_request(
     instance: dg.DagsterInstance, run_id: str, parent: dg.DagsterRun | None
 ) -> Iterator[None]:
-    """Cancel the run that the block executes in this process, if a signal interrupts it.
+    """Mark the run that the `with` block executes as canceled, and not failed, if a signal interrupts it.
 
-    Runs that Dagster launches itself do not get this. For them, an unexpected signal such as an eviction
+    Runs that Dagster launches itself do not use this. For them, an unexpected signal such as an eviction
     stays a failure, so that alerts and retries work.
 
     Args:
-        parent: the run that started this one. It is canceled too if a job is stopped on request.
+        parent: the run that started this run. It is canceled too if a job is stopped on request.
 
     Raises:
         StoppedError: a job was stopped on request.
-        KeyboardInterrupt: a signal came after the last step. Dagster would drop it.
+        KeyboardInterrupt: a signal arrived after the last step, where Dagster would ignore it.
     """
     has_late_signal = False
 

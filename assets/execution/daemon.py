@@ -1,6 +1,6 @@
-"""The daemon of `nextscale up`: Dagster's own, except that the databases of its runs follow the umask.
+"""This module runs Dagster's daemon for `nextscale up`, and makes its run databases follow the umask.
 
-`python -m nextscale.assets.execution.daemon` takes the arguments of `dagster-daemon`.
+`python -m nextscale.assets.execution.daemon` takes the same arguments as `dagster-daemon`.
 """
 
 from nextscale.assets.execution.dagster_internals import run_daemon

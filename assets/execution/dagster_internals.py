@@ -1,4 +1,4 @@
-"""All that we take from Dagster's private modules. Look here first when its pinned version is raised."""
+"""This module contains every use of Dagster's private modules. Review it first when upgrading Dagster."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ _MOST_ENGINES = 16
 
 
 class ConvertedType(ConfigType):
-    """A type of run configuration whose values are checked and converted by a function.
+    """A Dagster config type whose values are validated and converted by a given function.
 
     Dagster calls the function when a run is launched, and refuses the run if it raises `ValueError`.
     """
@@ -33,7 +33,7 @@ class ConvertedType(ConfigType):
         self.convert = convert
 
     def post_process(self, value: Any) -> Any:
-        """Return the converted value."""
+        """Convert a config value with this type's function, and report a `ValueError` as a config error."""
         try:
             return self.convert(value)
         except ValueError as error:
@@ -43,9 +43,9 @@ class ConvertedType(ConfigType):
 def listing_runs_under(
     instance: dg.DagsterInstance, location: str, repository: str, job: str
 ) -> dg.DagsterInstance:
-    """The same instance, but the runs that it creates name a job of a code location.
+    """Return a view of a Dagster instance whose new runs are attributed to a job in a code location.
 
-    The UI's timeline leaves out other runs, and `execute_in_process` has no argument for this.
+    The UI's timeline omits runs without a code location, and `execute_in_process` has no argument to set one.
     """
     origin = RemoteRepositoryOrigin(RegisteredCodeLocationOrigin(location), repository).get_job_origin(job)
     view: Any = copy.copy(instance)
@@ -55,7 +55,7 @@ def listing_runs_under(
 
 
 def freeze_partitions(instance: dg.DagsterInstance, keys: Mapping[str, Sequence[str]]) -> dg.DagsterInstance:
-    """Return a view of an instance in which some dynamic partitions, by name, have fixed keys.
+    """Return a view of a Dagster instance in which the dynamic partitions named in `keys` are fixed.
 
     A run in this view can start and finish although its partition has been deleted from the instance.
     """
@@ -75,9 +75,10 @@ def freeze_partitions(instance: dg.DagsterInstance, keys: Mapping[str, Sequence[
 
 @cache
 def reuse_sqlite_engines() -> None:
-    """Let this process keep SQLAlchemy's engine for each of Dagster's event logs. No connection stays open.
+    """Patch Dagster to cache the SQLAlchemy engines of its SQLite event logs in this process.
 
-    Dagster makes a new engine for every query, which then compiles the statement anew.
+    Dagster otherwise creates an engine for every query, and so compiles each statement again. The cached
+    engines keep no connection open.
     """
     from dagster._core.storage.event_log.sqlite import sqlite_event_log
 
@@ -86,7 +87,7 @@ def reuse_sqlite_engines() -> None:
 
     def create_engine(url: str, **options: Any) -> Any:
         engines[url] = engine = engines.pop(url, None) or create(url, **options)
-        if len(engines) > _MOST_ENGINES:  # each run has a database of its own
+        if len(engines) > _MOST_ENGINES:  # Each run has its own database, so the cache must be bounded.
             engines.popitem(last=False)
         return engine
 
@@ -95,10 +96,14 @@ def reuse_sqlite_engines() -> None:
 
 @contextmanager
 def code_server(instance: dg.DagsterInstance, module: str, location: str, file: Path) -> Iterator[Any]:
-    """As in `dagster dev`: serve a module's definitions to several processes, and let any of them reload it.
+    """Start a code server that several processes can use and reload, as `dagster dev` does.
 
-    Writes the workspace `file` that leads other processes there. Yields the workspace for a web server in
-    this process, whose `reload_code_location(location)` loads the module again.
+    The server loads the definitions in `module`. Its address is written to the workspace `file`, for other
+    processes to read.
+
+    Yields:
+        The workspace for a web server in this process. Its `reload_code_location(location)` reloads the
+        module.
     """
     from dagster._cli.proxy_server_manager import ProxyServerManager
     from dagster._core.workspace.context import WorkspaceProcessContext
@@ -115,7 +120,7 @@ def code_server(instance: dg.DagsterInstance, module: str, location: str, file: 
 
 
 def daemon_command(workspace: Path) -> list[str]:
-    """`dagster-daemon run` in this Python, whether or not its scripts are on the PATH."""
+    """Return the command line that starts Dagster's daemon with this Python, without relying on the PATH."""
     return [sys.executable, "-m", "nextscale.assets.execution.daemon", "run", "--workspace", str(workspace)]
 
 

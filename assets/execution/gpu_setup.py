@@ -1,4 +1,4 @@
-"""The check of drivers, torch's build and compilers on the machines that some assets will run on."""
+"""This module checks the GPU drivers, torch build and compilers on the machines that will run jobs."""
 
 from __future__ import annotations
 
@@ -15,10 +15,13 @@ from nextscale.jobs.recipe import Recipe
 
 
 def check_gpu_setup_of(project: Project, assets: Sequence[JobAsset]) -> list[str]:
-    """Refuse machines on which a job would fail for how they are set up; return warnings about idle GPUs.
+    """Check that the machines have the drivers, torch build and compilers that the assets' GPU jobs need.
+
+    Returns:
+        Warnings, for example about GPUs that will stay idle.
 
     Raises:
-        UserError: names everything that the first such machine lacks.
+        UserError: a job would fail on a machine. The message lists all problems of the first such machine.
     """
     assets = [asset for asset in assets if asset.resources.gpus != 0]
     if not assets:
@@ -27,7 +30,8 @@ def check_gpu_setup_of(project: Project, assets: Sequence[JobAsset]) -> list[str
     insists = _names_cuda(project.recipe) and any(
         asset.resources.gpus and not asset.resources.without_workers for asset in assets
     )
-    compiles = any(asset.group == "training" for asset in assets)  # the transformer's attention
+    # Only the transformer's attention is compiled.
+    compiles = any(asset.group == "training" for asset in assets)
     machines, warnings = machines_of(project), []
     for machine in machines:
         where = f"node {machine.address}" if is_cluster(project) else machine.address
@@ -37,7 +41,7 @@ def check_gpu_setup_of(project: Project, assets: Sequence[JobAsset]) -> list[str
                 warnings += _refuse(problems, where)
         elif problems:
             warnings.append(f"warning: its GPUs stay idle: {_as_error(problems, where)}")
-    # A cluster may start GPUs later; its launcher knows.
+    # A cluster may start GPU nodes later, so its launcher does this check.
     if insists and not is_cluster(project) and not any(one.gpus or one.gpu_problem for one in machines):
         fix = "Check NVIDIA's driver and CUDA_VISIBLE_DEVICES, or change each `device: cuda` to cpu"
         problem = Problem(what="the recipe needs a GPU, but none is visible", fix=fix)
@@ -46,14 +50,17 @@ def check_gpu_setup_of(project: Project, assets: Sequence[JobAsset]) -> list[str
 
 
 def _names_cuda(recipe: Recipe) -> bool:
-    """Whether our own torch must have a GPU. Plug-ins and a VLM's server may bring another torch."""
+    """Return whether the recipe sets `device: cuda` for a job that uses nextscale's own torch.
+
+    Plug-ins and VLM servers do not count, because they may have their own torch installation.
+    """
     flow = recipe.curation.video.flow
     sections = (recipe, recipe.tokens, recipe.inference, recipe.vlm, flow)
     return any(getattr(section, "device", None) == "cuda" for section in sections)
 
 
 def _refuse(problems: Sequence[Problem], where: str) -> list[str]:
-    """Raise them, or return a warning if the user has turned the check off."""
+    """Raise the problems as one `UserError`, or return a warning if the user has turned the check off."""
     refuse(error := _as_error(problems, where))
     return [f"warning: {error}"]
 

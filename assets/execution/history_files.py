@@ -31,12 +31,13 @@ def share_history_files() -> None:
 
 def _create_database(dialect: sql.Dialect, _record: Any, arguments: list[Any], _options: Any) -> None:
     if dialect.name == "sqlite" and _find_dagster_folder(file := Path(arguments[0])):
-        with suppress(OSError):  # it exists, or SQLite is about to report the problem
+        with suppress(OSError):  # Either the file exists, or SQLite is about to report the problem.
             file.touch(exist_ok=False)
 
 
 def _explain_denied_write(context: sql.engine.ExceptionContext) -> None:
-    code = getattr(context.original_exception, "sqlite_errorcode", 0) & 0xFF  # without the variant's bits
+    # The mask removes the bits of SQLite's extended error code.
+    code = getattr(context.original_exception, "sqlite_errorcode", 0) & 0xFF
     if code not in (sqlite3.SQLITE_READONLY, sqlite3.SQLITE_CANTOPEN) or context.engine is None:
         return
     file = Path(context.engine.url.database or "")
@@ -53,7 +54,9 @@ def _find_dagster_folder(database: Path) -> Path | None:
 
 
 def load_history_into_memory(folder: Path) -> dg.DagsterInstance:
-    """Return an instance with a copy of the runs and asset events in a Dagster folder. This needs no disk.
+    """Return an in-memory Dagster instance with a copy of the runs and asset events in a Dagster folder.
+
+    Nothing is written to disk, so this works on a full or read-only disk.
 
     Raises:
         UserError: a database cannot be read.

@@ -1,7 +1,8 @@
-"""End runs whose process was killed: Dagster would show them as running forever, and wait for them.
+"""This module ends the runs whose process was killed, which Dagster would show as running forever.
 
-Every process that executes a run keeps a liveness file next to Dagster's records. A run whose process is gone
-is reported as failed; what it published is kept, and the next run continues from there.
+Every process that executes a run holds a liveness file next to Dagster's history. A run whose process is gone
+is reported as failed, so that other runs do not wait for it. Its outputs are kept, and the next run continues
+from them.
 """
 
 from __future__ import annotations
@@ -23,25 +24,32 @@ _UNFINISHED = [
 ]
 
 _process = ExitStack()
-"""Contexts that last as long as this process."""
+"""The context managers that stay open until this process exits."""
 
 
 def living(instance: dg.DagsterInstance, run_id: str) -> AbstractContextManager[int]:
-    """Show that the run with this id has a live process."""
+    """Return a context manager that holds a run's liveness file, which shows that its process is alive."""
     # After an error such as a full disk, Dagster may have been unable to record the end of the run.
     return show_life(_signs(instance) / run_id, keep_on_error=True)
 
 
 def find_killed_runs(instance: dg.DagsterInstance) -> set[str]:
-    """Return the ids of the runs that were killed or raised an error, whatever their status. Read-only."""
+    """Return the ids of the runs whose process was killed or raised an error, whatever their status.
+
+    This writes nothing.
+    """
     return {sign.name for sign in find_dead(_signs(instance))}
 
 
 def end_killed_runs(instance: dg.DagsterInstance) -> list[str]:
-    """Report runs whose process was killed, on any machine, as failed; free their slots; return their ids."""
+    """Mark the runs whose process was killed as failed, free their concurrency slots, and return their ids.
+
+    This includes runs that were started on other machines.
+    """
     ended = []
     for sign in find_dead(_signs(instance)):
-        # Queried only now that the process is dead, so that runs it did finish are not included.
+        # Query the runs only after the process is known to be dead, so that a run that it finished is not
+        # included.
         for run in instance.get_runs(dg.RunsFilter(statuses=_UNFINISHED)):
             if sign.name == run.run_id:
                 instance.report_run_failed(run, "Its process was killed. Run the same command again.")
@@ -52,7 +60,7 @@ def end_killed_runs(instance: dg.DagsterInstance) -> list[str]:
 
 
 class _LivingExecutor(dg.Executor):
-    """Executes a run's steps as another executor does, and shows that the run's process is alive."""
+    """A wrapper around a Dagster executor that holds the run's liveness file while the process is alive."""
 
     def __init__(self, executor: dg.Executor) -> None:
         self._executor = executor
@@ -66,14 +74,17 @@ class _LivingExecutor(dg.Executor):
         return self._executor.step_dependency_config
 
     def execute(self, plan_context: Any, execution_plan: Any) -> Iterator[dg.DagsterEvent]:
-        # Not just until the last step: the end of the run is recorded after it.
+        # Hold the file until the process exits, because the end of the run is recorded after the last step.
         _process.enter_context(living(plan_context.instance, plan_context.run_id))
         yield from self._executor.execute(plan_context, execution_plan)
 
 
 @dg.executor(name="in_process", config_schema=dg.in_process_executor.config_schema.as_field())
 def living_executor(context: dg.InitExecutorContext) -> dg.Executor:
-    """Dagster's `in_process_executor`, for runs started by a server: their steps share one local Ray."""
+    """Create Dagster's in-process executor, extended with a liveness file by which killed runs are detected.
+
+    Runs that a server starts use it. Their steps run in one process, and so share one local Ray instance.
+    """
     create = dg.in_process_executor.executor_creation_fn
     assert create is not None
     return _LivingExecutor(create(context))

@@ -1,4 +1,4 @@
-"""Number fields for Dagster's launchpad that also accept `1e-4` and `1e3`.
+"""This module defines number fields for Dagster's launchpad that also accept `1e-4` and `1e3`.
 
 The launchpad reads YAML 1.1, in which these are strings, so Dagster's own `Float` and `Int` refuse them. The
 types here convert them, and refuse everything else when the run is launched, before any step starts.
@@ -39,7 +39,7 @@ WHOLE_NUMBER = ConvertedType("WholeNumber", _parse_integer)
 
 
 def config_type(annotation: Any) -> Any:
-    """Return the launchpad's type for a field that is a `float`, `int`, `str` or `bool`, or also None."""
+    """Return the launchpad's config type for a `float`, `int`, `str` or `bool` field, optional or not."""
     if options := [one for one in get_args(annotation) if one is not NoneType]:
         return dg.Noneable(config_type(options[0]))
     return {float: NUMBER, int: WHOLE_NUMBER, str: dg.StringSource}.get(annotation, annotation)

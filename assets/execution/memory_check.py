@@ -1,4 +1,4 @@
-"""The check of the GPUs before some assets are made, and the settings that make a training fit them."""
+"""This module checks that jobs fit into GPU memory, and chooses the settings that make a training fit."""
 
 from __future__ import annotations
 
@@ -22,12 +22,16 @@ from nextscale.jobs.preflight.memory import check_memory, fit_job, hardware_of
 
 
 def check_gpus_of(project: Project, assets: Sequence[JobAsset], but: JobAsset | None = None) -> list[str]:
-    """Refuse GPUs that the assets' jobs cannot run on; return lines for the user.
+    """Check that the GPUs have enough memory and bf16 support for the assets' jobs.
 
-    The memory of `but` is left to `fitted_to_gpus`.
+    Args:
+        but: an asset whose memory is not checked here, because `fitted_to_gpus` checks it.
+
+    Returns:
+        Lines of information and warnings for the user.
 
     Raises:
-        UserError: a job cannot fit, or a card cannot train.
+        UserError: a job does not fit into memory, or a GPU is unsuitable for training.
     """
     assets = [asset for asset in assets if asset.resources.gpus != 0]
     machines = machines_of(project) if assets else []
@@ -39,7 +43,9 @@ def check_gpus_of(project: Project, assets: Sequence[JobAsset], but: JobAsset | 
         lines, warnings = transport_report(machines), [mixed_gpus(machines)]
         try:
             require_bf16(machines)
-        except UserError as problem:  # torch emulates bf16, Muon needs none, and the card may not be used
+        # The user may override this error: torch can emulate bf16, Muon does not need it, and the job may not
+        # use this GPU.
+        except UserError as problem:
             refuse(problem)
             warnings.append(str(problem))
     jobs = {key: pinned(project.home, one) for key, one in settings_of(project, assets).items()}
@@ -49,10 +55,12 @@ def check_gpus_of(project: Project, assets: Sequence[JobAsset], but: JobAsset | 
 
 
 def fitted_to_gpus(project: Project, asset: JobAsset, spec: JobSpec[Any], report: Reporter) -> JobSpec[Any]:
-    """What a training is told, with the settings that the recipe leaves to its GPUs; on CPUs, the same.
+    """Return a training's spec with its unset memory settings chosen to fit the GPUs.
+
+    The spec is returned unchanged for a job that runs on CPUs, or that is not a training.
 
     Raises:
-        UserError: it cannot fit.
+        UserError: the training cannot fit into GPU memory.
     """
     if not asset.is_training or asset.resources.gpus == 0:
         return spec
@@ -66,11 +74,14 @@ def fitted_to_gpus(project: Project, asset: JobAsset, spec: JobSpec[Any], report
 
 
 def machines_of(project: Project) -> list[Machine]:
-    """Those that the jobs run on; none if that is one without a GPU, since asking takes seconds."""
+    """Return the hardware descriptions of the machines that run the project's jobs.
+
+    The list is empty for a single machine without a GPU, because the query takes seconds.
+    """
     is_worth_asking = is_cluster(project) or may_have_gpu() or shutil.which("nvidia-smi")
     return project.launcher.machines(project.home) if is_worth_asking else []
 
 
 def is_cluster(project: Project) -> bool:
-    """Whether the jobs may run on other machines than this one."""
+    """Return whether the project's jobs may run on other machines than this one."""
     return project.recipe.launcher != "in_process" or bool(os.environ.get("RAY_ADDRESS"))

@@ -1,4 +1,4 @@
-"""What an asset's page shows: pictures, counts, reasons, figures and columns."""
+"""This module builds the metadata on an asset's page in Dagster: images, counts, metrics and columns."""
 
 from __future__ import annotations
 
@@ -16,14 +16,15 @@ from nextscale.infra.manifest import Manifest, Output
 from nextscale.jobs.data_cards.settings import MARKDOWN
 
 INLINE_CHARACTERS = 1000
-"""Dagster hides Markdown of this length or more behind a link."""
+"""The length in characters from which Dagster hides Markdown metadata behind a link."""
 
 
 def page_description(key: str, words: str) -> str:
-    """An asset's description as Markdown, with a link to its page of `nextscale up` and its cover picture.
+    """Return an asset's description as Markdown, with its cover image and a link to its page in the web UI.
 
-    Only the description comes before the columns. Cards in the graph show its first line, and Dagster cuts
-    it off at 260 pixels, so the picture is last. It has no alternative text, which lists would print.
+    The description is the only element that Dagster shows above the columns. The cards in the graph show its
+    first line, and Dagster cuts it off at 260 pixels, so the image comes last. The image has no alternative
+    text, because lists of assets would print it.
     """
     page, cover = (quote(f"/{route}/{key}") for route in ("assets", "cover"))
     return f"{words}\n\n[Open this asset's page]({page})\n\n[![]({cover})]({page})"
@@ -32,7 +33,10 @@ def page_description(key: str, words: str) -> str:
 def output_metadata(
     key: str, folder: str, manifest: Manifest, more: dict[str, Any] | None = None, has_pages: bool = True
 ) -> dict[str, Any]:
-    """Metadata of an asset's finished output, and `more`, in the order shown: pictures first, JSON last."""
+    """Return the Dagster metadata for a finished output, including the entries in `more`.
+
+    The entries are in display order, with images first and JSON values last.
+    """
     stored = Output(folder).pictures()
     pictures = {}
     if stored and has_pages:
@@ -45,7 +49,7 @@ def output_metadata(
 
 
 def counts_metadata(counts: Counts) -> dict[str, Any]:
-    """The outcomes of the records, and the reasons."""
+    """Return Dagster metadata with the counts of kept, rejected and errored records, and the reasons."""
     values: dict[str, Any] = {
         "in": counts.total,
         "kept": counts.kept,
@@ -58,7 +62,7 @@ def counts_metadata(counts: Counts) -> dict[str, Any]:
 
 
 def _manifest_metadata(folder: str, manifest: Manifest) -> dict[str, Any]:
-    """Metadata that needs only the manifest."""
+    """Return the Dagster metadata that comes from the manifest: counts, sizes, fingerprint and metrics."""
     values = counts_metadata(manifest.counts) | {
         "files": len(manifest.files),
         "bytes": sum(file.bytes for file in manifest.files),
@@ -69,23 +73,27 @@ def _manifest_metadata(folder: str, manifest: Manifest) -> dict[str, Any]:
 
 
 def reasons_table(counts: Counts) -> str:
-    """Why records were rejected, most frequent reason first, as a Markdown table."""
+    """Return a Markdown table of the rejection reasons and their record counts, the most frequent first."""
     ordered = sorted(counts.rejected.items(), key=lambda pair: (-pair[1], pair[0]))
     rows = [f"| {reason} | {number} | {number / counts.total:.1%} |" for reason, number in ordered]
     return "\n".join(["| reason | records | share |", "|---|---|---|", *rows])
 
 
 def picture_markdown(name: str, uri: str) -> dg.MarkdownMetadataValue:
-    """A stored picture as Markdown with the picture embedded; jobs keep them small enough for an event."""
+    """Read a stored image, and return it as Markdown metadata with the image embedded in base64.
+
+    Jobs keep their preview images small enough for a Dagster event.
+    """
     data = storage.read_bytes(uri)
     kind = "webp" if data[8:12] == b"WEBP" else "png"
     return dg.MetadataValue.md(f"![{name}](data:image/{kind};base64,{base64.b64encode(data).decode()})")
 
 
 def _linked_pictures(key: str, partition: str | None, names: list[str]) -> dg.MarkdownMetadataValue:
-    """As many pictures as Dagster shows without a click, by their addresses in `nextscale up`.
+    """Return Markdown that shows an output's preview images through their URLs in the web UI.
 
-    These lead to the partition's current output; only embedded pictures tell what an earlier one looked like.
+    The list is cut to the length that Dagster displays without a click. The URLs always lead to the
+    partition's current output, so only embedded images show an earlier output.
     """
     queries = (urlencode({"drop": partition or "", "name": name}) for name in names)
     lines = [f"![](/cover/{quote(key)}?{query})\n\n" for query in queries]
@@ -95,7 +103,7 @@ def _linked_pictures(key: str, partition: str | None, names: list[str]) -> dg.Ma
 
 
 def _value(value: Any) -> Any:
-    """A figure in the form that Dagster shows best."""
+    """Convert a metric to Dagster metadata: a scalar, null for None, or else JSON."""
     if value is None:
         return dg.MetadataValue.null()
     if isinstance(value, bool | int | float | str):
@@ -108,7 +116,7 @@ def _json_length(value: Any) -> int:
 
 
 def _columns(key: str, folder: str, manifest: Manifest) -> dict[str, Any]:
-    """The columns of the first Parquet file, for the UI's Columns tab, and its number of rows."""
+    """Return Dagster metadata with the columns and the row count of an output's first Parquet file."""
     tables = manifest.paths(".parquet")
     if not tables:
         return {}

@@ -1,4 +1,4 @@
-"""The check of all models before some assets are made."""
+"""This module checks the models that jobs will load, before any of the jobs starts."""
 
 from __future__ import annotations
 
@@ -13,7 +13,10 @@ from nextscale.jobs.preflight.model_checks import check_models
 
 
 def check_models_of(project: Project, assets: Sequence[JobAsset], runs: bool) -> list[str]:
-    """Check the models that the assets' jobs will load; see `check_models`."""
+    """Check that the models that the assets' jobs will load are available and supported, and return warnings.
+
+    If `runs` is true, the models are also pinned and downloaded. See `check_models` for the details.
+    """
     home, recipe = project.home, project.recipe
     jobs = settings_of(project, assets)
     is_replaced = recipe.model.pretrained not in (None, recipe.model.text_tokenizer)
@@ -21,7 +24,7 @@ def check_models_of(project: Project, assets: Sequence[JobAsset], runs: bool) ->
 
 
 def settings_of(project: Project, assets: Sequence[JobAsset]) -> dict[str, Any]:
-    """The settings of each asset's job, for any one of its partitions."""
+    """Return the settings of each asset's job by asset key, using the first level if the asset has levels."""
     return {
         asset.key: asset.settings(project.recipe, f"{SEPARATOR}{asset.levels[0]}" if asset.levels else None)
         for asset in assets

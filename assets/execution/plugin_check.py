@@ -1,4 +1,4 @@
-"""What is asked of plug-ins before their stages start."""
+"""This module checks that plug-ins are trusted and can be imported, before their stages start."""
 
 from __future__ import annotations
 
@@ -18,18 +18,23 @@ from nextscale.infra.plugins.trust import require_trusted
 
 
 def require_named(project: Project, settings: Any) -> None:
-    """Raise a `UserError` for a plug-in of a job's settings that only the home's stored recipe names."""
-    if storage.exists(stored := storage.join(project.home, CURRENT)):  # else the user has given the recipe
+    """Raise a `UserError` if a job's settings include a plug-in that the user has not trusted.
+
+    A plug-in is untrusted if only the home's stored recipe names it, and the user has never named it.
+    """
+    # Without a stored recipe, the user must have supplied the recipe.
+    if storage.exists(stored := storage.join(project.home, CURRENT)):
         require_trusted(settings, stored)
 
 
 def check_plugins_of(project: Project, assets: Sequence[JobAsset]) -> None:
     """Import the plug-ins that would otherwise fail only after a training, such as rewards.
 
-    Not for a cluster, whose libraries this machine may lack. Classes are not built: they may need a GPU.
+    The import is skipped for a cluster, whose libraries this machine may lack. Plug-in classes are not
+    instantiated, because they may need a GPU.
 
     Raises:
-        UserError: one is not the user's own, does not import, or refuses an option.
+        UserError: a plug-in is not trusted, cannot be imported, or rejects an option.
     """
     late = [one for one in dropwhile(lambda one: not one.is_training, assets) if one is not assets[0]]
     plugins = [plugin for _, plugin in plugins_in(settings_of(project, late))]

@@ -1,8 +1,9 @@
-"""Which runs must not run at the same time: a run uses the pools of all its steps, with limits set in the UI.
+"""This module assigns steps to Dagster's concurrency pools, which limit how many runs execute at once.
 
-The `dagster.yaml` we write counts whole runs (`granularity: run`): the queue starts a run when its pools have
-room, and a run that has ended, even by a kill, takes up none. A run that a process executes itself does not
-wait.
+A run uses the pools of all its steps, and the limits are set in the UI. The `dagster.yaml` that nextscale
+writes counts whole runs (`granularity: run`). The queue starts a run when its pools have free slots, and a
+run that has ended, even by a kill, occupies none. A run that a process executes directly does not wait in the
+queue.
 """
 
 from __future__ import annotations
@@ -13,23 +14,27 @@ from nextscale.assets.job_asset import JobAsset
 from nextscale.assets.namespace import UNPREFIXED, Namespace
 
 CORES = "cores"
-"""Runs that use all cores of a machine, such as curation and packing."""
+"""The name of the concurrency pool for runs that use all cores of a machine, such as curation and packing."""
 
 GPU = "gpu"
-"""Runs that use the GPU if there is one: trainings, token extraction, evaluations, and what asks for GPUs."""
+"""The name of the concurrency pool for runs that use a GPU if there is one.
+
+It covers trainings, token extraction, evaluations, and any other job that requests GPUs.
+"""
 
 _GPU_GROUPS = frozenset({"tokenizer", "diffusion", "tokens", "training", "evaluation"})
 
 
 def pool_of(asset: JobAsset) -> str:
-    """The pool of an asset's step."""
+    """Return the name of the concurrency pool for an asset's step: `GPU` or `CORES`."""
     return GPU if asset.group in _GPU_GROUPS or asset.resources.gpus != 0 else CORES
 
 
 def ensure_limits(instance: dg.DagsterInstance, namespace: Namespace = UNPREFIXED) -> None:
-    """Give each pool without a limit the default limit from Dagster's settings.
+    """Set the default limit from Dagster's settings on each concurrency pool that has no limit yet.
 
-    Dagster does this when a run of the pool leaves the queue, too late for a second run in the same batch.
+    Dagster itself does this only when a run of the pool leaves the queue. That is too late to hold back a
+    second run in the same batch.
     """
     storage = instance.event_log_storage
     if instance.get_concurrency_config().pool_config.default_pool_limit is None:

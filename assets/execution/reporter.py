@@ -1,4 +1,4 @@
-"""A job's progress as Dagster events: log lines, and observations that the UI plots while it runs."""
+"""This module reports a job's progress to Dagster, as log lines and as observations that the UI plots."""
 
 from __future__ import annotations
 
@@ -13,23 +13,27 @@ from nextscale.infra.job_progress import JobProgress
 from nextscale.infra.reporter import Reporter
 
 SECONDS = 2.0
-"""Minimum interval between two events of one kind. A job may report a thousand times a second."""
+"""The minimum number of seconds between two events of one kind. A job may report a thousand times a second.
+"""
 
 
 class DagsterReporter:
-    """Reports to a running Dagster step; passes everything on to a second reporter, unthrottled."""
+    """A reporter that turns a job's progress into throttled events of the running Dagster step.
+
+    It also forwards every report to a second reporter, without throttling.
+    """
 
     def __init__(self, context: dg.AssetExecutionContext, watch: Reporter) -> None:
         self._context = context
         self._watch = watch
         self.latest = JobProgress()
-        """The job's latest count and metrics."""
+        """The job's latest progress count and metrics."""
         self._lock = threading.Lock()
         self._last: dict[str, float] = {}
         self._waiting: dict[str, Any] = {}
 
     def progress(self, done: int, total: int, unit: str) -> None:
-        """Log the job's progress, periodically and at the end."""
+        """Log how many items the job has finished, at most once per interval and again at the end."""
         self._watch.progress(done, total, unit)
         self.latest.progress(done, total, unit)
         with self._lock:
@@ -37,9 +41,10 @@ class DagsterReporter:
                 self._context.log.info(f"{done} of {total} {unit}")
 
     def figures(self, step: int, values: dict[str, float]) -> None:
-        """Record an observation with the newest figures; the UI plots each as a line.
+        """Record a step's metrics as a Dagster observation, at most once per interval. The UI plots them.
 
-        Some are there only at some steps, such as the loss of held-out documents.
+        Values are merged between observations, because some metrics, such as the validation loss, exist only
+        at some steps.
         """
         self._watch.figures(step, values)
         self.latest.figures(step, values)
@@ -49,19 +54,19 @@ class DagsterReporter:
                 self._observe_waiting()
 
     def picture(self, name: str, uri: str) -> None:
-        """Record an observation with the picture embedded."""
+        """Record a Dagster observation that embeds the image stored at `uri`."""
         self._watch.picture(name, uri)
         with self._lock:
             self._observe({f"picture: {name}": picture_markdown(name, uri)})
 
     def log(self, message: str) -> None:
-        """Log a line."""
+        """Write a message to the Dagster step's log and to the second reporter."""
         self._watch.log(message)
         with self._lock:
             self._context.log.info(message)
 
     def close(self) -> None:
-        """Record the last figures, if they were held back."""
+        """Record any metrics that throttling has held back."""
         with self._lock:
             self._observe_waiting()
 

@@ -12,7 +12,7 @@ from nextscale.assets.execution.dagster_internals import listing_runs_under
 from nextscale.assets.execution.killed import living
 
 LOCATION = "nextscale.pipelines.definitions"
-"""The name of a home's own code location. Dagster's records of runs and sensors refer to it."""
+"""The name of a home's own Dagster code location. Dagster's records of runs and sensors refer to it."""
 
 _QUIET = {"loggers": {"console": {"config": {"log_level": "CRITICAL"}}}}
 
@@ -26,10 +26,10 @@ def execute(
     run_id: str,
     parent: dg.DagsterRun | None = None,
 ) -> None:
-    """Make some assets of the Dagster job `name` in one run, without the queue; raise what a step raises.
+    """Materialise the assets `keys` in one in-process run of the Dagster job `name`, bypassing the queue.
 
-    `graph` is from `Definitions.resolve_asset_graph()`. The run is listed under the code location of the run
-    `parent`, or else under `LOCATION`.
+    An exception in a step is raised to the caller. `graph` comes from `Definitions.resolve_asset_graph()`.
+    The run is listed under the code location of the run `parent`, or else under `LOCATION`.
     """
     place = LOCATION, "__repository__"
     if parent and parent.remote_job_origin:
@@ -40,6 +40,7 @@ def execute(
             _QUIET,
             listing_runs_under(instance, *place, name),
             partition,
-            asset_selection=keys,  # or "Re-execute" would make all assets of the Dagster job
+            # Without this selection, "Re-execute" would build all assets of the Dagster job.
+            asset_selection=keys,
             run_id=run_id,
         )

@@ -1,4 +1,7 @@
-"""Group `sources`: raw data, which we list and never change."""
+"""This module declares the raw data assets, and keeps Dagster's partitions in step with the sources' drops.
+
+The files of a source are only listed, and never modified.
+"""
 
 from __future__ import annotations
 
@@ -23,7 +26,10 @@ from nextscale.jobs.recipe import Recipe
 from nextscale.jobs.sources.discover import discover, inventory_of, raw_asset, raw_outputs
 
 _AT_ONCE = 10_000
-"""Dagster adds partitions in one statement, and SQLite may allow only 32,766 values in it."""
+"""The maximum number of partitions that are added to Dagster in one call.
+
+Dagster adds them in one SQL statement, in which SQLite may allow only 32,766 values.
+"""
 
 _FILES = "files of the source"
 
@@ -31,7 +37,7 @@ _FILES = "files of the source"
 def raw_assets(
     recipe: Recipe, namespace: Namespace = UNPREFIXED, has_pages: bool = True
 ) -> list[dg.AssetSpec]:
-    """The raw data of every source of a recipe."""
+    """Return a Dagster asset spec for the raw data of each source in a recipe, partitioned by drop."""
     specs = []
     for family in recipe.sources.given():
         contents = SOURCE_SPECS[family].description
@@ -49,20 +55,26 @@ def raw_assets(
 
 
 def raw_key(family: Family) -> dg.AssetKey:
-    """Dagster's key of a family's raw data, without a prefix."""
+    """Return Dagster's asset key for a family's raw data, without a project prefix."""
     return UNPREFIXED.key(raw_asset(family))
 
 
 def report_drops(
     project: Project, instance: dg.DagsterInstance, families: Collection[Family] | None = None
 ) -> Drops:
-    """Discover the drops of all sources, or of some families', and report new, changed and removed ones to
-    Dagster; return those of all families.
+    """List the sources' files, and report the new, changed and removed drops to Dagster.
+
+    Args:
+        families: the families whose sources are listed, or None for all.
+
+    Returns:
+        The drops of all families.
 
     Raises:
         UserError: a source has nothing to read, or cannot be reached.
     """
-    # One at a time, or a slow discovery would replace a later listing, or both would add the same drop.
+    # Discoveries must not overlap. Otherwise a slow discovery could replace a newer listing, or two could add
+    # the same drop.
     with in_turn(Path(instance.root_directory, "at_work", project.namespace.name("discovery"))):
         found = discover(project.recipe, project.home, families)
         _update_partitions(project, instance, found, families)
@@ -84,16 +96,17 @@ def _update_partitions(
 
 
 def pin_listings_of_run(project: Project, instance: dg.DagsterInstance, run: dg.DagsterRun) -> Project:
-    """Return the project with the listings that a run, or the backfill that it is part of, started with."""
-    if project.listings is not None:  # the planner has started this run
+    """Return the project pinned to the source listings that a run, or its backfill, started with."""
+    if project.listings is not None:  # The planner started this run, and has already pinned the listings.
         return project
     name = run.tags.get("dagster/backfill", run.run_id)
-    with in_turn(Path(instance.root_directory, "at_work", f"listings-{name}")):  # steps may start together
+    # The lock is needed because steps may start at the same time.
+    with in_turn(Path(instance.root_directory, "at_work", f"listings-{name}")):
         return pin_listings_once(project, name)
 
 
 def _list_drops_in_use(instance: dg.DagsterInstance) -> set[str]:
-    """Return the drops that running runs are for. Dagster fails a run whose partition is deleted."""
+    """Return the drops that runs in progress are using. Dagster fails a run whose partition is deleted."""
     runs = instance.get_runs(dg.RunsFilter(statuses=[dg.DagsterRunStatus.STARTED]))
     return {run.tags.get("dagster/partition", "").partition(SEPARATOR)[0] for run in runs}
 
@@ -104,9 +117,10 @@ def _add_drops(project: Project, instance: dg.DagsterInstance, family: Family, d
 
 
 def _report_listings(project: Project, instance: dg.DagsterInstance, family: Family) -> None:
-    """Report the listings that Dagster does not know by their fingerprints; the others are not read.
+    """Report a family's new or changed listings to Dagster as materialisations.
 
-    If only the inventory has changed, the last listing is reported again, with the same data version.
+    Listings whose fingerprint Dagster already knows are not read. If only the source's inventory has changed,
+    the last listing is reported again, with the same data version.
     """
     key = project.namespace.key(raw_asset(family))
     events = latest_by_partition(instance, key)
@@ -132,16 +146,19 @@ def _report_listings(project: Project, instance: dg.DagsterInstance, family: Fam
 
 
 def _inventory_metadata(project: Project, family: Family) -> dict[str, Any]:
-    """What became of the files of the whole source. Indented, Markdown shows their names as they are."""
+    """Return Dagster metadata that summarises which of a source's files were used or skipped.
+
+    The text is indented as a code block, so that Markdown shows the file names literally.
+    """
     uri, summaries = inventory_of(project.recipe, project.home, family)
     text = "\n".join(f"    {line}" for summary in summaries for line in summary.lines(summary.part))
     return {_FILES: dg.MetadataValue.md(text), "inventory": dg.MetadataValue.path(uri)} if summaries else {}
 
 
 def restore_drops(project: Project, instance: dg.DagsterInstance) -> None:
-    """Report the drops that the home knows to Dagster, for each family where Dagster knows none.
+    """Add the drops that the home has listed to Dagster, for each family for which Dagster has none.
 
-    Dagster's records of a home on S3 are kept on each machine, and are not copied with the home.
+    This is needed for a home on S3, because each machine keeps its own Dagster history for it.
     """
     known = current_drops(instance, project.namespace)
     for family, drops in drops_of_home(project, known).items():
