@@ -1,4 +1,4 @@
-"""An output as its checks see it, with its recipe and the other drops of its asset."""
+"""This module builds the view of a finished output that its checks receive."""
 
 from __future__ import annotations
 
@@ -13,7 +13,10 @@ from nextscale.infra.manifest import Manifest
 
 
 def published(place: Place, manifest: Manifest, project: Project) -> Published:
-    """The finished output of a place."""
+    """Build the `Published` object through which checks read a finished output.
+
+    Its context also gives access to the recipe, and to the asset's outputs for the other drops.
+    """
     asset = place.asset
     context = Context(project.recipe, asset, partial(_all_drops, place, project))
     settings = asset.settings(project.recipe, place.partition)

@@ -1,8 +1,9 @@
-"""What Dagster has recorded of a project: its drops, and the latest materialization of each output.
+"""This module reads a project's drops and the latest materialisation of each output from Dagster's history.
 
-`nextscale status` reads a home's SQLite files directly, because Dagster's public API (`InstanceRecords`)
-costs over 2 s of CPU time with one drop, imports included, and about 10 s with a thousand drops of ten
-outputs each, which SQL reads in 0.5 s. Dagster's version is pinned, and a test compares the two ways.
+`nextscale status` reads the home's SQLite files directly, because Dagster's public API (`InstanceRecords`) is
+slow. With one drop, the API costs over 2 s of CPU time, imports included. With a thousand drops of ten
+outputs each, it costs about 10 s, where SQL needs 0.5 s. Dagster's version is pinned, and a test compares the
+two methods.
 """
 
 from __future__ import annotations
@@ -26,7 +27,7 @@ if TYPE_CHECKING:
     import dagster as dg
 
 CHECKS_TAG = "nextscale/checks"
-"""Tag of a materialization: `passed` or `failed`."""
+"""The materialisation tag that says whether the output's blocking checks `passed` or `failed`."""
 
 _FINGERPRINT = "fingerprint"
 
@@ -40,7 +41,7 @@ SELECT asset_key, partition, event FROM event_logs WHERE id IN (
 
 @dataclass(frozen=True)
 class Record:
-    """A materialization, without its pictures and figures."""
+    """The partition, tags and fingerprint of a Dagster materialisation, without its images and metrics."""
 
     partition: str | None
     tags: Mapping[str, str]
@@ -48,35 +49,38 @@ class Record:
 
 
 class Records(Protocol):
-    """Dagster's records of one project; assets are named without a prefix."""
+    """An interface for reading a project's drops and materialisations from Dagster's history.
+
+    Its methods take asset keys without the project's prefix.
+    """
 
     def drops(self) -> Drops:
-        """The drops of every family's last discovery, in order."""
+        """Return the ordered drops that the last discovery found for each family."""
 
     def latest(self, asset: str, partition: str | None) -> Record | None:
-        """The latest materialization of a partition; without one, of the asset."""
+        """Return the latest materialisation of a partition, or of the asset if `partition` is None."""
 
     def latest_by_partition(self, asset: str) -> Iterable[Record]:
-        """The latest materialization of each partition."""
+        """Return the latest materialisation of each partition of an asset."""
 
 
 class InstanceRecords:
-    """`Records` of any Dagster instance, as they are at each call."""
+    """An implementation of `Records` that queries a Dagster instance on every call."""
 
     def __init__(self, project: Project, instance: dg.DagsterInstance) -> None:
         self._project, self._namespace, self._instance = project, project.namespace, instance
 
     def drops(self) -> Drops:
-        """Return the drops of every family's pinned listing or last discovery, in order."""
+        """Return each family's ordered drops, from the pinned listings or else from the last discovery."""
         return find_drops(self._project, self._instance)
 
     def latest(self, asset: str, partition: str | None) -> Record | None:
-        """Return the latest materialization of a partition, or of the asset if `partition` is None."""
+        """Return the latest materialisation of a partition, or of the asset if `partition` is None."""
         event = latest(self._instance, self._namespace.key(asset), partition)
         return _of_event(event) if event else None
 
     def latest_by_partition(self, asset: str) -> Iterable[Record]:
-        """Return the latest materialization of each partition."""
+        """Return the latest materialisation of each partition of an asset."""
         return map(_of_event, latest_by_partition(self._instance, self._namespace.key(asset)))
 
 
@@ -87,11 +91,11 @@ def _of_event(event: dg.AssetMaterialization) -> Record:
 
 @dataclass(frozen=True)
 class _FileRecords:
-    """`Records` as they were when the files were read."""
+    """An implementation of `Records` that holds a snapshot of Dagster's SQLite files."""
 
     _drops: Drops
     _made: Mapping[str, Mapping[str | None, Record]]
-    """By asset and partition, the oldest first."""
+    """The latest materialisations by asset key and partition, ordered from oldest to newest."""
 
     def drops(self) -> Drops:
         return self._drops
@@ -105,7 +109,12 @@ class _FileRecords:
 
 
 def read_records(project: Project) -> Records | None:
-    """The records in a home's own SQLite files; None if it takes Dagster to read them, or to create them."""
+    """Read a project's Dagster history directly from the SQLite files in its home.
+
+    Returns:
+        The records, or None if only Dagster can provide them. That is the case if the files do not exist yet,
+        are stored elsewhere or cannot be read, or if an asset was wiped.
+    """
     if (folder := default_history(project.home)) is None:
         return None
     made: dict[str, dict[str | None, Record]] = defaultdict(dict)
@@ -124,7 +133,11 @@ def read_records(project: Project) -> Records | None:
 
 
 def drops_of_home(project: Project, known: Drops) -> Drops:
-    """The drops that the home itself has listed, for any Dagster; where it has none, those that one knows."""
+    """Return each family's drops from the listings in the home, which do not depend on a Dagster instance.
+
+    A family without listings gets the drops in `known`, which come from Dagster, or else the drops of a
+    legacy home.
+    """
     given, old = project.recipe.sources.given(), project.old_home
     found = {}
     for family in given:

@@ -1,8 +1,9 @@
-"""A list of where the outputs of an asset are, if each drop's is made from those of all earlier drops.
+"""This module caches the output locations of assets in which each drop depends on all earlier drops.
 
-Locating such an output takes the manifests of every earlier stage of every earlier drop. Steps would do that
-again and again, so they keep this list in the cache. It is cut off at a drop whenever something of that drop
-is made. `status` never uses it, and every `run` starts it anew.
+Locating such an output requires the manifests of every upstream stage for every earlier drop. To avoid
+reading them in every step, steps keep the results in the home's cache, as a *chain* with one link per drop.
+The chain is truncated at a drop whenever an output that it depends on is built for that drop. `status` never
+uses the chain, and every `run` starts a new one.
 """
 
 from __future__ import annotations
@@ -15,27 +16,32 @@ from nextscale.infra import storage
 
 
 class Link(NamedTuple):
-    """The output of one drop."""
+    """A cache entry with the fingerprint and content hash of an asset's output for one drop."""
 
     listing: str
-    """The fingerprint of the drop's raw data."""
+    """The fingerprint of the drop's listing of source files."""
     fingerprint: str
     content: str
 
 
 def read_chain(home: str, key: str, makers: str) -> list[Link]:
-    """The links of the first drops; none if other settings, code or weights, the `makers`, made them."""
+    """Return the cached entries for an asset's first drops, or an empty list if the cache is invalid.
+
+    Args:
+        makers: a hash of the settings, code and weights that determine the outputs. The cache is valid only
+            if it was written with the same hash.
+    """
     made_by, links = _read(home, key)
     return links if made_by == makers else []
 
 
 def write_chain(home: str, key: str, makers: str, links: list[Link]) -> None:
-    """Replace an asset's list."""
+    """Replace the cached list of an asset's per-drop outputs with `links`."""
     storage.publish_bytes(_uri(home, key), json.dumps([makers, links]).encode())
 
 
 def cut_chain(home: str, key: str, count: int) -> None:
-    """Keep no more than the first links."""
+    """Truncate the cached list of an asset's per-drop outputs to its first `count` entries."""
     makers, links = _read(home, key)
     if len(links) > count:
         write_chain(home, key, makers, links[:count])

@@ -1,4 +1,4 @@
-"""The outputs from which a job may take the results of records that have not changed."""
+"""This module finds earlier outputs from which a job can copy the results for unchanged records."""
 
 from __future__ import annotations
 
@@ -13,20 +13,25 @@ from nextscale.infra import storage
 from nextscale.infra.manifest import MANIFEST
 
 _REACH = 8
-"""By how many drops a record may have moved."""
+"""The number of drops on either side of a drop that are searched for records that have moved."""
 
 _NEWEST = 2
-"""Outputs of each drop. The drops before this one were made again just now."""
+"""The number of recent outputs per drop that are searched for reusable results.
+
+One is not enough, because the preceding drops have just been rebuilt.
+"""
 
 _MODELS = "tokenizer/"
-"""Inputs on which the result of every record depends."""
+"""The key prefix of the inputs that are models. The result for every record depends on these inputs."""
 
 
 def earlier_outputs(place: Place, project: Project, revisions: Mapping[str, str]) -> tuple[str, ...]:
-    """Finished outputs of an asset with the same code, settings and models; those of the nearest drops first.
+    """Return the folders of an asset's finished outputs whose per-record results its job may reuse.
+
+    These outputs were built with the same code version, settings and models. The nearest drops come first.
 
     Args:
-        revisions: the commits of the models on the hub that its job will load.
+        revisions: the commits of the Hugging Face Hub models that the job will load.
     """
     asset = place.asset
     if (
@@ -36,7 +41,7 @@ def earlier_outputs(place: Place, project: Project, revisions: Mapping[str, str]
     ):
         return ()
     own, *others = (asset.folder(project.home, one, "") for one in _nearby(place))
-    # On a first run, no drop has an output but its latest.
+    # On a first run, each drop has at most its current output, so there is nothing to reuse.
     if not _outputs(own, place) and (not others or len(storage.list_folders(others[0])) < _NEWEST):
         return ()
     now = origin_of(place, project.recipe, project.home)
@@ -52,7 +57,7 @@ def earlier_outputs(place: Place, project: Project, revisions: Mapping[str, str]
 
 
 def _nearby(place: Place) -> list[str | None]:
-    """A partition, then those of the drop before it, the drop after it, and so on."""
+    """Return an output's partition key, followed by the keys of the neighbouring drops, nearest first."""
     if not place.asset.partitioning.startswith("drop"):
         return [place.partition]
     drop, separator, level = str(place.partition).partition(SEPARATOR)
@@ -62,7 +67,7 @@ def _nearby(place: Place) -> list[str | None]:
 
 
 def _outputs(area: str, but: Place) -> list[str]:
-    """The finished outputs in a folder, the newest first."""
+    """Return the folders of the finished outputs in `area`, newest first, except the folder of `but`."""
     folders = (storage.join(area, name) for name in storage.list_folders(area))
     manifests = {one: storage.join(one, MANIFEST) for one in folders if one != but.folder}
     dated = [(storage.modified(uri), one) for one, uri in manifests.items() if storage.exists(uri)]
@@ -70,6 +75,7 @@ def _outputs(area: str, but: Place) -> list[str]:
 
 
 def _made_by(origin: Origin, project: Project) -> object:
+    """Return the job version, settings and model hashes that must match for results to be reused."""
     models = {key: some for key, some in origin.inputs.items() if key.startswith(_MODELS)}
     contents = {key: [content_at(project, one) for one in some] for key, some in models.items()}
     return origin.version, origin.settings, contents

@@ -1,6 +1,7 @@
-"""What a home has forgotten: documents that no pack may hold, and the source records they came from.
+"""This module stores the list of forgotten documents, which must be excluded from all training packs.
 
-`<home>/forgotten.json` is written atomically. It only grows; to get a document back, edit it.
+The list also names the source records of each document. It is kept in `<home>/forgotten.json`, which is
+written atomically. Entries are never removed automatically: to restore a document, edit the file.
 """
 
 from __future__ import annotations
@@ -17,19 +18,19 @@ from nextscale.jobs.recipe import Recipe, SampleId
 LIST = "forgotten.json"
 
 _FORMAT = 1
-"""Not written while it is 1: release 0.1.1 refuses keys that it does not know."""
+"""The file's format version. It is not written while it is 1, because release 0.1.1 rejects unknown keys."""
 
 
 class Forgotten(BaseModel):
-    """A document that no pack may hold."""
+    """An entry in the takedown list: a document that must be excluded from all training packs."""
 
     model_config = ConfigDict(frozen=True, extra="forbid")
     sample_id: SampleId
     family: str
     records: tuple[str, ...]
-    """Names of the forgotten source records that it was made from."""
+    """The names of the forgotten source records that the document was built from."""
     checkpoints: tuple[str, ...] = ()
-    """Folders of the checkpoints that had seen it; stored as paths relative to the home."""
+    """The folders of the checkpoints that were trained on the document, stored relative to the home."""
 
 
 class _List(BaseModel):
@@ -38,10 +39,10 @@ class _List(BaseModel):
 
 
 def read_forgotten(home: str) -> dict[str, Forgotten]:
-    """The forgotten documents of a home, by sample id.
+    """Read the home's list of forgotten documents, and return its entries by sample id.
 
     Raises:
-        UserError: the file is not such a list; it must not be treated as empty when packing.
+        UserError: the file is damaged. Treating it as empty would put forgotten documents back into packs.
     """
     uri = storage.join(home, LIST)
     if not storage.exists(uri):
@@ -61,7 +62,10 @@ def read_forgotten(home: str) -> dict[str, Forgotten]:
 
 
 def add_forgotten(home: str, documents: Iterable[Forgotten]) -> int:
-    """Add documents to a home's list, leaving existing entries unchanged; return how many are new."""
+    """Add documents to the home's list of forgotten documents, and return the number of new entries.
+
+    Existing entries are left unchanged.
+    """
     known = read_forgotten(home)
     new = {document.sample_id: document for document in documents if document.sample_id not in known}
     if new:
@@ -75,6 +79,6 @@ def add_forgotten(home: str, documents: Iterable[Forgotten]) -> int:
 
 
 def merge_forgotten(recipe: Recipe, home: str) -> Recipe:
-    """The recipe, with everything that its home has forgotten added to its own list."""
+    """Return the recipe with the ids of the home's forgotten documents added to its `forgotten` list."""
     every = sorted({*recipe.forgotten, *read_forgotten(home)})
     return recipe if every == recipe.forgotten else recipe.model_copy(update={"forgotten": every})

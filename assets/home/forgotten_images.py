@@ -1,6 +1,8 @@
-"""The signatures of a home's forgotten images, by which curation rejects them from then on.
+"""This module stores the signatures of forgotten images, so that curation can reject later copies.
 
-`<home>/forgotten-images.parquet` follows `forgotten.json`, so lists of earlier releases get signatures too.
+A signature consists of an image's checksum and its perceptual features. The table
+`<home>/forgotten-images.parquet` is derived from `forgotten.json`, so lists that earlier releases wrote get
+signatures too.
 """
 
 from __future__ import annotations
@@ -20,11 +22,15 @@ from nextscale.jobs.curate.forgotten import SCHEMA, read_signatures
 SIGNATURES = "forgotten-images.parquet"
 
 SCORED = tuple(SOURCE_SPECS[family].measuring_stage for family in families_with_records("image"))
-"""The stages whose records are one image each."""
+"""The keys of the scoring stages in which each record is a single image."""
 
 
 def update_signatures(home: str) -> str | None:
-    """Bring the table up to date with the list, and return its URI; None if nothing is forgotten."""
+    """Update the table of image signatures to match the home's list of forgotten documents.
+
+    Returns:
+        The table's URI, or None if nothing is forgotten.
+    """
     uri, ids = storage.join(home, SIGNATURES), set(map(parse_id, read_forgotten(home)))
     rows = {row["sample_id"]: row for row in read_signatures(uri).to_pylist()}
     if ids != rows.keys():
@@ -35,14 +41,14 @@ def update_signatures(home: str) -> str | None:
 
 
 def signatures_of(home: str, ids: set[int]) -> pa.Table:
-    """Those of the samples that are images."""
+    """Return a table with the signatures of the given samples, omitting samples that are not images."""
     wanted = pa.array(ids, pa.uint64())
     found = (table.filter(pc.is_in(table["sample_id"], wanted)) for table in (measured(home) if ids else ()))
     return pa.Table.from_pylist([row for table in found for row in table.to_pylist()], SCHEMA)
 
 
 def measured(home: str) -> Iterator[pa.Table]:
-    """The signatures of all images that were ever measured in a home, shard by shard."""
+    """Yield the signatures of all images that were ever scored in a home, as one table per shard."""
     for key in SCORED:
         for file in storage.list_files(storage.join(home, "curated", key)):
             if file.uri.endswith(".scores.parquet"):

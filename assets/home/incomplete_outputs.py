@@ -1,4 +1,7 @@
-"""Outputs that are usable but not final: a model could not be had, or source files changed during the run."""
+"""This module detects and reopens outputs that are usable but incomplete.
+
+An output is incomplete if a model was unavailable to its job, or if source files changed while the job ran.
+"""
 
 from __future__ import annotations
 
@@ -12,20 +15,25 @@ from nextscale.infra.manifest import UNAVAILABLE, Manifest
 
 
 def has_gaps(manifest: Manifest | None) -> bool:
-    """Whether a run should try the job again. Only the job can tell if its machine has the model by now."""
+    """Return whether an output is incomplete, because a model was unavailable or source files changed.
+
+    A run should then start the job again. Only the job can tell whether its machine has the model by now.
+    """
     return manifest is not None and any(map(manifest.metadata.get, (UNAVAILABLE, SOURCE_CHANGED)))
 
 
 def reopen(place: Place, project: Project) -> Place:
-    """The same place, unfinished: its job resumes with the units that have no receipt.
+    """Mark a finished output as unfinished by deleting its manifest, and return a fresh copy of its `Place`.
 
-    If source files changed, all units are repeated, because a record that is back may shift the others.
+    The job then resumes with the work units that have no receipt. If source files changed, all units are
+    repeated, because a record that has reappeared may shift the other records.
     """
     is_from_changed_files = place.manifest is not None and SOURCE_CHANGED in place.manifest.metadata
-    if is_from_changed_files:  # before the manifest, or a kill would leave the receipts to be resumed
+    # Remove the receipts before the manifest. Otherwise a kill in between would let the job resume from them.
+    if is_from_changed_files:
         storage.remove(storage.join(place.folder, "units"))
     project.remove_manifest(place.folder)
     if is_from_changed_files:
         storage.remove(storage.join(place.folder, "data"))
     storage.remove(storage.join(place.folder, "pictures"))
-    return replace(place)  # a copy, which has not looked for its manifest yet
+    return replace(place)  # The copy has not cached the removed manifest.

@@ -1,4 +1,4 @@
-"""Which partitions of its inputs an output is made from."""
+"""This module determines which partitions of its input assets an output is built from."""
 
 from __future__ import annotations
 
@@ -12,16 +12,16 @@ from nextscale.jobs.sources.discover import raw_asset
 
 
 class NotReadyError(UserError):
-    """An input is not finished yet, so the output made from it has no place yet."""
+    """An error that means an output's folder cannot be computed yet, because an input is not finished."""
 
 
 def partitions_read(
     asset: JobAsset, partition: str | None, key: str, assets: Mapping[str, JobAsset], drops: Drops
 ) -> list[str | None]:
-    """The partitions of the input `key` that an output is made from.
+    """Return the partition keys of the input asset `key` that one output of `asset` reads.
 
     Raises:
-        NotReadyError: a drop that the recipe names does not exist.
+        NotReadyError: the recipe names a drop that does not exist.
     """
     upstream, family = input_partitioning(key, assets)
     own = asset.partitioning if family == asset.family else "none"
@@ -37,12 +37,12 @@ def partitions_read(
 
 
 def input_partitioning(key: str, assets: Mapping[str, JobAsset]) -> tuple[Partitioning, Family]:
-    """How an input, which may be raw data, is partitioned, and by which family's drops."""
+    """Return the partitioning of an asset or of raw data, and the family whose drops it uses."""
     if (family := raw_family(key)) is not None:
         return "drop", family
     return assets[key].partitioning, assets[key].family
 
 
 def raw_family(key: str) -> Family | None:
-    """The family whose raw data a key refers to, or None."""
+    """Return the family of a raw data key such as `raw/t2i`, or None for any other asset key."""
     return next((family for family in FAMILIES if key == raw_asset(family)), None)

@@ -1,8 +1,8 @@
-"""Where each output is or will be, given the recipe, the drops, and the manifests published so far.
+"""This module computes the folder of each output from the recipe, the drops and the existing manifests.
 
-An output's folder is named by a fingerprint of its settings and its inputs' manifests, so it is known
-as soon as the inputs are finished. If older code made it from the same settings and inputs, that folder
-is used.
+An output's folder is named by a fingerprint of its settings and its inputs' manifests, so the folder is known
+as soon as the inputs are finished. If an older version of the job has built the output from the same settings
+and inputs, that folder is used instead.
 """
 
 from __future__ import annotations
@@ -39,33 +39,39 @@ if TYPE_CHECKING:
 _AT_ONCE = 32
 
 MOST_HASHES = 64
-"""A fingerprint covers all earlier drops, but with no more hashes than this: one stands for the oldest."""
+"""The maximum number of hashes of earlier drops in a fingerprint.
+
+With more drops, the oldest hashes are combined into one, so the fingerprint still covers them all.
+"""
 
 
 @dataclass(frozen=True)
 class Place:
-    """An output of an asset: its folder, and the folders it is made from."""
+    """The location of an asset's output, which may be unfinished: its folder and its input folders."""
 
     asset: JobAsset
     partition: str | None
     folder: str
     fingerprint: str
     upstream: dict[str, list[str]]
-    """The folders of other assets, by key."""
+    """The input folders from other assets, by asset key."""
     find: Callable[[str], Manifest | None] = field(default=find_manifest, repr=False, compare=False)
     previous: Place | None = field(default=None, repr=False, compare=False)
-    """If the asset reads its own outputs for earlier drops: the last of them."""
+    """The asset's output for the preceding drop, if the asset reads its own outputs for earlier drops."""
     older: str | None = None
-    """The version of the job that made or began it, if that is not today's."""
+    """The older job version that built or began this output, or None if the current version applies."""
 
     @property
     def version(self) -> str:
-        """The version of the job that makes it."""
+        """The version of the job that built this output, or that will build it."""
         return self.older or self.asset.version
 
     @property
     def inputs(self) -> dict[str, list[str]]:
-        """All folders that it is made from. Not kept: each drop would hold a list of all earlier ones."""
+        """All input folders by asset key, including the asset's own outputs for earlier drops.
+
+        The result is not cached, because each drop would then hold a list of all earlier drops.
+        """
         earlier, place = [], self.previous
         while place is not None:
             earlier.append(place.folder)
@@ -74,20 +80,31 @@ class Place:
 
     @cached_property
     def manifest(self) -> Manifest | None:
-        """The published manifest, or None while the output is not finished."""
+        """The output's manifest, or None if the output is not finished. It is read only once."""
         return self.find(self.folder)
 
     @cached_property
     def content(self) -> str | None:
-        """The hash of the published content, or None; computed once, as all later drops need it."""
+        """The hash of the output's content, or None if the output is not finished.
+
+        It is cached, because all later drops need it.
+        """
         return self.manifest.hash if self.manifest else None
 
 
 class Locator:
-    """Finds places for one state of the home; create a new one after something has been published."""
+    """A cache that computes the output locations (`Place`) of a recipe for one state of the home.
+
+    Create a new locator after an output has been finished.
+    """
 
     def __init__(self, project: Project, drops: Drops, *, recall: bool = False) -> None:
-        """With `recall`, the outputs of earlier drops are taken from the home's list instead of located."""
+        """Create a locator for the given drops.
+
+        Args:
+            recall: whether to take the outputs of earlier drops from the home's cache (`drop_chains.py`)
+                instead of computing their locations.
+        """
         self.project, self._recall = project, recall
         self._drops = drops
         self._assets = {asset.key: asset for asset in job_assets(project.recipe)}
@@ -103,24 +120,24 @@ class Locator:
         )
 
     def place(self, key: str, partition: str | None = None) -> Place:
-        """The place of one output.
+        """Return the location of the output for an asset key and a partition.
 
         Raises:
-            NotReadyError: an input is not finished; the error names it.
+            NotReadyError: an input is not finished. The error names that input.
         """
         if (key, partition) not in self._places:
             self._places[key, partition] = self._locate(self._assets[key], partition)
         return self._places[key, partition]
 
     def find(self, key: str, partition: str | None) -> Place | None:
-        """The place of one output, or None if an input is not finished."""
+        """Return the location of an asset's output for a partition, or None if an input is not finished."""
         try:
             return self.place(key, partition)
         except NotReadyError:
             return None
 
     def read_ahead(self, assets: Iterable[JobAsset]) -> None:
-        """In a store, read the manifests of some assets and of their inputs, several at a time."""
+        """Prefetch the manifests of the assets and their inputs concurrently, if the home is remote."""
         for asset in assets:
             self._read_ahead(
                 asset.key, partition_keys(asset.partitioning, asset.levels, self._drops[asset.family])
@@ -146,8 +163,10 @@ class Locator:
                 for one in asset.inputs:
                     read_by_any = (its for own in new for its in self._partitions(asset, own, one))
                     self._read_ahead(one, list(dict.fromkeys(read_by_any)))
-        read(new[0])  # alone: it also reads what all have in common
-        if asset and asset.earlier_drops:  # each one's folder depends on the one before it
+        # The first partition is read alone, because it also loads the inputs that all partitions share.
+        read(new[0])
+        # Each drop's folder depends on the previous drop's output, so they must be read in order.
+        if asset and asset.earlier_drops:
             for partition in new[1:]:
                 read(partition)
         else:
@@ -179,14 +198,20 @@ class Locator:
         place = Place(asset, partition, folder, name, inputs, find, previous)
         if not asset.earlier_versions or asset.key in self.project.rebuild:
             return place
-        # Before Python 3.12, all threads share a lock for `manifest`. Those in a store are read only once.
+        # Before Python 3.12, all threads share one lock for the cached property `manifest`. Remote folders
+        # bypass it, because `find` has its own cache for them.
         if find(folder) if storage.is_remote(folder) else place.manifest:
             return place
-        # A copy, which has not looked for its manifest yet: the caller may be about to make it.
+        # Return a copy that has not cached the missing manifest, because the caller may be about to build the
+        # output.
         return replace(self._of_older_code(place, hashes))
 
     def _of_older_code(self, today: Place, hashes: dict[str, list[str]]) -> Place:
-        """The latest finished output of an earlier version; else a costly one that began; else `today`."""
+        """Return the location of a reusable output of an earlier job version, or else `today`.
+
+        The newest finished output is preferred. An unfinished output is continued only if its job is costly,
+        and the current version has not begun.
+        """
         asset, partition, recipe = today.asset, today.partition, self.project.recipe
         area = asset.folder(self.project.home, partition, "")
         if not (there := storage.list_folders(area)):
@@ -204,7 +229,7 @@ class Locator:
         return older[0] if is_continued else today
 
     def _earlier(self, asset: JobAsset, count: int) -> tuple[Place | None, list[str]]:
-        """Of an asset's first `count` outputs: the last, and hashes that cover the content of all."""
+        """Return the last of an asset's first `count` per-drop outputs, and hashes that cover them all."""
         drops = self._drops[asset.family]
         if asset.key not in self._chains:
             self._chains[asset.key] = [(None, [])]
@@ -222,13 +247,14 @@ class Locator:
         return chain[count]
 
     def _extend(self, place: Place, content: str) -> None:
+        """Append a drop's output to its asset's chain, with hashes that cover all drops so far."""
         chain = self._chains[place.asset.key]
         _, hashes = chain[-1]
         older = hashes if len(hashes) < MOST_HASHES else [digest(hashes)]
         chain.append((place, [*older, content]))
 
     def _recalled_links(self, asset: JobAsset) -> list[Link]:
-        """The listed outputs, up to the first drop whose data has changed."""
+        """Return the cached entries for an asset's drops, up to the first drop whose listing has changed."""
         if not self._recall or not self._keeps_list(asset):
             return []
         listed = zip(
@@ -239,7 +265,7 @@ class Locator:
         return links
 
     def remember(self) -> None:
-        """List the outputs of earlier drops that had to be located, for `recall`."""
+        """Save the locations of earlier drops' outputs in the home's cache, for locators with `recall`."""
         for key, chain in self._chains.items():
             if self._keeps_list(asset := self._assets[key]) and len(chain) - 1 > self._recalled.get(key, 0):
                 links = [
@@ -250,7 +276,12 @@ class Locator:
                 write_chain(self.project.home, key, self._makers(asset), links)
 
     def forget(self, made: Place | None = None) -> None:
-        """Cut the list off at an output that is about to be made, if it depends on that; or empty it."""
+        """Invalidate the home's cached locations of per-drop outputs.
+
+        Args:
+            made: an output that is about to be built. The lists that depend on it are truncated at its drop.
+                If it is None, all lists are emptied.
+        """
         assets = list(self._assets.values())
         for asset in (one for one in assets if one.earlier_drops and self._keeps_list(one)):
             if made is None:
@@ -261,37 +292,40 @@ class Locator:
                 cut_chain(self.project.home, asset.key, self._numbers[str(made.partition)])
 
     def _keeps_list(self, asset: JobAsset) -> bool:
-        """A few drops are quickly located."""
+        """Return whether an asset's output locations are cached in the home. A few drops need no cache."""
         return len(self._drops[asset.family]) > MOST_HASHES and not self._adopted
 
     def _listed(self, asset: JobAsset) -> list[str]:
-        """The fingerprint of each drop's listing."""
+        """Return the fingerprint of the listing of each drop in an asset's family."""
         listings = self._listing(asset.family)
         return [listings.get(drop, "").rpartition("/")[2] for drop in self._drops[asset.family]]
 
     def _makers(self, asset: JobAsset) -> str:
-        """A hash of all that determines the outputs of a drop, apart from its listing and earlier drops."""
+        """Return a hash of the settings, code and weights that determine an asset's output for any drop.
+
+        The hash does not cover the drop's listing or the earlier drops.
+        """
         if asset.partitioning == "none":
             return self._finished(asset.key, None)[1]
         inputs = [self._makers(self._assets[key]) for key in asset.inputs if key in self._assets]
         return digest([asset.code_version(self.project.recipe), asset.key in self.project.rebuild, inputs])
 
     def read_by(self, asset: JobAsset, partition: str | None) -> list[tuple[JobAsset, str | None]]:
-        """The assets and partitions that an output is made from, except raw data, which no job makes."""
+        """Return the asset and partition of each input of an output, except raw data, which no job builds."""
         made = [key for key in asset.inputs if key in self._assets]
         read = [(self._assets[key], one) for key in made for one in self._partitions(asset, partition, key)]
         earlier = self._before(asset, partition) if asset.earlier_drops else []
         return [*read, *((asset, drop) for drop in earlier)]
 
     def _before(self, asset: JobAsset, partition: str | None) -> list[str]:
-        """The drops before an asset's partition."""
+        """Return the drops of the asset's family that come before `partition`."""
         return self._drops[asset.family][: self._numbers[str(partition)]]
 
     def _partitions(self, asset: JobAsset, partition: str | None, key: str) -> list[str | None]:
         return partitions_read(asset, partition, key, self._assets, self._drops)
 
     def _finished(self, key: str, partition: str | None) -> tuple[str, str]:
-        """Folder and content hash of a finished output."""
+        """Return the folder and content hash of a finished output, or raise `NotReadyError`."""
         if (family := raw_family(key)) is not None:
             return self._finished_raw(family, str(partition))
         place = self.place(key, partition)
@@ -316,10 +350,10 @@ class Locator:
 
 
 def locate(project: Project, drops: Drops, key: str, partition: str | None = None) -> Place:
-    """The place of one output, by its asset's key.
+    """Return the location of the output for an asset key and a partition.
 
     Raises:
-        UserError: the asset does not exist; suggests the nearest key.
+        UserError: the asset does not exist. The message suggests the most similar key.
         NotReadyError: an input is not finished.
     """
     keys = [asset.key for asset in job_assets(project.recipe)]
@@ -331,7 +365,7 @@ def locate(project: Project, drops: Drops, key: str, partition: str | None = Non
 
 
 def all_places(project: Project, drops: Drops) -> list[Place]:
-    """The places of every output whose inputs are finished, inputs first."""
+    """Return the locations of all of a recipe's outputs whose inputs are finished, in dependency order."""
     locator = Locator(project, drops)
     assets = locator._assets.values()
     locator.read_ahead(assets)
@@ -344,7 +378,10 @@ def all_places(project: Project, drops: Drops) -> list[Place]:
 
 
 def current_drops(instance: dg.DagsterInstance, namespace: Namespace = UNPREFIXED) -> Drops:
-    """Return Dagster's drop partitions in order. They may include a vanished drop that a run still uses."""
+    """Return each family's ordered drops from Dagster's dynamic partitions.
+
+    They may include a drop that has vanished from the source, if a run still uses it.
+    """
     return {one: _in_order(instance.get_dynamic_partitions(namespace.drops(one))) for one in FAMILIES}
 
 
@@ -355,14 +392,14 @@ def find_drops(project: Project, instance: dg.DagsterInstance) -> Drops:
 
 
 def _in_order(drops: Iterable[str]) -> list[str]:
-    """`t2i-9999` comes before `t2i-10000`."""
+    """Sort drop names by their number, so that `t2i-9999` comes before `t2i-10000`."""
     return sorted(drops, key=lambda drop: (len(drop), drop))
 
 
 def latest(
     instance: dg.DagsterInstance, key: dg.AssetKey, partition: str | None = None
 ) -> dg.AssetMaterialization | None:
-    """The latest materialization of an asset, or of one of its partitions."""
+    """Return Dagster's latest materialisation of an asset or of one partition, or None if there is none."""
     import dagster as dg
 
     partitions = None if partition is None else [partition]
@@ -372,7 +409,10 @@ def latest(
 
 
 def latest_by_partition(instance: dg.DagsterInstance, key: dg.AssetKey) -> Iterator[dg.AssetMaterialization]:
-    """The latest materialization of each partition, in few queries; they are large, with their pictures."""
+    """Yield Dagster's latest materialisation of each partition of an asset.
+
+    The events are fetched in small batches, because their embedded images make them large.
+    """
     import dagster as dg
 
     kind = dg.DagsterEventType.ASSET_MATERIALIZATION
@@ -384,13 +424,13 @@ def latest_by_partition(instance: dg.DagsterInstance, key: dg.AssetKey) -> Itera
 
 
 def data_version(instance: dg.DagsterInstance, key: dg.AssetKey, partition: str | None = None) -> str | None:
-    """The data version of the latest materialization, or None if there is none."""
+    """Return the data version (content hash) of an asset's latest materialisation, or None if it has none."""
     event = latest(instance, key, partition)
     return (event.tags or {}).get("dagster/data_version") if event else None
 
 
 def data_versions(instance: dg.DagsterInstance, key: dg.AssetKey) -> dict[str, str]:
-    """The same for every partition that has one, in one query."""
+    """Return the latest data version (content hash) of each materialised partition, using one query."""
     import dagster as dg
 
     kind, tag = dg.DagsterEventType.ASSET_MATERIALIZATION, "dagster/data_version"
@@ -399,5 +439,5 @@ def data_versions(instance: dg.DagsterInstance, key: dg.AssetKey) -> dict[str, s
 
 
 def describe(key: str, partition: str | None) -> str:
-    """An output as text: `t2i/filtered [t2i-0000]`."""
+    """Format an asset key and its partition for messages, as in `t2i/filtered [t2i-0000]`."""
     return f"{key} [{partition}]" if partition else key

@@ -17,7 +17,7 @@ from nextscale.jobs.sources.discover import identify_listing, raw_asset
 
 
 def pin_listings(project: Project) -> Project:
-    """Return the project with the listings of the last discovery, unless it has pinned listings already."""
+    """Return the project pinned to the file listings of the last discovery, unless it is already pinned."""
     families = project.recipe.sources.given()
     return replace(project, listings={family: project.find_listings(family) for family in families})
 
@@ -25,12 +25,12 @@ def pin_listings(project: Project) -> Project:
 def share_listings(
     project: Project, families: Collection[Family], shared: dict[str, Mapping[str, str]]
 ) -> Project:
-    """Pin the listings that an earlier variant of the recipe used, so that all variants get the same data.
+    """Return the project pinned to the listings of earlier variants, so that all variants get the same data.
 
     Args:
-        project: the project of one variant.
+        project: the project of one variant of the recipe.
         families: the families whose sources were just discovered.
-        shared: the listings of earlier variants. Those of sources that none of them has read are added.
+        shared: the listings that earlier variants used. This function adds the listings of new sources.
     """
     listings = dict(pin_listings(project).listings or {})
     for family in listings.keys() & families:
@@ -39,9 +39,10 @@ def share_listings(
 
 
 def pin_listings_once(project: Project, name: str) -> Project:
-    """Pin the listings that the home has stored under a name. The first call stores the current ones.
+    """Return the project pinned to the file listings that the home has saved under `name`.
 
-    This is for the steps of a run that Dagster has started, which may each have their own process.
+    The first call saves the current listings. This gives the same data to all steps of a run that Dagster has
+    started, even if each step has its own process.
     """
     uri = storage.join(project.home, "cache/listings-1", f"{name}.json")
     families = project.recipe.sources.given()

@@ -1,4 +1,4 @@
-"""A project: a recipe and the home it publishes to. Everything the assets need to know."""
+"""This module defines `Project`, which bundles a recipe, its home and the options that all steps need."""
 
 from __future__ import annotations
 
@@ -22,40 +22,50 @@ from nextscale.jobs.recipe import Recipe
 from nextscale.jobs.sources.discover import raw_outputs
 
 Watch = Callable[[str, str | None], Reporter]
-"""Maps an asset's key and partition to a second reporter for its progress, such as a terminal."""
+"""A function that returns an additional progress reporter, such as a terminal, for an asset and partition."""
 
 
 @dataclass(frozen=True)
 class Project:
-    """A recipe, its home, and an optional watcher.
+    """A recipe together with the home that stores its outputs, and the options for running its steps.
 
-    Everything the home has forgotten so far is added to the recipe's own list, whoever creates the project.
-    So are its decisions about the samples of benchmarks.
+    On creation, the home's forgotten documents and its review decisions about benchmark samples are merged
+    into the recipe, so no caller can leave them out.
     """
 
     recipe: Recipe
     home: str
     watch: Watch | None = None
     rebuild: frozenset[str] = frozenset()
-    """Keys of the assets whose outputs are made again if older code made them."""
+    """The keys of the assets whose outputs are rebuilt if an older version of their job built them."""
     models_checked: bool = False
-    """Whether the models of everything that will be made were checked already."""
+    """Whether the caller has already checked the models of all assets that will be built."""
     namespace: Namespace = UNPREFIXED
-    """The names of its definitions in Dagster."""
+    """The prefix for the names of the project's assets, jobs and pools in Dagster."""
     has_pages: bool = True
-    """Whether the Dagster that shows it runs beside the pages of `nextscale up`, and can link to them."""
+    """Whether Dagster runs beside the web UI of `nextscale up`, so that it can link to that UI's pages."""
     around_step: Callable[[], AbstractContextManager[object]] = nullcontext
-    """Entered by every step, for a project whose home and process no command of ours has set up."""
+    """A factory for a context manager that wraps every step.
+
+    It prepares the home and the process if no nextscale command has done so.
+    """
     change_stage: Callable[[str, Mapping[str, Any]], Recipe] | None = None
-    """Stores other hyperparameters of a stage in the home's recipe, and returns that; None if the recipe is a
-    file of the user's."""
+    """A function that saves new hyperparameters for a stage in the home's recipe, and returns the new recipe.
+
+    It is None if the recipe is the user's own file.
+    """
     on_result: Callable[[StageResult], None] | None = None
-    """Called as soon as a step has built or reused an output, and the output has passed its checks."""
+    """A callback for each output that a step has built or reused, called once the output's checks pass."""
     settled: Container[str] = ()
-    """The folders of outputs that this command has already built. They are reused even if they are
-    incomplete, so that all variants of a recipe get the same data."""
+    """The folders of the outputs that this command has already built.
+
+    They are reused even if they are incomplete, so that all variants of a recipe get the same data.
+    """
     listings: Mapping[Family, Mapping[str, str]] | None = None
-    """The listings that a run works on: the folder of each drop, by family. None follows every discovery."""
+    """The pinned source listings of a run: the listing folder of each drop, by family.
+
+    If this is None, the listings of the latest discovery are always used.
+    """
     _manifests: dict[str, Manifest] = field(default_factory=dict, init=False, repr=False, compare=False)
 
     def __post_init__(self) -> None:
@@ -68,10 +78,10 @@ class Project:
         return self.listings.get(family, {})
 
     def find_manifest(self, folder: str) -> Manifest | None:
-        """The manifest of a folder, or None while it is not finished.
+        """Return the manifest of an output folder, or None if the output is not finished.
 
-        Object stores are slow, and every look at the home needs the manifests of all drops. So finished
-        manifests in an object store are read only once.
+        Manifests in an object store are cached once they exist. Object stores are slow, and every inspection
+        of the home needs the manifests of all drops.
         """
         found = self._manifests.get(folder) or find_manifest(folder)
         if found is not None and storage.is_remote(folder):
@@ -79,18 +89,18 @@ class Project:
         return found
 
     def remove_manifest(self, folder: str) -> None:
-        """Make a finished output unfinished."""
+        """Delete an output's manifest from storage and the cache, which marks the output as unfinished."""
         storage.remove(storage.join(folder, MANIFEST))
         self._manifests.pop(folder, None)
 
     @cached_property
     def old_home(self) -> OldHome | None:
-        """The home's legacy recipe and outputs, which only `assets/compat` reads; None if it has none."""
+        """The home's legacy recipe and outputs, or None if it has none. Only `assets/compat` reads them."""
         return find_legacy_home(self.home, self.recipe)
 
     @property
     def launcher(self) -> Launcher:
-        """The launcher that the recipe chooses for its jobs."""
+        """The launcher that runs the recipe's jobs: in this process, or on a cluster through Ray Jobs."""
         if self.recipe.launcher == "ray_jobs":
             return RayJobsLauncher(self.recipe.ray_address)
         return InProcessLauncher()

@@ -1,6 +1,7 @@
-"""What people have decided about the samples of a home's EditCanvas benchmarks, on the review page.
+"""This module stores the decisions that users make about EditCanvas benchmark samples on the review page.
 
-Decisions are by the content of a sample, so they hold for every benchmark that has it, under any name.
+A decision is keyed by the sample's content, so it applies to every benchmark that has the sample, under any
+name.
 """
 
 from __future__ import annotations
@@ -28,7 +29,7 @@ class _Reviews(BaseModel, extra="forbid"):
 
 
 def read_decisions(home: str) -> dict[str, Decision]:
-    """The decisions, by sample id.
+    """Return the review decisions about benchmark samples that a home has stored, by sample id.
 
     Raises:
         UserError: the file is damaged. Treating it as empty would bring rejected samples back.
@@ -43,7 +44,7 @@ def read_decisions(home: str) -> dict[str, Decision]:
 
 
 def decide(home: str, samples: Iterable[str], decision: Decision | None) -> None:
-    """Store a decision about some samples; None takes the earlier one back."""
+    """Store a review decision for the given benchmark samples. None removes their earlier decisions."""
     with _writing:
         every = read_decisions(home) | dict.fromkeys(samples, decision)
         reviews = _Reviews(samples={id_: one for id_, one in sorted(every.items()) if one})
@@ -51,7 +52,7 @@ def decide(home: str, samples: Iterable[str], decision: Decision | None) -> None
 
 
 def merge_reviews(recipe: Recipe, home: str) -> Recipe:
-    """The recipe, with its home's decisions in every EditCanvas benchmark."""
+    """Return the recipe with the home's review decisions added to each of its EditCanvas benchmarks."""
     own = {name: one for name, one in recipe.benchmarks.items() if isinstance(one, EditCanvas)}
     if not own:
         return recipe

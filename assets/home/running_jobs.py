@@ -1,8 +1,8 @@
-"""The jobs that are running in a home, with their progress, for `status` in another process.
+"""This module shares the progress of a home's running jobs with `nextscale status` in another process.
 
 The process that runs a job holds a liveness file (`infra/alive.py`) for its output, and writes the job's
-progress into that file's note. A killed job therefore stops being shown at once. Importing this module
-loads no Dagster.
+progress into that file's note. A killed job therefore stops being shown at once. Importing this module does
+not import Dagster.
 """
 
 from __future__ import annotations
@@ -21,14 +21,14 @@ from nextscale.infra.job_progress import JobProgress, ProgressSnapshot
 from nextscale.infra.settings import dagster_home
 
 FOLDER = "at_work"
-"""The folder of the liveness files, next to Dagster's records."""
+"""The name of the folder for the liveness files of running jobs, next to Dagster's history."""
 
 WRITE_SECONDS = 1.0
-"""The interval between two versions of a job's note."""
+"""The number of seconds between two updates of the progress in a job's liveness file."""
 
 
 class RunningJob(BaseModel, ser_json_inf_nan="constants"):
-    """A job that is running, identified by its output."""
+    """A running job's latest progress, with the asset, partition and fingerprint of its output."""
 
     asset: str
     partition: str | None
@@ -36,14 +36,17 @@ class RunningJob(BaseModel, ser_json_inf_nan="constants"):
     progress: ProgressSnapshot
 
     def writes_to(self, asset: str, partition: str | None, folder: str | None) -> bool:
-        """Return whether the job builds this output. The home may have another path in the job's process."""
+        """Return whether this job builds the given output.
+
+        Only the folder's last part is compared, because the home may have another path in the job's process.
+        """
         is_same_asset = (asset, partition) == (self.asset, self.partition)
         return is_same_asset and folder is not None and folder.endswith(f"/{self.fingerprint}")
 
 
 @contextmanager
 def publishing_progress(descriptor: int, spec: JobSpec[Any], progress: JobProgress) -> Iterator[None]:
-    """Keep the note of a job's open liveness file up to date, for the time of the block."""
+    """Write a job's progress to its open liveness file once a second, while the `with` block runs."""
     finished = threading.Event()
 
     def write_note() -> None:
@@ -71,7 +74,7 @@ def publishing_progress(descriptor: int, spec: JobSpec[Any], progress: JobProgre
 
 
 def find_running_jobs(home: str) -> list[RunningJob]:
-    """Return the running jobs of a home, whoever started them and with whichever recipe. Read-only.
+    """Return all jobs that are running in a home, for any user and recipe. This writes nothing.
 
     For a home in an object store, only the jobs that were started on this machine are found.
     """

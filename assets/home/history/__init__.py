@@ -1,5 +1,8 @@
-"""What a home holds besides the outputs of its current recipe, and how these differ.
+"""This package tracks a home's earlier recipes and outputs, and explains what has changed since.
 
-`origins` records what each output was made from, `stored` finds every output whatever its recipe, and
-`causes` says why one is stale. `repeats` keeps a training from being repeated for newer code alone.
+Read `origins.py` first. It records each output's *origin*: the settings, job version and inputs behind its
+fingerprint. `recipes.py` archives the recipes, and `stored.py` finds the outputs of all recipes. `causes.py`
+explains why an output is *stale* (its settings or inputs have changed) or *outdated* (older code built it).
+`repeats.py` prevents a training from being repeated only because the code is newer. `fit.py` stores the
+*fit*: the settings that were chosen automatically for the home's images and machine.
 """

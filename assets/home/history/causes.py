@@ -1,4 +1,4 @@
-"""Why an output is stale or outdated, in words."""
+"""This module writes the messages that explain why an output is stale or outdated."""
 
 from __future__ import annotations
 
@@ -19,12 +19,16 @@ _DEFAULT = object()
 
 
 def why_outdated(place: Place) -> str:
-    """Which code made an output, and what was corrected since."""
+    """Return a message that names the older code that built an output, and the fixes made since."""
     return STAND_IN_CAUSE if is_stand_in(place) else _older_code(place.asset, place.version)
 
 
 def why_stale(locator: Locator, asset: JobAsset, partition: str | None, earlier: str | None) -> str:
-    """What has changed since the output in the folder `earlier` was made: settings, inputs or the version."""
+    """Return a message that lists the settings, inputs or job version that changed since an output was built.
+
+    Args:
+        earlier: the folder of the output that was last built for this asset and partition, if it is known.
+    """
     project = locator.project
     then = find_origin(project, earlier) if earlier else None
     causes = list(_changes(then.settings, asset.compared_settings(project.recipe, partition))) if then else []
@@ -56,7 +60,7 @@ def _older_code(asset: JobAsset, version: str) -> str:
 
 
 def _changes(then: Any, now: Any, path: str = "") -> Iterator[str]:
-    """Each setting that differs, such as `stage.steps: 12 -> 20`."""
+    """Yield a description of each setting that differs, such as `setting stage.steps: 12 -> 20`."""
     if isinstance(then, dict) and isinstance(now, dict):
         for name in {**then, **now}:
             below = f"{path}.{name}" if path else name
@@ -79,6 +83,7 @@ def _changed_inputs(project: Project, then: Origin, now: Origin) -> Iterator[str
         elif len(before) != len(after):
             yield f"input {key} has {len(after)} partitions, not {len(before)}"
         elif raw_family(key) and is_legacy_version(then.version):
-            yield f"{key} was listed again"  # in another form, whether its files changed or not
+            # The listing's format has changed, so its hash cannot show whether the files have.
+            yield f"{key} was listed again"
         elif before != after:
             yield f"the files of {key} changed" if raw_family(key) else f"input {key} changed"

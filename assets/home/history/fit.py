@@ -1,4 +1,7 @@
-"""The settings that were chosen for a home's images and machine, as `recipes/fit*.json`."""
+"""This module stores the *fit*: the settings that were chosen automatically for a home's images and machine.
+
+The files are `recipes/fit*.json` in the home.
+"""
 
 from __future__ import annotations
 
@@ -16,22 +19,22 @@ FORMAT = 1
 
 
 class Fit(BaseModel):
-    """Overrides of a shipped recipe, and why they were chosen."""
+    """The automatically chosen overrides of a shipped recipe, and the reason for choosing them."""
 
     format: int = FORMAT
     pixels: int | None
-    """Per side of a square image; None if the recipe runs as it is written."""
+    """The chosen side length of a square image in pixels, or None if the recipe runs unchanged."""
     reason: str
     parts: dict[str, dict[str, Any]] = {}
-    """Values by dotted key, in groups that only work together."""
+    """The overrides by dotted key, in named groups. The overrides in a group only work together."""
 
     def settings_of(self, parts: Iterable[str]) -> dict[str, Any]:
-        """The values of some parts."""
+        """Return the overrides in the named groups as a single mapping from dotted keys to values."""
         return {key: value for part in parts for key, value in self.parts.get(part, {}).items()}
 
 
 def find_fit(home: str, recipe: str = "folder") -> Fit | None:
-    """A home's fit of a shipped recipe, if it has one.
+    """Return the automatically chosen settings that a home stores for a shipped recipe, or None.
 
     Raises:
         UserError: the file is damaged, or a newer release wrote it.
@@ -46,15 +49,19 @@ def find_fit(home: str, recipe: str = "folder") -> Fit | None:
 
 
 def store_fit(home: str, fit: Fit, recipe: str = "folder") -> None:
-    """Make a fit the home's own."""
+    """Save the automatically chosen settings for a shipped recipe in the home, unless they are unchanged."""
     uri, data = _uri(home, recipe), fit.model_dump_json(indent=1).encode()
     if storage.find_bytes(uri) != data:
         storage.publish_bytes(uri, data)
 
 
 def began_unfitted(home: str, name: str) -> bool:
-    """Whether a home without a fit has run the shipped recipe of this name, perhaps before another one."""
-    # Before 0.2.0, a home kept only its last recipe. Tokens at the level of `folder` show an earlier one.
+    """Return whether a home has ever run the shipped recipe `name`, even if another recipe replaced it.
+
+    This is for homes without a stored fit, which must then have run the recipe without automatic settings.
+    """
+    # Before release 0.2.0, a home kept only its last recipe. Tokens at the level that `folder` uses show that
+    # it ran earlier.
     tokens = storage.list_folders(storage.join(home, "tokens/t2i"))
     return name in recipe_names(home) or (name == "folder" and any(one.endswith("--256") for one in tokens))
 

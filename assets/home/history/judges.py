@@ -1,4 +1,4 @@
-"""What `run` and `status` say about the judges of a reinforcement."""
+"""This module describes the reward models of reinforcement learning for `nextscale run` and `status`."""
 
 from __future__ import annotations
 
@@ -12,7 +12,10 @@ from nextscale.jobs.reinforce.settings import PluginReward, ServedReward
 
 
 def describe_judges(project: Project, folder: str | None) -> Iterator[str]:
-    """What identifies each judge from outside, and a warning if the training in a folder asked elsewhere."""
+    """Yield a line that identifies each external reward model or plug-in in the recipe.
+
+    Also yield a warning if the training in `folder` queried a reward model at a different address.
+    """
     section, vlm = project.recipe.reinforcement, project.recipe.vlm
     if section is None:
         return
@@ -22,7 +25,7 @@ def describe_judges(project: Project, folder: str | None) -> Iterator[str]:
         if name not in now and not isinstance(reward, PluginReward):
             continue
         yield f"reward {name}: {identity(reward, vlm)}" + (f", at {now[name]}" if name in now else "")
-        # A declared version says which judge it is, wherever it runs.
+        # A declared version identifies the reward model, whatever its address.
         if (
             name in now
             and name in then
@@ -38,9 +41,10 @@ def describe_judges(project: Project, folder: str | None) -> Iterator[str]:
 
 
 def _asked(project: Project, folder: str) -> dict[str, list[str]]:
+    """Return the addresses that the training in `folder` queried for each reward, by the reward's name."""
     if (noted := read_asked(folder)) or not project.find_manifest(folder):
         return noted
-    # Release 0.1.1 noted nothing, but the recipe is kept.
+    # Release 0.1.1 did not record the addresses, so read them from the archived recipe.
     origin = find_origin(project, folder)
     recipe = read_archived(project.home, origin.recipe) if origin else None
     if recipe is None or recipe.reinforcement is None:

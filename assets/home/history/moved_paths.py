@@ -1,4 +1,4 @@
-"""The paths in a stored recipe, after its home was moved."""
+"""This module updates the paths in a stored recipe after its home has been moved."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from nextscale.jobs.recipe import Recipe
 
 
 def follow_move(recipe: Recipe, then: str, now: str) -> Recipe:
-    """A recipe that was stored when its home was at `then`, for the home at `now`."""
+    """Return a stored recipe with its paths updated for a home that has moved from `then` to `now`."""
     follow = partial(_moved, then=then, now=now)
     if then == now:
         return recipe
@@ -23,21 +23,24 @@ def follow_move(recipe: Recipe, then: str, now: str) -> Recipe:
 
 
 def _map_texts(values: Any, change: Callable[[str], str]) -> Any:
-    """Variants are plain values, in which any text may be a path."""
+    """Apply `change` to every string in nested dictionaries.
+
+    A recipe's variants are untyped, so any string in them may be a path.
+    """
     if isinstance(values, dict):
         return {key: _map_texts(value, change) for key, value in values.items()}
     return change(values) if isinstance(values, str) else values
 
 
 def _moved(place: str, then: str, now: str) -> str:
-    """The current location of a path in a recipe whose home was moved from `then` to `now`.
+    """Return the current location of a recipe's path after the home has moved from `then` to `now`.
 
-    Files in the folder that contains the home moved with it. Anything else is looked for at a new location
-    only if it is gone from the old one.
+    Files in the home's parent folder are assumed to have moved with it. Any other path is changed only if it
+    no longer exists at its old location. In both cases, the new location must exist.
     """
     if storage.is_remote(then) != storage.is_remote(now):
         return place
-    # `/a/proj/.nextscale` is now `/b/proj2/.nextscale`: what moved is `/a/proj`.
+    # If `/a/proj/.nextscale` is now `/b/proj2/.nextscale`, the folder that moved is `/a/proj`.
     old, new = then, now
     while old != new and os.path.basename(old) == os.path.basename(new):
         old, new = os.path.dirname(old), os.path.dirname(new)

@@ -1,7 +1,8 @@
-"""What each output was made from, as a small file under `recipes/outputs/`.
+"""This module records each output's origin (its settings, job version and inputs) under `recipes/outputs/`.
 
-A fingerprint cannot be taken apart, so this is what says why an output is stale, and what a stale model was
-trained with. The files are outside the outputs' folders, whose content may itself be hashed as weights.
+A fingerprint is only a hash, so these files are needed to explain why an output is stale, and to find what a
+stale model was trained with. They are kept outside the output folders, because a folder's content may itself
+be hashed as model weights.
 """
 
 from __future__ import annotations
@@ -26,30 +27,31 @@ FORMAT = 1
 
 
 def _below_home(path: str) -> str:
-    storage.join("home", path)  # raises if it leaves the folder
+    storage.join("home", path)  # This raises an error if the path leads outside the folder.
     return path
 
 
 class Origin(BaseModel):
-    """Everything that an output's fingerprint stands for."""
+    """The provenance of an output: the settings, job version and inputs behind its fingerprint."""
 
     format: int = FORMAT
     asset: str
     partition: str | None
     version: str
     recipe: Annotated[str, Field(pattern="^[0-9a-f]{16}$")]
-    """The id of the first recipe that it belonged to."""
+    """The id of the first recipe that built or used the output."""
     settings: dict[str, Any]
     inputs: dict[str, list[Annotated[str, AfterValidator(_below_home)]]]
-    """Folders below the home, by asset."""
+    """The input folders by asset key, as paths relative to the home."""
     models: dict[str, str] = {}
-    """The commit of each model on the hub that its settings name; none if an earlier release made it."""
+    """The commit of each Hugging Face Hub model in the settings. Earlier releases did not record these."""
     plugins: list[str] = Field(default=[], exclude_if=lambda plugins: not plugins)
-    """The target of each plug-in in its settings, with the checksum of its source or its version."""
+    """The import path of each plug-in in the settings, with its version or the checksum of its source code.
+    """
 
 
 def origin_of(place: Place, recipe: Recipe, home: str) -> Origin:
-    """The origin of an output of a recipe."""
+    """Build the provenance record for an output from its location and its recipe."""
     return Origin(
         asset=place.asset.key,
         partition=place.partition,
@@ -62,10 +64,12 @@ def origin_of(place: Place, recipe: Recipe, home: str) -> Origin:
 
 
 def find_origin(project: Project, folder: str) -> Origin | None:
-    """The origin of the output in a folder; None if it was already stale before origins were recorded.
+    """Return the recorded provenance of the output in a folder, or None if there is no usable record.
+
+    An output has no record if it was already stale when nextscale began to record origins.
 
     Raises:
-        NewerFormatError: a newer release recorded it.
+        NewerFormatError: a newer release wrote the record.
     """
     uri = _uri(project.home, folder)
     if data := storage.find_bytes(uri):
@@ -73,19 +77,19 @@ def find_origin(project: Project, folder: str) -> Origin | None:
         try:
             return Origin.model_validate_json(data)
         except ValidationError:
-            return None  # it only explains; the output is still reachable without it
+            return None  # The record only serves explanations. The output can still be found without it.
     legacy = find_legacy_output(project, folder)
     return origin_of(*legacy, project.home) if legacy else None
 
 
 def content_at(project: Project, folder: str) -> str:
-    """The hash of an output, given by its path below the home; that path if it is gone."""
+    """Return an output's content hash, given its path relative to the home, or that path if it is gone."""
     manifest = project.find_manifest(storage.join(project.home, folder))
     return manifest.hash if manifest else folder
 
 
 def record(project: Project, place: Place, models: Mapping[str, str] | None = None) -> None:
-    """Record the origin of an output that is about to be made or used, unless that was done."""
+    """Save the provenance of an output that is about to be built or used, unless it is already saved."""
     uri = _uri(project.home, place.folder)
     if not storage.exists(uri):
         origin = origin_of(place, project.recipe, project.home).model_copy(
@@ -95,10 +99,11 @@ def record(project: Project, place: Place, models: Mapping[str, str] | None = No
 
 
 def remember(project: Project, drops: Drops) -> None:
-    """Record the outputs that a recipe has, then add it to the history; nothing if it is there already.
+    """Save the provenance of a recipe's existing outputs, and then add the recipe to the home's history.
 
-    This is the whole migration of a home of an earlier release. It only adds files, each atomically, and the
-    last one marks it as done.
+    This does nothing if the recipe is already in the history. It is the only migration that a home of an
+    earlier release needs. It only adds files, each atomically, and the last file marks the migration as
+    complete.
     """
     if is_archived(project.home, project.recipe):
         return

@@ -1,4 +1,4 @@
-"""The recipes of a home: the current one, and every earlier one under `recipes/history/`."""
+"""This module stores a home's current recipe, and archives every earlier recipe under `recipes/history/`."""
 
 from __future__ import annotations
 
@@ -24,7 +24,10 @@ from nextscale.jobs.recipe.formats import FORMAT
 CURRENT = "recipes/current.yaml"
 _HISTORY = "recipes/history"
 _FITTED = frozenset({"gradient_checkpointing", "zero_stage", "pictures_per_batch"})
-"""Keys that default to what fits the GPUs, though they have a value of their own on CPUs."""
+"""The recipe keys that are chosen automatically to fit the GPUs if they are unset.
+
+Their declared defaults apply only on CPUs.
+"""
 
 _LINE_BREAKS = re.compile("[\x85\u2028\u2029]")
 _FORMAT = re.compile(rb"^format: (\d{1,9})$", re.MULTILINE)
@@ -32,20 +35,23 @@ _WRITER = re.compile(rb"# Stored by nextscale (\d+(?:\.\d+)*)")
 
 
 def recipe_bytes(recipe: Recipe) -> bytes:
-    """A recipe as YAML, with every key but those that it leaves to the GPUs."""
+    """Serialise a recipe as YAML with all its keys, except the unset keys that are chosen to fit the GPUs."""
     values = recipe.model_dump(mode="json", exclude=_left_open(recipe))
     return f"# Stored by nextscale {__version__}\n{_as_yaml(values)}".encode()
 
 
 def _left_open(node: Any) -> dict[str, Any]:
-    """The keys of `_FITTED` that a section does not set, at any depth, as pydantic's `exclude`."""
+    """Return the unset `_FITTED` keys of a section at any depth, in the format of pydantic's `exclude`."""
     parts = dict(node) if isinstance(node, Section | dict) else {}
     unset = _FITTED & parts.keys() - node.model_fields_set if isinstance(node, Section) else ()
     return {key: found for key, part in parts.items() if (found := key in unset or _left_open(part))}
 
 
 def _leaves_other_keys_open(home: str, stored: Recipe, recipe: Recipe) -> bool:
-    """Whether equal recipes differ in what they leave to the GPUs. A file of 0.1.1 does not say."""
+    """Return whether two otherwise equal recipes leave different keys to be chosen for the GPUs.
+
+    The result is False if release 0.1.1 stored the current recipe, because its files do not record this.
+    """
     if _left_open(stored) == _left_open(recipe):
         return False
     return _WRITER.match(storage.read_bytes(storage.join(home, CURRENT))) is not None
@@ -58,7 +64,7 @@ def _as_yaml(values: Any) -> str:
 
 
 def replace_current(home: str, recipe: Recipe) -> None:
-    """Make a recipe the current one. The file that it replaces is kept, also if it is unreadable."""
+    """Store a recipe as the home's current recipe, and archive the previous file even if it is unreadable."""
     before = storage.find_bytes(storage.join(home, CURRENT)) or b""
     if is_legacy_recipe(before):
         storage.publish_bytes(storage.join(home, LEGACY_RECIPE), before)
@@ -68,9 +74,14 @@ def replace_current(home: str, recipe: Recipe) -> None:
 
 
 def update_paths(home: str, recipe: Recipe) -> None:
-    """Store the current recipe with its paths after a move, readable by the release that wrote it."""
+    """Rewrite the home's current recipe with its new paths after the home has moved.
+
+    A file without a release header keeps its set of keys, so that the release that wrote it can still read
+    it.
+    """
     before = storage.read_bytes(storage.join(home, CURRENT))
-    if _WRITER.match(before) or is_legacy_recipe(before):  # whose paths are part of its fingerprints
+    # A legacy recipe must be kept unchanged, because its paths are part of its outputs' fingerprints.
+    if _WRITER.match(before) or is_legacy_recipe(before):
         replace_current(home, recipe)
     else:
         values = _with_keys_of(load_stored(before), recipe.model_dump(mode="json"))
@@ -84,10 +95,10 @@ def _with_keys_of(stored: Any, values: Any) -> Any:
 
 
 def require_not_newer(uri: str) -> None:
-    """For a stored recipe that cannot be read: say so if a newer release wrote it.
+    """Raise an error if a newer release wrote the stored recipe at `uri`. Call this when parsing has failed.
 
     Raises:
-        NewerFormatError: it did.
+        NewerFormatError: the file states a newer format or release.
     """
     stored = storage.find_bytes(uri) or b""
     if stated := _FORMAT.search(stored):
@@ -99,12 +110,13 @@ def require_not_newer(uri: str) -> None:
 
 
 def recipe_id(recipe: Recipe) -> str:
-    """16 hex digits that name a recipe in the history."""
-    return digest(recipe.model_dump_json(exclude={"forgotten"}))[:16]  # as text: the order of stages counts
+    """Return the hash of 16 hex digits that identifies a recipe in the home's history."""
+    # The JSON text is hashed, and not the values, because the order of the stages matters.
+    return digest(recipe.model_dump_json(exclude={"forgotten"}))[:16]
 
 
 def recipe_names(home: str) -> set[str]:
-    """The names of the current recipe and of all earlier ones, except damaged files."""
+    """Return the names of the home's current recipe and all its earlier recipes, skipping damaged files."""
     history = storage.join(home, _HISTORY)
     earlier = [file.uri for file in storage.list_files(history)] if storage.is_there(history) else []
     uris = [storage.join(home, CURRENT), storage.join(home, LEGACY_RECIPE), *earlier]
@@ -116,27 +128,32 @@ def recipe_names(home: str) -> set[str]:
 
 
 def is_archived(home: str, recipe: Recipe) -> bool:
-    """Whether a recipe is in the history."""
+    """Return whether a recipe is already stored in the home's history."""
     return storage.exists(archived_uri(home, recipe_id(recipe)))
 
 
 def archive(home: str, recipe: Recipe) -> None:
-    """Add a recipe to the history, after the location of the home, with which its paths may move."""
+    """Add a recipe to the home's history.
+
+    The home's location is saved first, so that the recipe's paths can be updated if the home moves.
+    """
     uri = archived_uri(home, recipe_id(recipe))
     storage.publish_bytes(f"{uri}.home", home.encode())
     storage.publish_bytes(uri, recipe_bytes(recipe))
 
 
 def archived_uri(home: str, name: str) -> str:
-    """The file of the recipe with an id."""
+    """Return the URI of the file in the home's history for the recipe with the id `name`."""
     return storage.join(home, _HISTORY, f"{name}.yaml")
 
 
 def read_archived(home: str, name: str) -> Recipe | None:
-    """The recipe with an id, with its paths as they are now; None if it is gone or no longer valid.
+    """Load the archived recipe with the id `name`, or return None if it is missing or no longer valid.
+
+    If the home has moved, the recipe's paths are updated.
 
     Raises:
-        NewerFormatError: a newer release stored it.
+        NewerFormatError: a newer release stored the recipe.
     """
     uri = archived_uri(home, name)
     recipe = _parsed(storage.find_bytes(uri) or b"")

@@ -1,4 +1,4 @@
-"""No training, and no question to a model, is repeated only because the software has changed."""
+"""This module prevents a training or costly model queries from being repeated only because of an upgrade."""
 
 from __future__ import annotations
 
@@ -13,17 +13,17 @@ from nextscale.jobs.sources.shards import read_shards, without_versions
 
 
 def refuse_repeat(project: Project, place: Place) -> None:
-    """Refuse to repeat a training, or questions to a model, only because the software has changed.
+    """Raise an error if a job would repeat a training or model queries only because the code has changed.
 
     Raises:
-        UserError: an output with the same settings and data is stored; says how to ask for a new one.
+        UserError: an output with the same settings and data exists. The message says how to force a rebuild.
     """
     asset = place.asset
     if asset.key in project.rebuild or not asset.is_costly(project.recipe, place.partition):
         return
     area = asset.folder(project.home, place.partition, "")
     stored = [storage.join(area, name) for name in storage.list_folders(area)]
-    if place.folder in stored:  # it has begun
+    if place.folder in stored:  # The job has already begun, so let it resume.
         return
     now = origin_of(place, project.recipe, project.home)
     for folder in stored:
@@ -41,7 +41,10 @@ def refuse_repeat(project: Project, place: Place) -> None:
 
 
 def _newer_code(project: Project, then: Origin, now: Origin) -> set[str] | None:
-    """The assets whose version differs between two outputs or their inputs; None if anything else differs."""
+    """Return the keys of the assets whose job version differs between two outputs or their upstream outputs.
+
+    The result is None if the settings or the raw data differ too.
+    """
     remade: set[str] = set()
     pairs, seen = [(then, now)], set[tuple[str, str]]()
     while pairs:
@@ -54,7 +57,7 @@ def _newer_code(project: Project, then: Origin, now: Origin) -> set[str] | None:
         for pair in inputs - seen:
             if not _is_same(project, *pair):
                 before, after = (find_origin(project, storage.join(project.home, one)) for one in pair)
-                if before is None or after is None:  # raw data has none
+                if before is None or after is None:  # Raw data has no recorded origin.
                     return None
                 pairs.append((before, after))
         seen |= inputs
@@ -62,9 +65,10 @@ def _newer_code(project: Project, then: Origin, now: Origin) -> set[str] | None:
 
 
 def _is_same(project: Project, one: str, other: str) -> bool:
-    """Whether two outputs have the same content; for listings, files of the same names and sizes.
+    """Return whether two outputs have the same content. Listings need only the same file names and sizes.
 
-    Copying a source changes the times of its files, and the latest code then measures them again.
+    Modification times are ignored, because copying a source changes them. The latest code then scores the
+    same files again.
     """
     if one == other or content_at(project, one) == content_at(project, other):
         return True

@@ -1,4 +1,4 @@
-"""Every output in a home, whatever the recipe or the release that made it."""
+"""This module finds all outputs in a home, including the outputs of earlier recipes and releases."""
 
 from __future__ import annotations
 
@@ -31,29 +31,34 @@ _ALSO_READ = {
     "edit/mixed": ("edit/audited", "edit/synthetic"),
     "packing": ("tokens/*",),
 }
-"""Inputs that an asset or a group has with other recipes, or had in release 0.1.0."""
+"""The additional inputs that an asset or asset group can have under other recipes, or had in release 0.1.0.
+"""
 
 _OUTPUT = re.compile(rf"(.+?/[0-9a-f]{{16}})/(?:{MANIFEST}|checkpoints/step-.+)")
 
 
 @dataclass(frozen=True)
 class Stored:
-    """A finished output, or a training with a checkpoint."""
+    """A finished output, or a training with at least one checkpoint, and the recipe that built it."""
 
     place: Place
     recipe: Recipe | None
-    """None if it was already stale before origins were recorded. Then the inputs of `place` are all outputs
-    that it may have been made from."""
+    """The recipe that built the output, or None if the output was stale before origins were recorded.
+
+    In that case, the inputs of `place` are all the outputs that it may have been built from.
+    """
     is_current: bool = False
 
 
 def stored_outputs(project: Project, current: Iterable[Place], areas: Sequence[str] = AREAS) -> list[Stored]:
-    """The outputs in some areas of a home, inputs first. This lists all their files.
+    """Return the outputs of all recipes in some folders of a home, each after its inputs.
+
+    This lists every file in those folders, which can be slow.
 
     Args:
-        project: the home and its recipe.
-        current: the places of that recipe.
-        areas: folders of the home.
+        project: the home and its current recipe.
+        current: the output locations of the current recipe.
+        areas: the top-level folders of the home to search.
     """
     places = {place.folder: place for place in current if not is_stand_in(place)}
     finder = _Finder(project)
@@ -77,7 +82,10 @@ def stored_outputs(project: Project, current: Iterable[Place], areas: Sequence[s
 
 
 def _is_readable(project: Project, folder: str) -> bool:
-    """One damaged manifest of an earlier recipe must not hide all other outputs."""
+    """Return False, with a warning, if an output's manifest is damaged.
+
+    One damaged manifest from an earlier recipe must not hide all other outputs.
+    """
     try:
         project.find_manifest(folder)
     except UserError as error:
@@ -89,7 +97,7 @@ def _is_readable(project: Project, folder: str) -> bool:
 
 
 def _with_start(stored: Stored, folders: Collection[str]) -> Stored:
-    """A training with one more input, if its `start_from` is a path into another training of the home."""
+    """Add another training's folder to a training's inputs, if its `start_from` points into that folder."""
     place, recipe = stored.place, stored.recipe
     if recipe is None or place.asset.group != "training":
         return stored
@@ -107,7 +115,7 @@ def _folders(home: str, areas: Sequence[str]) -> Iterator[str]:
 
 
 class _Finder:
-    """Describes outputs that do not belong to the current recipe."""
+    """A helper that reconstructs the asset, inputs and recipe of outputs from earlier recipes."""
 
     def __init__(self, project: Project) -> None:
         self._project = project
@@ -139,7 +147,7 @@ class _Finder:
         return name if "/" in name else f"training/{name}", None
 
     def _like(self, key: str, folder: str) -> JobAsset:
-        """The current recipe's asset with a key; if it has none, one that reads what such assets read."""
+        """Return the current recipe's asset with this key, or else a placeholder with the usual inputs."""
         if own := next((asset for asset in self._assets if asset.key == key), None):
             return own
         kind, _, name = key.partition("/")
@@ -158,7 +166,10 @@ class _Finder:
 
 
 def _possible_inputs(place: Place, by_asset: dict[str, list[Place]]) -> dict[str, list[str]]:
-    """The finished outputs that one without an origin may have been made from; exact if its manifest says."""
+    """Return the folders of the outputs that may have been the inputs of an output without a recorded origin.
+
+    The result is exact if the output's manifest lists the hashes of its inputs.
+    """
     hashes: dict[str, list[str]] = place.manifest.metadata.get(INPUTS, {}) if place.manifest else {}
     patterns = [*place.asset.inputs, *_ALSO_READ.get(place.asset.key, _ALSO_READ.get(place.asset.group, ()))]
     found = {}
@@ -174,6 +185,7 @@ def _possible_inputs(place: Place, by_asset: dict[str, list[Place]]) -> dict[str
 
 
 def _same_drop(one: Place, other: Place) -> bool:
+    """Return whether two outputs are for the same drop, or at least one is not partitioned by drop."""
     drops = [place.partition.split(SEPARATOR)[0] for place in (one, other) if place.partition]
     by_drop = all(place.asset.partitioning.startswith("drop") for place in (one, other))
     return not by_drop or len(set(drops)) < 2
