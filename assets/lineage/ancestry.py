@@ -1,9 +1,9 @@
-"""From documents up to source records, and from records down to everything curation made from them.
+"""This module traces documents back to their source records, and records forward through curation.
 
-Catalogue rows point to what they were made from in one of three ways: by the same `source`, by `reference`
-and `target` (the sources of a pair's pictures), or by `parents` (sample ids). Stages are ordered inputs
-first, so one pass over them is enough, in either direction. Different sources may use the same `source` name,
-so a name is followed only from a stage to those that read it.
+A catalogue row refers to its inputs in one of three ways: by the same `source` name, by `reference` and
+`target` (the names of a pair's images), or by `parents` (sample ids). The stages are in dependency order, so
+one pass over them is enough in either direction. Different sources may use the same `source` name, so a name
+is followed only from a stage to the stages that read it.
 """
 
 from __future__ import annotations
@@ -22,33 +22,34 @@ PAIR = ("reference", "target")
 PARENTS = "parents"
 
 _Known = dict[str, frozenset[str]]
-"""Source records, by the name of a row that was made from them."""
+"""A mapping from a catalogue row's name or sample id to the source records that the row was built from."""
 
 
 @dataclass(frozen=True)
 class Fate:
-    """The outcome of a record at a curation stage."""
+    """The outcome of a record at one curation stage: the stage's output and the record's catalogue row."""
 
     place: Place
     row: Row
     records: frozenset[str]
-    """Locations of the source records that it is, or was made from."""
+    """The locations of the source records that this row represents or was built from."""
     plugins: tuple[str, ...] = ()
-    """Those that the stage's output was made with."""
+    """The plug-ins that the stage's output was built with."""
 
     @property
     def sample_id(self) -> str:
-        """The sample id as users see it."""
+        """The row's sample id, formatted as 16 hex digits."""
         return format_id(self.row["sample_id"])
 
 
 def ascend(home: Home, ids: Collection[int]) -> list[str]:
-    """Sorted locations of the source records that the samples with these ids are, or were made from.
+    """Trace sample ids back through curation, and return the sorted locations of their source records.
 
-    Identical content in two places is one sample with two records.
+    Identical content in two locations is one sample with two records.
     """
     wanted, records = set(ids), set[str]()
-    names: dict[str, set[str]] = defaultdict(set)  # by the folder whose rows have these names
+    # The record names to look for in each output, by the output's folder.
+    names: dict[str, set[str]] = defaultdict(set)
     for place in reversed(home.curated):
         conditions: dict[str, Condition] = {
             "sample_id": Among(wanted),
@@ -67,15 +68,16 @@ def ascend(home: Home, ids: Collection[int]) -> list[str]:
 
 
 def descend(home: Home, records: Iterable[str], without: Collection[int] = ()) -> list[Fate]:
-    """The outcomes of source records, and of everything made from them, stage by stage.
+    """Trace source records forward, and return their outcome and their derived samples' at each stage.
 
     Args:
-        home: the published outputs.
-        records: their locations, as returned by `ascend`.
-        without: ids of other samples that were at these locations at some time.
+        home: the finished outputs.
+        records: the records' locations, as returned by `ascend`.
+        without: the ids of samples to ignore, which were at the same locations at another time.
     """
     records = list(records)
-    names: dict[str, _Known] = defaultdict(dict)  # by the folder whose rows have these names
+    # The record names found so far in each output, by the output's folder.
+    names: dict[str, _Known] = defaultdict(dict)
     by_id: _Known = {}
     fates, plugins = [], cache(home.plugins)
     for place in home.curated:
@@ -97,7 +99,7 @@ def descend(home: Home, records: Iterable[str], without: Collection[int] = ()) -
 
 
 def _records_of(row: Row, by_source: _Known, by_id: _Known) -> frozenset[str]:
-    """Which of the known source records a row goes back to."""
+    """Return the locations of the known source records that a catalogue row was built from."""
     sources = [row["source"], *(row[side] for side in PAIR if side in row)]
     found = [by_source.get(source) for source in sources]
     found += [by_id.get(parent) for parent in row.get(PARENTS) or ()]

@@ -1,4 +1,4 @@
-"""Checkpoints that were trained on given packs, or start from one that was, and their evaluations."""
+"""This module finds the checkpoints that were trained on given packs, directly or in an earlier stage."""
 
 from __future__ import annotations
 
@@ -16,30 +16,30 @@ TRAINING = "training/"
 
 @dataclass(frozen=True)
 class Checkpoint:
-    """A trained stage.
+    """The lineage of a trained stage: its packs, the stages before it, and its evaluations.
 
-    `link` says how it is related to what was asked for: it was trained on packs that hold it, or starts
-    from a checkpoint that was.
+    `link` says how the checkpoint is related to the traced data. With `packs`, it was trained on packs that
+    contain the data. With `start`, it starts from a checkpoint that was trained on them.
     """
 
     asset: str
     folder: str
     packs: str
-    """Folder of the packs it was trained on; none for reinforcement."""
+    """The folder of the packs that the stage was trained on. It is empty for reinforcement learning."""
     epochs: float
-    """How many times its run went through the packs; below 1, it did not reach all of them."""
+    """The number of passes that the training made over its packs. Below 1, it did not see all of them."""
     before: tuple[str, ...]
-    """Keys of the stages it starts from, nearest first."""
+    """The asset keys of the training stages that this stage continues from, the nearest first."""
     evaluations: tuple[tuple[str, str], ...]
-    """Key and folder of each evaluation."""
+    """The asset key and the folder of each evaluation of the checkpoint."""
     link: Literal["packs", "start"] = "packs"
     stale: bool = False
-    """Whether it belongs to an earlier recipe, or to earlier data."""
+    """Whether the checkpoint belongs to an earlier recipe or to earlier data."""
     finished: bool = True
 
 
 def checkpoints_of(home: Home, recipe: Recipe, packs: Collection[str]) -> list[Checkpoint]:
-    """Checkpoints that were trained on packs in these folders, and all that start from them."""
+    """Return the checkpoints that were trained on the given pack folders, and all that continue from them."""
     reached: set[str] = set()
     found = []
     for place in home.made("training"):
@@ -53,7 +53,7 @@ def checkpoints_of(home: Home, recipe: Recipe, packs: Collection[str]) -> list[C
 def checkpoint(
     home: Home, recipe: Recipe, place: Place, link: Literal["packs", "start"] = "packs"
 ) -> Checkpoint:
-    """Everything that is known about a trained stage."""
+    """Collect the lineage of a training's output: its packs, epochs, earlier stages and evaluations."""
     packs = next(iter(_packs_folders(place)), "")
     by_folder = {one.folder: one for one in home.made("training")}
     before: list[str] = []
@@ -75,9 +75,13 @@ def checkpoint(
 
 
 def _epochs(home: Home, recipe: Recipe | None, place: Place) -> float:
-    """From the manifest, which counts packs: they may have been removed. Without a recipe, at most 1."""
+    """Return the number of passes that a training made over its packs.
+
+    For a finished training, the number of packs comes from its own manifest, because the packs may have been
+    removed. If the recipe is unknown, the result is at most 1.
+    """
     stage = recipe.stages.get(place.asset.key.removeprefix(TRAINING)) if recipe else None
-    if place.manifest is None:  # up to its newest checkpoint
+    if place.manifest is None:  # The training is unfinished, so count the steps up to its newest checkpoint.
         packs = [one.manifest for one in home.made("packing") if one.folder in _packs_folders(place)]
         total: int = packs[0].metadata["packs"] if packs and packs[0] else 0
         return (
@@ -93,8 +97,8 @@ def _epochs(home: Home, recipe: Recipe | None, place: Place) -> float:
 
 
 def _packs_folders(place: Place) -> list[str]:
-    """The folder of a training's packs, or all that it may be if that was not recorded.
+    """Return the folder of a training's packs as a list, or all candidate folders if it was not recorded.
 
-    None for reinforcement, which learns from its own pictures.
+    The list is empty for reinforcement learning, which trains on images that the model generates.
     """
     return place.upstream.get(f"packs/{place.asset.key.removeprefix(TRAINING)}", [])

@@ -1,6 +1,6 @@
-"""Forgetting: everything made from source records, and the packs that must be removed.
+"""This module plans a takedown: it finds everything built from some source records, and the packs to remove.
 
-Documents are forgotten by id. This includes the ids of the records themselves, so that a record that is
+Documents are forgotten by id. The ids of the records themselves are included, so that a record that is
 rejected today stays out of all packs even if a later recipe keeps it. An image that arrives later is
 recognised by its signature (see `home.forgotten_images`).
 """
@@ -37,20 +37,24 @@ _RELATED = ("sample_id", "duplicate_of")
 
 @dataclass(frozen=True)
 class Copy:
-    """A copy of a forgotten record that is not forgotten with it."""
+    """A duplicate of a forgotten record that is not itself forgotten."""
 
     sample_id: str
     record: str
     equal: bool
-    """Whether it has exactly the same bytes; if not, curation found that it looks or means the same."""
+    """Whether the copy has identical bytes. If not, curation found it to be a near or semantic duplicate."""
     status: str
     reason: str | None
 
 
 def plan_forgetting(home: Home, project: Project, texts: Sequence[str]) -> RecordTrace:
-    """The source records that the ids refer to, their copies, and everything made from them. Read-only.
+    """Trace the records that the user wants to forget, their copies, and everything built from them.
 
-    Ids that are already on the home's list are accepted, even if nothing else is left of them.
+    This writes nothing. Ids that are already on the home's list of forgotten documents are accepted, even if
+    no output contains them any more.
+
+    Args:
+        texts: the sample ids, record names or paths that the user gave.
 
     Raises:
         UserError: an id matches nothing, is ambiguous, or is neither a sample nor a record.
@@ -65,7 +69,7 @@ def plan_forgetting(home: Home, project: Project, texts: Sequence[str]) -> Recor
     named = descend(home, ascend(home, ids))
     images = _with_copies(home, project.home, _images_meant(home, named, ids))
     records = ascend(home, ids | images)
-    # A name may have belonged to another image before.
+    # A different image may once have had the same name, and must not be forgotten.
     others = {fate.row["sample_id"] for fate in descend(home, records) if _is_image(fate)} - images
     return trace_records(home, project.recipe, records, others)
 
@@ -75,7 +79,11 @@ def _is_image(fate: Fate) -> bool:
 
 
 def _images_meant(home: Home, fates: Iterable[Fate], ids: Collection[int]) -> set[int]:
-    """Of the images that ever had the locations of some samples: those named, today's if there are any."""
+    """Return the ids of the images that the user means, among all that were ever at the records' locations.
+
+    For each location, the images in `ids` are chosen, from current outputs if possible. If none is in `ids`,
+    all images at that location are chosen.
+    """
     by_record = defaultdict[frozenset[str], list[Fate]](list)
     for fate in fates:
         if fate.place.asset.key in SCORED:
@@ -88,7 +96,10 @@ def _images_meant(home: Home, fates: Iterable[Fate], ids: Collection[int]) -> se
 
 
 def _with_copies(home: Home, uri: str, ids: set[int]) -> set[int]:
-    """Some images, and all samples that have the same file or look, or that curation took for copies."""
+    """Return the image ids together with the ids of their exact and near duplicates.
+
+    Duplicates are found by their signatures, and in curation's own deduplication results.
+    """
     images = ForgottenImages(signatures_of(uri, ids))
     rows = (row for table in (measured(uri) if ids else ()) for row in table.to_pylist())
     found = ids | {row["sample_id"] for row in rows if images.has(row)}
@@ -101,7 +112,7 @@ def _with_copies(home: Home, uri: str, ids: set[int]) -> set[int]:
 
 
 def to_forget(home: str, plan: RecordTrace) -> list[Forgotten]:
-    """The entries for a home's list, one per sample, sorted by id."""
+    """Build the entries to add to the home's list of forgotten documents, one per sample, sorted by id."""
     records: dict[str, set[str]] = defaultdict(set)
     families: dict[str, str] = {}
     read = [fate for fate in plan.fates if is_first(fate.place)]
@@ -109,7 +120,7 @@ def to_forget(home: str, plan: RecordTrace) -> list[Forgotten]:
     for fate in read + [document.fate for document in plan.documents]:
         records[fate.sample_id] |= {names[record] for record in fate.records}
         families[fate.sample_id] = fate.place.asset.key.partition("/")[0]
-    # Folders of the checkpoints that have seen each sample, including those on the home's list.
+    # Collect the checkpoints that were trained on each sample, including those already on the home's list.
     saw: dict[str, set[str]] = defaultdict(set)
     for id_, known in read_forgotten(home).items():
         saw[id_].update(known.checkpoints)
@@ -130,22 +141,24 @@ def to_forget(home: str, plan: RecordTrace) -> list[Forgotten]:
 
 
 def find_copies(home: Home, plan: RecordTrace, forgotten: Collection[str]) -> list[Copy]:
-    """Copies of the records that are not forgotten with them.
+    """Return the duplicates of the forgotten records that will remain, so that the user can review them.
 
-    These are whatever curation rejected as a duplicate in meaning of one of the records, or kept in place of
-    one, and copies of records that are no single images.
+    These are the samples that curation rejected as semantic duplicates of the records, or kept in their
+    place. They also include copies of records that are not single images.
 
     Args:
-        home: the published outputs.
-        plan: what is to be forgotten.
-        forgotten: ids of all samples that will then be forgotten.
+        home: the finished outputs.
+        plan: the trace of the records to forget.
+        forgotten: the ids of all samples that will be forgotten once the plan is applied.
     """
     own = {fate.row["source"] for fate in plan.fates}
     hashes = {fate.row["sha256"] for fate in plan.fates if fate.row.get("sha256")}
     related = {fate.row[name] for fate in plan.fates for name in _RELATED if fate.row.get(name) is not None}
     found: dict[str, Row] = {}
     asked: set[int] = set()
-    while asked != related:  # a copy may itself have been rejected for one in an earlier drop
+    # Repeat the search, because a copy may itself have been rejected as a duplicate of a record in an earlier
+    # drop.
+    while asked != related:
         asked = set(related)
         conditions: dict[str, Condition] = {"sha256": Among(hashes), **dict.fromkeys(_RELATED, Among(asked))}
         for place in home.curated:
@@ -160,35 +173,36 @@ def find_copies(home: Home, plan: RecordTrace, forgotten: Collection[str]) -> li
 
 
 def kept_in(plan: RecordTrace) -> list[str]:
-    """Folders of outputs that still hold something of the records or what was made from them, inputs first.
+    """Return the curation and token folders that still hold data from the traced records, inputs first.
 
-    Packs are not included, because they are rebuilt. Each output keeps at least a catalogue row; most also
-    have tars, thumbnails, texts or sheets of pictures.
+    Packs are not included, because they are rebuilt. Each folder has at least a catalogue row, and most also
+    have tars, thumbnails, texts or contact sheets.
     """
     curated = [fate.place.folder for fate in plan.fates]
     return list(dict.fromkeys(curated + [row.folder for d in plan.documents for row in d.tokens]))
 
 
 def checkpoints_before(project: Project) -> dict[str, tuple[str, ...]]:
-    """Folders of the checkpoints that had seen each forgotten sample when it was forgotten, as listed."""
+    """Return, for each forgotten sample, the checkpoint folders that had already been trained on it."""
     listed = read_forgotten(project.home)
     return {id_: listed[id_].checkpoints if id_ in listed else () for id_ in project.recipe.forgotten}
 
 
 def packed_stages(project: Project) -> list[str]:
-    """Keys of the packs of the recipe's stages that were ever packed, in the recipe's order."""
+    """Return the asset keys `packs/<stage>` of the recipe's stages that have ever been packed, in order."""
     made = {folder.rsplit("/", 2)[1] for folder in _outputs(project.home, "packs")}
     return [f"packs/{stage}" for stage in project.recipe.stages if stage in made]
 
 
 def superseded_packs(project: Project, places: Iterable[Place]) -> list[str]:
-    """Folders of packs that no longer belong to the recipe and hold forgotten documents.
+    """Return the folders of packs that the recipe no longer uses and that contain forgotten documents.
 
-    Folders without a manifest are included: either they or their removal were never finished.
+    Unused folders without a manifest are always included, because their packing or their removal was
+    interrupted.
 
     Args:
         project: the project that the packs belong to.
-        places: where the outputs of its recipe are.
+        places: the output locations of the current recipe.
     """
     current = {place.folder for place in places}
     forgotten = pa.array([int(id_, 16) for id_ in project.recipe.forgotten], pa.uint64())
@@ -203,7 +217,7 @@ def superseded_packs(project: Project, places: Iterable[Place]) -> list[str]:
 
 
 def _holds_one(uri: str, ids: pa.Array) -> bool:
-    """Whether the packs in a file hold any of the samples, with a few packs in memory at a time."""
+    """Return whether a file of packs contains any of the sample ids. The file is read in small batches."""
     with storage.open_input(uri) as stream:
         columns = ["documents.list.element.sample_id"]
         batches = pq.ParquetFile(stream).iter_batches(256, columns=columns, use_threads=False)
@@ -212,18 +226,18 @@ def _holds_one(uri: str, ids: pa.Array) -> bool:
 
 
 def remove_packs(folder: str) -> None:
-    """Remove a folder of packs, manifest first: an interrupted removal leaves nothing that looks finished."""
+    """Delete a folder of packs. The manifest goes first, so an interrupted removal never looks finished."""
     storage.remove(storage.join(folder, MANIFEST))
     storage.remove(folder)
 
 
 def _outputs(home: str, area: str) -> dict[str, list[str]]:
-    """File paths of every output in an area, finished or not, by output folder.
+    """Return the relative file paths of every output in an area, finished or not, by output folder.
 
     Args:
         home: the home that contains the area.
-        area: such as `packs`, with a folder per stage, and in it one per fingerprint. Files outside these
-            are ignored.
+        area: a top-level folder such as `packs`, with the layout `<stage>/<fingerprint>/`. Files outside this
+            layout are ignored.
     """
     root = storage.join(home, area)
     found: dict[str, list[str]] = defaultdict(list)
@@ -235,17 +249,18 @@ def _outputs(home: str, area: str) -> dict[str, list[str]]:
 
 
 def _seen(home: str, ids: Collection[int]) -> dict[str, set[int]]:
-    """Which of the samples each checkpoint in a home has seen, whatever its recipe, by checkpoint folder.
+    """Return the subset of `ids` that each finished training in a home has seen, by checkpoint folder.
 
-    A checkpoint has seen everything in the packs that its manifest names, and everything seen by the
-    checkpoint it starts from. Packs that no longer exist cannot be checked.
+    This covers the trainings of all recipes. A checkpoint has seen everything in the packs that its manifest
+    names, and everything that the checkpoint it starts from has seen. Packs that no longer exist cannot be
+    checked.
     """
 
     def published(area: str) -> dict[str, Manifest]:
         outputs = _outputs(home, area).items()
         return {folder: read_manifest(folder) for folder, paths in outputs if MANIFEST in paths}
 
-    found: dict[tuple[str, str], set[int]] = defaultdict(set)  # by asset and content
+    found: dict[tuple[str, str], set[int]] = defaultdict(set)  # The keys are an asset key and a content hash.
     for folder, manifest in published("packs").items():
         for path in manifest.paths(".parquet"):
             if path.startswith(CATALOGUE):
@@ -254,7 +269,8 @@ def _seen(home: str, ids: Collection[int]) -> dict[str, set[int]]:
                 kept = {row["sample_id"] for row in rows if row["status"] == "kept"}
                 found[manifest.asset, manifest.hash] |= kept
     trained = published("checkpoints")
-    for _ in trained:  # each round gets one stage further, whatever their order
+    # Each round propagates the ids at least one stage further, whatever the order of the trainings.
+    for _ in trained:
         for manifest in trained.values():
             for asset, contents in manifest.metadata.get(INPUTS, {}).items():
                 for content in contents:
@@ -263,7 +279,7 @@ def _seen(home: str, ids: Collection[int]) -> dict[str, set[int]]:
 
 
 def _is_meant(text: str, forgotten: Forgotten) -> bool:
-    """Whether a text is the start of a forgotten document's id, or refers to one of its records."""
+    """Return whether a user's text is a prefix of a forgotten document's id, or names one of its records."""
     begins = ID.fullmatch(text) is not None and forgotten.sample_id.startswith(text.lower())
     names = [name for record in forgotten.records for name in video_names(record)]
     ends = ((one, other) for name in names for one, other in ((text, name), (name, text)))

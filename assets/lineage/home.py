@@ -1,4 +1,4 @@
-"""The finished outputs of a home, as lineage sees them."""
+"""This module provides the view of a home's finished outputs that lineage queries search."""
 
 from __future__ import annotations
 
@@ -16,41 +16,46 @@ from nextscale.jobs.sources.places import names_of, place_of
 from nextscale.jobs.sources.settings import Source
 
 CATALOGUE = "data/catalogue"
-"""How the paths of catalogues start; packings have several."""
+"""The path prefix of the catalogue files in an output. A packing output has several such files."""
 
 
 @dataclass(frozen=True)
 class Home:
-    """Outputs whose manifests are published, inputs first, and the sources they were made from."""
+    """The outputs that a lineage query searches, in dependency order, together with their sources."""
 
     places: Sequence[Place]
     sources: Mapping[Family, Source] = field(default_factory=dict)
     stale: Mapping[str, Recipe | None] = field(default_factory=dict)
-    """The folders among them that the current recipe does not use, each with its own recipe, if known."""
+    """The folders of the outputs that the current recipe does not use, each with its recipe if that is known.
+    """
     old_sources: Mapping[Family, Source] = field(default_factory=dict)
     """The sources of the home's legacy recipe, if any. Legacy outputs name their records differently."""
     models: Callable[[str], Mapping[str, str]] = lambda _folder: {}
-    """The commits of the models on the hub that the job of an output loaded, by name."""
+    """A function that returns the commit of each Hugging Face Hub model used for an output folder, by name.
+    """
     plugins: Callable[[str], Sequence[str]] = lambda _folder: ()
-    """The plug-ins that an output was made with."""
+    """A function that returns the plug-ins that the output in a folder was built with."""
 
     @property
     def curated(self) -> list[Place]:
-        """Outputs of curation stages, and the samples that are replayed."""
+        """The outputs of the curation stages, and the samples that were generated for replay."""
         return [place for place in self.places if place.asset.group.startswith(("curation_", "replay"))]
 
     def made(self, group: str) -> list[Place]:
-        """Outputs of a group of assets."""
+        """Return the outputs of all assets in a group, such as `training`."""
         return [place for place in self.places if place.asset.group == group]
 
     def record(self, place: Place, name: str) -> str:
-        """The location of a record that a stage reads: two sources may have records with the same name."""
+        """Convert the name of a record that a stage reads into the record's full location.
+
+        Names alone are ambiguous, because two sources may have records with the same name.
+        """
         source, old = self._source(place), self.old_sources.get(place.asset.family)
         name = upgrade_record_name(old, name)
         return place_of(source, name) if source and not storage.is_absolute(name) else name
 
     def names(self, place: Place, record: str) -> list[str]:
-        """The names that a stage which reads a source uses for the record at a location."""
+        """Return the names that a stage's catalogue may use for the source record at a given location."""
         source, old = self._source(place), self.old_sources.get(place.asset.family)
         names = names_of(source, record) if source else [record]
         return [*names, *list_legacy_names(old, names)]
@@ -62,31 +67,34 @@ class Home:
         return (recipe.sources.given() if recipe else self.sources).get(place.asset.family)
 
     def reading(self, group: str, folders: Sequence[str]) -> list[Place]:
-        """Outputs of a group that were made from one of these folders."""
+        """Return the outputs in an asset group that have one of the given folders as a direct input."""
         wanted = set(folders)
         return [place for place in self.made(group) if wanted & set(input_folders(place))]
 
 
 def finished(places: Sequence[Place], recipe: Recipe) -> Home:
-    """The published outputs among a recipe's places."""
+    """Build the lineage view of the finished outputs among a recipe's output locations."""
     published = [place for place in places if place.manifest is not None and not is_stand_in(place)]
     return Home(published, recipe.sources.given())
 
 
 def input_folders(place: Place) -> list[str]:
-    """Folders that an output's records came from; earlier drops are only compared with."""
+    """Return the input folders that an output's records came from.
+
+    The asset's own outputs for earlier drops are left out, because they are only used for comparison.
+    """
     return [folder for folders in place.upstream.values() for folder in folders]
 
 
 def is_first(place: Place) -> bool:
-    """Whether a stage reads the records of a source directly, or makes its own."""
+    """Return whether a stage is the start of a record's lineage: it reads raw data, or has no inputs."""
     return not place.asset.inputs or any(raw_family(key) is not None for key in place.asset.inputs)
 
 
 def catalogue_rows(
     place: Place, conditions: Mapping[str, Condition], columns: Sequence[str] | None = None
 ) -> Iterator[Row]:
-    """Rows of an output's catalogue that pass a condition, without those carried over from earlier stages."""
+    """Yield an output's catalogue rows that meet any condition, except rows copied from earlier stages."""
     own = place.asset.key.rpartition("/")[2]
     for path in files(place, CATALOGUE):
         for row in matching(storage.join(place.folder, path), conditions, columns):
@@ -95,6 +103,6 @@ def catalogue_rows(
 
 
 def files(place: Place, prefix: str | tuple[str, ...]) -> list[str]:
-    """Paths of an output's files that start with a prefix, relative to its folder, in order."""
+    """Return the relative paths of a finished output's Parquet files that start with a prefix, in order."""
     assert place.manifest is not None
     return [path for path in place.manifest.paths(".parquet") if path.startswith(prefix)]

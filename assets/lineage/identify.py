@@ -1,4 +1,4 @@
-"""What a user's id refers to: a sample, a record of a source, a pack or a checkpoint."""
+"""This module resolves an id that a user typed to a sample, a source record or a pack."""
 
 from __future__ import annotations
 
@@ -20,10 +20,10 @@ LEAST_DIGITS = 6
 _SHOWN = 3
 
 ID = re.compile(rf"[0-9a-fA-F]{{{LEAST_DIGITS},{DIGITS}}}")
-"""A sample id, or enough of its first digits."""
+"""The pattern for a sample id in hex, or for a prefix of it with at least `LEAST_DIGITS` digits."""
 
 Hit = tuple[Place, Row, Sequence[str]]
-"""A row of a stage's catalogue, and the texts that refer to it."""
+"""A search result: a stage's output, a row of its catalogue, and the user's texts that match the row."""
 
 FORMS = (
     f"A sample id has {DIGITS} hex digits, and the first {LEAST_DIGITS} are enough; a record is a file's "
@@ -33,10 +33,12 @@ FORMS = (
 
 
 def as_pack(text: str) -> tuple[str, int] | None:
-    """The packs and the number that an id names, judging only by its form; None if it names something else.
+    """Parse `packs/<stage>#<number>` into the asset key and the pack number, or return None for other ids.
+
+    Only the form of the text is checked, and not whether the pack exists.
 
     Raises:
-        UserError: the id is empty, or names packs without a number.
+        UserError: the text is empty, or starts with `packs/` but has no number.
     """
     if not text:
         raise UserError("an id is empty", "ID", FORMS)
@@ -48,15 +50,15 @@ def as_pack(text: str) -> tuple[str, int] | None:
 
 
 def find_samples(home: Home, texts: Iterable[str]) -> dict[str, set[int]]:
-    """The samples that each text refers to: by id or its first digits, else by a record's location or name.
+    """Return the sample ids that match each text. A text without a match gets an empty set.
 
-    A text without a match has no samples.
+    A text is tried as a sample id or its prefix, and then as a record's location or name.
 
     Raises:
         UserError: a text is ambiguous.
     """
     found = _find(home, texts)
-    # macOS writes an accented letter as two characters, keyboards as one.
+    # macOS stores an accented letter as two characters, while keyboards type one, so try the other form too.
     others = {text: normalize("NFC" if is_normalized("NFD", text) else "NFD", text) for text in found}
     if left := [text for text, ids in found.items() if not ids and others[text] != text]:
         again = _find(home, [others[text] for text in left])
@@ -65,7 +67,7 @@ def find_samples(home: Home, texts: Iterable[str]) -> dict[str, set[int]]:
 
 
 def _find(home: Home, texts: Iterable[str]) -> dict[str, set[int]]:
-    """The samples that each text refers to, exactly as written."""
+    """Return the sample ids that match each text, without trying other Unicode normal forms."""
     wanted = list(dict.fromkeys(texts))
     found = _begin_so(home, [text for text in wanted if ID.fullmatch(text)])
     for look in (_lying_there, _called_so, _ending_so):
@@ -75,10 +77,10 @@ def _find(home: Home, texts: Iterable[str]) -> dict[str, set[int]]:
 
 
 def require_found(home: Home, found: Mapping[str, Collection[int]]) -> None:
-    """Refuse texts without a match.
+    """Raise an error if any of the user's texts matched no sample.
 
     Raises:
-        UserError: says where we searched, and what ids look like.
+        UserError: a text has no match. The message lists the searched catalogues and the valid forms of ids.
     """
     unknown = [text for text, ids in found.items() if not ids]
     if unknown:
@@ -88,7 +90,7 @@ def require_found(home: Home, found: Mapping[str, Collection[int]]) -> None:
 
 
 def _begin_so(home: Home, texts: Sequence[str]) -> dict[str, set[int]]:
-    """The sample whose id starts with each text."""
+    """Return the sample id that starts with each text, as a set. An ambiguous prefix raises `UserError`."""
     within = Within(_range(text) for text in texts)
     stages = home.curated if texts else []
     ids = {row["sample_id"] for stage in stages for row in _rows(stage, "sample_id", within)}
@@ -105,7 +107,7 @@ def _range(text: str) -> tuple[int, int]:
 
 
 def _lying_there(home: Home, texts: Sequence[str]) -> Iterator[Hit]:
-    """Rows of records at a location on disk or in an object store."""
+    """Yield the catalogue rows of the records whose local path or URI is one of the texts."""
     places = {text: storage.absolute(text) for text in texts}
     for stage in home.curated:
         meant: dict[str, list[str]] = defaultdict(list)
@@ -117,14 +119,14 @@ def _lying_there(home: Home, texts: Sequence[str]) -> Iterator[Hit]:
 
 
 def _called_so(home: Home, texts: Sequence[str]) -> Iterator[Hit]:
-    """Rows of records with exactly this name."""
+    """Yield the catalogue rows of the records whose name is exactly one of the texts."""
     for stage in home.curated:
         for row in _rows(stage, "source", Called(texts)):
             yield stage, row, [text for text in texts if text in video_names(row["source"])]
 
 
 def _ending_so(home: Home, texts: Sequence[str]) -> Iterator[Hit]:
-    """Rows of records whose name ends like this: a file name alone, or a member name."""
+    """Yield the catalogue rows of the records whose file name or member name is one of the texts."""
     for stage in filter(is_first, home.curated):
         for row in _rows(stage, "source", Ending(texts)):
             names = video_names(row["source"])
@@ -136,12 +138,14 @@ def _ending_so(home: Home, texts: Sequence[str]) -> Iterator[Hit]:
 
 
 def video_names(record: str) -> set[str]:
-    """The name of a record, and for a clip also that of its video."""
+    """Return a set with a record's name and, if the record is a clip, the name of its video."""
     return {record, video_of(record)}
 
 
 def _samples(home: Home, texts: Sequence[str], hits: Iterable[Hit]) -> dict[str, set[int]]:
-    """Samples of the rows that each text refers to, all from one record, or from one video.
+    """Collect the sample ids of the matching rows for each text.
+
+    A text's rows must all come from one record, or from one video.
 
     Raises:
         UserError: a text refers to several records.

@@ -28,30 +28,30 @@ _ASKED_BATCH = 65536
 
 
 class Condition(Protocol):
-    """A condition on the values of a column."""
+    """An interface for a filter on the values of a Parquet column."""
 
     def may_hold(self, low: Any, high: Any) -> bool:
-        """Whether any value from `low` to `high` can pass."""
+        """Return whether a row group with the minimum `low` and maximum `high` could contain a match."""
         ...
 
     def passes(self, values: pa.Array) -> pa.Array:
-        """Which of the values pass."""
+        """Return a boolean mask of the values that meet the condition."""
         ...
 
 
 class Among:
-    """The value is one of these; for a list, any of its items is."""
+    """A condition that matches the values in a given set, and the lists with any item in that set."""
 
     def __init__(self, values: Iterable[Any]) -> None:
         self._values = sorted(set(values))
 
     def may_hold(self, low: Any, high: Any) -> bool:
-        """Whether one of the values lies between `low` and `high`."""
+        """Return whether any value in the set lies between `low` and `high`, inclusive."""
         at = bisect_left(self._values, low)
         return at < len(self._values) and bool(self._values[at] <= high)
 
     def passes(self, values: pa.Array) -> pa.Array:
-        """Which of the values are among these."""
+        """Return a boolean mask of the values that are in the set. A list needs only one such item."""
         if not pa.types.is_list(values.type):
             return pc.is_in(values, pa.array(self._values, values.type))
         found = pc.is_in(pc.list_flatten(values), pa.array(self._values, values.type.value_type))
@@ -60,7 +60,7 @@ class Among:
 
 
 class Within:
-    """The value lies in one of these ranges, both ends included."""
+    """A condition that matches the integers in any of the given ranges, including both ends."""
 
     def __init__(self, ranges: Iterable[tuple[int, int]]) -> None:
         ordered = sorted(ranges)
@@ -69,58 +69,61 @@ class Within:
         self._high = np.maximum.accumulate(np.array([high for _, high in ordered], np.uint64))
 
     def may_hold(self, low: Any, high: Any) -> bool:
-        """Whether one of the ranges overlaps `low` to `high`."""
+        """Return whether any of the ranges overlaps the interval from `low` to `high`."""
         return bool(np.any((self._low <= high) & (low <= self._high)))
 
     def passes(self, values: pa.Array) -> pa.Array:
-        """Which of the values are in a range."""
+        """Return a boolean mask of the values that lie in any of the ranges."""
         numbers = values.to_numpy(zero_copy_only=False)
         at = np.searchsorted(self._low, numbers, side="right") - 1
         return pa.array((at >= 0) & (numbers <= self._high[at]) if len(self._high) else numbers < 0)
 
 
 class Called:
-    """The record has one of these names, or is a clip of a video that has."""
+    """A condition that matches the records with the given names, and the clips of videos with these names."""
 
     def __init__(self, names: Iterable[str]) -> None:
         self._names = sorted(set(names))
 
     def may_hold(self, low: Any, high: Any) -> bool:
-        """Whether a text from `low` to `high` can begin with one of the names."""
+        """Return whether a string between `low` and `high` could start with one of the names."""
         return any(low[: len(name)] <= name <= high for name in self._names)
 
     def passes(self, values: pa.Array) -> pa.Array:
-        """Which of the records are meant."""
+        """Return a boolean mask of the record names that match, with or without a clip's time suffix."""
         names = pa.array(self._names, values.type)
         videos = pc.replace_substring_regex(values, f"{CLIP_TIMES}$", "")
         return pc.or_(pc.is_in(values, names), pc.is_in(videos, names))
 
 
 class Ending:
-    """The same for names that end like this, after a `/` or `#`."""
+    """A condition that matches the record names that end in one of the given names, after a `/` or `#`.
+
+    A whole name also matches, and a clip's time suffix is ignored.
+    """
 
     def __init__(self, names: Iterable[str]) -> None:
         ends = "|".join(re.escape(name) for name in sorted(set(names)))
         self._pattern = rf"(^|[/#])({ends})({CLIP_TIMES})?$"
 
     def may_hold(self, _low: Any, _high: Any) -> bool:
-        """Always true: the order of texts says nothing about how they end."""
+        """Return True, because the minimum and maximum of a string column do not constrain its suffixes."""
         return True
 
     def passes(self, values: pa.Array) -> pa.Array:
-        """Which of the texts match."""
+        """Return a boolean mask of the record names that end in one of the given names."""
         return pc.match_substring_regex(values, self._pattern)
 
 
 def matching(
     uri: str, conditions: Mapping[str, Condition], columns: Sequence[str] | None = None
 ) -> Iterator[Row]:
-    """The rows of a file that pass at least one condition, in their order.
+    """Yield the rows of a Parquet file that meet at least one of the conditions, in file order.
 
     Args:
         uri: a Parquet file, local or on S3.
-        conditions: by column; columns that the file does not have are ignored.
-        columns: the columns to read, with dots for fields of structs; None reads all.
+        conditions: a condition for each column name. Columns that the file does not have are ignored.
+        columns: the columns to read, with dots for the fields of structs. None reads all columns.
     """
     with storage.open_input(uri) as stream:
         file = pq.ParquetFile(stream)
@@ -133,18 +136,18 @@ def matching(
 
 
 def _may_hold(file: pq.ParquetFile, group: int, column: str, condition: Condition) -> bool:
-    """Whether a row group can have a value that passes, according to its statistics."""
+    """Return whether a row group's statistics allow a value in `column` to meet the condition."""
     groups, schema = file.metadata.row_group(group), file.metadata.schema
     leaf = next((n for n in range(len(schema)) if schema.column(n).path == column), None)
     found = groups.column(leaf).statistics if leaf is not None else None
-    # Sample ids are hashes: every row group has small and large ones.
+    # Sample ids are hashes, so every row group spans nearly their whole range.
     if column == "sample_id" or found is None or not found.has_min_max:
         return True
     return condition.may_hold(found.min, found.max)
 
 
 def _mask(file: pq.ParquetFile, group: int, conditions: Mapping[str, Condition]) -> pa.BooleanArray:
-    """Which rows of a row group pass a condition, with one bit per row in memory."""
+    """Return a boolean mask of the rows in a row group that meet any condition, reading it in batches."""
     masks = [
         reduce(pc.or_, (pc.fill_null(one.passes(batch[name]), False) for name, one in conditions.items()))
         for batch in file.iter_batches(_ASKED_BATCH, [group], list(conditions), use_threads=False)

@@ -1,8 +1,9 @@
-"""`forget --purge`: remove the pixels of all forgotten records from a home.
+"""This module implements `forget --purge`, which deletes the images of all forgotten records from a home.
 
-The stages that fetch and measure records are rewritten as if they had rejected them. That changes their
-hashes, so all later outputs become stale. Those lose the files that hold the records, but keep their
-catalogues, which are the lineage of earlier models. Every step can be repeated after a kill.
+The outputs of the stages that fetch and score records are rewritten as if these stages had rejected the
+records. That changes their hashes, so all downstream outputs become stale. The downstream outputs lose the
+files that contain the records. They keep their catalogues, which are the lineage of earlier models. Every
+step can be repeated safely after a kill.
 """
 
 from __future__ import annotations
@@ -30,24 +31,26 @@ from nextscale.jobs.sources.shards import publish_shards, read_shards
 
 _READS_SOURCE = ("/imported", "/fetched", *(source.measuring_stage for source in SOURCE_SPECS.values()))
 _STAY = ("sample_id", "source", "shard", "part", "subset", "attempts", "tar", "member")
-"""The columns that a rejected row keeps."""
+"""The catalogue columns that a purged row keeps. Its other columns are cleared."""
 
 _OUTPUT = re.compile(r".+?/[0-9a-f]{16}(?=/)")
 
 
 def purge(home: str, places: Sequence[Place], ids: Collection[int]) -> tuple[list[Place], set[str]]:
-    """Remove the images, thumbnails, embeddings and tokens of some samples, and the sheets that show them.
+    """Delete the images, thumbnails, embeddings and tokens of some samples, and the previews that show them.
 
     Args:
-        places: all outputs of the home, inputs first.
+        places: all outputs of the home, in dependency order.
 
     Returns:
-        The outputs that held or showed something of them, and the folders of those that are now incomplete.
+        The outputs that contained or showed the samples, and the folders of the outputs that are now
+        incomplete.
     """
     wanted = pa.array(ids, pa.uint64())
     names = {place.folder: _names_in(place, wanted) for place in places}
     for place in (place for place in reversed(places) if place.asset.key.endswith(_READS_SOURCE)):
-        for folder in names.keys() & input_folders(place):  # an imported record's id is not of its content
+        # An imported record's id is not a hash of its content, so pass its name upstream instead.
+        for folder in names.keys() & input_folders(place):
             names[folder] |= names[place.folder]
     touched, incomplete = dict[str, Place](), set[str]()
     for place in places:
@@ -61,13 +64,16 @@ def purge(home: str, places: Sequence[Place], ids: Collection[int]) -> tuple[lis
         touched[place.folder] = place
         _remove_previews(place)
     remove_unfinished(home, "curated", "tokens")
-    # Its entries are named by their pixels, so they cannot be searched.
+    # The entries in this cache are named by a hash of their pixels, so they cannot be looked up by id.
     storage.remove(storage.join(home, "cache", "latents-1"))
     return list(touched.values()), incomplete
 
 
 def remove_unfinished(home: str, *areas: str) -> None:
-    """Remove outputs that would be resumed with what they have read. Downloads stay."""
+    """Delete the unfinished outputs in some folders of the home, except downloads.
+
+    A job would otherwise resume these outputs with the records that it had already read.
+    """
     for area in areas:
         uris = {file.uri for file in storage.list_files(storage.join(home, area))}
         paths = {found[0] for uri in uris if (found := _OUTPUT.match(uri.removeprefix(f"{home}/")))}
@@ -77,7 +83,10 @@ def remove_unfinished(home: str, *areas: str) -> None:
 
 
 def _names_in(place: Place, ids: pa.Array) -> set[str]:
-    """The names of some samples in an output's catalogue; not if an earlier stage had rejected them."""
+    """Return the record names of the given samples in an output's catalogue.
+
+    Samples that an earlier stage had already rejected are left out.
+    """
     uri = storage.join(place.folder, CATALOGUE)
     if not (place.manifest and place.asset.area.startswith(("curated/", "tokens/")) and storage.exists(uri)):
         return set()
@@ -95,7 +104,10 @@ def _among(table: pa.Table, column: str, values: pa.Array) -> pa.Table:
 
 
 def _tables(place: Place, column: str, values: pa.Array) -> Iterable[tuple[str, pa.Table, pa.ChunkedArray]]:
-    """The tables of an output that have one of some values, each with its path and which rows have one."""
+    """Yield each of an output's tables in which `column` has one of the values.
+
+    Each item is the table's path, the table, and a boolean mask of the matching rows.
+    """
     assert place.manifest is not None
     for path in place.manifest.paths(".parquet"):
         uri = storage.join(place.folder, path)
@@ -104,6 +116,7 @@ def _tables(place: Place, column: str, values: pa.Array) -> Iterable[tuple[str, 
 
 
 def _with_values(table: pa.Table, chosen: pa.ChunkedArray, values: dict[str, str | None]) -> pa.Table:
+    """Return the table with some columns set to `values` in the rows that the mask `chosen` selects."""
     for number, field in enumerate(table.schema):
         if field.name in values and (field.nullable or values[field.name]):
             column = pc.if_else(chosen, pa.scalar(values[field.name], field.type), table[number])
@@ -112,10 +125,11 @@ def _with_values(table: pa.Table, chosen: pa.ChunkedArray, values: dict[str, str
 
 
 def _reject(place: Place, names: pa.Array) -> None:
-    """Rewrite an output as if it had rejected the records with some names."""
+    """Rewrite an output and its manifest as if its job had rejected the named records."""
     assert place.manifest is not None
     output, changed = Output(place.folder), list[FileEntry]()
-    is_import = place.asset.key.endswith("/imported")  # whose catalogue lists unusable records as kept
+    # An import's catalogue lists even unusable records as kept, so it is not rewritten.
+    is_import = place.asset.key.endswith("/imported")
     for path, table, chosen in _tables(place, "source", names):
         if path.endswith("earlier.parquet") or (is_import and "status" in table.column_names):
             continue
@@ -125,13 +139,13 @@ def _reject(place: Place, names: pa.Array) -> None:
     if "member" in catalogue.column_names:
         changed += _without_downloads(output, catalogue)
     files = {file.path: file for file in (*place.manifest.files, *changed)}
-    storage.remove(storage.join(place.folder, "units"))  # their checksums are those of the old files
+    storage.remove(storage.join(place.folder, "units"))  # The receipts have the checksums of the old files.
     update = {"files": tuple(files.values()), "counts": count_rows(catalogue)}
     output.commit(place.manifest.model_copy(update=update))
 
 
 def _without_downloads(output: Output, ledger: pa.Table) -> Iterable[FileEntry]:
-    """Rewrite the tars of fetched images, and their listing."""
+    """Rewrite the download tars and shard listing without the purged images, and yield the new files."""
     keys = defaultdict[str, set[str]](set)
     for row in ledger.filter(pc.equal(ledger["reason"], REASON)).to_pylist():
         if row["tar"]:
@@ -146,7 +160,10 @@ def _without_downloads(output: Output, ledger: pa.Table) -> Iterable[FileEntry]:
 
 
 def _strip(place: Place, ids: pa.Array) -> None:
-    """Remove the tars with some samples, and their rows from all tables but the catalogues."""
+    """Delete an output's tars that contain the samples, and the samples' rows in its tables.
+
+    Catalogues keep these rows, but their binary columns are cleared.
+    """
     assert place.manifest is not None
     output, keys = Output(place.folder), set(map(format_id, ids.to_pylist()))
     for path, table, chosen in _tables(place, "sample_id", ids):
@@ -165,7 +182,7 @@ def _strip(place: Place, ids: pa.Array) -> None:
 
 
 def _remove_previews(place: Place) -> None:
-    """Remove contact sheets, and the reconstructions of an evaluation; not what a model has generated."""
+    """Delete an output's contact sheets and reconstructed images. Images that a model generated are kept."""
     if place.asset.key.endswith("/fixed_prompts") or place.asset.group == "benchmarks":
         return
     storage.remove(storage.join(place.folder, "pictures"))

@@ -1,4 +1,4 @@
-"""A home with its stale outputs, as lineage sees it."""
+"""This module builds lineage views that also include the stale outputs of earlier recipes."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from nextscale.assets.lineage.home import Home, input_folders
 
 
 def whole_home(stored: Sequence[Stored], project: Project) -> Home:
-    """The published outputs of all recipes and releases, and unfinished trainings with a checkpoint."""
+    """Build the lineage view of the finished outputs of all recipes, and of trainings with a checkpoint."""
     return Home(
         [one.place for one in stored if one.place.manifest or one.place.asset.group == "training"],
         project.recipe.sources.given(),
@@ -25,7 +25,10 @@ def whole_home(stored: Sequence[Stored], project: Project) -> Home:
 
 
 def behind_models(home: Home) -> Home:
-    """A home without the stale outputs that led to no model, such as those of thresholds that were tried."""
+    """Return the lineage view without the stale outputs that no model was trained on.
+
+    This removes, for example, the outputs of thresholds that were only tried. Evaluations are always kept.
+    """
     wanted = {place.folder for place in home.made("training")}
     for place in reversed(home.places):
         if place.folder in wanted:

@@ -1,4 +1,4 @@
-"""Everything that is known about a record, a pack or a checkpoint, in both directions."""
+"""This module implements `nextscale trace`, which follows a record, pack or checkpoint in both directions."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ from nextscale.jobs.recipe import Recipe
 
 @dataclass(frozen=True)
 class TokenRow:
-    """A document's row in the catalogue of a token extraction."""
+    """The result of tokenizing a document, from its row in the catalogue of a token extraction."""
 
     asset: str
     partition: str | None
@@ -33,19 +33,19 @@ class TokenRow:
     folder: str
     file: str | None
     tar: str
-    """Tar of the curated documents, relative to their folder."""
+    """The path of the tar that contains the curated document, relative to its output folder."""
     member: str
     status: str
     reason: str | None
     detail: str | None
     tokens: int | None
     made_from: tuple[str, ...]
-    """Folders that the extraction read."""
+    """The input folders of the token extraction."""
 
 
 @dataclass(frozen=True)
 class PackPlace:
-    """Where a pack is: its file, and its row there, counted from 0."""
+    """The location of a pack: its number, its file, and its zero-based row in that file."""
 
     number: int
     file: str
@@ -54,12 +54,12 @@ class PackPlace:
 
 @dataclass(frozen=True)
 class Packed:
-    """The outcome of a document when packing for a stage."""
+    """The outcome of packing a document for a training stage: its status, and the packs that contain it."""
 
     asset: str
     folder: str
     source: str
-    """The row of tokens that was packed or not: identical documents have several."""
+    """The name of the tokenized row that this outcome is for. Identical documents have several such rows."""
     status: str
     reason: str | None
     packs: tuple[PackPlace, ...]
@@ -67,7 +67,7 @@ class Packed:
 
 @dataclass(frozen=True)
 class DocumentTrace:
-    """A curated document and what was made from it."""
+    """The lineage of a curated document: its tokens, its packs, and the checkpoints trained on it."""
 
     fate: Fate
     tokens: Sequence[TokenRow]
@@ -77,7 +77,7 @@ class DocumentTrace:
 
 @dataclass(frozen=True)
 class RecordTrace:
-    """Source records: their outcomes, the documents made from them, and where these are used."""
+    """The lineage of some source records: their outcome at each stage, and the documents built from them."""
 
     records: Sequence[str]
     fates: Sequence[Fate]
@@ -86,7 +86,7 @@ class RecordTrace:
 
 @dataclass(frozen=True)
 class PackedDocument:
-    """A document in a pack. `source` is empty if the curated documents no longer exist."""
+    """A document in a traced pack. `source` is empty if the curated documents no longer exist."""
 
     sample_id: str
     family: str
@@ -97,7 +97,10 @@ class PackedDocument:
 
 @dataclass(frozen=True)
 class PackTrace:
-    """A pack: its documents, and the checkpoints trained on its packing, none if it is held out."""
+    """The lineage of a pack: its documents, and the checkpoints that were trained on its stage's packs.
+
+    A held-out pack has no checkpoints.
+    """
 
     asset: str
     folder: str
@@ -110,26 +113,27 @@ class PackTrace:
 
 @dataclass(frozen=True)
 class CheckpointTrace:
-    """A checkpoint, what it was trained on, and what starts from it."""
+    """The lineage of a checkpoint: its training data, and the checkpoints that continue from it."""
 
     checkpoint: Checkpoint
     families: dict[str, float]
-    """Each family's share of the tokens."""
+    """The fraction of the training tokens that comes from each family."""
     after: Sequence[Checkpoint]
     models: dict[str, str] = field(default_factory=dict)
-    """The commit of each model on the hub that it, or anything that it was made from, was made with."""
+    """The commit of each Hugging Face Hub model that the training or any of its upstream outputs used."""
     plugins: list[str] = field(default_factory=list)
-    """The same for plug-ins, each with the checksum of its source or its version."""
+    """The plug-ins that the training or any upstream output used, each with its version or source checksum.
+    """
 
 
 Trace = RecordTrace | PackTrace | CheckpointTrace
 
 
 def trace(home: Home, recipe: Recipe, text: str) -> Trace:
-    """Everything that is known about what an id refers to.
+    """Return the lineage of the record, sample, pack or checkpoint that `text` identifies.
 
     Raises:
-        UserError: the id matches nothing, or several things.
+        UserError: the text matches nothing, or is ambiguous.
     """
     if pack := as_pack(text):
         return _trace_pack(home, recipe, *pack)
@@ -143,7 +147,10 @@ def trace(home: Home, recipe: Recipe, text: str) -> Trace:
 def trace_records(
     home: Home, recipe: Recipe, records: Sequence[str], without: Collection[int] = ()
 ) -> RecordTrace:
-    """Follow source records through every stage; see `descend`."""
+    """Trace source records forward through curation, tokenization and packing to the checkpoints.
+
+    `records` and `without` have the same meaning as in `descend`.
+    """
     fates = descend(home, records, without)
     documents = [f for f in fates if f.place.asset.tokens and f.row["status"] == "kept"]
     wanted = {"sample_id": Among(parse_id(fate.sample_id) for fate in documents)}
@@ -190,10 +197,10 @@ def _token_row(place: Place, row: Row) -> TokenRow:
 
 
 class _PackFiles:
-    """Finds the packs of a packing by number; reads each file's numbers only once.
+    """An index that finds a pack's file and row from its number. It reads each file's numbers only once.
 
-    Packs are stored by number, but numbers may be missing: a pack that lost all its documents is not stored,
-    and the others keep their numbers.
+    Packs are stored in the order of their numbers, but numbers may be missing. A pack that lost all its
+    documents is not stored, and the other packs keep their numbers.
     """
 
     def __init__(self, place: Place) -> None:
@@ -202,7 +209,7 @@ class _PackFiles:
         self._numbers: dict[str, list[int]] = {}
 
     def find(self, number: int) -> PackPlace | None:
-        """Where a pack is; None if it does not exist."""
+        """Return the file and row of the pack with this number, or None if the pack does not exist."""
         at = bisect_right(self._files, number, key=lambda path: self._read(path)[0]) - 1
         if at < 0 or number not in (held := self._read(self._files[at])):
             return None
@@ -216,7 +223,7 @@ class _PackFiles:
 
 
 def _trace_pack(home: Home, recipe: Recipe, asset: str, number: int) -> PackTrace:
-    """What a pack holds, and which checkpoints were trained on it.
+    """Return the documents in a pack, and the checkpoints that were trained on it.
 
     Raises:
         UserError: the pack does not exist.
@@ -232,7 +239,7 @@ def _trace_pack(home: Home, recipe: Recipe, asset: str, number: int) -> PackTrac
     of_documents = (f"documents.list.element.{name}" for name in ("sample_id", "family", "tokens", "repeat"))
     uri, columns = storage.join(place.folder, found.file), ["pack", "tokens", "cost", *of_documents]
     (row,) = matching(uri, {"pack": Among([number])}, columns)
-    # Where the documents are from is in the catalogues of curation.
+    # The documents' source names are in the curation catalogues.
     extracted = [tokens for tokens in home.made("tokens") if tokens.folder in input_folders(place)]
     folders = {folder for tokens in extracted for folder in input_folders(tokens)}
     wanted = {"sample_id": Among(document["sample_id"] for document in row["documents"])}
@@ -258,7 +265,7 @@ def _trace_pack(home: Home, recipe: Recipe, asset: str, number: int) -> PackTrac
 
 
 def trace_checkpoint(home: Home, recipe: Recipe, place: Place) -> CheckpointTrace:
-    """What a finished training was trained on, and what starts from it."""
+    """Return a training's lineage: its data mixture, models, plug-ins, and the trainings that continue it."""
     own = checkpoint(home, recipe, place)
     packs = next((one.manifest for one in home.made("packing") if one.folder == own.packs), None)
     reached, later = {place.folder}, []
@@ -277,7 +284,7 @@ def trace_checkpoint(home: Home, recipe: Recipe, place: Place) -> CheckpointTrac
 
 
 def _finished(home: Home, group: str, asset: str) -> Place:
-    """An asset's output: that of the current recipe, or else a stale one."""
+    """Return an asset's current output, or else a stale output. Raise `UserError` if there is neither."""
     places = sorted(home.made(group), key=lambda place: place.folder in home.stale)
     for place in places:
         if place.asset.key == asset:
