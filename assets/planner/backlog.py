@@ -1,7 +1,8 @@
-"""What is left to do before the packs hold every discovered drop, and how much of it needs no training.
+"""This module finds the outputs that must still be built before the packs contain every discovered drop.
 
-Read-only. New data that the image tokenizer is trained on makes it stale, and with it all tokens; a person
-decides when that is worth a training.
+It separates the work that can start automatically from the work that needs a training, and it writes nothing.
+If the image tokenizer is trained on the new data, the tokenizer and all tokens become stale. The user decides
+when that is worth another training.
 """
 
 from __future__ import annotations
@@ -24,7 +25,7 @@ from nextscale.infra.manifest import digest
 from nextscale.jobs.sources.discover import raw_asset
 
 PACKS = "+packs/*"
-"""Every stage's packs, and everything they are made from."""
+"""The asset selection for the packs of every stage and all their upstream assets."""
 
 TRAININGS = frozenset(
     {
@@ -33,21 +34,22 @@ TRAININGS = frozenset(
         "nextscale.jobs.train.run:run",
     }
 )
-"""Jobs that train weights: only a person starts them."""
+"""The entry points of the jobs that train weights. Only a user starts these jobs, and never a sensor."""
 
 
 @dataclass(frozen=True)
 class Backlog:
-    """Outputs that are not fresh, from the sources up to the packs."""
+    """A summary of the outputs that must still be built, from the sources up to the packs."""
 
     ready: tuple[str, ...]
-    """Keys of the assets with such outputs that need no training, inputs first."""
+    """The keys of the assets that have pending outputs and wait for no training, in dependency order."""
     trainings: tuple[str, ...]
-    """Keys of the trainings that the rest is waiting for."""
+    """The keys of the pending trainings that the remaining assets are waiting for."""
     words: str
-    """What is left to do, in one line."""
+    """A one-line summary of the pending outputs, such as `t2i/filtered: 2 missing`."""
     state: str
-    """Identifies the inputs of all this: the recipe, the drops and the trained weights."""
+    """A hash of the recipe, the drops and the trained weights, which identifies the inputs of this backlog.
+    """
 
 
 def find_backlog(project: Project, instance: dg.DagsterInstance) -> Backlog:
@@ -60,7 +62,7 @@ def find_backlog(project: Project, instance: dg.DagsterInstance) -> Backlog:
     # An output that is built again in place may make the fresh outputs after it stale.
     if repeated := {f"{status.asset}+" for status in behind if status.why == FILES_CHANGED}:
         keys |= {asset.key for asset in select(assets, ",".join(repeated))}
-    # Trainings that are not fresh, and everything made from them; inputs come first.
+    # Collect the pending trainings and their downstream assets. Inputs come first, so one pass is enough.
     waiting: set[str] = set()
     for asset in assets:
         if (asset.job in TRAININGS and asset.key in keys) or waiting & set(asset.inputs):
@@ -74,7 +76,7 @@ def find_backlog(project: Project, instance: dg.DagsterInstance) -> Backlog:
 
 
 def _words(behind: Sequence[StageStatus]) -> str:
-    """Such as `t2i/filtered: 2 missing, 1 stale; packs/pretrain: 1 stale`."""
+    """Summarise the pending outputs in one line, as in `t2i/filtered: 2 missing; packs/pretrain: 1 stale`."""
     states: dict[str, Counter[str]] = {}
     for status in behind:
         states.setdefault(status.asset, Counter())[status.state] += 1
@@ -85,7 +87,7 @@ def _words(behind: Sequence[StageStatus]) -> str:
 
 
 def _state(project: Project, instance: dg.DagsterInstance, assets: Sequence[JobAsset]) -> str:
-    """A hash that changes with the recipe, the data and the trained weights, but not as outputs are made."""
+    """Return a hash of the recipe, the raw data and the trained weights. Other outputs do not affect it."""
     families, key = {asset.family for asset in assets}, project.namespace.key
     drops = {family: keys for family, keys in find_drops(project, instance).items() if family in families}
     versions = {family: data_versions(instance, key(raw_asset(family))) for family in drops}

@@ -1,8 +1,8 @@
-"""Which Dagster job each asset belongs to.
+"""This module assigns each asset to a Dagster job.
 
-A run covers one partition, so all assets of a Dagster job have the same kind of partition, and none of them
-needs another Dagster job to run in between. If a drop's curation waits for something made from all drops, it
-is split there into two Dagster jobs.
+A run covers one partition, so all assets of a Dagster job have the same kind of partition. No other Dagster
+job may need to run between two of them. If a drop's curation waits for an output that is built from all
+drops, the curation is split at that point into two Dagster jobs.
 """
 
 from __future__ import annotations
@@ -15,10 +15,10 @@ from nextscale.assets.job_asset import JobAsset
 
 
 def grouped(assets: Sequence[JobAsset]) -> dict[str, list[JobAsset]]:
-    """Group assets by Dagster job, in an order in which these can run; assets are listed inputs first.
+    """Group assets by the name of their Dagster job, with the jobs and their assets in dependency order.
 
-    A Dagster job that has to wait for others halfway continues as `<name>_2`. Those of the recipe's stages
-    come last, and never have to: nothing else is made from their packs.
+    A Dagster job that must wait halfway for another job continues as `<name>_2`. The jobs of the training
+    stages come last. They are never split, because no other asset is built from their packs.
     """
     stages = [asset for asset in assets if stage_of(asset)]
     assets = [asset for asset in assets if not stage_of(asset)]
@@ -37,19 +37,22 @@ def grouped(assets: Sequence[JobAsset]) -> dict[str, list[JobAsset]]:
 
 
 def narrowed(job: str, assets: Sequence[JobAsset]) -> str:
-    """The Dagster job that a run of some of a job's assets belongs to: one that only packs trains nothing."""
+    """Return the Dagster job name for a run that builds only the given assets of `job`.
+
+    `train_<stage>` becomes `pack_<stage>` if the run only builds packs and data cards.
+    """
     only_packs = all(asset.group in ("packing", "cards") for asset in assets)
     return job.replace("train_", "pack_", 1) if only_packs else job
 
 
 def stage_of(asset: JobAsset) -> str | None:
-    """The stage of the recipe that an asset belongs to, the second part of its key."""
+    """Return the name of the training stage that an asset belongs to, or None if it belongs to none."""
     is_of_stage = asset.group in ("packing", "cards", "training") or asset.key.count("/") == 2
     return asset.key.split("/")[1] if is_of_stage else None
 
 
 def _parts(assets: Sequence[JobAsset]) -> dict[str, int]:
-    """For each asset, the largest number of changes between kinds of Dagster jobs on any path to it."""
+    """Return, for each asset, the largest number of switches between kinds of Dagster job on a path to it."""
     kinds = {asset.key: _kind(asset) for asset in assets}
     parts: dict[str, int] = {}
     for asset in assets:
@@ -59,7 +62,7 @@ def _parts(assets: Sequence[JobAsset]) -> dict[str, int]:
 
 
 def _kind(asset: JobAsset) -> str:
-    """The kind of Dagster job that builds an asset."""
+    """Return the base name of the Dagster job that builds an asset, such as `curate_t2i`."""
     if asset.group.startswith("curation"):
         return f"curate_{asset.family}" if asset.partitioning == "drop" else "mix_curated"
     if asset.group == "tokens":

@@ -1,4 +1,7 @@
-"""Find stale outputs and make them, in groups of assets that share a partition, in order."""
+"""This module finds the missing and stale outputs, and builds them in dependency order.
+
+Consecutive assets that share a partition are built in one Dagster run.
+"""
 
 from __future__ import annotations
 
@@ -45,17 +48,21 @@ def materialize_stale(
     wanted: Container[str] = (),
     parent: dg.DagsterRun | None = None,
 ) -> Iterator[StageResult]:
-    """Discover the drops that are needed, or take those given, and make stale outputs here, inputs first.
+    """Build the selected outputs that are missing or stale, in this process and in dependency order.
 
-    All outputs are built from the listings that the project has pinned, or else from those at the start.
+    The required sources are discovered first, unless `drops` is given or the project has pinned listings. All
+    outputs are built from the pinned listings, or else from the listings at the start.
 
-    Yields the outputs of each group when its run ends, including fresh ones, as reused. The stages
-    `wanted` must keep a record, even if no training needs them. If a run, `parent`, does this, the new
-    runs are listed under its code location.
+    Args:
+        wanted: the keys of stages that must keep a record, even if no training needs them.
+        parent: the run that calls this function. The new runs are listed under its code location.
+
+    Yields:
+        The result of each output when its run ends. Fresh outputs are included, and marked as reused.
 
     Raises:
-        UserError: a job or a check reports something the user has to fix. This includes checks of inputs
-            that are not selected. Outputs made before that are kept.
+        UserError: a job or a check reports a problem that the user has to fix. This includes the checks of
+            inputs that are not selected. Outputs that were already built are kept.
     """
     everything = job_assets(project.recipe)
     assets = select(everything, selection)
@@ -63,15 +70,17 @@ def materialize_stale(
     jobs = {asset.key: name for name, members in grouped(everything).items() for asset in members}
     end_killed_runs(instance)
     project, instance, drops = _pin_drops(project, instance, drops, families_read(everything, assets))
-    definitions = cache(lambda: dg.Definitions(_build_assets(project, needed)))  # if anything is stale
+    # The definitions are built only if an output is stale.
+    definitions = cache(lambda: dg.Definitions(_build_assets(project, needed)))
     records = InstanceRecords(project, instance)
     locator = Locator(project, records.drops())
     locator.read_ahead(assets)
-    # Once, if anything is stale: somebody may have removed outputs that steps would recall.
+    # Clear the cached output locations once, if anything is stale, because somebody may have deleted those
+    # outputs.
     forget = cache(locator.forget)
     if any(asset.key == "t2i/captioned" for asset in assets):
         require_captions(project.recipe, project.home)
-    # Neighbouring assets with the same partitioning are made in one run for each partition and Dagster job.
+    # Consecutive assets with the same partitioning are built in one run for each partition and Dagster job.
     groups = groupby(assets, key=lambda asset: (asset.partitioning, asset.family, asset.levels))
     for (kind, family, levels), neighbours in groups:
         members = list(neighbours)
@@ -86,7 +95,8 @@ def materialize_stale(
                     counts = place.manifest.counts
                     yield StageResult(asset.key, partition, counts, 0.0, True, place.folder)
             _refuse_failed_inputs(stale, partition, records, locator)
-            if stale:  # before curation spends hours on what cannot be trained
+            # Check the launcher now, before curation spends hours on data that cannot be trained on.
+            if stale:
                 later = assets[assets.index(stale[0]) :]
                 project.launcher.require_ready(project.home, any(asset.resources.gpus for asset in later))
                 forget()
@@ -96,7 +106,8 @@ def materialize_stale(
                 )
                 locator = Locator(project, records.drops(), recall=True)
         for asset in members:
-            # Their stored verdicts may be from a run that could do without them.
+            # Check again that derived stages keep records. Their stored verdicts may come from a run in which
+            # no training needed them.
             is_mixed = (
                 KEEPS_RECORDS in asset.checks
                 and is_derived(asset, project.recipe)
@@ -107,14 +118,16 @@ def materialize_stale(
 
 
 def statuses(project: Project, instance: dg.DagsterInstance) -> list[StageStatus]:
-    """The state of every output, inputs first. Read-only."""
+    """Return the state of every output of a project, in dependency order. This writes nothing."""
     return all_statuses(project, InstanceRecords(project, instance))
 
 
 def _pin_drops(
     project: Project, instance: dg.DagsterInstance, drops: Drops | None, families: Collection[Family]
 ) -> tuple[Project, dg.DagsterInstance, Drops]:
-    """Discover the families' sources, unless drops are given or pinned, and shut out all later discoveries.
+    """Fix the drops that a run works on, so that later discoveries cannot change them.
+
+    The families' sources are discovered first, unless the drops are given or already pinned.
 
     Returns:
         The project with pinned listings, a view of the instance with their partitions, and the drops.
@@ -130,7 +143,10 @@ def _pin_drops(
 def _find_usable(
     records: Records, locator: Locator, assets: list[JobAsset], partition: str | None
 ) -> dict[str, bool]:
-    """Return, by key, whether the output of each asset needs no step. The assets must come inputs first."""
+    """Return whether each asset's output can be reused without a step, by asset key.
+
+    The assets must be in dependency order.
+    """
     usable, repeated = {}, set[str]()
     for asset in assets:
         place = locator.find(asset.key, partition)
@@ -152,7 +168,10 @@ def _materialize(
     definitions: dg.Definitions,
     parent: dg.DagsterRun | None,
 ) -> Iterator[StageResult]:
-    """One Dagster run. If it fails, the outputs it made are yielded before the failure is raised."""
+    """Build assets in one Dagster run, and yield their results.
+
+    If the run fails, the results of its finished outputs are yielded before the error is raised.
+    """
     run_id = str(uuid.uuid4())
     name, keys = (
         project.namespace.name(narrowed(job, assets)),
@@ -171,7 +190,9 @@ def _materialize(
 def _refuse_failed_inputs(
     assets: list[JobAsset], partition: str | None, records: Records, locator: Locator
 ) -> None:
-    """Make nothing from inputs whose checks failed, selected or not: blocking checks only block within a run.
+    """Raise an error if an input of the assets has failed a blocking check, even if it is not selected.
+
+    Dagster itself enforces blocking checks only within one run.
 
     Raises:
         UserError: a check of an input failed, and still fails.
@@ -186,10 +207,10 @@ def _refuse_failed_inputs(
 
 
 def _refuse_empty(place: Place, locator: Locator) -> None:
-    """Require that the stage of a finished output keeps a record in some drop.
+    """Raise an error if the asset of a finished output keeps no record in any drop.
 
     Raises:
-        UserError: it keeps none; names the stage that is to blame, which may be an earlier one.
+        UserError: all drops are empty. The message names the responsible stage, which may be an earlier one.
     """
     while KEEPS_RECORDS in place.asset.checks and place.manifest and can_be_checked(place):
         if not (outputs := all_empty(published(place, place.manifest, locator.project))):
@@ -203,11 +224,12 @@ def _refuse_empty(place: Place, locator: Locator) -> None:
 def _made(
     assets: list[JobAsset], partition: str | None, project: Project, instance: dg.DagsterInstance, run_id: str
 ) -> Iterator[StageResult]:
-    """The outputs that a run materialized with passing checks, in order."""
+    """Yield the results of the outputs that a run materialised, stopping at the first failure."""
     if not instance.has_run(run_id):
         return
     steps = {stats.step_key: stats for stats in instance.get_run_step_stats(run_id)}
-    # Not the asset's latest materialization: another run may have found the output fresh in the meantime.
+    # Read this run's own events, and not the asset's latest materialisation. Another run may have reused the
+    # output in the meantime.
     logs = instance.all_logs(run_id, of_type=dg.DagsterEventType.ASSET_MATERIALIZATION)
     events = {event.asset_key: event for entry in logs if (event := entry.asset_materialization)}
     locator = Locator(project, current_drops(instance, project.namespace), recall=True)
@@ -231,7 +253,7 @@ def _explain(
     project: Project,
     instance: dg.DagsterInstance,
 ) -> BaseException:
-    """The error that a user sees: the job's own, or the check that failed."""
+    """Return the error to show for a failed run: the job's own error, a failed check, or else `error`."""
     if isinstance(error.__cause__, UserError):
         return error.__cause__
     if not isinstance(error, dg.DagsterError):
@@ -247,7 +269,7 @@ def _explain(
 
 
 def _failed_check(place: Place, project: Project) -> UserError | None:
-    """The first check of a finished output that fails, as an error."""
+    """Run an output's checks, and return the first blocking failure as an error, or None if there is none."""
     assert place.manifest is not None
     for check, verdict in run_checks(place, place.manifest, project):
         if check.blocks and not verdict.passed:
@@ -257,6 +279,6 @@ def _failed_check(place: Place, project: Project) -> UserError | None:
 
 def _check_error(name: str, why: str, place: Place) -> UserError:
     fix = f"Look at {place.folder}; correct the recipe or the data, then run again"
-    if name == KEEPS_RECORDS.name:  # which names its own fix
+    if name == KEEPS_RECORDS.name:  # This check's message already suggests a fix.
         fix = f"Its catalogue is in {place.folder}"
     return UserError(f"check {name} failed: {why}", describe(place.asset.key, place.partition), fix)

@@ -1,7 +1,8 @@
-"""The state of each output. Loads no Dagster.
+"""This module determines whether each output is fresh, outdated, stale, missing or failed.
 
-An output is fresh if its folder is finished, Dagster has a materialization of exactly that content
-and code version, and its checks passed. It is outdated if older code made it, and is then used all the same.
+An output is fresh if its folder is finished, Dagster has a materialisation with exactly that content and code
+version, and its checks passed. It is outdated if older code built it, but it is then still used. Importing
+this module does not import Dagster.
 """
 
 from __future__ import annotations
@@ -22,16 +23,22 @@ from nextscale.infra.catalogue import SOURCE_CHANGED, Counts
 State = Literal["fresh", "outdated", "stale", "missing", "failed", "running"]
 
 FILES_CHANGED = "files of the source changed while it was built"
-"""The reason why an output is stale although the source may be as it was listed again."""
+"""The reason shown for an output that is stale because source files changed while its job ran.
+
+The output is stale even if the files have since been restored to their listed state.
+"""
 
 
 @dataclass(frozen=True)
 class StageStatus:
-    """The state of one output.
+    """The state of one output, with its record counts and its folder.
 
-    `missing`: never made. `stale`: made from something else. `failed`: made, but a check failed. `outdated`:
-    made from the same settings and inputs by older code, and still in use. `running`: a job is building
-    it; only `nextscale status` and `Project.status` report this.
+    - `fresh`: the output is up to date, and has passed its checks.
+    - `missing`: the output was never built.
+    - `stale`: the output was built from other settings or inputs.
+    - `failed`: the output was built, but a check failed.
+    - `outdated`: older code built the output from the same settings and inputs, and it is still in use.
+    - `running`: a job is building the output. Only `nextscale status` and `Project.status` report this.
     """
 
     asset: str
@@ -40,18 +47,22 @@ class StageStatus:
     counts: Counts | None
     folder: str | None
     earlier: str | None = None
-    """While `folder` is not finished: the one that was made last."""
+    """The folder of the previously built output. It is set only while `folder` is not finished."""
     why: str = ""
-    """For a stale or outdated one: which setting, input or version differs."""
+    """The explanation for a stale or outdated output, which names the setting, input or version that differs.
+    """
 
     @property
     def is_usable(self) -> bool:
-        """Whether a run reuses it as it is."""
+        """Whether the output is fresh or outdated, so that a run reuses it without building it again."""
         return self.state in ("fresh", "outdated")
 
 
 def all_statuses(project: Project, records: Records, drops: Drops | None = None) -> list[StageStatus]:
-    """The state of every output, inputs first; by default, of the drops in the records. Read-only."""
+    """Return the state of every output, with explanations, in dependency order. This writes nothing.
+
+    By default, the drops are taken from `records`.
+    """
     drops = drops or records.drops()
     locator = Locator(project, drops)
     assets = {asset.key: asset for asset in job_assets(project.recipe)}
@@ -68,7 +79,7 @@ def all_statuses(project: Project, records: Records, drops: Drops | None = None)
 
 
 def status_of(records: Records, locator: Locator, asset: JobAsset, partition: str | None) -> StageStatus:
-    """The state of one output, without the reason."""
+    """Return the state of one output, without working out why it is stale or outdated."""
     return _status_after(records.latest(asset.key, partition), locator, asset, partition)
 
 
@@ -85,6 +96,7 @@ def _explained(status: StageStatus, locator: Locator, asset: JobAsset) -> StageS
 def _status_after(
     event: Record | None, locator: Locator, asset: JobAsset, partition: str | None
 ) -> StageStatus:
+    """Return the state of an output from its folder and its latest materialisation, which may be None."""
     place = locator.find(asset.key, partition)
     if place and place.manifest and is_exempt_from_checks(place, event):
         return StageStatus(asset.key, partition, "outdated", place.manifest.counts, place.folder)
@@ -97,7 +109,7 @@ def _status_after(
     if SOURCE_CHANGED in place.manifest.metadata and tags.get(CHECKS_TAG) == "passed":
         counts = place.manifest.counts
         return StageStatus(asset.key, partition, "stale", counts, place.folder, why=FILES_CHANGED)
-    # Whichever version last checked an output of older code, from the one that made it to today's.
+    # An output of older code may have been checked last by any version of its job, so accept them all.
     versions = (asset.version, *(asset.earlier_versions if place.older else ()))
     checked = (replace(asset, version=one).code_version(locator.project.recipe) for one in versions)
     state: State = "stale"

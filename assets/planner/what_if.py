@@ -1,4 +1,4 @@
-"""Questions about a recipe, answered by jobs from existing outputs. The answers are not assets."""
+"""This module runs simulations on a recipe's existing outputs. The results are cached, but are not assets."""
 
 from __future__ import annotations
 
@@ -28,15 +28,15 @@ def compare_packers(
     packing: Mapping[str, float | None],
     report: Reporter,
 ) -> tuple[str, Manifest]:
-    """Simulate every packer on a stage's tokens, unless that was done before.
+    """Simulate every packing algorithm on a stage's tokens, or reuse the result of an identical simulation.
 
     Args:
-        stage: a stage of the recipe; None is the last one.
-        ranks: packs per training step; None is the stage's own number.
-        packing: settings that differ from the stage's; a value of None keeps the stage's.
+        stage: a training stage of the recipe. None selects the last stage.
+        ranks: the number of packs per training step. None uses the stage's own number.
+        packing: overrides of the stage's packing settings. A value of None keeps the stage's setting.
 
     Returns:
-        The folder of the answer, and its manifest.
+        The folder of the result, and its manifest.
 
     Raises:
         UserError: the stage does not exist, its tokens are not finished, or nothing can be packed.
