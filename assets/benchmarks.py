@@ -1,4 +1,4 @@
-"""Group `benchmarks`: the prompts of each, and for some stages the pictures and their scores."""
+"""This module declares the benchmark assets: the prompts, the generated images and their scores."""
 
 from __future__ import annotations
 
@@ -36,7 +36,10 @@ _S = TypeVar("_S", bound=BaseModel)
 
 
 def prompt_assets(recipe: Recipe) -> list[JobAsset]:
-    """The prompts. They need no curated data, so a wrong path or version shows before any training."""
+    """Return the assets that prepare the benchmarks' prompts, and the user's own EditCanvas samples.
+
+    These assets need no curated data, so a wrong path or version is reported before any training starts.
+    """
     made = {
         name: _asset(
             f"samples/{name}",
@@ -77,7 +80,7 @@ def _prompt_settings(benchmark: Benchmark | EditCanvas | PluginBenchmark) -> Bas
 
 
 def _part(kind: type[_S], whole: BaseModel, **more: Any) -> _S:
-    """The fields of a section that another kind of section has."""
+    """Build a settings object of type `kind` from the same-named fields of `whole`, and from `more`."""
     return kind(**{name: value for name, value in whole if name in kind.model_fields}, **more)
 
 
@@ -87,7 +90,10 @@ def _for_plugin(benchmark: Benchmark | EditCanvas | PluginBenchmark) -> Resource
 
 
 def assets(recipe: Recipe, stage: str) -> Iterator[JobAsset]:
-    """What is measured after a stage. Scores read those of earlier stages, to compare with them."""
+    """Yield the assets that generate and score each benchmark's images after a training stage.
+
+    A score asset also reads the scores of earlier stages, to compare them with this stage's.
+    """
     gpus = Resources(gpus=GPUS[recipe.device])
     own_gpu = Resources(gpus=gpus.gpus, without_workers=True)
     for name, benchmark in recipe.benchmarks.items():

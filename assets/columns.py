@@ -1,4 +1,4 @@
-"""What the columns of the published tables mean: one glossary, for every page that shows a table."""
+"""This module describes the columns of all output tables, for Dagster and the web UI to display."""
 
 from __future__ import annotations
 
@@ -8,11 +8,15 @@ from nextscale.infra.families import families_with_records
 from nextscale.jobs.curate.scores.settings import score_name
 
 Glossary = dict[str, str]
-"""Descriptions by column. A name that ends in `*` stands for all that begin like it; `{}` is their rest."""
+"""A mapping from column names to their descriptions.
+
+A name that ends in `*` matches all columns with that prefix. `{}` in its description is replaced by the rest
+of the column's name.
+"""
 
 
 def describe_column(asset_key: str, column: str) -> str | None:
-    """What a column means in the first table of an asset such as `t2i/filtered`; None if it is not known."""
+    """Return the description of a column in an asset's first table, or None if the column is unknown."""
     if column == score_name(asset_key):
         return _SCORE
     for assets, glossary in _GLOSSARIES:
@@ -400,4 +404,5 @@ _GLOSSARIES: tuple[tuple[str, Glossary], ...] = (
     ("evaluation/*", _PROMPTS | _BENCHMARKS),
     ("*", _RECORDS),
 )
-"""By pattern of asset keys. The first that knows a column describes it."""
+"""Pairs of an asset key pattern and a glossary. The first matching glossary that has a column describes it.
+"""

@@ -1,4 +1,8 @@
-"""Decontamination: the index of each benchmark that a score `builtin:benchmarks` compares records with."""
+"""This module declares the assets that detect overlap between training data and benchmarks.
+
+Each benchmark gets an index of its prompts and image hashes. The score `builtin:benchmarks` compares the
+records with these indexes.
+"""
 
 from __future__ import annotations
 
@@ -12,7 +16,11 @@ from nextscale.jobs.recipe import Recipe
 
 
 def with_indexes(recipe: Recipe, curated: list[JobAsset]) -> list[JobAsset]:
-    """The indexes, then the stages of curation, of which the scores of overlap read them."""
+    """Return the benchmark index assets that the recipe needs, followed by the curation assets.
+
+    Each curation asset that scores the overlap with benchmarks gets the decontamination job, and the indexes
+    as additional inputs.
+    """
     indexes: dict[str, JobAsset] = {}
     stages = []
     for asset in curated:
@@ -40,7 +48,7 @@ def _index(name: str, dataset: Dataset | None) -> JobAsset:
         settings=lambda *_: IndexSettings(dataset=dataset),
         description=f"The prompts of {name} and the hashes of its images, for decontamination.",
         checks=(INTACT,),
-        # Only the reading of datasets has changed.
+        # Version 2 changed only how datasets are read, so other indexes keep version 1.
         version="2" if dataset else "1",
         corrections={"2": "images in base64, in nested columns or in files were ignored"} if dataset else {},
     )

@@ -1,4 +1,4 @@
-"""Group `diffusion`: the optional diffusion decoder, trained in two stages and measured (paper 3.3)."""
+"""This module declares the two trainings and the evaluation of the optional diffusion decoder (paper 3.3)."""
 
 from __future__ import annotations
 
@@ -23,7 +23,10 @@ _DESCRIPTIONS: dict[StageName, str] = {
 
 
 def assets(recipe: Recipe) -> list[JobAsset]:
-    """The trainings and their comparison with the tokenizer's decoder, if the recipe asks for them."""
+    """Return the assets that train the diffusion decoder and compare it with the tokenizer's decoder.
+
+    The list is empty if the recipe has no `diffusion` section.
+    """
     if (diffusion := recipe.diffusion) is None:
         return []
     trainings: list[JobAsset] = []

@@ -1,4 +1,8 @@
-"""Edits: from raw pairs to judged documents, then mixed by task with synthetic edits."""
+"""This module declares the curation stages for image editing data, and their checks.
+
+The image pairs of a source are scored, filtered and judged. They are then mixed with synthetic edits to reach
+a target distribution of tasks.
+"""
 
 from __future__ import annotations
 
@@ -49,14 +53,14 @@ from nextscale.jobs.vlm.settings import SPEED_ONLY, SourceText, VlmSettings
 DROPPED = "data/dropped.parquet"
 
 COMPARED = 64
-"""How many edits have their pictures compared per tar, spread evenly over it."""
+"""The maximum number of synthetic edits per tar whose two images a check compares. They are evenly spaced."""
 
 _VISIBLE = 8
-"""Differences above this are visible, out of 255 in any channel."""
+"""The pixel difference, out of 255 in any channel, above which two images count as visibly different."""
 
 
 def assets(recipe: Recipe) -> list[JobAsset]:
-    """The stages, in order; none if the recipe has no edits."""
+    """Return the curation assets for image edits in order, or an empty list if the recipe has no edits."""
     curation, source = recipe.curation.edit, recipe.sources.edit
     if curation is None:
         return []
@@ -101,9 +105,9 @@ def assets(recipe: Recipe) -> list[JobAsset]:
 
 
 def _found(curation: EditCuration, source: Source, vlm: VlmSettings, listed: str) -> list[JobAsset]:
-    """The stages for a source of edits."""
+    """Return the assets that score, filter, judge and audit the image pairs of an edit source."""
     no_model: VlmSettings = SourceText()
-    # A model can see for itself how much has changed.
+    # A VLM judge sees for itself how much has changed, so only the pixel-based judge needs this limit.
     max_changed = curation.max_changed if curation.judge == "measured" else None
     scores = score_assets("edit/scored", curation.scores, source, curation.limits.max_bytes)
     return [
@@ -185,7 +189,10 @@ def _is_task(task: str | None) -> bool:
 
 
 def _subsets(output: Published) -> Verdict:
-    """Recount from the verdicts of all drops."""
+    """Check that exactly the subsets with too many bad edits were rejected.
+
+    The bad edits are counted again from the judge's verdicts in all drops.
+    """
     settings = output.settings
     dropped = set(output.table(DROPPED)["subset"].to_pylist())
     judged: Counter[str] = Counter()
@@ -211,7 +218,11 @@ def _subsets(output: Published) -> Verdict:
 
 
 def _is_bad(row: Row, settings: Any) -> bool:
-    """Whether an edit does not follow its instruction, or changes everything although its task is local."""
+    """Return whether a catalogue row describes a bad edit.
+
+    An edit is bad if it does not follow its instruction, or if its score is too low. With the pixel-based
+    judge, it is also bad if its task is local but too many pixels have changed.
+    """
     is_local = TASKS.get(row["task"]) == "local"
     asked = settings.max_changed is not None and row["judge"] == "measured" and is_local
     everything = asked and row["changed"] > settings.max_changed
@@ -234,7 +245,7 @@ def _no_bad(output: Published) -> Verdict:
 
 
 def _form(output: Published) -> Verdict:
-    """Check in the published documents what is read and what is learnt."""
+    """Check that each document has input images, an instruction and a result, which alone has a loss."""
     problems: list[str] = []
     number = 0
     for path, _, document in output.documents():
@@ -261,11 +272,14 @@ def _form_problem(document: Row) -> str | None:
 
 
 def _task_shares(output: Published) -> Verdict:
-    """Recount from the catalogue and the recipe's target: each task keeps its quota, or everything it has."""
+    """Check that each edit task keeps its quota, or all its edits if it has fewer.
+
+    The quotas are computed again from the catalogue and the recipe's target distribution.
+    """
     table = output.table(CATALOGUE, ["task", "reason"])
     counts = Counter(zip(table["task"].to_pylist(), table["reason"].to_pylist(), strict=True))
     stay = {task: counts[task, None] for task in sorted({task for task, _ in counts})}
-    # Only quotas decide about everything that is not a duplicate.
+    # An edit that is not a duplicate can only be rejected for exceeding its task's quota.
     available = {task: number + counts[task, "over_quota"] for task, number in stay.items()}
     target, met = output.settings.target, Fraction(str(output.settings.met))
     weights = {task: Fraction(str(target.get(task, 0))) for task in stay if available[task]}
@@ -281,8 +295,11 @@ def _task_shares(output: Published) -> Verdict:
 
 
 def _largest_factor(available: dict[str, int], weights: dict[str, Fraction], met: Fraction) -> Fraction:
-    """The factor that turns weights into quotas: the largest at which the tasks that have enough make up at
-    least `met` of the target."""
+    """Return the factor that converts the tasks' weights into quotas of edits.
+
+    It is the largest factor at which the tasks that can fill their quotas make up at least the fraction `met`
+    of the total weight.
+    """
     ends = {task: available[task] / weight for task, weight in weights.items() if weight}
 
     def enough(factor: Fraction) -> Fraction:
@@ -315,7 +332,10 @@ def _changed(output: Published) -> Verdict:
 
 
 def _difference_problem(before: bytes, after: bytes) -> str | None:
-    """What is wrong with two pictures as an edit, or None."""
+    """Return why two encoded images are not a valid edit, or None if they are.
+
+    The images must decode, have the same size and differ visibly.
+    """
     from PIL import ImageChops
 
     from nextscale.jobs.media.images import DecodeError, decode

@@ -1,4 +1,4 @@
-"""What the stages of text-to-image data and of subject pairs that use an encoder have in common."""
+"""This module builds the image embedding stages that text-to-image and subject curation share."""
 
 from __future__ import annotations
 
@@ -15,28 +15,29 @@ from nextscale.jobs.fingerprints.shipped_models import find_shipped
 from nextscale.jobs.recipe import Recipe
 
 _MARGIN = 0.1
-"""How far a threshold may lie below the encoder's own without a warning."""
+"""The margin by which `min_similarity` may be below the encoder's measured threshold without a warning."""
 
 
 @dataclass(frozen=True)
 class Encoder:
-    """Where the encoder of a stage comes from."""
+    """The image encoder of a curation stage: the origin of its weights, and the resources that it needs."""
 
     inputs: tuple[str, ...] = ()
-    """The asset that makes it, if any."""
+    """The key of the asset that trains or imports the encoder. The tuple is empty if no asset does."""
     pretrained: str | None = None
-    """`tokenizer.semantic.pretrained`, if it is that one."""
+    """The value of `tokenizer.semantic.pretrained` if the stage uses that encoder, or else None."""
     resources: Resources = Resources()  # noqa: RUF009  (frozen)
 
     @classmethod
     def of(cls, recipe: Recipe, embedding: Embedding | None) -> Encoder:
-        """The encoder of a section."""
+        """Return the encoder that the `embedding` settings select. For None, it has no inputs or weights."""
         if embedding is None:
             return cls()
         inference, is_semantic = recipe._inference, embedding.encoder.kind == "semantic"
         resources = Resources(workers=inference.workers, gpus=inference.gpus)
         if is_semantic and (made := semantic_assets(recipe)):
-            # One that a project trains is usually small: all cores are faster than one worker on a GPU.
+            # An encoder that the project trains is usually small, so all CPU cores together are faster than
+            # one worker on a GPU.
             if inference.device == "auto" and embedding.aesthetic.kind == "measures":
                 resources = Resources(workers=inference.workers)
             return cls(inputs=tuple(asset.key for asset in made), resources=resources)
@@ -47,7 +48,14 @@ class Encoder:
     def embed(
         self, family: str, settings: EmbedSettings, about: str, before: str, corrected: str
     ) -> JobAsset:
-        """The stage that embeds; its version is `corrected` where 0.1.1 embedded wrongly."""
+        """Build the asset `<family>/embedded`, which computes an embedding for each image.
+
+        Args:
+            about: the asset's description.
+            before: the job's usual version.
+            corrected: the job's version for a pretrained semantic encoder that does not come with nextscale.
+                Release 0.1.1 preprocessed the images wrongly for such encoders.
+        """
         more: dict[str, Any] = {"resources": self.resources, "version": before}
         if self.pretrained is not None and not find_shipped(self.pretrained):
             correction = "images are preprocessed by the pretrained encoder's own processor, not cropped"
@@ -57,7 +65,13 @@ class Encoder:
         return stage(key, "curate.pictures.embed", inputs, settings, about, (EMBEDDINGS,), **more)
 
     def threshold_checks(self, section: str) -> tuple[Check, ...]:
-        """For a published encoder, the warning about a `min_similarity` at this path of the recipe."""
+        """Return the check that warns if `min_similarity` does not suit a pretrained encoder.
+
+        The tuple is empty if an asset of the project provides the encoder.
+
+        Args:
+            section: the dotted path of the recipe section that contains `min_similarity`.
+        """
 
         def run(output: Published) -> Verdict:
             limits = getattr(output.settings, "selection", output.settings)

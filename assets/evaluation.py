@@ -1,4 +1,7 @@
-"""Group `evaluation`: pictures from fixed prompts after a stage, scored if the ground truth is known."""
+"""This module declares the asset that generates images from fixed prompts after a training stage.
+
+The images are also scored if the ground truth of their prompts is known.
+"""
 
 from __future__ import annotations
 
@@ -13,7 +16,7 @@ from nextscale.jobs.recipe import Recipe
 
 
 def assets(recipe: Recipe, stage: str) -> list[JobAsset]:
-    """The evaluations of a stage, if the recipe asks for them."""
+    """Return the fixed-prompt evaluation asset of a training stage, or an empty list if it has none."""
     if stage not in recipe.evaluation.stages:
         return []
     diffusion = recipe.diffusion if recipe.evaluation.refine else None

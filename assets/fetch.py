@@ -1,4 +1,4 @@
-"""The stages before all others: importing the records of a plug-in, and fetching those that are URLs."""
+"""This module declares the stages that precede curation: importing from a plug-in, and downloading URLs."""
 
 from __future__ import annotations
 
@@ -15,14 +15,14 @@ from nextscale.jobs.sources.discover import raw_asset
 from nextscale.jobs.sources.settings import FetchSettings, Source, _plugins_of, fetch_limits, is_fetched
 
 HASHED = 64
-"""How many pictures have their checksum verified per tar, spread evenly over it."""
+"""The approximate number of downloaded images per tar whose checksum is verified. They are evenly spaced."""
 
 _ONLY_PACE = {"fetch": {"connections", "per_host", "contact", "max_errored"}}
-"""Settings that do not change what is made, and those that only checks read."""
+"""The download settings that are left out of the fingerprint, because they do not affect the output."""
 
 
 def assets(recipe: Recipe) -> list[JobAsset]:
-    """A stage for each family with a plug-in as its source or a part of it, and one for each with URLs."""
+    """Return an import asset for each source that uses a plug-in, and a download asset for each with URLs."""
     imported = [
         stage(
             f"{family}/imported",
@@ -53,7 +53,11 @@ def assets(recipe: Recipe) -> list[JobAsset]:
 
 
 def records_asset(recipe: Recipe, family: Family) -> str:
-    """The asset whose shards hold a family's records: fetched or imported ones, or the raw data itself."""
+    """Return the key of the asset from which a family's curation reads its records.
+
+    This is `<family>/fetched` for a source with URLs, `<family>/imported` for a plug-in, and otherwise
+    `raw/<family>`.
+    """
     source = recipe.sources.given().get(family)
     return f"{family}/fetched" if source and is_fetched(source) else _listing(family, source)
 
@@ -117,7 +121,7 @@ def _enough(output: Published) -> Verdict:
 
 
 def _links(output: Published) -> list[Row]:
-    """The rows that have a URL."""
+    """Return the catalogue rows of the records that have a URL."""
     columns = ["source", "status", "url", "http_status", "bytes", "sha256", "part", "tar", "member"]
     return [row for row in output.catalogue().select(columns).to_pylist() if row["url"] is not None]
 

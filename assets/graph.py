@@ -1,4 +1,4 @@
-"""All assets of a recipe, in an order in which they can be made."""
+"""This module assembles all assets of a recipe into one list, in dependency order."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ _SEMANTIC = "tokenizer/semantic"
 
 
 def job_assets(recipe: Recipe) -> list[JobAsset]:
-    """Every asset made by a job, inputs first."""
+    """Return all of a recipe's assets except the raw data, with each asset after its inputs."""
     curated = [
         *fetch.assets(recipe),
         *t2i.assets(recipe, fetch.records_asset(recipe, "t2i")),
@@ -91,7 +91,10 @@ def job_assets(recipe: Recipe) -> list[JobAsset]:
 
 
 def _told(asset: JobAsset, kind: type[BaseModel], **sections: BaseModel) -> JobAsset:
-    """The asset with sections of `curation` in its settings, if these are of the kind that applies them."""
+    """Return a copy of an asset whose settings include `sections`, if the settings are of type `kind`.
+
+    This passes project-wide curation settings, such as redaction, to the stages that apply them.
+    """
 
     def settings(recipe: Recipe, partition: str | None) -> BaseModel:
         own = asset.settings(recipe, partition)
@@ -101,7 +104,10 @@ def _told(asset: JobAsset, kind: type[BaseModel], **sections: BaseModel) -> JobA
 
 
 def _finding_small_faces(asset: JobAsset, recipe: Recipe) -> JobAsset:
-    """The asset with its next version, if it blurs faces."""
+    """Raise the version of an asset that blurs faces, to record the fix that finds small faces.
+
+    Any other asset is returned unchanged.
+    """
     if not isinstance(asset.settings(recipe, None), Blurring):
         return asset
     version = str(int(asset.version) + 1)
@@ -110,9 +116,9 @@ def _finding_small_faces(asset: JobAsset, recipe: Recipe) -> JobAsset:
 
 
 def families_read(assets: list[JobAsset], selected: list[JobAsset]) -> list[Family]:
-    """The families whose raw data the selected assets are made from, directly or not."""
+    """Return the families whose raw data the selected assets depend on, directly or indirectly."""
     read = {key for asset in selected for key in asset.inputs}
-    for asset in reversed(assets):  # inputs come first
+    for asset in reversed(assets):  # Inputs come first, so one backward pass finds them all.
         if asset.key in read:
             read.update(asset.inputs)
     return [family for family in FAMILIES if raw_asset(family) in read]

@@ -1,4 +1,7 @@
-"""In-context learning: documents of example pairs and a query, and their evaluation after a stage."""
+"""This module declares the assets for in-context editing: the training documents and their evaluation.
+
+Each document shows example pairs of an edit, followed by a query image to which the model applies it.
+"""
 
 from __future__ import annotations
 
@@ -14,7 +17,7 @@ _COMPOSED = "in_context/composed"
 
 
 def assets(recipe: Recipe) -> list[JobAsset]:
-    """The documents, if the recipe asks for them."""
+    """Return the asset that composes in-context documents from edits, or an empty list if they are off."""
     edit = recipe.curation.edit
     if edit is None or edit.in_context is None:
         return []
@@ -35,7 +38,10 @@ def assets(recipe: Recipe) -> list[JobAsset]:
 
 
 def evaluations(recipe: Recipe, name: str) -> list[JobAsset]:
-    """Their evaluation after a training, whether or not it has seen such documents."""
+    """Return the asset that evaluates in-context editing after the training `name`, or an empty list.
+
+    The evaluation does not require that the model was trained on in-context documents.
+    """
     edit = recipe.curation.edit
     if not (edit and edit.in_context and edit.in_context.queries and name in recipe.evaluation.stages):
         return []

@@ -1,4 +1,8 @@
-"""Our definition of an asset, without Dagster: a job, its inputs, and its part of the recipe."""
+"""This module defines `JobAsset`, which declares a pipeline step without depending on Dagster.
+
+An asset names a job, its inputs, its checks and its part of the recipe. `execution/build.py` converts it into
+a Dagster asset.
+"""
 
 from __future__ import annotations
 
@@ -22,95 +26,113 @@ from nextscale.jobs.recipe import Recipe
 from nextscale.jobs.vlm.settings import Asked
 
 _FILTER = ("t2i/selected", "t2i/captioned")
-"""Stages that apply the user's limits, besides those with `scores`."""
+"""The stages that warn if one filter rejects most records. Stages with `scores` settings also warn."""
 
 
 @dataclass(frozen=True)
 class JobAsset:
-    """An asset made by a job."""
+    """The declaration of a pipeline step: its job, inputs, settings, partitioning and checks."""
 
     key: str
     group: str
     job: str
     area: str
-    """Folder below the home."""
+    """The folder that contains the asset's outputs, relative to the home."""
     inputs: tuple[str, ...]
-    """Keys of the assets it is made from."""
+    """The keys of the asset's input assets."""
     settings: Callable[[Recipe, str | None], BaseModel]
-    """Maps the recipe and the partition to the job's settings."""
+    """A function that returns the job's settings for a recipe and a partition key."""
     description: str
     partitioning: Partitioning = "none"
     family: Family = "t2i"
-    """The family whose drops it is partitioned by."""
+    """The family (task type) whose drops partition the asset."""
     levels: tuple[str, ...] = ()
-    """Levels it is partitioned by."""
+    """The names of the resolution levels that partition the asset."""
     drops: Sequence[str] | None = None
-    """For an asset that is not partitioned by drop: the drops it reads. None reads all, and so it does with
-    the families of which it names none."""
+    """The drops that the asset reads, if it is not itself partitioned by drop.
+
+    None selects all drops. If the list names no drop of some family, all drops of that family are read.
+    """
     earlier_drops: bool = False
-    """Whether it also reads its own outputs for earlier drops."""
+    """Whether the job for a drop also reads the asset's own outputs for all earlier drops."""
     records_from: tuple[str, ...] = ()
-    """Inputs whose kept records it accounts for: each is kept, rejected or errored here."""
+    """The keys of the inputs whose kept records this asset must each keep, reject or mark as errored."""
     levels_read: Mapping[str, Sequence[str]] = field(default_factory=dict)
-    """For an unpartitioned asset that reads tokens: the levels it reads, by input."""
+    """The resolution levels that an unpartitioned asset reads from each of its token inputs, by input key."""
     checks: tuple[Check, ...] = ()
     only_decides: bool = False
-    """Whether it reads nothing but stored measures, so that other settings are cheap to try out."""
+    """Whether the job reads only stored measurements, and no raw data, so other settings are cheap to try."""
     tokens: str = ""
-    """The name for the tokens of its documents; empty if it publishes no curated documents."""
+    """The name of the asset `tokens/<name>` that tokenizes this asset's documents.
+
+    It is empty if this asset writes no curated documents.
+    """
     has_images: bool = True
-    """For an asset with such a name: whether its documents have images. Texts need no image tokenizer."""
+    """Whether the asset's curated documents contain images. Text-only documents need no image tokenizer."""
     thresholds: Mapping[str, Any] = field(default_factory=dict)
-    """Settings that do not affect the output, as pydantic's `exclude`: those that only checks read, or that
-    only affect speed."""
+    """The settings that are left out of the fingerprint, in the format of pydantic's `exclude`.
+
+    These settings do not affect the output: only checks read them, or they only affect speed.
+    """
     at_launch: tuple[str, frozenset[str]] | None = None
-    """A section of the settings, and those in it that people may change when they launch a run. They must be
-    among `thresholds`."""
+    """The name of a settings section, and the fields in it that users may override when they launch a run.
+
+    The fields must also be listed in `thresholds`.
+    """
     resources: Resources = field(default_factory=Resources)
-    """What the job may use."""
+    """The workers and GPUs that the job may use."""
     version: str = "1"
-    """Version of the job's code: raise it when the same inputs and settings give a different output. Outputs
-    of earlier versions stay in use until they are rebuilt."""
+    """The version of the job's code. Raise it when the same inputs and settings give a different output.
+
+    Outputs of earlier versions stay in use until they are rebuilt.
+    """
     corrections: Mapping[str, str] = field(default_factory=dict)
-    """What each version corrected, for those who hold outputs of an earlier one: `{"4": "the loss ..."}`."""
+    """A description of the fix in each job version, such as `{"4": "the loss ..."}`.
+
+    It is shown to users who have outputs of an earlier version.
+    """
     is_import: bool = False
-    """Whether it publishes finished weights in place of a training."""
+    """Whether the job imports, copies or derives weights instead of training them."""
 
     @property
     def is_training(self) -> bool:
-        """Whether it trains weights."""
+        """Whether the asset's job trains model weights."""
         return self.area.startswith("checkpoints/") and not self.is_import
 
     @property
     def earlier_versions(self) -> tuple[str, ...]:
-        """The versions before this one, the latest first."""
+        """The job's earlier version numbers, from the newest down to "1"."""
         return tuple(str(number) for number in range(int(self.version) - 1, 0, -1))
 
     def is_costly(self, recipe: Recipe, partition: str | None) -> bool:
-        """Whether making an output again costs a training, or questions to a model."""
+        """Return whether rebuilding an output requires a training, or requests to a vision-language model."""
         return self.is_training or _asks_a_model(self.settings(recipe, partition))
 
     def seed(self, recipe: Recipe) -> int:
-        """The seed of its job."""
+        """Return the job's random seed: the recipe's training seed for the transformer, or else its seed."""
         return recipe.training_seed if self.group == "training" else recipe.seed
 
     def compared_settings(self, recipe: Recipe, partition: str | None) -> dict[str, Any]:
-        """The settings that determine an output, as JSON values."""
+        """Return the settings that go into an output's fingerprint, including the seed, as JSON values."""
         settings = as_compared(self.settings(recipe, partition), dict(self.thresholds) or None)
         return settings | {"seed": self.seed(recipe)}
 
     def fingerprint(self, recipe: Recipe, partition: str | None, input_hashes: dict[str, list[str]]) -> str:
-        """The fingerprint of what the job makes from these inputs."""
+        """Return an output's cache key: a hash of the asset key, version, settings and input hashes."""
         return fingerprint(self.key, self.version, self.compared_settings(recipe, partition), input_hashes)
 
     def code_version(self, recipe: Recipe) -> str:
-        """Dagster's code version: the settings of every level, with thresholds, and the job's version."""
+        """Return the asset's code version for Dagster: a hash of the job's version, seed and settings.
+
+        The hash covers the settings for all levels. Unlike the fingerprint, it includes those in
+        `thresholds`.
+        """
         keys: list[str | None] = [f"{SEPARATOR}{level}" for level in self.levels]
         settings = [as_compared(self.settings(recipe, key)) for key in keys or [None]]
         return digest({"version": self.version, "seed": self.seed(recipe), "settings": settings})[:16]
 
     def folder(self, home: str, partition: str | None, name: str) -> str:
-        """The output folder for a fingerprint."""
+        """Return the path of the output folder for a partition and the fingerprint `name`."""
         part = partition.replace(SEPARATOR, "--") if partition else ""
         return storage.join(home, self.area, part, name)
 
@@ -129,16 +151,19 @@ def stage(
     checks: tuple[Check, ...] = (),
     **more: Any,
 ) -> JobAsset:
-    """A curation stage: it runs on each drop of its family and accounts for the records of its first input.
+    """Build the `JobAsset` for a curation stage, with the checks that all such stages share.
+
+    By default, the stage runs once for each drop of its family, and must account for every record that its
+    first input kept.
 
     Args:
-        key: `<family>/<stage>`.
-        job: the module below `jobs` whose `run` makes it.
-        inputs: keys of the assets it is made from.
+        key: the asset key, `<family>/<stage>`.
+        job: the module below `nextscale.jobs` whose `run` function builds the output.
+        inputs: the keys of the input assets.
         settings: the job's settings.
         description: the sentence shown in the UI.
-        checks: in addition to those of every stage.
-        more: fields of `JobAsset` that differ from the usual ones.
+        checks: checks to run in addition to the shared checks.
+        more: fields of `JobAsset` that override the defaults.
     """
     family, is_first = key.partition("/")[0], inputs[0].startswith("raw/")
     checks += (FILES_HAVE_RECORDS,) if is_first else ()

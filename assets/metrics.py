@@ -1,4 +1,7 @@
-"""Group `evaluation`: scores of a training's images by published encoders, for any data."""
+"""This module declares the asset that computes the Fréchet distance, CLIP score and memorisation of a model.
+
+These metrics use pretrained encoders, so they work for any dataset.
+"""
 
 from __future__ import annotations
 
@@ -11,7 +14,7 @@ from nextscale.jobs.recipe import Recipe
 
 
 def assets(recipe: Recipe, stage: str) -> list[JobAsset]:
-    """The metrics of a training, if the recipe asks for them."""
+    """Return the asset that computes a training stage's image metrics, or an empty list if it has none."""
     if stage not in _measured(recipe):
         return []
     evaluation = recipe.evaluation
@@ -44,15 +47,19 @@ def _measured(recipe: Recipe) -> list[str]:
 
 
 def _lineage(recipe: Recipe, stage: str) -> list[str]:
-    """A stage and those that it continues, the latest first; for reinforcement, those of the last stage."""
+    """Return the names of a training stage and of the stages that it continues from, the latest first.
+
+    For reinforcement learning, the list starts at the recipe's last stage.
+    """
     if stage not in recipe.stages and recipe.reinforcement and recipe.reinforcement.start_from:
-        return []  # what that model was trained on is not known
+        return []  # The training data of a model from elsewhere is unknown.
     stage = stage if stage in recipe.stages else list(recipe.stages)[-1]
     before = [key for key in training.assets(recipe, stage)[0].inputs if key.startswith("training/")]
     return [stage, *(_lineage(recipe, before[0].removeprefix("training/")) if before else ())]
 
 
 def _with_captions(recipe: Recipe, stage: str) -> list[str]:
+    """Return the stages in a training's lineage that train on text-to-image data."""
     return [name for name in _lineage(recipe, stage) if recipe.stages[name].levels_of("t2i")]
 
 

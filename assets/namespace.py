@@ -1,4 +1,4 @@
-"""The names of a project's definitions in Dagster, which others in the same deployment must not share."""
+"""This module prefixes a project's names in Dagster, so that several projects can share a deployment."""
 
 from __future__ import annotations
 
@@ -16,15 +16,17 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True)
 class Namespace:
-    """Puts a prefix before every name that Dagster sees. Homes, fingerprints and selections never have it.
+    """The prefix that a project adds to all its names in Dagster, such as asset keys, jobs and pools.
+
+    Paths in the home, fingerprints and asset selections never include the prefix.
 
     Raises:
-        UserError: Dagster does not allow the prefix in the name of a job.
+        UserError: the prefix has a character that Dagster does not allow in a job's name.
     """
 
     prefix: tuple[str, ...] = ()
     pools: Mapping[str, str] = field(default_factory=dict, hash=False)
-    """Other names for some pools, such as those that a deployment already has."""
+    """Replacement names for concurrency pools, for example to use the pools that a deployment already has."""
 
     def __post_init__(self) -> None:
         for part in self.prefix:
@@ -32,21 +34,21 @@ class Namespace:
                 raise UserError(f"{part!r} is not a valid name", "key_prefix", "Use letters, digits and _")
 
     def key(self, asset: str) -> dg.AssetKey:
-        """An asset's key: `cats/t2i/filtered`."""
+        """Return an asset's Dagster key with the prefix, such as `cats/t2i/filtered`."""
         import dagster as dg
 
         return dg.AssetKey([*self.prefix, *asset.split("/")])
 
     def name(self, name: str) -> str:
-        """The name of a job, op, group, sensor or schedule: `cats_curate_t2i`."""
+        """Add the prefix to the name of a job, op, group, sensor or schedule, as in `cats_curate_t2i`."""
         return "_".join([*self.prefix, name])
 
     def drops(self, family: Family) -> str:
-        """The name of a family's dynamic partitions."""
+        """Return the name of the dynamic partitions in which Dagster lists a family's drops."""
         return self.name(f"{family}_drops")
 
     def pool(self, pool: str) -> str:
-        """The name of a concurrency pool."""
+        """Return the Dagster name of a concurrency pool: its replacement name, or else the prefixed name."""
         return self.pools.get(pool) or self.name(pool)
 
 

@@ -1,6 +1,7 @@
-"""Group `packing`: documents packed into rows of equal compute, one asset per training stage.
+"""This module declares the asset that packs each training stage's documents, and its checks.
 
-Each check reads the published files one row group at a time, and keeps only sums of what it has read.
+A pack is a sequence of documents, and all packs cost about the same compute. To limit memory, each check
+reads the files one row group at a time, and keeps only running sums.
 """
 
 from __future__ import annotations
@@ -25,10 +26,10 @@ from nextscale.jobs.pack.settings import _COMPOSED, PackSettings
 from nextscale.jobs.recipe import Recipe
 
 PACKS, HELD_OUT = "data/packs-", "data/held-out-"
-"""How the paths of files with packs start: those for training, and those of held-out documents."""
+"""The path prefixes of the files with training packs, and of the files with held-out (validation) packs."""
 
 TOLERANCE = 0.01
-"""Tolerance for a portion's share of the tokens."""
+"""The amount by which a portion's fraction of the tokens may differ from the recipe's mixture."""
 
 _ROUNDING = 1e-9
 _MIX = np.uint64(0x9E3779B97F4A7C15)
@@ -37,7 +38,7 @@ Values = npt.NDArray[Any]
 
 
 def assets(recipe: Recipe, stage: str, tokens: Sequence[JobAsset]) -> list[JobAsset]:
-    """The packs of a stage, made from every drop's tokens at its level."""
+    """Return the asset that packs the tokenized documents of a training stage, as a list of one."""
     mixed = tokens_read(recipe, stage, tokens)
     scores = {
         score_key(family, name)
@@ -87,7 +88,7 @@ def _settings(recipe: Recipe, stage: str) -> PackSettings:
 def _batches(
     output: Published, prefix: str | tuple[str, ...], columns: list[str]
 ) -> Iterator[pa.RecordBatch]:
-    """The rows of all files whose path starts with a prefix, a bounded number at a time."""
+    """Yield record batches from an output's Parquet files with a path prefix, one row group at a time."""
     for path in output.manifest.paths(".parquet"):
         if not path.startswith(prefix):
             continue
@@ -105,7 +106,10 @@ def _catalogue(output: Published, *columns: str) -> Iterator[pa.RecordBatch]:
 def _packs(
     output: Published, prefix: str | tuple[str, ...], *columns: str
 ) -> Iterator[tuple[pa.RecordBatch, pa.StructArray, Values]]:
-    """Packs with columns of their documents: the packs, the documents, the row of each document's pack."""
+    """Yield batches of packs, with the given columns of their documents.
+
+    Each item is the batch of packs, their flattened documents, and the row of each document's pack.
+    """
     wanted = ["pack", "cost", "tokens", *(f"documents.list.element.{name}" for name in columns)]
     for batch in _batches(output, prefix, wanted):
         documents = batch["documents"]
@@ -145,7 +149,11 @@ def _nothing_lost(output: Published) -> Verdict:
 
 
 def _allowed_repeats(output: Published) -> dict[str, int]:
-    """How often a document may be packed, by portion: as the recipe says, or once more than the rarest."""
+    """Return the maximum number of times that a document may be packed, for each portion of the mixture.
+
+    The limits come from `packing.repeats`. With `repeat_scarce`, a portion's limit is instead one more than
+    the count of its least repeated document.
+    """
     packing = output.settings.packing
     if not packing.repeat_scarce:
         return dict(packing.repeats)
@@ -159,12 +167,15 @@ def _allowed_repeats(output: Published) -> dict[str, int]:
 
 
 def _wrong_rows(batch: pa.RecordBatch, ids: Values, times: Values, allowed: dict[Any, int]) -> list[str]:
-    """What is wrong in the catalogue: a kept document is in packs, at most as often as its portion may be, a
-    held-out one in at most one, others in none."""
+    """Return a message for each catalogue row whose document is packed too often or too rarely.
+
+    A kept document must be listed once, and packed at least once but no more often than its portion allows. A
+    held-out document may be in one pack. Any other document must be in none.
+    """
     kept = np.array(batch["status"].to_pylist()) == "kept"
     held_out = np.array(batch["reason"].to_pylist(), object) == "held_out"
     most = np.array([allowed.get(portion, 1) for portion in batch["portion"].to_pylist()])
-    # Equal ids are in the same catalogue file.
+    # Rows with the same id are always in the same catalogue file.
     found, numbers = np.unique(ids[kept], return_counts=True)
     rules = (
         (kept & (times == 0), "is kept, but in no pack"),
@@ -176,13 +187,16 @@ def _wrong_rows(batch: pa.RecordBatch, ids: Values, times: Values, allowed: dict
 
 
 def _placements(ids: Values, packs: Values, repeats: Values) -> npt.NDArray[np.uint64]:
-    """The number of documents in packs, and checksums over every (document, pack) and every (document, which
-    copy of it). Sums of these do not depend on the order."""
+    """Summarise the placements of documents in packs as a count and two checksums.
+
+    The checksums cover the (document, pack) pairs and the (document, repeat number) pairs. The summaries of
+    several batches can be added in any order.
+    """
     return np.array([len(ids), _sum_of_pairs(ids, packs), _sum_of_pairs(ids, repeats)], np.uint64)
 
 
 def _sum_of_pairs(one: Values, other: Values) -> int:
-    """A checksum over pairs of numbers, in any order: equal for equal sets of pairs."""
+    """Return a 64-bit checksum of the pairs `(one[i], other[i])` that does not depend on their order."""
     keys = (one.astype(np.uint64) * _MIX) ^ (other.astype(np.uint64) + _MIX)
     keys = (keys ^ (keys >> np.uint64(30))) * np.uint64(0xBF58476D1CE4E5B9)
     keys = (keys ^ (keys >> np.uint64(27))) * np.uint64(0x94D049BB133111EB)
@@ -190,7 +204,7 @@ def _sum_of_pairs(one: Values, other: Values) -> int:
 
 
 def _held_out_apart(output: Published) -> Verdict:
-    # The last origin of a document is of what it teaches.
+    # A document's last origin identifies its target, the content that the model learns to predict.
     taught = [
         row["origins"][-1]
         for _, documents, _ in _packs(output, HELD_OUT, "origins.list.element")
@@ -245,7 +259,7 @@ def _mixture(output: Published) -> Verdict:
             longest[row["portion"]] = max(longest[row["portion"]], row["tokens_max"])
     total, weights = sum(tokens.values()), sum(wanted.values())
     shares = {name: tokens[name] / total if total else 0.0 for name in {*tokens, *wanted}}
-    # A portion is within one document of its share, except for documents that were forgotten.
+    # A portion may miss its fraction by one document, and by the documents that were forgotten.
     slack = (sum(longest.values()) + _forgotten(output, "tokens")) / max(1, total)
     problems = [
         f"{name} is {share:.2%} of the tokens, the recipe says {wanted.get(name, 0) / weights:.2%}"
@@ -257,7 +271,10 @@ def _mixture(output: Published) -> Verdict:
 
 
 def _forgotten(output: Published, column: str) -> float:
-    """An upper limit for the `tokens` or the `cost` that the plan counted but no pack holds."""
+    """Return an upper bound on the `tokens` or `cost` of forgotten documents, which no pack contains.
+
+    The packs were planned with these documents, so checks allow for this amount.
+    """
     total, repeats = 0.0, _allowed_repeats(output)
     for batch in _catalogue(output, "reason", "portion", column) if output.settings.forgotten else ():
         for row in batch.filter(pc.equal(batch["reason"], "forgotten")).to_pylist():
@@ -277,7 +294,7 @@ def _balance(output: Published) -> Verdict:
     if not steps and len(held):
         steps, even, room = 1, float(held.mean() / held.max()), float(held.max()) * len(held)
     balance = even / steps if steps else 0.0
-    # Forgotten documents are missing from their packs, which were planned with them.
+    # The packs were planned with the forgotten documents, so removing those lowers the balance.
     slack = _forgotten(output, "cost") / room if room else 0.0
     fine = f"mean / max compute of {ranks} packs is {balance:.4f} on average over {steps} steps"
     problems = [] if balance + slack >= least else [f"{fine}, below {least}"]

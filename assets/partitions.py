@@ -1,4 +1,4 @@
-"""How assets are partitioned: by drop of a family's raw data, by resolution level (tokens), or by both."""
+"""This module defines how assets are partitioned: by drop of raw data, by resolution level, or by both."""
 
 from __future__ import annotations
 
@@ -16,17 +16,20 @@ if TYPE_CHECKING:
 Partitioning = Literal["none", "drop", "level", "drop_level"]
 
 Drops = Mapping[Family, list[str]]
-"""The drops of each family, in order."""
+"""A mapping from each family to the ordered names of its drops (data partitions)."""
 
 DROPS: dict[Family, dg.DynamicPartitionsDefinition]
-"""Groups of shards in a family's source, as discovered. A drop is the unit that a person re-runs."""
+"""Dagster's dynamic partitions for each family's drops.
+
+A drop is a group of shards that discovery found in the source. It is the unit that a user runs again.
+"""
 
 SEPARATOR = "|"
-"""Between drop and level in a partition key; the one Dagster uses."""
+"""The separator between the drop and the level in a partition key. It must match Dagster's separator."""
 
 
 def __getattr__(name: str) -> object:
-    """`DROPS` is made on first use: commands that only read a home do not import Dagster."""
+    """Create `DROPS` on first use, so that commands which only read a home do not import Dagster."""
     if name != "DROPS":
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
     return globals().setdefault(name, {family: partitions_of("drop", family, ()) for family in FAMILIES})
@@ -35,7 +38,7 @@ def __getattr__(name: str) -> object:
 def partitions_of(
     kind: Partitioning, family: Family, levels: Sequence[str], namespace: Namespace = UNPREFIXED
 ) -> dg.PartitionsDefinition[str] | None:
-    """Dagster's definition of a partitioning."""
+    """Return Dagster's partitions definition for a kind of partitioning, or None for `"none"`."""
     import dagster as dg
 
     if kind == "none":
@@ -50,7 +53,7 @@ def partitions_of(
 
 
 def partition_keys(kind: Partitioning, levels: Sequence[str], drops: Sequence[str]) -> list[str | None]:
-    """Every partition key of a partitioning, in order; `[None]` if there is only one output."""
+    """Return all partition keys of a partitioning in order, or `[None]` for an unpartitioned asset."""
     if kind == "none":
         return [None]
     if kind == "drop":
@@ -61,12 +64,12 @@ def partition_keys(kind: Partitioning, levels: Sequence[str], drops: Sequence[st
 
 
 def drop_level(drop: str, level: str) -> str:
-    """The partition key of a drop's tokens at a level."""
+    """Return the partition key `<drop>|<level>` for the tokens of a drop at a resolution level."""
     return f"{drop}{SEPARATOR}{level}"
 
 
 def level_of(partition: str) -> str:
-    """The level in a partition key that has one."""
+    """Return the resolution level in a partition key of the form `<level>` or `<drop>|<level>`."""
     return partition.split(SEPARATOR)[-1]
 
 
@@ -77,14 +80,14 @@ def upstream_partitions(
     drops: Sequence[str],
     levels: Sequence[str] = (),
 ) -> list[str | None]:
-    """The partitions of an input that an output reads, in order.
+    """Return the partition keys of an input asset that an output reads, in order.
 
     Args:
-        own: the partitioning of the asset that reads; `none` if its drops belong to another family.
-        partition: the partition being made.
-        upstream: the partitioning of its input.
-        drops: every drop of the input's family.
-        levels: for an unpartitioned asset that reads tokens, the levels it reads.
+        own: the partitioning of the asset that reads. Pass `none` if its drops belong to another family.
+        partition: the partition that is being built.
+        upstream: the partitioning of the input asset.
+        drops: all drops of the input's family.
+        levels: the levels to read, if an unpartitioned asset reads tokens.
     """
     if upstream == "none":
         return [None]
@@ -97,7 +100,10 @@ def upstream_partitions(
 
 
 def dagster_mapping(own: Partitioning, upstream: Partitioning) -> dg.PartitionMapping | None:
-    """The same mapping for the graph in Dagster's UI; None keeps Dagster's default."""
+    """Return the mapping from an asset's partitions to an input's, or None for Dagster's default.
+
+    This is the equivalent of `upstream_partitions` for the graph in Dagster's UI.
+    """
     import dagster as dg
 
     if upstream == "none":

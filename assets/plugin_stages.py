@@ -1,4 +1,7 @@
-"""The stages that run the user's own scores and captioner: one asset each, so each is computed on its own."""
+"""This module declares the stages that run scoring and captioning plug-ins on each record.
+
+Each plug-in has its own asset, so that it is computed and cached independently of the others.
+"""
 
 from __future__ import annotations
 
@@ -18,7 +21,7 @@ from nextscale.jobs.sources.settings import Source
 def score_assets(
     measured: str, scores: Mapping[str, Score], source: Source, max_bytes: int
 ) -> list[JobAsset]:
-    """A stage for each score of a family, on the records that the asset `measured` keeps."""
+    """Return one asset for each score plug-in, which scores the records that the asset `measured` keeps."""
     family = measured.partition("/")[0]
     return [
         per_record(score_key(family, name), measured, score.without_limits, source, max_bytes)
@@ -27,7 +30,7 @@ def score_assets(
 
 
 def per_record(key: str, measured: str, plugin: PerRecord, source: Source, max_bytes: int) -> JobAsset:
-    """The stage that stores a plug-in's value for each record."""
+    """Build the asset that runs a plug-in on each record that `measured` keeps, and stores the results."""
     corrected = plugin._builtin and plugin._builtin.corrected
     return stage(
         key,

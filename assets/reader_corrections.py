@@ -1,4 +1,4 @@
-"""Corrections of the readers of sources, which concern the first stage of every family."""
+"""This module records the fixes to the source readers, which raise the version of each first stage."""
 
 from __future__ import annotations
 
@@ -18,9 +18,12 @@ _OF_IMAGES = (
 
 
 def reading_version(source: Source, generated: str, read: str, images: str | None = None) -> dict[str, Any]:
-    """`version` and `corrections` of a first stage, for a source that is generated or one that is read.
+    """Return the `version` and `corrections` fields for a `JobAsset` that reads a source.
 
-    `images` is the later version of a stage that measures images.
+    Args:
+        generated: the version for a synthetic source, which the readers' fixes do not affect.
+        read: the version for a source that is read from files.
+        images: a later version that replaces `read` if the stage measures images.
     """
     if next(roots(source), None) is None:
         return {"version": generated}

@@ -1,4 +1,4 @@
-"""Group `training`: the transformer after reinforcement learning, and its evaluation."""
+"""This module declares the reinforcement learning (GRPO) training of the transformer, and its evaluations."""
 
 from __future__ import annotations
 
@@ -17,11 +17,14 @@ from nextscale.jobs.reinforce.settings import AT_LAUNCH, HOW_IT_RUNS, NAME, Rein
 from nextscale.jobs.vlm.settings import SPEED_ONLY
 
 MIN_STEPS = 5
-"""Fewer steps in a quarter of the training cannot tell a falling reward from harder prompts."""
+"""The minimum number of steps in a quarter of the training for the check of falling rewards to apply.
+
+With fewer steps, a falling reward cannot be distinguished from harder prompts.
+"""
 
 
 def assets(recipe: Recipe) -> list[JobAsset]:
-    """The reinforcement of the last stage's model, if the recipe asks for it."""
+    """Return the reinforcement learning asset and its evaluations, or an empty list if it is off."""
     if recipe.reinforcement is None:
         return []
     before = [] if recipe.reinforcement.start_from else [f"training/{list(recipe.stages)[-1]}"]
@@ -49,7 +52,11 @@ def assets(recipe: Recipe) -> list[JobAsset]:
 
 
 def _settings(recipe: Recipe) -> ReinforceSettings:
-    """The settings; what the job does not read keeps its default, so that a change restarts nothing."""
+    """Build the settings of the reinforcement learning job from the recipe.
+
+    Sections that the job does not read keep their defaults, so that changing them does not restart the
+    training.
+    """
     section = recipe.reinforcement
     assert section is not None
     used: dict[str, Any] = {}
@@ -62,7 +69,7 @@ def _settings(recipe: Recipe) -> ReinforceSettings:
 
 
 def _rewarded(output: Published) -> Verdict:
-    """Whether each reward that is trained on is at least as high in the last quarter as in the first."""
+    """Check that no optimised reward fell significantly from the first quarter of training to the last."""
     table, passed, said = output.table(METRICS), True, []
     for name, reward in output.settings.reinforcement.rewards.items():
         if f"reward/{name}" not in table.column_names:

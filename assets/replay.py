@@ -1,4 +1,7 @@
-"""Group `replay`: samples of the model that a recipe starts from, to train on against forgetting."""
+"""This module declares the asset that samples images from the base model before fine-tuning.
+
+Training on these samples (replay) limits catastrophic forgetting.
+"""
 
 from __future__ import annotations
 
@@ -11,7 +14,7 @@ from nextscale.jobs.replay.settings import ReplaySettings
 
 
 def assets(recipe: Recipe) -> list[JobAsset]:
-    """The samples, if the recipe asks for any."""
+    """Return the asset that samples replay images from the base model, or an empty list if replay is off."""
     replay, model = recipe.replay, recipe.model.pretrained
     if not (replay and replay.is_on and replay.prompts and model):
         return []

@@ -1,4 +1,4 @@
-"""Selections of assets, as the command line, the Python API and Dagster's launchpad take them."""
+"""This module parses the asset selections of the command line, the Python API and Dagster's launchpad."""
 
 from __future__ import annotations
 
@@ -16,18 +16,18 @@ GROUP = "group:"
 def select(
     assets: Sequence[JobAsset], selection: str | None, where: str = "--select", *, upstream: bool = False
 ) -> list[JobAsset]:
-    """The selected assets, in the order given.
+    """Return the assets that match a selection string, in their original order.
 
     Args:
-        assets: those of a recipe, inputs first.
+        assets: all assets of a recipe, each after its inputs.
         selection: terms separated by commas: a key (`t2i/filtered`), a pattern (`t2i/*`) or a group
-            (`group:curation_t2i`). `+` before a term adds everything it is made from, `+` after it everything
-            made from it. None or an empty string selects all.
-        where: the option or field that holds the selection, for errors.
-        upstream: whether to add everything that the selected assets are made from.
+            (`group:curation_t2i`). A `+` before a term adds its upstream assets, and a `+` after it adds its
+            downstream assets. None or an empty string selects all assets.
+        where: the name of the option or field that holds the selection, for error messages.
+        upstream: whether to add all upstream assets of the selected assets.
 
     Raises:
-        UserError: a term matches no asset, or there are only commas and spaces.
+        UserError: a term matches no asset, or the selection has only commas and spaces.
     """
     if not selection:
         return list(assets)

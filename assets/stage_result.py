@@ -1,4 +1,4 @@
-"""The result of one output of a run."""
+"""This module defines the summary that a run reports for each output that it builds or reuses."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from nextscale.infra.catalogue import Counts
 
 @dataclass(frozen=True)
 class StageResult:
-    """One output after a run: its counts, how long it took, and whether it was reused."""
+    """The summary of an output after a run: its record counts, its duration, and whether it was reused."""
 
     asset: str
     partition: str | None

@@ -1,4 +1,7 @@
-"""Subject pairs: from pictures that appeared together to pairs that share a subject."""
+"""This module declares the curation stages for subject-driven generation, and their checks.
+
+The stages turn groups of images that appeared together into pairs of images that show the same subject.
+"""
 
 from __future__ import annotations
 
@@ -35,7 +38,11 @@ from nextscale.jobs.vlm.settings import SPEED_ONLY
 
 
 def assets(recipe: Recipe, listed: str) -> list[JobAsset]:
-    """The stages after `listed`, the asset with the images' bytes; none if the recipe has no source."""
+    """Return the curation assets for subject pairs, or an empty list if the recipe has no such source.
+
+    Args:
+        listed: the key of the asset that provides the image files.
+    """
     given = recipe.sources.given().get("subject")
     if given is None:
         return []
@@ -78,7 +85,9 @@ def assets(recipe: Recipe, listed: str) -> list[JobAsset]:
 
 def _pairing(recipe: Recipe, source: Source, encoder: Encoder) -> list[JobAsset]:
     curation = recipe.curation.subject
-    if encoder.inputs:  # known to be our own, so `auto` and its value give one fingerprint
+    # The encoder is known to be the project's own, so `auto` is resolved here. It then gives the same
+    # fingerprint as the explicit value.
+    if encoder.inputs:
         curation = with_thresholds(curation, {ENCODER: OWN})
     pairs = (PAIRS_PER_PICTURE, EVERY_PAIR, NO_PAIR_TWICE, SAME_GROUP)
     return [
@@ -145,11 +154,12 @@ def _pairs_per_picture(output: Published) -> Verdict:
 
 
 def _group_of(output: Published) -> dict[str, str]:
-    """The group of each picture that could be paired, by its source."""
+    """Return a mapping from the record name of each image that can be paired to the image's group."""
     (folder,) = output.inputs["subject/grouped"]
     pictures = read_table(storage.join(folder, CATALOGUE), ["source", "status", "group"]).to_pylist()
     groups = {row["source"]: row["group"] for row in pictures if row["status"] == "kept"}
-    for embedded in output.inputs.get("subject/embedded", ()):  # an image that changed has no embedding
+    # An image whose file changed during the run has no embedding, and cannot be paired.
+    for embedded in output.inputs.get("subject/embedded", ()):
         for row in read_table(storage.join(embedded, CATALOGUE), ["source", "status"]).to_pylist():
             if row["status"] != "kept":
                 groups.pop(row["source"], None)
@@ -157,7 +167,7 @@ def _group_of(output: Published) -> dict[str, str]:
 
 
 def _every_pair(output: Published) -> Verdict:
-    """Recount from the pictures of each group: n pictures make n (n - 1) / 2 pairs."""
+    """Check that the catalogue lists each of the n (n - 1) / 2 pairs in a group of n images exactly once."""
     sizes = Counter(_group_of(output).values())
     rows = output.table(CATALOGUE, ["group", "reference", "target"]).to_pylist()
     found = Counter(row["group"] for row in rows)

@@ -1,4 +1,7 @@
-"""Text-to-image: from raw pictures to captioned documents."""
+"""This module declares the text-to-image curation stages and their checks.
+
+The stages score, filter, balance, deduplicate and caption raw images, and write them as training documents.
+"""
 
 from __future__ import annotations
 
@@ -53,19 +56,23 @@ from nextscale.jobs.sources.settings import Source, without_fetch
 from nextscale.jobs.vlm.settings import SPEED_ONLY, fills_captions
 
 COMPARED = 128
-"""How many selected pictures are compared with all others by embedding, spread evenly over the drop."""
+"""The maximum number of evenly spaced images that the semantic duplicate check compares with all others."""
 
 _COMPARED_DROPS = 16
-"""How many earlier drops the check of a drop reads, spread evenly from the latest back."""
+"""The maximum number of earlier drops that the duplicate check reads, evenly spaced from the latest back."""
 
 TOLERANCE = 0.02
-"""How far a topic with enough pictures may miss its quota, as a share of it."""
+"""The fraction of its quota by which a topic's number of kept images may differ from the expected number."""
 
 
 def assets(recipe: Recipe, listed: str) -> list[JobAsset]:
-    """The stages after `listed`, the asset with the images' bytes, and the semantic encoder's training."""
+    """Return the text-to-image curation assets and the semantic encoder's asset, in dependency order.
+
+    Args:
+        listed: the key of the asset that provides the image files.
+    """
     curation, source = recipe.curation.t2i, without_fetch(recipe.sources.t2i)
-    # What is required of the source's captions, if they are used.
+    # The requirements on captions apply to filtering only if the source's own captions are used.
     captions = curation.captions if curation.captions.by == "source" and not curation.captioner else None
     first, semantic = _filtering(recipe, source, captions, listed), semantic_assets(recipe)
     choosing = _selection(recipe, source, captions)
@@ -221,7 +228,7 @@ def _writing(recipe: Recipe, source: Source, captions: Captions | None) -> list[
 
 
 def _scores(output: Published) -> Verdict:
-    """Pictures that decode have all measures, within the limits; others have none."""
+    """Check that kept images have all scores and are within the size limits, and that others have none."""
     limits, kept = output.settings, output.kept()
     measures = [field.name for field in kept.schema if pa.types.is_floating(field.type)]
     problems = []
@@ -266,7 +273,10 @@ def _earlier_copies(output: Published) -> Verdict:
 
 
 def _meanings(output: Published) -> Verdict:
-    """Only some kept pictures, spread evenly, are compared with all others."""
+    """Check that no two kept images are semantic duplicates.
+
+    Only an evenly spaced sample of the kept images is compared with all the others.
+    """
     limit = with_thresholds(output.settings.selection, output.manifest.metadata).min_similarity
     sources = output.kept()["source"].to_pylist()
     problems: list[str] = []
@@ -297,7 +307,7 @@ def _share(output: Published) -> Verdict:
     largest, number = topics.most_common(1)[0] if topics else ("", 0)
     share = number / max(1, topics.total())
     limit = output.settings.balance.max_share
-    # A share below 1 / topics is impossible; the job then removes nothing and says so.
+    # A limit below 1 / (number of topics) cannot be met. The job then removes nothing, and reports that.
     possible = limit * len(topics) >= 1
     problems = []
     if possible and share > limit + 1e-9:
@@ -327,7 +337,7 @@ def _quotas(output: Published) -> Verdict:
 
 
 def _off_target(quotas: dict[str, int], balance: Balance) -> list[str]:
-    """Quotas that differ from the target's shares by more than one picture."""
+    """Return a message for each topic whose quota misses the target distribution by more than one image."""
     if balance.target is None:
         return []
     weights = dict.fromkeys(quotas, 1.0) if balance.target == "even" else balance.target

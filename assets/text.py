@@ -1,4 +1,4 @@
-"""Text: from raw texts to a mixture."""
+"""This module declares the curation stages that score, filter and mix text-only data."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ from nextscale.jobs.recipe import Recipe
 
 
 def assets(recipe: Recipe) -> list[JobAsset]:
-    """The stages, in order; none if the recipe has no source of text."""
+    """Return the text curation assets in order, or an empty list if the recipe has no text source."""
     source, curation = recipe.sources.text, recipe.curation.text
     if source is None:
         return []
@@ -67,8 +67,11 @@ def assets(recipe: Recipe) -> list[JobAsset]:
 
 
 def _mixture(output: Published) -> Verdict:
-    """Recount from the catalogue and the recipe's weights: no subset exceeds its quota, but it would with the
-    longest text that was left out."""
+    """Check that each text subset fills its quota of characters without exceeding it.
+
+    The quotas are computed again from the catalogue and the recipe's weights. A quota counts as filled if the
+    longest rejected text would not fit into it.
+    """
     lengths: dict[str, dict[str, list[int]]] = {}
     for row in output.catalogue().select(["subset", "status", "reason", "characters"]).to_pylist():
         if row["status"] == "kept" or row["reason"] == "over_quota":
@@ -86,7 +89,11 @@ def _mixture(output: Published) -> Verdict:
 
 
 def _quotas(available: dict[str, int], output: Published) -> dict[str, int]:
-    """Characters each subset should have: its weight times the scarcest subset's characters per weight."""
+    """Return each text subset's quota of characters.
+
+    The quotas are proportional to the weights, and as large as the scarcest subset allows. Without weights,
+    each subset keeps all its characters.
+    """
     if not output.settings.weights:
         return available
     weights = {part: Fraction(str(output.settings.weights.get(part, 0))) for part in available}

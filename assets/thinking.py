@@ -1,4 +1,8 @@
-"""Thinking before drawing: curated pictures with instructions and reasoning, and the triplets of a source."""
+"""This module declares the curation stages for chain-of-thought image generation.
+
+Each document is a triplet of an instruction, reasoning and an image. The texts are either written for curated
+text-to-image data, or read from a source of triplets.
+"""
 
 from __future__ import annotations
 
@@ -27,7 +31,7 @@ from nextscale.jobs.vlm.settings import SPEED_ONLY
 
 
 def assets(recipe: Recipe) -> list[JobAsset]:
-    """The stage for curated pictures, for each text-to-image drop, and those for the source's triplets."""
+    """Return the assets that write reasoning for curated images, and that curate a source of triplets."""
     curation, source = recipe.curation.thinking, recipe.sources.thinking
     if curation is None:
         return []

@@ -1,4 +1,8 @@
-"""Group `tokenizer`: the image tokenizer: imported, fitted, or trained on the curated images (paper 3.1)."""
+"""This module declares the assets that provide and evaluate the image tokenizer (paper 3.1).
+
+The tokenizer is imported, built by fitting a codebook to a pretrained autoencoder, or trained on the curated
+images.
+"""
 
 from __future__ import annotations
 
@@ -35,20 +39,27 @@ _DESCRIPTIONS: dict[Stage, str] = {
 }
 
 TOLERANCE_DECIBELS = 0.5
-"""How far the last training may be below the one before at a level: it sees other pictures."""
+"""The PSNR in decibels that the decoder training may lose at a level, compared with the previous training.
+
+Some loss is tolerated because the two trainings see different images.
+"""
 
 
 RISE = 1.1
-"""How far the loss of a semantic encoder may rise: single batches differ by more."""
+"""The factor by which the semantic encoder's loss may rise in training. Single batches differ by more."""
 
 
 def semantic_assets(recipe: Recipe) -> list[JobAsset]:
-    """The small semantic encoder, unless the recipe names a published one."""
+    """Return the asset that trains or imports the semantic encoder, as a list of one.
+
+    The list is empty if `tokenizer.semantic.pretrained` names the encoder.
+    """
     if recipe.tokenizer.semantic.pretrained is not None:
         return []
     if (name := recipe.tokenizer.pretrained) and brings_semantic_encoder(name):
         return [imported(name, "semantic")]
-    # It also learns from the captions that a model fills in, unless they come after a stage that needs it.
+    # The encoder waits for the captions that a model writes, unless captioning comes after a stage that needs
+    # the encoder.
     embedding = recipe.curation.t2i.embedded
     is_written = fills_captions(recipe.vlm) or recipe.curation.t2i.captioner
     waits = is_written and not (embedding and embedding.encoder.kind == "semantic")
@@ -75,7 +86,11 @@ def semantic_assets(recipe: Recipe) -> list[JobAsset]:
 
 
 def assets(recipe: Recipe) -> list[JobAsset]:
-    """Imports, a codebook, or face detection and the trainings; then the evaluation of reconstructions."""
+    """Return the assets that provide the image tokenizer, followed by the evaluation of its reconstructions.
+
+    The assets import a pretrained tokenizer, fit a codebook to a pretrained autoencoder, or train a tokenizer
+    after optional face detection.
+    """
     if name := recipe.tokenizer.pretrained:
         imports = [imported(name, "joint"), imported(name, "decoder")]
         return [*imports, _evaluation(recipe, imports)]
@@ -184,7 +199,7 @@ def _settings(stage: Stage, recipe: Recipe, _partition: str | None) -> Tokenizer
 
 
 def _at_least(name: str, output: Published) -> Verdict:
-    """Whether a figure is not below the recipe's `min_<name>`."""
+    """Check that the metric `name` in the manifest is at least the recipe's `tokenizer.min_<name>`."""
     value = float(output.manifest.metadata[name])
     floor = getattr(output.settings.tokenizer, f"min_{name}")
     # NaN counts as too small.
@@ -199,8 +214,9 @@ def _learnt(output: Published) -> Verdict:
     found, chance = float(figures["retrieval"]), float(figures["retrieval_chance"])
     why = f"loss from {first:.3f} to {last:.3f}; held-out retrieval accuracy is {found:.1%}, "
     why += f"chance is {chance:.1%}"
-    # An encoder trained on few pictures generalises poorly, so retrieval is reported but not required.
-    # Nor does one that continues from a trained encoder get better in a few steps.
+    # An encoder trained on few images generalises poorly, so retrieval accuracy is reported but not required.
+    # The loss need not fall either: an encoder that continues from trained weights does not improve in a few
+    # steps.
     return Verdict(last <= RISE * first, why, {"retrieval": found, "chance": chance})
 
 

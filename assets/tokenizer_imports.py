@@ -1,4 +1,4 @@
-"""Group `tokenizer` in place of trainings: the parts of a finished tokenizer, and copies."""
+"""This module declares the assets that replace tokenizer trainings by importing or copying weights."""
 
 from __future__ import annotations
 
@@ -13,7 +13,10 @@ _DESCRIPTIONS: dict[Part, str] = {
 
 
 def imported(name: str, part: Part) -> JobAsset:
-    """A part of a model, with the key and the folder that its training would have. It reads no data."""
+    """Build the asset that imports one part of the pretrained tokenizer `name`.
+
+    The asset has the key and the folder that the part's training would have. It reads no training data.
+    """
     settings = ImportSettings(pretrained=located(name, part), part=part)
     return JobAsset(
         key=f"tokenizer/{part}",
@@ -28,7 +31,7 @@ def imported(name: str, part: Part) -> JobAsset:
 
 
 def copied(stage: str, before: str) -> JobAsset:
-    """A training that the recipe leaves out: the tokenizer with the key `before`, under this stage's key."""
+    """Build the asset that replaces a skipped tokenizer training with a copy of the asset `before`."""
     return JobAsset(
         key=f"tokenizer/{stage}",
         group="tokenizer",

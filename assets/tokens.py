@@ -1,6 +1,7 @@
-"""Group `tokens`: curated documents as token indices, once for each drop and resolution level.
+"""This module declares the assets that tokenize curated documents, and their checks.
 
-Texts have no pictures, so they are extracted once for all levels and need no image tokenizer.
+Documents with images are tokenized once for each drop and resolution level. Text-only documents are tokenized
+once for all levels, and need no image tokenizer.
 """
 
 from __future__ import annotations
@@ -29,7 +30,7 @@ from nextscale.jobs.extract.settings import StageUse, TokensSettings, UsedSettin
 from nextscale.jobs.recipe import Recipe
 
 SCHEDULES = b"nextscale.schedules"
-"""Schema metadata of token files: schedule name to {"cell", "grids"}."""
+"""The key in a token file's schema metadata that maps each scale schedule's name to {"cell", "grids"}."""
 
 TOKENIZER = "tokenizer/joint"
 
@@ -41,7 +42,7 @@ _NOT_OF_TEXTS = {"tokens": True, "context_mode": True, "read_again": True, "max_
 
 
 def assets(recipe: Recipe, curated: Sequence[JobAsset]) -> list[JobAsset]:
-    """One asset for each curated dataset that is in some stage's mixture."""
+    """Return a tokenization asset for each curated dataset that some training stage uses."""
     published = (
         (documents, recipe.levels_of(_family(documents.key))) for documents in curated if documents.tokens
     )
@@ -49,7 +50,11 @@ def assets(recipe: Recipe, curated: Sequence[JobAsset]) -> list[JobAsset]:
 
 
 def used_assets(recipe: Recipe, curated: Sequence[JobAsset]) -> list[JobAsset]:
-    """With `only_used`, one asset for each family with images that is in some stage's mixture."""
+    """Return the assets that determine which documents the trainings will use, so only those are tokenized.
+
+    There is one asset for each family with images in some stage's mixture. The list is empty unless
+    `tokens.only_used` is set.
+    """
     families: dict[Family, list[JobAsset]] = {}
     for documents in curated if recipe.tokens.only_used else ():
         if documents.tokens and documents.has_images and recipe.levels_of(_family(documents.key)):
@@ -85,10 +90,10 @@ def _used_settings(family: Family, recipe: Recipe, partition: str | None) -> Use
 
 
 def tokens_read(recipe: Recipe, stage: str, tokens: Sequence[JobAsset]) -> dict[str, tuple[str, ...]]:
-    """The tokens in a stage's mixture, by key, with the levels at which it reads them.
+    """Return a mapping from each token asset in a stage's mixture to the levels at which the stage reads it.
 
     Raises:
-        UserError: a family in it has none.
+        UserError: no asset produces documents for a family in the mixture.
     """
     mixed = {one.family for one in recipe.packed_stages[stage].portions.values()}
     if missing := sorted(map(str, mixed - {_family(asset.inputs[0]) for asset in tokens})):
@@ -100,7 +105,7 @@ def tokens_read(recipe: Recipe, stage: str, tokens: Sequence[JobAsset]) -> dict[
 
 
 def _family(documents: str) -> Family:
-    """The family of the documents that an asset publishes."""
+    """Return the family of a curated dataset, which is the first part of its asset key."""
     return cast(Family, documents.partition("/")[0])
 
 
@@ -141,7 +146,7 @@ def _asset(recipe: Recipe, documents: JobAsset, levels: tuple[str, ...]) -> JobA
 
 
 def _settings(recipe: Recipe, partition: str | None) -> TokensSettings:
-    """For texts, which are not partitioned, no level."""
+    """Build the tokenization settings for a partition. Text is unpartitioned, and so gets no level."""
     level = level_of(partition) if partition else None
     return TokensSettings(
         tokens=recipe.tokens,
@@ -157,7 +162,10 @@ def _settings(recipe: Recipe, partition: str | None) -> TokensSettings:
 def _rows(
     output: Published, columns: list[str] | None = None
 ) -> Iterator[tuple[dict[str, Any], dict[str, int]]]:
-    """Every row of the token files, a few at a time, with the lengths of its file's schedules."""
+    """Yield each row of an output's token files, with the number of tokens in each of the file's schedules.
+
+    The files are read in small batches.
+    """
     for path in output.manifest.paths(".parquet"):
         if path == CATALOGUE:
             continue
@@ -189,7 +197,7 @@ def _ids_in_range(output: Published) -> Verdict:
 
 
 def _codebook_size(tokenizer: str) -> int:
-    """The codebook size of a finished tokenizer, from its published configuration."""
+    """Return the codebook size from the `config.json` in a finished tokenizer's output folder."""
     (path,) = read_manifest(tokenizer).paths("config.json")
     return int(json.loads(storage.read_bytes(storage.join(tokenizer, path)))["codebook_size"])
 

@@ -1,4 +1,7 @@
-"""Group `training`: one asset per stage of the recipe, each starting from the one before."""
+"""This module declares the asset that trains the transformer in each stage of the recipe, and its checks.
+
+By default, each stage starts from the weights of the previous stage.
+"""
 
 from __future__ import annotations
 
@@ -19,26 +22,32 @@ from nextscale.jobs.train.settings import BEST, HOW_IT_RUNS, IN_PACKS, TrainSett
 
 METRICS = "data/metrics.parquet"
 COARSE_SCALES = 3
-"""Number of scales whose loss shows whether the model learns the layout of pictures."""
+"""The number of coarsest scales whose loss is checked. They show whether the model learns image layout."""
 
 TOLERANCE = 0.02
-"""How far the coarse scales' loss may rise, as a share: a stage may start from a well-trained model."""
+"""The fraction by which the coarse scales' loss may rise, because a stage may start from a trained model."""
 
 STANDARD_ERRORS = 3.0
-"""It may also rise by this many, of the difference of the two means, because steps see different pictures."""
+"""The number of standard errors by which a mean loss may rise, or a mean reward fall, in a check.
+
+The means of two parts of a training differ by chance, because their steps see different images.
+"""
 
 _FEW_STEPS = 5
-"""In a quarter of a stage."""
+"""The number of steps in a quarter of a stage below which their own variance underestimates the noise."""
 
 FIRST_STEPS = 20
-"""While the learning rate is still low, the weights are nearly those of the stage before."""
+"""The number of initial steps whose loss is taken as the loss of the previous stage's weights.
+
+The learning rate is still low in these steps, so the weights have hardly changed.
+"""
 
 GPUS: dict[Device, float | None] = {"auto": None, "cpu": 0.0, "cuda": 1.0}
-"""Per worker of a training."""
+"""The number of GPUs per worker for each `device` setting. None uses a GPU if one is available."""
 
 
 def assets(recipe: Recipe, stage: str) -> list[JobAsset]:
-    """The checkpoint of a stage."""
+    """Return the asset that trains the transformer for a stage of the recipe, as a list of one."""
     names = list(recipe.stages)
     earlier, start = names[: names.index(stage)], recipe.stages[stage].start_from
     found = recipe.stages[stage].starts_from(earlier)
@@ -67,13 +76,13 @@ def assets(recipe: Recipe, stage: str) -> list[JobAsset]:
 
 
 def _if_level_grows(recipe: Recipe, stage: str, before: Sequence[str]) -> tuple[Check, ...]:
-    """The check for a stage with larger pictures than the one that it starts from."""
+    """Return the check `COARSE_LOSS_KEPT` if a stage raises the resolution, or else an empty tuple."""
     pixels = [recipe.levels[recipe.stages[name].level].pixels for name in (*before, stage)]
     return (COARSE_LOSS_KEPT,) if pixels[0] < pixels[-1] else ()
 
 
 def _needed(recipe: Recipe, stage: str) -> tuple[int, ...]:
-    """Steps of a stage that others start from."""
+    """Return the steps of a stage whose checkpoints other stages start from."""
     starts = (other.starts_from([stage]) for other in recipe.stages.values())
     return tuple(sorted({step for start in starts if start for step in start[1]} - {BEST}))
 
@@ -96,18 +105,27 @@ def _coarse_loss(output: Published) -> Verdict:
 
 
 def _coarse_loss_kept(output: Published) -> Verdict:
-    """Find what the paper saw at 512: the many new tokens of fine scales spoil the coarse ones.
+    """Check that training at a higher resolution does not raise the loss of the coarse scales.
 
-    The figures of the stage before cannot be compared: its pictures were smaller, and its mixture may have
-    been another. But the first steps of this stage measure the weights of the stage before on this stage's
-    packs, and packs come in random order, so its last steps see the same kind of data. `coarse_loss` misses a
-    loss that rises at once and then falls, but not as far as before.
+    The paper saw this at 512 pixels, where the many new tokens of the fine scales degraded the coarse scales.
+
+    The previous stage's metrics are not comparable, because its images were smaller and its mixture may have
+    differed. Instead, the baseline is the first steps of this stage, which measure the previous weights on
+    this stage's packs. Packs come in random order, so the last steps see the same kind of data. The check
+    `coarse_loss` would miss a loss that rises at once and then recovers only partly.
     """
     return _no_rise(output, FIRST_STEPS, "with the previous stage's weights")
 
 
 def _no_rise(output: Published, most: int | None, start: str) -> Verdict:
-    """Compare the coarse scales' loss of the last quarter with the first, or its `most` first steps."""
+    """Check that the coarse scales' loss is not significantly higher at the end of a stage than at its start.
+
+    The last quarter of the steps is compared with the first quarter.
+
+    Args:
+        most: the maximum number of steps to use from the first quarter, or None for all.
+        start: the phrase that describes these first steps in the verdict.
+    """
     if not output.settings.stage.learning_rate:
         return Verdict(True, "with a learning rate of 0, no weight has changed")
     table = output.table(METRICS)
@@ -119,12 +137,15 @@ def _no_rise(output: Published, most: int | None, start: str) -> Verdict:
     if not names:
         return Verdict(False, "no per-scale loss is logged")
     rows = zip(*(table[name].to_pylist() for name in names), strict=True)
-    loss = np.array([row for row in rows if None not in row]).mean(axis=1)  # a skipped step may lack some
+    # A skipped step may lack the loss of some scales.
+    loss = np.array([row for row in rows if None not in row]).mean(axis=1)
     window = max(1, len(loss) // 4)
     compared = loss[: min(window, most or window)], loss[-window:]
     first, last = (float(part.mean()) for part in compared)
     noise = float(np.sqrt(sum(part.var() / len(part) for part in compared)))
-    if 1 < window < _FEW_STEPS:  # too few to show their own variance; that from step to step has no trend
+    # So few steps cannot estimate their own variance. The differences between consecutive steps can, and a
+    # trend does not inflate them.
+    if 1 < window < _FEW_STEPS:
         noise += float(np.diff(loss).std(ddof=1) / np.sqrt(window))
     passed = window == 1 or last - first <= max(TOLERANCE * first, STANDARD_ERRORS * noise)
     why = f"loss of the {len(names)} coarsest scales: {first:.4f} {start}, {last:.4f} at the end"
@@ -133,12 +154,12 @@ def _no_rise(output: Published, most: int | None, start: str) -> Verdict:
 
 
 def _values(table: pa.Table, name: str) -> npt.NDArray[np.float64]:
-    """A column's measurements; steps without one are left out, NaN values are kept."""
+    """Return a metric's values as an array. Steps without a value are left out, but NaN values are kept."""
     return np.array([value for value in table[name].to_pylist() if value is not None], np.float64)
 
 
 def _usable(output: Published) -> Verdict:
-    """The published model is complete: each weight file's header agrees with its size."""
+    """Check that the saved model has a `config.json`, and weight files of the sizes in their headers."""
     names = output.manifest.paths(".safetensors")
     problems = [] if names else ["no weights are published"]
     for name in names:

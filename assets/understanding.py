@@ -1,4 +1,7 @@
-"""Understanding: curated pictures with questions and answers, and the dialogues of a source."""
+"""This module declares the curation stages for image understanding (captioning and question answering).
+
+The documents are either written for curated text-to-image data, or read from a source of dialogues.
+"""
 
 from __future__ import annotations
 
@@ -33,11 +36,11 @@ from nextscale.jobs.recipe import Recipe
 from nextscale.jobs.vlm.settings import SPEED_ONLY
 
 _CHANCE = 1e-9
-"""Pictures are drawn at random: a deviation less likely than this in a correct job counts as a mistake."""
+"""The p-value below which a task's number of randomly assigned images fails the check of task fractions."""
 
 
 def assets(recipe: Recipe) -> list[JobAsset]:
-    """The stages for curated pictures, for each text-to-image drop, and for the source's dialogues."""
+    """Return the assets that write questions and answers for curated images, and that curate dialogues."""
     curation, source = recipe.curation.understanding, recipe.sources.understanding
     if curation is None:
         return []
@@ -104,7 +107,10 @@ def assets(recipe: Recipe) -> list[JobAsset]:
 
 
 def _tasks(output: Published) -> Verdict:
-    """Pictures are drawn at random from those without text in them."""
+    """Check that each task got a plausible number of images, given its configured fraction.
+
+    Images without text in them are assigned to the tasks at random, so this is a binomial test.
+    """
     table = output.catalogue()
     tasks = Counter(table["task"].to_pylist())
     drawn = len(table) - tasks["text_rich"]
@@ -118,7 +124,10 @@ def _tasks(output: Published) -> Verdict:
 
 
 def _tail(number: int, drawn: int, share: float) -> float:
-    """The probability that drawing with this share gives this number, or one even further off."""
+    """Return the binomial probability of `number` successes in `drawn` trials, or a more extreme count.
+
+    `share` is the probability of success. Only the tail on the side of `number` is summed.
+    """
     if share in (0, 1):
         return float(number == drawn * share)
     counts = range(number + 1) if number < drawn * share else range(number, drawn + 1)

@@ -1,4 +1,8 @@
-"""Videos: from clips to interleaved documents of the frames in which something changes."""
+"""This module declares the video curation stages and their checks.
+
+The stages cut videos into clips, and choose the frames in which something changes. They then write documents
+that interleave these frames with text.
+"""
 
 from __future__ import annotations
 
@@ -39,11 +43,14 @@ from nextscale.jobs.sources.settings import VideoSource
 from nextscale.jobs.vlm.settings import SPEED_ONLY
 
 MANY = 20
-"""If no clip of so many is kept, the limits do not suit the source, or its videos are missing."""
+"""The number of clips from which a drop that keeps none gets a warning.
+
+Such a result suggests that the limits do not suit the source, or that its videos are missing.
+"""
 
 
 def assets(recipe: Recipe) -> list[JobAsset]:
-    """The stages, in order; none if the recipe has no source of videos."""
+    """Return the video curation assets in order, or an empty list if the recipe has no video source."""
     source, curation = recipe.sources.video, recipe.curation.video
     if source is None:
         return []
@@ -61,7 +68,7 @@ def assets(recipe: Recipe) -> list[JobAsset]:
             ),
             "Every clip between two cuts, scored on its middle frame, unless its source rates it too low.",
             (SOURCE_SCORES,),
-            records_from=(),  # a video has any number of clips
+            records_from=(),  # One video can give any number of clips.
             **reading_version(source, "2", "3"),
         ),
         *scores,
@@ -124,7 +131,7 @@ def _choosing_frames(recipe: Recipe, source: VideoSource) -> list[JobAsset]:
 
 
 def _source_scores(output: Published) -> Verdict:
-    """Compare the scores in the source's metadata with the limits."""
+    """Check that the scores in each kept clip's source metadata meet the recipe's minimum values."""
     limits, rows = output.settings.source_scores, output.kept()
     problems = []
     for source, text in zip(rows["source"].to_pylist(), rows["metadata"].to_pylist(), strict=True):
@@ -139,7 +146,10 @@ def _source_scores(output: Published) -> Verdict:
 
 
 def _class_shares(output: Published) -> Verdict:
-    """Recount what each class could have kept: what it has, and what its quota rejected."""
+    """Check that each class of clips keeps its configured fraction.
+
+    A class's available clips are its kept clips, plus the clips that were rejected as `over_quota`.
+    """
     classes, table = output.settings.classes, output.catalogue()
     found = Counter(
         (name, status)
@@ -158,7 +168,11 @@ def _class_shares(output: Published) -> Verdict:
 
 
 def _something_kept(output: Published) -> Verdict:
-    """Count over all stages. The last drop may be so small that all of its clips deserve to go."""
+    """Check that at least one clip of the drop passed all stages.
+
+    A drop with fewer than `MANY` clips always passes: the last drop may be so small that all its clips are
+    rightly rejected.
+    """
     reasons = Counter(output.table(CATALOGUE, ["reason"])["reason"].to_pylist())
     total, kept = reasons.total(), reasons.pop(None, 0)
     most = ", ".join(f"{reason} {number}" for reason, number in reasons.most_common(3))

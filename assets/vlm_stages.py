@@ -1,4 +1,4 @@
-"""What all stages that may ask a model have in common."""
+"""This module provides the version and resources of the stages that may query a vision-language model."""
 
 from __future__ import annotations
 
@@ -15,7 +15,11 @@ _CORRECTED = (
 
 
 def asking(version: str, model: VlmSettings | None, corrections: Mapping[str, str] = {}) -> dict[str, Any]:
-    """Fields of a stage's `JobAsset`. If it asks a model, it has the next version, and that model's needs."""
+    """Return the `JobAsset` fields for a stage that may query a vision-language model (VLM).
+
+    If `model` is a real VLM, the version is raised by one for the fixes to the parsing of replies, and the
+    model's resources are added. Otherwise `version` and `corrections` are returned unchanged.
+    """
     if not isinstance(model, Asked):
         return {"version": version, "corrections": corrections}
     later = str(int(version) + 1)
