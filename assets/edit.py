@@ -360,7 +360,7 @@ def _tasks(output: Published) -> Verdict:
         if (figures.get("planned"), figures.get("kept")) != (planned[task], stayed[task]):
             problems.append(f"{task}: {planned[task]} planned and {stayed[task]} kept, recorded as {figures}")
         if not output.settings.target.get(task):
-            problems.append(f"{task} has edits, but no weight")
+            problems.append(f"{task} has edits, but no weight in curation.edit.target")
     fine = f"{sum(stayed.values())} edits of {len(recorded)} tasks"
     return no_problems(problems, fine, tasks=len(recorded))
 

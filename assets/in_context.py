@@ -90,4 +90,9 @@ def _controlled(output: Published) -> Verdict:
 
 
 _FORM = Check("learns_the_result", "Every document has examples, and a loss on its last image only.", _form)
-_CONTROLLED = Check("has_control", "There are held-out queries, and a control.", _controlled, blocks=False)
+_CONTROLLED = Check(
+    "has_control",
+    "There are held-out queries, and examples of another edit as a control.",
+    _controlled,
+    blocks=False,
+)

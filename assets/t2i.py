@@ -344,7 +344,7 @@ def _off_target(quotas: dict[str, int], balance: Balance) -> list[str]:
     whole, total = sum(weights.values()), sum(quotas.values())
     ideal = {topic: total * weights.get(topic, 0.0) / whole for topic in quotas}
     return [
-        f"topic {topic!r} has a quota of {quota}, its weight says {ideal[topic]:.1f}"
+        f"topic {topic!r} has a quota of {quota}, but its target weight gives {ideal[topic]:.1f}"
         for topic, quota in quotas.items()
         if abs(quota - ideal[topic]) > 1
     ]

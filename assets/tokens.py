@@ -249,7 +249,7 @@ def _few_errors(output: Published) -> Verdict:
     counts, share = output.manifest.counts, output.settings.tokens.max_errored
     allowed = max(1, int(share * counts.total))
     passed = counts.errored <= allowed
-    why = f"{counts.errored} of {counts.total} documents failed with an error, at most {allowed} may"
+    why = f"{counts.errored} of {counts.total} documents failed with an error, the limit is {allowed}"
     if not passed:
         why += f"; {CATALOGUE} says why. Once fixed, remove {output.folder} and run again"
     return Verdict(passed, why, {"errored": counts.errored, "allowed": allowed})

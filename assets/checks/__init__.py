@@ -344,7 +344,7 @@ def _documents(output: Published) -> Verdict:
     return no_problems(problems, f"{number} documents, as in the catalogue", documents=number)
 
 
-DECODABLE = Check("decodable", f"Published images decode ({DECODED} tested per tar).", _decodable)
+DECODABLE = Check("decodable", f"Published images decode (up to {DECODED} are tested).", _decodable)
 DOCUMENTS = Check("documents_published", "The tars contain each kept record once, and no others.", _documents)
 
 

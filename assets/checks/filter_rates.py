@@ -34,13 +34,13 @@ def _has_input(output: Published) -> Verdict:
     plugin, family = output.settings.plugin, output.manifest.asset.partition("/")[0]
     always_has_text = family in families_with_records("text", "dialogue")
     if plugin.of not in ("metadata", "text") or (plugin.of == "text" and always_has_text):
-        return Verdict(True, "every record has its input")
+        return Verdict(True, "every record has the input that the plug-in reads")
     folder, *_ = next(iter(output.inputs.values()))
     columns = ["metadata"] if plugin.of == "metadata" else list(_TEXTS)
     rows = read_table(storage.join(folder, CATALOGUE), ["status", *columns]).to_pylist()
     found = [one for row in rows if row["status"] == "kept" for one in map(row.get, columns) if one]
     problem = _missing(output, found) if output.manifest.counts.total else None
-    return Verdict(not problem, printable(problem or f"{len(found)} records have its input"))
+    return Verdict(not problem, printable(problem or f"{len(found)} records have the plug-in's input"))
 
 
 def _missing(output: Published, found: list[str]) -> str | None:
@@ -63,5 +63,5 @@ def _missing(output: Published, found: list[str]) -> str | None:
 
 KEEPS_MOST = Check("keeps_most", "No single filter rejects most records.", _keeps_most, blocks=False)
 HAS_INPUT = Check(
-    "has_input", "Some records have the text or metadata that it reads.", _has_input, blocks=False
+    "has_input", "Some records have the text or metadata that the plug-in reads.", _has_input, blocks=False
 )

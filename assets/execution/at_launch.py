@@ -26,7 +26,7 @@ HELP = (
 )
 _WITH_HYPERPARAMETERS = (
     "Runtime settings apply to this run only. Hyperparameters that you add, such as `learning_rate`, are "
-    "stored in the home's recipe; the model of the earlier ones stays."
+    "stored in the home's recipe. The model that was trained with the previous values is kept."
 )
 _HYPERPARAMETERS: dict[str, tuple[Any, str]] = {
     "learning_rate": (NUMBER, "Peak learning rate."),

@@ -75,10 +75,8 @@ def _cropped(captioned: str, name: str, level: Level) -> Iterator[str]:
     ratios = np.array([one.width / one.height for one in level.schedules()])
     lost = 1 - np.exp(-np.abs(np.log((widths / heights)[:, None] / ratios)).min(axis=1))
     if count := int((lost > _MUCH).sum()):
-        some = (
-            f"{count:,} of {len(kept):,} images lose over {_MUCH:.0%} when they are cropped to their middle"
-        )
+        some = f"{count:,} of {len(kept):,} images lose over {_MUCH:.0%} of their area in the centre crop"
         if level.pad:
             yield f"{some}, unless their background is plain: then they are padded"
         else:
-            yield f"{some}. To pad those with a plain background: --set levels.{name}.pad=true"
+            yield f"{some}. To pad images with a plain background instead: --set levels.{name}.pad=true"

@@ -40,7 +40,7 @@ def check_gpu_setup_of(project: Project, assets: Sequence[JobAsset]) -> list[str
             if problems := problems + (machine.compile_problems if compiles else []):
                 warnings += _refuse(problems, where)
         elif problems:
-            warnings.append(f"warning: its GPUs stay idle: {_as_error(problems, where)}")
+            warnings.append(f"warning: a machine's GPUs will stay idle: {_as_error(problems, where)}")
     # A cluster may start GPU nodes later, so its launcher does this check.
     if insists and not is_cluster(project) and not any(one.gpus or one.gpu_problem for one in machines):
         fix = "Check NVIDIA's driver and CUDA_VISIBLE_DEVICES, or change each `device: cuda` to cpu"
