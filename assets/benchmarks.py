@@ -63,7 +63,7 @@ def prompt_assets(recipe: Recipe) -> list[JobAsset]:
             f"The prompts of {name}, with the scorer's questions for each.",
             checks=(INTACT,),
             thresholds={"rewriter": SPEED_ONLY},
-            resources=_for_plugin(benchmark),
+            resources=_plugin_resources(benchmark),
         )
         for name, benchmark in recipe.benchmarks.items()
         if not isinstance(benchmark, LmmsEval)
@@ -73,18 +73,18 @@ def prompt_assets(recipe: Recipe) -> list[JobAsset]:
 
 def _prompt_settings(benchmark: Benchmark | EditCanvas | PluginBenchmark) -> BaseModel:
     if isinstance(benchmark, EditCanvas):
-        return _part(CanvasPromptSettings, benchmark, decisions=benchmark._decisions)
+        return _copy_fields(CanvasPromptSettings, benchmark, decisions=benchmark._decisions)
     if isinstance(benchmark, Benchmark):
-        return _part(PromptSettings, benchmark)
-    return _part(PluginPromptSettings, benchmark, plugin=_part(Plugin, benchmark))
+        return _copy_fields(PromptSettings, benchmark)
+    return _copy_fields(PluginPromptSettings, benchmark, plugin=_copy_fields(Plugin, benchmark))
 
 
-def _part(kind: type[_S], whole: BaseModel, **more: Any) -> _S:
+def _copy_fields(kind: type[_S], whole: BaseModel, **more: Any) -> _S:
     """Build a settings object of type `kind` from the same-named fields of `whole`, and from `more`."""
     return kind(**{name: value for name, value in whole if name in kind.model_fields}, **more)
 
 
-def _for_plugin(benchmark: Benchmark | EditCanvas | PluginBenchmark) -> Resources:
+def _plugin_resources(benchmark: Benchmark | EditCanvas | PluginBenchmark) -> Resources:
     gpus = benchmark.gpus if isinstance(benchmark, PluginBenchmark) else 0
     return Resources(gpus=gpus, without_workers=True) if gpus else Resources()
 
@@ -139,9 +139,11 @@ def assets(recipe: Recipe, stage: str) -> Iterator[JobAsset]:
             resources=gpus,
         )
         scorer = (
-            _part(PluginScorer, benchmark) if isinstance(benchmark, PluginBenchmark) else benchmark.scorer
+            _copy_fields(PluginScorer, benchmark)
+            if isinstance(benchmark, PluginBenchmark)
+            else benchmark.scorer
         )
-        resources = _for_plugin(benchmark)
+        resources = _plugin_resources(benchmark)
         if scorer.kind == "objects":
             resources = Resources(gpus=recipe._inference.gpus, without_workers=True)
         repository = getattr(benchmark, "repository", None) if scorer.kind == "official" else None
@@ -165,13 +167,13 @@ def _asset(
     return JobAsset(key, GROUP, function, f"{GROUP}/{key}", inputs, lambda *_: settings, description, **more)
 
 
-def _intact(output: Published) -> Verdict:
+def _check_intact(output: Published) -> Verdict:
     files = output.manifest.files
     problems = [f"{path} is missing or damaged" for path in Output(output.folder).changed(files)]
     return no_problems(problems, f"{len(files):,} files match their checksums")
 
 
-def _scored(output: Published) -> Verdict:
+def _check_scored(output: Published) -> Verdict:
     rows = output.table("data/scores.parquet", ["id", "group", "reason"]).to_pylist()
     lost = [f"{row['id']} ({row['reason']})" for row in rows if row["reason"]]
     empty = {row["group"] for row in rows} - {row["group"] for row in rows if not row["reason"]}
@@ -189,9 +191,9 @@ def _no_regression(output: Published) -> Verdict:
     return no_problems([f"since {before}, {fall}" for fall in figures["regressions"]], fine)
 
 
-INTACT = Check("files_intact", "Every file exists and matches its checksum.", _intact)
+INTACT = Check("files_intact", "Every file exists and matches its checksum.", _check_intact)
 SCORED = Check(
-    "enough_scored", "The scorer's answers are usable for at least `min_scored` of the images.", _scored
+    "enough_scored", "The scorer's answers are usable for at least `min_scored` of the images.", _check_scored
 )
 NO_REGRESSION = Check(
     "no_regression",

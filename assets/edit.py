@@ -28,8 +28,8 @@ from nextscale.assets.checks import (
 from nextscale.assets.fetch import records_asset
 from nextscale.assets.job_asset import JobAsset, stage
 from nextscale.assets.plugin_stages import score_assets
-from nextscale.assets.reader_corrections import reading_version
-from nextscale.assets.vlm_stages import asking
+from nextscale.assets.reader_corrections import reader_version_fields
+from nextscale.assets.vlm_stages import vlm_asset_fields
 from nextscale.infra import storage
 from nextscale.infra.catalogue import CATALOGUE
 from nextscale.infra.manifest import read_table
@@ -55,7 +55,7 @@ DROPPED = "data/dropped.parquet"
 COMPARED = 64
 """The maximum number of synthetic edits per tar whose two images a check compares. They are evenly spaced."""
 
-_VISIBLE = 8
+_VISIBLE_DIFFERENCE = 8
 """The pixel difference, out of 255 in any channel, above which two images count as visibly different."""
 
 
@@ -83,7 +83,11 @@ def assets(recipe: Recipe) -> list[JobAsset]:
                 version="2",
             )
         ]
-    found = _found(curation, source, recipe.vlm, records_asset(recipe, "edit")) if source is not None else []
+    found = (
+        _source_assets(curation, source, recipe.vlm, records_asset(recipe, "edit"))
+        if source is not None
+        else []
+    )
     inputs = tuple(asset.key for asset in (*found[-1:], *synthetic))
     if not inputs:
         return []
@@ -104,7 +108,7 @@ def assets(recipe: Recipe) -> list[JobAsset]:
     return [*synthetic, *found, mixed]
 
 
-def _found(curation: EditCuration, source: Source, vlm: VlmSettings, listed: str) -> list[JobAsset]:
+def _source_assets(curation: EditCuration, source: Source, vlm: VlmSettings, listed: str) -> list[JobAsset]:
     """Return the assets that score, filter, judge and audit the image pairs of an edit source."""
     no_model: VlmSettings = SourceText()
     # A VLM judge sees for itself how much has changed, so only the pixel-based judge needs this limit.
@@ -117,7 +121,7 @@ def _found(curation: EditCuration, source: Source, vlm: VlmSettings, listed: str
             (listed,),
             EditScoreSettings(source=source, limits=curation.limits),
             "Every pair, decoded and scored: how much changed, where, and how well the rest is preserved.",
-            **reading_version(source, "3", "4"),
+            **reader_version_fields(source, "3", "4"),
         ),
         *scores,
         stage(
@@ -142,7 +146,7 @@ def _found(curation: EditCuration, source: Source, vlm: VlmSettings, listed: str
             "Whether each edit follows its instruction, and which task it belongs to.",
             (UNIQUE_IDS, ANSWERED, JUDGED),
             thresholds={"judge": SPEED_ONLY, "tasks": SPEED_ONLY},
-            **asking("3", vlm if "vlm" in (curation.judge, curation.tasks) else None),
+            **vlm_asset_fields("3", vlm if "vlm" in (curation.judge, curation.tasks) else None),
         ),
         JobAsset(
             key="edit/subsets",
@@ -172,7 +176,7 @@ def _found(curation: EditCuration, source: Source, vlm: VlmSettings, listed: str
     ]
 
 
-def _judged(output: Published) -> Verdict:
+def _check_judged(output: Published) -> Verdict:
     rows = output.kept().to_pylist()
     problems = [f"{row['source']} has no verdict" for row in rows if not _has_verdict(row)]
     problems += [f"{row['source']} has task {row['task']!r}" for row in rows if not _is_task(row["task"])]
@@ -309,7 +313,7 @@ def _largest_factor(available: dict[str, int], weights: dict[str, Fraction], met
     return max((end for end in ends.values() if enough(end) >= least), default=Fraction(0))
 
 
-def _changed(output: Published) -> Verdict:
+def _check_changed(output: Published) -> Verdict:
     least = output.settings.synthetic.min_changed
     rows = output.kept().to_pylist()
     problems = [
@@ -347,7 +351,7 @@ def _difference_problem(before: bytes, after: bytes) -> str | None:
     if pictures[0].size != pictures[1].size:
         return f"has images of different sizes, {pictures[0].size} and {pictures[1].size}"
     largest = max(ImageChops.difference(*pictures).tobytes())
-    return None if largest > _VISIBLE else "has two identical images"
+    return None if largest > _VISIBLE_DIFFERENCE else "has two identical images"
 
 
 def _tasks(output: Published) -> Verdict:
@@ -365,7 +369,7 @@ def _tasks(output: Published) -> Verdict:
     return no_problems(problems, fine, tasks=len(recorded))
 
 
-JUDGED = Check("all_judged", "Every kept edit has a verdict, a score and a task.", _judged)
+JUDGED = Check("all_judged", "Every kept edit has a verdict, a score and a task.", _check_judged)
 SUBSETS = Check("bad_subsets_go", "Subsets with too many bad edits are rejected, and no others.", _subsets)
 NO_BAD = Check("no_bad_edits", "No bad edit was kept, and none from a rejected subset.", _no_bad)
 FORM = Check("document_form", "Each document has input images, an instruction, then the target image.", _form)
@@ -373,6 +377,8 @@ TASK_SHARES = Check(
     "task_shares", "Each task keeps its quota, or all of its edits if it has fewer.", _task_shares
 )
 CHANGED = Check(
-    "pictures_change", "The images before and after have the same size and differ in enough pixels.", _changed
+    "pictures_change",
+    "The images before and after have the same size and differ in enough pixels.",
+    _check_changed,
 )
 TASKS_RECORDED = Check("tasks_recorded", "Each task's planned and kept edits are recorded correctly.", _tasks)

@@ -19,7 +19,7 @@ _MARGIN = 0.1
 
 
 @dataclass(frozen=True)
-class Encoder:
+class StageEncoder:
     """The image encoder of a curation stage: the origin of its weights, and the resources that it needs."""
 
     inputs: tuple[str, ...] = ()
@@ -29,7 +29,7 @@ class Encoder:
     resources: Resources = Resources()  # noqa: RUF009  (frozen)
 
     @classmethod
-    def of(cls, recipe: Recipe, embedding: Embedding | None) -> Encoder:
+    def of(cls, recipe: Recipe, embedding: Embedding | None) -> StageEncoder:
         """Return the encoder that the `embedding` settings select. For None, it has no inputs or weights."""
         if embedding is None:
             return cls()
@@ -75,13 +75,13 @@ class Encoder:
 
         def run(output: Published) -> Verdict:
             limits = getattr(output.settings, "selection", output.settings)
-            return _fits(limits, output.manifest.metadata, f"{section}.min_similarity")
+            return _check_similarity_threshold(limits, output.manifest.metadata, f"{section}.min_similarity")
 
         check = Check("threshold_fits", "The similarity threshold suits the encoder.", run, blocks=False)
         return () if self.inputs else (check,)
 
 
-def _fits(limits: Any, metadata: dict[str, Any], setting: str) -> Verdict:
+def _check_similarity_threshold(limits: Any, metadata: dict[str, Any], setting: str) -> Verdict:
     encoder, given = metadata.get(ENCODER, OWN), limits.min_similarity
     own = with_thresholds(limits.model_copy(update={"min_similarity": AUTO}), metadata).min_similarity
     is_measured = thresholds_of(encoder).is_measured

@@ -6,7 +6,7 @@ import hashlib
 
 from nextscale.assets.checks import Check, Published, Row, Verdict, no_problems, read_member
 from nextscale.assets.job_asset import JobAsset, stage
-from nextscale.assets.reader_corrections import reading_version
+from nextscale.assets.reader_corrections import reader_version_fields
 from nextscale.infra.document import Family
 from nextscale.infra.job import Resources
 from nextscale.infra.terminal_text import printable
@@ -17,7 +17,7 @@ from nextscale.jobs.sources.settings import FetchSettings, Source, _plugins_of, 
 HASHED = 64
 """The approximate number of downloaded images per tar whose checksum is verified. They are evenly spaced."""
 
-_ONLY_PACE = {"fetch": {"connections", "per_host", "contact", "max_errored"}}
+_UNHASHED_FETCH_SETTINGS = {"fetch": {"connections", "per_host", "contact", "max_errored"}}
 """The download settings that are left out of the fingerprint, because they do not affect the output."""
 
 
@@ -44,8 +44,10 @@ def assets(recipe: Recipe) -> list[JobAsset]:
             FetchSettings(source=source),
             "The images downloaded from the source's URLs, and a log of the server responses.",
             (AS_LISTED, WITHIN_LIMITS, ENOUGH),
-            **reading_version(source, "3", "4"),
-            thresholds={"source": {**_ONLY_PACE, "parts": {"__all__": _ONLY_PACE}}},
+            **reader_version_fields(source, "3", "4"),
+            thresholds={
+                "source": {**_UNHASHED_FETCH_SETTINGS, "parts": {"__all__": _UNHASHED_FETCH_SETTINGS}}
+            },
         )
         for family, source in recipe.sources.given().items()
         if is_fetched(source)
@@ -74,8 +76,8 @@ def _all_usable(output: Published) -> Verdict:
     return Verdict(False, printable(why), {"unusable": figures["unusable"]})
 
 
-def _as_listed(output: Published) -> Verdict:
-    expected = {(row["tar"], row["member"]): row for row in _links(output) if row["status"] == "kept"}
+def _check_as_listed(output: Published) -> Verdict:
+    expected = {(row["tar"], row["member"]): row for row in _url_rows(output) if row["status"] == "kept"}
     problems, hashed = [], 0
     for path in output.manifest.paths(".tar"):
         step = max(1, sum(tar == path for tar, _ in expected) // HASHED)
@@ -95,7 +97,7 @@ def _as_listed(output: Published) -> Verdict:
 
 
 def _within_limits(output: Published) -> Verdict:
-    rows = [row for row in _links(output) if row["status"] == "kept"]
+    rows = [row for row in _url_rows(output) if row["status"] == "kept"]
     problems = []
     for row in rows:
         limits = fetch_limits(output.settings.source, row["part"])
@@ -106,8 +108,8 @@ def _within_limits(output: Published) -> Verdict:
     return no_problems(problems, f"{len(rows)} images are within the limits", kept=len(rows))
 
 
-def _enough(output: Published) -> Verdict:
-    rows = _links(output)
+def _check_enough_reachable(output: Published) -> Verdict:
+    rows = _url_rows(output)
     problems, errored = [], 0
     for part in sorted({row["part"] for row in rows}):
         statuses = [row["status"] for row in rows if row["part"] == part]
@@ -120,7 +122,7 @@ def _enough(output: Published) -> Verdict:
     return no_problems(problems, f"{errored} of {len(rows)} URLs could not be reached", errored=errored)
 
 
-def _links(output: Published) -> list[Row]:
+def _url_rows(output: Published) -> list[Row]:
     """Return the catalogue rows of the records that have a URL."""
     columns = ["source", "status", "url", "http_status", "bytes", "sha256", "part", "tar", "member"]
     return [row for row in output.catalogue().select(columns).to_pylist() if row["url"] is not None]
@@ -130,7 +132,9 @@ ALL_USABLE = Check("all_usable", "The plug-in yields only usable records.", _all
 AS_LISTED = Check(
     "as_listed",
     f"The tars contain each kept image once (all sizes and {HASHED} checksums per tar are verified).",
-    _as_listed,
+    _check_as_listed,
 )
 WITHIN_LIMITS = Check("within_limits", "Kept images are complete and within the size limit.", _within_limits)
-ENOUGH = Check("enough", "The share of unreachable URLs is within the recipe's limit.", _enough)
+ENOUGH = Check(
+    "enough", "The share of unreachable URLs is within the recipe's limit.", _check_enough_reachable
+)

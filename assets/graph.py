@@ -58,9 +58,12 @@ def job_assets(recipe: Recipe) -> list[JobAsset]:
     if not has_semantic and not any(_SEMANTIC in one.inputs for one in curated):
         curated = [asset for asset in curated if asset.key != _SEMANTIC]
     if redaction := recipe.curation.redact:
-        curated = [_told(asset, Redacting, redact=redaction) for asset in curated]
+        curated = [_add_curation_settings(asset, Redacting, redact=redaction) for asset in curated]
     if blur := recipe.curation.blur_faces:
-        curated = [_told(_finding_small_faces(one, recipe), Blurring, blur_faces=blur) for one in curated]
+        curated = [
+            _add_curation_settings(_version_face_blurring(one, recipe), Blurring, blur_faces=blur)
+            for one in curated
+        ]
     curated = decontamination.with_indexes(recipe, curated)
     curated += replay.assets(recipe)
     extracted = tokens.assets(recipe, curated)
@@ -90,7 +93,7 @@ def job_assets(recipe: Recipe) -> list[JobAsset]:
     ]
 
 
-def _told(asset: JobAsset, kind: type[BaseModel], **sections: BaseModel) -> JobAsset:
+def _add_curation_settings(asset: JobAsset, kind: type[BaseModel], **sections: BaseModel) -> JobAsset:
     """Return a copy of an asset whose settings include `sections`, if the settings are of type `kind`.
 
     This passes project-wide curation settings, such as redaction, to the stages that apply them.
@@ -103,7 +106,7 @@ def _told(asset: JobAsset, kind: type[BaseModel], **sections: BaseModel) -> JobA
     return replace(asset, settings=settings)
 
 
-def _finding_small_faces(asset: JobAsset, recipe: Recipe) -> JobAsset:
+def _version_face_blurring(asset: JobAsset, recipe: Recipe) -> JobAsset:
     """Raise the version of an asset that blurs faces, to record the fix that finds small faces.
 
     Any other asset is returned unchanged.

@@ -79,7 +79,7 @@ def _form(output: Published) -> Verdict:
     return no_problems(problems, f"{number} documents of {wanted} images", documents=number)
 
 
-def _controlled(output: Published) -> Verdict:
+def _check_has_control(output: Published) -> Verdict:
     found = output.manifest.metadata
     if not found["queries"]:
         return Verdict(False, "no query is held out. Use more edits, or raise the stages' packing.held_out")
@@ -93,6 +93,6 @@ _FORM = Check("learns_the_result", "Every document has examples, and a loss on i
 _CONTROLLED = Check(
     "has_control",
     "There are held-out queries, and examples of another edit as a control.",
-    _controlled,
+    _check_has_control,
     blocks=False,
 )

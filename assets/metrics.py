@@ -15,12 +15,12 @@ from nextscale.jobs.recipe import Recipe
 
 def assets(recipe: Recipe, stage: str) -> list[JobAsset]:
     """Return the asset that computes a training stage's image metrics, or an empty list if it has none."""
-    if stage not in _measured(recipe):
+    if stage not in _measured_stages(recipe):
         return []
     evaluation = recipe.evaluation
     has_own = isinstance(evaluation.prompts, list) or evaluation.prompts == "captions"
     own = [f"evaluation/{stage}/fixed_prompts"] if has_own and stage in evaluation.stages else []
-    packs = [f"packs/{name}" for name in _with_captions(recipe, stage)]
+    packs = [f"packs/{name}" for name in _t2i_stages(recipe, stage)]
     return [
         JobAsset(
             key=f"evaluation/{stage}/metrics",
@@ -37,13 +37,13 @@ def assets(recipe: Recipe, stage: str) -> list[JobAsset]:
     ]
 
 
-def _measured(recipe: Recipe) -> list[str]:
+def _measured_stages(recipe: Recipe) -> list[str]:
     if recipe.metrics is None:
         return []
     if recipe.metrics.stages is not None:
         return recipe.metrics.stages
     evaluated = [name for name in recipe.trainings if name in recipe.evaluation.stages]
-    return [name for name in (evaluated or recipe.trainings)[-1:] if _with_captions(recipe, name)]
+    return [name for name in (evaluated or recipe.trainings)[-1:] if _t2i_stages(recipe, name)]
 
 
 def _lineage(recipe: Recipe, stage: str) -> list[str]:
@@ -58,7 +58,7 @@ def _lineage(recipe: Recipe, stage: str) -> list[str]:
     return [stage, *(_lineage(recipe, before[0].removeprefix("training/")) if before else ())]
 
 
-def _with_captions(recipe: Recipe, stage: str) -> list[str]:
+def _t2i_stages(recipe: Recipe, stage: str) -> list[str]:
     """Return the stages in a training's lineage that train on text-to-image data."""
     return [name for name in _lineage(recipe, stage) if recipe.stages[name].levels_of("t2i")]
 
@@ -71,7 +71,7 @@ def _settings(recipe: Recipe, stage: str) -> MetricsSettings:
         sampling=recipe.evaluation.sampling,
         level=recipe.levels[recipe.training(stage).level],
         model=recipe.model,
-        trained_on=_with_captions(recipe, stage),
+        trained_on=_t2i_stages(recipe, stage),
         held_out=min((recipe.stages[name].packing.held_out for name in _lineage(recipe, stage)), default=0.0),
         inception=(tokenizer.inception or INCEPTION) if tokenizer.rfid else None,
     )

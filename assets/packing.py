@@ -260,7 +260,7 @@ def _mixture(output: Published) -> Verdict:
     total, weights = sum(tokens.values()), sum(wanted.values())
     shares = {name: tokens[name] / total if total else 0.0 for name in {*tokens, *wanted}}
     # A portion may miss its fraction by one document, and by the documents that were forgotten.
-    slack = (sum(longest.values()) + _forgotten(output, "tokens")) / max(1, total)
+    slack = (sum(longest.values()) + _forgotten_total(output, "tokens")) / max(1, total)
     problems = [
         f"{name} is {share:.2%} of the tokens, the recipe says {wanted.get(name, 0) / weights:.2%}"
         for name, share in sorted(shares.items())
@@ -270,7 +270,7 @@ def _mixture(output: Published) -> Verdict:
     return no_problems(problems, fine, **shares)
 
 
-def _forgotten(output: Published, column: str) -> float:
+def _forgotten_total(output: Published, column: str) -> float:
     """Return an upper bound on the `tokens` or `cost` of forgotten documents, which no pack contains.
 
     The packs were planned with these documents, so checks allow for this amount.
@@ -295,7 +295,7 @@ def _balance(output: Published) -> Verdict:
         steps, even, room = 1, float(held.mean() / held.max()), float(held.max()) * len(held)
     balance = even / steps if steps else 0.0
     # The packs were planned with the forgotten documents, so removing those lowers the balance.
-    slack = _forgotten(output, "cost") / room if room else 0.0
+    slack = _forgotten_total(output, "cost") / room if room else 0.0
     fine = f"mean / max compute of {ranks} packs is {balance:.4f} on average over {steps} steps"
     problems = [] if balance + slack >= least else [f"{fine}, below {least}"]
     return no_problems(problems, fine, balance=balance, steps=steps)

@@ -24,12 +24,12 @@ def score_assets(
     """Return one asset for each score plug-in, which scores the records that the asset `measured` keeps."""
     family = measured.partition("/")[0]
     return [
-        per_record(score_key(family, name), measured, score.without_limits, source, max_bytes)
+        per_record_asset(score_key(family, name), measured, score.without_limits, source, max_bytes)
         for name, score in sorted(scores.items())
     ]
 
 
-def per_record(key: str, measured: str, plugin: PerRecord, source: Source, max_bytes: int) -> JobAsset:
+def per_record_asset(key: str, measured: str, plugin: PerRecord, source: Source, max_bytes: int) -> JobAsset:
     """Build the asset that runs a plug-in on each record that `measured` keeps, and stores the results."""
     corrected = plugin._builtin and plugin._builtin.corrected
     return stage(

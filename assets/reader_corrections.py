@@ -11,13 +11,15 @@ _CORRECTED = (
     "storage errors are not mistaken for corrupt data, and more file, table and caption formats are read "
     "completely"
 )
-_OF_IMAGES = (
+_IMAGE_CORRECTIONS = (
     "the metadata in tars and Parquet files is read, a plain background is no border, colour variants are no "
     "duplicates, and 16-bit images are scaled to the bits that they use"
 )
 
 
-def reading_version(source: Source, generated: str, read: str, images: str | None = None) -> dict[str, Any]:
+def reader_version_fields(
+    source: Source, generated: str, read: str, images: str | None = None
+) -> dict[str, Any]:
     """Return the `version` and `corrections` fields for a `JobAsset` that reads a source.
 
     Args:
@@ -29,5 +31,5 @@ def reading_version(source: Source, generated: str, read: str, images: str | Non
         return {"version": generated}
     return {
         "version": images or read,
-        "corrections": {read: _CORRECTED} | ({images: _OF_IMAGES} if images else {}),
+        "corrections": {read: _CORRECTED} | ({images: _IMAGE_CORRECTIONS} if images else {}),
     }

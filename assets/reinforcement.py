@@ -68,7 +68,7 @@ def _settings(recipe: Recipe) -> ReinforceSettings:
     return ReinforceSettings(reinforcement=section, level=level, model=recipe.model, **used)
 
 
-def _rewarded(output: Published) -> Verdict:
+def _check_rewards(output: Published) -> Verdict:
     """Check that no optimised reward fell significantly from the first quarter of training to the last."""
     table, passed, said = output.table(METRICS), True, []
     for name, reward in output.settings.reinforcement.rewards.items():
@@ -90,4 +90,4 @@ def _rewarded(output: Published) -> Verdict:
     return Verdict(passed, ", ".join(said))
 
 
-REWARDED = Check("rewarded", "No optimised reward decreases during training.", _rewarded)
+REWARDED = Check("rewarded", "No optimised reward decreases during training.", _check_rewards)

@@ -33,22 +33,22 @@ def select(
         return list(assets)
     terms = [term for one in selection.split(",") if (term := one.strip())]
     if not terms:
-        raise UserError("the selection is empty", where, _listed(assets))
+        raise UserError("the selection is empty", where, _format_asset_keys(assets))
     chosen: set[str] = set()
     for term in terms:
-        keys = _named(assets, term.strip("+").strip(), where)
+        keys = _match_term(assets, term.strip("+").strip(), where)
         chosen |= _with_upstream(assets, keys) if term.startswith("+") else keys
         chosen |= _with_downstream(assets, keys) if term.endswith("+") else keys
     chosen = _with_upstream(assets, chosen) if upstream else chosen
     return [asset for asset in assets if asset.key in chosen]
 
 
-def _named(assets: Sequence[JobAsset], name: str, where: str) -> set[str]:
+def _match_term(assets: Sequence[JobAsset], name: str, where: str) -> set[str]:
     if keys := {one.key for one in assets if name == GROUP + one.group or fnmatchcase(one.key, name)}:
         return keys
     groups = sorted({GROUP + asset.group for asset in assets})
     close = difflib.get_close_matches(name, [*(asset.key for asset in assets), *groups], n=1)
-    fix = f"Did you mean {close[0]!r}?" if close else _listed(assets)
+    fix = f"Did you mean {close[0]!r}?" if close else _format_asset_keys(assets)
     family = name.removeprefix(f"{GROUP}curation_").partition("/")[0]
     if family in Sources.model_fields and not any(asset.key.startswith(f"{family}/") for asset in assets):
         fix = f"The recipe has no source for it: set sources.{family}"
@@ -71,5 +71,5 @@ def _with_downstream(assets: Sequence[JobAsset], keys: set[str]) -> set[str]:
     return found
 
 
-def _listed(assets: Sequence[JobAsset]) -> str:
+def _format_asset_keys(assets: Sequence[JobAsset]) -> str:
     return f"Assets: {', '.join(asset.key for asset in assets)}"

@@ -18,11 +18,11 @@ from nextscale.assets.checks import (
     no_problems,
     thresholds_hold,
 )
-from nextscale.assets.embedding_stages import Encoder
+from nextscale.assets.embedding_stages import StageEncoder
 from nextscale.assets.job_asset import JobAsset, stage
 from nextscale.assets.plugin_stages import score_assets
-from nextscale.assets.reader_corrections import reading_version
-from nextscale.assets.vlm_stages import asking
+from nextscale.assets.reader_corrections import reader_version_fields
+from nextscale.assets.vlm_stages import vlm_asset_fields
 from nextscale.infra import storage
 from nextscale.infra.catalogue import CATALOGUE
 from nextscale.infra.manifest import read_table
@@ -47,7 +47,7 @@ def assets(recipe: Recipe, listed: str) -> list[JobAsset]:
     if given is None:
         return []
     source, embedding = without_fetch(given), recipe.curation.subject.embedding(recipe.curation.t2i.embedding)
-    curation, encoder = recipe.curation.subject, Encoder.of(recipe, embedding)
+    curation, encoder = recipe.curation.subject, StageEncoder.of(recipe, embedding)
     limits = curation.filters
     embed = EmbedSettings(source=source, max_pixels=limits.max_pixels, embedding=embedding)
     scores = score_assets("subject/scored", curation.scores, source, limits.max_bytes)
@@ -58,7 +58,7 @@ def assets(recipe: Recipe, listed: str) -> list[JobAsset]:
             (listed,),
             ScoreSettings(source=source, max_bytes=limits.max_bytes, max_pixels=limits.max_pixels),
             "Every decodable image, with its scores and its group.",
-            **reading_version(source, "5", "6", "7"),
+            **reader_version_fields(source, "5", "6", "7"),
         ),
         encoder.embed(
             "subject", embed, "An embedding and an aesthetic score for each usable image.", "3", "4"
@@ -79,11 +79,11 @@ def assets(recipe: Recipe, listed: str) -> list[JobAsset]:
             version="2",
             only_decides=True,
         ),
-        *_pairing(recipe, source, encoder),
+        *_pairing_assets(recipe, source, encoder),
     ]
 
 
-def _pairing(recipe: Recipe, source: Source, encoder: Encoder) -> list[JobAsset]:
+def _pairing_assets(recipe: Recipe, source: Source, encoder: StageEncoder) -> list[JobAsset]:
     curation = recipe.curation.subject
     # The encoder is known to be the project's own, so `auto` is resolved here. It then gives the same
     # fingerprint as the explicit value.
@@ -118,7 +118,7 @@ def _pairing(recipe: Recipe, source: Source, encoder: Encoder) -> list[JobAsset]
             (UNIQUE_IDS, ANSWERED, NO_PAIR_TWICE, SAME_GROUP, DOCUMENTS, PAIR_DOCUMENTS, DECODABLE),
             thresholds={"vlm": SPEED_ONLY},
             tokens="subject",
-            **asking(
+            **vlm_asset_fields(
                 "4", recipe.vlm, {"4": "pairs without captions are not rejected as `dissimilar_captions`"}
             ),
         ),

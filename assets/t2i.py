@@ -25,12 +25,12 @@ from nextscale.assets.checks import (
     stored_embeddings,
     thresholds_hold,
 )
-from nextscale.assets.embedding_stages import Encoder
+from nextscale.assets.embedding_stages import StageEncoder
 from nextscale.assets.job_asset import JobAsset, stage
-from nextscale.assets.plugin_stages import per_record, score_assets
-from nextscale.assets.reader_corrections import reading_version
+from nextscale.assets.plugin_stages import per_record_asset, score_assets
+from nextscale.assets.reader_corrections import reader_version_fields
 from nextscale.assets.tokenizer import semantic_assets
-from nextscale.assets.vlm_stages import asking
+from nextscale.assets.vlm_stages import vlm_asset_fields
 from nextscale.infra import storage
 from nextscale.infra.job import Resources
 from nextscale.infra.manifest import read_manifest, read_table
@@ -74,15 +74,19 @@ def assets(recipe: Recipe, listed: str) -> list[JobAsset]:
     curation, source = recipe.curation.t2i, without_fetch(recipe.sources.t2i)
     # The requirements on captions apply to filtering only if the source's own captions are used.
     captions = curation.captions if curation.captions.by == "source" and not curation.captioner else None
-    first, semantic = _filtering(recipe, source, captions, listed), semantic_assets(recipe)
-    choosing = _selection(recipe, source, captions)
-    choosing += _main_subject(recipe, source, (choosing or first)[-1].key)
-    rest = [*choosing, *_balancing(recipe, (choosing or first)[-1].key), *_writing(recipe, source, captions)]
+    first, semantic = _filter_assets(recipe, source, captions, listed), semantic_assets(recipe)
+    choosing = _selection_assets(recipe, source, captions)
+    choosing += _main_subject_assets(recipe, source, (choosing or first)[-1].key)
+    rest = [
+        *choosing,
+        *_balance_assets(recipe, (choosing or first)[-1].key),
+        *_document_assets(recipe, source, captions),
+    ]
     is_last = any("t2i/captioned" in asset.inputs for asset in semantic)
     return [*first, *rest, *semantic] if is_last else [*first, *semantic, *rest]
 
 
-def _filtering(recipe: Recipe, source: Source, captions: Captions | None, listed: str) -> list[JobAsset]:
+def _filter_assets(recipe: Recipe, source: Source, captions: Captions | None, listed: str) -> list[JobAsset]:
     curation, limits = recipe.curation.t2i, recipe.curation.t2i.filters
     scores = score_assets("t2i/scored", curation.scores, source, limits.max_bytes)
     bounds = bounds_of(curation.scores)
@@ -94,7 +98,7 @@ def _filtering(recipe: Recipe, source: Source, captions: Captions | None, listed
             ScoreSettings(source=source, max_bytes=limits.max_bytes, max_pixels=limits.max_pixels),
             "Every record, decoded, scored and hashed, before any threshold is applied.",
             (SCORES,),
-            **reading_version(source, "5", "6", "7"),
+            **reader_version_fields(source, "5", "6", "7"),
         ),
         *scores,
         stage(
@@ -110,11 +114,11 @@ def _filtering(recipe: Recipe, source: Source, captions: Captions | None, listed
     ]
 
 
-def _selection(recipe: Recipe, source: Source, captions: Captions | None) -> list[JobAsset]:
+def _selection_assets(recipe: Recipe, source: Source, captions: Captions | None) -> list[JobAsset]:
     curation = recipe.curation.t2i
     if (embedding := curation.embedded) is None:
         return []
-    encoder = Encoder.of(recipe, embedding)
+    encoder = StageEncoder.of(recipe, embedding)
     embed = EmbedSettings(source=source, max_pixels=curation.filters.max_pixels, embedding=embedding)
     fitting = encoder.threshold_checks("curation.t2i.selection")
     return [
@@ -134,7 +138,7 @@ def _selection(recipe: Recipe, source: Source, captions: Captions | None) -> lis
     ]
 
 
-def _main_subject(recipe: Recipe, source: Source, kept: str) -> list[JobAsset]:
+def _main_subject_assets(recipe: Recipe, source: Source, kept: str) -> list[JobAsset]:
     curation, inference = recipe.curation.t2i, recipe._inference
     if (section := curation.main_subject) is None:
         return []
@@ -162,10 +166,10 @@ def _main_subject(recipe: Recipe, source: Source, kept: str) -> list[JobAsset]:
     ]
 
 
-def _balancing(recipe: Recipe, kept: str) -> list[JobAsset]:
+def _balance_assets(recipe: Recipe, kept: str) -> list[JobAsset]:
     curation, topics = recipe.curation.t2i, recipe.curation.t2i.topics
     embedding = curation.embedded if topics.by == "picture" else None
-    encoder = Encoder.of(recipe, embedding)
+    encoder = StageEncoder.of(recipe, embedding)
     return [
         stage(
             "t2i/topics",
@@ -191,12 +195,12 @@ def _balancing(recipe: Recipe, kept: str) -> list[JobAsset]:
     ]
 
 
-def _writing(recipe: Recipe, source: Source, captions: Captions | None) -> list[JobAsset]:
+def _document_assets(recipe: Recipe, source: Source, captions: Captions | None) -> list[JobAsset]:
     curation, plugin = recipe.curation.t2i, recipe.curation.t2i.captioner
     captioner = recipe.vlm if not plugin and (captions is None or fills_captions(recipe.vlm)) else None
     max_bytes, subject = curation.filters.max_bytes, curation.main_subject
     crops = subject.model_copy(update={"max_images": None}) if subject and subject.crop else None
-    described = [per_record(CAPTIONER, "t2i/scored", plugin, source, max_bytes)] if plugin else []
+    described = [per_record_asset(CAPTIONER, "t2i/scored", plugin, source, max_bytes)] if plugin else []
     return [
         stage(
             "t2i/deduplicated",
@@ -222,7 +226,7 @@ def _writing(recipe: Recipe, source: Source, captions: Captions | None) -> list[
             (UNIQUE_IDS, ANSWERED, DECODABLE, DOCUMENTS, CAPTIONS),
             thresholds={"vlm": SPEED_ONLY},
             tokens="t2i",
-            **asking("4", captioner),
+            **vlm_asset_fields("4", captioner),
         ),
     ]
 
@@ -272,7 +276,7 @@ def _earlier_copies(output: Published) -> Verdict:
     return no_problems(problems, f"{len(copies)} images have copies in earlier drops", copies=len(copies))
 
 
-def _meanings(output: Published) -> Verdict:
+def _check_semantic_duplicates(output: Published) -> Verdict:
     """Check that no two kept images are semantic duplicates.
 
     Only an evenly spaced sample of the kept images is compared with all the others.
@@ -302,7 +306,7 @@ def _topics(output: Published) -> Verdict:
     return no_problems(problems, f"{found.total()} images in {len(found)} topics", topics=len(found))
 
 
-def _share(output: Published) -> Verdict:
+def _check_topic_share(output: Published) -> Verdict:
     topics = Counter(output.kept()["topic"].to_pylist())
     largest, number = topics.most_common(1)[0] if topics else ("", 0)
     share = number / max(1, topics.total())
@@ -367,8 +371,8 @@ EARLIER_COPIES = Check(
     "An image is rejected as a copy if, and only if, an earlier drop has it.",
     _earlier_copies,
 )
-MEANINGS = Check("meanings_differ", "No two kept images are semantic duplicates.", _meanings)
+MEANINGS = Check("meanings_differ", "No two kept images are semantic duplicates.", _check_semantic_duplicates)
 TOPICS = Check("topics_known", "Every kept record has one of the recipe's topics.", _topics)
-TOPIC_SHARE = Check("topic_share", "No topic exceeds its share of the kept records.", _share)
+TOPIC_SHARE = Check("topic_share", "No topic exceeds its share of the kept records.", _check_topic_share)
 QUOTAS = Check("quotas_kept", "Each topic keeps its quota, or all of its images if it has fewer.", _quotas)
 CAPTIONS = Check("captions_within_limits", "Published captions have the required length.", _captions)

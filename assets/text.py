@@ -16,7 +16,7 @@ from nextscale.assets.checks import (
 from nextscale.assets.fetch import records_asset
 from nextscale.assets.job_asset import JobAsset, stage
 from nextscale.assets.plugin_stages import score_assets
-from nextscale.assets.reader_corrections import reading_version
+from nextscale.assets.reader_corrections import reader_version_fields
 from nextscale.jobs.curate.scores.settings import bounds_of
 from nextscale.jobs.curate.text.rules import RULES
 from nextscale.jobs.curate.text.settings import TextFilterSettings, TextMixSettings, TextScoreSettings
@@ -36,7 +36,7 @@ def assets(recipe: Recipe) -> list[JobAsset]:
             (records_asset(recipe, "text"),),
             TextScoreSettings(source=source, max_bytes=curation.max_bytes),
             "Every text, with statistics on length, words and repetition, and a MinHash signature.",
-            **reading_version(source, "3", "4"),
+            **reader_version_fields(source, "3", "4"),
         ),
         *scores,
         stage(

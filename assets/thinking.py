@@ -20,8 +20,8 @@ from nextscale.assets.checks import (
 from nextscale.assets.fetch import records_asset
 from nextscale.assets.job_asset import JobAsset, stage
 from nextscale.assets.plugin_stages import score_assets
-from nextscale.assets.reader_corrections import reading_version
-from nextscale.assets.vlm_stages import asking
+from nextscale.assets.reader_corrections import reader_version_fields
+from nextscale.assets.vlm_stages import vlm_asset_fields
 from nextscale.jobs.curate.pictures.settings import Filters, ScoreSettings
 from nextscale.jobs.curate.scores.settings import bounds_of
 from nextscale.jobs.curate.thinking.rules import RULES, TEXT_RULES
@@ -48,7 +48,7 @@ def assets(recipe: Recipe) -> list[JobAsset]:
                 family="t2i",
                 thresholds={"vlm": SPEED_ONLY, "filters": set(Filters.model_fields)},
                 tokens="thinking",
-                **asking("1", recipe.vlm),
+                **vlm_asset_fields("1", recipe.vlm),
             )
         )
     if source is None:
@@ -63,7 +63,7 @@ def assets(recipe: Recipe) -> list[JobAsset]:
             (records_asset(recipe, "thinking"),),
             ScoreSettings(source=source, max_bytes=filters.max_bytes, max_pixels=filters.max_pixels),
             "Every triplet of instruction, reasoning and image, with the image decoded and scored.",
-            **reading_version(source, "1", "2", "3"),
+            **reader_version_fields(source, "1", "2", "3"),
         ),
         *scores,
         stage(

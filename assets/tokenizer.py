@@ -12,7 +12,7 @@ from typing import Literal
 
 from nextscale.assets.checks import Check, Published, Verdict, no_problems
 from nextscale.assets.job_asset import JobAsset
-from nextscale.assets.tokenizer_imports import copied, imported
+from nextscale.assets.tokenizer_imports import copy_asset, import_asset
 from nextscale.assets.training import GPUS, RESUMABLE
 from nextscale.infra.job import Resources
 from nextscale.infra.manifest import Output, read_manifest
@@ -57,7 +57,7 @@ def semantic_assets(recipe: Recipe) -> list[JobAsset]:
     if recipe.tokenizer.semantic.pretrained is not None:
         return []
     if (name := recipe.tokenizer.pretrained) and brings_semantic_encoder(name):
-        return [imported(name, "semantic")]
+        return [import_asset(name, "semantic")]
     # The encoder waits for the captions that a model writes, unless captioning comes after a stage that needs
     # the encoder.
     embedding = recipe.curation.t2i.embedded
@@ -92,10 +92,10 @@ def assets(recipe: Recipe) -> list[JobAsset]:
     after optional face detection.
     """
     if name := recipe.tokenizer.pretrained:
-        imports = [imported(name, "joint"), imported(name, "decoder")]
+        imports = [import_asset(name, "joint"), import_asset(name, "decoder")]
         return [*imports, _evaluation(recipe, imports)]
     if recipe.tokenizer.autoencoder:
-        decoder = copied("decoder", "tokenizer/joint")
+        decoder = copy_asset("decoder", "tokenizer/joint")
         return [_codebook(recipe), decoder, _evaluation(recipe, [decoder])]
     faces: list[JobAsset] = []
     if recipe.tokenizer.face_oversampling > 1:
@@ -134,7 +134,7 @@ def assets(recipe: Recipe) -> list[JobAsset]:
             version="3",
         )
         if stage in recipe.tokenizer.trainings
-        else copied(stage, before[stage][0])
+        else copy_asset(stage, before[stage][0])
         for stage, description in _DESCRIPTIONS.items()
     ]
     return [*faces, *stages, _evaluation(recipe, [one for one in stages if one.is_training])]
@@ -198,7 +198,7 @@ def _settings(stage: Stage, recipe: Recipe, _partition: str | None) -> Tokenizer
     )
 
 
-def _at_least(name: str, output: Published) -> Verdict:
+def _check_minimum(name: str, output: Published) -> Verdict:
     """Check that the metric `name` in the manifest is at least the recipe's `tokenizer.min_<name>`."""
     value = float(output.manifest.metadata[name])
     floor = getattr(output.settings.tokenizer, f"min_{name}")
@@ -208,7 +208,7 @@ def _at_least(name: str, output: Published) -> Verdict:
     return Verdict(passed, why, {"floor": floor, name: str(value)})
 
 
-def _learnt(output: Published) -> Verdict:
+def _check_loss_did_not_rise(output: Published) -> Verdict:
     figures = output.manifest.metadata
     first, last = float(figures["first"]["loss"]), float(figures["last"]["loss"])
     found, chance = float(figures["retrieval"]), float(figures["retrieval_chance"])
@@ -220,7 +220,7 @@ def _learnt(output: Published) -> Verdict:
     return Verdict(last <= RISE * first, why, {"retrieval": found, "chance": chance})
 
 
-def _every_picture(output: Published) -> Verdict:
+def _check_every_image(output: Published) -> Verdict:
     (folder,) = output.inputs["t2i/captioned"]
     curated, counts = read_manifest(folder).counts.kept, output.manifest.counts
     paths = output.manifest.paths(".parquet")
@@ -273,13 +273,15 @@ def _suits_data(output: Published) -> Verdict:
 
 _SUITS_DATA = Check("psnr_floor", "The tokenizer can reconstruct your images.", _suits_data, blocks=False)
 PSNR = Check(
-    "psnr_floor", "Reconstructions of held-out images reach the minimum PSNR.", partial(_at_least, "psnr")
+    "psnr_floor",
+    "Reconstructions of held-out images reach the minimum PSNR.",
+    partial(_check_minimum, "psnr"),
 )
 CODEBOOK_USE = Check(
-    "codebook_use", "Held-out images use enough of the codebook.", partial(_at_least, "codebook_use")
+    "codebook_use", "Held-out images use enough of the codebook.", partial(_check_minimum, "codebook_use")
 )
-LEARNT = Check("learnt", "The contrastive loss did not rise during training.", _learnt)
-EVERY_PICTURE = Check("every_picture", "Every curated image was examined once.", _every_picture)
+LEARNT = Check("learnt", "The contrastive loss did not rise during training.", _check_loss_did_not_rise)
+EVERY_PICTURE = Check("every_picture", "Every curated image was examined once.", _check_every_image)
 NO_REGRESSION = Check(
     "no_regression", "The larger decoder uses the same codes, and reconstructs no worse.", _no_regression
 )

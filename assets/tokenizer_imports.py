@@ -12,7 +12,7 @@ _DESCRIPTIONS: dict[Part, str] = {
 }
 
 
-def imported(name: str, part: Part) -> JobAsset:
+def import_asset(name: str, part: Part) -> JobAsset:
     """Build the asset that imports one part of the pretrained tokenizer `name`.
 
     The asset has the key and the folder that the part's training would have. It reads no training data.
@@ -30,7 +30,7 @@ def imported(name: str, part: Part) -> JobAsset:
     )
 
 
-def copied(stage: str, before: str) -> JobAsset:
+def copy_asset(stage: str, before: str) -> JobAsset:
     """Build the asset that replaces a skipped tokenizer training with a copy of the asset `before`."""
     return JobAsset(
         key=f"tokenizer/{stage}",

@@ -36,9 +36,9 @@ TOKENIZER = "tokenizer/joint"
 
 _TEMPLATES = "dialogues now match chat templates whose markers end in a space or a think block"
 
-_NOT_OF_VIDEOS = {"tokens": {"min_psnr", "max_errored", "workers", "gpus_per_worker", "prefetch"}}
-_NOT_OF_CONTENT = {**_NOT_OF_VIDEOS, "max_frames": True}
-_NOT_OF_TEXTS = {"tokens": True, "context_mode": True, "read_again": True, "max_frames": True}
+_UNHASHED_FOR_VIDEOS = {"tokens": {"min_psnr", "max_errored", "workers", "gpus_per_worker", "prefetch"}}
+_UNHASHED_FOR_IMAGES = {**_UNHASHED_FOR_VIDEOS, "max_frames": True}
+_UNHASHED_FOR_TEXTS = {"tokens": True, "context_mode": True, "read_again": True, "max_frames": True}
 
 
 def assets(recipe: Recipe, curated: Sequence[JobAsset]) -> list[JobAsset]:
@@ -129,7 +129,7 @@ def _asset(recipe: Recipe, documents: JobAsset, levels: tuple[str, ...]) -> JobA
             inputs=(documents.key,),
             description=f"The token ids of {documents.key}.",
             checks=(CONSERVATION, FEW_ERRORS, IDS_IN_RANGE, LENGTHS),
-            thresholds=_NOT_OF_TEXTS,
+            thresholds=_UNHASHED_FOR_TEXTS,
             resources=Resources(workers=None if is_cuda else tokens.workers),
             **common,
         )
@@ -139,7 +139,7 @@ def _asset(recipe: Recipe, documents: JobAsset, levels: tuple[str, ...]) -> JobA
         partitioning="level" if documents.partitioning == "none" else "drop_level",
         levels=levels,
         checks=(CONSERVATION, FEW_ERRORS, IDS_IN_RANGE, LENGTHS, DECODED_BACK, KEEPS_RECORDS, NOT_EMPTY),
-        thresholds=_NOT_OF_VIDEOS if documents.tokens == "video" else _NOT_OF_CONTENT,
+        thresholds=_UNHASHED_FOR_VIDEOS if documents.tokens == "video" else _UNHASHED_FOR_IMAGES,
         resources=Resources(workers=workers, gpus=tokens.gpus_per_worker if is_cuda else 0.0),
         **common,
     )
@@ -255,7 +255,7 @@ def _few_errors(output: Published) -> Verdict:
     return Verdict(passed, why, {"errored": counts.errored, "allowed": allowed})
 
 
-def _decoded_back(output: Published) -> Verdict:
+def _check_decoded_back(output: Published) -> Verdict:
     sample = output.manifest.metadata.get("decoded_back")
     if sample is None:
         return no_problems([], "no document has an image", pictures=0)
@@ -274,5 +274,5 @@ CONSERVATION = Check(
 )
 FEW_ERRORS = Check("few_errors", "Hardly any documents failed with an error.", _few_errors)
 DECODED_BACK = Check(
-    "decoded_back", "Images decoded from their tokens resemble the originals.", _decoded_back
+    "decoded_back", "Images decoded from their tokens resemble the originals.", _check_decoded_back
 )

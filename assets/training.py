@@ -63,10 +63,10 @@ def assets(recipe: Recipe, stage: str) -> list[JobAsset]:
                 stage_name=stage,
                 stage=recipe.stages[stage],
                 model=recipe.model,
-                needed=_needed(recipe, stage),
+                needed=_steps_started_from(recipe, stage),
             ),
             description=f"The transformer after stage {stage}.",
-            checks=(FINITE, COARSE_LOSS, *_if_level_grows(recipe, stage, before), RESUMABLE),
+            checks=(FINITE, COARSE_LOSS, *_resolution_growth_checks(recipe, stage, before), RESUMABLE),
             thresholds={"stage": HOW_IT_RUNS | IN_PACKS, "needed": True},
             at_launch=("stage", HOW_IT_RUNS),
             resources=Resources(gpus=GPUS[recipe.device]),
@@ -75,13 +75,13 @@ def assets(recipe: Recipe, stage: str) -> list[JobAsset]:
     ]
 
 
-def _if_level_grows(recipe: Recipe, stage: str, before: Sequence[str]) -> tuple[Check, ...]:
+def _resolution_growth_checks(recipe: Recipe, stage: str, before: Sequence[str]) -> tuple[Check, ...]:
     """Return the check `COARSE_LOSS_KEPT` if a stage raises the resolution, or else an empty tuple."""
     pixels = [recipe.levels[recipe.stages[name].level].pixels for name in (*before, stage)]
     return (COARSE_LOSS_KEPT,) if pixels[0] < pixels[-1] else ()
 
 
-def _needed(recipe: Recipe, stage: str) -> tuple[int, ...]:
+def _steps_started_from(recipe: Recipe, stage: str) -> tuple[int, ...]:
     """Return the steps of a stage whose checkpoints other stages start from."""
     starts = (other.starts_from([stage]) for other in recipe.stages.values())
     return tuple(sorted({step for start in starts if start for step in start[1]} - {BEST}))
@@ -101,7 +101,7 @@ def _finite(output: Published) -> Verdict:
 
 
 def _coarse_loss(output: Published) -> Verdict:
-    return _no_rise(output, None, "in the first quarter")
+    return _check_no_rise(output, None, "in the first quarter")
 
 
 def _coarse_loss_kept(output: Published) -> Verdict:
@@ -114,10 +114,10 @@ def _coarse_loss_kept(output: Published) -> Verdict:
     this stage's packs. Packs come in random order, so the last steps see the same kind of data. The check
     `coarse_loss` would miss a loss that rises at once and then recovers only partly.
     """
-    return _no_rise(output, FIRST_STEPS, "with the previous stage's weights")
+    return _check_no_rise(output, FIRST_STEPS, "with the previous stage's weights")
 
 
-def _no_rise(output: Published, most: int | None, start: str) -> Verdict:
+def _check_no_rise(output: Published, most: int | None, start: str) -> Verdict:
     """Check that the coarse scales' loss is not significantly higher at the end of a stage than at its start.
 
     The last quarter of the steps is compared with the first quarter.
@@ -158,7 +158,7 @@ def _values(table: pa.Table, name: str) -> npt.NDArray[np.float64]:
     return np.array([value for value in table[name].to_pylist() if value is not None], np.float64)
 
 
-def _usable(output: Published) -> Verdict:
+def _check_weights_complete(output: Published) -> Verdict:
     """Check that the saved model has a `config.json`, and weight files of the sizes in their headers."""
     names = output.manifest.paths(".safetensors")
     problems = [] if names else ["no weights are published"]
@@ -185,4 +185,6 @@ COARSE_LOSS_KEPT = Check(
     "At the higher resolution, the coarse scales' loss does not exceed the previous stage's.",
     _coarse_loss_kept,
 )
-RESUMABLE = Check("resumable", "The next stage can start from the published weights.", _usable)
+RESUMABLE = Check(
+    "resumable", "The next stage can start from the published weights.", _check_weights_complete
+)

@@ -22,8 +22,8 @@ from nextscale.assets.checks import (
 from nextscale.assets.fetch import records_asset
 from nextscale.assets.job_asset import JobAsset, stage
 from nextscale.assets.plugin_stages import score_assets
-from nextscale.assets.reader_corrections import reading_version
-from nextscale.assets.vlm_stages import asking
+from nextscale.assets.reader_corrections import reader_version_fields
+from nextscale.assets.vlm_stages import vlm_asset_fields
 from nextscale.jobs.curate.scores.settings import bounds_of
 from nextscale.jobs.curate.understanding.rules import RULES
 from nextscale.jobs.curate.understanding.settings import (
@@ -35,7 +35,7 @@ from nextscale.jobs.curate.understanding.settings import (
 from nextscale.jobs.recipe import Recipe
 from nextscale.jobs.vlm.settings import SPEED_ONLY
 
-_CHANCE = 1e-9
+_MIN_P_VALUE = 1e-9
 """The p-value below which a task's number of randomly assigned images fails the check of task fractions."""
 
 
@@ -75,7 +75,7 @@ def assets(recipe: Recipe) -> list[JobAsset]:
             family="t2i",
             thresholds={"vlm": SPEED_ONLY},
             tokens="understanding",
-            **asking("5", recipe.vlm),
+            **vlm_asset_fields("5", recipe.vlm),
         )
     )
     if source is None:
@@ -90,7 +90,7 @@ def assets(recipe: Recipe) -> list[JobAsset]:
             (records_asset(recipe, "understanding"),),
             CheckDialoguesSettings(source=source, max_bytes=limits.max_bytes, max_pixels=limits.max_pixels),
             "Every dialogue of the source, decoded and scored.",
-            **reading_version(source, "4", "5"),
+            **reader_version_fields(source, "4", "5"),
         ),
         *scores,
         stage(
@@ -117,13 +117,13 @@ def _tasks(output: Published) -> Verdict:
     problems = []
     for name in ("rewritten", "knowledge", "inverted"):
         share = getattr(output.settings, name)
-        if _tail(tasks[name], drawn, share) < _CHANCE:
+        if _binomial_tail(tasks[name], drawn, share) < _MIN_P_VALUE:
             problems.append(f"{name} has {tasks[name]} of {drawn} images, its share is {share:.1%}")
     shares = {str(name): number for name, number in tasks.items() if name}
     return no_problems(problems, f"{len(shares)} tasks have their shares", **shares)
 
 
-def _tail(number: int, drawn: int, share: float) -> float:
+def _binomial_tail(number: int, drawn: int, share: float) -> float:
     """Return the binomial probability of `number` successes in `drawn` trials, or a more extreme count.
 
     `share` is the probability of success. Only the tail on the side of `number` is summed.

@@ -24,8 +24,8 @@ from nextscale.assets.checks import (
 from nextscale.assets.fetch import records_asset
 from nextscale.assets.job_asset import JobAsset, stage
 from nextscale.assets.plugin_stages import score_assets
-from nextscale.assets.reader_corrections import reading_version
-from nextscale.assets.vlm_stages import asking
+from nextscale.assets.reader_corrections import reader_version_fields
+from nextscale.assets.vlm_stages import vlm_asset_fields
 from nextscale.infra.catalogue import CATALOGUE
 from nextscale.infra.job import Resources
 from nextscale.jobs.curate.scores.settings import bounds_of
@@ -69,7 +69,7 @@ def assets(recipe: Recipe) -> list[JobAsset]:
             "Every clip between two cuts, scored on its middle frame, unless its source rates it too low.",
             (SOURCE_SCORES,),
             records_from=(),  # One video can give any number of clips.
-            **reading_version(source, "2", "3"),
+            **reader_version_fields(source, "2", "3"),
         ),
         *scores,
         stage(
@@ -88,11 +88,11 @@ def assets(recipe: Recipe) -> list[JobAsset]:
             corrections={"3": "percentile ranks no longer count clips that are already rejected"},
             only_decides=True,
         ),
-        *_choosing_frames(recipe, source),
+        *_frame_assets(recipe, source),
     ]
 
 
-def _choosing_frames(recipe: Recipe, source: VideoSource) -> list[JobAsset]:
+def _frame_assets(recipe: Recipe, source: VideoSource) -> list[JobAsset]:
     curation, flow = recipe.curation.video, recipe.curation.video.flow
     gpus = flow.gpus_per_worker if isinstance(flow, RaftFlow) and flow.device == "cuda" else 0.0
     return [
@@ -125,7 +125,7 @@ def _choosing_frames(recipe: Recipe, source: VideoSource) -> list[JobAsset]:
             (UNIQUE_IDS, SOMETHING_KEPT, ANSWERED, DOCUMENTS, FRAMES, DECODABLE),
             thresholds={"vlm": SPEED_ONLY},
             tokens="video",
-            **asking("2", recipe.vlm),
+            **vlm_asset_fields("2", recipe.vlm),
         ),
     ]
 

@@ -14,7 +14,9 @@ _CORRECTED = (
 )
 
 
-def asking(version: str, model: VlmSettings | None, corrections: Mapping[str, str] = {}) -> dict[str, Any]:
+def vlm_asset_fields(
+    version: str, model: VlmSettings | None, corrections: Mapping[str, str] = {}
+) -> dict[str, Any]:
     """Return the `JobAsset` fields for a stage that may query a vision-language model (VLM).
 
     If `model` is a real VLM, the version is raised by one for the fixes to the parsing of replies, and the

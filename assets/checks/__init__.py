@@ -48,7 +48,7 @@ ROUNDING = 0.005
 """The tolerance for half-precision rounding in the norm of a unit vector, or in a cosine similarity."""
 
 
-class Checked(Protocol):
+class CheckedAsset(Protocol):
     """The attributes of a `JobAsset` that its checks may read."""
 
     @property
@@ -68,7 +68,7 @@ class Context:
     """The recipe, the asset and the asset's other outputs, for checks that look beyond one output."""
 
     recipe: Recipe
-    asset: Checked
+    asset: CheckedAsset
     all_drops: Callable[[], Iterator[Published | None]]
     """A function that yields the asset's outputs for all drops at the same level, the last drop first.
 
@@ -114,7 +114,7 @@ class Published:
 
     def handed_on(self) -> int:
         """Return the total number of records that the stage's inputs kept and passed on to it."""
-        return sum(manifest.counts.kept for manifest in _read_manifests(_accounted_for(self)))
+        return sum(manifest.counts.kept for manifest in _read_manifests(_accounted_input_folders(self)))
 
     @contextmanager
     def tar(self, path: str) -> Iterator[tarfile.TarFile]:
@@ -188,7 +188,7 @@ def no_problems(problems: list[str], fine: str, **figures: float | int | str) ->
 # Records: nothing is lost, duplicated or unexplained -----------------------------------------
 
 
-def _accounted_for(output: Published) -> list[str]:
+def _accounted_input_folders(output: Published) -> list[str]:
     """Return the folders of the inputs whose records an output must account for.
 
     The list is empty if the stage creates its own records.
@@ -197,7 +197,7 @@ def _accounted_for(output: Published) -> list[str]:
     return [folder for key in keys for folder in output.inputs[key]]
 
 
-def _uncounted(output: Published) -> list[Shard]:
+def _uncounted_shards(output: Published) -> list[Shard]:
     """Return the shards of an output's raw listing if discovery did not count their records, or else `[]`."""
     for folder in (
         one for key, folders in output.inputs.items() if key.startswith("raw/") for one in folders
@@ -219,17 +219,17 @@ def _conservation(output: Published) -> Verdict:
         problems.append(f"the catalogue says {dict(statuses)}, the manifest {counts.describe()}")
     if dict(reasons) != counts.rejected:
         problems.append(f"the catalogue's reasons are {dict(reasons)}, the manifest's {counts.rejected}")
-    if shards := _uncounted(output):
+    if shards := _uncounted_shards(output):
         family = output.manifest.asset.partition("/")[0]
         problems += lost_records(family, output.settings.source, shards, rows)
         return no_problems(problems, counts.describe(), rows=len(rows), shards=len(shards))
-    if _accounted_for(output) and handed_on != counts.total:
+    if _accounted_input_folders(output) and handed_on != counts.total:
         problems.append(f"{handed_on} records were passed on, {counts.total} went in")
     return no_problems(problems, counts.describe(), rows=len(rows), handed_on=handed_on)
 
 
 def _files_have_records(output: Published) -> Verdict:
-    shards = _uncounted(output)
+    shards = _uncounted_shards(output)
     names = files_without_records(shards, output.table(CATALOGUE, ["shard", "source"])) if shards else []
     if not names:
         return Verdict(True, "every listed file yielded a record or is empty")
@@ -297,7 +297,7 @@ def thresholds_hold(rules: Sequence[Rule], section: str = "") -> Check:
     return ThresholdCheck("thresholds_hold", description, run, tuple(rules), section)
 
 
-def _answered(output: Published) -> Verdict:
+def _check_answered(output: Published) -> Verdict:
     models = [value for _, value in output.settings if isinstance(value, Asked)]
     if not models:
         return Verdict(True, "no model was queried")
@@ -307,13 +307,15 @@ def _answered(output: Published) -> Verdict:
     return no_problems(problems, fine, asked=said["asked"], unreachable=said["unreachable"])
 
 
-ANSWERED = Check("enough_answered", "Enough requests reached the model and got usable answers.", _answered)
+ANSWERED = Check(
+    "enough_answered", "Enough requests reached the model and got usable answers.", _check_answered
+)
 
 
 # Documents: they match the kept records, and their images decode -----------------------------
 
 
-def _decodable(output: Published) -> Verdict:
+def _check_decodable(output: Published) -> Verdict:
     from nextscale.jobs.media.images import DecodeError, decode_reduced
 
     problems: list[str] = []
@@ -344,7 +346,7 @@ def _documents(output: Published) -> Verdict:
     return no_problems(problems, f"{number} documents, as in the catalogue", documents=number)
 
 
-DECODABLE = Check("decodable", f"Published images decode (up to {DECODED} are tested).", _decodable)
+DECODABLE = Check("decodable", f"Published images decode (up to {DECODED} are tested).", _check_decodable)
 DOCUMENTS = Check("documents_published", "The tars contain each kept record once, and no others.", _documents)
 
 

@@ -31,11 +31,11 @@ from nextscale.jobs.sources.settings import Listed, Mix
 from nextscale.jobs.vlm.settings import SUGGESTED_MODEL, Asked
 
 
-def _each(column: str, measure: Callable[[str], float]) -> Callable[[pa.Table], list[float]]:
+def _measure_column(column: str, measure: Callable[[str], float]) -> Callable[[pa.Table], list[float]]:
     return lambda rows: [measure(text or "") for text in rows[column].to_pylist()]
 
 
-def _stated(pattern: str) -> Callable[[pa.Table], list[float]]:
+def _measure_from_detail(pattern: str) -> Callable[[pa.Table], list[float]]:
     """Return a function that parses a measured value from the `detail` text of each catalogue row.
 
     The value is the product of the pattern's groups, or NaN if the pattern does not match.
@@ -45,7 +45,7 @@ def _stated(pattern: str) -> Callable[[pa.Table], list[float]]:
         found = re.search(pattern, detail)
         return math.prod(map(int, found.groups())) if found else math.nan
 
-    return _each("detail", measure)
+    return _measure_column("detail", measure)
 
 
 def _source_score(rule: Rule) -> Rule:
@@ -53,15 +53,17 @@ def _source_score(rule: Rule) -> Rule:
         score = json.loads(metadata or "{}").get(rule.measure, math.inf)
         return score if isinstance(score, int | float) else math.nan
 
-    return Rule(rule.reason, rule.setting, _each("metadata", measure), rule.about)
+    return Rule(rule.reason, rule.setting, _measure_column("metadata", measure), rule.about)
 
 
-_BYTES = Rule("too_many_bytes", "max_bytes", _stated(r"(\d+) bytes, the limit"), "bytes")
-_PIXELS = Rule("too_many_pixels", "max_pixels", _stated(r"(\d+)x(\d+) pixels"), "pixels")
-_IMAGES = Rule("too_many_pictures", "max_pictures", _stated(r"(\d+) \w+, the limit"), "images")
+_BYTES = Rule("too_many_bytes", "max_bytes", _measure_from_detail(r"(\d+) bytes, the limit"), "bytes")
+_PIXELS = Rule("too_many_pixels", "max_pixels", _measure_from_detail(r"(\d+)x(\d+) pixels"), "pixels")
+_IMAGES = Rule("too_many_pictures", "max_pictures", _measure_from_detail(r"(\d+) \w+, the limit"), "images")
 _CAPTIONS = (
-    Rule("caption_short", "min_characters", _each("caption", letters), "letters"),
-    Rule("caption_long", "max_characters", _stated(r"(\d+) characters, the limit"), "characters"),
+    Rule("caption_short", "min_characters", _measure_column("caption", letters), "letters"),
+    Rule(
+        "caption_long", "max_characters", _measure_from_detail(r"(\d+) characters, the limit"), "characters"
+    ),
 )
 
 _OTHER_RULES: dict[str, dict[str, Sequence[Rule]]] = {
@@ -79,24 +81,24 @@ _OTHER_RULES: dict[str, dict[str, Sequence[Rule]]] = {
 }
 """The filter rules that no `ThresholdCheck` covers, by asset key and by section below `curation.<family>`."""
 
-_MODEL = (
+_MODEL_HINT = (
     f"Set {{vlm.kind=transformers}} and vlm.model={SUGGESTED_MODEL} or a larger model; or, for a server, "
     "vlm.kind=openai with its vlm.base_url and vlm.model"
 )
-_SHARES = "Set {curation.understanding.rewritten=1}, and the shares knowledge and inverted to 0"
-_TASKS = "Give a weight in curation.edit.target to a task that these images allow, such as lighting"
+_SHARES_HINT = "Set {curation.understanding.rewritten=1}, and the shares knowledge and inverted to 0"
+_TASKS_HINT = "Give a weight in curation.edit.target to a task that these images allow, such as lighting"
 _HINTS = {
     "caption_not_utf8": "Save the captions as UTF-8",
     "in_earlier_drop": "Nothing is wrong if this drop repeats earlier ones; to keep such copies, set "
     "{curation.t2i.across_drops=false}",
     "t2i/balanced over_quota": "Give these topics a weight, or set {curation.t2i.balance.target=even}",
     "no_caption": "Add captions, or name their column or key in {source}: {inspect}",
-    "no_answer": _MODEL,
+    "no_answer": _MODEL_HINT,
     "plugin_failed": "Fix the plug-in",
     "atypical": "Raise curation.t2i.main_subject.max_images",
     "source_changed": "Run again when the files are complete",
     "vlm_": "Check the model that the recipe's section vlm names, and its limit on tokens",
-    "understanding/written not_chosen": _SHARES,
+    "understanding/written not_chosen": _SHARES_HINT,
     "thinking/written not_chosen": "Set {curation.thinking.share=1}",
     "in_context/composed not_chosen": "Set {curation.edit.in_context.share=1}",
     "few_examples": "If instructions do not repeat, set {curation.edit.in_context.match=task}",
@@ -104,15 +106,15 @@ _HINTS = {
     "alone": "Put images of one subject into one folder; each needs at least two that pass the filters",
     "no_group": "Use a source whose images come in groups, such as folders",
     "subject/confirmed": "Name the subject in both captions with a word of curation.subject.words. Or let a "
-    "model check: " + _MODEL.replace("Set", "set"),
+    "model check: " + _MODEL_HINT.replace("Set", "set"),
     "no_shared_subject": "Put images of the same person, animal or thing into one folder",
     "bad_edit": "Check that images and instructions belong together: {inspect}. The limits are "
     "{curation.edit.min_score} and {curation.edit.max_changed}",
     "bad_subset": "Set {curation.edit.max_bad=1}",
     "edit/mixed over_quota": "Give these tasks a weight in curation.edit.target; unknown tasks are `other`",
-    "edit/synthetic None": "Set {curation.edit.synthetic.per_picture=1} or more. " + _TASKS,
+    "edit/synthetic None": "Set {curation.edit.synthetic.per_picture=1} or more. " + _TASKS_HINT,
     "object_too_small": "Set {curation.edit.synthetic.min_object=1}",
-    "edit/synthetic": _TASKS,
+    "edit/synthetic": _TASKS_HINT,
     "text/mixed over_quota": "Add texts to the scarcest subset, or set {curation.text.weights={}}",
     "unavailable": "The videos can no longer be fetched: download them, and set their folder in {source}",
     "private_address": "If these servers are your own, set {source}.fetch.private_addresses=true",
@@ -125,7 +127,7 @@ The lookup tries the asset key with the reason, then the reason, and then the as
 `{path=value}` and `{path}` are expanded to show the setting's current value.
 """
 
-_DATA = "Correct the data or {source}: {inspect}"
+_DEFAULT_HINT = "Correct the data or {source}: {inspect}"
 _PLACEHOLDER = re.compile(r"\{(?P<path>[\w.]+)(?:=(?P<value>\{\}|[^}]+))?\}")
 
 
@@ -142,36 +144,42 @@ def advise(output: Published, reason: str | None) -> str:
     for section, rules in (*sections.items(), *_OTHER_RULES.get(asset.key, {}).items()):
         if any(rule.reason == reason for rule in rules):
             path = f"curation.{asset.key.partition('/')[0]}.{section}".removesuffix(".")
-            limits = with_thresholds(present(recipe, path), output.manifest.metadata)
-            if changes := _limits_for(rows, reason, rules, limits):
-                return "Set " + " and ".join(change(recipe, f"{path}.{k}", v) for k, v in changes.items())
+            limits = with_thresholds(read_setting(recipe, path), output.manifest.metadata)
+            if changes := _relax_limits(rows, reason, rules, limits):
+                return "Set " + " and ".join(
+                    format_change(recipe, f"{path}.{k}", v) for k, v in changes.items()
+                )
     if reason in getattr(output.settings, "scores", {}):
-        return _for_score(recipe, f"curation.{asset.key.partition('/')[0]}.scores.{reason}", rows[reason])
+        return _advise_on_score(
+            recipe, f"curation.{asset.key.partition('/')[0]}.scores.{reason}", rows[reason]
+        )
     if reason == "no_caption" and asset.key == "t2i/captioned":
-        return for_captions(recipe, rows["source"][0].as_py())
+        return advise_on_captions(recipe, rows["source"][0].as_py())
     keys = (f"{asset.key} {reason}", re.sub("(?<=^vlm_).*", "", reason or ""), asset.key)
-    setting, inspect = _source(recipe, asset.family, rows["source"][0].as_py() if len(rows) else "")
+    setting, inspect = _describe_source(recipe, asset.family, rows["source"][0].as_py() if len(rows) else "")
 
     def fill(found: re.Match[str]) -> str:
         words = {"source": setting, "inspect": inspect}
-        return words.get(found["path"]) or change(recipe, found["path"], found["value"])
+        return words.get(found["path"]) or format_change(recipe, found["path"], found["value"])
 
-    return _PLACEHOLDER.sub(fill, next((_HINTS[key] for key in keys if key in _HINTS), _DATA))
+    return _PLACEHOLDER.sub(fill, next((_HINTS[key] for key in keys if key in _HINTS), _DEFAULT_HINT))
 
 
-def _for_score(recipe: Recipe, path: str, rejected: pa.ChunkedArray) -> str:
-    values, least = rejected.to_numpy(), present(recipe, f"{path}.min")
+def _advise_on_score(recipe: Recipe, path: str, rejected: pa.ChunkedArray) -> str:
+    values, least = rejected.to_numpy(), read_setting(recipe, f"{path}.min")
     is_low = least is not None and bool(values[0] < least)
-    return "Set " + change(recipe, f"{path}.{'min' if is_low else 'max'}", _admitting(values, is_low, 0.0))
+    return "Set " + format_change(
+        recipe, f"{path}.{'min' if is_low else 'max'}", _median_limit(values, is_low, 0.0)
+    )
 
 
-def for_captions(recipe: Recipe, record: str = "") -> str:
+def advise_on_captions(recipe: Recipe, record: str = "") -> str:
     """Return advice on how to get captions for text-to-image records that have none.
 
     Args:
         record: the name of one such record. It identifies the affected part if the source is a mix.
     """
-    setting, inspect = _source(recipe, "t2i", record)
+    setting, inspect = _describe_source(recipe, "t2i", record)
     model = f"--set vlm.kind=transformers --set vlm.model={SUGGESTED_MODEL}"
     if isinstance(recipe.vlm, Asked):
         model = "--set vlm.fill_captions=true"
@@ -179,14 +187,14 @@ def for_captions(recipe: Recipe, record: str = "") -> str:
     return f"Let a model write them: {model}. {existing}"
 
 
-def change(recipe: Recipe, path: str, value: object = None) -> str:
+def format_change(recipe: Recipe, path: str, value: object = None) -> str:
     """Format a suggested setting with its current value: `curation.t2i.filters.min_side=32 (now 64)`."""
-    now = present(recipe, path)
+    now = read_setting(recipe, path)
     shown = now if isinstance(now, str) else json.dumps(now).removesuffix(".0")
     return f"{path}{'' if value is None else f'={value}'} (now {shown})"
 
 
-def present(recipe: Recipe, path: str) -> Any:
+def read_setting(recipe: Recipe, path: str) -> Any:
     """Return the current value of a recipe's setting or section, given its dotted path."""
     node: Any = recipe
     for key in path.split("."):
@@ -194,7 +202,7 @@ def present(recipe: Recipe, path: str) -> Any:
     return node
 
 
-def _limits_for(
+def _relax_limits(
     rows: pa.Table, reason: str | None, rules: Sequence[Rule], limits: BaseModel
 ) -> dict[str, float]:
     """Return relaxed limits, by setting name, with which some of the rejected rows would pass all rules.
@@ -212,7 +220,7 @@ def _limits_for(
         if rule.beyond(values[measured], limit).all():
             if not (finite := values[measured & np.isfinite(values)]).size:
                 return {}
-            limit = changes[rule.setting] = _admitting(finite, rule.setting.startswith("min_"), limit)
+            limit = changes[rule.setting] = _median_limit(finite, rule.setting.startswith("min_"), limit)
         left &= ~rule.beyond(values, limit)
     with suppress(ValidationError):
         type(limits).model_validate(dict(limits) | changes)
@@ -220,7 +228,7 @@ def _limits_for(
     return {}
 
 
-def _admitting(values: npt.NDArray[np.float64], is_minimum: bool, like: float) -> float:
+def _median_limit(values: npt.NDArray[np.float64], is_minimum: bool, like: float) -> float:
     """Return a lower or upper limit that at least half of the values satisfy.
 
     The limit is rounded to an integer if `like` is an integer, and otherwise to two significant digits.
@@ -232,7 +240,7 @@ def _admitting(values: npt.NDArray[np.float64], is_minimum: bool, like: float) -
     return int(limit) if limit == int(limit) else float(limit)
 
 
-def _source(recipe: Recipe, family: str, record: str) -> tuple[str, str]:
+def _describe_source(recipe: Recipe, family: str, record: str) -> tuple[str, str]:
     """Return the recipe key of a record's source, and a hint on how to inspect that source."""
     family = BUILT_FROM.get(family, family)
     family = "t2i" if getattr(recipe.sources, family) in (None, "t2i") else family

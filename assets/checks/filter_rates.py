@@ -39,11 +39,11 @@ def _has_input(output: Published) -> Verdict:
     columns = ["metadata"] if plugin.of == "metadata" else list(_TEXTS)
     rows = read_table(storage.join(folder, CATALOGUE), ["status", *columns]).to_pylist()
     found = [one for row in rows if row["status"] == "kept" for one in map(row.get, columns) if one]
-    problem = _missing(output, found) if output.manifest.counts.total else None
+    problem = _describe_missing_input(output, found) if output.manifest.counts.total else None
     return Verdict(not problem, printable(problem or f"{len(found)} records have the plug-in's input"))
 
 
-def _missing(output: Published, found: list[str]) -> str | None:
+def _describe_missing_input(output: Published, found: list[str]) -> str | None:
     """Return a warning if the texts or metadata in `found` lack what the plug-in scores, or else None."""
     plugin, total = output.settings.plugin, output.manifest.counts.total
     keys = sorted({key for one in found[:100] for key in json.loads(one)}) if plugin.of == "metadata" else []

@@ -15,7 +15,7 @@ import numpy.typing as npt
 import pyarrow as pa
 
 from nextscale.assets.checks import Check, Published, Verdict
-from nextscale.assets.checks.advice import change, present
+from nextscale.assets.checks.advice import format_change, read_setting
 from nextscale.infra.document import Family
 from nextscale.infra.families import FAMILY_SPECS
 from nextscale.jobs.recipe import Recipe
@@ -44,7 +44,7 @@ def admitted(keys: Iterable[str], recipe: Recipe) -> Iterator[str]:
             MEASURED_BY[key][1],
         )
         name = min(sides, key=sides.__getitem__, default=None)
-        if name is not None and (least := present(recipe, setting)) < sides[name]:
+        if name is not None and (least := read_setting(recipe, setting)) < sides[name]:
             what = f"{setting}: {least} admits images that level {name} may leave out as too_small"
             yield f"{what}, below {sides[name]} pixels. `nextscale run --select {key}` counts them"
 
@@ -65,7 +65,7 @@ def _side_needed(level: Level) -> int:
     return math.ceil(float(_sizes_of(level).min(axis=1).max()) / MAX_ENLARGEMENT)
 
 
-def _too_small(images: Sizes, level: Level) -> int:
+def _count_too_small(images: Sizes, level: Level) -> int:
     """Count the images that token extraction will reject as too small for a level.
 
     Extraction resizes each image to the scale schedule with the nearest aspect ratio.
@@ -82,7 +82,7 @@ def _sizes_of(level: Level) -> Sizes:
     return np.array([(schedule.width, schedule.height) for schedule in level.schedules()], np.float64)
 
 
-def _generated(rows: pa.Table) -> Sizes:
+def _target_image_sizes(rows: pa.Table) -> Sizes:
     """Return the width and height of each row's image. For an edit, this is the size of the result image."""
     sides: list[Sequence[int | list[int]]] = [rows[name].to_pylist() for name in ("width", "height")]
     return np.array(
@@ -96,8 +96,8 @@ def _large_enough(output: Published) -> Verdict:
     recipe, key = output.context.recipe, output.context.asset.key
     if not (levels := _levels(key, recipe)) or not output.manifest.counts.kept:
         return Verdict(True, "no stage trains on generating these images")
-    images = _generated(output.kept())
-    counts = {name: number for name in levels if (number := _too_small(images, recipe.levels[name]))}
+    images = _target_image_sizes(output.kept())
+    counts = {name: number for name in levels if (number := _count_too_small(images, recipe.levels[name]))}
     if not counts:
         return Verdict(True, f"{len(images):,} records are large enough for level {', '.join(levels)}")
     name = min(counts, key=lambda one: recipe.levels[one].pixels)
@@ -108,14 +108,14 @@ def _large_enough(output: Published) -> Verdict:
     fixes = [f"Use images with a shorter side of {side} pixels or more"]
     smaller = (n for n in range((level.scales or 1) - 1, 0, -1) if level.schedule == "table14")
     if scales := next(
-        (n for n in smaller if not _too_small(images, level.model_copy(update={"scales": n}))), None
+        (n for n in smaller if not _count_too_small(images, level.model_copy(update={"scales": n}))), None
     ):
         fixes.append(
             f"or train on all at a lower resolution with levels.{name}.scales={scales} (now {level.scales})"
         )
     # Suggest rejecting the images only if no other level can use them.
     if len(counts) == len(levels) and counts[name] < len(images):
-        fixes.append(f"or reject them in curation with {change(recipe, MEASURED_BY[key][1], side)}")
+        fixes.append(f"or reject them in curation with {format_change(recipe, MEASURED_BY[key][1], side)}")
     return Verdict(False, f"{what}. {', '.join(fixes)}", {f"too_small/{one}": n for one, n in counts.items()})
 
 

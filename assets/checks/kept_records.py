@@ -8,23 +8,23 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Sequence
 
-from nextscale.assets.checks import Check, Checked, Published, Verdict
+from nextscale.assets.checks import Check, CheckedAsset, Published, Verdict
 from nextscale.assets.checks.advice import advise
 from nextscale.infra.catalogue import Counts
 from nextscale.infra.manifest import read_manifest
 from nextscale.infra.terminal_text import printable
 from nextscale.jobs.recipe import Recipe
 
-_MOST_REASONS = 3
+_MAX_REASONS = 3
 
 
-def is_derived(asset: Checked, recipe: Recipe) -> bool:
+def is_derived(asset: CheckedAsset, recipe: Recipe) -> bool:
     """Return whether a stage derives its records from other curated data, instead of from its own source."""
     family = _family(asset)
     return asset.family != family or not _has_source(family, recipe)
 
 
-def is_needed(asset: Checked, recipe: Recipe) -> bool:
+def is_needed(asset: CheckedAsset, recipe: Recipe) -> bool:
     """Return whether the project requires a stage to keep at least one record.
 
     This is true if the stage curates a source. It is also true for a derived stage whose family is in a
@@ -35,7 +35,7 @@ def is_needed(asset: Checked, recipe: Recipe) -> bool:
     return not is_derived(asset, recipe) or (family in mixed and not _has_source(family, recipe))
 
 
-def _family(asset: Checked) -> str:
+def _family(asset: CheckedAsset) -> str:
     return (asset.inputs[0] if asset.group == "tokens" else asset.key).partition("/")[0]
 
 
@@ -43,7 +43,7 @@ def _has_source(family: str, recipe: Recipe) -> bool:
     return getattr(recipe.sources, family, None) not in (None, "t2i")
 
 
-def all_empty(output: Published) -> list[Published]:
+def outputs_if_all_empty(output: Published) -> list[Published]:
     """Return an asset's outputs for all drops if they are all finished and empty, or else an empty list."""
     if output.manifest.counts.kept or output.context is None:
         return []
@@ -55,19 +55,19 @@ def all_empty(output: Published) -> list[Published]:
     return found[::-1]
 
 
-def why_empty(outputs: Sequence[Published]) -> str:
+def explain_empty(outputs: Sequence[Published]) -> str:
     """Return a message that explains why a stage's outputs kept no record, and suggests a fix.
 
     The message is empty if an earlier stage passed on no records.
     """
-    if not (fed := [output for output in outputs if _was_fed(output)]):
+    if not (fed := [output for output in outputs if _received_records(output)]):
         return ""
     counts = sum((output.manifest.counts for output in fed), Counts())
     drops = f" in {len(outputs):,} drops" if len(outputs) > 1 else ""
     if not counts.total:
         return f"there is no record{drops}. {advise(fed[0], None)}"
     reasons = Counter(counts.rejected) + Counter(errored=counts.errored)
-    most = ", ".join(f"{reason} {number:,}" for reason, number in reasons.most_common(_MOST_REASONS))
+    most = ", ".join(f"{reason} {number:,}" for reason, number in reasons.most_common(_MAX_REASONS))
     # Most records are `not_chosen` even when all goes well, so prefer any other reason.
     cause = max(reasons, key=lambda reason: (reason != "not_chosen", reasons[reason]))
     output = max(fed, key=lambda one: one.manifest.counts.rejected.get(cause, one.manifest.counts.errored))
@@ -79,7 +79,7 @@ def why_empty(outputs: Sequence[Published]) -> str:
     return printable(f"kept {none}{drops}: {most}; for example {example}. {fix}")
 
 
-def _was_fed(output: Published) -> bool:
+def _received_records(output: Published) -> bool:
     """Return whether a stage received any records, or reads raw data directly."""
     assert output.context is not None
     first = output.context.asset.inputs[0]
@@ -94,13 +94,13 @@ def _keeps_records(output: Published) -> Verdict:
         return Verdict(True, counts.describe())
     if not is_needed(context.asset, context.recipe):
         return Verdict(True, "nothing is kept, but no training needs this stage")
-    why = why_empty(all_empty(output))
+    why = explain_empty(outputs_if_all_empty(output))
     return Verdict(not why, why or "nothing is kept here, but another drop may keep something")
 
 
 def _not_empty(output: Published) -> Verdict:
     counts = output.manifest.counts
-    why = "" if counts.kept or output.context is None else why_empty([output])
+    why = "" if counts.kept or output.context is None else explain_empty([output])
     return Verdict(not why, why or counts.describe())
 
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from nextscale.assets.checks.advice import for_captions
+from nextscale.assets.checks.advice import advise_on_captions
 from nextscale.infra.errors import UserError
 from nextscale.jobs.recipe import Recipe
 from nextscale.jobs.sources.caption_probe import count_captionless
@@ -30,4 +30,4 @@ def require_captions(recipe: Recipe, home: str) -> None:
     drops = list(raw_outputs(recipe, home, "t2i").values())
     if images := count_captionless(recipe.sources.t2i, drops, recipe.curation.t2i.filters.max_bytes):
         what = f"no caption was found for any of {images:,} images"
-        raise UserError(what, "sources.t2i", for_captions(recipe))
+        raise UserError(what, "sources.t2i", advise_on_captions(recipe))

@@ -8,7 +8,7 @@ from __future__ import annotations
 from nextscale.assets.compat.first_release import VERSION
 from nextscale.assets.compat.first_release.adoption import mark_rebuilt
 from nextscale.assets.compat.first_release.fingerprints import LATER_STAGE
-from nextscale.assets.home.dagster_records import CHECKS_TAG, Record
+from nextscale.assets.home.dagster_records import CHECKS_TAG, MaterializationRecord
 from nextscale.assets.home.history.recipes import recipe_id
 from nextscale.assets.home.locate import Place
 from nextscale.assets.home.project import Project
@@ -34,7 +34,7 @@ def can_be_checked(place: Place) -> bool:
     return place.older != VERSION
 
 
-def is_exempt_from_checks(place: Place, last: Record | None) -> bool:
+def is_exempt_from_checks(place: Place, last: MaterializationRecord | None) -> bool:
     """Return whether an output is accepted without running its checks.
 
     This applies to a legacy output, which the current checks cannot read, unless a check has failed on it.

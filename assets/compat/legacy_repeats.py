@@ -21,11 +21,11 @@ def explain_legacy_repeat(project: Project, asset: JobAsset, then: Origin | None
         then: the origin of a legacy output of the asset, or None for an output without a recorded origin.
         now: the origin of the output that the job would write.
     """
-    is_repeat = _is_old_recipe_of(project, asset) and not (then and _has_forgotten(project, then, now))
+    is_repeat = _has_legacy_settings(project, asset) and not (then and _has_forgotten(project, then, now))
     return f"nextscale {VERSION} made it" if is_repeat else ""
 
 
-def _is_old_recipe_of(project: Project, asset: JobAsset) -> bool:
+def _has_legacy_settings(project: Project, asset: JobAsset) -> bool:
     """Return whether an asset and all its upstream assets still have the settings of the 0.1.0 recipe.
 
     The result is False if the user has ever asked to rebuild the asset.

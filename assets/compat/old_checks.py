@@ -25,7 +25,7 @@ _REPLACED: dict[str, dict[str, tuple[str, ...]]] = {
 def old_check_specs(asset: str, key: dg.AssetKey) -> list[dg.AssetCheckSpec]:
     """Return Dagster's specs for an asset's deprecated check names. `key` is the asset's key in Dagster."""
     return [
-        dg.AssetCheckSpec(old, asset=key, description=_deprecated(new), blocking=True)
+        dg.AssetCheckSpec(old, asset=key, description=_deprecation_note(new), blocking=True)
         for old, new in _REPLACED.get(asset, {}).items()
     ]
 
@@ -38,12 +38,12 @@ def old_check_results(key: str, verdicts: Sequence[tuple[Check, Verdict]]) -> li
             check_name=old,
             passed=all(by_name[name].passed for name in new),
             severity=dg.AssetCheckSeverity.ERROR,
-            description=f"{'; '.join(by_name[name].why for name in new)}. {_deprecated(new)}",
+            description=f"{'; '.join(by_name[name].why for name in new)}. {_deprecation_note(new)}",
             metadata={figure: value for name in new for figure, value in by_name[name].figures.items()},
         )
         for old, new in _REPLACED.get(key, {}).items()
     ]
 
 
-def _deprecated(new: Sequence[str]) -> str:
+def _deprecation_note(new: Sequence[str]) -> str:
     return f"Deprecated: use {' and '.join(new)}, whose result this repeats."

@@ -13,7 +13,7 @@ from functools import cache
 from typing import Any
 
 from nextscale.assets.checks import Check, Published, ThresholdCheck, Verdict, no_problems
-from nextscale.assets.data_cards.publishable import origin_of, plugin_in_words, public_settings
+from nextscale.assets.data_cards.publishable import describe_plugin, describe_source, public_settings
 from nextscale.assets.job_asset import JobAsset
 from nextscale.infra.manifest import read_manifest
 from nextscale.jobs.curate.redaction.settings import Redaction
@@ -24,8 +24,8 @@ from nextscale.jobs.sources.settings import PACE, Mix, UrlSource
 
 Assets = Mapping[str, JobAsset]
 
-_TOLD_ELSEWHERE = dict.fromkeys(("source", "scores", "redact", "order", "words"), True)
-_OF_PACKING = {"held_out", "max_tokens", "oversize", "repeats", "repeat_scarce"}
+_SHOWN_ELSEWHERE = dict.fromkeys(("source", "scores", "redact", "order", "words"), True)
+_SHOWN_PACKING_KEYS = {"held_out", "max_tokens", "oversize", "repeats", "repeat_scarce"}
 
 
 def assets(recipe: Recipe, stage: str, earlier: Sequence[JobAsset]) -> list[JobAsset]:
@@ -41,12 +41,12 @@ def card_asset(recipe: Recipe, stage: str, earlier: Sequence[JobAsset]) -> JobAs
     """Build the data card asset of a training stage, even if the recipe has `data_cards` turned off."""
     known = {asset.key: asset for asset in earlier}
     packs = known[f"packs/{stage}"]
-    passed = set(_before(packs, known))
+    passed = set(_upstream_keys(packs, known))
     steps = [asset for asset in earlier if asset.key in passed]
     licensed_by = {
-        one.key: _licensor(recipe, one, known)
+        one.key: _licence_asset_key(recipe, one, known)
         for tokens in packs.records_from
-        for one in _by_drop(known[known[tokens].inputs[0]], known)
+        for one in _per_drop_assets(known[known[tokens].inputs[0]], known)
     }
     settings = cache(lambda: _settings(recipe, stage, steps, licensed_by))
     return JobAsset(
@@ -73,30 +73,30 @@ def dataset_settings(recipe: Recipe, documents: str, assets: Sequence[JobAsset])
         assets: all assets of the recipe.
     """
     known = {asset.key: asset for asset in assets}
-    passed = set(_before(known[documents], known))
+    passed = set(_upstream_keys(known[documents], known))
     return _settings(recipe, "", [asset for asset in assets if asset.key in passed], {})
 
 
-def _made_from(asset: JobAsset, known: Assets) -> list[JobAsset]:
+def _record_inputs(asset: JobAsset, known: Assets) -> list[JobAsset]:
     """Return the input assets whose records an asset processes further."""
     return [known[key] for key in asset.records_from or asset.inputs[:1] if key in known]
 
 
-def _before(asset: JobAsset, known: Assets) -> Iterator[str]:
+def _upstream_keys(asset: JobAsset, known: Assets) -> Iterator[str]:
     """Yield an asset's key, and then the keys of all upstream assets that its records passed through."""
     yield asset.key
-    for one in _made_from(asset, known):
-        yield from _before(one, known)
+    for one in _record_inputs(asset, known):
+        yield from _upstream_keys(one, known)
 
 
-def _by_drop(documents: JobAsset, known: Assets) -> list[JobAsset]:
+def _per_drop_assets(documents: JobAsset, known: Assets) -> list[JobAsset]:
     """Return the assets that list a dataset's documents per drop: the asset itself, or its inputs."""
     if documents.partitioning == "drop":
         return [documents]
-    return [one for one in _made_from(documents, known) if one.partitioning == "drop"]
+    return [one for one in _record_inputs(documents, known) if one.partitioning == "drop"]
 
 
-def _licensor(recipe: Recipe, documents: JobAsset, known: Assets) -> str:
+def _licence_asset_key(recipe: Recipe, documents: JobAsset, known: Assets) -> str:
     """Return the key of the asset that knows the licences of a dataset's documents.
 
     This is the family's licence score if it has one, and otherwise the stage that stores the source's
@@ -105,7 +105,7 @@ def _licensor(recipe: Recipe, documents: JobAsset, known: Assets) -> str:
     for name, score in _scores(recipe, documents.family).items():
         if score._label == "licence":
             return score_key(documents.family, name)
-    return next(key for key in _before(documents, known) if key.endswith(("/scored", "/checked")))
+    return next(key for key in _upstream_keys(documents, known) if key.endswith(("/scored", "/checked")))
 
 
 def _scores(recipe: Recipe, family: str) -> Mapping[str, Score]:
@@ -132,7 +132,7 @@ def _settings(
             for name, one in (section.portions if section else {}).items()
         },
         sources=[
-            SourcePart(family=family, part=part, kind=one.kind, origin=origin_of(one))
+            SourcePart(family=family, part=part, kind=one.kind, origin=describe_source(one))
             for family, source in sources.items()
             for part, one in _parts(source).items()
         ],
@@ -172,9 +172,11 @@ def _step(recipe: Recipe, asset: JobAsset) -> Step:
     if asset.group == "tokens":
         return Step(key=asset.key, description=asset.description, filters=[], settings={})
     settings: Any = asset.settings(recipe, None)
-    filters, told = list[Filter](), public_settings(settings, {**asset.thresholds, **_TOLD_ELSEWHERE})
+    filters, told = list[Filter](), public_settings(settings, {**asset.thresholds, **_SHOWN_ELSEWHERE})
     if asset.group == "packing":
-        told = {key: text for key, text in public_settings(settings.packing).items() if key in _OF_PACKING}
+        told = {
+            key: text for key, text in public_settings(settings.packing).items() if key in _SHOWN_PACKING_KEYS
+        }
     for check in (check for check in asset.checks if isinstance(check, ThresholdCheck)):
         limits = defaultdict[tuple[str, str], dict[str, Any]](dict)
         for rule in check.rules:
@@ -186,7 +188,7 @@ def _step(recipe: Recipe, asset: JobAsset) -> Step:
         ]
     family = asset.key.partition("/")[0]
     for name, bounds in getattr(settings, "scores", {}).items():
-        measure = plugin_in_words(_scores(recipe, family)[name])
+        measure = describe_plugin(_scores(recipe, family)[name])
         filters.append(Filter(reason=name, measure=measure, limit=_limit(bounds.min, bounds.max)))
     for part, one in _parts(settings.source).items() if asset.key.endswith("/fetched") else ():
         own = public_settings(one.fetch, dict.fromkeys(PACE, True)) if isinstance(one, UrlSource) else {}
@@ -207,11 +209,11 @@ def _redaction(redact: Redaction | None) -> str | None:
     return f"In curated texts, placeholders replace {' and '.join(kinds)}. Text in images is not redacted."
 
 
-def _complete(output: Published) -> Verdict:
+def _check_complete(output: Published) -> Verdict:
     (packs,) = output.inputs[f"packs/{output.settings.stage}"]
     packed, told = read_manifest(packs).counts.kept, output.manifest.counts.kept
     problems = [] if packed == told else [f"the packs have {packed} documents, the card has {told}"]
     return no_problems(problems, f"{told} documents, as in the packs", documents=told)
 
 
-_COMPLETE = Check("describes_all", "The card counts every packed document once.", _complete)
+_COMPLETE = Check("describes_all", "The card counts every packed document once.", _check_complete)

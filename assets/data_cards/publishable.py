@@ -21,13 +21,13 @@ from nextscale.jobs.vlm.settings import Asked
 _WORDS = re.compile(r"[\w .,+-]{1,80}")
 _MODEL = re.compile(r"\w[\w.-]*(/[\w.-]+)?(@\w+)?")
 _DATASET = re.compile(r"hf://datasets/([\w.-]+/[\w.-]+)(@\w+)?(/.*)?")
-_MOST_ITEMS = 12
+_MAX_ITEMS = 12
 
 _LOCAL = "local files"
 _HUB = "hf-hub:"
 
 
-def origin_of(source: OneSource) -> str:
+def describe_source(source: OneSource) -> str:
     """Return a publishable description of where a source's data comes from, such as "local files".
 
     The names of folders and buckets are left out, because they may identify people and projects.
@@ -43,7 +43,7 @@ def origin_of(source: OneSource) -> str:
     return f"the web, by URLs in {place}" if isinstance(source, UrlSource) else place
 
 
-def plugin_in_words(plugin: Plugin) -> str:
+def describe_plugin(plugin: Plugin) -> str:
     """Return a publishable description of a plug-in: its target and, for a built-in score, its options.
 
     The options of other plug-ins are left out, because they may contain API keys.
@@ -84,7 +84,7 @@ def _fields(section: BaseModel, exclude: Any) -> Iterator[tuple[str, str]]:
             yield name, _target(value)
         elif isinstance(value, BaseModel):
             yield from ((f"{name}.{key}", text) for key, text in _fields(value, below))
-        elif text := _plain(value):
+        elif text := _format_plain_value(value):
             yield name, text
 
 
@@ -92,7 +92,7 @@ def _model(name: str) -> str:
     return name if _MODEL.fullmatch(name) and not is_own_path(name) else _LOCAL
 
 
-def _plain(value: Any) -> str | None:
+def _format_plain_value(value: Any) -> str | None:
     """Format a value as text, or return None if it is empty, long, or not only numbers and plain words."""
     if isinstance(value, bool):
         return str(value).lower()
@@ -100,10 +100,10 @@ def _plain(value: Any) -> str | None:
         return f"{value:.12g}"
     if isinstance(value, str):
         return value if _WORDS.fullmatch(value) else None
-    if not isinstance(value, list | tuple | dict) or len(value) > _MOST_ITEMS:
+    if not isinstance(value, list | tuple | dict) or len(value) > _MAX_ITEMS:
         return None
     if isinstance(value, dict):
         is_flat = all(isinstance(one, int | float) for one in value.values())
-        value = [f"{key} {_plain(one)}" for key, one in value.items()] if is_flat else []
-    texts = [text for one in value if (text := _plain(one))]
+        value = [f"{key} {_format_plain_value(one)}" for key, one in value.items()] if is_flat else []
+    texts = [text for one in value if (text := _format_plain_value(one))]
     return f"[{', '.join(texts)}]" if texts and len(texts) == len(value) else None

@@ -19,14 +19,14 @@ from nextscale.jobs.evaluate.settings import CAPTIONS
 from nextscale.jobs.tokenizer.settings import Level
 from nextscale.jobs.train.settings import Previews
 
-WATCHED = "nextscale.jobs.evaluate.watched:run"
+PREVIEW_JOB = "nextscale.jobs.evaluate.watched:run"
 """The entry point of the training job that also generates preview images. Stages with `previews` use it."""
 
-_MUCH = 0.25
+_HEAVY_CROP_FRACTION = 0.25
 """The fraction of an image's area that cropping may remove before the image is counted in a warning."""
 
 
-def some_captioned(locator: Locator, drops: Drops) -> list[str]:
+def sample_captioned_folders(locator: Locator, drops: Drops) -> list[str]:
     """Return the folders of the finished `t2i/captioned` outputs for a few evenly spaced drops.
 
     These are the same drops that an evaluation with `prompts: captions` reads.
@@ -65,17 +65,20 @@ def describe_data(place: Place, locator: Locator, captioned: list[str]) -> Itera
         if folders and (sheet := Output(folders[0]).pictures().get("decoded_back")):
             yield f"{key.removeprefix('tokens/')} as the model will see it: {sheet}"
     if captioned and "tokens/t2i" in packs.upstream:
-        yield from _cropped(captioned[0], stage.level, recipe.levels[stage.level])
+        yield from _describe_cropping(captioned[0], stage.level, recipe.levels[stage.level])
 
 
-def _cropped(captioned: str, name: str, level: Level) -> Iterator[str]:
+def _describe_cropping(captioned: str, name: str, level: Level) -> Iterator[str]:
     table = read_table(storage.join(captioned, CATALOGUE), ["status", "width", "height"])
     kept = table.filter(pc.equal(table["status"], "kept"))
     widths, heights = (kept[side].to_numpy().astype(float) for side in ("width", "height"))
     ratios = np.array([one.width / one.height for one in level.schedules()])
     lost = 1 - np.exp(-np.abs(np.log((widths / heights)[:, None] / ratios)).min(axis=1))
-    if count := int((lost > _MUCH).sum()):
-        some = f"{count:,} of {len(kept):,} images lose over {_MUCH:.0%} of their area in the centre crop"
+    if count := int((lost > _HEAVY_CROP_FRACTION).sum()):
+        some = (
+            f"{count:,} of {len(kept):,} images lose over {_HEAVY_CROP_FRACTION:.0%} of their area "
+            "in the centre crop"
+        )
         if level.pad:
             yield f"{some}, unless their background is plain: then they are padded"
         else:

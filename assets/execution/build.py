@@ -20,7 +20,12 @@ from nextscale.assets.checks import Check, Verdict
 from nextscale.assets.compat.legacy_outputs import is_exempt_from_checks, is_stand_in, retire_legacy_outputs
 from nextscale.assets.compat.old_checks import old_check_results, old_check_specs
 from nextscale.assets.execution.at_launch import as_launched, form, with_given
-from nextscale.assets.execution.before_training import WATCHED, describe_data, some_captioned, with_previews
+from nextscale.assets.execution.before_training import (
+    PREVIEW_JOB,
+    describe_data,
+    sample_captioned_folders,
+    with_previews,
+)
 from nextscale.assets.execution.canceling import mark_canceling
 from nextscale.assets.execution.gpu_setup import check_gpu_setup_of
 from nextscale.assets.execution.memory_check import check_gpus_of, fitted_to_gpus
@@ -290,7 +295,7 @@ def _prepare_job(
     spec, job = fitted_to_gpus(project, asset, spec, report), asset.job
     if isinstance(settings, TrainSettings):
         spec = _inspect_training_data(spec, place, project, context.instance, report)
-        job = WATCHED if spec.settings.previews else job
+        job = PREVIEW_JOB if spec.settings.previews else job
     require_named(project, settings)
     spec = shipped(project.home, spec)
     models = revisions(project.home, settings)
@@ -305,7 +310,7 @@ def _inspect_training_data(
     """Log a description of a training's data, and return its spec with the settings of its previews."""
     drops = find_drops(project, instance)
     locator = Locator(project, drops, recall=True)
-    captioned = some_captioned(locator, drops)
+    captioned = sample_captioned_folders(locator, drops)
     for line in describe_data(place, locator, captioned):
         report.log(line)
     return with_previews(spec, locator, captioned)

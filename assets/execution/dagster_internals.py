@@ -19,7 +19,7 @@ from dagster._config import ConfigType, ConfigTypeKind, PostProcessingError
 from dagster._core.remote_origin import RegisteredCodeLocationOrigin, RemoteRepositoryOrigin
 from dagster._utils.interrupts import check_captured_interrupt as check_captured_interrupt
 
-_MOST_ENGINES = 16
+_MAX_ENGINES = 16
 
 
 class ConvertedType(ConfigType):
@@ -40,7 +40,7 @@ class ConvertedType(ConfigType):
             raise PostProcessingError(str(error)) from None
 
 
-def listing_runs_under(
+def with_code_location(
     instance: dg.DagsterInstance, location: str, repository: str, job: str
 ) -> dg.DagsterInstance:
     """Return a view of a Dagster instance whose new runs are attributed to a job in a code location.
@@ -87,7 +87,7 @@ def reuse_sqlite_engines() -> None:
 
     def create_engine(url: str, **options: Any) -> Any:
         engines[url] = engine = engines.pop(url, None) or create(url, **options)
-        if len(engines) > _MOST_ENGINES:  # Each run has its own database, so the cache must be bounded.
+        if len(engines) > _MAX_ENGINES:  # Each run has its own database, so the cache must be bounded.
             engines.popitem(last=False)
         return engine
 

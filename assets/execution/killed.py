@@ -30,7 +30,7 @@ _process = ExitStack()
 def living(instance: dg.DagsterInstance, run_id: str) -> AbstractContextManager[int]:
     """Return a context manager that holds a run's liveness file, which shows that its process is alive."""
     # After an error such as a full disk, Dagster may have been unable to record the end of the run.
-    return show_life(_signs(instance) / run_id, keep_on_error=True)
+    return show_life(_liveness_folder(instance) / run_id, keep_on_error=True)
 
 
 def find_killed_runs(instance: dg.DagsterInstance) -> set[str]:
@@ -38,7 +38,7 @@ def find_killed_runs(instance: dg.DagsterInstance) -> set[str]:
 
     This writes nothing.
     """
-    return {sign.name for sign in find_dead(_signs(instance))}
+    return {sign.name for sign in find_dead(_liveness_folder(instance))}
 
 
 def end_killed_runs(instance: dg.DagsterInstance) -> list[str]:
@@ -47,7 +47,7 @@ def end_killed_runs(instance: dg.DagsterInstance) -> list[str]:
     This includes runs that were started on other machines.
     """
     ended = []
-    for sign in find_dead(_signs(instance)):
+    for sign in find_dead(_liveness_folder(instance)):
         # Query the runs only after the process is known to be dead, so that a run that it finished is not
         # included.
         for run in instance.get_runs(dg.RunsFilter(statuses=_UNFINISHED)):
@@ -59,7 +59,7 @@ def end_killed_runs(instance: dg.DagsterInstance) -> list[str]:
     return ended
 
 
-class _LivingExecutor(dg.Executor):
+class _LivenessExecutor(dg.Executor):
     """A wrapper around a Dagster executor that holds the run's liveness file while the process is alive."""
 
     def __init__(self, executor: dg.Executor) -> None:
@@ -87,8 +87,8 @@ def living_executor(context: dg.InitExecutorContext) -> dg.Executor:
     """
     create = dg.in_process_executor.executor_creation_fn
     assert create is not None
-    return _LivingExecutor(create(context))
+    return _LivenessExecutor(create(context))
 
 
-def _signs(instance: dg.DagsterInstance) -> Path:
+def _liveness_folder(instance: dg.DagsterInstance) -> Path:
     return Path(instance.root_directory, "alive")

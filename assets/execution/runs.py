@@ -8,7 +8,7 @@ from typing import Any
 import dagster as dg
 
 from nextscale.assets.execution.canceling import canceling_on_request
-from nextscale.assets.execution.dagster_internals import listing_runs_under
+from nextscale.assets.execution.dagster_internals import with_code_location
 from nextscale.assets.execution.killed import living
 
 LOCATION = "nextscale.pipelines.definitions"
@@ -38,7 +38,7 @@ def execute(
     with living(instance, run_id), canceling_on_request(instance, run_id, parent):
         dg.define_asset_job(name, keys).resolve(graph).execute_in_process(
             _QUIET,
-            listing_runs_under(instance, *place, name),
+            with_code_location(instance, *place, name),
             partition,
             # Without this selection, "Re-execute" would build all assets of the Dagster job.
             asset_selection=keys,

@@ -25,7 +25,7 @@ from nextscale.infra.manifest import read_manifest
 from nextscale.jobs.recipe import Recipe
 from nextscale.jobs.sources.discover import discover, inventory_of, raw_asset, raw_outputs
 
-_AT_ONCE = 10_000
+_PARTITIONS_PER_CALL = 10_000
 """The maximum number of partitions that are added to Dagster in one call.
 
 Dagster adds them in one SQL statement, in which SQLite may allow only 32,766 values.
@@ -112,8 +112,10 @@ def _list_drops_in_use(instance: dg.DagsterInstance) -> set[str]:
 
 
 def _add_drops(project: Project, instance: dg.DagsterInstance, family: Family, drops: list[str]) -> None:
-    for start in range(0, len(drops), _AT_ONCE):
-        instance.add_dynamic_partitions(project.namespace.drops(family), drops[start : start + _AT_ONCE])
+    for start in range(0, len(drops), _PARTITIONS_PER_CALL):
+        instance.add_dynamic_partitions(
+            project.namespace.drops(family), drops[start : start + _PARTITIONS_PER_CALL]
+        )
 
 
 def _report_listings(project: Project, instance: dg.DagsterInstance, family: Family) -> None:

@@ -17,7 +17,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Protocol
 
 from nextscale.assets.compat.legacy_home import list_legacy_drops
-from nextscale.assets.home.locate import _in_order, find_drops, latest, latest_by_partition
+from nextscale.assets.home.locate import _sort_drops, find_drops, latest, latest_by_partition
 from nextscale.assets.home.project import Project
 from nextscale.assets.partitions import FAMILIES, Drops
 from nextscale.infra.settings import default_history
@@ -40,7 +40,7 @@ SELECT asset_key, partition, event FROM event_logs WHERE id IN (
 
 
 @dataclass(frozen=True)
-class Record:
+class MaterializationRecord:
     """The partition, tags and fingerprint of a Dagster materialisation, without its images and metrics."""
 
     partition: str | None
@@ -57,10 +57,10 @@ class Records(Protocol):
     def drops(self) -> Drops:
         """Return the ordered drops that the last discovery found for each family."""
 
-    def latest(self, asset: str, partition: str | None) -> Record | None:
+    def latest(self, asset: str, partition: str | None) -> MaterializationRecord | None:
         """Return the latest materialisation of a partition, or of the asset if `partition` is None."""
 
-    def latest_by_partition(self, asset: str) -> Iterable[Record]:
+    def latest_by_partition(self, asset: str) -> Iterable[MaterializationRecord]:
         """Return the latest materialisation of each partition of an asset."""
 
 
@@ -74,19 +74,19 @@ class InstanceRecords:
         """Return each family's ordered drops, from the pinned listings or else from the last discovery."""
         return find_drops(self._project, self._instance)
 
-    def latest(self, asset: str, partition: str | None) -> Record | None:
+    def latest(self, asset: str, partition: str | None) -> MaterializationRecord | None:
         """Return the latest materialisation of a partition, or of the asset if `partition` is None."""
         event = latest(self._instance, self._namespace.key(asset), partition)
-        return _of_event(event) if event else None
+        return _record_from_event(event) if event else None
 
-    def latest_by_partition(self, asset: str) -> Iterable[Record]:
+    def latest_by_partition(self, asset: str) -> Iterable[MaterializationRecord]:
         """Return the latest materialisation of each partition of an asset."""
-        return map(_of_event, latest_by_partition(self._instance, self._namespace.key(asset)))
+        return map(_record_from_event, latest_by_partition(self._instance, self._namespace.key(asset)))
 
 
-def _of_event(event: dg.AssetMaterialization) -> Record:
+def _record_from_event(event: dg.AssetMaterialization) -> MaterializationRecord:
     name = event.metadata.get(_FINGERPRINT)
-    return Record(event.partition, event.tags or {}, str(name.value) if name else None)
+    return MaterializationRecord(event.partition, event.tags or {}, str(name.value) if name else None)
 
 
 @dataclass(frozen=True)
@@ -94,17 +94,17 @@ class _FileRecords:
     """An implementation of `Records` that holds a snapshot of Dagster's SQLite files."""
 
     _drops: Drops
-    _made: Mapping[str, Mapping[str | None, Record]]
+    _made: Mapping[str, Mapping[str | None, MaterializationRecord]]
     """The latest materialisations by asset key and partition, ordered from oldest to newest."""
 
     def drops(self) -> Drops:
         return self._drops
 
-    def latest(self, asset: str, partition: str | None) -> Record | None:
+    def latest(self, asset: str, partition: str | None) -> MaterializationRecord | None:
         made = self._made.get(asset, {})
         return made.get(partition) if partition else next(reversed([*made.values()]), None)
 
-    def latest_by_partition(self, asset: str) -> Iterable[Record]:
+    def latest_by_partition(self, asset: str) -> Iterable[MaterializationRecord]:
         return [one for one in self._made.get(asset, {}).values() if one.partition]
 
 
@@ -117,18 +117,18 @@ def read_records(project: Project) -> Records | None:
     """
     if (folder := default_history(project.home)) is None:
         return None
-    made: dict[str, dict[str | None, Record]] = defaultdict(dict)
+    made: dict[str, dict[str | None, MaterializationRecord]] = defaultdict(dict)
     try:
         with closing(connect_for_reading(folder / "runs/index.db")) as events:
             if events.execute("SELECT 1 FROM asset_keys WHERE wipe_timestamp IS NOT NULL").fetchone():
                 return None
             known = events.execute("SELECT partitions_def_name, partition FROM dynamic_partitions").fetchall()
             for key, partition, event in events.execute(_LATEST):
-                made["/".join(json.loads(key))][partition] = _of_json(partition, json.loads(event))
+                made["/".join(json.loads(key))][partition] = _record_from_json(partition, json.loads(event))
     except sqlite3.Error:
         return None
     names = {family: project.namespace.drops(family) for family in FAMILIES}
-    drops = {family: _in_order(drop for name, drop in known if name == names[family]) for family in names}
+    drops = {family: _sort_drops(drop for name, drop in known if name == names[family]) for family in names}
     return _FileRecords(drops, made)
 
 
@@ -142,11 +142,11 @@ def drops_of_home(project: Project, known: Drops) -> Drops:
     found = {}
     for family in given:
         listed = project.find_listings(family)
-        found[family] = _in_order(listed or known[family] or list_legacy_drops(old, family))
+        found[family] = _sort_drops(listed or known[family] or list_legacy_drops(old, family))
     return {**known, **found}
 
 
-def _of_json(partition: str | None, event: dict[str, Any]) -> Record:
+def _record_from_json(partition: str | None, event: dict[str, Any]) -> MaterializationRecord:
     made = event["dagster_event"]["event_specific_data"]["materialization"]
     names = [one["entry_data"] for one in made["metadata_entries"] if one["label"] == _FINGERPRINT]
-    return Record(partition, made.get("tags") or {}, names[0].get("text") if names else None)
+    return MaterializationRecord(partition, made.get("tags") or {}, names[0].get("text") if names else None)

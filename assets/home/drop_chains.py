@@ -15,7 +15,7 @@ from typing import NamedTuple
 from nextscale.infra import storage
 
 
-class Link(NamedTuple):
+class ChainLink(NamedTuple):
     """A cache entry with the fingerprint and content hash of an asset's output for one drop."""
 
     listing: str
@@ -24,7 +24,7 @@ class Link(NamedTuple):
     content: str
 
 
-def read_chain(home: str, key: str, makers: str) -> list[Link]:
+def read_chain(home: str, key: str, makers: str) -> list[ChainLink]:
     """Return the cached entries for an asset's first drops, or an empty list if the cache is invalid.
 
     Args:
@@ -35,7 +35,7 @@ def read_chain(home: str, key: str, makers: str) -> list[Link]:
     return links if made_by == makers else []
 
 
-def write_chain(home: str, key: str, makers: str, links: list[Link]) -> None:
+def write_chain(home: str, key: str, makers: str, links: list[ChainLink]) -> None:
     """Replace the cached list of an asset's per-drop outputs with `links`."""
     storage.publish_bytes(_uri(home, key), json.dumps([makers, links]).encode())
 
@@ -47,10 +47,10 @@ def cut_chain(home: str, key: str, count: int) -> None:
         write_chain(home, key, makers, links[:count])
 
 
-def _read(home: str, key: str) -> tuple[str, list[Link]]:
+def _read(home: str, key: str) -> tuple[str, list[ChainLink]]:
     with suppress(ValueError, TypeError):
         makers, links = json.loads(storage.find_bytes(_uri(home, key)) or b"")
-        return makers, [Link(*link) for link in links]
+        return makers, [ChainLink(*link) for link in links]
     return "", []
 
 

@@ -5,23 +5,23 @@ from __future__ import annotations
 from collections.abc import Mapping
 from itertools import islice
 
-from nextscale.assets.home.history.origins import Origin, content_at, find_origin, origin_of
+from nextscale.assets.home.history.origins import Origin, content_hash_at, find_origin, origin_of
 from nextscale.assets.home.locate import Place
 from nextscale.assets.home.project import Project
 from nextscale.assets.partitions import SEPARATOR
 from nextscale.infra import storage
 from nextscale.infra.manifest import MANIFEST
 
-_REACH = 8
+_MAX_DROP_DISTANCE = 8
 """The number of drops on either side of a drop that are searched for records that have moved."""
 
-_NEWEST = 2
+_OUTPUTS_PER_DROP = 2
 """The number of recent outputs per drop that are searched for reusable results.
 
 One is not enough, because the preceding drops have just been rebuilt.
 """
 
-_MODELS = "tokenizer/"
+_MODEL_INPUT_PREFIX = "tokenizer/"
 """The key prefix of the inputs that are models. The result for every record depends on these inputs."""
 
 
@@ -40,29 +40,33 @@ def earlier_outputs(place: Place, project: Project, revisions: Mapping[str, str]
         or not asset.area.startswith(("curated/", "tokens/"))
     ):
         return ()
-    own, *others = (asset.folder(project.home, one, "") for one in _nearby(place))
+    own, *others = (asset.folder(project.home, one, "") for one in _nearby_partitions(place))
     # On a first run, each drop has at most its current output, so there is nothing to reuse.
-    if not _outputs(own, place) and (not others or len(storage.list_folders(others[0])) < _NEWEST):
+    if not _outputs(own, place) and (not others or len(storage.list_folders(others[0])) < _OUTPUTS_PER_DROP):
         return ()
     now = origin_of(place, project.recipe, project.home)
-    wanted = _made_by(now, project)
+    wanted = _reuse_key(now, project)
 
     def fits(folder: str) -> bool:
         then = find_origin(project, folder)
-        return then is not None and _made_by(then, project) == wanted and then.models in ({}, revisions)
+        return then is not None and _reuse_key(then, project) == wanted and then.models in ({}, revisions)
 
     return tuple(
-        one for area in (own, *others) for one in islice(filter(fits, _outputs(area, place)), _NEWEST)
+        one
+        for area in (own, *others)
+        for one in islice(filter(fits, _outputs(area, place)), _OUTPUTS_PER_DROP)
     )
 
 
-def _nearby(place: Place) -> list[str | None]:
+def _nearby_partitions(place: Place) -> list[str | None]:
     """Return an output's partition key, followed by the keys of the neighbouring drops, nearest first."""
     if not place.asset.partitioning.startswith("drop"):
         return [place.partition]
     drop, separator, level = str(place.partition).partition(SEPARATOR)
     family, _, number = drop.rpartition("-")
-    numbers = (int(number) + step for step in sorted(range(-_REACH, _REACH + 1), key=abs))
+    numbers = (
+        int(number) + step for step in sorted(range(-_MAX_DROP_DISTANCE, _MAX_DROP_DISTANCE + 1), key=abs)
+    )
     return [f"{family}-{one:04d}{separator}{level}" for one in numbers if one >= 0]
 
 
@@ -74,8 +78,8 @@ def _outputs(area: str, but: Place) -> list[str]:
     return [one for _, one in sorted(dated, reverse=True)]
 
 
-def _made_by(origin: Origin, project: Project) -> object:
+def _reuse_key(origin: Origin, project: Project) -> object:
     """Return the job version, settings and model hashes that must match for results to be reused."""
-    models = {key: some for key, some in origin.inputs.items() if key.startswith(_MODELS)}
-    contents = {key: [content_at(project, one) for one in some] for key, some in models.items()}
+    models = {key: some for key, some in origin.inputs.items() if key.startswith(_MODEL_INPUT_PREFIX)}
+    contents = {key: [content_hash_at(project, one) for one in some] for key, some in models.items()}
     return origin.version, origin.settings, contents

@@ -43,11 +43,14 @@ def update_signatures(home: str) -> str | None:
 def signatures_of(home: str, ids: set[int]) -> pa.Table:
     """Return a table with the signatures of the given samples, omitting samples that are not images."""
     wanted = pa.array(ids, pa.uint64())
-    found = (table.filter(pc.is_in(table["sample_id"], wanted)) for table in (measured(home) if ids else ()))
+    found = (
+        table.filter(pc.is_in(table["sample_id"], wanted))
+        for table in (read_all_signatures(home) if ids else ())
+    )
     return pa.Table.from_pylist([row for table in found for row in table.to_pylist()], SCHEMA)
 
 
-def measured(home: str) -> Iterator[pa.Table]:
+def read_all_signatures(home: str) -> Iterator[pa.Table]:
     """Yield the signatures of all images that were ever scored in a home, as one table per shard."""
     for key in SCORED:
         for file in storage.list_files(storage.join(home, "curated", key)):

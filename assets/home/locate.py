@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING
 
 from nextscale.assets.compat.legacy_home import adopt_legacy_outputs
 from nextscale.assets.graph import job_assets
-from nextscale.assets.home.drop_chains import Link, cut_chain, read_chain, write_chain
+from nextscale.assets.home.drop_chains import ChainLink, cut_chain, read_chain, write_chain
 from nextscale.assets.home.input_partitions import NotReadyError as NotReadyError
 from nextscale.assets.home.input_partitions import input_partitioning as input_partitioning
 from nextscale.assets.home.input_partitions import partitions_read
@@ -36,7 +36,7 @@ from nextscale.jobs.sources.discover import raw_asset
 if TYPE_CHECKING:
     import dagster as dg
 
-_AT_ONCE = 32
+_EVENTS_PER_QUERY = 32
 
 MOST_HASHES = 64
 """The maximum number of hashes of earlier drops in a fingerprint.
@@ -154,7 +154,7 @@ class Locator:
         def read(partition: str | None) -> None:
             with suppress(NotReadyError):
                 if asset is None:
-                    self._finished(key, partition)
+                    self._require_finished(key, partition)
                 else:
                     self.project.find_manifest(self.place(key, partition).folder)
 
@@ -186,12 +186,12 @@ class Locator:
                 raise NotReadyError("no data has been discovered yet", describe(asset.key, partition), fix)
             if len(keys) > 1:
                 self._read_ahead(key, keys)
-            found[key] = [self._finished(key, one) for one in keys]
+            found[key] = [self._require_finished(key, one) for one in keys]
         recipe = self.project.recipe
         hashes = {key: [content for _, content in pairs] for key, pairs in found.items()}
         previous = None
         if asset.earlier_drops:
-            previous, hashes[asset.key] = self._earlier(asset, self._numbers[str(partition)])
+            previous, hashes[asset.key] = self._earlier_drop_outputs(asset, self._numbers[str(partition)])
         name = asset.fingerprint(recipe, partition, hashes)
         folder = asset.folder(self.project.home, partition, name)
         inputs = {key: [place for place, _ in pairs] for key, pairs in found.items()}
@@ -204,9 +204,9 @@ class Locator:
             return place
         # Return a copy that has not cached the missing manifest, because the caller may be about to build the
         # output.
-        return replace(self._of_older_code(place, hashes))
+        return replace(self._find_older_output(place, hashes))
 
-    def _of_older_code(self, today: Place, hashes: dict[str, list[str]]) -> Place:
+    def _find_older_output(self, today: Place, hashes: dict[str, list[str]]) -> Place:
         """Return the location of a reusable output of an earlier job version, or else `today`.
 
         The newest finished output is preferred. An unfinished output is continued only if its job is costly,
@@ -228,12 +228,12 @@ class Locator:
         is_continued = older and today.fingerprint not in there and asset.is_costly(recipe, partition)
         return older[0] if is_continued else today
 
-    def _earlier(self, asset: JobAsset, count: int) -> tuple[Place | None, list[str]]:
+    def _earlier_drop_outputs(self, asset: JobAsset, count: int) -> tuple[Place | None, list[str]]:
         """Return the last of an asset's first `count` per-drop outputs, and hashes that cover them all."""
         drops = self._drops[asset.family]
         if asset.key not in self._chains:
             self._chains[asset.key] = [(None, [])]
-            for number, link in enumerate(self._recalled_links(asset)):
+            for number, link in enumerate(self._read_cached_links(asset)):
                 folder = asset.folder(self.project.home, drops[number], link.fingerprint)
                 previous, _ = self._chains[asset.key][-1]
                 self._extend(
@@ -242,7 +242,7 @@ class Locator:
             self._read_ahead(asset.key, drops[len(self._chains[asset.key]) - 1 : count])
         chain = self._chains[asset.key]
         while len(chain) <= count:
-            _, content = self._finished(asset.key, drop := drops[len(chain) - 1])
+            _, content = self._require_finished(asset.key, drop := drops[len(chain) - 1])
             self._extend(self.place(asset.key, drop), content)
         return chain[count]
 
@@ -253,12 +253,14 @@ class Locator:
         older = hashes if len(hashes) < MOST_HASHES else [digest(hashes)]
         chain.append((place, [*older, content]))
 
-    def _recalled_links(self, asset: JobAsset) -> list[Link]:
+    def _read_cached_links(self, asset: JobAsset) -> list[ChainLink]:
         """Return the cached entries for an asset's drops, up to the first drop whose listing has changed."""
-        if not self._recall or not self._keeps_list(asset):
+        if not self._recall or not self._uses_cache(asset):
             return []
         listed = zip(
-            read_chain(self.project.home, asset.key, self._makers(asset)), self._listed(asset), strict=False
+            read_chain(self.project.home, asset.key, self._hash_makers(asset)),
+            self._listing_fingerprints(asset),
+            strict=False,
         )
         links = [link for link, _ in takewhile(lambda pair: pair[0].listing == pair[1], listed)]
         self._recalled[asset.key] = len(links)
@@ -267,13 +269,15 @@ class Locator:
     def remember(self) -> None:
         """Save the locations of earlier drops' outputs in the home's cache, for locators with `recall`."""
         for key, chain in self._chains.items():
-            if self._keeps_list(asset := self._assets[key]) and len(chain) - 1 > self._recalled.get(key, 0):
+            if self._uses_cache(asset := self._assets[key]) and len(chain) - 1 > self._recalled.get(key, 0):
                 links = [
-                    Link(listing, place.fingerprint, hashes[-1])
-                    for (place, hashes), listing in zip(chain[1:], self._listed(asset), strict=False)
+                    ChainLink(listing, place.fingerprint, hashes[-1])
+                    for (place, hashes), listing in zip(
+                        chain[1:], self._listing_fingerprints(asset), strict=False
+                    )
                     if place
                 ]
-                write_chain(self.project.home, key, self._makers(asset), links)
+                write_chain(self.project.home, key, self._hash_makers(asset), links)
 
     def forget(self, made: Place | None = None) -> None:
         """Invalidate the home's cached locations of per-drop outputs.
@@ -283,7 +287,7 @@ class Locator:
                 If it is None, all lists are emptied.
         """
         assets = list(self._assets.values())
-        for asset in (one for one in assets if one.earlier_drops and self._keeps_list(one)):
+        for asset in (one for one in assets if one.earlier_drops and self._uses_cache(one)):
             if made is None:
                 cut_chain(self.project.home, asset.key, 0)
             elif made.partition in self._numbers and any(
@@ -291,49 +295,49 @@ class Locator:
             ):
                 cut_chain(self.project.home, asset.key, self._numbers[str(made.partition)])
 
-    def _keeps_list(self, asset: JobAsset) -> bool:
+    def _uses_cache(self, asset: JobAsset) -> bool:
         """Return whether an asset's output locations are cached in the home. A few drops need no cache."""
         return len(self._drops[asset.family]) > MOST_HASHES and not self._adopted
 
-    def _listed(self, asset: JobAsset) -> list[str]:
+    def _listing_fingerprints(self, asset: JobAsset) -> list[str]:
         """Return the fingerprint of the listing of each drop in an asset's family."""
         listings = self._listing(asset.family)
         return [listings.get(drop, "").rpartition("/")[2] for drop in self._drops[asset.family]]
 
-    def _makers(self, asset: JobAsset) -> str:
+    def _hash_makers(self, asset: JobAsset) -> str:
         """Return a hash of the settings, code and weights that determine an asset's output for any drop.
 
         The hash does not cover the drop's listing or the earlier drops.
         """
         if asset.partitioning == "none":
-            return self._finished(asset.key, None)[1]
-        inputs = [self._makers(self._assets[key]) for key in asset.inputs if key in self._assets]
+            return self._require_finished(asset.key, None)[1]
+        inputs = [self._hash_makers(self._assets[key]) for key in asset.inputs if key in self._assets]
         return digest([asset.code_version(self.project.recipe), asset.key in self.project.rebuild, inputs])
 
     def read_by(self, asset: JobAsset, partition: str | None) -> list[tuple[JobAsset, str | None]]:
         """Return the asset and partition of each input of an output, except raw data, which no job builds."""
         made = [key for key in asset.inputs if key in self._assets]
         read = [(self._assets[key], one) for key in made for one in self._partitions(asset, partition, key)]
-        earlier = self._before(asset, partition) if asset.earlier_drops else []
+        earlier = self._drops_before(asset, partition) if asset.earlier_drops else []
         return [*read, *((asset, drop) for drop in earlier)]
 
-    def _before(self, asset: JobAsset, partition: str | None) -> list[str]:
+    def _drops_before(self, asset: JobAsset, partition: str | None) -> list[str]:
         """Return the drops of the asset's family that come before `partition`."""
         return self._drops[asset.family][: self._numbers[str(partition)]]
 
     def _partitions(self, asset: JobAsset, partition: str | None, key: str) -> list[str | None]:
         return partitions_read(asset, partition, key, self._assets, self._drops)
 
-    def _finished(self, key: str, partition: str | None) -> tuple[str, str]:
+    def _require_finished(self, key: str, partition: str | None) -> tuple[str, str]:
         """Return the folder and content hash of a finished output, or raise `NotReadyError`."""
         if (family := raw_family(key)) is not None:
-            return self._finished_raw(family, str(partition))
+            return self._require_listing(family, str(partition))
         place = self.place(key, partition)
         if place.content is None:
             raise NotReadyError("is not finished", describe(key, partition), "Materialize it first")
         return place.folder, place.content
 
-    def _finished_raw(self, family: Family, drop: str) -> tuple[str, str]:
+    def _require_listing(self, family: Family, drop: str) -> tuple[str, str]:
         if drop not in self._raw:
             folder = self._listing(family).get(drop, "")
             manifest = self.project.find_manifest(folder) if folder else None
@@ -382,16 +386,16 @@ def current_drops(instance: dg.DagsterInstance, namespace: Namespace = UNPREFIXE
 
     They may include a drop that has vanished from the source, if a run still uses it.
     """
-    return {one: _in_order(instance.get_dynamic_partitions(namespace.drops(one))) for one in FAMILIES}
+    return {one: _sort_drops(instance.get_dynamic_partitions(namespace.drops(one))) for one in FAMILIES}
 
 
 def find_drops(project: Project, instance: dg.DagsterInstance) -> Drops:
     """Return each family's drops in order, from the pinned listings or else from Dagster's partitions."""
-    pinned = {family: _in_order(listing) for family, listing in (project.listings or {}).items() if listing}
+    pinned = {family: _sort_drops(listing) for family, listing in (project.listings or {}).items() if listing}
     return {**current_drops(instance, project.namespace), **pinned}
 
 
-def _in_order(drops: Iterable[str]) -> list[str]:
+def _sort_drops(drops: Iterable[str]) -> list[str]:
     """Sort drop names by their number, so that `t2i-9999` comes before `t2i-10000`."""
     return sorted(drops, key=lambda drop: (len(drop), drop))
 
@@ -417,9 +421,9 @@ def latest_by_partition(instance: dg.DagsterInstance, key: dg.AssetKey) -> Itera
 
     kind = dg.DagsterEventType.ASSET_MATERIALIZATION
     ids = list(instance.get_latest_storage_id_by_partition(key, kind).values())
-    for start in range(0, len(ids), _AT_ONCE):
-        wanted = dg.AssetRecordsFilter(asset_key=key, storage_ids=ids[start : start + _AT_ONCE])
-        records = instance.fetch_materializations(wanted, limit=_AT_ONCE).records
+    for start in range(0, len(ids), _EVENTS_PER_QUERY):
+        wanted = dg.AssetRecordsFilter(asset_key=key, storage_ids=ids[start : start + _EVENTS_PER_QUERY])
+        records = instance.fetch_materializations(wanted, limit=_EVENTS_PER_QUERY).records
         yield from filter(None, (record.asset_materialization for record in records))
 
 

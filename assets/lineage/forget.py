@@ -16,7 +16,7 @@ import pyarrow.compute as pc
 import pyarrow.parquet as pq
 
 from nextscale.assets.home.forgotten import Forgotten, read_forgotten
-from nextscale.assets.home.forgotten_images import SCORED, measured, signatures_of
+from nextscale.assets.home.forgotten_images import SCORED, read_all_signatures, signatures_of
 from nextscale.assets.home.locate import Place
 from nextscale.assets.home.project import Project
 from nextscale.assets.lineage.ancestry import Fate, ascend, descend
@@ -63,11 +63,11 @@ def plan_forgetting(home: Home, project: Project, texts: Sequence[str]) -> Recor
         if as_pack(text) or text.startswith(TRAINING):
             raise UserError("is neither a sample nor a record of a source", text, FORMS)
     found, known = find_samples(home, texts), read_forgotten(project.home).values()
-    listed = {text for text in texts if any(_is_meant(text, one) for one in known)}
+    listed = {text for text in texts if any(_refers_to(text, one) for one in known)}
     require_found(home, {text: ids for text, ids in found.items() if text not in listed})
     ids = set[int]().union(*found.values())
     named = descend(home, ascend(home, ids))
-    images = _with_copies(home, project.home, _images_meant(home, named, ids))
+    images = _add_duplicates(home, project.home, _select_requested_images(home, named, ids))
     records = ascend(home, ids | images)
     # A different image may once have had the same name, and must not be forgotten.
     others = {fate.row["sample_id"] for fate in descend(home, records) if _is_image(fate)} - images
@@ -78,7 +78,7 @@ def _is_image(fate: Fate) -> bool:
     return fate.place.asset.key in SCORED and bool(fate.row.get("sha256"))
 
 
-def _images_meant(home: Home, fates: Iterable[Fate], ids: Collection[int]) -> set[int]:
+def _select_requested_images(home: Home, fates: Iterable[Fate], ids: Collection[int]) -> set[int]:
     """Return the ids of the images that the user means, among all that were ever at the records' locations.
 
     For each location, the images in `ids` are chosen, from current outputs if possible. If none is in `ids`,
@@ -95,13 +95,13 @@ def _images_meant(home: Home, fates: Iterable[Fate], ids: Collection[int]) -> se
     return {fate.row["sample_id"] for fate in meant}
 
 
-def _with_copies(home: Home, uri: str, ids: set[int]) -> set[int]:
+def _add_duplicates(home: Home, uri: str, ids: set[int]) -> set[int]:
     """Return the image ids together with the ids of their exact and near duplicates.
 
     Duplicates are found by their signatures, and in curation's own deduplication results.
     """
     images = ForgottenImages(signatures_of(uri, ids))
-    rows = (row for table in (measured(uri) if ids else ()) for row in table.to_pylist())
+    rows = (row for table in (read_all_signatures(uri) if ids else ()) for row in table.to_pylist())
     found = ids | {row["sample_id"] for row in rows if images.has(row)}
     conditions: dict[str, Condition] = dict.fromkeys(_RELATED, Among(found))
     for place in (place for place in home.curated if place.folder not in home.stale):
@@ -126,7 +126,7 @@ def to_forget(home: str, plan: RecordTrace) -> list[Forgotten]:
         saw[id_].update(known.checkpoints)
     for document in plan.documents:
         saw[document.fate.sample_id].update(one.folder for one in document.checkpoints)
-    for folder, samples in _seen(home, set(map(parse_id, records))).items():
+    for folder, samples in _samples_seen_by_checkpoints(home, set(map(parse_id, records))).items():
         for sample in samples:
             saw[format_id(sample)].add(folder)
     return [
@@ -211,12 +211,12 @@ def superseded_packs(project: Project, places: Iterable[Place]) -> list[str]:
         if folder in current:
             continue
         uris = (storage.join(folder, path) for path in paths if path.startswith((PACKS, HELD_OUT)))
-        if MANIFEST not in paths or any(_holds_one(uri, forgotten) for uri in uris):
+        if MANIFEST not in paths or any(_contains_any(uri, forgotten) for uri in uris):
             found.append(folder)
     return found
 
 
-def _holds_one(uri: str, ids: pa.Array) -> bool:
+def _contains_any(uri: str, ids: pa.Array) -> bool:
     """Return whether a file of packs contains any of the sample ids. The file is read in small batches."""
     with storage.open_input(uri) as stream:
         columns = ["documents.list.element.sample_id"]
@@ -248,7 +248,7 @@ def _outputs(home: str, area: str) -> dict[str, list[str]]:
     return found
 
 
-def _seen(home: str, ids: Collection[int]) -> dict[str, set[int]]:
+def _samples_seen_by_checkpoints(home: str, ids: Collection[int]) -> dict[str, set[int]]:
     """Return the subset of `ids` that each finished training in a home has seen, by checkpoint folder.
 
     This covers the trainings of all recipes. A checkpoint has seen everything in the packs that its manifest
@@ -278,7 +278,7 @@ def _seen(home: str, ids: Collection[int]) -> dict[str, set[int]]:
     return {folder: found[manifest.asset, manifest.hash] for folder, manifest in trained.items()}
 
 
-def _is_meant(text: str, forgotten: Forgotten) -> bool:
+def _refers_to(text: str, forgotten: Forgotten) -> bool:
     """Return whether a user's text is a prefix of a forgotten document's id, or names one of its records."""
     begins = ID.fullmatch(text) is not None and forgotten.sample_id.startswith(text.lower())
     names = [name for record in forgotten.records for name in video_names(record)]

@@ -69,8 +69,8 @@ def find_samples(home: Home, texts: Iterable[str]) -> dict[str, set[int]]:
 def _find(home: Home, texts: Iterable[str]) -> dict[str, set[int]]:
     """Return the sample ids that match each text, without trying other Unicode normal forms."""
     wanted = list(dict.fromkeys(texts))
-    found = _begin_so(home, [text for text in wanted if ID.fullmatch(text)])
-    for look in (_lying_there, _called_so, _ending_so):
+    found = _find_by_id_prefix(home, [text for text in wanted if ID.fullmatch(text)])
+    for look in (_find_by_location, _find_by_name, _find_by_name_suffix):
         if left := [text for text in wanted if not found.get(text)]:
             found |= _samples(home, left, look(home, left))
     return {text: found[text] for text in wanted}
@@ -89,14 +89,14 @@ def require_found(home: Home, found: Mapping[str, Collection[int]]) -> None:
         raise UserError("no such sample or record", ", ".join(unknown), f"{searched}. {FORMS}")
 
 
-def _begin_so(home: Home, texts: Sequence[str]) -> dict[str, set[int]]:
+def _find_by_id_prefix(home: Home, texts: Sequence[str]) -> dict[str, set[int]]:
     """Return the sample id that starts with each text, as a set. An ambiguous prefix raises `UserError`."""
     within = Within(_range(text) for text in texts)
     stages = home.curated if texts else []
     ids = {row["sample_id"] for stage in stages for row in _rows(stage, "sample_id", within)}
     found = {text: {id_ for id_ in ids if format_id(id_).startswith(text.lower())} for text in texts}
     for text, several in found.items():
-        _refuse_several(text, sorted(map(format_id, several)), "sample ids have this prefix")
+        _refuse_ambiguous(text, sorted(map(format_id, several)), "sample ids have this prefix")
     return found
 
 
@@ -106,7 +106,7 @@ def _range(text: str) -> tuple[int, int]:
     return low, low + (1 << rest) - 1
 
 
-def _lying_there(home: Home, texts: Sequence[str]) -> Iterator[Hit]:
+def _find_by_location(home: Home, texts: Sequence[str]) -> Iterator[Hit]:
     """Yield the catalogue rows of the records whose local path or URI is one of the texts."""
     places = {text: storage.absolute(text) for text in texts}
     for stage in home.curated:
@@ -118,14 +118,14 @@ def _lying_there(home: Home, texts: Sequence[str]) -> Iterator[Hit]:
             yield stage, row, [text for name in video_names(row["source"]) for text in meant[name]]
 
 
-def _called_so(home: Home, texts: Sequence[str]) -> Iterator[Hit]:
+def _find_by_name(home: Home, texts: Sequence[str]) -> Iterator[Hit]:
     """Yield the catalogue rows of the records whose name is exactly one of the texts."""
     for stage in home.curated:
         for row in _rows(stage, "source", Called(texts)):
             yield stage, row, [text for text in texts if text in video_names(row["source"])]
 
 
-def _ending_so(home: Home, texts: Sequence[str]) -> Iterator[Hit]:
+def _find_by_name_suffix(home: Home, texts: Sequence[str]) -> Iterator[Hit]:
     """Yield the catalogue rows of the records whose file name or member name is one of the texts."""
     for stage in filter(is_first, home.curated):
         for row in _rows(stage, "source", Ending(texts)):
@@ -158,7 +158,7 @@ def _samples(home: Home, texts: Sequence[str], hits: Iterable[Hit]) -> dict[str,
             if is_first(stage):
                 records[text].add(video_of(home.record(stage, row["source"])))
     for text, several in records.items():
-        _refuse_several(text, sorted(several), "records have this name")
+        _refuse_ambiguous(text, sorted(several), "records have this name")
     return found
 
 
@@ -166,7 +166,7 @@ def _rows(stage: Place, column: str, condition: Condition) -> Iterator[Row]:
     return catalogue_rows(stage, {column: condition}, ["sample_id", "source", "stage"])
 
 
-def _refuse_several(text: str, found: list[str], what: str) -> None:
+def _refuse_ambiguous(text: str, found: list[str], what: str) -> None:
     if len(found) > 1:
         shown = ", ".join(found[:_SHOWN]) + (", ..." if len(found) > _SHOWN else "")
         raise UserError(f"{len(found)} {what}: {shown}", text, "Give a longer id or path")

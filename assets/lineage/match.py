@@ -24,7 +24,7 @@ from nextscale.jobs.sources.places import CLIP_TIMES
 Row = dict[str, Any]
 
 _BATCH = 8192
-_ASKED_BATCH = 65536
+_MASK_BATCH = 65536
 
 
 class Condition(Protocol):
@@ -150,7 +150,7 @@ def _mask(file: pq.ParquetFile, group: int, conditions: Mapping[str, Condition])
     """Return a boolean mask of the rows in a row group that meet any condition, reading it in batches."""
     masks = [
         reduce(pc.or_, (pc.fill_null(one.passes(batch[name]), False) for name, one in conditions.items()))
-        for batch in file.iter_batches(_ASKED_BATCH, [group], list(conditions), use_threads=False)
+        for batch in file.iter_batches(_MASK_BATCH, [group], list(conditions), use_threads=False)
     ]
     return pa.concat_arrays([pa.array([], pa.bool_()), *masks])
 

@@ -30,7 +30,7 @@ from nextscale.jobs.sources.fetched import pictures_tar
 from nextscale.jobs.sources.shards import publish_shards, read_shards
 
 _READS_SOURCE = ("/imported", "/fetched", *(source.measuring_stage for source in SOURCE_SPECS.values()))
-_STAY = ("sample_id", "source", "shard", "part", "subset", "attempts", "tar", "member")
+_KEPT_COLUMNS = ("sample_id", "source", "shard", "part", "subset", "attempts", "tar", "member")
 """The catalogue columns that a purged row keeps. Its other columns are cleared."""
 
 _OUTPUT = re.compile(r".+?/[0-9a-f]{16}(?=/)")
@@ -133,18 +133,21 @@ def _reject(place: Place, names: pa.Array) -> None:
     for path, table, chosen in _tables(place, "source", names):
         if path.endswith("earlier.parquet") or (is_import and "status" in table.column_names):
             continue
-        gone = dict.fromkeys(set(table.column_names) - set(_STAY)) | {"status": "rejected", "reason": REASON}
+        gone = dict.fromkeys(set(table.column_names) - set(_KEPT_COLUMNS)) | {
+            "status": "rejected",
+            "reason": REASON,
+        }
         changed.append(output.publish_table(path, _with_values(table, chosen, gone)))
     catalogue = read_table(storage.join(place.folder, CATALOGUE))
     if "member" in catalogue.column_names:
-        changed += _without_downloads(output, catalogue)
+        changed += _remove_downloads(output, catalogue)
     files = {file.path: file for file in (*place.manifest.files, *changed)}
     storage.remove(storage.join(place.folder, "units"))  # The receipts have the checksums of the old files.
     update = {"files": tuple(files.values()), "counts": count_rows(catalogue)}
     output.commit(place.manifest.model_copy(update=update))
 
 
-def _without_downloads(output: Output, ledger: pa.Table) -> Iterable[FileEntry]:
+def _remove_downloads(output: Output, ledger: pa.Table) -> Iterable[FileEntry]:
     """Rewrite the download tars and shard listing without the purged images, and yield the new files."""
     keys = defaultdict[str, set[str]](set)
     for row in ledger.filter(pc.equal(ledger["reason"], REASON)).to_pylist():

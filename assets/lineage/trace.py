@@ -138,7 +138,7 @@ def trace(home: Home, recipe: Recipe, text: str) -> Trace:
     if pack := as_pack(text):
         return _trace_pack(home, recipe, *pack)
     if text.startswith(TRAINING):
-        return trace_checkpoint(home, recipe, _finished(home, "training", text))
+        return trace_checkpoint(home, recipe, _require_output(home, "training", text))
     found = find_samples(home, [text])
     require_found(home, found)
     return trace_records(home, recipe, ascend(home, found[text]))
@@ -228,7 +228,7 @@ def _trace_pack(home: Home, recipe: Recipe, asset: str, number: int) -> PackTrac
     Raises:
         UserError: the pack does not exist.
     """
-    place = _finished(home, "packing", asset)
+    place = _require_output(home, "packing", asset)
     found = _PackFiles(place).find(number)
     if found is None:
         raise UserError(
@@ -283,7 +283,7 @@ def trace_checkpoint(home: Home, recipe: Recipe, place: Place) -> CheckpointTrac
     return CheckpointTrace(own, families, later, models, sorted(plugins))
 
 
-def _finished(home: Home, group: str, asset: str) -> Place:
+def _require_output(home: Home, group: str, asset: str) -> Place:
     """Return an asset's current output, or else a stale output. Raise `UserError` if there is neither."""
     places = sorted(home.made(group), key=lambda place: place.folder in home.stale)
     for place in places:

@@ -70,12 +70,12 @@ def find_backlog(project: Project, instance: dg.DagsterInstance) -> Backlog:
     return Backlog(
         ready=tuple(asset.key for asset in assets if asset.key in keys - waiting),
         trainings=tuple(asset.key for asset in assets if asset.key in keys and asset.job in TRAININGS),
-        words=_words(behind),
-        state=_state(project, instance, assets),
+        words=_summarize(behind),
+        state=_hash_inputs(project, instance, assets),
     )
 
 
-def _words(behind: Sequence[StageStatus]) -> str:
+def _summarize(behind: Sequence[StageStatus]) -> str:
     """Summarise the pending outputs in one line, as in `t2i/filtered: 2 missing; packs/pretrain: 1 stale`."""
     states: dict[str, Counter[str]] = {}
     for status in behind:
@@ -86,7 +86,7 @@ def _words(behind: Sequence[StageStatus]) -> str:
     )
 
 
-def _state(project: Project, instance: dg.DagsterInstance, assets: Sequence[JobAsset]) -> str:
+def _hash_inputs(project: Project, instance: dg.DagsterInstance, assets: Sequence[JobAsset]) -> str:
     """Return a hash of the recipe, the raw data and the trained weights. Other outputs do not affect it."""
     families, key = {asset.family for asset in assets}, project.namespace.key
     drops = {family: keys for family, keys in find_drops(project, instance).items() if family in families}

@@ -22,7 +22,7 @@ def grouped(assets: Sequence[JobAsset]) -> dict[str, list[JobAsset]]:
     """
     stages = [asset for asset in assets if stage_of(asset)]
     assets = [asset for asset in assets if not stage_of(asset)]
-    parts = _parts(assets)
+    parts = _count_job_switches(assets)
     seen: dict[str, set[int]] = defaultdict(set)
     found: dict[str, list[JobAsset]] = {}
     for asset in sorted(assets, key=lambda asset: parts[asset.key]):
@@ -51,7 +51,7 @@ def stage_of(asset: JobAsset) -> str | None:
     return asset.key.split("/")[1] if is_of_stage else None
 
 
-def _parts(assets: Sequence[JobAsset]) -> dict[str, int]:
+def _count_job_switches(assets: Sequence[JobAsset]) -> dict[str, int]:
     """Return, for each asset, the largest number of switches between kinds of Dagster job on a path to it."""
     kinds = {asset.key: _kind(asset) for asset in assets}
     parts: dict[str, int] = {}

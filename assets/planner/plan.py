@@ -12,7 +12,13 @@ from itertools import groupby
 
 import dagster as dg
 
-from nextscale.assets.checks.kept_records import KEEPS_RECORDS, all_empty, is_derived, is_needed, why_empty
+from nextscale.assets.checks.kept_records import (
+    KEEPS_RECORDS,
+    explain_empty,
+    is_derived,
+    is_needed,
+    outputs_if_all_empty,
+)
 from nextscale.assets.checks.missing_captions import require_captions
 from nextscale.assets.compat.legacy_outputs import can_be_checked
 from nextscale.assets.execution.build import REUSED, _build_assets, run_checks
@@ -182,7 +188,7 @@ def _materialize(
         execute(definitions.resolve_asset_graph(), name, keys, partition, instance, run_id, parent)
     except Exception as error:
         failure = error
-    yield from _made(assets, partition, project, instance, run_id)
+    yield from _read_run_results(assets, partition, project, instance, run_id)
     if failure is not None:
         raise _explain(failure, assets, partition, project, instance) from failure
 
@@ -213,15 +219,15 @@ def _refuse_empty(place: Place, locator: Locator) -> None:
         UserError: all drops are empty. The message names the responsible stage, which may be an earlier one.
     """
     while KEEPS_RECORDS in place.asset.checks and place.manifest and can_be_checked(place):
-        if not (outputs := all_empty(published(place, place.manifest, locator.project))):
+        if not (outputs := outputs_if_all_empty(published(place, place.manifest, locator.project))):
             return
-        if why := why_empty(outputs):
+        if why := explain_empty(outputs):
             raise _check_error(KEEPS_RECORDS.name, why, place)
         made, partition = locator.read_by(place.asset, place.partition)[0]
         place = locator.place(made.key, partition)
 
 
-def _made(
+def _read_run_results(
     assets: list[JobAsset], partition: str | None, project: Project, instance: dg.DagsterInstance, run_id: str
 ) -> Iterator[StageResult]:
     """Yield the results of the outputs that a run materialised, stopping at the first failure."""

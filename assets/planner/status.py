@@ -12,7 +12,7 @@ from typing import Literal
 
 from nextscale.assets.compat.legacy_outputs import is_exempt_from_checks
 from nextscale.assets.graph import job_assets
-from nextscale.assets.home.dagster_records import CHECKS_TAG, Record, Records
+from nextscale.assets.home.dagster_records import CHECKS_TAG, MaterializationRecord, Records
 from nextscale.assets.home.history.causes import why_outdated, why_stale
 from nextscale.assets.home.locate import Locator
 from nextscale.assets.home.project import Project
@@ -74,16 +74,16 @@ def all_statuses(project: Project, records: Records, drops: Drops | None = None)
             continue
         made = {event.partition: event for event in records.latest_by_partition(asset.key)}
         wanted = partition_keys(asset.partitioning, asset.levels, drops[asset.family])
-        found += [_status_after(made.get(one), locator, asset, one) for one in wanted]
-    return [_explained(status, locator, assets[status.asset]) for status in found]
+        found += [_status_from_event(made.get(one), locator, asset, one) for one in wanted]
+    return [_add_explanation(status, locator, assets[status.asset]) for status in found]
 
 
 def status_of(records: Records, locator: Locator, asset: JobAsset, partition: str | None) -> StageStatus:
     """Return the state of one output, without working out why it is stale or outdated."""
-    return _status_after(records.latest(asset.key, partition), locator, asset, partition)
+    return _status_from_event(records.latest(asset.key, partition), locator, asset, partition)
 
 
-def _explained(status: StageStatus, locator: Locator, asset: JobAsset) -> StageStatus:
+def _add_explanation(status: StageStatus, locator: Locator, asset: JobAsset) -> StageStatus:
     if status.state == "outdated":
         return replace(status, why=why_outdated(locator.place(asset.key, status.partition)))
     if status.state != "stale" or status.why:
@@ -93,8 +93,8 @@ def _explained(status: StageStatus, locator: Locator, asset: JobAsset) -> StageS
     return replace(status, why=why_stale(locator, asset, status.partition, status.earlier))
 
 
-def _status_after(
-    event: Record | None, locator: Locator, asset: JobAsset, partition: str | None
+def _status_from_event(
+    event: MaterializationRecord | None, locator: Locator, asset: JobAsset, partition: str | None
 ) -> StageStatus:
     """Return the state of an output from its folder and its latest materialisation, which may be None."""
     place = locator.find(asset.key, partition)

@@ -8,19 +8,19 @@ from typing import Any
 
 from nextscale.assets.compat.legacy_causes import STAND_IN_CAUSE, UNRECORDED_CAUSE, describe_legacy_code
 from nextscale.assets.compat.legacy_outputs import is_legacy_version, is_stand_in
-from nextscale.assets.home.history.origins import Origin, content_at, find_origin, origin_of
+from nextscale.assets.home.history.origins import Origin, content_hash_at, find_origin, origin_of
 from nextscale.assets.home.locate import Locator, NotReadyError, Place, raw_family
 from nextscale.assets.home.project import Project
 from nextscale.assets.job_asset import JobAsset
 
-_MOST_CAUSES = 3
+_MAX_CAUSES = 3
 _LONGEST_VALUE = 40
 _DEFAULT = object()
 
 
 def why_outdated(place: Place) -> str:
     """Return a message that names the older code that built an output, and the fixes made since."""
-    return STAND_IN_CAUSE if is_stand_in(place) else _older_code(place.asset, place.version)
+    return STAND_IN_CAUSE if is_stand_in(place) else _describe_older_code(place.asset, place.version)
 
 
 def why_stale(locator: Locator, asset: JobAsset, partition: str | None, earlier: str | None) -> str:
@@ -33,7 +33,9 @@ def why_stale(locator: Locator, asset: JobAsset, partition: str | None, earlier:
     then = find_origin(project, earlier) if earlier else None
     causes = list(_changes(then.settings, asset.compared_settings(project.recipe, partition))) if then else []
     older = (
-        [_older_code(asset, then.version)] if then and then.version != asset.version and not causes else []
+        [_describe_older_code(asset, then.version)]
+        if then and then.version != asset.version and not causes
+        else []
     )
     try:
         place = locator.place(asset.key, partition)
@@ -46,11 +48,11 @@ def why_stale(locator: Locator, asset: JobAsset, partition: str | None, earlier:
             return UNRECORDED_CAUSE
         causes += _changed_inputs(project, then, origin_of(place, project.recipe, project.home))
     causes += older
-    more = [f"and {len(causes) - _MOST_CAUSES} more"] if len(causes) > _MOST_CAUSES else []
-    return "; ".join(causes[:_MOST_CAUSES] + more) or "an input was rebuilt"
+    more = [f"and {len(causes) - _MAX_CAUSES} more"] if len(causes) > _MAX_CAUSES else []
+    return "; ".join(causes[:_MAX_CAUSES] + more) or "an input was rebuilt"
 
 
-def _older_code(asset: JobAsset, version: str) -> str:
+def _describe_older_code(asset: JobAsset, version: str) -> str:
     if is_legacy_version(version):
         made, corrected = describe_legacy_code(asset)
     else:
@@ -76,7 +78,7 @@ def _changes(then: Any, now: Any, path: str = "") -> Iterator[str]:
 def _changed_inputs(project: Project, then: Origin, now: Origin) -> Iterator[str]:
     for key in {**then.inputs, **now.inputs}:
         before, after = (
-            [content_at(project, one) for one in side.inputs.get(key, [])] for side in (then, now)
+            [content_hash_at(project, one) for one in side.inputs.get(key, [])] for side in (then, now)
         )
         if not before or not after:
             yield f"input {key} was {'removed' if before else 'added'}"

@@ -20,7 +20,7 @@ def describe_judges(project: Project, folder: str | None) -> Iterator[str]:
     if section is None:
         return
     now = addresses(section, vlm)
-    then = _asked(project, folder) if folder and now else {}
+    then = _read_queried_addresses(project, folder) if folder and now else {}
     for name, reward in section.rewards.items():
         if name not in now and not isinstance(reward, PluginReward):
             continue
@@ -40,7 +40,7 @@ def describe_judges(project: Project, folder: str | None) -> Iterator[str]:
             )
 
 
-def _asked(project: Project, folder: str) -> dict[str, list[str]]:
+def _read_queried_addresses(project: Project, folder: str) -> dict[str, list[str]]:
     """Return the addresses that the training in `folder` queried for each reward, by the reward's name."""
     if (noted := read_asked(folder)) or not project.find_manifest(folder):
         return noted

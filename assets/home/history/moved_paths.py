@@ -15,7 +15,7 @@ from nextscale.jobs.recipe import Recipe
 
 def follow_move(recipe: Recipe, then: str, now: str) -> Recipe:
     """Return a stored recipe with its paths updated for a home that has moved from `then` to `now`."""
-    follow = partial(_moved, then=then, now=now)
+    follow = partial(_relocate_path, then=then, now=now)
     if then == now:
         return recipe
     moved = map_plugins(map_places(recipe, follow, follow), lambda plugin: plugin.moved(follow))
@@ -32,7 +32,7 @@ def _map_texts(values: Any, change: Callable[[str], str]) -> Any:
     return change(values) if isinstance(values, str) else values
 
 
-def _moved(place: str, then: str, now: str) -> str:
+def _relocate_path(place: str, then: str, now: str) -> str:
     """Return the current location of a recipe's path after the home has moved from `then` to `now`.
 
     Files in the home's parent folder are assumed to have moved with it. Any other path is changed only if it

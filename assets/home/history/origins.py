@@ -82,7 +82,7 @@ def find_origin(project: Project, folder: str) -> Origin | None:
     return origin_of(*legacy, project.home) if legacy else None
 
 
-def content_at(project: Project, folder: str) -> str:
+def content_hash_at(project: Project, folder: str) -> str:
     """Return an output's content hash, given its path relative to the home, or that path if it is gone."""
     manifest = project.find_manifest(storage.join(project.home, folder))
     return manifest.hash if manifest else folder

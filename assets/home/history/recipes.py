@@ -68,7 +68,7 @@ def replace_current(home: str, recipe: Recipe) -> None:
     before = storage.find_bytes(storage.join(home, CURRENT)) or b""
     if is_legacy_recipe(before):
         storage.publish_bytes(storage.join(home, LEGACY_RECIPE), before)
-    elif before and not ((known := _parsed(before)) and is_archived(home, known)):
+    elif before and not ((known := _parse_recipe(before)) and is_archived(home, known)):
         storage.publish_bytes(archived_uri(home, hashlib.sha256(before).hexdigest()[:16]), before)
     storage.publish_bytes(storage.join(home, CURRENT), recipe_bytes(recipe))
 
@@ -104,7 +104,7 @@ def require_not_newer(uri: str) -> None:
     if stated := _FORMAT.search(stored):
         require_format(int(stated[1]), FORMAT, "the recipe", uri)
     found = _WRITER.match(stored)
-    if found and _numbers(found[1].decode()) > _numbers(__version__):
+    if found and _parse_version(found[1].decode()) > _parse_version(__version__):
         what = f"nextscale {found[1].decode()} stored this recipe, which {__version__} cannot read"
         raise NewerFormatError(what, uri, "Upgrade nextscale")
 
@@ -156,19 +156,19 @@ def read_archived(home: str, name: str) -> Recipe | None:
         NewerFormatError: a newer release stored the recipe.
     """
     uri = archived_uri(home, name)
-    recipe = _parsed(storage.find_bytes(uri) or b"")
+    recipe = _parse_recipe(storage.find_bytes(uri) or b"")
     if recipe is None:
         require_not_newer(uri)
         return None
     return follow_move(recipe, (storage.find_bytes(f"{uri}.home") or home.encode()).decode(), home)
 
 
-def _parsed(stored: bytes) -> Recipe | None:
+def _parse_recipe(stored: bytes) -> Recipe | None:
     try:
         return Recipe.model_validate(load_stored(stored))
     except (ValueError, yaml.YAMLError):
         return None
 
 
-def _numbers(version: str) -> list[int]:
+def _parse_version(version: str) -> list[int]:
     return [int(number) for number in re.findall(r"\d+", version)[:3]]

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from nextscale.assets.compat.legacy_outputs import is_legacy_version
 from nextscale.assets.compat.legacy_repeats import explain_legacy_repeat
-from nextscale.assets.home.history.origins import Origin, content_at, find_origin, origin_of
+from nextscale.assets.home.history.origins import Origin, content_hash_at, find_origin, origin_of
 from nextscale.assets.home.locate import Place, describe
 from nextscale.assets.home.project import Project
 from nextscale.infra import storage
@@ -31,7 +31,7 @@ def refuse_repeat(project: Project, place: Place) -> None:
         if then is None or is_legacy_version(then.version):
             why = explain_legacy_repeat(project, asset, then, now)
         else:
-            remade = (_newer_code(project, then, now) or set()) - {asset.key}
+            remade = (_assets_with_newer_code(project, then, now) or set()) - {asset.key}
             why = f"newer code rebuilt {', '.join(sorted(remade))}" if remade else ""
         if why:
             cost = "be trained" if asset.is_training else "query its model"
@@ -40,7 +40,7 @@ def refuse_repeat(project: Project, place: Place) -> None:
             raise UserError(what, describe(asset.key, place.partition), fix)
 
 
-def _newer_code(project: Project, then: Origin, now: Origin) -> set[str] | None:
+def _assets_with_newer_code(project: Project, then: Origin, now: Origin) -> set[str] | None:
     """Return the keys of the assets whose job version differs between two outputs or their upstream outputs.
 
     The result is None if the settings or the raw data differ too.
@@ -70,7 +70,7 @@ def _is_same(project: Project, one: str, other: str) -> bool:
     Modification times are ignored, because copying a source changes them. The latest code then scores the
     same files again.
     """
-    if one == other or content_at(project, one) == content_at(project, other):
+    if one == other or content_hash_at(project, one) == content_hash_at(project, other):
         return True
     folders = [storage.join(project.home, path) for path in (one, other)]
     if not one.startswith("raw/") or not all(map(project.find_manifest, folders)):

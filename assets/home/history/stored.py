@@ -73,7 +73,7 @@ def stored_outputs(project: Project, current: Iterable[Place], areas: Sequence[s
     for folder, one in found.items():
         if one.recipe is None and not one.place.upstream:
             found[folder] = Stored(replace(one.place, upstream=_possible_inputs(one.place, by_asset)), None)
-    found = {folder: _with_start(one, found) for folder, one in found.items()}
+    found = {folder: _add_start_input(one, found) for folder, one in found.items()}
     graph = {
         folder: found.keys() & set().union(*one.place.upstream.values()) for folder, one in found.items()
     }
@@ -96,7 +96,7 @@ def _is_readable(project: Project, folder: str) -> bool:
     return True
 
 
-def _with_start(stored: Stored, folders: Collection[str]) -> Stored:
+def _add_start_input(stored: Stored, folders: Collection[str]) -> Stored:
     """Add another training's folder to a training's inputs, if its `start_from` points into that folder."""
     place, recipe = stored.place, stored.recipe
     if recipe is None or place.asset.group != "training":
@@ -128,11 +128,11 @@ class _Finder:
         if origin is None:
             key, partition = self._identify(folder)
             return Stored(
-                Place(self._like(key, folder), partition, folder, name, {}, project.find_manifest), None
+                Place(self._asset_for(key, folder), partition, folder, name, {}, project.find_manifest), None
             )
         recipe = find_legacy_recipe(project, origin.recipe) or self._archived(origin.recipe)
         assets = {asset.key: asset for asset in job_assets(recipe)} if recipe else {}
-        asset = assets.get(origin.asset) or self._like(origin.asset, folder)
+        asset = assets.get(origin.asset) or self._asset_for(origin.asset, folder)
         inputs = {
             key: [storage.join(project.home, one) for one in some] for key, some in origin.inputs.items()
         }
@@ -146,7 +146,7 @@ class _Finder:
         name = folder.removeprefix(f"{self._project.home}/checkpoints/").rpartition("/")[0]
         return name if "/" in name else f"training/{name}", None
 
-    def _like(self, key: str, folder: str) -> JobAsset:
+    def _asset_for(self, key: str, folder: str) -> JobAsset:
         """Return the current recipe's asset with this key, or else a placeholder with the usual inputs."""
         if own := next((asset for asset in self._assets if asset.key == key), None):
             return own
