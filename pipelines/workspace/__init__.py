@@ -1,1 +1,18 @@
-"""A home as the command line and the Python API open it: its recipe and its models."""
+"""Open a home for the command line, the Python API and the web UI, and find its recipe and its models.
+
+Read `home.py` first: its `Workspace` pairs a home with a recipe, and most functions here take one.
+`drafting.py` reads the recipe that a command should use, and `resolve.py` finds the model that a name refers
+to.
+
+The package uses these terms:
+
+- A *home* is the output directory or bucket prefix of a project. It holds all outputs, the run history and a
+  copy of the latest recipe.
+- A *recipe* is the YAML config file of a project. A *shipped* recipe or model comes with the package.
+- A *fit* is a set of overrides that adapts a shipped recipe to the user's images and machine (`fit.py`).
+- A *variant* is an ablation: a named set of overrides in a recipe. The *baseline* is the recipe without them,
+  and a *run* is the baseline or a variant with one seed (`variants.py`).
+- A *stored model* is a transformer that was trained in the home, under the current recipe or an earlier one
+  (`stored_model.py`).
+- A *place* is the location of one output: its asset, partition, folder and input folders.
+"""

@@ -1,4 +1,7 @@
-"""A recipe's runs, or any stored models, side by side: what differs, means and spreads over the seeds."""
+"""Compare the variants of a recipe, or any stored models, for `nextscale compare` and the web UI.
+
+A comparison lists the settings that differ, and each metric's mean and standard deviation across seeds.
+"""
 
 from __future__ import annotations
 
@@ -29,31 +32,32 @@ HOW_TO_READ = (
 
 @dataclass(frozen=True)
 class Sample:
-    """A metric of one variant."""
+    """The values of one metric for one variant, across seeds."""
 
     values: dict[int, float]
-    """By seed."""
+    """The metric's value for each seed."""
     is_shared: bool
-    """Whether all values are of one output, such as a tokenizer's, and so say nothing about a spread."""
+    """Whether all values come from a single output, such as a shared tokenizer, so that they have no spread.
+    """
 
     @property
     def mean(self) -> float:
-        """Over the seeds."""
+        """The mean of the values across seeds."""
         return fmean(self.values.values())
 
     @property
     def deviation(self) -> float | None:
-        """The sample standard deviation; None without two measurements."""
+        """The sample standard deviation across seeds, or None without two independent measurements."""
         return None if self.is_shared else stdev(self.values.values())
 
     def minus(self, other: Sample) -> Sample | None:
-        """The differences for the seeds that both have, if there are any."""
+        """Subtract another sample's values seed by seed. Return None if the two have no seed in common."""
         found = {seed: one - other.values[seed] for seed, one in self.values.items() if seed in other.values}
         return Sample(found, len(found) < 2 or (self.is_shared and other.is_shared)) if found else None
 
     @property
     def interval(self) -> tuple[float, float] | None:
-        """Student's 95% interval of the mean; None without two measurements."""
+        """The 95% t-interval of the mean, or None without two independent measurements."""
         from scipy.special import stdtrit
 
         if self.deviation is None:
@@ -65,22 +69,28 @@ class Sample:
 
 @dataclass(frozen=True)
 class Metric:
-    """A row of the comparison."""
+    """One row of the comparison table: a metric of one asset, with its values for each variant."""
 
     asset: str
     name: str
     samples: dict[str, Sample]
-    """By variant, for those that have it."""
+    """The metric's values by variant name. Variants that lack the metric are left out."""
     baseline: str = BASELINE
 
     def difference(self, variant: str) -> Sample | None:
-        """From the baseline."""
+        """Return a variant's per-seed differences from the baseline.
+
+        The result is None for the baseline itself, and if either of the two lacks the metric.
+        """
         if variant == self.baseline or not {variant, self.baseline} <= self.samples.keys():
             return None
         return self.samples[variant].minus(self.samples[self.baseline])
 
     def cell(self, variant: str, seeds: int) -> str:
-        """`0.512 ± 0.013`, with the number of values while some of so many seeds are missing."""
+        """Format a variant's mean and standard deviation as a table cell, such as `0.512 ± 0.013`.
+
+        If fewer than `seeds` values exist, their number is appended, as in `(n=2)`.
+        """
         if (sample := self.samples.get(variant)) is None:
             return ""
         spread = "" if sample.deviation is None else f" ± {sample.deviation:{self._form}}"
@@ -88,7 +98,10 @@ class Metric:
         return f"{sample.mean:{self._form}}{spread}{count}"
 
     def difference_cell(self, variant: str) -> str:
-        """`+0.031 (+0.002 to +0.060) *`."""
+        """Format a variant's difference from the baseline as a table cell: `+0.031 (+0.002 to +0.060) *`.
+
+        The parentheses hold the 95% interval, and the asterisk marks an interval that excludes 0.
+        """
         if (found := self.difference(variant)) is None:
             return ""
         if not any(found.values.values()):
@@ -107,18 +120,18 @@ class Metric:
 
 @dataclass(frozen=True)
 class Variant:
-    """A column of the comparison."""
+    """One column of the comparison table: a variant's changed settings, finished seeds and models."""
 
     changes: dict[str, tuple[Any, Any]]
-    """By dotted key, the baseline's value and its own."""
+    """The settings that differ from the baseline, as `dotted key: (baseline's value, variant's value)`."""
     finished: list[int]
-    """The seeds with which every asset is finished."""
+    """The seeds for which every asset is finished."""
     models: dict[int, str]
-    """By seed, the name of the last finished model, as `--model` takes it."""
+    """The name of the last finished model for each seed, in the form that `--model` accepts."""
 
     @property
     def described(self) -> list[str]:
-        """A line for each change."""
+        """One line of text for each changed setting, with its new value and the baseline's value."""
         return [
             f"{key}: {as_written(new)}, instead of {as_written(old)}"
             for key, (old, new) in self.changes.items()
@@ -127,21 +140,24 @@ class Variant:
 
 @dataclass(frozen=True)
 class Comparison:
-    """All that is finished of a recipe's runs; or some models, each as a variant with one seed."""
+    """The finished results of a recipe's variants and seeds, side by side.
+
+    In a comparison of stored models, each model is treated as a variant with one seed.
+    """
 
     seeds: list[int]
     variants: dict[str, Variant]
-    """By name, the baseline first."""
+    """The compared variants by name, with the baseline first."""
     metrics: list[Metric]
     curves: dict[str, dict[str, dict[str, dict[int, Curve]]]]
-    """By asset, name, variant and seed."""
+    """The training curves, indexed by asset key, curve name, variant and seed."""
     samples: dict[str, dict[str, str]]
-    """The URI of an image, by variant and prompt."""
+    """The URIs of sample images, indexed by variant and prompt."""
     of_models: bool = False
 
     @property
     def how_to_read(self) -> str:
-        """A note for below the tables."""
+        """The note below the tables that explains how to read their numbers."""
         return (
             "Differences are from the first model. Losses are in nats per token."
             if self.of_models
@@ -149,12 +165,12 @@ class Comparison:
         )
 
     def curves_by_variant(self, asset: str, name: str) -> dict[str, list[Curve]]:
-        """One curve of a training, of each seed that has finished it."""
+        """Return one training curve, such as the loss, for each variant and each of its finished seeds."""
         found = self.curves.get(asset, {}).get(name, {})
         return {variant: list(found.get(variant, {}).values()) for variant in self.variants}
 
     def as_json(self) -> dict[str, Any]:
-        """Without the curves and samples."""
+        """Return the seeds, variants and metrics as a JSON-serialisable dict, without curves and samples."""
 
         def described(sample: Sample | None) -> dict[str, Any] | None:
             names = ("values", "mean", "deviation", "interval")
@@ -171,10 +187,13 @@ class Comparison:
 
 
 def compare(workspace: Workspace, models: Sequence[str] = ()) -> Comparison:
-    """Read what a home has of some models; by default of its recipe's runs, or if that is one, of all models.
+    """Collect the stored results of the named models into a comparison.
+
+    If no model is named, compare the variants and seeds of the home's recipe. If the recipe has only one run,
+    compare all models in the home.
 
     Raises:
-        UserError: there is only one model, a name is unknown, or a variant is no longer valid.
+        UserError: the home has nothing to compare, a name is unknown, or a variant is no longer valid.
     """
     if workspace.recipe.has_several_runs and not models:
         return _of_variants(workspace)
@@ -221,7 +240,7 @@ def _of_variants(workspace: Workspace) -> Comparison:
 
 
 class _Results:
-    """Collects scores and curves by asset, name, variant and seed."""
+    """A collector of scores and training curves, indexed by asset key, metric name, variant and seed."""
 
     def __init__(self, baseline: str) -> None:
         self._baseline = baseline
@@ -231,7 +250,7 @@ class _Results:
     def add(
         self, variant: str, seed: int, key: str, place: Place, recipe: Recipe, step: int | None = None
     ) -> None:
-        """Those of an output, under a key; of a training, up to a step."""
+        """Record an output's scores and curves under the asset key `key`. Curves end at `step`, if given."""
         curves = curves_of(place, step) if place.asset.group == "training" else {}
         for name, curve in curves.items():
             self.curves[key][name][variant][seed] = curve
@@ -256,7 +275,7 @@ def _nested(depth: int) -> Any:
 
 
 def as_written(value: Any) -> str:
-    """A value as in a recipe, without the keys of a group that are null."""
+    """Format a setting's value as inline YAML, as a recipe would have it. Keys set to null are omitted."""
     if isinstance(value, dict):
         return (
             f"{{{', '.join(f'{key}: {as_written(one)}' for key, one in value.items() if one is not None)}}}"

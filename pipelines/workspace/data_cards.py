@@ -1,4 +1,7 @@
-"""The data cards of a home: those that its jobs wrote, or else the same from its stored outputs."""
+"""Find the data cards of a home's models.
+
+A card is read from the output of its asset if that exists. Otherwise it is rebuilt from the stored outputs.
+"""
 
 from __future__ import annotations
 
@@ -23,7 +26,10 @@ if TYPE_CHECKING:
 
 
 def cards_of(model: StoredModel) -> list[DataCard]:
-    """A card for each training of a model that read packs, in order, unless its recipe was never recorded."""
+    """Return a data card for each training stage that produced a model, in training order.
+
+    Stages that read no packs, or whose recipe was never recorded, are skipped.
+    """
     project, places = model.workspace.project(), model.workspace.places()
     forgotten = read_forgotten(project.home).values()
     cards = []
@@ -37,12 +43,12 @@ def cards_of(model: StoredModel) -> list[DataCard]:
 
 
 def card_of(project: Project, places: Sequence[Place], recipe: Recipe, stage: str, packs: str) -> DataCard:
-    """The card of some packs, which may be stale or removed.
+    """Read or rebuild the data card of a stage's packs, even if the packs are stale or were removed.
 
     Args:
-        places: those of the project's current recipe.
-        recipe: the one that the packs were made with.
-        packs: their folder.
+        places: the output locations of the project's current recipe.
+        recipe: the recipe that the packs were built with.
+        packs: the output folder of the packs.
     """
     from nextscale.jobs.data_cards.card import make_card, read_card
 
@@ -58,7 +64,10 @@ def card_of(project: Project, places: Sequence[Place], recipe: Recipe, stage: st
 def _inputs(
     project: Project, places: Sequence[Place], keys: Collection[str], start: Mapping[str, Sequence[str]]
 ) -> dict[str, list[str]]:
-    """The finished folders of some assets, found by going back from others."""
+    """Walk upstream from the folders in `start`, and return the finished output folders by asset key.
+
+    Only inputs whose asset is in `keys` are followed.
+    """
     current = {place.folder: place for place in places if not is_stand_in(place)}
     found, seen = defaultdict[str, list[str]](list), set[str]()
     waiting = [folder for folders in start.values() for folder in folders]

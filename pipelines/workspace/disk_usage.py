@@ -1,4 +1,4 @@
-"""What the outputs of a home take on disk, which of them nothing needs, and how to remove these."""
+"""Measure the disk usage of a home's outputs, find the outputs that nothing needs, and remove them."""
 
 from __future__ import annotations
 
@@ -28,22 +28,26 @@ _MARKERS = re.compile(r".*/(units/.+|rank-[0-9]+\.json|finished\.json)")
 
 @dataclass(frozen=True)
 class Usage:
-    """Bytes by folder: of each output, and apart from that, of each checkpoint and of its export."""
+    """The disk usage of a home in bytes, by folder.
+
+    `outputs` has the size of each output without its checkpoints. `checkpoints` has the size of each
+    checkpoint, and of each model exported from a checkpoint.
+    """
 
     outputs: Counter[str]
     checkpoints: Counter[str]
 
     def of_checkpoints(self, output: str) -> int:
-        """The bytes of a training's checkpoints."""
+        """Return the total size in bytes of the checkpoints in a training's output folder."""
         return sum(size for folder, size in self.checkpoints.items() if folder.startswith(f"{output}/"))
 
     def of(self, folders: Iterable[str]) -> int:
-        """The bytes of outputs with their checkpoints, and of single checkpoints."""
+        """Return the total size in bytes of the given output or checkpoint folders, checkpoints included."""
         return sum(self.outputs[one] + self.of_checkpoints(one) + self.checkpoints[one] for one in folders)
 
 
 def usage_of(home: str) -> Usage:
-    """Unfinished outputs count too. This lists all files."""
+    """Measure the disk usage of all outputs in a home, finished or not, by listing every file."""
     usage = Usage(Counter(), Counter())
     for area in AREAS:
         for file in storage.list_files(storage.join(home, area)):
@@ -61,12 +65,13 @@ def removable(
     unwanted: Collection[str],
     checkpoints: bool,
 ) -> list[str]:
-    """The folders that neither the recipe nor a model that stays needs, in an order to remove them in.
+    """Return the folders that neither the recipe nor a kept model needs, in a safe order for removal.
 
     Args:
-        models: all of the home.
-        unwanted: the folders of those that may go.
-        checkpoints: whether those of finished trainings may go, unless another training starts from them.
+        models: all stored models of the home.
+        unwanted: the folders of the models that may be removed.
+        checkpoints: whether to include the checkpoints of finished trainings. A checkpoint that another
+            training starts from is always kept.
     """
     stored, home = workspace.stored(), workspace.home
     recipes = [run.recipe for run in runs_of(workspace.recipe, home)]
@@ -79,7 +84,8 @@ def removable(
         inputs = [_output_of(folder) for folders in one.place.inputs.values() for folder in folders]
         if one.place.folder in needed:
             needed.update(inputs)
-    for one in stored:  # what has evaluated a model that stays, without keeping its other inputs
+    # Keep the evaluations of the kept models, but not the other inputs of those evaluations.
+    for one in stored:
         trainings = [
             folder
             for key, some in one.place.upstream.items()
@@ -98,7 +104,8 @@ def removable(
         return found
     staying = [one for one in stored if one.place.folder in needed]
     starts |= _starts(one.recipe for one in staying if one.recipe)
-    # An unfinished training may resume from any run beside it, and a later stage starts from a checkpoint.
+    # An unfinished training may resume from the checkpoints in any sibling folder, and a later stage may
+    # start from a checkpoint.
     busy = {
         place.folder.rpartition("/")[0]
         for place in (*current, *(one.place for one in staying))
@@ -114,7 +121,7 @@ def removable(
 
 
 def _starts(recipes: Iterable[Recipe]) -> set[str]:
-    """The weights that some recipes name, and all other paths in them."""
+    """Return every name of weights and every source path in the recipes, such as a stage's `start_from`."""
     found: set[str] = set()
 
     def note(name: str) -> str:
@@ -131,7 +138,10 @@ def _output_of(folder: str) -> str:
 
 
 def require_idle(workspace: Workspace) -> None:
-    """Raise a UserError if anything runs in the home, or if it is read-only. This needs no free space."""
+    """Raise a `UserError` if a job is running in the home, or if the home is read-only.
+
+    The check also works on a full disk.
+    """
     import dagster as dg
 
     from nextscale.assets.execution.killed import find_killed_runs
@@ -148,8 +158,11 @@ def require_idle(workspace: Workspace) -> None:
 
 
 def remove(folder: str) -> None:
-    """Remove an output or a checkpoint. If this is killed, what is left never counts as finished."""
-    if os.path.islink(folder):  # to another home's, perhaps
+    """Delete the folder of an output or a checkpoint.
+
+    The manifest and other completion markers go first, so a partly deleted folder never counts as finished.
+    """
+    if os.path.islink(folder):  # The link may point into another home, so its target must stay.
         with explain_denied_writes(Path(folder)):
             os.unlink(folder)
         return

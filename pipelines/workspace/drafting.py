@@ -1,4 +1,7 @@
-"""The recipe that a command should use: a file, a shipped one or the home's, with the user's overrides."""
+"""Read the recipe that a command should use, and apply the user's overrides to it.
+
+The recipe is a YAML file, a shipped recipe, or the recipe that is stored in the home.
+"""
 
 from __future__ import annotations
 
@@ -21,16 +24,18 @@ SHIPPED = Path(__file__).parents[1] / "recipes"
 
 
 def shipped_recipes() -> Iterator[str]:
-    """Names of the recipes that come with the package."""
+    """Return the names of the recipes that come with the package, in alphabetical order."""
     return (path.stem for path in sorted(SHIPPED.glob("*.yaml")))
 
 
 def draft(home: str | None, recipe: str | None, overrides: list[str] | None = None) -> Workspace:
-    """A home with a recipe that is not stored in it yet: its sources may not exist.
+    """Read a recipe, apply the overrides, and return it as a `Workspace` without storing it in the home.
+
+    The recipe's sources do not have to exist yet.
 
     Args:
-        home: a folder or `s3://bucket/prefix`; default: NEXTSCALE_HOME, else ./.nextscale.
-        recipe: a YAML file, or the name of a shipped recipe; default: the home's own.
+        home: a folder or `s3://bucket/prefix`. Default: `$NEXTSCALE_HOME`, else `./.nextscale`.
+        recipe: a YAML file, or the name of a shipped recipe. Default: the recipe stored in the home.
         overrides: `dotted.key=value` settings that override the file.
 
     Raises:
@@ -40,7 +45,7 @@ def draft(home: str | None, recipe: str | None, overrides: list[str] | None = No
     stored = _find_stored(resolve_home(home))
     if recipe is None:
         path = resume(home).recipe_path
-    elif recipe in names:  # even if there is a file of the same name
+    elif recipe in names:  # A shipped recipe takes precedence over a file of the same name.
         path = str(select_recipe_file(SHIPPED, recipe, stored))
         overrides = [*undo_recipe_changes(recipe, stored), *(overrides or [])]
     elif os.path.isfile(recipe):
@@ -51,12 +56,12 @@ def draft(home: str | None, recipe: str | None, overrides: list[str] | None = No
     model = read_recipe(path, overrides, stored.recipe.format if stored else None, resolve_home(home))
     if recipe is not None:
         trust(model)
-    else:  # on a full or read-only disk, `resume` cannot update the file of a home that has moved
+    else:  # On a full or read-only disk, `resume` cannot update the stored recipe of a moved home.
         model = relocate_paths(model, resolve_home(home))
     model = keep_earlier_defaults(model, resolve_home(home), stored)
 
     def anchored(one: Recipe) -> Recipe:
-        # Dagster runs in another folder, where relative paths would not match.
+        # Dagster runs in another working directory, where relative paths would be wrong.
         one = map_places(one, storage.absolute, _absolute_weights)
         return _with_stored_starts(one, stored) if stored else one
 
@@ -75,7 +80,9 @@ def _absolute_weights(name: str) -> str:
 
 
 def _with_stored_starts(recipe: Recipe, workspace: Workspace) -> Recipe:
-    """The recipe with folders where a `start_from` names a model of the home, or `<model>@<step>`.
+    """Return the recipe with each `start_from` that names a stored model replaced by that model's folder.
+
+    A checkpoint's name, `<model>@<step>`, is resolved too.
 
     Raises:
         UserError: the home has no such model or checkpoint.
@@ -89,7 +96,8 @@ def _with_stored_starts(recipe: Recipe, workspace: Workspace) -> Recipe:
         model = choose_model(workspace, name, None, step=step or None)
         if step:
             return model.weights
-        # A local folder counts by its content, and that of a training still gains files.
+        # A local folder is fingerprinted by its content, and a training's output folder can still gain files.
+        # Its `model` subfolder does not change.
         return model.place.folder if storage.is_remote(workspace.home) else f"{model.place.folder}/model"
 
     stages = {
@@ -102,7 +110,7 @@ def _with_stored_starts(recipe: Recipe, workspace: Workspace) -> Recipe:
 
 
 def begin(home: str | None, recipe: str | None, overrides: list[str] | None = None) -> Workspace:
-    """Make a recipe the current one of a home; arguments and errors are those of `draft`."""
+    """Read a recipe and store it as the home's current recipe. Arguments and errors are as for `draft`."""
     workspace = draft(home, recipe, overrides)
     workspace.keep_recipe()
     return workspace

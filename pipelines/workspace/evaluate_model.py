@@ -1,4 +1,4 @@
-"""Evaluate any stored model or checkpoint as its recipe evaluates the end of its stage."""
+"""Evaluate any stored model or checkpoint, with the evaluations that its recipe runs after its stage."""
 
 from __future__ import annotations
 
@@ -22,7 +22,10 @@ from nextscale.pipelines.workspace.stored_model import StoredModel
 
 
 def evaluate_model(model: StoredModel, watch: Watch, benchmarks: bool) -> Iterator[StageResult]:
-    """Make or reuse the samples of the fixed prompts, the metrics and, if asked to, the benchmarks.
+    """Run a stored model's evaluations, or reuse their outputs, and yield the result of each.
+
+    The evaluations are the samples for the fixed prompts, the metrics and, if `benchmarks` is set, the
+    benchmarks.
 
     Raises:
         UserError: an input is missing, or a job fails.

@@ -1,4 +1,4 @@
-"""Choose the size and the trainings of the recipe `folder` that its images and this machine can bear."""
+"""Choose the fit of the recipe `folder`: the image size and training settings for this data and machine."""
 
 from __future__ import annotations
 
@@ -15,7 +15,10 @@ from nextscale.jobs.recipe import Recipe
 LEVEL = "level"
 _HELD_OUT = ("stages.alignment.packing.held_out", "stages.pretrain_256.packing.held_out")
 FITTED_HELD_OUT = dict.fromkeys(_HELD_OUT, 0.12)
-"""Distances between generated and real images need a few dozen that were not trained on."""
+"""The held-out fraction of each stage in a fitted recipe.
+
+Distances between generated and real images need a few dozen real images that were not trained on.
+"""
 _OWN_MODEL = ("model.preset", "model.pretrained")
 
 YIELDS_TO = {
@@ -40,27 +43,35 @@ YIELDS_TO = {
         for key in ("t2i.embedding", "subject.encoder", "subject.min_similarity", "subject.max_similarity")
     ),
 }
-"""For each part of a fit, the settings whose values were meant for the recipe as it is written. If the user
-sets one, that part is left out; without the level, all are. With `=`, a group counts only if it is replaced
-as a whole."""
+"""The recipe keys that disable each part of a fit when the user overrides them.
+
+The user's value is assumed to be meant for the recipe as written, so that part of the fit is left out. If the
+`level` part is left out, all parts are. A key that ends in `=` matches only an override that replaces that
+whole section.
+"""
 
 SIZES = (32, 64, 128, 256)
-"""Pixels per side."""
+"""The image sizes that a fit can choose, in pixels per side."""
 _ON_A_CPU = 64
 _MOST_TOO_SMALL = 0.2
-"""The share of the images that a size may leave out."""
+"""The largest fraction of the images that may be too small for the chosen size."""
 _IMAGES_FOR_ASPECT_RATIOS = 10_000
-"""With fewer, a model knows a caption only in the shape of its own image, so all get the same shape."""
+"""The minimum number of images for training with several aspect ratios.
+
+With fewer images, a model learns each caption only at its own image's aspect ratio, so all are made square.
+"""
 _MOST_THREADS = 4
-"""Networks of this size gain little from more."""
+"""The maximum number of threads per training. Networks of this size gain little from more."""
 _ENCODER = "facebook/dinov2-small"
 
 
 def unfitted(recipe: Recipe, asked: str) -> Fit | None:
-    """The fit that changes nothing, if a value of `--fit` means that.
+    """Return an empty fit if the recipe should run as written, or None if a fit must be chosen.
+
+    The recipe runs as written with `--fit off`, and with `--fit auto` on a cluster.
 
     Raises:
-        UserError: there is no such value.
+        UserError: `asked` is not a valid value of `--fit`.
     """
     if asked not in (known := ["auto", "off", *map(str, SIZES)]):
         raise UserError(f"no such value: {asked!r}", "--fit", f"Use one of {', '.join(known)}")
@@ -72,12 +83,14 @@ def unfitted(recipe: Recipe, asked: str) -> Fit | None:
 
 
 def choose(recipe: Recipe, asked: str, downloads: bool) -> Fit:
-    """The fit for a value of `--fit` that is not `unfitted`.
+    """Choose the image size and the tokenizer and transformer settings for the recipe `folder`.
+
+    Call this only if `unfitted` has returned None.
 
     Args:
-        recipe: names the images and the device.
-        asked: `auto` or a size.
-        downloads: whether the published encoder may be downloaded to see if it can be had.
+        recipe: the recipe to fit, which names the image source and the device.
+        asked: the value of `--fit`: `auto`, or a size in pixels.
+        downloads: whether the pretrained image encoder may be downloaded to check that it is available.
     """
     pixels, reason = _size(recipe, SIZES, _ON_A_CPU) if asked == "auto" else (int(asked), "you asked for it")
     parts = {
@@ -96,7 +109,7 @@ def choose(recipe: Recipe, asked: str, downloads: bool) -> Fit:
 
 
 def _size(recipe: Recipe, known: Sequence[int], on_a_cpu: int) -> tuple[int, str]:
-    """The largest size that the machine can bear and for which few images are too small, and why."""
+    """Return the largest image size that suits the machine and most of the images, and the reason for it."""
     has_gpu = uses_gpu(recipe)
     machine = "there is a GPU" if has_gpu else f"a CPU is fast enough only up to {on_a_cpu} pixels"
     sizes = [size for size in known if has_gpu or size <= on_a_cpu]
@@ -110,12 +123,12 @@ def _size(recipe: Recipe, known: Sequence[int], on_a_cpu: int) -> tuple[int, str
 
 
 def uses_gpu(recipe: Recipe) -> bool:
-    """Whether its trainings will run on a GPU of this machine."""
+    """Return whether the recipe's trainings will run on a GPU of this machine."""
     return recipe.device == "cuda" or (recipe.device == "auto" and _has_gpu())
 
 
 def _has_gpu() -> bool:
-    if "torch" not in sys.modules and not may_have_gpu():  # a run that only curates never needs torch
+    if "torch" not in sys.modules and not may_have_gpu():  # A run that only curates never needs torch.
         return False
     import torch
 
@@ -129,7 +142,7 @@ def _sides(recipe: Recipe) -> Sequence[int]:
         return []
     try:
         return shorter_sides(recipe.sources.t2i, recipe.curation.t2i.filters.max_bytes)
-    except UserError:  # a run that needs the source says what is wrong with it
+    except UserError:  # A run that needs the source reports the problem itself.
         return []
 
 
@@ -159,7 +172,10 @@ def _is_available(model: str, weights: bool) -> bool:
 
 
 def _level(pixels: int, has_aspect_ratios: bool) -> dict[str, Any]:
-    """The level, and a tokenizer of the pixel branch alone: 130 tokens up to 64 pixels, then 530."""
+    """Return the overrides for the resolution level, and for a tokenizer that has only the pixel branch.
+
+    An image has 130 tokens up to 64 pixels, and 530 tokens above that.
+    """
     is_small = pixels <= _ON_A_CPU
     sides = [1, 2, 3, 4, 6, 8] if is_small else [1, 2, 3, 4, 6, 8, 12, 16]
     cell = pixels // sides[-1]
@@ -171,7 +187,7 @@ def _level(pixels: int, has_aspect_ratios: bool) -> dict[str, Any]:
         "tokenizer.sizes": sizes | {"latent_channels": 64},
         "tokenizer.codebook_fit": "damped",
         "tokenizer.batch_size": 16,
-        # Starting a second worker would take as long as it saves.
+        # Starting a second worker would take as much time as the worker saves.
         "tokenizer.workers": 1,
         "tokenizer.threads": _threads(),
         "tokenizer.losses.clamp": True,
@@ -179,14 +195,14 @@ def _level(pixels: int, has_aspect_ratios: bool) -> dict[str, Any]:
         "tokenizer.pixel.learning_rate": 1e-3,
         "tokenizer.pixel.warmup_steps": 20,
         "tokenizer.joint": None,
-        # Small images have more detail per pixel, and a few of them use few codes.
+        # Small images have more detail per pixel, and a small dataset uses few codes.
         "tokenizer.min_psnr": 10,
         "tokenizer.min_codebook_use": 0.002,
     }
 
 
 def _transformer(pixels: int) -> dict[str, Any]:
-    """A training of new weights that memorises a few hundred images."""
+    """Return the overrides to train a transformer from scratch until it memorises a few hundred images."""
     is_small = pixels <= _ON_A_CPU
     return {
         "model.input_features": "accumulated",
@@ -202,7 +218,7 @@ def _transformer(pixels: int) -> dict[str, Any]:
         "stages.pretrain_256.final_learning_rate": 0.02,
         "stages.pretrain_256.scale_reweight": 0.5,
         "stages.pretrain_256.checkpoint_every": 200,
-        # Steps of eight images, in packs that still have room for a long caption or a video.
+        # A step gets about eight images, and a pack still has room for a long caption or a video.
         "stages.pretrain_256.packing.fill": 0.29 if is_small else 0.95,
         "stages.pretrain_256.packing.oversize": "alone",
         "evaluation.prompts": "captions",
@@ -213,7 +229,10 @@ def _transformer(pixels: int) -> dict[str, Any]:
 
 
 def _one_worker(stage: str) -> dict[str, Any]:
-    """Steps of a few small images are too short to share between processes."""
+    """Return the overrides that train a stage on one worker, with one pack per step.
+
+    A step on a few small images is too short to be worth splitting between processes.
+    """
     settings = {"workers": 1, "packs_per_step": 1, "threads": _threads()}
     return {f"stages.{stage}.{key}": value for key, value in settings.items()}
 
@@ -223,5 +242,5 @@ def _threads() -> int:
 
 
 def cores() -> int:
-    """Those that this process may use."""
+    """Return the number of CPU cores that this process may use."""
     return len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1

@@ -1,7 +1,7 @@
-"""A home and its recipe: store and read that recipe, and open the home's Dagster instance.
+"""Define `Workspace`, which stores and reads a home's recipe and opens the home's Dagster instance.
 
-The resolved recipe of the latest run is stored in the home, so that `up`, `status` and `generate` need
-no argument but the home.
+The resolved recipe of the latest run is stored in the home, so that `up`, `status` and `generate` need no
+argument but the home.
 """
 
 from __future__ import annotations
@@ -46,52 +46,55 @@ if TYPE_CHECKING:
     from nextscale.assets.planner.status import StageStatus
 
 LAY = "recipes/home"
-"""The location of the home when its recipe was written: paths in the recipe may have moved with it."""
+"""The file that records where the home was when its recipe was written.
+
+If the home has moved since then, paths in the recipe may have moved with it.
+"""
 
 _HISTORY = ("history/runs.db", "history/runs/index.db", "schedules/schedules.db")
-"""Dagster's databases in its folder, without the logs of single runs."""
+"""The paths of Dagster's SQLite databases within its folder, except the event logs of individual runs."""
 
 
 @dataclass(frozen=True)
 class Workspace:
-    """A home and its current recipe."""
+    """A home (output directory) paired with a recipe, with access to the outputs and the run history."""
 
     home: str
     recipe: Recipe
     fit: Fit | None = None
-    """What was chosen for the recipe `folder`; it is stored with the recipe."""
+    """The settings that were chosen automatically for the recipe `folder` or `photos`, stored with it."""
     fit_note: str = ""
-    """For that recipe: a line that says whether it is fitted, and why."""
+    """A message for the user that says whether the recipe was fitted to the data and machine, and why."""
     fitted_recipe: str = "folder"
-    """The shipped recipe that the fit is of; an override may give the recipe another name."""
+    """The name of the shipped recipe that `fit` belongs to. An override may change `recipe.name`."""
 
     def stored(self, areas: Sequence[str] | None = None) -> list[Stored]:
-        """Every output in the home, or in some of its folders, whatever its recipe; inputs first."""
+        """Return the outputs of all recipes in the home, upstream first, or only those in `areas`."""
         from nextscale.assets.home.history.stored import AREAS, stored_outputs
 
         return stored_outputs(self.project(), self.places(), areas or AREAS)
 
     def project(self, watch: Watch | None = None) -> Project:
-        """The project of this home and recipe."""
+        """Build the `Project` for this home and recipe. `watch` creates the progress reporter of each job."""
         from nextscale.assets.home.project import Project
 
         return Project(self.recipe, self.home, watch)
 
     def places(self) -> list[Place]:
-        """Where every output of the recipe is or will be, if its inputs are finished; inputs first."""
+        """Return the location of every output of the recipe whose inputs are finished, upstream first."""
         from nextscale.assets.home.locate import all_places
 
         return all_places(self.project(), self.drops())
 
     def drops(self) -> Drops:
-        """The drops of every family's last discovery, in order."""
+        """Return each family's drops (data partitions), in order, as of the last listing of its source."""
         from nextscale.assets.home.dagster_records import drops_of_home
 
         with self._records() as records:
             return drops_of_home(self.project(), records.drops())
 
     def statuses(self) -> list[StageStatus]:
-        """The state of every output of the recipe, inputs first."""
+        """Return the status of every output of the recipe, such as fresh or stale, upstream first."""
         from nextscale.assets.home.dagster_records import drops_of_home
         from nextscale.assets.planner.status import all_statuses
 
@@ -101,7 +104,7 @@ class Workspace:
 
     @contextmanager
     def _records(self) -> Iterator[Records]:
-        """What Dagster has recorded of this home; if possible, without the time that importing it takes."""
+        """Yield Dagster's records of this home. If possible, read them without the slow import of Dagster."""
         from nextscale.assets.home.dagster_records import InstanceRecords, read_records
 
         if records := read_records(self.project()):
@@ -111,15 +114,15 @@ class Workspace:
             yield InstanceRecords(self.project(), instance)
 
     def last_trained(self, what: str, keys: Collection[str], select: str | None = None) -> Place:
-        """The last finished output of these assets.
+        """Return the location of the last finished output among the given training assets.
 
         Args:
-            what: what they train, for the error message.
-            keys: the assets' keys.
-            select: what to train if there is none; default: everything.
+            what: the name of the model that the assets train, for the error message.
+            keys: the keys of the assets.
+            select: the `--select` value that the error message suggests. Default: no selection.
 
         Raises:
-            UserError: none is finished for the home's recipe.
+            UserError: none of the assets is finished for the home's recipe.
         """
         finished = [place for place in self.places() if place.asset.key in keys and place.manifest]
         if not finished:
@@ -129,7 +132,7 @@ class Workspace:
         return finished[-1]
 
     def open_instance(self) -> DagsterInstance:
-        """The Dagster instance that stores this home's history.
+        """Open the Dagster instance that stores this home's run history.
 
         Raises:
             UserError: the home is read-only.
@@ -143,7 +146,7 @@ class Workspace:
         share_history_files()
         self.require_writable()
         folder = prepare_dagster_home(self.home)
-        # Two processes that create its tables at the same time would conflict.
+        # Two processes that create the database tables at the same time would conflict.
         with in_turn(Path(folder, "opening")):
             return self._with_drops(DagsterInstance.from_config(folder))
 
@@ -163,13 +166,16 @@ class Workspace:
         except (OSError, OperationalError, UserError):
             if self.is_read_only or not has_custom_history(self.home):
                 instance = self._with_drops(load_history_into_memory(Path(dagster_home(self.home))))
-            else:  # a database server needs no space here, unlike the lock that `open_instance` takes
+            else:  # A database server needs no local disk space, unlike the lock in `open_instance`.
                 instance = self._with_drops(DagsterInstance.from_config(prepare_dagster_home(self.home)))
         with instance:
             yield instance
 
     def _with_drops(self, instance: DagsterInstance) -> DagsterInstance:
-        """Restore the drops from their listings: a home may have been copied without its history."""
+        """Restore the instance's drop partitions from the stored source listings, and return the instance.
+
+        This is needed if the home was copied without its run history.
+        """
         from nextscale.assets.execution.sources import restore_drops
 
         restore_drops(self.project(), instance)
@@ -177,11 +183,11 @@ class Workspace:
 
     @property
     def is_read_only(self) -> bool:
-        """Whether this user cannot write Dagster's records, as in a colleague's home."""
+        """Whether this user lacks permission to write Dagster's records, as in a colleague's home."""
         return self._find_unwritable() is not None
 
     def require_writable(self) -> None:
-        """Raise a UserError that names a file and its owner if this user cannot write Dagster's records."""
+        """Raise a `UserError` with the file and its owner if this user cannot write Dagster's records."""
         if path := self._find_unwritable():
             scope = Path(self.home) if path.is_relative_to(self.home) else None
             raise explain_unwritable(path, scope, "the home is read-only")
@@ -201,8 +207,9 @@ class Workspace:
         """
         self.remember_outputs()
         self._trust_what_was_added()
-        # A first fit goes before the recipe, or a kill would leave a home that began without one. A later fit
-        # goes after it: until then, the old one must say what to undo.
+        # The first fit is stored before the recipe, or a kill in between would leave a home that seems to
+        # have started without a fit. A later fit is stored after the recipe, because until then the old fit
+        # is needed to know which overrides to undo.
         if self.fit and find_fit(self.home, self.fitted_recipe) is None:
             store_fit(self.home, self.fit, self.fitted_recipe)
         self._store_recipe()
@@ -210,12 +217,18 @@ class Workspace:
             store_fit(self.home, self.fit, self.fitted_recipe)
 
     def return_to_recipe(self) -> None:
-        """`keep_recipe` for one from the home's history, whose plug-ins the user has not named just now."""
+        """Make a recipe from the home's history the current recipe again.
+
+        Unlike `keep_recipe`, this does not mark its plug-ins as trusted, because the user has not named them.
+        """
         self.remember_outputs()
         self._store_recipe()
 
     def _trust_what_was_added(self) -> None:
-        """Plug-ins are the user's own, unless they came with the home: no override vouches for those."""
+        """Mark the recipe's plug-ins as trusted, except for untrusted plug-ins in the home's stored recipe.
+
+        Those came with the home, and overriding some other setting does not mean that the user trusts them.
+        """
         if plugins := [plugin for _, plugin in plugins_in(self.recipe)]:
             before = _find_stored(self.home)
             foreign = {one.target for _, one in plugins_in(before and before.recipe) if not is_trusted(one)}
@@ -224,7 +237,7 @@ class Workspace:
     def _store_recipe(self) -> None:
         before, lay = _find_stored(self.home), storage.join(self.home, LAY)
         then = storage.find_bytes(lay)
-        # An unchanged file stays as it is, so that the release that wrote it can go on reading it.
+        # An unchanged file is not rewritten, so that the release that wrote it can still read it.
         if (
             before is None
             or before.recipe.model_dump_json() != self.recipe.model_dump_json()
@@ -238,12 +251,15 @@ class Workspace:
             storage.publish_bytes(lay, self.home.encode())
 
     def _has_edited_plugins(self) -> bool:
-        """Whether the stored file lacks a checksum. Reading it does not tell, as that looks at the files."""
+        """Return whether a plug-in's current code checksum is missing from the stored recipe file.
+
+        The raw bytes are searched, because parsing the recipe would recompute the checksums from the code.
+        """
         checksums = [plugin.code.checksum.encode() for _, plugin in plugins_in(self.recipe) if plugin.code]
         return any(one not in storage.read_bytes(storage.join(self.home, CURRENT)) for one in checksums)
 
     def remember_outputs(self) -> None:
-        """Record what the outputs of the home's stored recipe were made from, before any become stale."""
+        """Record the provenance of the stored recipe's outputs, before a new recipe makes them stale."""
         stored = _find_stored(self.home)
         if stored is None or is_archived(self.home, stored.recipe):
             return
@@ -255,20 +271,20 @@ class Workspace:
 
     @property
     def recipe_path(self) -> str:
-        """The home's recipe as a local file, for the processes that Dagster starts."""
+        """The path of a local file with the home's stored recipe, for the processes that Dagster starts."""
         return _local_recipe(self.home)
 
 
 def was_begun(home: str | None) -> bool:
-    """Whether anything was ever run in a home."""
+    """Return whether anything was ever run in a home, which is the case if it has a stored recipe."""
     return storage.exists(storage.join(resolve_home(home), CURRENT))
 
 
 def resume(home: str | None) -> Workspace:
-    """A home with the recipe of its latest run.
+    """Open a home with the recipe of its latest run.
 
     Raises:
-        UserError: nothing was ever run there.
+        UserError: nothing was ever run in the home.
     """
     place = resolve_home(home)
     if not was_begun(home):
@@ -276,8 +292,9 @@ def resume(home: str | None) -> Workspace:
         raise UserError("nothing has been run in this home yet", place, fix)
     workspace = _stored(place)
     if storage.find_bytes(storage.join(place, LAY)) not in (None, place.encode()):
-        with suppress(UserError):  # the home may be read-only
-            workspace._store_recipe()  # the home may move again, without the files next to it
+        with suppress(UserError):  # The home may be read-only.
+            # Store the updated paths now: the home may move again, this time without the files next to it.
+            workspace._store_recipe()
     return workspace
 
 
@@ -298,10 +315,12 @@ def relocate_paths(recipe: Recipe, home: str) -> Recipe:
 
 
 def _find_stored(home: str) -> Workspace | None:
-    """A home with its stored recipe; None if it has none, or a damaged one, which another may replace.
+    """Open a home with its stored recipe, or return None if that recipe is missing or damaged.
+
+    A damaged recipe is not an error here, so that a new recipe can replace it.
 
     Raises:
-        NewerFormatError: a newer release stored it.
+        NewerFormatError: a newer release stored the recipe.
     """
     if not was_begun(home):
         return None
@@ -314,7 +333,7 @@ def _find_stored(home: str) -> Workspace | None:
 
 
 def _local_recipe(home: str) -> str:
-    """The home's recipe as a local file; for a remote home, a copy next to Dagster's records."""
+    """Return a local path to the home's stored recipe. A remote recipe is copied to Dagster's folder."""
     uri = storage.join(home, CURRENT)
     if not storage.is_remote(home):
         return uri

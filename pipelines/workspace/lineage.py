@@ -1,4 +1,4 @@
-"""The lineage of a record, a pack or a model, for `nextscale trace` and the pages alike."""
+"""Trace the lineage of a record, a pack or a model, for `nextscale trace` and the web UI."""
 
 from __future__ import annotations
 
@@ -12,10 +12,12 @@ from nextscale.pipelines.workspace.resolve import choose_model, is_stored_model
 
 
 def follow(workspace: Workspace, what: str) -> lineage.Trace:
-    """Through the outputs of every recipe; stale ones count if a model came of them, or no other has it.
+    """Trace the record, pack or model that `what` names through the outputs of all recipes in the home.
+
+    A stale output is included if a model was trained on it, or if no other output contains the record.
 
     Raises:
-        UserError: the home has no such thing, or several.
+        UserError: the name matches nothing in the home, or is ambiguous.
     """
     project = workspace.project()
     whole, recipe = whole_home(workspace.stored(), project), project.recipe

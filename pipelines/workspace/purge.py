@@ -1,4 +1,4 @@
-"""Purge the forgotten records of a home, from its outputs and from Dagster's history."""
+"""Erase the data of forgotten (taken down) records from a home's outputs and from Dagster's history."""
 
 from __future__ import annotations
 
@@ -17,22 +17,23 @@ from nextscale.pipelines.workspace.home import Workspace
 
 
 def purge_home(workspace: Workspace, instance: dg.DagsterInstance) -> list[str]:
-    """Purge all that is on the home's list; return the folders of the outputs that were changed."""
+    """Erase the data of every record on the home's forget list, and return the changed output folders."""
     ids = set(map(parse_id, read_forgotten(workspace.home)))
     touched, incomplete = purge(workspace.home, [one.place for one in workspace.stored()], ids)
     for place in reversed(workspace.places()):
-        if place.folder in incomplete:  # the recipe would go on using it
+        if place.folder in incomplete:  # Otherwise the recipe would keep using the incomplete output.
             remove(place.folder)
     _forget_runs(instance, {workspace.project().namespace.key(place.asset.key) for place in touched})
     return [place.folder for place in touched]
 
 
 def _forget_runs(instance: dg.DagsterInstance, keys: Collection[dg.AssetKey]) -> None:
-    """Delete the runs of some assets, whose logs have small copies of the contact sheets."""
+    """Delete the Dagster runs and events of the given assets, whose logs embed previews of the images."""
     for run in instance.get_runs():
         if not run.asset_selection or not run.asset_selection.isdisjoint(keys):
             instance.delete_run(run.run_id)
     instance.wipe_assets(list(keys))
     for file in Path(instance.root_directory, "history").rglob("*.db"):
         with closing(sqlite3.connect(file, isolation_level=None)) as database:
-            database.executescript("vacuum; pragma wal_checkpoint(truncate)")  # deleted rows stay in the file
+            # Without a vacuum, deleted rows stay in the file.
+            database.executescript("vacuum; pragma wal_checkpoint(truncate)")

@@ -1,8 +1,10 @@
-"""Which model is this name? The answer for commands, pages and the server.
+"""Resolve a model's name to the model, for the commands, the web UI and the inference server.
 
-They know the names of `jobs/models/resolve.py`, and the models in a home, of any recipe and release.
-One of those is named `<stage>/<fingerprint>`, where the first six digits are enough, or by its folder.
-`@500`, `@400+500` or `@best` after that, or after the name of a stage, names a checkpoint.
+This module accepts the names that `jobs/models/resolve.py` knows, and also the models stored in a home, from
+any recipe and release.
+
+A stored model is named by its folder, or as `<stage>/<fingerprint>`, where the first six digits are enough.
+To name a checkpoint, append `@500`, `@400+500` or `@best` to that name or to the name of a stage.
 """
 
 from __future__ import annotations
@@ -33,9 +35,10 @@ _ID = re.compile(r"(?:(?P<home>.*/)?checkpoints/|training/)?(?P<stage>[^/]+)/(?P
 def find_model(
     name: str | None, home: str | None = None, stage: str | None = None, step: str | None = None
 ) -> Description:
-    """The shipped, exported or stored model with a name, or else the last one that a home has trained.
+    """Find the shipped, exported or stored model with a name. Without a name, find the home's last model.
 
-    The name may also be that of a home. If the default home has no model, it is the default shipped one.
+    `name` may also be the path of a home. If nothing is specified and the default home has no model, return
+    the default shipped model.
 
     Raises:
         UserError: there is no such model.
@@ -45,7 +48,8 @@ def find_model(
     chosen = {"--home": home, "--stage": stage, "--step": step}
     options = [option for option, value in chosen.items() if value is not None]
     if name is not None and not _is_in_home(resolve_home(home or _home_of(name)), name):
-        # A home is only where names are looked up, so it is a mistake only with a name that it should know.
+        # `--home` only says where to look names up, so it is an error only if the name has the form of a
+        # stored model's name.
         if options := [one for one in options if one != "--home" or _model_id(name)]:
             fix = "Leave out --model, or give one that `nextscale models` lists"
             raise UserError("applies only to a home, not to an exported model", options[0], fix)
@@ -59,14 +63,21 @@ def find_model(
 def find_stored(
     name: str | None, home: str | None, stage: str | None, step: str | None = None, finished: bool = True
 ) -> StoredModel:
-    """`choose_model` in a given home, else in the one in the model's path, else in the default one."""
-    from nextscale.pipelines.workspace.home import resume  # loads every section of a recipe
+    """Open a home and select one of its stored models with `choose_model`.
+
+    The home is `home` if given, else the home in the model's path, else the default home.
+    """
+    # This import is slow: it loads every section of a recipe.
+    from nextscale.pipelines.workspace.home import resume
 
     return choose_model(resume(home or _home_of(name or "")), name, stage, finished, step)
 
 
 def other_shipped(trained: Trained) -> tuple[Trained, ...]:
-    """If a model is the shipped default, the other shipped models that their names still mean."""
+    """Return the other shipped models if `trained` is the default shipped model, else an empty tuple.
+
+    A shipped model is left out if its name now resolves to something else.
+    """
     if trained.transformer != f"{shipped_models()[DEFAULT_MODEL]}/transformer":
         return ()
     others = (name for name in shipped_models() if name != DEFAULT_MODEL and find_shipped(name))
@@ -80,7 +91,7 @@ def _is_home(name: str) -> bool:
 
 
 def _has_model(home: str) -> bool:
-    """Whether a home has finished any training, with its present recipe or another."""
+    """Return whether a home has finished any training, under its current recipe or an earlier one."""
     files = storage.list_files(storage.join(home, "checkpoints"))
     if not any(_model_id(file.uri.removesuffix(f"/{MANIFEST}")) for file in files):
         return False
@@ -90,39 +101,47 @@ def _has_model(home: str) -> bool:
 
 
 def _model_id(text: str) -> tuple[str, str] | None:
-    """The stage and the first digits of the fingerprint, if a text has the form of a stored model's name."""
+    """Parse a stored model's name into its stage and fingerprint prefix. Return None for any other text."""
     found = _ID.fullmatch(text)
     return (found["stage"], found["digits"]) if found else None
 
 
 def is_stored_model(home: str, text: str) -> bool:
-    """Whether a text has that form, with a stage of this home; a name on a hub may have the form, too."""
+    """Return whether a text has the form `<stage>/<fingerprint>` and names a stage that this home has.
+
+    The stage is checked because a model name on the Hugging Face Hub can have the same form.
+    """
     found = _model_id(text)
     return found is not None and found[0] in storage.list_folders(storage.join(home, "checkpoints"))
 
 
 def _home_of(text: str) -> str | None:
-    """The home in the path of a stored model; None if the text is anything else."""
+    """Extract the home from the path of a stored model. Return None if the text is not such a path."""
     found = _ID.fullmatch(without_step(text)[0])
     return found["home"] if found else None
 
 
 def without_step(text: str) -> tuple[str, str | None]:
-    """A name, and the step after its `@` if there is one."""
+    """Split `name@step` into the name and the step. The step is None if the text has no such suffix."""
     found = re.fullmatch(r"(.+)@(best|[0-9]+(?:\+[0-9]+)*)", text)
     return (found[1], found[2]) if found else (text, None)
 
 
 def _is_in_home(home: str, text: str) -> bool:
-    """Whether a text means a model or a checkpoint of this home, and not an export."""
+    """Return whether a name refers to a model or a checkpoint in this home, as opposed to an export."""
     name, step = without_step(text)
     return is_stored_model(home, name) or (step is not None and is_stored_model(home, f"{name}/000000"))
 
 
 def stored_models(workspace: Workspace, places: Sequence[Place] | None = None) -> list[StoredModel]:
-    """Every model in a home, the oldest first; `places` are those of its recipe, if they are at hand."""
+    """Return every model that is stored in a home, oldest first.
+
+    Pass `places` if the output locations of the home's recipe are already computed.
+    """
     from nextscale.assets.home.history.stored import stored_outputs
-    from nextscale.pipelines.workspace.stored_model import StoredModel  # loads every section of a recipe
+
+    # This import is slow: it loads every section of a recipe.
+    from nextscale.pipelines.workspace.stored_model import StoredModel
 
     checkpoints = stored_outputs(workspace.project(), places or workspace.places(), ["checkpoints"])
     trainings = (one for one in checkpoints if one.place.asset.group == "training")
@@ -132,14 +151,16 @@ def stored_models(workspace: Workspace, places: Sequence[Place] | None = None) -
 def choose_model(
     workspace: Workspace, name: str | None, stage: str | None, finished: bool = True, step: str | None = None
 ) -> StoredModel:
-    """The model with a name; else the last of the home's recipe; else the newest of any, which is then named.
+    """Select a stored model of the home by name, or else the last trained model of the current recipe.
+
+    If the current recipe has no model yet, return the newest stale model and print its name to stderr.
 
     Args:
         workspace: the home and its recipe.
-        name: of a model, if the user gave one.
-        stage: only models of this stage count.
-        finished: only models whose training has finished count, unless a checkpoint is meant.
-        step: of a checkpoint, if the name has none.
+        name: the model's name, if the user gave one.
+        stage: if given, consider only the models of this training stage.
+        finished: whether to consider only models whose training has finished. Ignored for a checkpoint.
+        step: the step of a checkpoint, if the name has no `@step` suffix.
 
     Raises:
         UserError: there is no such model.

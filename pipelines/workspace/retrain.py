@@ -1,4 +1,4 @@
-"""Train again: a stage with other hyperparameters, or a stored model for more steps."""
+"""Prepare the recipe to retrain a stage with other hyperparameters, or to train a model for more steps."""
 
 from __future__ import annotations
 
@@ -16,7 +16,10 @@ from nextscale.pipelines.workspace.stored_model import StoredModel
 
 
 def overrides_of(recipe: Recipe, stage: str, given: Mapping[str, Any]) -> list[str]:
-    """Hyperparameters of a stage as `--set` takes them. `lora_rank` is 0 and `start_from` empty for none."""
+    """Convert a stage's hyperparameters into `dotted.key=value` overrides, as `--set` accepts them.
+
+    A `lora_rank` of 0 turns LoRA off, and an empty `start_from` clears that setting.
+    """
     values, lora = dict(given), recipe.stages[stage].lora
     if "lora_rank" in values:
         rank = values.pop("lora_rank")
@@ -27,16 +30,16 @@ def overrides_of(recipe: Recipe, stage: str, given: Mapping[str, Any]) -> list[s
 
 
 def selection_of(recipe: Recipe, stage: str) -> str:
-    """A stage with its packs and evaluations, but without benchmarks, as `--select` takes it."""
+    """Return the `--select` value for a stage's packs, training and evaluations, without its benchmarks."""
     own = (one for one in job_assets(recipe) if stage_of(one) == stage and one.group != "benchmarks")
     return ",".join(one.key for one in own)
 
 
 def continuing(model: StoredModel, more: int) -> Workspace:
-    """The home with the recipe that finishes a model's training, and adds so many steps to it.
+    """Return a workspace whose recipe finishes a model's training and extends it by `more` steps.
 
     Raises:
-        UserError: there is nothing to do, or the training could only start over.
+        UserError: there is nothing to do, or the training cannot be resumed and would have to start over.
     """
     recipe = model.workspace.recipe if model.stored.is_current else model.stored.recipe
     if model.place.manifest and not more:

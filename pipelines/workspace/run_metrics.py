@@ -1,4 +1,4 @@
-"""The metrics and curves by which the finished outputs of different runs are compared."""
+"""Read the scores and training curves of finished outputs, so that runs can be compared."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from nextscale.infra import storage
 from nextscale.jobs.train.so_far import measurements
 
 Curve = dict[int, float]
-"""Values by step."""
+"""A training curve: the value of one metric at each step."""
 
 _CURVES = {
     "held_out/image": "held-out image loss",
@@ -37,14 +37,17 @@ _OF_PROMPTS = {"overall_accuracy": "accuracy", "clause_accuracy": "clause accura
 
 
 def curves_of(place: Place, step: int | None = None) -> dict[str, Curve]:
-    """The losses of a training of the transformer, or the rewards of its reinforcement, up to a step."""
+    """Return a transformer training's loss curves by title, or its reward curves if the training is RL.
+
+    If `step` is given, the curves end at that step.
+    """
     from nextscale.jobs.train.modality_losses import by_modality
     from nextscale.jobs.train.publish import REWARD, to_rows
 
     if (table := measurements(place.folder)) is None:
         return {}
     rewards = {name: name.replace("/", ": ", 1) for name in table.column_names if name.startswith(REWARD)}
-    titles = rewards or _CURVES  # the loss of a policy is about 0 whatever it learns
+    titles = rewards or _CURVES  # The policy loss stays near 0, whatever the model learns.
     found: dict[str, Curve] = defaultdict(dict)
     for row in to_rows(table[:step]):
         for name, value in (row | by_modality(row)).items():
@@ -53,7 +56,10 @@ def curves_of(place: Place, step: int | None = None) -> dict[str, Curve]:
 
 
 def ends_of(curves: Mapping[str, Curve]) -> dict[str, float]:
-    """The last held-out losses, and the means of the other curves over the last tenth of their steps."""
+    """Reduce each training curve to a final value.
+
+    A held-out loss gives its last value. Any other curve gives its mean over the last tenth of its steps.
+    """
     found = {}
     for name, curve in curves.items():
         values = list(curve.values())
@@ -64,7 +70,7 @@ def ends_of(curves: Mapping[str, Curve]) -> dict[str, float]:
 
 
 def scores_of(place: Place, benchmarks: Mapping[str, Any]) -> dict[str, float]:
-    """The scores of a finished evaluation; none for any other output."""
+    """Return the scores of a finished evaluation by title, or an empty dict for any other output."""
     from nextscale.jobs.evaluate.metrics_table import _ROWS, HELD_OUT
 
     key, figures = place.asset.key, place.manifest.metadata if place.manifest else {}
@@ -77,7 +83,8 @@ def scores_of(place: Place, benchmarks: Mapping[str, Any]) -> dict[str, float]:
         return {}
     elif (kind := key.rpartition("/")[2]) in benchmarks:
         summary = json.loads(storage.read_bytes(storage.join(place.folder, "data/summary.json")))
-        judge = f", by {figures['judge']}" if figures.get("judge") else ""  # two judges do not compare
+        # The judge is part of the name, because the scores of different judges are not comparable.
+        judge = f", by {figures['judge']}" if figures.get("judge") else ""
         found = {name + judge: score["value"] for name, score in summary["scores"].items()}
     elif kind == "fixed_prompts":
         found = {title: figures.get(name) for name, title in _OF_PROMPTS.items()}

@@ -27,11 +27,11 @@ def mark_running(statuses: Sequence[StageStatus], jobs: Sequence[RunningJob]) ->
 
 
 def find_job(status: StageStatus, jobs: Sequence[RunningJob]) -> RunningJob | None:
-    """Return the job that builds an output, if it is among these."""
+    """Return the running job that builds the output with this status, or None if there is no such job."""
     return next((job for job in jobs if job.writes_to(status.asset, status.partition, status.folder)), None)
 
 
 def find_standing(status: StageStatus) -> Standing | None:
-    """Return how far an unfinished training has got, or None for any other output."""
+    """Return the progress of an unfinished training, or None for any other output."""
     is_unfinished_training = status.asset.startswith(_TRAININGS) and status.counts is None
     return read_standing(status.folder) if status.folder and is_unfinished_training else None

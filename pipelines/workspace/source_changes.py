@@ -1,4 +1,4 @@
-"""The states of a home's outputs, given what has happened to its sources since the last run."""
+"""Compute the statuses of a home's outputs, allowing for source files that changed since the last run."""
 
 from __future__ import annotations
 
@@ -15,9 +15,10 @@ from nextscale.pipelines.workspace.home import Workspace
 
 
 def statuses_now(workspace: Workspace) -> tuple[list[StageStatus], list[str]]:
-    """The states, in which outputs of changed files are stale; and a line for each source that has changed.
+    """Return the status of every output, and one message for each source whose files have changed.
 
-    Only local sources are listed again: a store may take minutes.
+    Outputs that depend on changed files are marked stale. Only local sources are listed again, because
+    listing an object store can take minutes.
     """
     recipe, home = workspace.recipe, workspace.home
     notes, why = [], dict[str, str]()

@@ -1,4 +1,7 @@
-"""A model in a home, of any recipe and release, with its recipe, its tokenizers and its checkpoints."""
+"""Describe a model that was trained in a home, under any recipe and release.
+
+`StoredModel` finds the model's recipe, tokenizer, decoders, checkpoints and evaluations.
+"""
 
 from __future__ import annotations
 
@@ -44,46 +47,52 @@ _SEMANTIC = "tokenizer/semantic"
 
 @dataclass(frozen=True)
 class StoredModel:
-    """A training of the transformer that has finished or has a checkpoint, as a `Description`."""
+    """A transformer training in a home that has finished or has a checkpoint. It implements `Description`."""
 
     workspace: Workspace
     stored: Stored
     checkpoints: Sequence[Stored]
-    """Every training in the home, those of tokenizers included."""
+    """The outputs of every training in the home, including the trainings of tokenizers."""
     step: tuple[int, ...] = ()
-    """If it stands for a checkpoint: its step, or those of several that are averaged."""
+    """The step of the selected checkpoint, or the steps of several to average. Empty for the final model."""
 
     @property
     def place(self) -> Place:
-        """Its folder, manifest and inputs."""
+        """The location of the training's output: its folder, manifest and input folders."""
         return self.stored.place
 
     @property
     def stage(self) -> str:
-        """The name of its stage."""
+        """The name of the training stage that produced the model."""
         return self.place.asset.key.removeprefix(_TRAINING)
 
     @property
     def name(self) -> str:
-        """What commands call it."""
+        """The model's name on the command line: `<stage>/<fingerprint>`, plus `@<step>` for a checkpoint."""
         return f"{name_of(self.place.folder)}@{'+'.join(map(str, self.step))}".rstrip("@")
 
     @property
     def parts(self) -> dict[str, str]:
-        """The folder of each part that an export of it has."""
+        """The folder of each component that an export of the model contains, such as `transformer`."""
         parts = {"transformer": self.weights, "joint": self.joint, "decoder": self.decoder}
         optional = {"semantic": self.semantic, "diffusion": self.refiner.weights if self.refiner else None}
         return parts | {name: folder for name, folder in optional.items() if folder}
 
     @property
     def trained(self) -> Trained:
-        """What generating needs. Unlike `settings`, it reads neither the base nor any documents."""
+        """The weight folders and sampling settings that are needed to generate with the model.
+
+        Unlike `settings`, this reads neither the base model nor any documents.
+        """
         found = of_stage(pinned(self.workspace.home, self.recipe), self.stage, self.weights, self.decoder)
         return replace(found, refiner=self.refiner)
 
     @cached_property
     def settings(self) -> Exported:
-        """Those of an export of it; what its recipe does not say is taken from its base."""
+        """The settings that an export of the model stores, such as its levels, sampling options and credits.
+
+        Values that the model's recipe does not give are taken from its base model.
+        """
         from nextscale.jobs.evaluate.model_card import read_training
 
         recipe, refiner = self.with_commits(self.recipe), self.refiner
@@ -107,48 +116,51 @@ class StoredModel:
 
     @property
     def base(self) -> str | None:
-        """The model from outside the recipe that its first training started from."""
+        """The name of the pretrained model that the first training stage started from, or None."""
         first = self.trainings()[0]
         recipe = first.with_commits(first.recipe)
         named = recipe.training(first.stage).start_from if first.stage in recipe.trainings else None
         return named or recipe.model.pretrained
 
     def with_commits(self, settings: S) -> S:
-        """Settings that name each model on the hub as `owner/name@commit`, with the home's commit."""
+        """Return the settings with each Hugging Face model as `owner/name@commit`, using the home's pins."""
         known = revisions(self.workspace.home, settings)
         return map_places(settings, str, lambda n: f"{n.partition('@')[0]}@{known[n]}" if n in known else n)
 
     @cached_property
     def steps(self) -> list[int]:
-        """Those of which it has a checkpoint, in order."""
+        """The steps at which the training has a complete checkpoint, in order."""
         folder = self.place.folder
         return [step for step, names in files_by_step(folder).items() if is_finished(folder, step, names)]
 
     @property
     def length(self) -> int:
-        """The steps of its whole training; if that has not finished and they are unknown, those done."""
+        """The total number of steps of the training.
+
+        If the training is unfinished and its total is unknown, this is the step of its last checkpoint.
+        """
         if self.place.manifest:
             return int(self.place.manifest.metadata["steps"])
         progress = read_progress(self.place.folder)
         return (progress and progress.steps) or max(self.steps, default=0)
 
     def at(self, step: str) -> StoredModel:
-        """Its checkpoint of a step, the mean of several (`400+500`), or the `best` one.
+        """Return the model at a checkpoint: one step (`500`), an average of several (`400+500`), or `best`.
 
         Raises:
-            UserError: the text is none of these, or no checkpoint has a held-out loss.
+            UserError: `step` has none of these forms, or it is `best` and no checkpoint has a held-out loss.
         """
         if not (steps := steps_in(step)):
             raise UserError(f"no step {step!r}", "--step", "Write a number, several (400+500), or best")
         if steps == (BEST,):
-            from nextscale.jobs.train.checkpoints import best_step  # loads torch
+            from nextscale.jobs.train.checkpoints import best_step  # This import loads torch.
 
             steps = (best_step(self.place.folder),)
         return replace(self, step=steps)
 
     @cached_property
     def date(self) -> datetime:
-        """When it finished, or wrote its last checkpoint."""
+        """The time at which the training finished or, if it is unfinished, wrote its last checkpoint."""
         if self.place.manifest:
             return storage.modified(storage.join(self.place.folder, MANIFEST))
         files = storage.list_files(storage.join(self.place.folder, "checkpoints"))
@@ -156,12 +168,15 @@ class StoredModel:
 
     @cached_property
     def recipe(self) -> Recipe:
-        """The recipe that trained it; if none was recorded, the home's, with what the model's files say."""
+        """The recipe that trained the model.
+
+        If no recipe was recorded, this is the home's recipe, corrected with what the model's files reveal.
+        """
         return self.stored.recipe or likely_recipe(self.workspace, self.place)
 
     @cached_property
     def joint(self) -> str:
-        """The folder of the image tokenizer whose codes it was trained on.
+        """The folder of the image tokenizer whose codes the model was trained on.
 
         Raises:
             UserError: that folder was removed.
@@ -175,7 +190,10 @@ class StoredModel:
 
     @cached_property
     def decoder(self) -> str:
-        """The folder of the best decoder of its codes: the larger one, once that is trained."""
+        """The folder of the tokenizer that best decodes the model's codes into images.
+
+        This is the output of `tokenizer/decoder`, with its larger decoder, if that is trained, else `joint`.
+        """
         for one in self._companions(_DECODER):
             if one.place.upstream[_JOINT] == [self.joint] or have_same_codes(one.place.folder, self.joint):
                 return one.place.folder
@@ -183,7 +201,7 @@ class StoredModel:
 
     @property
     def semantic(self) -> str | None:
-        """The folder of the semantic encoder that its tokenizer was trained or imported with, if any."""
+        """The folder of the semantic encoder that the tokenizer was trained or imported with, or None."""
         joint = next(one.place for one in self.checkpoints if one.place.folder == self.joint)
         folders = joint.upstream.get(_SEMANTIC, [])
         if joint.asset.is_import:
@@ -193,14 +211,17 @@ class StoredModel:
 
     @property
     def refiner(self) -> Refiner | None:
-        """The diffusion decoder of its codes, after the last of its trainings that is finished."""
+        """The diffusion decoder for the model's codes, from its last finished training phase, or None."""
         for one in (*self._companions("diffusion/upsampling"), *self._companions("diffusion/base")):
             if one.recipe and one.recipe.diffusion and (one.is_current or not self.stored.is_current):
                 return Refiner(one.place.folder, one.recipe.diffusion.refinement)
         return None
 
     def trainings(self) -> list[StoredModel]:
-        """The trainings that it continues, as far as they are known, then itself."""
+        """Return the chain of trainings that led to this model, earliest first and ending with this one.
+
+        Earlier trainings are included as far as the home has a record of them.
+        """
         started = training_of(self.start_from)[1] or steps_in((self.start_from or "").partition("@")[2])
         before = [
             replace(self, stored=one, step=())
@@ -212,20 +233,30 @@ class StoredModel:
 
     @property
     def start_from(self) -> str | None:
-        """What its recipe says that it starts from, instead of the stage before or `model.pretrained`."""
+        """The `start_from` setting of the model's stage: the weights that its training started from.
+
+        It is None if the stage started from the previous stage or from `model.pretrained`.
+        """
         return self.recipe.training(self.stage).start_from if self.stage in self.recipe.trainings else None
 
     def needs(self) -> list[str]:
-        """Its own folder, and those that it generates with besides its inputs."""
+        """Return the folders that must be kept to generate with the model, apart from its training inputs.
+
+        These are the model's own folder and those of its decoders and its semantic encoder.
+        """
         found = [self.place.folder]
-        with suppress(UserError):  # its tokenizer is missing
+        with suppress(UserError):  # The model's tokenizer may be missing.
             found += filter(
                 None, [self.decoder, self.semantic, self.refiner.weights if self.refiner else None]
             )
         return found
 
     def samples(self) -> dict[str, str]:
-        """The URI of an image for each fixed prompt: of its evaluation, else the latest from its training."""
+        """Return the URI of one sample image for each fixed prompt.
+
+        The images come from the model's evaluation if it has one, else from the latest samples of its
+        training.
+        """
         if folder := self.evaluation():
             rows = read_table(
                 storage.join(folder, "data/scores.parquet"), ["prompt", "step", "sample", "path"]
@@ -236,11 +267,11 @@ class StoredModel:
         return samples_at(self.place.folder, steps[-1]) if steps else {}
 
     def evaluation(self, name: str = "fixed_prompts") -> str | None:
-        """The folder of its `evaluation/<stage>/<name>`, if it has one."""
+        """Return the folder of the model's finished `evaluation/<stage>/<name>` output, or None."""
         return place.folder if (place := self.evaluated(name)) else None
 
     def evaluated(self, name: str) -> Place | None:
-        """Its finished `evaluation/<stage>/<name>`."""
+        """Return the location of the model's finished `evaluation/<stage>/<name>` output, or None."""
         key = self.place.asset.key
         found = [
             one
@@ -253,7 +284,10 @@ class StoredModel:
         return max(found, key=lambda one: one.is_current).place if found else None
 
     def documents(self) -> list[str]:
-        """The folders of the curated documents that it may have read; none unless its recipe is current."""
+        """Return the folders of the curated documents that the model may have been trained on.
+
+        The list is empty unless the model belongs to the home's current recipe.
+        """
         places = self.workspace.places() if self.stored.is_current else []
         return [place.folder for place in places if place.asset.tokens and place.manifest]
 
@@ -263,7 +297,7 @@ class StoredModel:
 
     @cached_property
     def weights(self) -> str:
-        """The folder of its transformer; that of a checkpoint is written at first use.
+        """The folder of the transformer's weights. For a checkpoint, they are exported there on first use.
 
         Raises:
             UserError: there is no such checkpoint.
@@ -279,7 +313,7 @@ class StoredModel:
 
         place = replace(self.place, upstream=self.place.upstream | {_JOINT: [self.joint]})
         spec = spec_of(place, Project(self.recipe, self.workspace.home))
-        # A checkpoint lacks the weights that its stage does not train.
+        # A checkpoint lacks the frozen weights, so they come from the final model or the initial one.
         if self.place.manifest:
             return export(spec, steps, lambda _: load_transformer(place.folder))
         return export(
@@ -290,13 +324,16 @@ class StoredModel:
         return [one for one in self.checkpoints if one.place.asset.key == key and one.place.manifest]
 
     def _companions(self, key: str) -> list[Stored]:
-        """Trainings on the codes of its tokenizer: those of its own recipe first, then the current one's."""
+        """Return the finished outputs of the asset `key` that were trained with this model's tokenizer.
+
+        Outputs of the model's own recipe come first, then outputs of the current recipe.
+        """
         found = [one for one in self._finished(key) if self.joint in one.place.upstream.get(_JOINT, ())]
         return sorted(found, key=lambda one: (one.recipe != self.stored.recipe, not one.is_current))
 
 
 def of_stage(recipe: Recipe, stage: str, transformer: str, tokenizer: str) -> Trained:
-    """The models in two folders, to sample from as the recipe says for a stage."""
+    """Combine a transformer folder, a tokenizer folder and a stage's sampling settings into a `Trained`."""
     return Trained(
         name=stage,
         transformer=transformer,
@@ -310,7 +347,10 @@ def of_stage(recipe: Recipe, stage: str, transformer: str, tokenizer: str) -> Tr
 
 
 def _words(recipe: Recipe, folders: Sequence[str], earlier: Exported | None) -> list[str] | None:
-    """All words that a model has read, if its data is generated or the recipe says that they are public."""
+    """Return all words in a model's training texts, or None if they are unknown or may be private.
+
+    The words are listed only if all data is synthetic, or if the recipe sets `card.list_words`.
+    """
     from nextscale.jobs.formats.curated_tars import captioned_units, iter_unit
 
     generated = all(isinstance(one, Drawn | SceneTextsSource) for one in recipe.sources.given().values())

@@ -1,4 +1,4 @@
-"""Shortcuts to `resolve` that releases offered."""
+"""Shortcuts for finding trained models, which earlier releases published. New code uses `resolve.py`."""
 
 from __future__ import annotations
 
@@ -13,21 +13,23 @@ if TYPE_CHECKING:
     from nextscale.pipelines.workspace.home import Workspace
 
 BUILTIN = "builtin"
-"""The first model that came with this package."""
+"""The name of the first model that was shipped with this package."""
 TRAINING = "training/"
 INDICES = "tokenizer/joint"
-"""What the transformer was trained on."""
+"""The key of the tokenizer asset whose code indices the transformer is trained on."""
 PICTURES = "tokenizer/decoder"
-"""The same indices, with a better decoder."""
+"""The key of the tokenizer asset that has the same codes as `INDICES` and a better decoder."""
 
 
 def find_trained(home: str | None, model: str | None, stage: str | None, step: str | None) -> Trained:
-    """What generating needs of `find_model`'s answer."""
+    """Find a model with `find_model`, and return the folders and settings needed to generate with it."""
     return find_model(model, home, stage, step).trained
 
 
 def last_training(workspace: Workspace, stage: str | None) -> Place:
-    """The finished training of a stage, or the last one; of an earlier recipe if the present one has none.
+    """Return the location of the finished training of a stage, or of the last trained stage.
+
+    If the current recipe has no such training, a training of an earlier recipe is returned.
 
     Raises:
         UserError: there is no such stage, or nothing is trained yet.
@@ -36,12 +38,15 @@ def last_training(workspace: Workspace, stage: str | None) -> Place:
 
 
 def best_decoder(workspace: Workspace, training: Place) -> str:
-    """The tokenizer that draws what a transformer was trained on: the larger decoder's, once it is there."""
+    """Return the folder of the tokenizer that best decodes a trained transformer's codes into images.
+
+    This is the tokenizer with the larger decoder, once that is trained.
+    """
     return choose_model(workspace, training.folder, None, finished=False).decoder
 
 
 def best_refiner(workspace: Workspace) -> Refiner | None:
-    """The diffusion decoder after the last of its trainings that is finished, if any is."""
+    """Return the recipe's diffusion decoder from its last finished training phase, or None."""
     diffusion = workspace.recipe.diffusion
     if diffusion is None:
         return None

@@ -1,7 +1,8 @@
-"""The runs of a recipe: itself and each of its variants, with each of its seeds.
+"""Expand a recipe into its runs: the baseline and each variant, once for each seed.
 
-A variant changes the recipe as a home stores it, with every default spelt out. So it means the same whether
-the recipe comes from its file or from the home. Runs share the outputs whose fingerprints are equal.
+A variant's overrides apply to the recipe as a home stores it, with every default spelt out. A variant
+therefore means the same whether the recipe comes from its file or from the home. Runs share the outputs whose
+fingerprints are equal.
 """
 
 from __future__ import annotations
@@ -26,19 +27,21 @@ from nextscale.jobs.recipe.variants_section import BASELINE
 
 @dataclass(frozen=True)
 class Run:
-    """A variant, or the baseline, with one seed."""
+    """One run of an ablation: the recipe of a variant or of the baseline, with a single seed."""
 
     variant: str
     recipe: Recipe
 
     @property
     def title(self) -> str:
-        """`two_heads, seed 1`."""
+        """The run's display name, such as `two_heads, seed 1`."""
         return f"{self.variant}, seed {self.recipe.training_seed}"
 
 
 def runs_of(recipe: Recipe, home: str) -> list[Run]:
-    """Seed by seed, so that all variants can be compared early. The first is that of the recipe itself.
+    """Return one run for each combination of seed and variant, starting with the baseline.
+
+    The runs are ordered by seed, so that all variants can be compared early.
 
     Raises:
         UserError: a variant is not valid.
@@ -55,14 +58,14 @@ def runs_of(recipe: Recipe, home: str) -> list[Run]:
 def with_checked_variants(
     recipe: Recipe, path: str, home: str, anchored: Callable[[Recipe], Recipe]
 ) -> Recipe:
-    """The recipe with variants whose paths and plug-ins are found from any folder.
+    """Validate a recipe's variants, and return the recipe with their paths and plug-ins made absolute.
 
     Args:
-        path: the file that it was read from.
-        anchored: makes the paths of a recipe absolute.
+        path: the file that the recipe was read from.
+        anchored: a function that makes the paths of a recipe absolute.
 
     Raises:
-        UserError: a variant is not valid, or has the outputs of the baseline or of another variant.
+        UserError: a variant is not valid, or has the same outputs as the baseline or another variant.
     """
     seen, variants = {"the baseline": _outputs(recipe)}, deepcopy(recipe.variants)
     for name, changes in variants.items():
@@ -81,13 +84,16 @@ def with_checked_variants(
 
 
 def own_assets(runs: Sequence[Run]) -> list[set[str]]:
-    """For each run, the keys of the assets that it shares with no earlier run, by settings and inputs."""
+    """Return, for each run, the keys of the assets that it cannot reuse from an earlier run in the list.
+
+    Two runs share an asset if its settings and inputs are equal.
+    """
     seen: list[object] = []
     own = []
     for run in runs:
         (sources, assets), numbers, before = _outputs(run.recipe), dict[str, int](), len(seen)
         for key, (inputs, *settings) in assets.items():
-            # An input that is no asset is raw data: `raw/t2i`.
+            # An input that is not an asset of the recipe is raw data, such as `raw/t2i`.
             made_from = [numbers.get(one, sources.get(one.removeprefix("raw/"))) for one in inputs]
             if (identity := (key, settings, made_from)) not in seen:
                 seen.append(identity)
@@ -97,7 +103,10 @@ def own_assets(runs: Sequence[Run]) -> list[set[str]]:
 
 
 def differences(baseline: Recipe, variant: Recipe) -> dict[str, tuple[Any, Any]]:
-    """By dotted key, the values of both wherever they differ, also as a side effect of another setting."""
+    """Return the settings that differ between two recipes, as `dotted key: (baseline, variant)` values.
+
+    This includes settings that differ only as a side effect of another setting.
+    """
 
     def compare(key: str, one: Any, other: Any) -> Iterator[tuple[str, tuple[Any, Any]]]:
         if isinstance(one, dict) and isinstance(other, dict):
@@ -117,7 +126,7 @@ def _values(recipe: Recipe) -> dict[str, Any]:
 
 def _variant(recipe: Recipe, name: str, path: str, home: str) -> Recipe:
     changes, values = recipe.variants[name], _values(recipe)
-    # Plug-ins that are `written` are looked for next to the recipe.
+    # Plug-ins that appear in `written` are looked for next to the recipe file.
     written = deepcopy(values) | {"variants": changes}
     context = {"path": path, "home": home, "written": written, "overridden": set(changes)}
     try:
@@ -132,7 +141,7 @@ def _variant(recipe: Recipe, name: str, path: str, home: str) -> Recipe:
 
 
 def _place(path: str, name: str) -> str:
-    """The line of a variant; `--set` if the file does not have it."""
+    """Return a variant's `file:line` for error messages, or `--set` if the file does not define it."""
     if storage.is_remote(path) or not storage.exists(path):
         return path
     node, written = yaml_model._parse(yaml_model._read(path), path)
@@ -141,10 +150,10 @@ def _place(path: str, name: str) -> str:
 
 
 def _outputs(recipe: Recipe) -> tuple[dict[str, Any], dict[str, tuple[Any, ...]]]:
-    """All that the fingerprints of a recipe's outputs follow from."""
+    """Return everything that determines a recipe's fingerprints: sources, and assets' inputs and settings."""
     model = recipe.model
     if model.preset and not any(stage.start_from for stage in recipe.stages.values()):
-        # Null means "as the model to start from". Without one, it is the same as off.
+        # A null option inherits the initial model's value. Without an initial model, null means off.
         recipe = recipe.model_copy(update={"model": model.without_options_that_are_off()})
     assets = {
         asset.key: (

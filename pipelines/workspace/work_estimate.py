@@ -1,4 +1,4 @@
-"""A recipe's assets as the steps that `jobs/estimate` knows, and the time that they take."""
+"""Estimate the work and the run time of a recipe's assets, by describing them to `jobs/estimate`."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 
 
 def recipe_work(recipe: Recipe, rates: Rates) -> list[Work]:
-    """The work of every asset of a recipe, inputs first.
+    """Estimate the amount of work for every asset of a recipe, upstream first.
 
     Raises:
         UserError: a source cannot be listed, or a model is unknown.
@@ -45,7 +45,10 @@ def recipe_work(recipe: Recipe, rates: Rates) -> list[Work]:
 
 
 def seconds_of(workspace: Workspace, keys: Collection[str]) -> dict[str, float] | None:
-    """How long `nextscale plan` expects some assets to take on this machine; None if it cannot tell."""
+    """Estimate the seconds that each of the given assets takes on this machine, as `nextscale plan` does.
+
+    Return None if the recipe runs on a cluster, or if no estimate is possible.
+    """
     import torch
 
     from nextscale.jobs.estimate.hours import Cluster, estimate
@@ -53,18 +56,19 @@ def seconds_of(workspace: Workspace, keys: Collection[str]) -> dict[str, float] 
     from nextscale.jobs.fingerprints.pins import pinned
     from nextscale.pipelines.workspace.fit_choice import cores
 
-    if workspace.recipe.launcher != "in_process":  # the cluster's size is not known here
+    if workspace.recipe.launcher != "in_process":  # The cluster's size is not known here.
         return None
     rates = Rates.model_validate_json(RATES.read_text())
     here = Cluster(cores(), torch.cuda.device_count())
     try:
         works = recipe_work(pinned(workspace.home, workspace.recipe), rates)
         return {one.step.key: estimate(one, here, rates).seconds for one in works if one.step.key in keys}
-    except UserError:  # such as a source that this run does not read; the run names its own problems
+    # The cause may be a source that this run does not read. The run reports its own problems.
+    except UserError:
         return None
 
 
 def duration(seconds: float) -> str:
-    """`12 min`, `5 h`."""
+    """Format a duration as whole minutes (`12 min`), or from three hours on as whole hours (`5 h`)."""
     minutes = max(1, round(seconds / 60))
     return f"{minutes} min" if minutes < 180 else f"{minutes / 60:,.0f} h"
