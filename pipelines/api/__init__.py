@@ -1,1 +1,8 @@
-"""What `import nextscale` offers, and the command line calls: `load` and `Project`."""
+"""The Python API that `import nextscale` exposes: `load` for models, and `Project` for pipelines.
+
+The command line is built on this API. Read `project.py` first, then `build.py`, which carries out a run. Most
+other modules print parts of a run's report, and `views/` shows live progress.
+
+A *recipe* is the YAML config file of a project, and a *home* is its output directory. An *output* is the
+folder of one partition of one asset. A *selection* names assets by key, pattern or group, as `--select` does.
+"""

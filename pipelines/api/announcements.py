@@ -1,4 +1,7 @@
-"""What `run` and `status` say about the outputs that a home already has, and a failed run about its own."""
+"""Write the messages with which `run` and `status` report on a home's outputs.
+
+They say which outputs are reused, stale or left to build, and which outputs a failed run has kept.
+"""
 
 from __future__ import annotations
 
@@ -30,10 +33,12 @@ _MOST_NAMED = 6
 def announce(
     project: Project, instance: dg.DagsterInstance, keys: Container[str]
 ) -> tuple[int, list[StageStatus]]:
-    """Print to stderr what a run of some assets will reuse, continue and make; nothing if it makes all.
+    """Print to stderr which outputs of the assets `keys` a run will reuse, resume and build.
+
+    Only warnings are printed if there is nothing to reuse, or if everything is up to date.
 
     Returns:
-        The number of the assets' outputs, and the outputs that are left to make.
+        The total number of outputs of these assets, and the statuses of the outputs that are left to build.
     """
     from nextscale.jobs.train.progress import read_standing
 
@@ -64,7 +69,7 @@ def announce(
 
 
 def with_account_of_failure(results: Iterable[StageResult], home: str) -> Iterator[StageResult]:
-    """Pass on the results of a run. If it fails after computing some, print to stderr that these are kept."""
+    """Yield a run's results. If the run fails, print to stderr how many new outputs it has kept."""
     computed = []
     try:
         for result in results:
@@ -79,7 +84,10 @@ def with_account_of_failure(results: Iterable[StageResult], home: str) -> Iterat
 
 
 def unread_sources(recipe: Recipe) -> Iterator[str]:
-    """A line for each source that no stage trains on. All recipes need `t2i`, so that one may be."""
+    """Yield a warning, with a suggested fix, for each source that no stage trains on.
+
+    The `t2i` source is exempt, because every recipe must have it.
+    """
     trained = {one.family for stage in recipe.stages.values() for one in stage.portions.values()}
     trained |= {"t2i", *(origin for family, origin in BUILT_FROM.items() if family in trained)}
     for family in (one for one in recipe.sources.given() if one not in trained and recipe.stages):
@@ -91,7 +99,11 @@ def unread_sources(recipe: Recipe) -> Iterator[str]:
 
 
 def cautions(project: Project, outputs: Sequence[StageStatus]) -> Iterator[str]:
-    """What fingerprints do not show of some outputs: the reward models of RL, and stages that lost packs."""
+    """Yield notes on training outputs about facts that their fingerprints do not capture.
+
+    The notes identify the reward models of RL, and warn of stages that release 0.1.1 trained on too few
+    packs.
+    """
     for one in outputs:
         if one.asset == "training/rl":
             yield from describe_judges(project, one.folder)
@@ -105,7 +117,7 @@ def _is_finished(project: Project, output: StageStatus) -> bool:
 
 
 def explain(outputs: Sequence[StageStatus]) -> Iterator[str]:
-    """A line for each reason why outputs are stale or outdated, with the assets that it applies to."""
+    """Yield one line for each reason why outputs are stale or outdated, naming the affected assets."""
     by_reason = defaultdict(list)
     for one in outputs:
         if one.why:

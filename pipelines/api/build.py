@@ -1,4 +1,4 @@
-"""One run of a recipe: build what is missing or stale in a selection, with progress on stderr."""
+"""Run a recipe: build the selected assets that are missing or stale, with progress on stderr."""
 
 from __future__ import annotations
 
@@ -37,47 +37,51 @@ from nextscale.pipelines.workspace.variants import Run, runs_of
 
 @dataclass
 class _SharedData:
-    """The state through which all variants of one command get the same data."""
+    """The state that the runs of one command share, so that all variants and seeds get the same data."""
 
     listings: dict[str, Mapping[str, str]] = field(default_factory=dict)
-    """See `share_listings`."""
+    """The source listings that earlier runs used, which `share_listings` pins for later runs."""
     folders: set[str] = field(default_factory=set)
-    """The outputs so far; see `Project.settled`."""
+    """The output folders that earlier runs built or reused. They become `Project.settled`."""
 
 
 @dataclass(frozen=True, repr=False)
 class RunResult:
-    """What a run made or reused."""
+    """The result of a run: the outputs that it built or reused, and its warnings."""
 
     home: str
     """The home (output directory), as an absolute path or a URI."""
     recipe: Recipe
-    """The recipe with all overrides."""
+    """The recipe that was run, with all overrides applied."""
     outputs: list[StageResult]
-    """Inputs first; each has `asset`, `partition`, `counts`, `seconds`, `reused` and `folder`."""
+    """The result of each output, upstream first.
+
+    Each has `asset`, `partition`, `counts`, `seconds`, `reused` and `folder`.
+    """
     warnings: list[str]
-    """Messages of the non-blocking checks that failed."""
+    """The messages of the non-blocking checks that failed."""
     broken: list[str]
-    """A line for each output that lost records."""
+    """One message for each output that received a different number of records than its inputs kept."""
     made_by_others: int = 0
-    """Number of outputs made for variants and further seeds; they are not among `outputs`."""
+    """The number of outputs built for variants and further seeds. These are not listed in `outputs`."""
 
     def __repr__(self) -> str:
         return "\n".join([*map(done_line, self.outputs), *(f"warning: {line}" for line in self.warnings)])
 
     def require_whole(self) -> None:
-        """Raise a `UserError` if records were lost."""
+        """Raise a `UserError` if records were lost between two stages of the run."""
         if self.broken:
             raise UserError("; ".join(self.broken), self.home, "This is a defect: please report it")
 
 
 def build(workspace: Workspace, select: str | None = None, rebuild: str | None = None) -> RunResult:
-    """Build a selection and what is upstream of it. If a problem stops it, finished assets stay so.
+    """Build the selected assets and their upstream assets. After a failure, finished outputs are kept.
 
-    With variants or several seeds, it builds that of every run, and returns the outputs of the first.
+    If the recipe has variants or several seeds, build the selection for every run, and return the outputs of
+    the first run.
 
     Raises:
-        UserError: also if another run than the first fails, but only after all were tried.
+        UserError: a run failed. A failure of any run but the first is raised only after all runs were tried.
     """
     first, *others = runs_of(workspace.recipe, workspace.home)
     shared = _SharedData()
@@ -98,14 +102,14 @@ def build(workspace: Workspace, select: str | None = None, rebuild: str | None =
             )
         except StoppedError:
             raise
-        except UserError as error:  # a variant that diverges must not hold up the others
+        except UserError as error:  # A variant that diverges must not hold up the others.
             print(f"warning: {run.title} failed: {error}", file=sys.stderr, flush=True)
             failed.append((run, error))
             continue
         warnings += [f"{run.title}: {line}" for line in result.warnings if line not in made.warnings]
         broken += result.broken
         made = replace(made, made_by_others=made.made_by_others + sum(not o.reused for o in result.outputs))
-    # Dagster knows one output of each asset, the latest. That has to be the home's own.
+    # Dagster shows only the latest output of each asset, which must be that of the home's own recipe.
     _build(workspace, select, None, shared)
     if failed:
         print(f"to compare the finished runs: {command(workspace.home, 'compare')}", file=sys.stderr)
@@ -115,7 +119,7 @@ def build(workspace: Workspace, select: str | None = None, rebuild: str | None =
 
 
 def _check_variants(workspace: Workspace, runs: Sequence[Run], select: str | None) -> None:
-    """Check what variants need for the outputs that they lack, before the baseline trains for days."""
+    """Check the models and GPUs that the variants' unfinished assets need, before the baseline trains."""
     for recipe in {run.variant: run.recipe for run in runs if run.variant != BASELINE}.values():
         if terms := _terms_in(recipe, select or "*"):
             variant = Workspace(workspace.home, recipe)
@@ -125,10 +129,12 @@ def _check_variants(workspace: Workspace, runs: Sequence[Run], select: str | Non
 
 
 def _check_needs(project: Project, assets: Sequence[JobAsset]) -> None:
-    """Refuse assets whose models cannot be had, or that cannot use the GPUs or do not fit them."""
-    if assets:  # or a cluster without GPUs would be advised on their memory before it is refused
+    """Raise an error if the assets need unavailable models, or GPUs that are unusable or too small."""
+    # Check this first, or a cluster without GPUs would get advice on GPU memory before it is rejected.
+    if assets:
         project.launcher.require_ready(project.home, any(asset.resources.gpus for asset in assets))
-    for line in check_gpu_setup_of(project, assets):  # early, as models take minutes to download
+    # Check the GPUs before the models, which take minutes to download.
+    for line in check_gpu_setup_of(project, assets):
         print(line, file=sys.stderr, flush=True)
     for line in check_models_of(project, assets, runs=True):
         print(f"warning: {line}", file=sys.stderr, flush=True)
@@ -137,7 +143,7 @@ def _check_needs(project: Project, assets: Sequence[JobAsset]) -> None:
 
 
 def _terms_in(recipe: Recipe, selection: str | None) -> str | None:
-    """The terms of a selection that match in a recipe: a variant may lack assets of its baseline."""
+    """Drop the terms of a selection that match no asset of the recipe: a variant may lack some assets."""
     if selection is None:
         return None
     assets, terms = job_assets(recipe), []
@@ -151,7 +157,7 @@ def _terms_in(recipe: Recipe, selection: str | None) -> str | None:
 def _build(
     workspace: Workspace, select: str | None, rebuild: str | None, shared: _SharedData, is_own: bool = True
 ) -> RunResult:
-    """Build one recipe; with `is_own`, it becomes that of the home."""
+    """Build the selected assets of a single recipe. With `is_own`, store it as the home's current recipe."""
     assets = job_assets(workspace.recipe)
     # An empty option, as from an unset shell variable, is an error and does not select everything.
     select, rebuild = (None if one is None else one or "," for one in (select, rebuild))
@@ -177,10 +183,11 @@ def _build(
         to_make = [one for one in chosen if one.key in left]
         _start_lone_worker(project, to_make, drops)
         _check_needs(project, to_make)
-        # Only now: a recipe that cannot even start must not replace the home's own.
+        # The recipe is stored only now, because one that cannot even start must not replace the home's.
         if is_own:
             workspace.keep_recipe()
-        check_plugins_of(project, to_make)  # after it, as it records which ones the user has named
+        # This must follow `keep_recipe`, which marks the user's plug-ins as trusted.
+        check_plugins_of(project, to_make)
         _print_notes(workspace, trains=is_own and any(one.group == "training" for one in chosen))
         parts: Sequence[str | None] = [selection]
         if first := is_own and first_samples(workspace, chosen, left):
@@ -191,16 +198,18 @@ def _build(
         view.show_phase("preparing the next asset")
         made = (materialize_stale(project, instance, part, drops, wanted=named) for part in parts)
         for result in with_account_of_failure(chain.from_iterable(made), project.home):
-            view.position.finish(result.asset, result.partition)  # Also an output that needed no step.
+            # This also counts outputs that were reused without a Dagster step.
+            view.position.finish(result.asset, result.partition)
             results.append(result)
             shared.folders.add(result.folder)
             if result.asset == first:
                 print_samples(workspace, result)
-            if left or not result.counts.kept:  # a run with nothing to do reads no other catalogue
+            # A run with nothing to build checks only empty outputs, to avoid reading the other catalogues.
+            if left or not result.counts.kept:
                 for line in warnings.check(locator.place(result.asset, result.partition)):
                     print(f"warning: {line}", file=sys.stderr, flush=True)
         view.show_phase("checking that no record was lost")
-        if first:  # the results are listed in the order of the graph
+        if first:  # The samples were built early, so restore the order of the asset graph.
             order = {asset.key: number for number, asset in enumerate(chosen)}
             results.sort(key=lambda result: order[result.asset])
         touched = {(result.asset, result.partition) for result in results}
@@ -217,7 +226,10 @@ def _print_notes(workspace: Workspace, trains: bool) -> None:
 
 
 def _start_lone_worker(project: Project, left: Sequence[JobAsset], drops: Drops) -> None:
-    """If the run begins with a source of one shard, load the worker for it while Dagster sets the run up."""
+    """Start the worker process early if the run begins with a source that has a single shard.
+
+    The worker then imports its modules while Dagster sets up the run.
+    """
     from nextscale.jobs.sources.discover import raw_asset
     from nextscale.jobs.sources.shards import read_shards
 

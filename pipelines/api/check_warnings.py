@@ -1,4 +1,4 @@
-"""What `run` and `plan` say about the checks that only warn."""
+"""Run the non-blocking data quality checks, and collect their warnings for `run` and `plan`."""
 
 from __future__ import annotations
 
@@ -11,14 +11,17 @@ from nextscale.assets.home.project import Project
 
 
 class Warnings:
-    """Collects the warnings of outputs. They are not stored, as they depend on levels and mixtures."""
+    """A collector that runs the non-blocking checks of outputs and keeps their warnings.
+
+    Warnings are not stored with an output, because they depend on the recipe's current levels and mixtures.
+    """
 
     def __init__(self, project: Project) -> None:
         self._project = project
         self._found = defaultdict[tuple[str, str], list[str]](list)
 
     def check(self, place: Place) -> list[str]:
-        """A line for each warning about an output."""
+        """Run the non-blocking checks of a finished output, and return one line for each that fails."""
         if place.manifest is None or not can_be_checked(place):
             return []
         output, lines = published(place, place.manifest, self._project), []
@@ -29,7 +32,7 @@ class Warnings:
         return lines
 
     def summary(self) -> list[str]:
-        """The first line of each asset and check, with the number of the others."""
+        """Return one warning per asset and failed check, with the number of other partitions affected."""
         return [
             first + (f" (and {len(others):,} more partitions)" if others else "")
             for first, *others in self._found.values()

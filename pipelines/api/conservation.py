@@ -1,4 +1,4 @@
-"""Check that no record is lost between stages. Importing this loads no library."""
+"""Check that no record is lost between stages. Importing this module loads no third-party library."""
 
 from __future__ import annotations
 
@@ -10,9 +10,10 @@ if TYPE_CHECKING:
 
 
 def broken_links(places: Iterable[Place]) -> list[str]:
-    """One line for each finished output that did not receive every record its inputs kept.
+    """Return a message for each finished output whose record count differs from what its inputs kept.
 
-    Within a stage, `Counts` checks in = kept + rejected + errored when a manifest is read.
+    This checks the links between stages. Within a stage, `Counts` checks that in = kept + rejected + errored
+    when a manifest is read.
     """
     from nextscale.infra.manifest import read_manifest
     from nextscale.pipelines.api.console import title

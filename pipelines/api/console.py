@@ -1,4 +1,4 @@
-"""Consoles and tables for the results of commands. The package `views` shows their progress.
+"""Create the rich consoles and tables that show the results of commands. `views/` shows their progress.
 
 Progress goes to stderr and results to stdout, so that `nextscale status --json | jq` works. Without a
 terminal, no control characters are written.
@@ -21,13 +21,13 @@ if TYPE_CHECKING:
     from nextscale.infra.catalogue import Counts
 
 PLAIN_WIDTH = 10_000
-"""Width in columns of output to a file or a pipe, so that each row is one line. COLUMNS overrides it."""
+"""The console width for a file or a pipe: so wide that no table row wraps. `$COLUMNS` overrides it."""
 
 COUNTS = ("in", "kept", "rejected", "errored")
 
 
 def make_console(stderr: bool = False) -> Console:
-    """A console for results (stdout) or progress (stderr); plain text unless it is a terminal."""
+    """Create a console for results (stdout) or progress (stderr), with colour only on a terminal."""
     stream = sys.stderr if stderr else sys.stdout
     if stream.isatty():
         return Console(stderr=stderr, highlight=False)
@@ -37,7 +37,10 @@ def make_console(stderr: bool = False) -> Console:
 
 @contextmanager
 def stdout_to_stderr() -> Iterator[None]:
-    """Keep what libraries print, also from C++ and from new processes, out of a command's result."""
+    """Redirect stdout to stderr within the block, so that libraries cannot print into a command's result.
+
+    The file descriptor itself is redirected, which also covers C++ code and child processes.
+    """
     sys.stdout.flush()
     own = os.dup(1)
     os.dup2(2, 1)
@@ -50,7 +53,10 @@ def stdout_to_stderr() -> Iterator[None]:
 
 
 def start_table(left: Sequence[str], numbers: Sequence[str], right: Sequence[str] = ()) -> Table:
-    """An empty table. Number columns are right-aligned and never cut; text columns wrap instead."""
+    """Create an empty table from the titles of its left text columns, number columns and right text columns.
+
+    Number columns are right-aligned and never truncated. Text columns wrap.
+    """
     table = Table(box=None, pad_edge=False, header_style="bold")
     for name in left:
         table.add_column(name, overflow="fold")
@@ -62,7 +68,7 @@ def start_table(left: Sequence[str], numbers: Sequence[str], right: Sequence[str
 
 
 def stage_table(results: Sequence[StageResult]) -> Table:
-    """One row per asset and partition of a run."""
+    """Build a table of a run's results, with the record counts and time of each asset and partition."""
     table = start_table(("asset",), (*COUNTS, "time"))
     for r in results:
         spent = "reused" if r.reused else f"{r.seconds:,.1f} s"
@@ -71,19 +77,22 @@ def stage_table(results: Sequence[StageResult]) -> Table:
 
 
 def count_cells(counts: Counts | None) -> list[str]:
-    """The cells of `COUNTS`; empty for an asset that was never built."""
+    """Format the in, kept, rejected and errored counts as table cells, which are empty without counts."""
     if counts is None:
         return [""] * len(COUNTS)
     return [f"{n:,}" for n in (counts.total, counts.kept, sum(counts.rejected.values()), counts.errored)]
 
 
 def title(asset: str, partition: str | None) -> str:
-    """The display name of an asset and its partition: `tokens/t2i [t2i-0000|demo]`."""
+    """Return the display name of an asset and its partition, such as `tokens/t2i [t2i-0000|demo]`."""
     return f"{asset} [{partition}]" if partition else asset
 
 
 def format_reasons(counts: Counts, most: int | None = None) -> str:
-    """Reasons for rejection, most frequent first: `small 46, border 1`; all, or at `most` so many."""
+    """Format the rejection reasons with their counts, most frequent first: `small 46, border 1`.
+
+    If `most` is given, at most that many reasons are shown.
+    """
     ranked = sorted(counts.rejected.items(), key=lambda pair: (-pair[1], pair[0]))
     shown = [f"{reason} {number:,}" for reason, number in ranked if number]
     return ", ".join(shown if most is None or len(shown) <= most else [*shown[:most], "..."])

@@ -1,4 +1,4 @@
-"""A recipe's definitions for somebody else's Dagster project."""
+"""Build a recipe's Dagster definitions in a form that users can merge into their own Dagster project."""
 
 from __future__ import annotations
 
@@ -21,10 +21,12 @@ from nextscale.pipelines.workspace.home import Workspace
 def definitions(
     read: Callable[[], Workspace], key_prefix: str | Sequence[str] | None, pools: Mapping[str, str] | None
 ) -> dg.Definitions:
-    """See `nextscale.Project.definitions`; `read` gives the recipe as it is at the time.
+    """Build the Dagster definitions for `nextscale.Project.definitions`, which documents the arguments.
+
+    `read` returns the workspace with the recipe's current contents, and is called at each reload.
 
     Raises:
-        UserError: the prefix is no valid name, or there is no such pool.
+        UserError: the prefix is not a valid name, or there is no such pool.
     """
     if unknown := sorted(set(pools or ()) - {CORES, GPU}):
         raise UserError(f"there is no pool {unknown[0]!r}", "pools", f"Use {CORES} or {GPU}")
@@ -41,7 +43,10 @@ def definitions(
 
 @contextmanager
 def _step(workspace: Workspace) -> Iterator[None]:
-    """What `Project.run` does around its steps. With the recipe in the home, `nextscale.load` can use it."""
+    """Protect the host process around a Dagster step as `Project.run` does, and store the recipe.
+
+    `nextscale.load` needs the recipe in the home to find the trained model.
+    """
     with as_guest():
         workspace.keep_recipe()
         yield

@@ -1,4 +1,7 @@
-"""For the fitted recipes: make samples before all that they do not need, and say when they will come."""
+"""Get the first sample images early in a run of the recipe `folder` or `photos`.
+
+The run builds the samples before any asset that they do not depend on, and prints when to expect them.
+"""
 
 from __future__ import annotations
 
@@ -17,13 +20,19 @@ from nextscale.pipelines.workspace.work_estimate import duration, seconds_of
 
 
 def first_samples(workspace: Workspace, chosen: Sequence[JobAsset], left: Collection[str]) -> str | None:
-    """The key of the first asset with samples, if a run has to make it and the recipe is a fitted one."""
+    """Return the key of the first `fixed_prompts` asset, whose samples the run should build early.
+
+    Return None if that asset is already built, or if the recipe is not `folder` or `photos`.
+    """
     key = next((asset.key for asset in chosen if asset.key.endswith("/fixed_prompts")), None)
     return key if workspace.recipe.name in FITTED and key in left else None
 
 
 def in_turn(chosen: list[JobAsset], key: str) -> list[str]:
-    """Selections that divide some assets: the samples under `key`, the other evaluations, then the rest."""
+    """Split the chosen assets into selections to build in order.
+
+    First come the samples `key` with their inputs, then the other evaluations with theirs, then the rest.
+    """
     evaluations = ",".join(f"+{asset.key}" for asset in chosen if asset.group == "evaluation")
     seen: set[str] = set()
     parts = []
@@ -35,7 +44,7 @@ def in_turn(chosen: list[JobAsset], key: str) -> list[str]:
 
 
 def print_forecast(workspace: Workspace, chosen: list[JobAsset], left: Collection[str], key: str) -> None:
-    """Print to stderr how long `nextscale plan` expects the samples under `key`, and all, to take."""
+    """Print to stderr the estimated time until the samples `key` are ready, and until the run ends."""
     if workspace.recipe.name == PHOTOS and (line := what_it_can_learn(workspace.recipe)):
         print(line, file=sys.stderr, flush=True)
     if (seconds := seconds_of(workspace, left)) is None:
@@ -46,7 +55,7 @@ def print_forecast(workspace: Workspace, chosen: list[JobAsset], left: Collectio
 
 
 def print_samples(workspace: Workspace, result: StageResult) -> None:
-    """Print to stderr where the finished samples are, and how to get better ones."""
+    """Print to stderr where the finished samples are, and the commands to view them and to train longer."""
     stage, home = result.asset.split("/")[1], workspace.home
     grid = shortened(sample_grid_of(result.folder) or result.folder)
     lines = [f"first samples: {grid}", f"web UI: {command(home, 'up')}"]
@@ -57,5 +66,5 @@ def print_samples(workspace: Workspace, result: StageResult) -> None:
 
 
 def sample_grid_of(folder: str) -> str | None:
-    """The URI of the first grid of samples in an output of `fixed_prompts`."""
+    """Return the URI of the first grid of sample images in a `fixed_prompts` output folder, or None."""
     return next((uri for name, uri in Output(folder).pictures().items() if name.startswith("samples")), None)

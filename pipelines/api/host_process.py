@@ -1,4 +1,4 @@
-"""Run jobs in a process that is not ours, such as a notebook's kernel, and leave it as it was."""
+"""Run jobs inside the user's process, such as a notebook kernel, and restore its state afterwards."""
 
 from __future__ import annotations
 
@@ -17,10 +17,13 @@ from nextscale.infra.local_ray import own_ray
 
 @contextmanager
 def as_guest() -> Iterator[None]:
-    """Give a run what the command line gives it, for the time of the block.
+    """Set up the user's process for a run as the command line would, and restore it after the block.
+
+    This covers signal handlers, environment variables, the asyncio loop, `__main__` and torch's global state.
 
     Raises:
-        KeyboardInterrupt: also in place of Dagster's exception, once no work is left running.
+        KeyboardInterrupt: the run was interrupted. It replaces Dagster's own exception, and is raised once no
+            work is left running.
     """
     with _handlers_kept(), _clean_environment(), _without_event_loop(), _without_script(), _torch_defaults():
         try:
@@ -33,7 +36,10 @@ def as_guest() -> Iterator[None]:
 
 
 def _stop_own_ray() -> None:
-    """Or a training on several workers would go on, and write where the next run does."""
+    """Shut down the local Ray instance if nextscale started it.
+
+    Otherwise a training on several workers would continue, and write to the same folder as the next run.
+    """
     ray = sys.modules.get("ray")
     if ray and ray.is_initialized() and own_ray():
         ray.shutdown()
@@ -41,20 +47,24 @@ def _stop_own_ray() -> None:
 
 @contextmanager
 def _handlers_kept() -> Iterator[None]:
-    """Ray and Dagster each leave their own handler of SIGTERM behind."""
-    is_main = threading.current_thread() is threading.main_thread()  # no other can set them
+    """Restore the SIGINT and SIGTERM handlers after the block, since Ray and Dagster leave their own."""
+    is_main = threading.current_thread() is threading.main_thread()  # Only the main thread can set handlers.
     before = {number: signal.getsignal(number) for number in (signal.SIGINT, signal.SIGTERM) if is_main}
     try:
         yield
     finally:
         for number, handler in before.items():
-            if handler is not None:  # one that was not set from Python cannot be set again
+            # A handler that was not set from Python is reported as None, and cannot be restored.
+            if handler is not None:
                 signal.signal(number, handler)
 
 
 @contextmanager
 def _clean_environment() -> Iterator[None]:
-    """The processes that the run starts inherit it; those that the user starts later must not."""
+    """Apply `clean_environment` to the environment variables within the block, and undo it afterwards.
+
+    The run's child processes inherit the changes. Processes that the user starts later must not.
+    """
     before, path = dict(os.environ), list(sys.path)
     clean_environment()
     sys.path[:] = path
@@ -69,7 +79,10 @@ def _clean_environment() -> Iterator[None]:
 
 @contextmanager
 def _without_event_loop() -> Iterator[None]:
-    """A kernel's loop waits for this call anyway; while it counts as running, no job can start its own."""
+    """Hide the running asyncio event loop within the block, so that jobs can start their own.
+
+    This is safe because a notebook kernel's loop is blocked by this call anyway.
+    """
     loop = asyncio._get_running_loop()
     asyncio._set_running_loop(None)
     try:
@@ -77,12 +90,15 @@ def _without_event_loop() -> Iterator[None]:
     finally:
         asyncio._set_running_loop(loop)
         if loop is not None:
-            asyncio.set_event_loop(loop)  # `asyncio.run` has unset it
+            asyncio.set_event_loop(loop)  # `asyncio.run` has unset the loop.
 
 
 @contextmanager
 def _without_script() -> Iterator[None]:
-    """Processes that load data would each run the user's script again, unless it has a `__main__` guard."""
+    """Hide the path of the user's main script from `multiprocessing` within the block.
+
+    Otherwise each data loader process would run the script again, unless it has a `__main__` guard.
+    """
     main = vars(sys.modules["__main__"])
     hidden: dict[str, object] = {name: main[name] for name in ("__file__", "__spec__") if name in main}
     main.pop("__file__", None)
@@ -95,7 +111,10 @@ def _without_script() -> Iterator[None]:
 
 @contextmanager
 def _torch_defaults() -> Iterator[None]:
-    """A small training runs in this process: it must neither follow the user's settings nor change them."""
+    """Use torch's default dtype and gradient mode within the block, then restore them and the RNG state.
+
+    A small training runs in this process, and must neither follow the user's settings nor change them.
+    """
     if "torch" not in sys.modules:
         yield
         return

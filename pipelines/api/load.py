@@ -1,4 +1,4 @@
-"""`nextscale.load`: from the name of a model to the loaded model."""
+"""Implement `nextscale.load`, which finds a model by its name and loads it."""
 
 from __future__ import annotations
 
@@ -22,19 +22,19 @@ def load(
     device: str | torch.device | None = None,
     dtype: str | torch.dtype | None = None,
 ) -> Model:
-    """Load a model. No remote code is executed.
+    """Load a shipped, exported or locally trained model for generation. No remote code is executed.
 
     Args:
         model: a shipped model, such as `builtin`; a folder that `nextscale export` wrote, or its name on
-            Hugging Face; a home; or a model of a home, as `nextscale models` names it, also with `@step`.
-            Default: the last one that the home has trained; if the default home has none, the default
-            shipped model.
+            Hugging Face; a home; or a model in a home, as `nextscale models` names it, optionally with
+            `@step`. Default: the last model that the home has trained. If the default home has none, the
+            default shipped model.
         home: a folder or `s3://bucket/prefix`. Default: `$NEXTSCALE_HOME`, else `./.nextscale`.
-        stage: the home's training stage. Default: the last trained one.
-        step: this step's checkpoint, also while the stage trains; the average of several, `"400+500"`; or
-            `"best"`, the one with the lowest held-out loss.
-        device: default: a GPU if there is one.
-        dtype: `bfloat16`, `float16` or `float32`. Default: bfloat16 on a GPU that has it, else float32.
+        stage: the training stage whose model to load from the home. Default: the last trained stage.
+        step: the checkpoint to load, which also works while the stage trains. Give a step; several steps to
+            average, as in `"400+500"`; or `"best"` for the lowest held-out loss.
+        device: the torch device. Default: a GPU if there is one.
+        dtype: `bfloat16`, `float16` or `float32`. Default: bfloat16 on a GPU that supports it, else float32.
 
     Raises:
         UserError: there is no such model, its files are damaged, or it does not fit the device.
@@ -42,6 +42,7 @@ def load(
     name, place = (None if one is None else os.fspath(one) for one in (model, home))
     trained = find_model(name, place, stage, None if step is None else str(step)).trained
 
-    from nextscale.jobs.generation.model import Model  # loads torch, so errors in the name come first
+    # This import loads torch. It comes last, so that a wrong name is reported without that delay.
+    from nextscale.jobs.generation.model import Model
 
     return Model(trained, device, dtype)

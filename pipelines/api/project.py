@@ -1,4 +1,7 @@
-"""`nextscale.Project`: a recipe and its home, to run and to read from. Importing this loads no Dagster."""
+"""Implement `nextscale.Project`, which runs a recipe in a home and reads the results.
+
+Importing this module does not import Dagster.
+"""
 
 from __future__ import annotations
 
@@ -26,20 +29,25 @@ if TYPE_CHECKING:
     from nextscale.pipelines.api.build import RunResult
 
 Selection = str | Sequence[str]
-"""Keys (`t2i/captioned`), patterns (`packs/*`) or groups (`group:curation_t2i`); `key+` adds all after it."""
+"""A selection of assets by key (`t2i/captioned`), pattern (`packs/*`) or group (`group:curation_t2i`).
+
+`key+` adds everything downstream of the key.
+"""
 
 
 class Project:
-    """A recipe and the home that stores its results. Creating one writes nothing.
+    """A pipeline to run and read from: a recipe (config file) and the home that stores its results.
 
-    Every call reads the recipe again, so edits to its file apply at once. All raise `UserError` for what a
-    caller can fix.
+    Creating a project writes nothing. Every call reads the recipe again, so edits to its file apply at once.
+    All methods raise `UserError` for problems that the caller can fix.
 
     Args:
-        recipe: a YAML file, or the name of a shipped recipe. Default: the one that the home ran last.
+        recipe: a YAML file, or the name of a shipped recipe. Default: the recipe that the home ran last.
         home: a folder or `s3://bucket/prefix`. Default: `$NEXTSCALE_HOME`, else `./.nextscale`.
-        overrides: settings by their dotted keys, `{"stages.sft.steps": 20}`; or a list as for `--set`.
-        fit: for the recipes `folder` and `photos`, as `--fit`: a size in pixels, `auto` or `off`.
+        overrides: settings by their dotted keys, as in `{"stages.sft.steps": 20}`, or a list of `key=value`
+            strings as for `--set`.
+        fit: the image size for the recipes `folder` and `photos`, as for `--fit`: a size in pixels, `auto` or
+            `off`.
     """
 
     def __init__(
@@ -56,7 +64,9 @@ class Project:
         self._found = self._named and _anchored(self._named)
         self._overrides = _as_lines(overrides or ())
         self._fit = None if fit is None else str(fit)
-        if self._recipe not in (None, *FITTED):  # whose overrides may depend on a fit, which takes time
+        # Validate the recipe now, unless it is fitted: its overrides may then depend on a fit, which takes
+        # time to choose.
+        if self._recipe not in (None, *FITTED):
             fitted(self.home, self._recipe, self._overrides)
 
     def __repr__(self) -> str:
@@ -81,10 +91,10 @@ class Project:
         return result
 
     def build(self, select: Selection | None = None, *, rebuild: Selection | None = None) -> RunResult:
-        """`run` for a program that owns its process, as the command line does.
+        """Materialise assets like `run`, in a program that owns its process, such as the command line.
 
-        It neither protects the process's state nor stops Ray after an interrupt, and leaves lost records to
-        the result's `require_whole`.
+        Unlike `run`, this neither restores the process's state nor stops Ray after an interrupt. It does not
+        raise an error for lost records either: call `require_whole` on the result for that.
         """
         from nextscale.pipelines.api.views import make_view
 
@@ -96,9 +106,9 @@ class Project:
         return build(_with_selected(workspace, _joined(select)), _joined(select), _joined(rebuild))
 
     def status(self) -> list[StageStatus]:
-        """The state of every output, upstream first.
+        """Return the status of every output of the recipe, upstream first.
 
-        A state is `fresh`, `outdated`, `stale`, `missing`, `failed` or `running`.
+        Each status has a `state`: `fresh`, `outdated`, `stale`, `missing`, `failed` or `running`.
         """
         from nextscale.assets.home.running_jobs import find_running_jobs
         from nextscale.pipelines.workspace.running import mark_running
@@ -107,17 +117,17 @@ class Project:
         return mark_running(statuses_now(self._workspace())[0], find_running_jobs(self.home))
 
     def compare(self, *models: str) -> dict[str, Any]:
-        """The results of some models, or of the recipe's variants, as `nextscale compare --json`."""
+        """Compare the named models, or else the recipe's variants, as `nextscale compare --json` does."""
         from nextscale.pipelines.workspace.comparison import compare
 
         return compare(self._workspace(), models).as_json()
 
     def folders(self, key: str) -> list[str]:
-        """The finished output of an asset: a folder or URI for each partition."""
+        """Return the folder or URI of each partition of a finished asset."""
         return _finished(self._workspace(), key)
 
     def catalogue(self, key: str, columns: Sequence[str] | None = None) -> pa.Table:
-        """A table with a row for each input record of an asset: its `status`, `reason` and measures."""
+        """Read an asset's catalogue: a table of each input record's `status`, `reason` and measures."""
         import pyarrow as pa
 
         from nextscale.infra.manifest import read_manifest, read_table
@@ -146,12 +156,12 @@ class Project:
         caption_dropout: float = 0.0,
         config: TransformerConfig | None = None,
     ) -> PackDataset:
-        """The packed sequences of a training stage, as a PyTorch dataset for your own `DataLoader`.
+        """Return the packed sequences of a training stage, as a PyTorch dataset for your own `DataLoader`.
 
         Args:
-            held_out: the validation split instead of the training split.
+            held_out: whether to return the validation split instead of the training split.
             caption_dropout: the probability of dropping a caption, for classifier-free guidance.
-            config: the configuration of the transformer that reads them. Default: the recipe's `model`.
+            config: the configuration of the transformer that reads the packs. Default: the recipe's `model`.
         """
         from nextscale.jobs.fingerprints.pins import pinned
         from nextscale.jobs.models.load import load_text, tokenizer_config, transformer_config
@@ -167,13 +177,14 @@ class Project:
         return PackDataset(folders, config, held_out, caption_dropout, reweight, recipe.training_seed)
 
     def webdataset(self, key: str = "t2i/captioned", *, seed: int | None = None) -> FluidWrapper:
-        """The documents of a curated asset as a `webdataset` pipeline, without forgotten ones.
+        """Return the documents of a curated asset as a `webdataset` pipeline, without forgotten documents.
 
-        A sample has the document as `json`, and each image under its number and format, such as `0.jpg`.
+        A sample has the document under `json`, and each image under its number and format, such as `0.jpg`.
 
         Args:
             key: an asset that has documents, such as `t2i/captioned` or `edit/mixed`.
-            seed: shuffles the tars; give all ranks the same, such as the epoch. Default: in order.
+            seed: the seed for shuffling the tars. Give all ranks the same seed, such as the epoch. Default:
+                no shuffling.
         """
         from nextscale.assets.graph import job_assets
         from nextscale.pipelines.datasets.pipeline import pipeline_of
@@ -186,14 +197,14 @@ class Project:
     def definitions(
         self, key_prefix: str | Sequence[str] = (), *, pools: Mapping[str, str] | None = None
     ) -> dg.Definitions:
-        """The recipe's assets, checks, jobs, sensors and schedules, to merge into your own Dagster project.
+        """Return the recipe's assets, checks, jobs, sensors and schedules, for your own Dagster project.
 
-        Loading them leaves the home, and your executor, resources and jobs alone; see docs/scheduling.md.
+        Loading them changes neither the home nor your executor, resources and jobs; see docs/scheduling.md.
 
         Args:
-            key_prefix: comes before every asset key (`cats/t2i/filtered`), and before the name of every job,
+            key_prefix: a prefix for every asset key (`cats/t2i/filtered`), and for the name of every job,
                 group, sensor, schedule, pool and set of partitions (`cats_curate_t2i`).
-            pools: other names for the concurrency pools `cores` and `gpu`, to share them with other work.
+            pools: new names for the concurrency pools `cores` and `gpu`, to share them with other work.
         """
         from nextscale.pipelines.api.definitions import definitions
 
@@ -203,18 +214,22 @@ class Project:
 
     @property
     def _recipe(self) -> str | None:
-        """As the user wrote it, for errors, unless that means another file in the current folder."""
+        """The recipe's name or path as the user wrote it, which reads best in errors.
+
+        If that path means another file since the working directory changed, this is the original absolute
+        path.
+        """
         return self._named if self._named and _anchored(self._named) == self._found else self._found
 
     def _workspace(self) -> Workspace:
-        """The recipe with the home's own fit."""
+        """Read the recipe with the home's stored fit applied. The home must have been run before."""
         if not was_begun(self.home):
             raise UserError("nothing has been run in this home yet", self.home, "Call `run` first")
         return fitted(self.home, self._recipe, self._overrides)
 
 
 def _anchored(recipe: str) -> str:
-    """A recipe's file by a path that stays right if the current folder changes."""
+    """Return the absolute path of a recipe file. The name of a shipped recipe is returned unchanged."""
     path = storage.absolute(recipe)
     return path if recipe not in shipped_recipes() and os.path.isfile(path) else recipe
 
@@ -224,7 +239,10 @@ def _joined(selection: Selection | None) -> str | None:
 
 
 def _as_lines(overrides: Mapping[str, Any] | Sequence[str]) -> list[str]:
-    """Overrides as `--set` takes them. JSON is YAML, and keeps a string such as `no` or `007` a string."""
+    """Convert overrides into `key=value` strings, as `--set` accepts them.
+
+    Values are written as JSON, which is valid YAML and keeps a string such as `no` or `007` a string.
+    """
     if not isinstance(overrides, Mapping):
         return [overrides] if isinstance(overrides, str) else list(overrides)
     return [
@@ -233,7 +251,7 @@ def _as_lines(overrides: Mapping[str, Any] | Sequence[str]) -> list[str]:
 
 
 def _plain(value: Any) -> Any:
-    """Paths, and numbers of numpy or torch."""
+    """Convert a path, or a numpy or torch value, into a type that `json.dumps` can write."""
     if isinstance(value, os.PathLike):
         return os.fspath(value)
     if not hasattr(value, "tolist"):
@@ -243,7 +261,10 @@ def _plain(value: Any) -> Any:
 
 
 def _with_selected(workspace: Workspace, select: str | None) -> Workspace:
-    """A fit leaves `tokenizer/semantic` unneeded, and so out of the graph; selecting it brings it back."""
+    """Add `tokenizer/semantic` back to a fitted recipe's asset graph if the selection names it.
+
+    A fit does not need that asset, so it is otherwise left out of the graph.
+    """
     if not (workspace.fit and "tokenizer/semantic" in (select or "")):
         return workspace
     tokenizer = workspace.recipe.tokenizer.model_copy(update={"keep_semantic": True})
@@ -251,7 +272,7 @@ def _with_selected(workspace: Workspace, select: str | None) -> Workspace:
 
 
 def _finished(workspace: Workspace, key: str) -> list[str]:
-    """The folders of all partitions of an asset.
+    """Return the output folders of all partitions of an asset.
 
     Raises:
         UserError: there is no such asset, or a partition is not finished for this recipe.
@@ -275,7 +296,7 @@ def _finished(workspace: Workspace, key: str) -> list[str]:
 
 
 def _catalogues_among(paths: Sequence[str]) -> list[str]:
-    """An output has one catalogue, or one for each unit of work."""
+    """Select the catalogue files among an output's paths: a single catalogue, or one per work unit."""
     from nextscale.infra.catalogue import CATALOGUE
 
     return [CATALOGUE] if CATALOGUE in paths else [path for path in paths if "catalogue" in path]

@@ -1,4 +1,4 @@
-"""One line about a finished output, in the terms of its kind: records, steps, packs or images."""
+"""Summarise a finished output in one line, counting records, steps, packs or images as suits the asset."""
 
 from __future__ import annotations
 
@@ -13,21 +13,21 @@ if TYPE_CHECKING:
     from nextscale.assets.stage_result import StageResult
 
 _NOT_RECORDS = ("training", "tokenizer", "diffusion", "packs", "cards", "evaluation", "used")
-"""The first parts of the keys of assets whose counts are not records that pass through a stage."""
+"""The key prefixes of the assets whose counts are not records passing through a curation stage."""
 
 _EDIT_AUDIT = "edit/subsets"
-"""The one stage of curation that judges groups of records, and so has no counts."""
+"""The key of the only curation stage that judges groups of records, and so has no record counts."""
 
 _EVALUATION_VERBS = {
     "tokenizer": "reconstructed",
     "fixed_prompts": "generated",
     "metrics": "generated and scored",
 }
-"""By the last part of an evaluation's key."""
+"""The verb that describes each evaluation's work on images, by the last part of the asset's key."""
 
 
 def done_line(result: StageResult) -> str:
-    """Describe a finished output, and say how long it took."""
+    """Return one line with a finished output's name, its contents, and the time that it took to build."""
     name = title(result.asset, result.partition)
     how = "reused" if result.reused else f"{result.seconds:.1f} s"
     if description := _describe_contents(result):
@@ -37,9 +37,10 @@ def done_line(result: StageResult) -> str:
 
 
 def describe_training(metadata: Mapping[str, Any]) -> str:
-    """Describe a training's steps, and its mean losses over the first and the last of them.
+    """Describe a training's number of steps, and its mean losses at the start and at the end.
 
-    The loss of a policy says nothing, so rewards take its place. `metadata` is that of the manifest.
+    For RL, the rewards are shown instead, because the policy loss is uninformative. `metadata` comes from the
+    training's manifest.
     """
     first, last = metadata["first"], metadata["last"]
     titles = {name: name.replace("/", " ", 1) for name in last if name.startswith("reward/")}
@@ -91,7 +92,10 @@ def _describe_untrained_tokenizer(metadata: Mapping[str, Any]) -> str:
 
 
 def _describe_training_data(result: StageResult) -> str:
-    """Say which of a training's inputs it did not learn from. Stages count packs, all others images."""
+    """Describe the inputs that a training did not learn from, or return an empty string if it used all.
+
+    The transformer's stages count packs, and all other trainings count images.
+    """
     counts = result.counts
     if unread := counts.rejected.get("not_reached"):
         return f"; too few steps to reach {unread:,} of {format_count(counts.total, 'pack')}"

@@ -1,4 +1,4 @@
-"""Commands to suggest, spelt so that the user can paste them into the shell that started this process."""
+"""Format the commands that messages suggest, so that users can paste them into their shell."""
 
 from __future__ import annotations
 
@@ -15,20 +15,24 @@ _PROGRAM = "nextscale"
 
 
 def command(home: str, *arguments: str) -> str:
-    """The command line for a resolved home; without `--home` if the home is `./.nextscale` anyway."""
+    """Format a `nextscale` command line for a home, omitting `--home` if it is the default `./.nextscale`."""
     is_default = not os.environ.get(HOME_VARIABLE) and shortened(home) == DEFAULT_HOME
     return shlex.join([_program(), *arguments, *(() if is_default else ("--home", home))])
 
 
 def shortened(place: str) -> str:
-    """A path in the current folder, relative to it; any other path or URI as it is."""
-    with suppress(ValueError, FileNotFoundError):  # elsewhere, or the current folder was removed
+    """Return a path relative to the working directory if it lies inside it. Otherwise return it unchanged."""
+    # The path is elsewhere, or the working directory was removed.
+    with suppress(ValueError, FileNotFoundError):
         return str(Path(place).relative_to(Path.cwd()))
     return place
 
 
 def _program() -> str:
-    """The bare name if the shell finds this program under it; else its path, as after `make demo`."""
+    """Return `nextscale` if the shell finds this program under that name, and otherwise the program's path.
+
+    The path is needed after `make demo`, for example.
+    """
     started = sys.argv[0] if sys.argv else ""
     if os.path.basename(started) != _PROGRAM or not os.path.isfile(started):
         return _PROGRAM

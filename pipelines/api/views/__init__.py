@@ -1,7 +1,10 @@
-"""Live progress of a command on stderr: bars on a terminal (`bars.py`), plain lines elsewhere (`lines.py`).
+"""Show the live progress of a command on stderr.
 
-A *view* shows one command. It gives each job a reporter, and prints one line for each finished output.
+A *view* displays one command. It gives each job a reporter, and prints one line for each finished output.
 Between jobs it shows the command's *phase*, such as "listing the sources".
+
+Read the `View` protocol below first. `bars.py` implements it for terminals, and `lines.py` for pipes, log
+files and notebooks.
 """
 
 from __future__ import annotations
@@ -21,7 +24,7 @@ if TYPE_CHECKING:
 
 
 class View(Protocol):
-    """Shows the progress of a whole command, while it is entered as a context manager."""
+    """The interface of a command's progress display, which is active while used as a context manager."""
 
     position: RunPosition
 
@@ -43,7 +46,7 @@ class View(Protocol):
 
 
 def make_view() -> View:
-    """Return bars if stderr is a terminal that can redraw lines, and plain lines otherwise."""
+    """Create a view with progress bars if stderr is a terminal that can redraw, else with plain lines."""
     if sys.stderr.isatty() and os.isatty(2) and os.environ.get("TERM") not in ("dumb", "unknown"):
         return BarView(TerminalConsole())
     return LineView()

@@ -1,4 +1,4 @@
-"""Progress on a terminal: a few lines at the bottom that are redrawn, with finished assets above them.
+"""Show progress on a terminal, as a few redrawn lines below the lines of the finished assets.
 
 ⠙ training/pretrain  asset 12 of 61  0:00:26
   ━━━━━━──────────────  37/120 steps  1.4/s  0:00:59 left
@@ -29,14 +29,17 @@ if TYPE_CHECKING:
     from nextscale.assets.stage_result import StageResult
 
 REDRAWS_PER_SECOND = 4
-"""Drawing competes with a training in the same process, so it is not done more often."""
+"""The refresh rate of the progress bars. It is low because a training may run in the same process."""
 
 WIDEST_BAR = 40
-"""In columns. A bar takes at most a quarter of the terminal, which leaves room for the count at 80."""
+"""The maximum width of a progress bar, in columns.
+
+A bar also takes at most a quarter of the terminal, which leaves room for the count in 80 columns.
+"""
 
 
 class BarView:
-    """Shows a bar for each running job, and replaces it with one line when the job's asset is finished."""
+    """A progress display that shows a bar for each running job, and one line for each finished asset."""
 
     def __init__(self, console: Console) -> None:
         self.bars = _LiveLines(console)
@@ -57,7 +60,7 @@ class BarView:
         self.bars.phase, self.bars.phase_started = phase, time.monotonic()
 
     def watch(self, asset: str, partition: str | None) -> Reporter:
-        """Add a bar for the job."""
+        """Add a progress bar for a job that is starting, and return the reporter that updates it."""
         self.unwatch(asset, partition)
         name, place = title(asset, partition), self.position.describe(asset, partition)
         bar = _Bar(self.bars)
@@ -71,14 +74,14 @@ class BarView:
             self.bars.phase_started = time.monotonic()
 
     def finish(self, result: StageResult) -> None:
-        """Replace the bar with one line."""
+        """Replace a finished job's progress bar with a line that summarises its result."""
         self.unwatch(result.asset, result.partition)
         self.position.finish(result.asset, result.partition)
         self.bars.print_line(done_line(result), "dim" if result.reused else "")
 
 
 class _Bar(JobProgress):
-    """The reporter of one job on a terminal."""
+    """The reporter that updates one job's progress bar on a terminal."""
 
     task: TaskID
 
@@ -95,7 +98,10 @@ class _Bar(JobProgress):
 
 
 class _LiveLines(Progress):
-    """The redrawn lines. Rich's columns would shrink the bar and the count away on a narrow terminal."""
+    """The redrawn area of the terminal, with a heading, a bar and metrics for each running job.
+
+    It renders its own lines, because rich's columns would squeeze out the bar and count on a narrow terminal.
+    """
 
     phase = ""
     phase_started = 0.0

@@ -1,4 +1,4 @@
-"""Show this process's model downloads as jobs of a view."""
+"""Show the progress of this process's model downloads, in the same way as the progress of jobs."""
 
 from __future__ import annotations
 
@@ -13,7 +13,10 @@ _MEGABYTE = 1_000_000
 def showing_downloads(
     watch: Callable[[str, None], Reporter], unwatch: Callable[[str, None], None]
 ) -> AbstractContextManager[None]:
-    """Return a context in which each download is a job. The arguments are the methods of a view."""
+    """Return a context manager in which each model download is displayed as a job.
+
+    `watch` and `unwatch` are the methods of the view that displays the downloads.
+    """
     from nextscale.model.download_progress import report_downloads_to
 
     reporters: dict[str, Reporter] = {}

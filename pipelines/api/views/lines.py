@@ -1,4 +1,4 @@
-"""Progress for a pipe, a log file or a notebook: plain lines, without control characters."""
+"""Show progress as plain lines without control characters, for a pipe, a log file or a notebook."""
 
 from __future__ import annotations
 
@@ -19,14 +19,14 @@ if TYPE_CHECKING:
     from nextscale.assets.stage_result import StageResult
 
 SECONDS_BETWEEN_LINES = 5.0
-"""The least time between two progress lines of one job."""
+"""The minimum time in seconds between two progress lines of one job."""
 
 LONGEST_SILENCE_SECONDS = 8.0
-"""After this long without a line, the view prints one even if the job has reported nothing."""
+"""The number of seconds without output after which the view prints a line to show that it is alive."""
 
 
 class LineView:
-    """Prints one line when a job starts, every few seconds while it runs, and when its asset is finished."""
+    """A progress display that prints a line when a job starts, every few seconds, and when it finishes."""
 
     def __init__(self) -> None:
         self.lock = threading.Lock()
@@ -53,7 +53,7 @@ class LineView:
         self._phase = phase
 
     def watch(self, asset: str, partition: str | None) -> Reporter:
-        """Print that the job has started."""
+        """Print that a job has started, and return the reporter that prints its progress."""
         name, place = title(asset, partition), self.position.describe(asset, partition)
         self.say(f"{name}: started ({place})" if place else f"{name}: started")
         job = self._jobs[name] = _JobLines(self, name)
@@ -70,7 +70,7 @@ class LineView:
         self.say(done_line(result))
 
     def say(self, line: str) -> None:
-        """Write one line; jobs report from several threads."""
+        """Write one line to stderr under a lock, because jobs report from several threads."""
         with self.lock:
             self._last_line = time.monotonic()
             print(f"{line}\n", end="", file=sys.stderr, flush=True)
@@ -88,7 +88,7 @@ class LineView:
 
 
 class _JobLines(JobProgress):
-    """The reporter of one job without a terminal."""
+    """The reporter that prints one job's progress as plain lines."""
 
     def __init__(self, view: LineView, name: str) -> None:
         super().__init__()

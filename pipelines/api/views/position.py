@@ -1,22 +1,25 @@
-"""The position of a job within its run, as in "asset 12 of 61"."""
+"""Track the position of a job within its run, as in "asset 12 of 61"."""
 
 from __future__ import annotations
 
 from collections.abc import Iterable
 
 OutputKey = tuple[str, str | None]
-"""An asset's key and a partition."""
+"""The identifier of an output: an asset's key, and a partition or None."""
 
 
 class RunPosition:
-    """Counts the outputs of a run. Each partition of an asset counts as one, and reused ones come first."""
+    """A counter of a run's finished outputs, for labels such as "asset 12 of 61".
+
+    Each partition of an asset counts as one output, and reused outputs are counted first.
+    """
 
     def __init__(self) -> None:
         self._total = 0
         self._pending: set[OutputKey] = set()
 
     def expect(self, total: int, pending: Iterable[OutputKey]) -> None:
-        """Set the number of the run's outputs, and those among them that are not finished yet."""
+        """Set the total number of outputs in the run, and the outputs that are not finished yet."""
         self._total, self._pending = total, set(pending)
 
     def finish(self, asset: str, partition: str | None) -> None:
@@ -24,7 +27,7 @@ class RunPosition:
         self._pending.discard((asset, partition))
 
     def describe(self, asset: str, partition: str | None) -> str:
-        """Return the position of an output that is starting, or an empty string if it was not expected."""
+        """Return a label such as "asset 12 of 61" for a starting output, or "" if it is not pending."""
         if (asset, partition) not in self._pending:
             return ""
         return f"asset {self._total - len(self._pending) + 1:,} of {self._total:,}"

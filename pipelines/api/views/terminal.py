@@ -1,4 +1,4 @@
-"""A rich console that stays connected to the user's terminal for a whole run.
+"""Provide a rich console that stays connected to the user's terminal for a whole run.
 
 During a run, Dagster points the file descriptors 1 and 2 at its compute logs. A console on `sys.stderr` then
 finds that it has no terminal, and stops drawing. This console draws on its own copy of the descriptor.
@@ -16,7 +16,7 @@ from rich.console import Console, ConsoleDimensions
 
 
 class TerminalConsole(Console):
-    """Draws on the terminal that is stderr when the console is created, and follows its size."""
+    """A rich console that keeps writing to the original stderr terminal, even after stderr is redirected."""
 
     def __init__(self) -> None:
         self._stream = _TerminalStream()
