@@ -1,4 +1,4 @@
-"""`nextscale clean`: what a home takes on disk, and removing what nothing needs."""
+"""Implement `nextscale clean`, which shows a home's disk usage and removes the outputs that nothing needs."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""`nextscale compare`: stored models, or a recipe's variants and seeds, side by side."""
+"""Implement `nextscale compare`, which prints stored models, or a recipe's variants, side by side."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ def compare(
 
 
 def _print_comparison(found: Comparison) -> None:
-    """Print the variants, then a table for each asset with a row for each metric and variant."""
+    """Print a table of the variants, then a table for each asset with a row per metric and variant."""
     from rich.markup import escape
 
     from nextscale.infra.terminal_text import printable

@@ -1,4 +1,4 @@
-"""`nextscale continue`: resume any training of a home, or train its model for more steps."""
+"""Implement `nextscale continue`, which resumes a training or trains a finished model for more steps."""
 
 from __future__ import annotations
 

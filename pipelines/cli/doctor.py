@@ -1,4 +1,4 @@
-"""`nextscale doctor`: what is installed, what is missing and how to get it. Imports nothing heavy."""
+"""Implement `nextscale doctor`, which checks the installation and the machine without heavy imports."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ MIN_SHARED_MEMORY_GIB = 0.5
 
 @dataclass(frozen=True)
 class Finding:
-    """One checked item. `fix` says how to get it if it is missing."""
+    """The result of checking one requirement, such as a package. If it is not met, `fix` says what to do."""
 
     name: str
     ok: bool

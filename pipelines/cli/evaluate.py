@@ -1,4 +1,4 @@
-"""`nextscale evaluate`: the samples and scores of any stored model or checkpoint."""
+"""Implement `nextscale evaluate`, which generates samples and scores for a stored model or checkpoint."""
 
 from __future__ import annotations
 

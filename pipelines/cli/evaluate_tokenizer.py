@@ -1,4 +1,4 @@
-"""`nextscale evaluate-tokenizer`: how well a tokenizer reconstructs your pictures."""
+"""Implement `nextscale evaluate-tokenizer`, which measures how well a tokenizer reconstructs images."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 TOKENIZER = "tokenizer/decoder"
 DEFAULT_SIZE = 256
 RFID_PICTURES = 5000
-"""With fewer pictures, rFID is unreliable; published figures use 50,000."""
+"""The number of images below which the command warns that rFID is unreliable. Papers use 50,000."""
 
 
 def evaluate_tokenizer(
@@ -95,7 +95,7 @@ def evaluate_tokenizer(
         raise UserError("no such folder", str(pictures), "Give a folder of images")
     found, levels = (tokenizer, []) if tokenizer else _find_trained(home)
 
-    import torch  # takes seconds, like most of the following
+    import torch  # This import takes seconds, like most of those below.
 
     from nextscale.infra.storage import publish_bytes
     from nextscale.jobs.charts.style import encode_png
@@ -127,10 +127,10 @@ def evaluate_tokenizer(
 
 
 def _find_trained(home: str | None) -> tuple[str, list[Level]]:
-    """The output that holds the home's latest tokenizer, and the levels it was trained on.
+    """Return the output folder of the home's trained tokenizer, and the levels that it was trained on.
 
     Raises:
-        UserError: the home has none for its recipe.
+        UserError: the home has no trained tokenizer for its recipe.
     """
     from nextscale.pipelines.workspace.home import resume
 
@@ -142,7 +142,10 @@ def _find_trained(home: str | None) -> tuple[str, list[Level]]:
 def _load(
     found: Path | str, levels: list[Level], sizes: list[int] | None, square: bool
 ) -> tuple[ImageTokenizer, dict[int, tuple[ScaleSchedule, ...]]]:
-    """The tokenizer in a folder or an output, and its schedules at each size to measure."""
+    """Load a tokenizer, and return it with its scale schedules for each image size to measure.
+
+    `found` is a `Path` for a folder that the user gave, and a string for an output of the home.
+    """
     from nextscale.jobs.models.load import load_tokenizer
     from nextscale.jobs.tokenizer.folder import load_folder, schedules_of_size, size_of
     from nextscale.model.scales import nearest

@@ -1,4 +1,4 @@
-"""`nextscale export`: the trained model of a home as a folder to share."""
+"""Implement `nextscale export`, which writes a home's trained model to a self-contained folder."""
 
 from __future__ import annotations
 
@@ -79,7 +79,9 @@ def _write(out: Path, stored: StoredModel, lora: bool, base: str | None) -> None
     from nextscale.jobs.evaluate.model_card import model_card
     from nextscale.jobs.models.exporting import write_exported
     from nextscale.jobs.models.load import tokenizer_config
-    from nextscale.jobs.models.lora_export import reduce_to_lora  # loads torch, which takes seconds
+
+    # This import loads torch, which takes seconds.
+    from nextscale.jobs.models.lora_export import reduce_to_lora
     from nextscale.pipelines.cli.export_contents import base_of, described_recipe, factors_of
     from nextscale.pipelines.workspace.data_cards import cards_of
 
@@ -109,21 +111,22 @@ def _write(out: Path, stored: StoredModel, lora: bool, base: str | None) -> None
 
 @contextmanager
 def _filling(out: Path) -> Iterator[Path]:
-    """A folder to write an export to, whose files then move into `out`."""
+    """Yield a staging folder for an export, and move its files into `out` if the block succeeds."""
     was_shipped = is_shipped_model(out.name)
-    # An empty folder that is there may be a link, mounted, or the current one, so it is filled, not replaced.
+    # An existing empty folder may be a link, a mount point or the working directory, so it is filled instead
+    # of replaced.
     target = out.resolve()
     unfinished = target / UNFINISHED
     shutil.rmtree(unfinished, ignore_errors=True)
     try:
         yield unfinished
     except BaseException:
-        shutil.rmtree(unfinished, ignore_errors=True)  # a full disk must not stay full
+        shutil.rmtree(unfinished, ignore_errors=True)  # Free the space, in case the disk is full.
         raise
-    # Without its settings, which come last, the folder is no model.
+    # The settings file is moved last, because the folder does not count as a model without it.
     for path in sorted(unfinished.iterdir(), key=lambda path: path.name == SETTINGS):
         place = target / path.name
-        if place.is_dir():  # of an export that was killed here
+        if place.is_dir():  # An export that was killed at this point has left it behind.
             shutil.rmtree(place)
         path.replace(place)
     unfinished.rmdir()

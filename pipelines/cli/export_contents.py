@@ -1,4 +1,4 @@
-"""What an export says of a stored model: its recipe, and for a LoRA alone, its factors and its base."""
+"""Collect parts of a model's export: the recipe for its model card, and a LoRA's factors and base model."""
 
 from __future__ import annotations
 
@@ -16,7 +16,11 @@ if TYPE_CHECKING:
 
 
 def described_recipe(stored: StoredModel) -> Recipe:
-    """The recipe as the card tells of it: with the model's own inputs, which a fine-tuned one keeps."""
+    """Return a stored model's recipe, adjusted so that the model card describes the model correctly.
+
+    Hub models get their pinned commits, and the base model is named as the starting point. `input_features`
+    is read from the weights' config, because a fine-tuned model keeps the value of its base.
+    """
     from nextscale.jobs.models.load import model_folder
     from nextscale.model.transformer.config import TransformerConfig
 
@@ -25,17 +29,18 @@ def described_recipe(stored: StoredModel) -> Recipe:
         model = recipe.model.model_copy(
             update={"input_features": TransformerConfig.load(folder).input_features}
         )
-    first = next(iter(recipe.stages))  # the card names what that one started from: no folder of this home
+    # The card names the first stage's starting point, which must not be a folder of this home.
+    first = next(iter(recipe.stages))
     stages = recipe.stages | {first: recipe.stages[first].model_copy(update={"start_from": stored.base})}
     model = model.model_copy(update={"pretrained": stored.base})
     return recipe.model_copy(update={"model": model, "stages": stages})
 
 
 def factors_of(stored: StoredModel) -> list[Mapping[str, Tensor]]:
-    """LoRA's factors of each training of a model that has some, in order.
+    """Load the LoRA factors of every training stage of a model that used LoRA, in training order.
 
     Raises:
-        UserError: none has.
+        UserError: no stage used LoRA.
     """
     from nextscale.jobs.models.stored import StoredTensors
     from nextscale.jobs.train.checkpoints import factors_at
@@ -54,10 +59,12 @@ def factors_of(stored: StoredModel) -> list[Mapping[str, Tensor]]:
 
 
 def base_of(stored: StoredModel, given: str | None) -> str:
-    """The name of a LoRA's base, an export or a language model: the given one, or what training started from.
+    """Return the name of a LoRA's base model: `given`, or else the model that the training started from.
+
+    The base must be an export or a language model.
 
     Raises:
-        UserError: there is none outside the home.
+        UserError: the base exists only inside a home.
     """
     from nextscale.jobs.models.errors import blaming
     from nextscale.jobs.models.resolve import Export, resolve

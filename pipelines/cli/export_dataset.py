@@ -1,4 +1,4 @@
-"""`nextscale export-dataset`: the curated images of a home with their captions, for other tools."""
+"""Implement `nextscale export-dataset`, which writes a home's curated images and captions for other tools."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""`nextscale flops`: the FLOPs of an image, by the paper's count and for the real architecture."""
+"""Implement `nextscale flops`, which counts an image's FLOPs as the paper does and for the real model."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from nextscale.model.transformer.config import TransformerConfig
 
 TEXT_VOCABULARY = 152_064
-"""Rows of Qwen2.5-7B's embedding."""
+"""The size of the text vocabulary: the number of rows in Qwen2.5-7B's embedding table."""
 END_ID = 151_643
 CODEBOOK_SIZE = 32_768
 CODEBOOK_WIDTH = 40
@@ -25,7 +25,8 @@ PAPER_WIDTHS = (2048, 4096)
 PRINTED_RATIO = "eq. 11 prints 5.96 for h = 4096, but its numbers are those of h = 2048"
 
 Figure = tuple[str, str, float | None, float]
-"""Key, label, value for textbook layers (if it applies to them), value for this model."""
+"""A row of the model's FLOPs table: JSON key, label, value for textbook layers or None, value for the model.
+"""
 
 
 def flops(
@@ -118,7 +119,10 @@ def flops(
 
 
 def _paper_rows(schedule: ScaleSchedule, prefix: int, widths: Sequence[int]) -> list[dict[str, Any]]:
-    """The paper's comparison as JSON values; `ratios` are MMDiT's FLOPs over a row's, by width."""
+    """Build the rows of the paper's FLOPs comparison of MMDiT and NextFlow, as JSON values.
+
+    A row's `ratios` holds MMDiT's FLOPs divided by the row's FLOPs, for each layer width.
+    """
     from nextscale.model.flops import PRINTED_MMDIT, PRINTED_NEXTFLOW, flops_ratio, mmdit_cost, readings
 
     mmdit = mmdit_cost(schedule)
@@ -138,7 +142,7 @@ def _paper_rows(schedule: ScaleSchedule, prefix: int, widths: Sequence[int]) -> 
 
 
 def _figures(config: TransformerConfig, schedule: ScaleSchedule, prefix: int) -> list[Figure]:
-    """Sizes per token, FLOPs of generating the image and of training on it, and the ratio to MMDiT."""
+    """Build the rows of the model's table: per-token costs, generation and training FLOPs, ratio to MMDiT."""
     from nextscale.model import flops as f
 
     position, unit = f.position_flops(config), config.layers * config.hidden**2
@@ -176,7 +180,7 @@ def _figures(config: TransformerConfig, schedule: ScaleSchedule, prefix: int) ->
 
 
 def _number(value: float | None) -> str:
-    """Small numbers with two decimals, medium ones in full, large ones as 1.72e14."""
+    """Format a table cell: two decimals below 1,000, all digits below 10^7, and otherwise as `1.72e14`."""
     if value is None:
         return ""
     if value < 1000:

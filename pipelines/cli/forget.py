@@ -1,4 +1,4 @@
-"""`nextscale forget`: remove documents from all current and future packs."""
+"""Implement `nextscale forget`, which removes documents from all current and future packs."""
 
 from __future__ import annotations
 
@@ -26,15 +26,15 @@ if TYPE_CHECKING:
 
 @dataclass
 class Done:
-    """The result of forgetting."""
+    """The result of `nextscale forget`: the number of newly listed documents, and the outputs it changed."""
 
     new: int
     made: list[StageResult] = field(default_factory=list)
     removed: list[str] = field(default_factory=list)
     waiting: dict[str, str] = field(default_factory=dict)
-    """Stages whose tokens are not up to date, and why."""
+    """The reason why each stage is waiting to be repacked, for stages whose tokens are not up to date."""
     failed: dict[str, Exception] = field(default_factory=dict)
-    """Stages that could not be repacked, and why."""
+    """The error of each stage that could not be repacked."""
     purged: list[str] = field(default_factory=list)
 
 
@@ -113,10 +113,10 @@ def forget(
 def _forget(
     workspace: Workspace, instance: DagsterInstance, entries: Sequence[Forgotten], purge: bool
 ) -> Done:
-    """Extend the list, rebuild all packs that were ever built, and remove superseded ones.
+    """Add the entries to the forget list, repack every stage that was ever packed, and delete the old packs.
 
-    The list comes first: whatever happens next, no later pack holds the documents. Stages are independent: a
-    failure stops neither the other stages nor the removal of old packs.
+    The list is written first, so that no later pack holds the documents whatever happens next. A failure in
+    one stage stops neither the other stages nor the removal of old packs.
     """
     from nextscale.assets.home.forgotten import add_forgotten
     from nextscale.assets.home.forgotten_images import SCORED, update_signatures
@@ -152,11 +152,11 @@ def _forget(
 
 
 def _require_packed(done: Done) -> None:
-    """Fail if a stage could not be repacked.
+    """Raise an error if any stage could not be repacked.
 
     Raises:
-        UserError: names the stages; the reasons were printed before.
-        Exception: a bug, as it was raised.
+        UserError: a stage failed. The message names the stages, whose reasons were printed before.
+        Exception: a stage failed because of a bug. Its exception is raised again unchanged.
     """
     for error in done.failed.values():
         if not isinstance(error, UserError):
@@ -167,10 +167,10 @@ def _require_packed(done: Done) -> None:
 
 
 def _show(plan: RecordTrace, entries: Sequence[Forgotten], copies: Sequence[Copy], purge: bool) -> None:
-    """Print what will be forgotten, where it is, which checkpoints saw it, and which copies stay."""
+    """Print the documents to forget, their packs, the checkpoints that saw them, and the copies that stay."""
     from nextscale.assets.lineage.forget import kept_in
 
-    lines: dict[str, None] = {}  # stale outputs may hold the same document again
+    lines: dict[str, None] = {}  # A dict removes repeats: stale outputs may hold the same document.
     for document in plan.documents:
         fate = document.fate
         held = {f"{packed.asset}#{pack.number}": None for packed in document.packed for pack in packed.packs}
@@ -199,7 +199,7 @@ def _show(plan: RecordTrace, entries: Sequence[Forgotten], copies: Sequence[Copy
 
 
 def _say(done: Done, workspace: Workspace, entries: Sequence[Forgotten]) -> None:
-    """Print what was done."""
+    """Print the outcome of forgetting: the documents listed, packs removed and stages not repacked."""
     from nextscale.assets.home.forgotten import LIST
 
     print(f"added to the list of forgotten documents: {done.new:,} ({workspace.home}/{LIST})")
@@ -223,7 +223,7 @@ def _to_json(
     copies: Sequence[Copy],
     done: Done | None,
 ) -> dict[str, Any]:
-    """Everything, as JSON values."""
+    """Return the documents to forget, their remaining copies and the command's outcome as JSON values."""
     from nextscale.assets.lineage.forget import kept_in
 
     did = done or Done(0)

@@ -1,4 +1,4 @@
-"""`nextscale generate`: the methods of `nextscale.Model`, with files and progress bars."""
+"""Implement `nextscale generate`, which wraps `nextscale.Model` with file handling and progress bars."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 
 
 class Mode(StrEnum):
-    """What to generate."""
+    """The kind of output to generate: an image, text, reasoning then an image, or both interleaved."""
 
     picture = "picture"
     text = "text"
@@ -62,7 +62,7 @@ def generate(
     refine: flags.Refine = False,
     max_text: flags.MaxText = 256,
     max_images: flags.MaxImages = 4,
-    # These sampling options were released as positional parameters. Any other one arrives in `sampling`.
+    # These sampling options were released as positional parameters. All others arrive in `sampling`.
     guidance: float | None = None,
     image_guidance: float | None = None,
     temperature: float | None = None,
@@ -109,7 +109,7 @@ def generate(
     is_folder = mode in _ONE_IMAGE and _is_folder(out)
     try:
         with _options_as_flags(), _showing_garbled_images(None if mode is Mode.text else out):
-            # Before the model, which may take minutes to load.
+            # Validate the inputs before the model, which may take minutes to load.
             call = _Call(texts, read_images(images or []), mask, mode, checked(options, mode is Mode.text))
             loaded = nextscale.load(model, home=home, stage=stage, step=step, device=device, dtype=dtype)
             (call.into_folder if is_folder else call.into_file)(loaded, out)
@@ -122,7 +122,7 @@ def generate(
 
 @dataclass(frozen=True)
 class _Call:
-    """The arguments for a model."""
+    """A validated generation request, which can be run with its output in one file or in a folder."""
 
     prompts: list[str]
     images: list[Image.Image]
@@ -147,7 +147,7 @@ class _Call:
             progress = watch_writing(view, name, self.mode, bool(self.options.get("refine")))
             options = self.options | Options(progress=progress)
             made = model.write(different, self.images, mode=self.mode.value, mask=self.mask, **options)
-        # On a sheet, a repeated prompt repeats its row.
+        # A repeated prompt is generated once, and its row is repeated in the grid.
         rows = dict(zip(different, made.written, strict=True))
         written = [rows[prompt] for prompt in self.prompts]
         _write(replace(made, prompts=self.prompts, written=written), self.mode, out)
@@ -162,7 +162,10 @@ def _mode(text: bool, think: bool, interleaved: bool) -> Mode:
 
 
 def _output(out: Path | None, mode: Mode) -> Path:
-    """Where to write; a file is checked now, so that no work is lost."""
+    """Return the output path, by default `out.png` or `out.md`.
+
+    A file is checked for writability now, so that no generated result is lost later.
+    """
     if out and mode is Mode.text:
         print("warning: --text prints its result, and writes nothing to --out", file=sys.stderr)
     suffix = ".md" if mode is Mode.interleaved else ".png"
@@ -175,7 +178,7 @@ def _output(out: Path | None, mode: Mode) -> Path:
 
 
 def _is_folder(out: Path) -> bool:
-    """Whether a path is meant as a folder: it is one, or has no file's extension, like `guidance-1.5`."""
+    """Return whether an output path means a folder: it is one, or has no file extension (`guidance-1.5`)."""
     if out.suffix.lower() == ".png":
         return False
     return out.is_dir() or not re.fullmatch(r"\.[a-zA-Z]{2,5}", out.suffix)
@@ -183,14 +186,18 @@ def _is_folder(out: Path) -> bool:
 
 @contextmanager
 def _showing_garbled_images(out: Path | None) -> Iterator[None]:
-    """Save the picture of a warning beside the output, or else in a temporary folder, and name it."""
+    """Within the block, save the image that is attached to a warning, and add its path to the message.
+
+    The image shows an input next to the tokenizer's poor reconstruction of it. It is saved beside `out`, or
+    in a temporary folder if `out` is None.
+    """
     show = warnings.showwarning
 
     def with_picture(message: Warning | str, *more: Any) -> None:
         if picture := getattr(message, "picture", None):
             beside = out.absolute() if out else Path(tempfile.mkdtemp(), "image")
             path = beside.with_name(f"{beside.stem}-reconstruction.png")
-            with suppress(OSError):  # the warning matters more than its picture
+            with suppress(OSError):  # The warning must be shown even if its image cannot be saved.
                 picture.save(path)
                 message = Notice(f"{message}. Your image and what the model sees of it: {path}")
         show(message, *more)
@@ -204,7 +211,7 @@ def _showing_garbled_images(out: Path | None) -> Iterator[None]:
 
 @contextmanager
 def _options_as_flags() -> Iterator[None]:
-    """Let an error about `top_k`, or a fix that quotes it, name `--top-k`."""
+    """Rewrite the option names in a `UserError` from the block as flags, such as `top_k` as `--top-k`."""
     names = (*Options.__annotations__, "mask", "device", "dtype")
     flag = {name: f"--{name.replace('_', '-')}" for name in names}
     try:
@@ -217,7 +224,7 @@ def _options_as_flags() -> Iterator[None]:
 
 
 def read_prompts(prompts: list[str], file: Path | None, *, needed: bool) -> list[str]:
-    """The prompts and those of a file, normalised like the captions that the model was trained on.
+    """Return the given prompts followed by the prompts in `file`, normalised like the training captions.
 
     Raises:
         UserError: a prompt is needed but there is none, or the file cannot be read.
@@ -243,7 +250,10 @@ def _read_file(file: Path) -> Iterator[str]:
 
 
 def watch_writing(view: View, name: str, mode: Mode, refine: bool = False) -> Progress:
-    """Start a progress bar for scales if the mode writes images, and one for tokens if it writes text."""
+    """Start the progress bars for a generation, and return the callback that updates them.
+
+    There is a bar for scales if the mode generates images, for tokens if it generates text, and for `refine`.
+    """
     units = {Mode.picture: ["scales"], Mode.text: ["tokens"]}.get(mode, ["tokens", "scales"])
     units += ["refined"] * refine
     reports = {unit: view.watch(name, unit if len(units) > 1 else None) for unit in units}
@@ -251,7 +261,7 @@ def watch_writing(view: View, name: str, mode: Mode, refine: bool = False) -> Pr
 
 
 def _write(generation: Generation, mode: Mode, out: Path) -> None:
-    """Print the text, write the files, and print the name of the main one."""
+    """Print the generated text, write the image or Markdown files, and print the main file's path."""
     from nextscale.infra.storage import publish_bytes
     from nextscale.jobs.generation.output_files import markdown_files, sheet_png, texts
 

@@ -1,4 +1,4 @@
-"""The arguments of `nextscale generate`, with their help."""
+"""Declare the arguments and options of `nextscale generate`, with their help texts."""
 
 from __future__ import annotations
 

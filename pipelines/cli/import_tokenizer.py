@@ -1,4 +1,4 @@
-"""`nextscale import-tokenizer`: convert the published tokenizers of TokenFlow, VAR and Switti."""
+"""Implement `nextscale import-tokenizer`, which converts the tokenizers of TokenFlow, VAR and Switti."""
 
 from __future__ import annotations
 
@@ -55,7 +55,7 @@ def import_tokenizer(
     if report is not None:
         require_writable(report, option="--report")
 
-    from safetensors import SafetensorError  # torch, too, is loaded here, not earlier
+    from safetensors import SafetensorError  # These imports load torch, so they follow the checks above.
 
     from nextscale.model.tokenizer.conversion import read_checkpoint
     from nextscale.model.tokenizer.detect_format import convert
@@ -74,7 +74,7 @@ def import_tokenizer(
             raise UserError(f"cannot be read ({error.strerror})", str(file), "Check the path") from error
         except ValueError as error:
             raise UserError(str(error), str(file), KNOWN) from error
-        # The folder appears with both files or not at all.
+        # Write to a temporary folder and rename it, so that `out` appears with both files or not at all.
         unfinished = out.absolute().with_name(f".{out.absolute().name}.unfinished")
         shutil.rmtree(unfinished, ignore_errors=True)
         unfinished.mkdir(parents=True)
@@ -106,7 +106,7 @@ def import_tokenizer(
 
 
 def _local(file: Path) -> Path:
-    """The file itself, the weights in a downloaded repository, or a file from the hub."""
+    """Resolve `file` to a local weights file: download a Hub file, or look inside a folder."""
     from nextscale.jobs.models.errors import blaming
     from nextscale.model.hub import is_hub_name, local_file, split_name
     from nextscale.model.transformer.checkpoint import WEIGHTS_FILE

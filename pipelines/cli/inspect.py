@@ -1,4 +1,4 @@
-"""`nextscale inspect`: what is at a URI, and the lines of recipe that read it."""
+"""Implement `nextscale inspect`, which describes the data at a URI and proposes a recipe that reads it."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 _RECIPE = Path(__file__).parents[1] / "recipes" / "folder.yaml"
 
 _NEEDED = {"thinking": {"curation": {"share": 0}}}
-"""Sections without which that recipe does not curate a family."""
+"""The extra sections, by family, that the recipe `folder` needs before it curates that family."""
 
 
 def inspect(
@@ -77,7 +77,8 @@ def inspect(
     sections = {"sources": source} | _NEEDED.get(setting.family, {})
     recipe = "\n".join(f"{name}:\n  {setting.family}: {flow_yaml(own)}" for name, own in sections.items())
     options = " ".join(set_option(f"{name}.{setting.family}", own) for name, own in sections.items())
-    if setting.family == "t2i" and seen.sampled and not seen.captioned:  # `run` needs a model to write them
+    # Without captions, `run` needs a model to write them.
+    if setting.family == "t2i" and seen.sampled and not seen.captioned:
         captioner = {"kind": "transformers", "model": SUGGESTED_MODEL}
         recipe += f"\nvlm: {flow_yaml(captioner)}"
         options += f" {set_option('vlm', captioner)}"
@@ -98,7 +99,7 @@ def inspect(
 
 
 def _setting(proposal: Proposal, overrides: list[str]) -> Setting:
-    """The proposed source with the user's settings, read as `nextscale run` reads it."""
+    """Apply the user's overrides to the proposed source, and validate it as `nextscale run` would."""
     from nextscale.jobs.recipe import read_recipe
     from nextscale.jobs.sources.settings import Listed
     from nextscale.jobs.sources.survey.setting import Setting, flow_yaml

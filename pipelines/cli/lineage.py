@@ -1,6 +1,7 @@
-"""A trace as JSON values, and as trees in the terminal: origins above, what was made from them below.
+"""Format the result of `nextscale trace` as JSON values, or as trees for the terminal.
 
-Both take samples that no pack may hold, each with the folders of the checkpoints that had seen it.
+A tree has the origin at the top, and everything made from it below. The argument `forgotten` maps the id of
+each forgotten sample to the folders of the checkpoints that had already seen it.
 """
 
 from __future__ import annotations
@@ -26,17 +27,17 @@ from nextscale.infra.catalogue import BASE_FIELDS
 from nextscale.pipelines.api.console import title
 
 WORDS = ("shard", "url", "topic", "task", "subset", "maker", "subject", "subject_type", "width", "height")
-"""Columns that trees show in addition to those with fractions."""
+"""The catalogue columns that a lineage tree shows in addition to all floating-point columns."""
 
 SHOWN_PACKS = 8
-"""Packs per line; a repeated document can be in many."""
+"""The maximum number of packs listed on one line. A repeated document can be in many packs."""
 
 _BASE = {field.name for field in BASE_FIELDS}
 _COLOURS = {"kept": "green", "rejected": "yellow", "errored": "red"}
 
 
 def to_json(trace: Trace, forgotten: Mapping[str, Sequence[str]]) -> dict[str, Any]:
-    """Everything that a trace found: ids as 16 hex digits, folders as URIs."""
+    """Convert a trace into JSON values, with sample ids as 16 hex digits and folders as URIs."""
     if isinstance(trace, RecordTrace):
         return {
             "kind": "record",
@@ -65,13 +66,13 @@ def _fate(fate: Fate) -> dict[str, Any]:
 
 
 def _scores(fate: Fate) -> dict[str, Any]:
-    """A stage's measurements of a record: the columns beyond those that every catalogue has."""
+    """Return a stage's measurements of a record: the scalar columns that not every catalogue has."""
     plain = (str, int, float, bool)
     return {name: value for name, value in fate.row.items() if name not in _BASE and isinstance(value, plain)}
 
 
 def to_trees(trace: Trace, forgotten: Mapping[str, Sequence[str]]) -> Iterator[Tree]:
-    """One tree for each source record, or a single one for a pack or a checkpoint."""
+    """Render a trace as rich trees: one for each source record, or a single tree for a pack or checkpoint."""
     if isinstance(trace, RecordTrace):
         yield from (_record_tree(record, trace, forgotten) for record in trace.records)
     else:
@@ -79,7 +80,7 @@ def to_trees(trace: Trace, forgotten: Mapping[str, Sequence[str]]) -> Iterator[T
 
 
 def _record_tree(record: str, trace: RecordTrace, forgotten: Mapping[str, Sequence[str]]) -> Tree:
-    """A record, with a branch for each family and each item made from it there."""
+    """Build the lineage tree of a source record, with a branch for each item that a family made from it."""
     tree = Tree(f"[bold]{escape(record)}[/]")
     documents = {id(document.fate.row): document for document in trace.documents}
     chains: dict[tuple[str, str], list[Fate]] = {}
@@ -99,7 +100,7 @@ def _record_tree(record: str, trace: RecordTrace, forgotten: Mapping[str, Sequen
 
 
 def _fate_line(fate: Fate, shown: dict[str, Any]) -> str:
-    """A stage's decision, the reason, and its measurements that are not shown yet."""
+    """Format a stage's decision on a record, with its reason and the measurements not yet in `shown`."""
     row, status = fate.row, fate.row["status"]
     why = f" {row['reason']}" if row["reason"] else ""
     detail = f" ({row['detail']})" if row["detail"] else ""
@@ -138,7 +139,7 @@ def _add_document(node: Tree, document: DocumentTrace, forgotten: Mapping[str, S
 
 
 def _add_packed(branch: Tree, packed: Packed, checkpoints: Iterable[Checkpoint]) -> None:
-    """The packs that hold a document, and what was trained on them."""
+    """Add a node for the packs that hold a document, with the checkpoints trained on those packs."""
     if not packed.packs:
         branch.add(f"{packed.asset}  [yellow]{packed.status} {packed.reason or ''}[/]")
         return
@@ -165,7 +166,7 @@ def _stale(checkpoint: Checkpoint) -> str:
 
 
 def _reach(checkpoint: Checkpoint) -> str:
-    """How much of its packs a run read."""
+    """Describe how much of its packs a training read: a percentage, or a number of epochs."""
     if checkpoint.epochs < 1:
         return f"read {checkpoint.epochs:.0%} of these packs"
     return f"read these packs {checkpoint.epochs:.3g} times"

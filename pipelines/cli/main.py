@@ -1,8 +1,9 @@
-"""The command `nextscale`: registers the subcommands and reports every failure in one line.
+"""The entry point of the `nextscale` command. It registers the subcommands and reports errors in one line.
 
-Exit codes: 0 success; 1 a problem that the user can fix, or a bug; 2 an invalid command line; 130
-interrupted, or stopped on request. Importing this module loads no torch, ray or dagster, so that `--help` is
-fast.
+The exit code is 0 for success, 1 for a user error or a bug, 2 for an invalid command line, and 130 if the
+command was interrupted or stopped on request.
+
+Importing this module does not import torch, ray or dagster, so that `--help` is fast.
 """
 
 from __future__ import annotations
@@ -125,14 +126,14 @@ def _options(
 
 
 def main() -> int:
-    """Run the command line of this process; return its exit code."""
+    """Run the command that `sys.argv` names, and return its exit code."""
     _speak_every_language()
     _collect_rarely()
     _end_on_signals()
     _show_discovery()
     arguments, debug = _take_debug(sys.argv[1:] or ["--help"])
     if not debug:
-        # All other warnings are meant for library authors, not for users.
+        # Only our own `Notice` warnings are meant for users. All others are meant for library authors.
         warnings.simplefilter("ignore")
         warnings.simplefilter("always", Notice)
         warnings.showwarning = lambda message, *_: (
@@ -154,7 +155,10 @@ def main() -> int:
 
 
 def _speak_every_language() -> None:
-    """Use UTF-8 for names and captions, whatever the locale; escape what the terminal cannot show."""
+    """Restart Python in UTF-8 mode if the locale has another encoding, and escape unprintable output.
+
+    File names and captions need UTF-8, whatever the locale.
+    """
     if sys.getfilesystemencoding() != "utf-8":
         os.execv(sys.executable, [sys.executable, "-X", "utf8", *sys.orig_argv[1:]])
     for stream in (sys.stdout, sys.stderr):
@@ -164,13 +168,13 @@ def _speak_every_language() -> None:
 
 @cache
 def _collect_rarely() -> None:
-    """Importing torch or Dagster makes many objects that stay, and searching them for garbage is slow."""
+    """Make garbage collection rare: importing torch or Dagster creates many live objects to scan."""
     gc.set_threshold(50_000)
-    atexit.register(gc.freeze)  # or Python would search them all again, several times
+    atexit.register(gc.freeze)  # Otherwise Python would scan them all again at exit, several times.
 
 
 def _end_on_signals() -> None:
-    """Make SIGTERM and a closed terminal do what Ctrl-C does, whatever that is at the moment."""
+    """Turn SIGTERM and SIGHUP (a closed terminal) into SIGINT, so that they act like Ctrl-C."""
     # Python does not install this handler if the shell started us in the background.
     signal.signal(signal.SIGINT, signal.default_int_handler)
     for number in (signal.SIGTERM, signal.SIGHUP):
@@ -179,15 +183,15 @@ def _end_on_signals() -> None:
 
 
 def _interrupt(number: int, _frame: object) -> None:
-    # When a terminal closes, both the shell and the kernel send SIGHUP. A training would take the second one
-    # for a request to stop without a checkpoint.
+    # When a terminal closes, both the shell and the kernel send SIGHUP. A training would treat the second
+    # signal as a request to stop without a checkpoint.
     if number == signal.SIGHUP:
         signal.signal(signal.SIGHUP, signal.SIG_IGN)
     signal.raise_signal(signal.SIGINT)
 
 
 class _Stderr(logging.Handler):
-    """Writes to whatever `sys.stderr` is at the moment: progress bars replace it."""
+    """A logging handler that looks up `sys.stderr` for each record, because progress bars replace it."""
 
     def emit(self, record: logging.LogRecord) -> None:
         prefix = "warning: " if record.levelno >= logging.WARNING else ""
@@ -196,21 +200,21 @@ class _Stderr(logging.Handler):
 
 @cache
 def _show_discovery() -> None:
-    """Print what becomes of the files of each source that is listed."""
+    """Print the log messages of source discovery, which say which files were read and which ignored."""
     logger = logging.getLogger("nextscale.jobs.sources.discover")
     logger.setLevel(logging.INFO)
     logger.addHandler(_Stderr())
 
 
 def _take_debug(arguments: list[str]) -> tuple[list[str], bool]:
-    """Remove `--debug` from anywhere before a `--`; also return whether it was there."""
+    """Return the arguments without any `--debug` before a `--`, and whether that flag was present."""
     end = arguments.index("--") if "--" in arguments else len(arguments)
     options = [a for a in arguments[:end] if a != "--debug"]
     return options + arguments[end:], len(options) < end
 
 
 def _report(error: BaseException) -> int:
-    """Print the error as one line on stderr; return the exit code."""
+    """Print an error as one line on stderr, and return the exit code for it."""
     if isinstance(error, SystemExit):
         raise error
     if is_interrupt(error):
@@ -240,16 +244,18 @@ def _describe(error: BaseException) -> str:
 
 
 def _full_disk(error: BaseException | None) -> str | None:
-    """What could not be written and why, if a full disk caused the error.
+    """Return a message if a full disk caused the error or one of its causes, and otherwise None.
 
-    Dagster's history is in SQLite files; writing their log fails alike on a full disk and on a broken one.
+    Dagster's history is in SQLite files. SQLite reports the same I/O error for a full disk and a broken one
+    when it writes its log, so the message then names both.
     """
-    seen: set[int] = set()  # causes can form a cycle
+    seen: set[int] = set()  # The chain of causes can form a cycle.
     while error is not None and id(error) not in seen:
         seen.add(id(error))
         if isinstance(error, OSError) and error.errno in (errno.ENOSPC, errno.EDQUOT):
             return f"{error.filename or 'disk'}: the disk is full"
-        code = getattr(error, "sqlite_errorcode", 0) & 0xFF  # the higher bits are variants of one error
+        # The higher bits only distinguish variants of one error.
+        code = getattr(error, "sqlite_errorcode", 0) & 0xFF
         if code in (sqlite3.SQLITE_FULL, sqlite3.SQLITE_IOERR):
             failing = " or failing" if code == sqlite3.SQLITE_IOERR else ""
             return f"the home's run history: the disk is full{failing}"
@@ -267,7 +273,10 @@ def _warn_once(line: str) -> None:
 
 
 def _end_at_once(line: str) -> NoReturn:
-    """Print one line and kill all child processes: Ray's own shutdown is slow and leaves some behind."""
+    """Print one line, kill all child processes and exit immediately with the code for an interrupt.
+
+    Ray's own shutdown is slow and leaves processes behind.
+    """
     for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
         signal.signal(number, signal.SIG_IGN)
     from nextscale.infra.processes import kill_descendants

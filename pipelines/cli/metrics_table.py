@@ -1,4 +1,4 @@
-"""The table of generation metrics, as `run` and `status` print it."""
+"""Read and print the table of image generation metrics, for `run`, `status` and `evaluate`."""
 
 from __future__ import annotations
 
@@ -15,15 +15,15 @@ if TYPE_CHECKING:
 
 
 def read_metrics(recipe: Recipe, outputs: Iterable[StageResult | StageStatus]) -> dict[str, dict[str, Any]]:
-    """The figures of those outputs that are finished metrics, by asset."""
-    if recipe.metrics is None:  # then a benchmark may have their name
+    """Read the results of the finished `evaluation/<stage>/metrics` outputs, by asset key."""
+    if recipe.metrics is None:  # Without this section, an asset named `metrics` can only be a benchmark.
         return {}
     own = (one for one in outputs if fnmatchcase(one.asset, "evaluation/*/metrics"))
     return {one.asset: found.metadata for one in own if one.folder and (found := find_manifest(one.folder))}
 
 
 def print_metrics(metrics: Mapping[str, Mapping[str, Any]]) -> None:
-    """Print the scores of each asset, how they were measured, and which are missing."""
+    """Print a table of scores for each asset, with notes on how they were measured and which are missing."""
     from nextscale.jobs.evaluate.metrics_table import tabulate
 
     for asset, figures in metrics.items():

@@ -1,4 +1,4 @@
-"""`nextscale models`: every model that a home holds, whatever recipe or release trained it."""
+"""Implement `nextscale models`, which lists every model in a home, from any recipe or release."""
 
 from __future__ import annotations
 

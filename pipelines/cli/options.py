@@ -1,4 +1,4 @@
-"""Options that several commands share, with their help."""
+"""Declare the options that several commands share, with their help texts."""
 
 from __future__ import annotations
 
@@ -70,7 +70,11 @@ StageOption = Annotated[
 
 
 def confirmed(question: str, command: str, as_json: bool = False) -> bool:
-    """Ask what `--yes` answers. Raises `UserError` if there is no terminal to ask on."""
+    """Ask the user a yes/no question on the terminal, and return the answer.
+
+    Raises:
+        UserError: there is no terminal, or the output is JSON. The message suggests `--yes`.
+    """
     if as_json or not sys.stdin.isatty():
         raise UserError("cannot ask for confirmation", command, "Add --yes, or --dry-run to only list")
     return typer.confirm(question)

@@ -1,4 +1,4 @@
-"""Check that a command can write its output before it starts the work, so that none is lost."""
+"""Check that a command can write its output before it starts, so that no work is lost at the end."""
 
 from __future__ import annotations
 
@@ -8,20 +8,20 @@ from pathlib import Path
 from nextscale.infra.errors import UserError
 
 UNFINISHED = ".unfinished"
-"""Folder for what a command still writes into a new one. If it is there, the command was interrupted."""
+"""The name of the staging folder inside a new output folder. It remains only after an interruption."""
 
 _FORMS = {".png": ("image", "PNG"), ".md": ("document", "Markdown")}
 
 
 class NothingWritten(BaseException):
-    """An interrupt that leaves nothing to continue from; the argument is advice to add to that message."""
+    """An interrupt that leaves a command no output to resume from. Its argument is advice for the user."""
 
 
 def require_writable(out: Path, suffix: str | None = None, option: str = "--out") -> None:
-    """Check that a file can be written there and, if a suffix is given (`.png` or `.md`), that it has it.
+    """Check that a file can be written at `out`, and that it has the given suffix (`.png` or `.md`), if any.
 
     Raises:
-        UserError: it has another suffix, is a folder, or its folder does not exist or is not writable.
+        UserError: the path has another suffix or is a folder, or its parent is missing or not writable.
     """
     if suffix is not None and out.suffix.lower() != suffix:
         what, form = _FORMS[suffix]
@@ -34,10 +34,10 @@ def require_writable(out: Path, suffix: str | None = None, option: str = "--out"
 
 
 def require_new_folder(out: Path) -> None:
-    """Check that a folder can be created there, with its parents, or that one was begun.
+    """Check that `out` can be a new output folder: it is missing, empty, or left by an interrupted command.
 
     Raises:
-        UserError: it already exists, leads through a broken link, or its parent is not writable.
+        UserError: the path already has content or leads through a broken link, or its parent is not writable.
     """
     for path in (out, *out.parents):
         if path.is_symlink() and not path.exists():
@@ -49,7 +49,7 @@ def require_new_folder(out: Path) -> None:
 
 
 def _try(out: Path, option: str) -> None:
-    """Write and remove a temporary file next to the output, with a name at least as long."""
+    """Test write access by creating a temporary file next to `out`, with a name at least as long."""
     try:
         with tempfile.NamedTemporaryFile(dir=out.absolute().parent, prefix=f".{out.name}."):
             pass

@@ -1,4 +1,7 @@
-"""`nextscale plan`: what a recipe will take, and afterwards what it took."""
+"""Implement `nextscale plan`, which estimates a recipe's time, memory and cost.
+
+For assets that have already run, it also shows the actual time.
+"""
 
 from __future__ import annotations
 
@@ -32,12 +35,12 @@ PAPER_TOKENS = {
     "training/continued": 0.2e12,
     "training/sft": 0.02e12,
 }
-"""Table 2."""
+"""The number of training tokens of each stage in the paper (Table 2)."""
 PAPER_GPUS, PAPER_SPEED = 1024, 2517.4
-"""Section 4, and Table 3: tokens per second and GPU in `pretrain_512`."""
+"""The paper's number of GPUs (Section 4), and its tokens per second per GPU in `pretrain_512` (Table 3)."""
 CORES_PER_GPU = 12
 ASSUMED_IMAGES = 100_000
-"""For a shipped recipe that is given no images."""
+"""The number of images that a plan assumes if a shipped recipe is given no image folder."""
 SUMMED = ("cpu_hours", "gpu_hours", "bytes", "seconds", "money")
 _ENABLED_BY: dict[str, str] = {spec.name: spec.enabled_by for spec in FAMILY_SPECS}
 
@@ -143,7 +146,10 @@ def plan(
 def _with_images(
     home: str | None, recipe: str | None, settings: list[str], fit: str | None
 ) -> tuple[Workspace, list[str]]:
-    """What to plan; if a shipped recipe is given no images, with assumed ones and a warning that says so."""
+    """Return the workspace to plan, and a list of warnings.
+
+    If a shipped recipe is given no images, the workspace assumes `ASSUMED_IMAGES`, and a warning says so.
+    """
     from nextscale.pipelines.workspace.fit import fitted
 
     workspace = fitted(home, recipe, settings, fit)
@@ -157,7 +163,10 @@ def _with_images(
 
 
 def _missing_example_folder(name: str | None, recipe: Recipe) -> str | None:
-    """The images' folder as a shipped recipe writes it, if it is missing. A user's own may be a typo."""
+    """Return a shipped recipe's example image folder if the recipe still uses it and it does not exist.
+
+    Otherwise return None. A missing folder that the user named may be a typo, so it must remain an error.
+    """
     from nextscale.infra import storage
     from nextscale.jobs.recipe import read_recipe
     from nextscale.pipelines.workspace.drafting import SHIPPED, shipped_recipes
@@ -173,7 +182,10 @@ def _missing_example_folder(name: str | None, recipe: Recipe) -> str | None:
 def _estimate_runs(
     workspace: Workspace, rows: Sequence[Estimate], cluster: Cluster, rates: Rates, hardware: Hardware | None
 ) -> list[dict[str, Any]]:
-    """What each variant and seed adds to the runs before it, given the `rows` of the first; empty for one."""
+    """Estimate the cost that each variant and seed adds to the runs before it.
+
+    `rows` has the estimates of the first run. The result is empty if the recipe has only one run.
+    """
     if not workspace.recipe.has_several_runs:
         return []
     from nextscale.jobs.estimate.hours import estimate
@@ -183,7 +195,7 @@ def _estimate_runs(
     runs = runs_of(workspace.recipe, workspace.home)
     by_variant, found = {runs[0].variant: rows}, []
     for run, keys in zip(runs, own_assets(runs), strict=True):
-        if run.variant not in by_variant:  # a seed changes no estimate
+        if run.variant not in by_variant:  # The seed does not affect an estimate.
             recipe = pinned(workspace.home, run.recipe)
             works = recipe_work(recipe, rates)
             works = plan_memory(recipe, works, hardware)[1] if hardware else works
@@ -199,7 +211,7 @@ def _total(rows: Sequence[Estimate]) -> dict[str, float]:
 
 
 def _assumed_tflops(memory: Memory | None) -> float:
-    """What a training reaches on an H100, in proportion to the peak of the planned card."""
+    """Return the assumed training TFLOP/s of the planned GPU: an H100's, scaled by peak performance."""
     from nextscale.jobs.estimate.gpu_cards import H100
     from nextscale.jobs.estimate.hours import ASSUMED_TFLOPS
 
@@ -208,7 +220,7 @@ def _assumed_tflops(memory: Memory | None) -> float:
 
 
 def _check_models(workspace: Workspace) -> list[str]:
-    """Refuse models that a run would refuse; return a warning for each that cannot be checked here."""
+    """Raise an error for models that a run would reject. Return warnings for those it cannot check."""
     from nextscale.assets.execution.model_check import check_models_of
     from nextscale.assets.graph import job_assets
     from nextscale.pipelines.workspace.home import was_begun
@@ -220,7 +232,7 @@ def _check_models(workspace: Workspace) -> list[str]:
 
 
 def _size(works: Sequence[Work], cpus: int | None, gpus: int | None, least_gpus: int) -> tuple[int, int]:
-    """Cores and GPUs, with the defaults of the options."""
+    """Return the numbers of CPU cores and GPUs to plan for, with the defaults of `--cpus` and `--gpus`."""
     import torch
 
     here = torch.cuda.device_count()
@@ -231,7 +243,7 @@ def _size(works: Sequence[Work], cpus: int | None, gpus: int | None, least_gpus:
 
 
 def _took(workspace: Workspace) -> dict[str, float]:
-    """Seconds of the assets that the home has made for this recipe, summed over their partitions."""
+    """Return the actual seconds that each finished asset took to build, summed over its partitions."""
     from nextscale.assets.execution.build import SECONDS, asset_key
     from nextscale.assets.home.locate import latest, latest_by_partition
     from nextscale.assets.planner.plan import statuses
@@ -247,13 +259,13 @@ def _took(workspace: Workspace) -> dict[str, float]:
             name = asset_key(key)
             events = [latest(instance, name)] if (key, None) in fresh else latest_by_partition(instance, name)
             seconds = [one.metadata.get(SECONDS) for one in events if one and (key, one.partition) in fresh]
-            if all(seconds):  # what was only found again has no time
+            if all(seconds):  # An output that was only rediscovered has no recorded time.
                 took[key] = sum(float(str(one.value)) for one in seconds if one)
     return took
 
 
 def _warnings(workspace: Workspace) -> list[str]:
-    """The warnings about what the home has made, limits that admit too small images, and unused families."""
+    """Return a plan's warnings: failed checks, filters that admit too small images, and unused families."""
     from nextscale.assets.checks.image_sizes import admitted
     from nextscale.assets.graph import job_assets
     from nextscale.pipelines.api.check_warnings import Warnings
@@ -270,9 +282,9 @@ def _warnings(workspace: Workspace) -> list[str]:
 
 
 def _never_trained_on(assets: Sequence[JobAsset]) -> list[str]:
-    """A warning for each curated family that no training reads, directly or through what is made from it."""
+    """Return a warning for each curated family that no training reads, directly or indirectly."""
     read = {asset.key for asset in assets if asset.is_training}
-    for asset in reversed(assets):  # inputs come first
+    for asset in reversed(assets):  # Assets are sorted upstream first, so one backward pass suffices.
         if asset.key in read:
             read.update(asset.inputs)
     unused = dict.fromkeys(one.key.partition("/")[0] for one in assets if one.tokens and one.key not in read)
@@ -280,7 +292,7 @@ def _never_trained_on(assets: Sequence[JobAsset]) -> list[str]:
         f"{family} is curated, but no stage trains on it. Add it to a stage's `mixture`, "
         f"or remove {_ENABLED_BY[family]}"
         for family in unused
-        if family != "t2i"  # which every recipe must have
+        if family != "t2i"  # Every recipe must have this family.
     ]
 
 
@@ -317,7 +329,7 @@ def _print_tables(
     runs: Sequence[Mapping[str, Any]],
     assumed: bool,
 ) -> dict[str, float]:
-    """Print the table of assets, and that of variants and seeds if there are any; return the total of all."""
+    """Print the table of assets, and a table of variants and seeds if there are any. Return the totals."""
     title = recipe + (f", run 1 of {len(runs)}," if runs else "")
     print(f"{title} on {cluster.cpus:,} cores and {cluster.gpus:,} GPUs, asset by asset")
     gpu_title, total = "GPU hours\nassumed" if assumed else "GPU hours", _total(rows)

@@ -1,4 +1,4 @@
-"""The part of `nextscale plan` about memory."""
+"""Estimate and print the GPU and host memory of a recipe's jobs, for `nextscale plan`."""
 
 from __future__ import annotations
 
@@ -15,20 +15,20 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True)
 class Memory:
-    """What a recipe's jobs need of their GPUs and hosts."""
+    """The estimated GPU and host memory of a recipe's jobs on the given hardware."""
 
     hardware: Hardware
     fits: list[Fit]
     unknown: list[str]
-    """Assets that may use a GPU for something of unknown size."""
+    """The keys of the assets that may use a GPU, but whose memory use cannot be estimated."""
 
     @property
     def warnings(self) -> list[str]:
-        """About what fits only narrowly, and what a run would refuse."""
+        """The warnings about jobs that barely fit into memory, or that a run would reject as too large."""
         return [fit.warning for fit in self.fits if fit.warning]
 
     def as_json(self) -> dict[str, Any]:
-        """In GiB."""
+        """Return the hardware and each asset's memory estimate as JSON values, with sizes in GiB."""
         rows = [
             {"asset": fit.name, **asdict(fit.need), "chosen": fit.chosen, "fits": fit.problem is None}
             for fit in self.fits
@@ -36,7 +36,7 @@ class Memory:
         return asdict(self.hardware) | {"assets": rows, "not_counted": self.unknown}
 
     def print(self) -> None:
-        """As a table."""
+        """Print a table with each asset's GPU and host memory, and the options chosen to make it fit."""
         from nextscale.pipelines.api.console import make_console, start_table
 
         hardware = self.hardware
@@ -60,7 +60,7 @@ class Memory:
 
 
 def hardware_for(recipe: Recipe, card: Card | None, gpus: int) -> Hardware:
-    """So many of the named card, or else of the one that a run on this machine would find, or else H100."""
+    """Return the hardware to plan for: `gpus` GPUs of type `card`, else this machine's type, else H100."""
     from nextscale.infra.machines import local_gpus, this_machine
     from nextscale.jobs.estimate.gpu_cards import H100, Hardware
     from nextscale.jobs.preflight.memory import hardware_of
@@ -73,7 +73,10 @@ def hardware_for(recipe: Recipe, card: Card | None, gpus: int) -> Hardware:
 
 
 def plan_memory(recipe: Recipe, works: Sequence[Work], hardware: Hardware) -> tuple[Memory, list[Work]]:
-    """Fit each asset that may use a GPU; also return the work with what checkpointing then adds to it."""
+    """Estimate the memory of each asset that may use a GPU, choosing options that make it fit.
+
+    Also return `works`, with the extra compute of gradient checkpointing added wherever that was chosen.
+    """
     from nextscale.jobs.estimate.memory_fit import Fitter
 
     fitter, memory, changed = Fitter(recipe, hardware), Memory(hardware, [], []), []

@@ -1,4 +1,4 @@
-"""`nextscale run` and `nextscale demo`: build everything that a recipe describes, or a selection of it."""
+"""Implement `nextscale run` and `nextscale demo`, which build all or some of a recipe's assets."""
 
 from __future__ import annotations
 
@@ -40,8 +40,8 @@ FROM_SCRATCH = [
     "stages.pretrain_512.steps=700",
     "stages.pretrain_512.learning_rate=2e-3",
 ]
-"""What the demo's recipe needs to train from new weights."""
-SINGLE_OBJECT, GROUP = "single_object", "group:"  # unused, but public since 0.1.0
+"""The overrides that make the demo recipe train from random weights, for `--from-scratch`."""
+SINGLE_OBJECT, GROUP = "single_object", "group:"  # These are unused, but public since 0.1.0.
 
 _VerboseOption = Annotated[
     bool,
@@ -162,11 +162,11 @@ def _compared(made: RunResult) -> Comparison:
 
 
 LOSSES = {"loss": "loss", "text": "loss/text", "layout": "loss/scale_1", "held out": "loss/held_out"}
-"""Columns of the table of losses. The coarsest scale decides the layout of an image."""
+"""The metric behind each column of the table of losses. The coarsest scale decides an image's layout."""
 
 
 def _losses(results: Sequence[StageResult]) -> dict[str, dict[str, dict[str, float]]]:
-    """The mean losses of each trained stage over its first and last steps, by asset."""
+    """Read each training stage's mean losses over its first and its last steps, by asset key."""
     from nextscale.infra.manifest import read_manifest
 
     trained = [result for result in results if result.asset.startswith(TRAINING)]
@@ -183,14 +183,14 @@ def _print_losses(results: Sequence[StageResult]) -> None:
     for asset, means in _losses(results).items():
         ends = [[means[when].get(name) for when in ("first", "last")] for name in LOSSES.values()]
         cells = (" to ".join(f"{value:.2f}" for value in pair if value is not None) for pair in ends)
-        if asset != TRAINING + RL:  # whose loss is no likelihood
+        if asset != TRAINING + RL:  # The RL loss is not a log-likelihood.
             table.add_row(asset.removeprefix(TRAINING), *cells)
     if table.row_count:
         make_console().print(table)
 
 
 def _print_benchmarks(recipe: Recipe, results: Sequence[StageResult]) -> None:
-    """Print the report of each benchmark's last stage."""
+    """Print each benchmark's report for the last training stage that it evaluated."""
     from rich.markdown import Markdown
 
     from nextscale.infra import storage
@@ -212,7 +212,7 @@ def _evaluations(results: Sequence[StageResult]) -> list[StageResult]:
 
 
 def _pictures(results: Sequence[StageResult]) -> dict[str, list[str]]:
-    """URIs of the images, for each asset that has any."""
+    """Return the URIs of the preview images of each asset that has any, by asset key."""
     from nextscale.infra.manifest import Output
 
     found = {result.asset: sorted(Output(result.folder).pictures().values()) for result in results}
@@ -237,7 +237,7 @@ def _to_json(made: RunResult) -> dict[str, Any]:
 
 
 def with_upstream(selection: str, assets: Sequence[JobAsset]) -> str:
-    """`--select` as `+key` terms, each for a selected asset with everything upstream.
+    """Expand a `--select` value into `+key` terms, which select each asset with everything upstream of it.
 
     Raises:
         UserError: the selection is empty, or a term matches nothing.

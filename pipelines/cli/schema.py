@@ -1,4 +1,4 @@
-"""`nextscale schema`: the JSON Schema of recipes."""
+"""Implement `nextscale schema`, which prints the JSON Schema of recipes."""
 
 from __future__ import annotations
 

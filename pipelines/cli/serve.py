@@ -1,4 +1,4 @@
-"""`nextscale serve`: generation behind OpenAI's protocol."""
+"""Implement `nextscale serve`, which serves a model through an OpenAI-compatible API."""
 
 from __future__ import annotations
 
@@ -55,32 +55,36 @@ def serve(
     require_free(port)
     token = share_token() if share else None
     trained = find_model(model, home, stage, step).trained
-    # Clients that ask for `builtin` go on getting it, whichever model is the default.
+    # Clients that request `builtin` must keep getting that model, whichever model is the default.
     others = () if model else other_shipped(trained)
     print("starting", flush=True)
 
-    from nextscale.jobs.serve.deployment import deploy, withdraw  # loads torch and Ray
+    from nextscale.jobs.serve.deployment import deploy, withdraw  # This import loads torch and Ray.
 
     logging.getLogger("ray.serve").disabled = True
     on_term = signal.getsignal(signal.SIGTERM)
     metrics = deploy(trained, Serving(port, replicas, batch, queue, token, others, dtype))
-    signal.signal(signal.SIGTERM, on_term)  # Ray has installed its own
+    signal.signal(signal.SIGTERM, on_term)  # Ray has installed its own handler.
     try:
         print(f"metrics: {metrics}" + (f"\nAPI key: {token}" if token else ""))
         host = socket.gethostname() if share else LOOPBACK
         print(f"model {trained.name!r} is at http://{host}:{port}/v1 (Ctrl-C to stop)", flush=True)
         _print_log()
     finally:
-        if os.environ.get("RAY_ADDRESS"):  # our own Ray ends with us
+        # A local Ray ends with this process, but an external cluster does not.
+        if os.environ.get("RAY_ADDRESS"):
             withdraw()
 
 
 def _print_log() -> NoReturn:
-    """Print why requests are refused, and each adjustment once: clients such as Open WebUI show neither."""
+    """Print the server's log forever: why requests were rejected, and once each, how they were adjusted.
+
+    Clients such as Open WebUI show neither message.
+    """
     from nextscale.jobs.serve.shared_actor import Shared
 
     def show(line: str) -> None:
-        # Lines quote what clients have sent, which must not control the terminal.
+        # Lines quote text from clients, so control characters must not reach the terminal.
         print("".join(one if one.isprintable() else "?" for one in line[:500]), file=sys.stderr, flush=True)
 
     shared, show_once = Shared(), lru_cache(1000)(show)

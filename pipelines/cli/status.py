@@ -1,4 +1,4 @@
-"""`nextscale status`: the contents of a home, read from its manifests."""
+"""Implement `nextscale status`, which shows the state of a home's outputs from their manifests."""
 
 from __future__ import annotations
 
@@ -19,10 +19,10 @@ if TYPE_CHECKING:
     from nextscale.pipelines.workspace.home import Workspace
 
 ROOM_FOR_SIZES = 110
-"""Minimum terminal width, in columns, to show files and bytes next to the counts."""
+"""The minimum terminal width, in columns, to show files and bytes next to the counts."""
 
 ROOM_FOR_REASONS = 150
-"""Minimum terminal width, in columns, to also show why records were rejected."""
+"""The minimum terminal width, in columns, to also show why records were rejected."""
 
 
 def status(home: HomeOption = None, as_json: JsonOption = False) -> None:
@@ -129,7 +129,7 @@ def _print_table(rows: list[tuple[StageStatus, dict[str, Any]]]) -> None:
 
 
 def _runs(workspace: Workspace) -> list[dict[str, Any]]:
-    """How many assets each variant has finished with each seed; empty for a recipe of one run."""
+    """Count the finished assets of each variant and seed, or return [] if the recipe has a single run."""
     if not workspace.recipe.has_several_runs:
         return []
     from nextscale.assets.graph import job_assets
@@ -156,7 +156,7 @@ def _title(run: dict[str, Any]) -> str:
 
 
 def _published(project: Project, output: StageStatus) -> dict[str, Any]:
-    """Number and size of an output's files, its images, and the progress of an unfinished training."""
+    """Return an output's file count, size in bytes, preview images and, if unfinished, training progress."""
     from nextscale.infra.manifest import Output
     from nextscale.pipelines.workspace.running import find_standing
 
@@ -174,7 +174,7 @@ def _published(project: Project, output: StageStatus) -> dict[str, Any]:
 
 
 def _describe(running: bool, step: int, steps: int | None, seconds_left: float | None) -> str:
-    """The progress of a training, in words."""
+    """Describe the progress of a training, such as `is running: step 40 of 120, 0:01:30 left`."""
     place = f"step {step:,}" + (f" of {steps:,}" if steps else "")
     if not running:
         return f"was interrupted; it continues from {place if step else 'the start'}"

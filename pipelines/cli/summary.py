@@ -1,4 +1,4 @@
-"""The end of `nextscale run` and `nextscale demo`: what was done, what came of it, and the next commands."""
+"""Print the summary that ends `nextscale run` and `nextscale demo`: work done, results and next commands."""
 
 from __future__ import annotations
 
@@ -30,10 +30,14 @@ _SHOWN_REASONS = 2
 
 
 def print_summary(made: RunResult, seconds: float) -> None:
-    """Print the summary of a run that took so long. If it changed nothing, the figures are left out."""
+    """Print a run's summary: its duration, record counts, model, warnings and suggested next commands.
+
+    The counts and metrics are left out if the run changed nothing.
+    """
     assets = {asset.key: asset for asset in job_assets(made.recipe)}
     trained = last_trained(made)
-    # A cached output takes time if it is checked again: the user has returned to earlier settings.
+    # A reused output has a nonzero time if it was checked again, which means that the user has returned to
+    # earlier settings.
     is_news = made.made_by_others > 0 or any(one.seconds or not one.reused for one in made.outputs)
     print(_headline(made, seconds))
     if is_news and not made.broken:
@@ -74,7 +78,7 @@ def _duration(seconds: float) -> str:
 
 
 def _print_sources(made: RunResult, assets: Mapping[str, JobAsset]) -> None:
-    """A row for each source: in = kept + rejected + errored, over all its partitions and curation stages."""
+    """Print each source's in, kept, rejected and errored counts, over all partitions and curation stages."""
     counts = defaultdict[str, Counts](Counts)
     for one in made.outputs:
         counts[one.asset] += one.counts
@@ -90,9 +94,9 @@ def _print_sources(made: RunResult, assets: Mapping[str, JobAsset]) -> None:
 
 
 def _chains(assets: Sequence[JobAsset]) -> list[list[str]]:
-    """For each source, the longest sequence of stages in which each receives what the one before kept.
+    """Return each source's main chain of curation stages, in which each receives what the previous kept.
 
-    Shorter ones are side branches that only measure, such as `t2i/embedded`.
+    The main chain is the longest. Shorter chains are side branches that only measure, such as `t2i/embedded`.
     """
     chains: dict[str, list[str]] = {}
     longest: dict[str, list[str]] = {}
@@ -114,7 +118,7 @@ def _family(key: str) -> str:
 
 
 def _results(made: RunResult, trained: Trained | None, with_figures: bool) -> Iterator[str]:
-    """The model and an image of its samples; without a model, the last output."""
+    """Yield the summary's lines on the trained model and its samples, or else on the run's last output."""
     if trained:
         first = " (baseline, first seed)" if made.recipe.has_several_runs else ""
         yield f"model: {trained.name}{first}"
@@ -128,7 +132,7 @@ def _results(made: RunResult, trained: Trained | None, with_figures: bool) -> It
 
 
 def _print_variants(made: RunResult, stage: str) -> None:
-    """A row for each variant, with the main metric of each asset of a stage."""
+    """Print a table with a row for each variant and the main metric of each asset of a training stage."""
     from nextscale.jobs.benchmarks.suite import OVERALL
     from nextscale.pipelines.workspace.comparison import Metric, compare
     from nextscale.pipelines.workspace.home import Workspace
@@ -149,17 +153,20 @@ def _print_variants(made: RunResult, stage: str) -> None:
 def _next_steps(
     made: RunResult, assets: Mapping[str, JobAsset], trained: Trained | None
 ) -> Iterator[tuple[str, list[str]]]:
-    """Purposes with the arguments of their commands. The home has the recipe now, with all overrides."""
+    """Yield the commands to suggest after a run, each as a label and a list of arguments.
+
+    They need no `--recipe` or `--set`, because the home now stores the recipe with all overrides.
+    """
     if trained and made.recipe.has_several_runs:
         yield "compare runs", ["compare"]
     if trained:
-        # By default, `generate` takes the last stage that is finished, which may not be this one.
+        # By default, `generate` uses the last finished stage, which may not be this stage.
         stage = [] if trained.stage == made.recipe.trainings[-1] else ["--stage", trained.stage]
         yield "generate", ["generate", trained.prompt(), *stage, "-o", "out.png"]
     elif any(one.asset == "t2i/captioned" for one in made.outputs):
         yield "export data", ["export-dataset", "-o", "dataset"]
     yield "web UI", ["up"]
     left = assets.keys() - {one.asset for one in made.outputs}
-    # Even a whole run has no output of a partitioned asset whose source is empty.
+    # Only unpartitioned assets count: a partitioned asset with an empty source never has an output.
     if any(assets[key].partitioning == "none" for key in left):
         yield "run the rest", ["run"]

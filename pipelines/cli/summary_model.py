@@ -1,4 +1,4 @@
-"""What the summary of a run says about its last model: headline figures, samples, and a prompt to try."""
+"""Describe a run's last trained model for the run's summary: main metrics, samples and a prompt to try."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from nextscale.pipelines.api.build import RunResult
 
 FEW_HELD_OUT = 30
-"""A score over fewer held-out documents than this comes with a caution."""
+"""The number of held-out examples below which the summary calls a score a rough estimate."""
 
 _FIXED = "fixed_prompts"
 _MAIN_METRICS = {
@@ -35,22 +35,22 @@ _ANY_PROMPT = "describe an image here"
 
 @dataclass(frozen=True)
 class Trained:
-    """A finished training of the transformer, with the latest evaluations up to it."""
+    """A finished transformer training, with the latest evaluations of its stage or of earlier stages."""
 
     recipe: Recipe
     stage: str
     folder: str
     evaluations: Mapping[str, StageResult]
-    """By the last part of their keys."""
+    """The results of the evaluations by kind, which is the last part of the asset key, such as `metrics`."""
     packs: StageResult | None = None
 
     @property
     def name(self) -> str:
-        """As `--model` takes it."""
+        """The model's name, in the form that `--model` accepts."""
         return name_of(self.folder)
 
     def figures(self) -> Iterator[str]:
-        """A line for the training, and one for each evaluation that has scores."""
+        """Yield a line on the training's steps and losses, then lines with each evaluation's scores."""
         metadata = read_manifest(self.folder).metadata
         caution = _describe_held_out(self.packs) if "loss/held_out" in metadata["last"] else ""
         yield f"training: {describe_training(metadata)}{caution}"
@@ -64,12 +64,16 @@ class Trained:
                 yield from f"{kind}{'' if stage == self.stage else f' after {stage}'}: {text}".splitlines()
 
     def samples(self) -> str | None:
-        """The URI of one grid of generated images."""
+        """Return the URI of a grid of images generated for the fixed prompts, or None."""
         fixed = self.evaluations.get(_FIXED)
         return sample_grid_of(fixed.folder) if fixed else None
 
     def prompt(self) -> str:
-        """One that the model was evaluated with, if it is short and no option to `generate`."""
+        """Return an example prompt for the suggested `generate` command.
+
+        It is the first evaluation prompt that is short, plain text and not like an option, else a
+        placeholder.
+        """
         prompts = []
         if fixed := self.evaluations.get(_FIXED):
             table = read_table(storage.join(fixed.folder, "data/scores.parquet"), ["prompt"])
@@ -79,7 +83,7 @@ class Trained:
 
 
 def last_trained(made: RunResult) -> Trained | None:
-    """The last model among the outputs of a run."""
+    """Return the last trained stage among a run's outputs with its evaluations, or None if there is none."""
     folders = {one.asset: one.folder for one in made.outputs}
     stages = [stage for stage in made.recipe.trainings if f"training/{stage}" in folders]
     if not stages:
@@ -95,7 +99,7 @@ def last_trained(made: RunResult) -> Trained | None:
 
 
 def tokenizer_lines(outputs: Sequence[StageResult]) -> Iterator[str]:
-    """The PSNR and the reconstructions of the image tokenizer, if it was evaluated."""
+    """Yield summary lines with the image tokenizer's PSNR and reconstruction grid, if it was evaluated."""
     for result in (one for one in outputs if one.asset == "evaluation/tokenizer"):
         folder = result.folder
         figures = read_manifest(folder).metadata
@@ -110,7 +114,7 @@ def tokenizer_lines(outputs: Sequence[StageResult]) -> Iterator[str]:
 
 
 def _describe_held_out(packs: StageResult | None) -> str:
-    """Say how many documents the held-out loss is measured on, if they are few."""
+    """Return a caution with the number of held-out documents if there are few, else an empty string."""
     documents = packs.counts.rejected.get("held_out", 0) if packs else 0
     return f" ({_describe_sample(documents, 'held-out document')})" if 0 < documents < FEW_HELD_OUT else ""
 
@@ -122,14 +126,18 @@ def _describe_sample(number: int, noun: str) -> str:
 
 
 def _accuracy(figures: Mapping[str, Any]) -> str:
-    if "overall_accuracy" not in figures:  # only rendered scenes have a ground truth
+    if "overall_accuracy" not in figures:  # Only rendered scenes have a ground truth.
         return ""
     chance = f" (chance: {figures['overall_chance']:.0%})" if "overall_chance" in figures else ""
     return f"{figures['overall_accuracy']:.0%} of {figures['pictures']:,} images match their prompt{chance}"
 
 
 def _metrics(figures: Mapping[str, Any]) -> str:
-    """Those of the held-out captions, a line each with its meaning; a small data set may have none."""
+    """Format the main generation metrics, one per line with its meaning.
+
+    The scores for held-out captions are preferred. A small dataset may have none, and then other prompts
+    count.
+    """
     from nextscale.jobs.evaluate.metrics_table import _ROWS, CHANCE, HELD_OUT, OWN, REAL, TRAINING
 
     def explained(score: str, value: float) -> str:
@@ -149,7 +157,7 @@ def _metrics(figures: Mapping[str, Any]) -> str:
 
 
 def _benchmark(folder: str) -> str:
-    """The main scores with their 95% intervals, and what limits their meaning."""
+    """Format a benchmark's main scores with their 95% intervals, followed by any caveats."""
     from nextscale.jobs.benchmarks.summary import read_summary
 
     summary = read_summary(folder)

@@ -1,9 +1,11 @@
-"""Run a command as long as the calling process lives, then end it and everything it started.
+"""Run a command for as long as the calling process lives, then end it and everything that it started.
 
-`python -m nextscale.pipelines.cli.supervisor PIPE COMMAND...`, where PIPE is a file descriptor. The caller
-writes to it to end the command; if the caller dies, the kernel closes it, which has the same effect. Start
-the supervisor in its own session: it kills its whole process group. Unlike a `Child`, which is only a process
-group, it also finds processes that have started a session of their own.
+Usage: `python -m nextscale.pipelines.cli.supervisor PIPE COMMAND...`, where PIPE is a file descriptor. The
+caller writes to the pipe to end the command. If the caller dies, the kernel closes the pipe, which has the
+same effect.
+
+Start the supervisor in its own session, because it kills its whole process group. Unlike `Child`, which ends
+only a process group, it also finds processes that have started a session of their own.
 """
 
 from __future__ import annotations
@@ -20,7 +22,7 @@ _POLL_SECONDS = 0.2
 
 
 def main() -> None:
-    """Run the command until it ends or the caller ends it; leave no process behind."""
+    """Run the command until it exits or the caller ends it, then kill all of its remaining processes."""
     pipe, command = int(sys.argv[1]), sys.argv[2:]
     asked: list[int] = []
     for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):

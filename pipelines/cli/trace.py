@@ -1,4 +1,4 @@
-"""`nextscale trace`: what was made from a record, and where a sample, a pack or a checkpoint comes from."""
+"""Implement `nextscale trace`, which shows the lineage of a record, a sample, a pack or a checkpoint."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ import typer
 from nextscale.pipelines.cli.options import HomeOption, JsonOption
 
 _WIDEST = 10_000
-"""Width in columns. Longer lines are wrapped by the terminal, not by us."""
+"""The console width in columns: so large that the terminal wraps long lines, instead of rich."""
 
 
 def trace(

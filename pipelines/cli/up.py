@@ -1,4 +1,4 @@
-"""`nextscale up`: serve our pages and Dagster's, and run Dagster's daemon."""
+"""Implement `nextscale up`, which serves the web UI and Dagster's UI, and runs Dagster's daemon."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ from nextscale.pipelines.cli.options import HomeOption, SetOption
 LOOPBACK = "127.0.0.1"
 
 START_SECONDS = 120
-"""How long the server may take to answer."""
+"""The number of seconds to wait for the web server to accept connections."""
 
 TOKEN_VARIABLE = "NEXTSCALE_TOKEN"
 
@@ -32,10 +32,11 @@ _SERVER = (
     "import gc, runpy; gc.set_threshold(50_000);"
     "runpy.run_module('nextscale.pipelines.pages.server', run_name='__main__')"
 )
-"""`python -m`, but with rare garbage collections from the first import on, as in the command itself."""
+"""The Python code that starts the web server like `python -m`, with rare garbage collection from the start.
+"""
 
 LOG_LINES = 5
-"""Log lines shown in an error."""
+"""The number of lines from the end of the server's log that an error message shows."""
 
 
 def up(
@@ -87,7 +88,7 @@ def up(
 
 
 def is_free(port: int) -> bool:
-    """Whether nothing listens on the port of the loopback interface."""
+    """Return whether a port on the loopback interface is free to listen on."""
     with socket.socket() as probe:
         # Without this, a port counts as taken for a minute after its last connection.
         probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
@@ -99,20 +100,20 @@ def is_free(port: int) -> bool:
 
 
 def require_free(port: int, number: int = 1) -> None:
-    """Check that some ports in a row are free.
+    """Check that `number` consecutive ports are free, starting at `port`.
 
     Raises:
-        UserError: one is in use; suggests others.
+        UserError: one of the ports is in use. The message suggests a free port.
     """
     if taken := [one for one in range(port, port + number) if not is_free(one)]:
         raise UserError(f"port {taken[0]} is in use", "--port", f"Try --port {next_free(port, number)}")
 
 
 def next_free(port: int, number: int = 1) -> int:
-    """The first of some free ports in a row, above this one.
+    """Return the lowest port above `port` that starts a range of `number` free ports.
 
     Raises:
-        UserError: there is none.
+        UserError: there is no such range.
     """
     for candidate in range(port + 1, 65536):
         if all(map(is_free, range(candidate, candidate + number))):
@@ -121,10 +122,10 @@ def next_free(port: int, number: int = 1) -> int:
 
 
 def share_token() -> str:
-    """The token that other machines must know: that of the environment, or a new one.
+    """Return the access token for `--share`: `$NEXTSCALE_TOKEN` if it is set, else a new random token.
 
     Raises:
-        UserError: it could be guessed, or does not fit into a link.
+        UserError: the token is short enough to guess, or has characters that are not safe in a URL.
     """
     token = os.environ.get(TOKEN_VARIABLE) or secrets.token_urlsafe(24)
     if not re.fullmatch(r"[\w-]{16,}", token, re.ASCII):
@@ -133,7 +134,10 @@ def share_token() -> str:
 
 
 class _End:
-    """Whether `up` should end. Ctrl-C writes to a pipe, since an exception can get lost, as in imports."""
+    """A flag that says whether `up` should shut down. Ctrl-C sets it.
+
+    The flag is a pipe, because a `KeyboardInterrupt` can get lost, for example during an import.
+    """
 
     def __init__(self) -> None:
         self.pipe, self._word = os.pipe()
@@ -154,10 +158,10 @@ class _End:
 
 @contextmanager
 def _only_one(home: str, folder: Path, address: str) -> Iterator[int]:
-    """Hold the lock that allows one `up` per home.
+    """Hold the lock that allows only one `nextscale up` per home, and yield its file descriptor.
 
     Raises:
-        UserError: another one holds it; the message has its address.
+        UserError: another process holds the lock. The message has that server's address.
     """
     from nextscale.infra.alive import TakenError, show_life
 
@@ -172,7 +176,7 @@ def _only_one(home: str, folder: Path, address: str) -> Iterator[int]:
 
 
 def _environment(home: str, folder: Path, recipe: str | None, settings: list[str] | None) -> dict[str, str]:
-    """Environment variables that tell Dagster's processes which project to load."""
+    """Store the recipe in the home, and return the environment variables that make Dagster load it."""
     from nextscale.infra import storage
     from nextscale.infra.settings import DAGSTER_VARIABLE, HOME_VARIABLE, RECIPE_VARIABLE
     from nextscale.pipelines.workspace.fit import fitted
@@ -190,19 +194,21 @@ def _environment(home: str, folder: Path, recipe: str | None, settings: list[str
 def _server(
     environment: dict[str, str], folder: Path, log: Path, port: int, end: _End, lock: int
 ) -> Iterator[subprocess.Popen[bytes]]:
-    """Run the web server under a supervisor that ends it with this block, or when this process dies."""
+    """Run the web server under a supervisor that ends it after the block, or when this process dies."""
     from nextscale.infra.processes import adopt_orphans, end_descendants
 
     command = [sys.executable, "-P", "-c", _SERVER, str(port)]
     supervisor = [sys.executable, "-P", "-m", "nextscale.pipelines.cli.supervisor", str(end.pipe)]
-    end.raises = False  # from here on, wait for the supervisor to end
+    end.raises = False  # From here on, Ctrl-C waits for the supervisor to end instead of raising.
     adopt_orphans()
     with log.open("wb") as stream:
         server = subprocess.Popen(
             supervisor + command,
             cwd=folder,
             env=os.environ | environment,
-            stdin=lock,  # never read, but inherited by all: the home is locked until the last one ends
+            # Every child inherits the lock as its unread stdin, so the home stays locked until the last child
+            # ends.
+            stdin=lock,
             stdout=stream,
             stderr=subprocess.STDOUT,
             start_new_session=True,
@@ -214,11 +220,11 @@ def _server(
     finally:
         end.ask()
         server.wait()
-        end_descendants()  # none, unless the supervisor was killed
+        end_descendants()  # There are none, unless the supervisor was killed.
 
 
 def _answers(server: subprocess.Popen[bytes], port: int, log: Path, end: _End) -> bool:
-    """Wait until the server answers; return False if asked to end before that."""
+    """Wait until the server accepts connections. Return False if a shutdown is requested before that."""
     deadline = time.monotonic() + START_SECONDS
     while time.monotonic() < deadline:
         if end.is_asked():
@@ -235,6 +241,6 @@ def _answers(server: subprocess.Popen[bytes], port: int, log: Path, end: _End) -
 
 
 def _tail(log: Path) -> str:
-    """The last lines of the log, joined into one line."""
+    """Return the last lines of the server's log, joined into one line."""
     lines = log.read_text(errors="replace").splitlines()[-LOG_LINES:]
     return " | ".join(line.strip() for line in lines if line.strip())
