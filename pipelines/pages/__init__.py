@@ -1,2 +1,16 @@
-"""The pages of `nextscale up`. `server` runs them beside Dagster's, `app` puts them together, and each of
-`overview`, `data`, `thresholds`, `training`, `benchmarks` and `draw` is one of them, with its template."""
+"""The web UI that `nextscale up` serves: a FastAPI application with Jinja templates and htmx.
+
+Read `app.py` first, which assembles the routes. `server.py` runs the application next to Dagster's UI,
+`site.py` has the state that all routes share, and `home.py` reads the home. Most other modules are one page
+each, such as `overview`, `data`, `thresholds`, `training`, `benchmarks` and `draw`, with a template in
+`templates/`.
+
+The package uses these terms:
+
+- A *snapshot* is the state of all of a home's outputs at one moment.
+- A *stage* is an asset together with its finished outputs.
+- A *catalogue* is an output's Parquet table of records, with the status and measures of each.
+- A *wall* is a gallery of records, and a *card* is one tile on it.
+- A *facet* is a catalogue column with few values, by which a wall can be filtered.
+- A *recount* is a trial run that counts duplicates and quotas under other thresholds.
+"""

@@ -1,4 +1,4 @@
-"""The pages as one application."""
+"""Assemble the routes of the web UI into one ASGI application."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ _HEADERS = {
 def open_site(
     home: str, instance: dg.DagsterInstance, reload: Callable[[], None] = lambda: None
 ) -> Iterator[Site]:
-    """The pages of a home. Their temporary files, and the processes that they start, end with the block."""
+    """Create the shared state of a home's web UI. Its temporary files and processes end with the block."""
     with (
         TemporaryDirectory(prefix="nextscale-pages-") as folder,
         closing(Recounts(Path(folder))) as recounts,
@@ -62,7 +62,7 @@ def open_site(
 
 
 def create_app(site: Site) -> ASGIApp:
-    """The application; put a `Guard` before it."""
+    """Create the ASGI application of the web UI. It has no access control, so wrap it in a `Guard`."""
     app = FastAPI(openapi_url=None, dependencies=[Depends(_refuse_changes)])
     app.state.site = site
     for module in (
@@ -105,7 +105,7 @@ async def _refuse_changes(request: Request, site: Here) -> None:
 
 
 def _explain(request: Request, error: Exception) -> Response:
-    """An error as a page, or as the part of one that was asked for."""
+    """Render an exception as an error page, or as a page fragment if htmx made the request."""
     site: Site = request.app.state.site
     if isinstance(error, HTTPException):
         status, message = error.status_code, error.detail
@@ -116,5 +116,5 @@ def _explain(request: Request, error: Exception) -> Response:
     else:
         status, message = 500, f"{type(error).__name__}: {error}. See the log of `nextscale up` for details."
     if status == 500 or (isinstance(error, UserError) and error.where.startswith(site.home.uri)):
-        site.home.distrust()  # a file may have been removed since the last look
+        site.home.distrust()  # A file may have been removed since the last snapshot.
     return site.page("error", status, message=message, whole="hx-request" not in request.headers)

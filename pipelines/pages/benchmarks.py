@@ -1,4 +1,4 @@
-"""Benchmarks: the scores of every stage beside the paper's, and the worst pictures."""
+"""Serve the Benchmarks page: each stage's scores next to the paper's, and the lowest-scoring images."""
 
 from __future__ import annotations
 
@@ -14,8 +14,11 @@ routes = APIRouter()
 
 @routes.get("/benchmarks")
 def benchmarks(site: Here, name: str = "", stage: str = "") -> Response:
-    """One benchmark up to a stage; by default the first, up to the last."""
-    # Not when the server starts: it loads matplotlib.
+    """Render a benchmark's scores for the training stages up to `stage`, with its worst images.
+
+    By default, show the recipe's first benchmark and all stages.
+    """
+    # This import loads matplotlib, which would slow down the server's start.
     from nextscale.jobs.benchmarks.summary import SCORES, WORST, read_summary, tabulate, worst
 
     home = site.home.look()
@@ -28,7 +31,8 @@ def benchmarks(site: Here, name: str = "", stage: str = "") -> Response:
     stages = list(scored)
     stage = stage if stage in scored else stages[-1]
     made = scored[stage]
-    stale = home.stages[made.asset.key].is_superseded  # then its pictures may have been drawn anew
+    # The images of a superseded evaluation may have been generated again since, so they are not shown.
+    stale = home.stages[made.asset.key].is_superseded
     drawn = None if stale else home.find(f"pictures/{stage}/{name}", None)
     rows = read_table(storage.join(made.folder, SCORES)).to_pylist() if drawn else []
     shown = {

@@ -1,4 +1,7 @@
-"""Search the catalogues of a stage with DuckDB, where they are: there is no index to build or to go stale."""
+"""Search a stage's catalogues (Parquet tables of records) with DuckDB.
+
+The files are queried in place, so there is no index to build or to go stale.
+"""
 
 from __future__ import annotations
 
@@ -25,10 +28,10 @@ from nextscale.jobs.curate.catalogue import EARLIER
 from nextscale.pipelines.pages.home import Made
 
 FACETS = ("status", "reason", "topic", "subtopic", "task", "subset", "class")
-"""Columns with few values, by which people narrow a search."""
+"""The catalogue columns with few distinct values, by which users can filter a search."""
 
 TEXTS = ("text", "caption", "instruction", "reasoning", "question", "answer", "opening")
-"""Columns with a record's words."""
+"""The catalogue columns that hold a record's text, which are searched and shown on its card."""
 
 _SHOWN = "sample_id|source|status|reason|shard|unit|width|parents|intervals|reference|target"
 _ON_WALLS = f"COLUMNS('^({_SHOWN}|{'|'.join(TEXTS)})$')"
@@ -39,32 +42,35 @@ Row = dict[str, Any]
 
 @dataclass(frozen=True)
 class Record:
-    """A row of an output's catalogue."""
+    """One row of a catalogue, together with the output that it belongs to."""
 
     made: Made
     row: Row
 
     @property
     def sample_id(self) -> str:
-        """As users see it."""
+        """The record's sample id as users see it: 16 hex digits."""
         return format_id(self.row["sample_id"])
 
 
 @dataclass(frozen=True)
 class Search:
-    """What records must have."""
+    """The text and name conditions that the records of a search must meet."""
 
     words: str = ""
-    """Each must be in one of their texts, in any case."""
+    """Space-separated words that must each occur in one of a record's texts, ignoring case."""
     source: str = ""
-    """A part of their name."""
+    """A substring that must occur in a record's source name, ignoring case."""
     among: tuple[str, ...] | None = None
-    """Their whole name is one of these; they come in this order."""
+    """The exact source names to find, in the order of the results. None means no such restriction."""
 
 
 @dataclass(frozen=True)
 class Found:
-    """A page of the records that match, how many do, and how many would with another value of a facet."""
+    """A search result: one page of matching records, the total number of matches, and the facet counts.
+
+    `facets` says, for each value of each facet, how many records would match if that value were selected.
+    """
 
     records: list[Record]
     total: int
@@ -72,7 +78,7 @@ class Found:
 
 
 class Catalogues:
-    """Reads catalogues; for any number of threads."""
+    """A thread-safe reader that searches and pages through catalogue files with DuckDB."""
 
     def __init__(self, folder: Path) -> None:
         self._folder, self._lock = folder, threading.Lock()
@@ -90,9 +96,10 @@ class Catalogues:
     def search(
         self, outputs: tuple[Made, ...], search: Search, facets: Mapping[str, str], start: int, number: int
     ) -> Found:
-        """Find records of a stage, and those that earlier stages rejected, by drop and then by name.
+        """Return `number` matching records of a stage, skipping the first `start`, with the facet counts.
 
-        In that order, a page needs few files, and its thumbnails are in few shards.
+        The search includes records that earlier stages rejected. Results are ordered by drop and then by
+        name, so that a page reads few files and its thumbnails are in few shards.
 
         Raises:
             UserError: a catalogue is damaged.
@@ -119,7 +126,7 @@ class Catalogues:
                 if group.get(name) and differing <= {name}:
                     others[name][group[name]] += group["n"]
         skip, most = (start, number) if search.among is None else (0, in_file.total())
-        # Single records are wanted whole; a wall reads only what it shows.
+        # A lookup by name needs all columns. A wall reads only the columns that it shows.
         wanted = _ON_WALLS if search.among is None else "*"
         reads = []
         for index, (made, path) in enumerate(files):
@@ -135,39 +142,40 @@ class Catalogues:
         return Found(records, in_file.total(), {name: counts for name, counts in others.items() if counts})
 
     def named(self, outputs: Sequence[Made], sources: Sequence[str]) -> dict[str, Record]:
-        """The records with these names, as far as they exist."""
+        """Look up records by their exact source names. Names that are not found are left out."""
         if not outputs or not sources:
             return {}
         found = self.search(tuple(outputs), Search(among=tuple(sources)), {}, 0, len(sources))
         return {record.row["source"]: record for record in found.records}
 
     def at(self, made: Made, rows: Sequence[int]) -> list[Record]:
-        """The records at some positions in a catalogue."""
+        """Return the records with the given row numbers in an output's catalogue."""
         return self._read(
             made, CATALOGUE, _ON_WALLS, f"file_row_number IN ({', '.join('?' * len(rows))})", rows
         )
 
     def local(self, made: Made, path: str = CATALOGUE) -> str:
-        """A file of an output under a name of ours: a link, or a copy from an object store.
+        """Return a local path that DuckDB can read for an output's file: a symlink, or a downloaded copy.
 
-        DuckDB reads `*` and `[` in a path as a pattern, and would download an extension for S3.
+        DuckDB would treat `*` and `[` in the original path as a glob, and would download an extension for S3.
         """
         uri = storage.join(made.folder, path)
         local = self._folder / f"{digest([uri, made.content])[:24]}.parquet"
-        if local.exists():  # without waiting for the download of another
+        if local.exists():  # Check before taking the lock, to avoid waiting for another file's download.
             return str(local)
         with self._lock:
             if not local.exists() and storage.is_remote(uri):
                 storage.publish_bytes(str(local), storage.read_bytes(uri))
             elif not local.exists():
-                local.symlink_to(storage.file_info(uri).uri)  # which names the file if it is gone
+                # If the file is gone, `file_info` raises an error that names it.
+                local.symlink_to(storage.file_info(uri).uri)
         return str(local)
 
     def _columns(self, made: Made, path: str = CATALOGUE) -> list[str]:
         return list(pq.read_schema(self.local(made, path)).names)
 
     def _any_columns(self, outputs: Sequence[Made]) -> list[str]:
-        """Older outputs may lack some."""
+        """Return the union of the outputs' catalogue columns. Older outputs may lack some columns."""
         return list({name for made in outputs for name in self.columns(made)})
 
     def _files(self, outputs: Sequence[Made]) -> list[tuple[Made, str]]:
@@ -175,7 +183,7 @@ class Catalogues:
         return [*((made, CATALOGUE) for made in outputs), *earlier]
 
     def _count(self, outputs: tuple[Made, ...], search: Search) -> list[Row]:
-        """How many records match, by file and by the values of all facets."""
+        """Count the records that match a search, grouped by file and by the values of all facets."""
         columns = self._any_columns(outputs)
         where, values = _where(columns, search, {})
         facets = ", ".join(f'"{name}"' for name in FACETS if name in columns)
@@ -197,14 +205,15 @@ class Catalogues:
 
 
 def _where(columns: Sequence[str], search: Search, facets: Mapping[str, str]) -> tuple[str, list[Any]]:
-    """A condition and its parameters. Nothing that people type becomes part of the SQL."""
+    """Build the SQL `WHERE` condition of a search, and its parameters. User input goes only into those."""
     conditions: list[tuple[str, Sequence[str]]] = [
         (f'"{name}" = ?', [facets[name]]) for name in FACETS if name in facets
     ]
     names = [name for name in TEXTS if name in columns]
-    if names[:2] == ["text", "caption"]:  # the source's caption counts only until there is a final one
+    # The source's caption is searched only if the record has no final text yet.
+    if names[:2] == ["text", "caption"]:
         names[:2] = ["coalesce(text, caption)"]
-    # Literally and in any case; this takes less time than `lower` and `contains`.
+    # The flags ask for a literal, case-insensitive match, which is faster than `lower` and `contains`.
     texts = [f"regexp_matches({name}, ?, 'il')" for name in names]
     conditions += [(" OR ".join(texts) or "false", [word] * len(texts)) for word in search.words.split()]
     if search.source:

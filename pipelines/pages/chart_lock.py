@@ -1,6 +1,6 @@
-"""Requests run on several threads, and matplotlib is not safe for threads."""
+"""Provide a lock for rendering charts: requests run on several threads, and matplotlib is not thread-safe."""
 
 import threading
 
 CHART_LOCK = threading.Lock()
-"""Held while a page renders a chart."""
+"""The lock that a request must hold while it renders a chart with matplotlib."""

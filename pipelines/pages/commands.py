@@ -1,4 +1,7 @@
-"""Programs that the pages start. Whatever changes a home is the command that people would type."""
+"""Start and track the subprocesses of the web UI: `nextscale` commands and TensorBoard.
+
+To run, train, export or forget, the UI starts the same command that a user would type.
+"""
 
 from __future__ import annotations
 
@@ -17,14 +20,14 @@ from nextscale.infra.processes import Child
 from nextscale.pipelines.cli.up import LOOPBACK, next_free
 
 LINES = 12
-"""Of a command's output, that the overview shows."""
+"""The number of lines from the end of a command's output that the Overview page shows."""
 
 _MAIN = "import sys; from nextscale.pipelines.cli.main import main; sys.exit(main())"
 
 
 @dataclass(frozen=True)
 class Told:
-    """A command, its last lines, and its exit code; None while it runs."""
+    """The status of a command: its command line, its last lines of output, and its exit code or None."""
 
     command: str
     lines: str
@@ -32,7 +35,7 @@ class Told:
 
 
 class Commands:
-    """Runs one command of `nextscale` at a time, and TensorBoard."""
+    """A runner for the web UI's subprocesses: one `nextscale` command at a time, and TensorBoard."""
 
     def __init__(self, home: str, folder: Path) -> None:
         self._home, self._log, self._lock = home, folder / "command.log", threading.Lock()
@@ -40,10 +43,10 @@ class Commands:
         self._board: tuple[int, Child] | None = None
 
     def start(self, *arguments: str) -> None:
-        """Start a command on the home.
+        """Start `nextscale` with the given arguments on the home, in the background.
 
         Raises:
-            UserError: another one runs.
+            UserError: another command is still running.
         """
         with self._lock:
             self.require_idle()
@@ -51,12 +54,12 @@ class Commands:
             self._last = shlex.join(["nextscale", *arguments]), Child(command, log=self._log.open("w+b"))
 
     def require_idle(self) -> None:
-        """Raise a UserError if a command runs."""
+        """Raise a `UserError` if a command is still running."""
         if self._last and self._last[1].is_running():
             raise UserError("is still running", self._last[0], "Wait, or stop it on the Overview page")
 
     def told(self) -> Told | None:
-        """How the last command stands."""
+        """Return the status and latest output of the last command, or None if no command was started."""
         if self._last is None:
             return None
         command, child = self._last
@@ -64,15 +67,15 @@ class Commands:
         return Told(command, "\n".join(child.printed()[-8192:].splitlines()[-LINES:]), code)
 
     def stop(self) -> None:
-        """Interrupt the command; started again, it continues."""
+        """Interrupt the running command. It resumes its work if it is started again."""
         if self._last:
             self._last[1].process.terminate()
 
     def tensorboard(self) -> str:
-        """The address of a TensorBoard with the home's trainings, once it answers.
+        """Start TensorBoard for the home's trainings if it is not running, and return its URL once it is up.
 
         Raises:
-            UserError: it is not installed, or does not start.
+            UserError: TensorBoard is not installed, or does not start.
         """
         if importlib.util.find_spec("tensorboard") is None:
             raise UserError("is not installed", "TensorBoard", "Run: pip install tensorboard")
@@ -91,6 +94,6 @@ class Commands:
         raise UserError("did not start", "TensorBoard", f"To see why, run: tensorboard {shlex.join(options)}")
 
     def close(self) -> None:
-        """End what still runs."""
+        """Stop the command and TensorBoard if they are still running."""
         for _, child in filter(None, (self._last, self._board)):
             child.close()

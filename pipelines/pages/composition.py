@@ -1,6 +1,7 @@
-"""Composition: the shares of topics, editing tasks and subjects over all drops (the paper's Figures 14, 15).
+"""Serve the Composition page: the distribution of topics, editing tasks and subjects over all drops.
 
-Only manifests are read, so the page costs no more for a billion records than for a few.
+It corresponds to Figures 14 and 15 of the paper. Only manifests are read, so the page costs no more for a
+billion records than for a few.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ from nextscale.pipelines.pages.site import Here, link
 routes = APIRouter()
 
 _Counts = Iterable[tuple[str, str, int]]
-"""Group, member and count. A group without members has the empty name as its only one."""
+"""Triples of group, member and record count. A group without members has one triple with an empty member."""
 
 
 @dataclass(frozen=True)
@@ -28,9 +29,9 @@ class _Part:
     title: str
     unit: str
     counts: Callable[[dict[str, Any]], _Counts]
-    """From the figures of one output."""
+    """The function that extracts the group and member counts from one output's manifest metadata."""
     facets: tuple[str, str]
-    """The catalogue's columns of groups and of members, where the page Data can filter by them."""
+    """The catalogue columns for groups and for members, or "" where the Data page cannot filter by them."""
 
 
 def _topics(figures: dict[str, Any]) -> _Counts:
@@ -54,7 +55,7 @@ _PARTS = {
 
 
 def _groups(home: Snapshot, key: str) -> dict[str, Counter[str]]:
-    """The counts of all drops together; groups come by falling count."""
+    """Sum a stage's counts by group and member over all drops, with the largest group first."""
     groups: dict[str, Counter[str]] = defaultdict(Counter)
     for made in home.stages[key].outputs.values() if key in home.stages else ():
         for group, member, count in _PARTS[key].counts(made.manifest.metadata):
@@ -65,7 +66,7 @@ def _groups(home: Snapshot, key: str) -> dict[str, Counter[str]]:
 
 @routes.get("/composition")
 def composition(site: Here) -> Response:
-    """A chart and a table for each of the three that the home has."""
+    """Render the Composition page, with a chart and a table each for topics, editing tasks and subjects."""
     home = site.home.look()
     sections = [
         {
@@ -83,7 +84,7 @@ def composition(site: Here) -> Response:
 
 @routes.get("/composition/{key:path}")
 def chart(site: Here, key: str) -> Response:
-    """Rings for topics on two levels, else bars."""
+    """Render a stage's composition as an image: a ring chart for topics with subtopics, else a bar chart."""
     from nextscale.jobs.charts.fractions_chart import grouped_bars, rings  # matplotlib is slow to import
 
     if key not in _PARTS or not (groups := _groups(site.home.last_look(), key)):

@@ -1,6 +1,6 @@
-"""Data: walls of records, and the page of each.
+"""Serve the Data pages: a searchable gallery of each stage's records, and a detail page for each record.
 
-Shapes: N pictures of a shard, D width of a vector.
+Shapes: N images of a shard, D width of a vector.
 """
 
 from __future__ import annotations
@@ -29,10 +29,10 @@ from nextscale.pipelines.workspace.home import Workspace
 from nextscale.pipelines.workspace.lineage import follow
 
 PAGE = 60
-"""Records on a page; "looks like this" finds two pages of them."""
+"""The number of records on one page of the gallery. A search for similar images returns two pages."""
 
 TRACED_AT_ONCE = 1_000_000
-"""If the catalogues of a home have more rows, the way of a record is looked up only on a click."""
+"""The number of catalogue rows in a home above which a record's lineage loads only on a click."""
 
 _ID = "^[0-9a-f]{16}$"
 _HASHES = ("sample_id", "duplicate_of", "perceptual_hash")
@@ -44,7 +44,7 @@ routes = APIRouter()
 
 @routes.get("/data")
 def last_stage(site: Here, family: str = "") -> Response:
-    """Go to the last stage of a family that knows the words of its records."""
+    """Redirect to the gallery of a family's last curation stage, preferring stages that store text."""
     stages = [stage for stage in site.home.look().stages.values() if stage.has_records]
     own = [stage for stage in stages if stage.family == (family or stages[0].family)]
     if not own:
@@ -66,7 +66,7 @@ def wall(
     like: str = "",
     page: Annotated[int, Query(ge=1, le=10**9)] = 1,
 ) -> Response:
-    """The records of a stage that match a search."""
+    """Render one page of the gallery of a stage's records that match the search and the facet filters."""
     home = site.home.look()
     stage = home.stage(key)
     if not stage.has_records:
@@ -92,7 +92,7 @@ def wall(
 
 @routes.get("/record/{key:path}")
 def record(site: Here, key: str, source: str, drop: str = "") -> Response:
-    """A record: what it looks like, its scores, and what was decided."""
+    """Render a record's detail page, with its images and texts, its scores, and the stage's decision."""
     home = site.home.look()
     stage = home.stage(key)
     found = site.catalogues.named([stage.output(drop)] if stage.has_records else [], [source]).get(source)
@@ -124,7 +124,7 @@ def record(site: Here, key: str, source: str, drop: str = "") -> Response:
 
 @routes.get("/way/{sample}")
 def way(site: Here, sample: Annotated[str, Path(pattern=_ID)]) -> Response:
-    """A sample's way through the stages, as `nextscale trace` tells it. This reads every catalogue."""
+    """Render a sample's lineage through the stages, like `nextscale trace`. This reads every catalogue."""
     home = site.home.look()
     found = follow(Workspace(site.home.uri, home.project.recipe), sample)
     current = {place.folder for place in home.places}
@@ -133,7 +133,7 @@ def way(site: Here, sample: Annotated[str, Path(pattern=_ID)]) -> Response:
 
 @routes.post("/forget")
 def forget(site: Here, sample: Annotated[str, Form(pattern=_ID)]) -> Response:
-    """Remove everything made from a record from all packs."""
+    """Start `nextscale forget`, which removes everything made from a record from all packs."""
     site.commands.start("forget", sample, "--yes")
     return RedirectResponse("/", 303)
 
@@ -143,7 +143,7 @@ def _has_words(site: Site, stage: Stage) -> bool:
 
 
 def _rejected_by(home: Snapshot, stage: Stage, record: Record) -> Stage | None:
-    """The stage whose threshold rejected a record."""
+    """Return the stage whose adjustable threshold rejected a record, or None if no threshold did."""
     decided = home.stages.get(f"{stage.family}/{record.row.get('stage')}", stage)
     limits = limits_of(decided)
     return decided if limits and record.row["reason"] in {rule.reason for rule in limits.rules} else None
@@ -152,7 +152,7 @@ def _rejected_by(home: Snapshot, stage: Stage, record: Record) -> Stage | None:
 def _alike(
     site: Site, home: Snapshot, stage: Stage, outputs: tuple[Made, ...], source: str
 ) -> tuple[str, ...]:
-    """The names of the pictures nearest to one: by their embeddings, or else by their colours."""
+    """Return the names of the images most similar to `source`, by embedding if available, else by colour."""
     record = site.catalogues.named(outputs, [source]).get(source)
     if record and record.row.get("perceptual_hash") is not None:
         for name, column in (("embedded", "embedding"), ("scored", "colours")):
@@ -166,7 +166,7 @@ def _alike(
 def _nearest(
     stored: tuple[Made, ...], column: str, drop: str | None, shard: str, source: str
 ) -> tuple[str, ...]:
-    """Compare a picture with all others, one shard in memory at a time."""
+    """Return the names of an image's nearest neighbours by `column`, reading one shard at a time."""
     suffix = ".embeddings.parquet" if column == "embedding" else ".scores.parquet"
     files = [(made, path) for made in stored for path in made.manifest.paths(suffix)]
     own = (_vectors(made, path, column) for made, path in files if made.partition == drop and shard in path)

@@ -1,4 +1,4 @@
-"""Cards: the data card of each stage."""
+"""Serve the Data cards page, which shows the data card of each training stage."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ routes = APIRouter()
 
 @routes.get("/cards")
 def cards(site: Here, stage: str = "") -> Response:
-    """The card of one stage; by default of the last that is packed."""
+    """Render the data card of a training stage, by default the last stage that is packed."""
     home = site.home.look()
     stages = [name for name in home.project.recipe.stages if _packs(home, name)]
     stage = stage if stage in stages else next(reversed(stages), "")
@@ -24,13 +24,16 @@ def cards(site: Here, stage: str = "") -> Response:
 
 
 def _packs(home: Snapshot, stage: str) -> str | None:
-    """The folder of a stage's packs, if they are those of the present recipe."""
+    """Return the folder of a stage's packs, or None if the current recipe has not built them."""
     packs = home.stages[f"packs/{stage}"]
     return packs.outputs[None].folder if packs.outputs and not packs.is_superseded else None
 
 
 def _as_html(home: Snapshot, stage: str) -> str | None:
-    """None if no job has written the card, and a page cannot wait for it."""
+    """Render a stage's data card as HTML.
+
+    Return None if no job has written the card and the stage is too large to compute it during a request.
+    """
     from nextscale.jobs.data_cards.markdown import as_markdown
 
     written = home.stages.get(f"cards/{stage}")

@@ -1,4 +1,7 @@
-"""Draw: the page is a client of the protocol that `nextscale serve` speaks, with the home's models."""
+"""Serve the Generate page, and the models behind it.
+
+The page is a client of the same OpenAI-compatible API that `nextscale serve` offers, mounted at `/v1`.
+"""
 
 from __future__ import annotations
 
@@ -22,19 +25,22 @@ if TYPE_CHECKING:
 BATCH = 4
 
 IDLE_SECONDS = 600
-"""After so long without an order, the model leaves its memory to trainings."""
+"""The number of seconds without a request after which the model is unloaded, to free memory for training."""
 
 routes = APIRouter()
 
 
 @routes.get("/draw")
 def draw(site: Here) -> Response:
-    """The page."""
+    """Render the Generate page with the list of available models."""
     return site.page("draw", models=list(_models(site.home)))
 
 
 class HomeModels:
-    """The models of a home and the shipped ones. One at a time is loaded, when it is first used."""
+    """The backend of the Generate page's API, which serves a home's models and the shipped models.
+
+    It holds one model in memory at a time, and loads it on first use.
+    """
 
     def __init__(self, home: Home) -> None:
         self._home, self._thread = home, ThreadPoolExecutor(1)
@@ -42,18 +48,18 @@ class HomeModels:
         self._idle: asyncio.TimerHandle | None = None
 
     def names(self) -> list[str]:
-        """The last trained comes first."""
+        """Return the names of the available models, starting with the last trained stage."""
         return list(_models(self._home))
 
     async def write(self, order: Order) -> None:
-        """Write an order, after those that came before it."""
+        """Run a generation request on the model's thread, after all earlier requests have finished."""
         if self._idle:
             self._idle.cancel()
         self._idle = asyncio.get_running_loop().call_later(IDLE_SECONDS, self._thread.submit, self._unload)
         await asyncio.wrap_future(self._thread.submit(self._write, order))
 
     def _write(self, order: Order) -> None:
-        from nextscale.jobs.serve.engine import Engine  # loads torch
+        from nextscale.jobs.serve.engine import Engine  # This import loads torch.
 
         models = _models(self._home)
         name = order.model or next(iter(models))
@@ -71,11 +77,14 @@ class HomeModels:
 
 
 def _models(home: Home) -> dict[str, StoredModel | None]:
-    """The last model of each stage, even if stale, as `generate --stage` finds it; None is a shipped one."""
+    """Return the available models by name: each stage's last model, then the shipped models as None.
+
+    A stage's model is the one that `generate --stage` would find, even if it is stale.
+    """
     now = home.look()
     models = stored_models(Workspace(home.uri, now.project.recipe), now.places)
     finished = [one for one in models if one.place.manifest]
     last = {one.stage: one for one in sorted(finished, key=lambda one: one.stored.is_current)}
     found = {stage: last[stage] for stage in reversed(now.project.recipe.trainings) if stage in last}
-    # A stage keeps its name, even if a model that was shipped later has the same.
+    # A stage keeps its name, even if a later release ships a model with the same name.
     return found | {name: None for name in shipped_models() if name == "builtin" or name not in found}

@@ -1,4 +1,4 @@
-"""A home as the pages see it: the finished outputs of every asset, and whether they are up to date."""
+"""Read a home for the web UI, as a cached snapshot of every asset's outputs and their states."""
 
 from __future__ import annotations
 
@@ -30,58 +30,68 @@ from nextscale.pipelines.workspace.comparison import Comparison, compare
 from nextscale.pipelines.workspace.home import CURRENT, Workspace, resume
 
 MOST_RECORDS = 2_000_000
-"""A page reads only as many drops of a stage as have this many records."""
+"""The maximum number of records that a page reads from a stage. Drops beyond this limit are left out."""
 
 FEW_OUTPUTS = 150
 
 TRUSTED_SECONDS = 120
-"""How long a look at the home lasts without news: other machines write to it without telling our Dagster."""
+"""The number of seconds after which a snapshot is refreshed even though Dagster reports no change.
+
+Other machines can write to the home without notifying this Dagster instance.
+"""
 
 
 @dataclass(frozen=True)
 class Made:
-    """A finished output. It never changes, so whatever is read from it can be kept."""
+    """A finished output with its manifest. It is immutable, so it serves as a cache key for its contents."""
 
     folder: str
     content: str
-    """Its hash: a folder may be removed and made again."""
+    """The hash of the output's manifest, which tells versions apart if the folder is removed and rebuilt."""
     asset: JobAsset = field(compare=False)
     partition: str | None = field(compare=False)
     manifest: Manifest = field(compare=False)
 
     @cached_property
     def rows(self) -> dict[str, int]:
-        """The number of rows in each file, by path."""
+        """The number of rows in each of the output's files, by path."""
         return {file.path: file.rows for file in self.manifest.files}
 
 
 @dataclass(frozen=True)
 class Stage:
-    """An asset with its outputs: those of the recipe, or else the last that were made."""
+    """An asset with its statuses and finished outputs, as the web UI shows it.
+
+    Where the current recipe has no output yet, the most recent output of an earlier recipe stands in.
+    """
 
     asset: JobAsset
     statuses: list[StageStatus]
     outputs: dict[str | None, Made]
-    """By partition."""
+    """The asset's finished outputs by partition key, which is None for an unpartitioned asset."""
 
     @property
     def key(self) -> str:
-        """The asset's key."""
+        """The asset's key, such as `t2i/filtered`."""
         return self.asset.key
 
     @property
     def family(self) -> str | None:
-        """The family that it curates, if any."""
+        """The data family that the asset curates, such as `t2i`, or None if it is not a curation stage."""
         return self.key.partition("/")[0] if self.asset.group.startswith("curation_") else None
 
     @property
     def has_records(self) -> bool:
-        """Whether it has a catalogue of curated records to look at."""
+        """Whether the asset is a curation stage with a catalogue of records to browse."""
         return self.family is not None and any(CATALOGUE in made.rows for made in self.outputs.values())
 
     @cached_property
     def state(self) -> State:
-        """That of its partitions; stale if they differ."""
+        """The combined state of the asset's partitions.
+
+        It is `failed` if any partition failed, `outdated` for a mix of fresh and outdated, and `stale` for
+        any other mix.
+        """
         states = Counter(status.state for status in self.statuses)
         if states.keys() == {"fresh", "outdated"}:
             return "outdated"
@@ -89,33 +99,33 @@ class Stage:
 
     @property
     def is_usable(self) -> bool:
-        """Whether a run reuses all its outputs."""
+        """Whether a run would reuse all of the asset's outputs, because they are fresh or merely outdated."""
         return self.state in ("fresh", "outdated")
 
     @cached_property
     def why(self) -> str:
-        """Why it is stale or outdated, by the first partition that is."""
+        """The reason why the asset is stale or outdated, taken from the first partition in that state."""
         same = (status.why for status in self.statuses if status.state == self.state and status.why)
         return next(same, "some partitions are missing" if self.state == "stale" else "")
 
     @cached_property
     def counts(self) -> Counts:
-        """Of all outputs together."""
+        """The record counts, summed over all of the asset's outputs."""
         return sum((made.manifest.counts for made in self.outputs.values()), Counts())
 
     @property
     def is_superseded(self) -> bool:
-        """Whether some of its outputs belong to an earlier recipe."""
+        """Whether any of the outputs shown belongs to an earlier recipe."""
         return not {made.folder for made in self.outputs.values()} <= {one.folder for one in self.statuses}
 
     def output(self, partition: str | None) -> Made:
-        """One output; an HTTP error if there is none."""
+        """Return the finished output of a partition, or raise HTTP 404 if there is none."""
         if (partition or None) not in self.outputs:
             raise HTTPException(404, f"{self.key} has no finished output for this drop.")
         return self.outputs[partition or None]
 
     def chosen(self, drop: str) -> tuple[Made, ...]:
-        """The output of a drop; without one, those of the first drops, up to `MOST_RECORDS`."""
+        """Return the output of `drop`, or if that is empty, the first drops' outputs up to `MOST_RECORDS`."""
         if drop:
             return (self.output(drop),)
         found: list[Made] = []
@@ -129,57 +139,57 @@ class Stage:
 
 @dataclass(frozen=True)
 class Snapshot:
-    """A home at one moment."""
+    """The state of a home at one moment: its project, its drops, and every asset with its outputs."""
 
     project: Project
     drops: Drops
     stages: dict[str, Stage]
-    """By key, inputs first."""
+    """Every asset of the recipe with its outputs, by asset key and upstream first."""
     version: str
 
     def stage(self, key: str) -> Stage:
-        """The stage with a key; an HTTP error if the recipe has none."""
+        """Return the stage with an asset key, or raise HTTP 404 if the recipe has no such asset."""
         if key not in self.stages:
             raise HTTPException(404, f"The recipe has no asset {key}.")
         return self.stages[key]
 
     def find(self, key: str, partition: str | None) -> Made | None:
-        """An output, if there is one."""
+        """Return the finished output of an asset and partition, or None if there is none."""
         return self.stages[key].outputs.get(partition) if key in self.stages else None
 
     @property
     def is_small(self) -> bool:
-        """Whether a page can wait for it to be read again."""
+        """Whether the home has so few outputs that a request can wait for a new snapshot."""
         return sum(len(stage.statuses) for stage in self.stages.values()) <= FEW_OUTPUTS
 
     @cached_property
     def places(self) -> list[Place]:
-        """The outputs of the present recipe, for lineage."""
+        """The locations of the current recipe's outputs, which lineage and model lookups need."""
         return all_places(self.project, self.drops)
 
     @cached_property
     def comparison(self) -> Comparison:
-        """The results of the recipe's variants and seeds."""
+        """The comparison of the results of the recipe's variants and seeds."""
         return compare(Workspace(self.project.home, self.project.recipe))
 
     @cached_property
     def comparisons(self) -> dict[tuple[str, ...], Comparison]:
-        """Those that pages have shown, by the names of their models."""
+        """A cache of the model comparisons that the UI has shown, keyed by the names of the models."""
         return {}
 
     @cached_property
     def inventories(self) -> dict[Family, tuple[str, list[Summary]]]:
-        """For each family with a source of its own: the table of its files, and a summary for each part."""
+        """The file inventory of each family that has its own source: its URI, and a summary for each part."""
         return inventories(self.project.recipe, self.project.home)
 
     @cached_property
     def forgotten(self) -> frozenset[str]:
-        """The ids of forgotten samples."""
+        """The ids of the samples on the home's forget list."""
         return frozenset(self.project.recipe.forgotten)
 
 
 class Home:
-    """Looks at a home, anew when something has been made or its recipe has changed."""
+    """A cache of a home's latest snapshot, refreshed when an output is built or the recipe changes."""
 
     def __init__(self, uri: str, instance: dg.DagsterInstance) -> None:
         self.uri, self.instance = uri, instance
@@ -190,10 +200,12 @@ class Home:
         self._until, self._renewing = 0.0, threading.Thread()
 
     def look(self) -> Snapshot:
-        """The home as it is now; for a large one, new outputs show a few seconds late.
+        """Return a current snapshot of the home.
+
+        A large home is refreshed in the background, so its new outputs appear a few seconds late.
 
         Raises:
-            UserError: its recipe or a manifest cannot be read.
+            UserError: the home's recipe or a manifest cannot be read.
         """
         uris = [storage.join(self.uri, path) for path in (CURRENT, LIST, REVIEWS)]
         kind = dg.EventRecordsFilter(dg.DagsterEventType.ASSET_MATERIALIZATION)
@@ -214,18 +226,18 @@ class Home:
             return last
 
     def last_look(self) -> Snapshot:
-        """The home as the last page showed it: enough for that page's many pictures."""
+        """Return the cached snapshot without checking for changes, for a page's many image requests."""
         return self._last or self.look()
 
     def distrust(self) -> None:
-        """Make the next look a new one."""
+        """Invalidate the cached snapshot, so that the next request for a current one reads the home again."""
         self._recipe = None
 
     def _renew(self, old: Snapshot) -> None:
         try:
             new = self._read()
         except Exception:
-            self.distrust()  # so that the next page meets the error, and shows it
+            self.distrust()  # The next request then hits the same error, and shows it.
             return
         with self._lock:
             if self._last is old:

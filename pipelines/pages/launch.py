@@ -1,4 +1,7 @@
-"""Launch, stop, continue and export trainings. Each runs the command that one would type."""
+"""Serve the routes that launch, stop, continue and export trainings from the web UI.
+
+Launching, continuing and exporting each start the `nextscale` command that a user would type.
+"""
 
 from __future__ import annotations
 
@@ -36,7 +39,7 @@ routes = APIRouter(prefix="/training")
 
 
 def fields_of(recipe: Recipe, stage: str) -> dict[str, str]:
-    """The fields of a stage's form, with the recipe's values."""
+    """Return the fields of a training stage's launch form, filled in with the recipe's values as text."""
     own = recipe.stages[stage]
     names = dict.fromkeys([*own.mixture, *sorted(recipe._curated_families())])
     return {
@@ -50,7 +53,7 @@ def fields_of(recipe: Recipe, stage: str) -> dict[str, str]:
 
 @dataclass(frozen=True)
 class _Launch:
-    """A stage with the hyperparameters that differ from the home's recipe."""
+    """A request to train a stage, with the form's hyperparameters that differ from the home's recipe."""
 
     before: Workspace
     stage: str
@@ -74,7 +77,10 @@ class _Launch:
         return cls(workspace, stage, given)
 
     def after(self) -> Workspace:
-        """With the settings, but for the starting point: a checkpoint's model takes time to write."""
+        """Return the workspace with the requested hyperparameters applied, except for a new `start_from`.
+
+        Resolving `start_from` may export a checkpoint, which is too slow for a preview.
+        """
         given = {name: value for name, value in self.given.items() if name != "start_from" or not value}
         return fitted(self.before.home, None, overrides_of(self.before.recipe, self.stage, given))
 
@@ -91,7 +97,10 @@ def _number(name: str, text: str) -> float:
 
 
 def find_model(workspace: Workspace, name: str, finished: bool = True) -> StoredModel:
-    """A model of this home. The name is never a path: the pages read none that the recipe does not name."""
+    """Find a stored model of this home by its name, and raise a `UserError` if there is none.
+
+    Paths are rejected, because the web UI must not read any path that the recipe does not name.
+    """
     if name.count("/") != 1 or not is_stored_model(workspace.home, without_step(name)[0]):
         raise UserError("the home has no such model", name[:80], "Choose one from the table of trainings")
     return choose_model(workspace, name, None, finished)
@@ -99,7 +108,7 @@ def find_model(workspace: Workspace, name: str, finished: bool = True) -> Stored
 
 @routes.get("/plan")
 def plan(request: Request, site: Here) -> Response:
-    """What a launch would change, reuse and build, and how long that would take."""
+    """Render a preview of a launch: the changed settings, the assets to reuse and build, and the time."""
     launch = _Launch.of(site, request.query_params)
     workspace = launch.after()
     assets = job_assets(workspace.recipe)
@@ -131,7 +140,7 @@ def _is_there(workspace: Workspace, folder: str | None) -> bool:
 
 @routes.post("/launch")
 def launch(site: Here, form: Annotated[dict[str, str], Depends(_form)]) -> Response:
-    """Train a stage with the form's settings, which become those of the home's recipe."""
+    """Start training a stage with the form's settings, which are saved in the home's recipe."""
     wanted = _Launch.of(site, form)
     selection = selection_of(wanted.after().recipe, wanted.stage)
     overrides = overrides_of(wanted.before.recipe, wanted.stage, wanted.given)
@@ -142,9 +151,9 @@ def launch(site: Here, form: Annotated[dict[str, str], Depends(_form)]) -> Respo
 def go_on(
     site: Here, model: Annotated[str, Form()], steps: Annotated[int, Form(ge=0, le=10**9)] = 0
 ) -> Response:
-    """Resume a training, or add steps to it."""
+    """Start `nextscale continue`, to resume a stopped training or add steps to a finished one."""
     found = find_model(resume(site.home.uri), model, finished=False)
-    continuing(found, steps)  # for its errors
+    continuing(found, steps)  # Validate the request now, so that the page shows any error.
     return _start(site, "continue", f"--model={found.name}", *[f"--steps={steps}"] * bool(steps))
 
 
@@ -157,7 +166,7 @@ def _start(site: Site, *arguments: str) -> Response:
 
 @routes.post("/stop")
 def stop(site: Here, run: Annotated[str, Form()]) -> Response:
-    """Make a training write a checkpoint and end, whoever started it."""
+    """Ask a running training to write a checkpoint and stop, even if the web UI did not start it."""
     for folder in running_trainings(site.home.uri):
         if folder.endswith(f"/checkpoints/{run}"):
             ask_to_stop(folder)
@@ -166,7 +175,7 @@ def stop(site: Here, run: Annotated[str, Form()]) -> Response:
 
 @routes.post("/export")
 def export(site: Here, model: Annotated[str, Form()]) -> Response:
-    """Export a model or a checkpoint to `exports/` in the home; for a bucket, in its local folder."""
+    """Start exporting a model or checkpoint to the home's `exports/`, or locally if the home is remote."""
     home = site.home.uri
     name = find_model(resume(home), model).name
     out = storage.join(

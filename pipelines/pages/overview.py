@@ -1,4 +1,4 @@
-"""Overview: the way from sources to model, what runs, and the page of each asset."""
+"""Serve the Overview page, which shows every asset and the running jobs, and the page of each asset."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from nextscale.pipelines.pages.watching import Watched
 PARTS = ("Curation", "Tokens", "Training", "Benchmarks")
 
 FIRST = ("kept", "documents", "samples", "reconstruct", "decoded", "before", "loss")
-"""How the names of the most telling pictures begin."""
+"""The name prefixes of the most informative preview images, which are shown first."""
 
 _ACTIVE = [dg.DagsterRunStatus.QUEUED, dg.DagsterRunStatus.STARTING, dg.DagsterRunStatus.STARTED]
 _NO_PICTURE = '<svg xmlns="http://www.w3.org/2000/svg" width="1" height="1"/>'
@@ -32,7 +32,10 @@ routes = APIRouter()
 
 @routes.get("/")
 def overview(site: Here, seen: str = "") -> Response:
-    """All stages with their counts. The page asks again and again, and says what it has `seen`."""
+    """Render the Overview page, with every asset's state and counts.
+
+    The page polls this route with the version that it has `seen`, and gets a 204 if nothing has changed.
+    """
     home = site.home.look()
     activity = _activity(site, home)
     version = digest([home.version, repr(activity), repr(home.inventories)])[:16]
@@ -77,21 +80,21 @@ def _activity(site: Site, home: Snapshot) -> dict[str, Any]:
 
 @routes.post("/run")
 def run(site: Here, select: Annotated[str, Form()] = "") -> Response:
-    """Build an asset and what it needs, or everything."""
+    """Start `nextscale run` for one asset and its inputs, or for everything if `select` is empty."""
     site.commands.start("run", *(["--select", site.home.look().stage(select).key] if select else []))
     return RedirectResponse("/", 303)
 
 
 @routes.post("/stop")
 def stop(site: Here) -> Response:
-    """Interrupt the command that a page has started."""
+    """Interrupt the command that was started from the web UI."""
     site.commands.stop()
     return RedirectResponse("/", 303)
 
 
 @routes.get("/assets/{key:path}")
 def asset(site: Here, key: str, drop: str = "") -> Response:
-    """An asset's pictures, counts and figures."""
+    """Render an asset's page, with its preview images, counts and statistics."""
     if family := raw_family(key):
         return RedirectResponse(link("/data", family=family))
     stage = site.home.look().stage(key)
@@ -106,7 +109,10 @@ def asset(site: Here, key: str, drop: str = "") -> Response:
 
 @routes.get("/cover/{key:path}")
 def cover(site: Here, key: str, drop: str = "", name: str = "") -> Response:
-    """A picture that a job drew for people; without a name, the most telling, for Dagster's pages."""
+    """Return one of an asset's preview images by name.
+
+    Without a name, return the most informative image, which Dagster's UI embeds.
+    """
     stage = site.home.look().stages.get(key)
     pictures = _pictures(stage.chosen(drop)[0].folder) if stage and stage.outputs else {}
     if uri := pictures.get(name or next(iter(pictures), "")):

@@ -1,6 +1,6 @@
-"""What a record looks like: its stored thumbnails, its published document, its original.
+"""Serve the images of records: stored thumbnails, images in curated documents, and originals.
 
-An address names a file only by its path in a manifest, so no request reaches anything else.
+A URL can name a file only by its path in a manifest, so no request can reach any other file.
 """
 
 from __future__ import annotations
@@ -30,33 +30,37 @@ from nextscale.pipelines.pages.home import Made, Snapshot
 from nextscale.pipelines.pages.site import Here, link
 
 FRAMES = 4
-"""Of a clip's strip."""
+"""The number of frames shown for a video clip."""
 
 SMALL, LARGE = 192, 1536
-"""Pixels of the longer side, on a wall and on a record's page."""
+"""The longer side of an image in pixels: in a gallery, and on a record's detail page."""
 
 routes = APIRouter()
 
 _CACHED = {"Cache-Control": "private, max-age=3600"}
 _reading, _listing = threading.Lock(), threading.Lock()
-"""A wall asks for many pictures of one file at once, and a large picture takes much memory to decode."""
+"""The locks that serialise reading images and listing tars.
+
+A gallery requests many images from one file at once, and decoding a large image takes much memory.
+"""
 
 
 @dataclass(frozen=True)
 class Card:
-    """A record on a wall."""
+    """A record's tile in a gallery, with the URLs of its images and its texts."""
 
     record: Record
     pictures: list[str]
-    """Addresses."""
+    """The URLs of the record's images."""
     texts: list[str]
     forgotten: bool = False
 
 
 def cards(home: Snapshot, catalogues: Catalogues, records: Sequence[Record]) -> list[Card]:
-    """The cards of some records of one stage. Those of forgotten records show nothing."""
+    """Build the gallery tiles for records of one stage. A forgotten record's tile has no image or text."""
     content = {record.row["source"]: record for record in records}
-    if records and records[0].made.asset.key == "edit/mixed":  # its catalogue has only names
+    # This stage's catalogue has only names, so the content comes from its inputs.
+    if records and records[0].made.asset.key == "edit/mixed":
         for key in records[0].made.asset.inputs:
             content |= catalogues.named(list(home.stages[key].outputs.values()), list(content))
     found = []
@@ -69,10 +73,13 @@ def cards(home: Snapshot, catalogues: Catalogues, records: Sequence[Record]) -> 
 
 
 def segments(home: Snapshot, record: Record, side: int = LARGE) -> list[tuple[str, str]]:
-    """The document of a kept record, if its stage has any: `text` or `picture`, with text or address."""
+    """Return a kept record's curated document as `("text", text)` and `("picture", URL)` pairs.
+
+    The list is empty if the record was not kept, or if its stage writes no documents.
+    """
     made, row = record.made, record.row
     tars = made.manifest.paths(".tar") if row["status"] == "kept" else []
-    # Tars are named after the shard of their records, or of the pictures that these were made from.
+    # A tar is named after the shard of its records, or of the images that they were made from.
     shard = row.get("unit") or row.get("shard")
     if tars and not shard and (scored := home.find("t2i/scored", made.partition)):
         shard, _ = _index(scored).get(row["source"].rpartition("#")[0], ("", 0))
@@ -88,14 +95,14 @@ def segments(home: Snapshot, record: Record, side: int = LARGE) -> list[tuple[st
 
 
 def address(route: str, made: Made, **query: Any) -> str:
-    """The address of something in an output. It changes with the output, so browsers may keep the answer."""
+    """Build the URL of an item in an output. It includes the output's hash, so browsers may cache it."""
     return link(f"/{route}/{made.asset.key}", drop=made.partition, v=made.content[:8], **query)
 
 
 def _pictures(home: Snapshot, record: Record) -> list[str]:
     made, row = record.made, record.row
     family, source = made.asset.family, row["source"]
-    if "parents" in row or family in families_with_records("dialogue"):  # which have no thumbnails
+    if "parents" in row or family in families_with_records("dialogue"):  # These records have no thumbnails.
         return [content for kind, content in segments(home, record, SMALL) if kind == "picture"]
     if row.get("intervals") and (tracked := home.find("video/tracked", made.partition)):
         frames = sorted({len(row["intervals"]) * number // (FRAMES - 1) for number in range(FRAMES)})
@@ -118,7 +125,7 @@ def thumbnail(
     column: Literal["thumbnail", "thumbnails", "before", "after"] = "thumbnail",
     frame: int = 0,
 ) -> Response:
-    """A small JPEG that a stage stored when it measured a record."""
+    """Return the JPEG thumbnail that a stage stored when it measured a record."""
     home = site.home.last_look()
     made = home.stage(key).output(drop)
     with _reading, suppress(LookupError):
@@ -132,7 +139,7 @@ def thumbnail(
 
 @routes.get("/member/{key:path}")
 def member(site: Here, key: str, path: str, name: str, drop: str = "", side: int = LARGE) -> Response:
-    """A picture in a tar of documents."""
+    """Return an image from a tar of curated documents, scaled down and re-encoded as JPEG."""
     home = site.home.last_look()
     made = home.stage(key).output(drop)
     known = path in made.manifest.paths(".tar") and name.partition(".")[0] not in home.forgotten
@@ -142,7 +149,7 @@ def member(site: Here, key: str, path: str, name: str, drop: str = "", side: int
 
 @routes.get("/file/{key:path}")
 def file(site: Here, key: str, path: str, drop: str = "") -> Response:
-    """A picture that a model drew for an evaluation."""
+    """Return a PNG file from an output, such as an image that a model generated for an evaluation."""
     made = site.home.last_look().stage(key).output(drop)
     if path not in made.rows or not path.endswith(".png"):
         raise HTTPException(404, "There is no such image.")
@@ -151,8 +158,8 @@ def file(site: Here, key: str, path: str, drop: str = "") -> Response:
 
 @routes.get("/original/{key:path}")
 def original(site: Here, key: str, name: str, drop: str = "") -> Response:
-    """A measured picture from its source, or its thumbnail if the source no longer has it."""
-    from nextscale.jobs.curate.originals import ShardRows, read_originals  # loads Ray
+    """Return a record's image from its source, or its thumbnail if the source no longer has the file."""
+    from nextscale.jobs.curate.originals import ShardRows, read_originals  # This import loads Ray.
     from nextscale.jobs.sources.shards import read_shards
 
     home = site.home.last_look()
@@ -169,7 +176,10 @@ def original(site: Here, key: str, name: str, drop: str = "") -> Response:
 
 
 def _for_browsers(data: bytes, side: int) -> Response:
-    """A picture as training sees it. The untrusted bytes themselves never reach a browser."""
+    """Decode an image as training does, shrink it to at most `side` pixels, and return it as a JPEG.
+
+    Re-encoding ensures that the untrusted original bytes never reach a browser.
+    """
     buffer = io.BytesIO()
     try:
         with _reading:
@@ -183,7 +193,7 @@ def _for_browsers(data: bytes, side: int) -> Response:
 
 @lru_cache(2)
 def _index(made: Made) -> dict[str, tuple[str, int]]:
-    """The shard and the sample id of each record of a drop."""
+    """Map each record's source name in an output to its shard and its sample id."""
     rows = read_table(storage.join(made.folder, CATALOGUE), ["source", "shard", "sample_id"]).to_pydict()
     return dict(zip(rows["source"], zip(rows["shard"], rows["sample_id"], strict=True), strict=True))
 
@@ -195,7 +205,7 @@ def _thumbnails(made: Made, path: str, column: str) -> dict[str, Any]:
 
 
 def _member(made: Made, path: str, name: str) -> bytes:
-    """A file in a tar; empty if there is none."""
+    """Read one member of an output's tar file. Return empty bytes if there is no such member."""
     with _listing:
         span = _members(made, path).get(name)
     return storage.read_range(storage.join(made.folder, path), *span) if span else b""

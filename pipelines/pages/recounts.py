@@ -1,6 +1,7 @@
-"""Count duplicates and quotas under other thresholds: the real jobs run, into a temporary folder.
+"""Preview the effect of new thresholds on deduplication and quotas, which is called a *recount*.
 
-They run in a process of their own, one recount at a time, and only while a page waits for the result.
+A recount runs the real jobs in a subprocess, with their outputs in a temporary folder. Only one runs at a
+time, and only while a page is waiting for its result.
 """
 
 from __future__ import annotations
@@ -31,38 +32,41 @@ from nextscale.jobs.recipe import Recipe
 from nextscale.pipelines.pages.home import Made, Snapshot
 
 PATIENCE_SECONDS = 5
-"""A recount that nobody has asked about for so long gives way to another."""
+"""The number of seconds without a poll after which a recount is abandoned in favour of a newer one."""
 
 KEPT = 200
-"""How many results are remembered."""
+"""The maximum number of recount results that are cached."""
 
 
 @dataclass
 class Recount:
-    """What some stages would decide."""
+    """The progress and result of a trial run that counts the records kept under new thresholds."""
 
     assets: list[JobAsset]
     estimated: dict[str, str]
-    """Stages with an input that a run would make anew, such as embeddings by a retrained encoder; its key."""
+    """The stages whose counts are estimates, each with the key of an input that a run would rebuild.
+
+    An example is a stage that reads embeddings from an encoder that would be retrained.
+    """
     counts: dict[str, Counts] | None = None
-    """By asset; None until it has finished."""
+    """The record counts by asset key, or None until the recount has finished."""
     share_done: float = 0.0
     error: str = ""
     asked: float = field(default_factory=time.monotonic)
 
 
 class Recounts:
-    """Runs recounts, and remembers their results."""
+    """A queue that runs recounts (trial runs with new thresholds) one at a time, and caches their results."""
 
     def __init__(self, folder: Path) -> None:
         self._folder, self._lock = folder, threading.Lock()
         self._known: dict[str, Recount] = {}
         self._thread = ThreadPoolExecutor(1)
         self._last_asked = 0.0
-        """About any that has not finished."""
+        """The monotonic time at which any unfinished recount was last polled."""
 
     def ask(self, home: Snapshot, recipe: Recipe, outputs: Sequence[Made]) -> Recount:
-        """How the recount of a stage's outputs under a recipe stands; it is started if need be."""
+        """Return the recount of a stage's outputs under a recipe, and start it if it is new. Do not wait."""
         name = digest([home.version, recipe.model_dump(mode="json"), [made.folder for made in outputs]])
         with self._lock:
             if name not in self._known:
@@ -70,18 +74,18 @@ class Recounts:
                 self._thread.submit(self._run, name, self._known[name], home, recipe, outputs)
             recount = self._known[name]
             if recount.error:
-                del self._known[name]  # so that it can be tried again
+                del self._known[name]  # Drop a failed recount, so that it can be tried again.
             elif recount.counts is None:
                 recount.asked = self._last_asked = time.monotonic()
             return recount
 
     def close(self) -> None:
-        """Give up all recounts."""
+        """Abandon all recounts, and wait for the worker thread to end."""
         self._last_asked = float("inf")
         self._thread.shutdown()
 
     def _is_wanted(self, recount: Recount) -> bool:
-        # Browsers slow down the tabs that are not looked at, to one request a minute.
+        # The 90 seconds allow for background tabs, which browsers throttle to one request a minute.
         return self._last_asked - recount.asked < PATIENCE_SECONDS and time.monotonic() - recount.asked < 90
 
     def _run(
@@ -102,7 +106,7 @@ class Recounts:
             recount.error = str(error) or type(error).__name__
 
     def _execute(self, recount: Recount, jobs: Sequence[tuple[str, JobSpec[Any]]], folder: Path) -> bool:
-        """Run the jobs; return False if they were given up."""
+        """Run a recount's jobs in a subprocess. Return False if the recount was abandoned."""
         plan = folder / "plan.json"
         plan.write_text(json.dumps([(job, spec.model_dump(mode="json")) for job, spec in jobs]))
         command = [sys.executable, "-P", "-m", "nextscale.jobs.what_if.recount", str(plan)]
@@ -119,7 +123,10 @@ class Recounts:
 
 
 def _plan(home: Snapshot, recipe: Recipe, outputs: Sequence[Made]) -> Recount:
-    """The stage, and those after it that only decide and whose other inputs exist."""
+    """Plan a recount of the stage that wrote `outputs`, and of the later stages that can be previewed.
+
+    A later stage qualifies if it only keeps or rejects records, and its other inputs exist.
+    """
     first, *later = select(job_assets(recipe), f"{outputs[0].asset.key}+")
     renewed = {asset.key for asset in later} | {
         key for key, one in home.stages.items() if one.state == "stale"
@@ -139,7 +146,10 @@ def _plan(home: Snapshot, recipe: Recipe, outputs: Sequence[Made]) -> Recount:
 def _jobs(
     home: Snapshot, recipe: Recipe, assets: Sequence[JobAsset], outputs: Sequence[Made], folder: str
 ) -> list[tuple[str, JobSpec[Any]]]:
-    """Each job with its spec. It reads what the jobs before it wrote, and the rest from the home."""
+    """Build the job name and `JobSpec` for each asset and drop of a recount, writing into `folder`.
+
+    Each job reads the outputs of the jobs before it, and its other inputs from the home.
+    """
     locator, jobs = Locator(home.project, home.drops), []
     folders = {
         (key, part): made.folder for key, one in home.stages.items() for part, made in one.outputs.items()

@@ -1,4 +1,4 @@
-"""Review: accept or reject the samples of an EditCanvas benchmark (paper, appendix B)."""
+"""Serve the Review page, where users accept or reject EditCanvas benchmark samples (paper, appendix B)."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ State = Literal["undecided", "accepted", "rejected"]
 
 _PER_PAGE = 24
 _ON_A_CARD = 512
-"""Pixels of the longer side."""
+"""The longer side, in pixels, of a sample's image on the Review page."""
 
 routes = APIRouter()
 
@@ -35,7 +35,7 @@ def review(
     category: str = "",
     page: Annotated[int, Query(ge=1)] = 1,
 ) -> Response:
-    """A page of samples, each with its decision."""
+    """Render a page of a benchmark's samples and their review decisions, filtered by state and category."""
     home, key = site.home.look(), f"samples/{name}"
     stage = home.stage(key)
     if (made := home.find(key, None)) is None:
@@ -46,7 +46,7 @@ def review(
     samples = [(one, decisions.get(one.id, "undecided")) for one in every if category in ("", one.category)]
     found = [pair for pair in samples if state in (None, pair[1])]
     pages = max(1, math.ceil(len(found) / _PER_PAGE))
-    page = min(page, pages)  # decisions empty the last page of undecided samples
+    page = min(page, pages)  # New decisions may have emptied the last page of undecided samples.
     return site.page(
         "review",
         name=name,
@@ -74,7 +74,7 @@ def store(
     category: str = "",
     page: int = 1,
 ) -> Response:
-    """Decide about some samples, and show the same page again."""
+    """Store a review decision for the given samples, and redirect to the same page."""
     known = _samples(_made(site.home.last_look(), f"samples/{name}"))
     if not known.keys() >= set(sample):
         raise HTTPException(404, f"{name} has no such sample. Reload the page: it may have been rebuilt.")
@@ -84,7 +84,7 @@ def store(
 
 @routes.get("/sample/{key:path}")
 def image(site: Here, key: str, id_: Annotated[str, Query(alias="id")], large: bool = False) -> Response:
-    """The image of a sample."""
+    """Return a benchmark sample's image as a JPEG, at gallery size or, with `large`, at full-page size."""
     made = _made(site.home.last_look(), key)
     if (sample := _samples(made).get(id_)) is None:
         raise HTTPException(404, "There is no such sample.")

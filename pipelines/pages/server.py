@@ -1,8 +1,11 @@
-"""The web server of `nextscale up`: our pages, Dagster's under /dagster, and Dagster's daemon beside them.
+"""Run the web server of `nextscale up`: the web UI, Dagster's UI under /dagster, and Dagster's daemon.
 
-`python -m nextscale.pipelines.pages.server PORT`; home, recipe and token come from the environment. Dagster's
-application runs in this server and not behind a proxy, so that no port leads to it without the `Guard`.
-Dagster takes several seconds longer to start than our pages, so only requests for it wait for it.
+Usage: `python -m nextscale.pipelines.pages.server PORT`. The home, recipe and token come from the
+environment.
+
+Dagster's application runs inside this server instead of behind a proxy, so that no port reaches it without
+passing the `Guard`. Dagster takes several seconds longer to start than the web UI, and only requests to
+Dagster wait for it.
 """
 
 from __future__ import annotations
@@ -38,7 +41,7 @@ _GRACE_SECONDS = 5
 
 
 def main(port: int) -> None:
-    """Serve until interrupted, or until the daemon ends."""
+    """Serve the web UI and Dagster on a port, until interrupted or until Dagster's daemon exits."""
     share_history_files()
     token = os.environ.pop(TOKEN_VARIABLE, "")
     workspace: Future[Any] = Future()
@@ -50,7 +53,8 @@ def main(port: int) -> None:
         ) as site,
     ):
         pages = Guard(create_app(site))
-        # A port of its own: through a proxy or a tunnel, visitors would seem to come from this machine.
+        # The shared UI has its own port, because visitors who come through a proxy or a tunnel would seem to
+        # come from this machine.
         shared = Guard(create_app(replace(site, read_only=True)), token) if token else None
         addresses = [(LOOPBACK, port), *([("0.0.0.0", port + 1)] if token else [])]
 
@@ -65,19 +69,20 @@ def main(port: int) -> None:
 
         try:
             with _serving(app, addresses), _dagster(instance) as (context, daemon):
-                # Only now: it takes a second, for which the first pages would wait.
+                # This import takes a second, so it comes after the web UI has started to serve.
                 from dagster_webserver.app import create_app_from_workspace_process_context
 
                 workspace.set_result(context)
                 dagster.set_result(Guard(create_app_from_workspace_process_context(context, DAGSTER)))
                 daemon.process.wait()
         finally:
-            workspace.cancel()  # or a page that waits for it would keep this process alive
+            # Otherwise a request that waits for the workspace would keep this process alive.
+            workspace.cancel()
 
 
 @contextmanager
 def _serving(app: ASGIApp, addresses: list[tuple[str, int]]) -> Iterator[None]:
-    """Answer requests in another thread, until the block ends."""
+    """Serve the application on the given addresses in a background thread, until the block ends."""
     server = uvicorn.Server(
         uvicorn.Config(app, lifespan="off", log_level="warning", timeout_graceful_shutdown=2)
     )
@@ -93,11 +98,11 @@ def _serving(app: ASGIApp, addresses: list[tuple[str, int]]) -> Iterator[None]:
 
 @contextmanager
 def _dagster(instance: dg.DagsterInstance) -> Iterator[tuple[Any, Child]]:
-    """The workspace of our definitions, and Dagster's daemon, which shares it."""
+    """Start Dagster's code server and daemon, and yield the workspace context and the daemon's process."""
     file = Path(instance.root_directory, "up-workspace.yaml")
     with (
         code_server(instance, _MODULE, LOCATION, file) as workspace,
-        # With our input, which is the home's lock, and our log.
+        # The daemon inherits our stdin, which holds the home's lock, and writes to our log.
         closing(Child(daemon_command(file), stdin=None, stdout=None, stderr=None)) as daemon,
     ):
         yield workspace, daemon

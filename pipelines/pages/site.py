@@ -1,4 +1,4 @@
-"""What every page has at hand, and how it becomes HTML."""
+"""Define `Site`, the state that all routes of the web UI share, and set up the HTML templates."""
 
 from __future__ import annotations
 
@@ -22,18 +22,18 @@ DAGSTER = "/dagster"
 
 @dataclass(frozen=True)
 class Site:
-    """The pages of one home."""
+    """The shared state of one home's web UI: its snapshot cache, catalogue reader, recounts and commands."""
 
     home: Home
     catalogues: Catalogues
     recounts: Recounts
     commands: Commands
     reload: Callable[[], None]
-    """Makes Dagster read the recipe again."""
+    """The callback that makes Dagster reload its code location, and with it the recipe."""
     read_only: bool = False
 
     def page(self, template: str, status: int = 200, **values: Any) -> HTMLResponse:
-        """Fill a template; it escapes every value."""
+        """Render a template as an HTML response. All values are HTML-escaped."""
         return HTMLResponse(_TEMPLATES.get_template(f"{template}.html").render(site=self, **values), status)
 
 
@@ -46,13 +46,13 @@ Here = Annotated[Site, Depends(_site)]
 
 
 def link(path: str, /, **query: Any) -> str:
-    """An address on this server; empty values are left out."""
+    """Build a URL on this server from a path and query parameters, leaving out empty values."""
     given = urlencode({name: value for name, value in query.items() if value not in (None, "")}, doseq=True)
     return quote(path) + (f"?{given}" if given else "")
 
 
 def _readable(value: Any) -> str:
-    """A value for people: `12,345`, `0.1235`, `64, 64`."""
+    """Format a number, list or dict for display, such as `12,345`, `0.1235` or `64, 64`."""
     if isinstance(value, list):
         return ", ".join(map(_readable, value))
     if isinstance(value, dict):

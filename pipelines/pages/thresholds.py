@@ -1,4 +1,6 @@
-"""Thresholds: what other limits would drop or bring back, counted from the stored measures.
+"""Serve the Thresholds page, which previews the records that new filter thresholds would reject or keep.
+
+The preview is computed from the measures that are stored in the catalogues.
 
 Shapes: N records of a stage.
 """
@@ -37,10 +39,10 @@ from nextscale.pipelines.pages.site import Here, Site, link
 from nextscale.pipelines.workspace.home import Workspace, resume
 
 STOPS = 80
-"""Of a slider; the number beside it takes any value."""
+"""The approximate number of positions on a threshold's slider. The field beside it accepts any value."""
 
 EXAMPLES, EXAMPLE_DROPS = 12, 3
-"""How many records are shown of those that go or come back, and from how many drops at most."""
+"""The maximum number of newly rejected or newly kept records shown, and of drops that they come from."""
 
 Floats = npt.NDArray[np.float64]
 Mask = npt.NDArray[np.bool_]
@@ -51,17 +53,18 @@ _measuring = threading.Lock()
 
 @dataclass(frozen=True)
 class Limits:
-    """The rules of a stage, and the path of their section in a recipe."""
+    """The threshold rules of a filtering stage, and the path of the recipe section that sets their limits."""
 
     rules: tuple[Rule, ...]
     path: tuple[str, ...]
     metadata: Mapping[str, Any] = field(default_factory=dict, compare=False)
-    """Of an output: it says what `auto` stands for."""
+    """The manifest metadata of one of the stage's outputs, which gives the values of `auto` limits."""
     scores: tuple[str, ...] = ()
-    """The plug-ins' scores that have rules here; their limits are below the family's `scores`."""
+    """The names of the plug-in scores that this stage filters by. Their limits are in the family's `scores`.
+    """
 
     def of(self, recipe: Recipe) -> Section:
-        """The section, with numbers for its limits."""
+        """Return the stage's section of a recipe, with `auto` limits resolved and score limits added."""
         section: Section = reduce(getattr, self.path, recipe)
         scores = getattr(recipe.curation, self.path[1]).scores
         return _with_bounds(
@@ -69,13 +72,13 @@ class Limits:
         )
 
     def path_of(self, rule: Rule) -> tuple[str, ...]:
-        """Where a rule's limit is in a recipe."""
+        """Return the path of keys under which a recipe sets a rule's limit."""
         if rule.reason in self.scores:
             return (*self.path[:2], "scores", rule.reason, rule.setting[:3])
         return (*self.path, rule.setting)
 
     def piece(self, before: Section, after: Section) -> dict[str, Any]:
-        """The limits that differ, as a part of a recipe."""
+        """Return the limits that differ between two sections, as a nested dict to paste into a recipe."""
         found: dict[str, Any] = {}
         paths = {rule.setting: self.path_of(rule) for rule in self.rules}
         for setting, value in after:
@@ -85,10 +88,10 @@ class Limits:
         return found
 
     def change(self, recipe: Recipe, typed: Mapping[str, str]) -> Recipe:
-        """The recipe with the limits in a form; an empty field means no limit.
+        """Return the recipe with the limits from a submitted form. An empty field means no limit.
 
         Raises:
-            UserError: the recipe does not allow one.
+            UserError: a limit is not valid.
         """
         values = recipe.model_dump(mode="json")
         for rule in (rule for rule in self.rules if rule.setting in typed):
@@ -104,7 +107,10 @@ class Limits:
 
 
 def limits_of(stage: Stage) -> Limits | None:
-    """None unless a stage has rules over stored measures; those that judge a model's answers have not."""
+    """Return a stage's adjustable thresholds, or None if it has no rules over stored measures or no output.
+
+    Stages that judge a model's answers have no such rules.
+    """
     for check in stage.asset.checks:
         if isinstance(check, ThresholdCheck) and stage.family == stage.asset.family and stage.outputs:
             path = tuple(filter(None, ("curation", stage.family, check.section)))
@@ -117,18 +123,21 @@ def limits_of(stage: Stage) -> Limits | None:
 
 @dataclass(frozen=True)
 class Measured:
-    """The records of some outputs, as their rules see them."""
+    """The stored measures of all records in some outputs, as one array for each threshold rule."""
 
     outputs: tuple[Made, ...]
     values: dict[Rule, Floats]
     rejected_N: Mask
-    """By a rule, in the last run."""
+    """Whether a threshold rule rejected each record in the last run."""
     output_N: npt.NDArray[np.int32]
     row_N: npt.NDArray[np.int32]
-    """Where each record is: the number of its output, and its row in the catalogue."""
+    """Each record's row in its catalogue. `output_N` has the index of the output with that catalogue."""
 
     def judge(self, limits: Section) -> tuple[Counter[str], Mask]:
-        """How many records each reason rejects, and which. As in a run, the first broken rule counts."""
+        """Apply the limits, and return the number of rejections by reason and the mask of rejected records.
+
+        As in a real run, a record is counted under the first rule that it breaks.
+        """
         counts, rejected_N = Counter[str](), np.zeros_like(self.rejected_N)
         for rule, values_N in self.values.items():
             limit = getattr(limits, rule.setting)
@@ -138,7 +147,7 @@ class Measured:
         return counts, rejected_N
 
     def examples(self, catalogues: Catalogues, chosen_N: Mask) -> list[Record]:
-        """Some of the chosen records, evenly spread over a drop."""
+        """Return up to `EXAMPLES` of the records in a mask, evenly spaced within the first drops."""
         outputs, rows = self.output_N[chosen_N], self.row_N[chosen_N]
         records: list[Record] = []
         for number in np.flatnonzero(np.bincount(outputs))[:EXAMPLE_DROPS]:
@@ -152,25 +161,26 @@ class Measured:
 
 @dataclass(frozen=True)
 class Slider:
-    """A limit, the values at which its slider stops, and the histogram between these."""
+    """The data for a threshold's slider: its current limit, its positions, and a histogram of values."""
 
     rule: Rule
     limit: float | None
     whole: bool
     stops: list[float]
     heights: list[float]
-    """0 to 1, by the logarithm: the few records in the tails are what a limit is about."""
+    """The heights of the histogram's bars from 0 to 1, on a log scale so that the tails are visible."""
 
 
 def slider(rule: Rule, values_N: Floats, limits: Section) -> Slider:
-    """A slider that reaches from keeping every record to keeping almost none."""
+    """Build the slider and histogram for a rule, covering the full range of the records' values."""
     limit, info = getattr(limits, rule.setting), type(limits).model_fields[rule.setting]
     whole = int in (info.annotation, *get_args(info.annotation))
     finite_N = values_N[np.isfinite(values_N)]
     low, high = (finite_N.min(), finite_N.max()) if len(finite_N) else (0.0, 1.0)
     if low == high:
         return Slider(rule, limit, whole, [float(low)], [])
-    # Measures such as sharpness span decades, and their limits are near the low end.
+    # Measures such as sharpness span orders of magnitude and have their limits near the low end, so skewed
+    # values get denser positions there.
     middle = np.median(finite_N[:: 1 + len(finite_N) // 10_000]) if len(finite_N) else high
     power = 3 if middle - low < (high - low) / 5 else 1
     spread = low + (high - low) * np.linspace(0, 1, STOPS) ** power
@@ -183,7 +193,7 @@ def slider(rule: Rule, values_N: Floats, limits: Section) -> Slider:
 
 @routes.get("")
 def first_stage(site: Here) -> Response:
-    """Go to the first stage with thresholds."""
+    """Redirect to the Thresholds page of the first stage that has thresholds."""
     for stage in filter(limits_of, site.home.look().stages.values()):
         return RedirectResponse(link(f"/thresholds/{stage.key}"))
     return site.page(
@@ -193,7 +203,7 @@ def first_stage(site: Here) -> Response:
 
 @routes.get("/{family}/{name}")
 def page(site: Here, family: str, name: str, drop: str = "", saved: bool = False) -> Response:
-    """The sliders of a stage."""
+    """Render the Thresholds page of a stage, with a slider for each limit."""
     home, stage, limits = _find(site, family, name)
     measured, section = _measured(site, stage.chosen(drop), limits), limits.of(home.project.recipe)
     rules = {rule.setting: rule for rule in limits.rules}
@@ -215,7 +225,7 @@ def page(site: Here, family: str, name: str, drop: str = "", saved: bool = False
 
 @routes.get("/{family}/{name}/outcome")
 def outcome(request: Request, site: Here, family: str, name: str, drop: str = "") -> Response:
-    """What the limits in the query would reject, against the last run."""
+    """Render the records that the query's limits would newly reject or keep, compared to the last run."""
     home, stage, limits = _find(site, family, name)
     before = limits.of(home.project.recipe)
     after = limits.of(limits.change(home.project.recipe, request.query_params))
@@ -240,7 +250,10 @@ def outcome(request: Request, site: Here, family: str, name: str, drop: str = ""
 
 @routes.get("/{family}/{name}/recount")
 def recount(request: Request, site: Here, family: str, name: str, drop: str = "") -> Response:
-    """What depends on the records that pass; the page asks until it is known."""
+    """Render the duplicate and quota counts under the limits in the query, or the progress of counting.
+
+    The page polls this route until the counts are known.
+    """
     home, stage, limits = _find(site, family, name)
     if not stage.asset.only_decides:
         raise HTTPException(404, f"{stage.key} writes documents, so its counts cannot be previewed.")
@@ -262,13 +275,14 @@ async def _form(request: Request) -> dict[str, str]:
 
 @routes.post("/{family}/{name}")
 def save(site: Here, family: str, name: str, form: Annotated[dict[str, str], Depends(_form)]) -> Response:
-    """Store the limits that were moved in the home's recipe, and curate the family again if asked to."""
+    """Save the changed limits in the home's recipe, and rerun the family's curation if the form asks to."""
     _, stage, limits = _find(site, family, name)
-    site.commands.require_idle()  # it would write its own recipe back
-    # Limits that were not moved may have been changed by someone else since the page was loaded.
+    site.commands.require_idle()  # A running command would overwrite the recipe with its own.
+    # Save only the limits that the user moved: someone else may have changed the others since the page was
+    # loaded.
     moved = {setting: value for setting, value in form.items() if value != form.get(f"was_{setting}")}
     Workspace(site.home.uri, limits.change(resume(site.home.uri).recipe, moved)).keep_recipe()
-    site.home.look()  # which renews Dagster's copy of a remote recipe
+    site.home.look()  # This refreshes Dagster's local copy of a remote recipe.
     site.reload()
     if "run" in form:
         site.commands.start("run", "--select", f"{family}/*")
@@ -286,7 +300,7 @@ def _find(site: Site, family: str, name: str) -> tuple[Snapshot, Stage, Limits]:
 
 def _measured(site: Site, outputs: tuple[Made, ...], limits: Limits) -> Measured:
     home, family = site.home.last_look(), limits.path[1]
-    with _measuring:  # or several requests would each read the same
+    with _measuring:  # Without the lock, concurrent requests would each read the same catalogues.
         try:
             stored = (home.stages[score_key(family, name)].outputs for name in limits.scores)
             scores = tuple(tuple(one[made.partition] for made in outputs) for one in stored)
@@ -305,7 +319,11 @@ def _measure(
     rules: tuple[Rule, ...],
     scores: tuple[tuple[Made, ...], ...] = (),
 ) -> Measured:
-    """`scores` has the outputs of each score: one without a limit is not in the stage's own catalogue."""
+    """Read the values that each rule tests from the catalogues of the outputs.
+
+    `scores` has the outputs of each plug-in score, because a score without a limit is not in the stage's own
+    catalogue.
+    """
     reasons = pa.array([rule.reason for rule in rules])
     parts = [[np.empty(0, kind) for kind in (bool, np.int32, np.int32, *[float] * len(rules))]]
     for number, made in enumerate(outputs):
@@ -313,7 +331,8 @@ def _measure(
         for batch in pq.ParquetFile(catalogues.local(made)).iter_batches(16_384, use_threads=False):
             rows = np.arange(start, start := start + len(batch), dtype=np.int32)
             table = pa.table(batch).append_column("row", pa.array(rows))
-            if "stage" in table.column_names:  # it also lists what earlier stages rejected
+            # The catalogue also lists records that earlier stages rejected.
+            if "stage" in table.column_names:
                 table = table.filter(pc.equal(table["stage"], made.asset.key.rpartition("/")[2]))
             for score in own:
                 name, rows_there = score.column_names[1], pc.index_in(table["source"], score["source"])
@@ -321,7 +340,7 @@ def _measure(
                 table = table.append_column(name, score[name].take(rows_there))
             places = [np.full(len(table), number, np.int32), table["row"].to_numpy()]
             rejected = pc.is_in(table["reason"], reasons).to_numpy()
-            # Copies: Arrow cannot give back a block of memory while a view into it lives.
+            # Copy the arrays, because Arrow cannot free a block of memory while a view into it exists.
             parts.append([one.copy() for one in (rejected, *places, *(rule.values(table) for rule in rules))])
         pa.default_memory_pool().release_unused()
     rejected_N, output_N, row_N, *values = map(np.concatenate, zip(*parts, strict=True))

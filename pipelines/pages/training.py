@@ -1,4 +1,7 @@
-"""Training: all trainings of a home, the page of each, and the metrics and samples of the current recipe."""
+"""Serve the Training page, with all of a home's trainings and the current recipe's metrics and samples.
+
+This module also serves the detail page of each training.
+"""
 
 from __future__ import annotations
 
@@ -27,18 +30,18 @@ from nextscale.pipelines.workspace.stored_model import StoredModel
 from nextscale.pipelines.workspace.variants import differences
 
 PAGE = 24
-"""Prompts on a page."""
+"""The number of prompts on one page of the table of samples."""
 
 _TITLES = ("loss", "held-out loss")
 _COLUMNS = 6
-"""Settings that the table of trainings shows at most."""
+"""The maximum number of settings that the table of trainings shows as columns."""
 
 routes = APIRouter()
 
 
 @routes.get("/training")
 def training(site: Here, page: Annotated[int, Query(ge=1)] = 1, stage: str = "") -> Response:
-    """The table, the form of a stage, and for each prompt its first image at each evaluated step."""
+    """Render the Training page: all trainings, a stage's launch form, metrics, and samples by step."""
     home = site.home.look()
     names = home.project.recipe.trainings
     strips: dict[str, dict[tuple[str, int | None], Any]] = defaultdict(dict)
@@ -48,7 +51,8 @@ def training(site: Here, page: Annotated[int, Query(ge=1)] = 1, stage: str = "")
             columns = ["prompt", "step", "sample", "passed", "path"]
             for row in read_table(storage.join(made.folder, "data/scores.parquet"), columns).to_pylist():
                 if row["sample"] == 0:
-                    step = name, row.get("step")  # release 0.1.0 evaluated only the end
+                    # Release 0.1.0 evaluated only the final model, and has no `step`.
+                    step = name, row.get("step")
                     steps[step] = None
                     picture = address("file", made, path=row["path"])
                     strips[row["prompt"]].setdefault(step, (picture, row["passed"]))
@@ -72,15 +76,18 @@ def training(site: Here, page: Annotated[int, Query(ge=1)] = 1, stage: str = "")
 
 @routes.get("/training/all")
 def trainings(site: Here, seen: str = "", recipe: str = "") -> Response:
-    """What runs, and the table. The page keeps asking, and says what it has `seen` of which recipe."""
+    """Render the fragment with the running trainings and the table of all trainings, which the page polls.
+
+    The response is a 204 if the version `seen` is current, and reloads the page if the `recipe` has changed.
+    """
     found = _trainings(site, site.home.look())
-    if recipe not in ("", found["recipe"]):  # or its form would still have the earlier values
+    if recipe not in ("", found["recipe"]):  # Reload, or the launch form would keep the old recipe's values.
         return Response(headers={"HX-Refresh": "true"})
     if seen == found["version"]:
         return Response(status_code=204)
     response = site.page("trainings", **found)
     if not found["running"] and (found["told"] is None or found["told"].code is not None):
-        response.headers["HX-Trigger"] = "idle"  # what the form would build may exist now
+        response.headers["HX-Trigger"] = "idle"  # Refresh the launch preview: its assets may exist by now.
     return response
 
 
@@ -123,7 +130,7 @@ def _row(model: StoredModel) -> dict[str, Any]:
 
 @lru_cache(1024)
 def _final_losses(folder: str, _content: str) -> list[float | None]:
-    """As a comparison has them."""
+    """Return a finished training's final loss and held-out loss, computed as in a comparison."""
     curves = Watched(folder).curves
     ends = ends_of(
         {title: curves[name] for name, title in zip(CURVES, _TITLES, strict=True) if name in curves}
@@ -139,7 +146,7 @@ def _state(model: StoredModel, watched: Watched) -> str:
 
 @routes.get("/training/model")
 def model(site: Here, name: str) -> Response:
-    """A training with its curves, samples and checkpoints."""
+    """Render the detail page of a training, with its loss curves, samples and checkpoints."""
     found = find_model(
         Workspace(site.home.uri, site.home.look().project.recipe), name.partition("@")[0], False
     )
@@ -155,7 +162,7 @@ def model(site: Here, name: str) -> Response:
 
 
 def _metrics(home: Snapshot) -> list[dict[str, Any]]:
-    """The table and the sheets of each training that was measured."""
+    """Return the table of generation metrics and the image URLs of each stage that was evaluated."""
     recipe = home.project.recipe
     found = {name: home.find(f"evaluation/{name}/metrics", None) for name in recipe.trainings}
     return [
@@ -172,5 +179,5 @@ def _metrics(home: Snapshot) -> list[dict[str, Any]]:
 
 @routes.post("/curves")
 def curves(site: Here) -> Response:
-    """Go to TensorBoard."""
+    """Start TensorBoard if necessary, and redirect to it."""
     return RedirectResponse(site.commands.tensorboard(), 303)

@@ -1,4 +1,4 @@
-"""Compare: the ablations of a recipe, or any stored models, side by side with their curves and samples."""
+"""Serve the Compare page, which shows a recipe's variants, or any stored models, side by side."""
 
 from __future__ import annotations
 
@@ -23,8 +23,9 @@ routes = APIRouter()
 
 @routes.get("/variants")
 def variants(site: Here, models: Models = ()) -> Response:
-    """What differs, the final metrics, the curves of each training, and samples."""
-    site.home.look().comparisons.pop(models, None)  # a running training has new curves
+    """Render the Compare page, with the differing settings, final metrics, training curves and samples."""
+    # Drop the cached comparison, because a running training has new curves.
+    site.home.look().comparisons.pop(models, None)
     found = _comparison(site, models)
     prompts = (
         list(dict.fromkeys(prompt for some in found.samples.values() for prompt in some)) if found else []
@@ -36,8 +37,8 @@ def variants(site: Here, models: Models = ()) -> Response:
 
 @routes.get("/variants/curve")
 def curve(site: Here, asset: str, name: str, models: Models = ()) -> Response:
-    """One curve of a training, for all variants."""
-    # Not when the server starts: it loads matplotlib.
+    """Render a PNG chart of one training curve, such as the loss, for all compared variants."""
+    # This import loads matplotlib, which would slow down the server's start.
     from nextscale.jobs.charts.bands import band_chart
 
     found = _comparison(site, models)
@@ -50,7 +51,7 @@ def curve(site: Here, asset: str, name: str, models: Models = ()) -> Response:
 
 @routes.get("/variants/sample")
 def sample(site: Here, variant: str, number: Annotated[int, Query(ge=0)], models: Models = ()) -> Response:
-    """An image that a variant's model generated."""
+    """Return the sample image with the index `number` that a variant's model generated."""
     found = _comparison(site, models)
     uris = list(found.samples.get(variant, {}).values()) if found else []
     if number >= len(uris):
@@ -59,7 +60,10 @@ def sample(site: Here, variant: str, number: Annotated[int, Query(ge=0)], models
 
 
 def _comparison(site: Site, models: tuple[str, ...]) -> Comparison | None:
-    """None if the home has nothing to compare. It is kept for the page's images."""
+    """Return the comparison of the named models or the recipe's variants, or None if there is none.
+
+    The result is cached in the snapshot, for the page's image requests.
+    """
     home = site.home.last_look()
     if home.project.recipe.has_several_runs and not models:
         return home.comparison

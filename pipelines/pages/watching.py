@@ -1,4 +1,4 @@
-"""One training as it stands, finished or not: its progress, its curves and its samples."""
+"""Read and serve the progress, loss curves and samples of one training, whether finished or not."""
 
 from __future__ import annotations
 
@@ -17,35 +17,35 @@ from nextscale.pipelines.pages.site import Here, link
 _STEPS_SHOWN = 6
 
 Run = Annotated[str, Query(pattern=r"^[^.].*/[0-9a-f]{16}$")]
-"""The folder of a training, below the home's `checkpoints/`."""
+"""A query parameter that identifies a training by its folder, relative to the home's `checkpoints/`."""
 
 routes = APIRouter(prefix="/training")
 
 
 @dataclass(frozen=True)
 class Watched:
-    """The training in a folder, at one moment."""
+    """A snapshot of the training in an output folder: its progress, loss curves and latest samples."""
 
     folder: str
 
     @property
     def run(self) -> str:
-        """What addresses call it."""
+        """The training's identifier in URLs: its folder, relative to the home's `checkpoints/`."""
         return self.folder.rpartition("/checkpoints/")[2]
 
     @property
     def name(self) -> str:
-        """What commands call it."""
+        """The training's name on the command line: `<stage>/<fingerprint>`."""
         return name_of(self.folder)
 
     @cached_property
     def standing(self) -> Standing | None:
-        """None if it has finished or never began."""
+        """The progress of the training, or None if it has finished or never began."""
         return None if storage.exists(storage.join(self.folder, METRICS)) else read_standing(self.folder)
 
     @cached_property
     def curves(self) -> dict[str, dict[int, float]]:
-        """The loss and the held-out loss by step, as far as they were measured."""
+        """The training loss and the held-out loss by step, as far as they were measured."""
         if self.standing and self.standing.running and (progress := read_progress(self.folder)):
             return progress.curves
         table = measurements(self.folder)
@@ -61,18 +61,18 @@ class Watched:
         return {name: curve for name, curve in found.items() if curve}
 
     def latest(self, name: str) -> float | None:
-        """The last value of a curve."""
+        """Return the latest value of the named loss curve, or None if it has no values."""
         return next(reversed(self.curves.get(name, {}).values()), None)
 
     @property
     def chart(self) -> str | None:
-        """The address of its curves, which changes with them."""
+        """The URL of the training's loss chart, which changes with every new step, or None without losses."""
         steps = self.curves.get("loss")
         return link("/training/curve", run=self.run, at=max(steps)) if steps else None
 
     @cached_property
     def samples(self) -> dict[str, dict[int, str]]:
-        """The addresses of its latest samples, by prompt and step."""
+        """The URLs of the training's latest sample images, by prompt and step."""
         found: dict[str, dict[int, str]] = {}
         for step in sampled_steps(self.folder)[-_STEPS_SHOWN:]:
             for number, prompt in enumerate(samples_at(self.folder, step)):
@@ -83,7 +83,7 @@ class Watched:
 
 
 def folder_of(site: Here, run: str) -> str:
-    """Of a training that an address names; an HTTP error if that leads out of the home's checkpoints."""
+    """Return the folder of the training that a URL names. Raise HTTP 404 if it is outside `checkpoints/`."""
     try:
         return storage.join(site.home.uri, "checkpoints", run)
     except ValueError as error:
@@ -92,8 +92,9 @@ def folder_of(site: Here, run: str) -> str:
 
 @routes.get("/curve")
 def curve(site: Here, run: Run) -> Response:
-    """The losses of a training."""
-    from nextscale.jobs.charts.bands import band_chart  # not when the server starts: it loads matplotlib
+    """Render a training's loss and held-out loss as a PNG chart."""
+    # This import loads matplotlib, which would slow down the server's start.
+    from nextscale.jobs.charts.bands import band_chart
 
     watched = Watched(folder_of(site, run))
     if not watched.curves:
@@ -108,7 +109,7 @@ def curve(site: Here, run: Run) -> Response:
 
 @routes.get("/sample")
 def sample(site: Here, run: Run, step: int, number: Annotated[int, Query(ge=0)]) -> Response:
-    """An image that a training generated."""
+    """Return the sample image with the index `number` that a training generated at a step."""
     folder = folder_of(site, run)
     uris = list(samples_at(folder, step).values()) if step in sampled_steps(folder) else []
     if number >= len(uris):
