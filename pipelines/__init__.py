@@ -1,6 +1,16 @@
-"""Orchestration: Dagster definitions, recipes and the command line."""
+"""The top layer of nextscale: Dagster definitions, recipes, the command line, the Python API, the web UI.
 
-if __name__ == "pipelines":  # its name in 0.1.0, by which Python finds it if the checkout is on `sys.path`
+A *recipe* is the YAML config file of a project, and the shipped recipes are in `recipes/`. A *home* is the
+directory or bucket prefix that holds a project's outputs. A *drop* is a partition of the raw data.
+
+To follow a run, read `api/project.py` first, then `api/build.py`. To see what Dagster loads, read
+`build_definitions.py`, which collects the Dagster jobs, sensors and schedules from the modules beside it.
+`cli/` is the command line, `pages/` is the web UI, and `datasets/` exports curated data. All of them open a
+home through `workspace/`.
+"""
+
+# Release 0.1.0 used this name, and Python still finds the package under it if the checkout is on `sys.path`.
+if __name__ == "pipelines":
     import site
 
     site.addsitedir(f"{__path__[0]}/../src")

@@ -1,11 +1,13 @@
-"""Sensors and schedules. Only the search for new data is on by default; users turn on the rest.
+"""Define the Dagster sensors and the nightly schedule that keep a project's packs up to date.
 
-None of them starts a training: they report which trainings are needed, and continue once a user has run them.
-Each tick reloads the project, as runs do: the server is long-lived, and the recipe and the list of forgotten
-documents can change in the meantime.
+Only the sensor that discovers new data is on by default. No sensor or schedule starts a training: they report
+which trainings are needed, and continue once a user has run them.
 
-A tick fails if the recipe cannot be read or a source cannot be listed, so that alerts fire. It is skipped if
-a source is merely waiting for its first data.
+Each tick reloads the project, as runs do, because the server is long-lived and the recipe and the list of
+forgotten documents can change in the meantime.
+
+A tick fails if the recipe cannot be read or a source cannot be listed, so that alerts fire. A tick is skipped
+if a source is merely waiting for its first data.
 """
 
 from __future__ import annotations
@@ -29,21 +31,21 @@ from nextscale.pipelines.bring_up_to_date import NAME, run_config
 from nextscale.pipelines.in_op import failing_in_one_line
 
 Load = Callable[[], Project]
-"""Loads the project as it is now."""
+"""A function that loads the project afresh, with the current contents of its recipe."""
 
 DISCOVERY_SECONDS = 60
 PACKING_SECONDS = 60
 
 NIGHT = Nightly().cron
-"""When `nightly` runs by default, in UTC."""
+"""The default cron expression of the `nightly` schedule, in UTC."""
 
 ASKED = {"nextscale/asked_by": "pack_new_drops"}
 
-STATE_TAG = ".dagster/nextscale_state"  # the UI hides tags that begin so
-"""Tag of a requested run: the state of the recipe, drops and trained weights that it is for."""
+STATE_TAG = ".dagster/nextscale_state"  # The Dagster UI hides tags that start with `.dagster/`.
+"""The run tag that identifies the recipe, drops and trained weights for which a run was requested."""
 
 WHY_TAG = "nextscale/why"
-"""Tag of a requested run: what was missing or stale."""
+"""The run tag that says which outputs were missing or stale when a run was requested."""
 
 _NOT_OVER = [
     dg.DagsterRunStatus.NOT_STARTED,
@@ -55,7 +57,10 @@ _NOT_OVER = [
 
 
 def discovery(load: Load, namespace: Namespace = UNPREFIXED) -> dg.SensorDefinition:
-    """Look for new raw data once a minute. This only lists files; nothing is computed until a run starts."""
+    """Build the sensor that lists the sources once a minute and adds new drops as partitions.
+
+    The sensor only lists files. Nothing is computed until a run starts.
+    """
 
     @dg.sensor(
         name=namespace.name("discover"),
@@ -78,7 +83,7 @@ def discovery(load: Load, namespace: Namespace = UNPREFIXED) -> dg.SensorDefinit
 
 
 def packing(load: Load, job: dg.JobDefinition, namespace: Namespace = UNPREFIXED) -> dg.SensorDefinition:
-    """Request runs that curate, extract and pack new drops, as far as that needs no training."""
+    """Build the sensor that requests runs to curate, tokenise and pack new drops, but never to train."""
 
     @dg.sensor(
         name=namespace.name("pack_new_drops"),
@@ -107,7 +112,7 @@ def packing(load: Load, job: dg.JobDefinition, namespace: Namespace = UNPREFIXED
 def nightly(
     load: Load, job: dg.JobDefinition, namespace: Namespace = UNPREFIXED, times: Nightly | None = None
 ) -> dg.ScheduleDefinition:
-    """Update the packs at the given times, by default every night, as far as that needs no training."""
+    """Build the schedule that updates the packs at `times`, by default every night. It never trains."""
     times = times or Nightly()
 
     @dg.schedule(
@@ -140,7 +145,7 @@ def _skip_without_data(error: NoDataYetError) -> dg.SkipReason:
 def _answer(
     backlog: Backlog, reason: str | None, run_key: str | None = None, tags: Mapping[str, str] | None = None
 ) -> dg.RunRequest | dg.SkipReason:
-    """Request a run of everything that needs no training, or skip with the reason and the backlog."""
+    """Return a request to build the backlog's ready assets, or skip the tick if a `reason` is given."""
     if reason:
         return dg.SkipReason(f"{reason}. {backlog.words}".removesuffix(". "))
     return dg.RunRequest(
@@ -151,7 +156,7 @@ def _answer(
 
 
 def _why_not(project: Project, backlog: Backlog, instance: dg.DagsterInstance) -> str | None:
-    """The reason not to request a run now, if any."""
+    """Return the reason not to request a run now, or None if a run should be requested."""
     if not backlog.words:
         return "the packs contain every drop"
     if not backlog.ready:
@@ -169,7 +174,7 @@ def _why_not(project: Project, backlog: Backlog, instance: dg.DagsterInstance) -
 
 
 def _asked_before(backlog: Backlog, last: dg.DagsterRun | None) -> str | None:
-    """The reason why another run would achieve no more than the last requested one, if any."""
+    """Return the reason why a new run would achieve no more than the last requested run, or None."""
     if last is None or last.tags.get(STATE_TAG) != backlog.state:
         return None
     if not last.is_success:

@@ -1,7 +1,10 @@
-"""The Dagster job `bring_up_to_date`: `nextscale run` as one Dagster run, started by users and schedules.
+"""Define the Dagster job `bring_up_to_date`, which does the work of `nextscale run` from within Dagster.
 
-The run goes through the assets in its own process; each group of assets that it builds is a separate run.
-No postponed annotations here: Dagster reads the types of an op's arguments when the op is defined.
+Users, the packing sensor and the nightly schedule start it. Its run walks through the assets in its own
+process, and records each group of assets that it builds as a separate Dagster run.
+
+This module must not postpone annotations, because Dagster reads the types of an op's arguments when the op is
+defined.
 """
 
 from collections.abc import Iterator
@@ -25,11 +28,11 @@ from nextscale.pipelines.in_op import RunLog, failing_in_one_line
 NAME = "bring_up_to_date"
 
 ALONE = {"nextscale/alone": NAME}
-"""The `dagster.yaml` that we write allows only one run with this tag at a time."""
+"""The run tag that prevents concurrent runs of this job, through a limit in the generated `dagster.yaml`."""
 
 
 class BringUpToDate(dg.Config):
-    """What to build."""
+    """The run configuration of the job `bring_up_to_date`, which selects the assets to build."""
 
     selection: str = Field(
         default=PACKS,
@@ -49,10 +52,11 @@ class BringUpToDate(dg.Config):
 
 
 def bring_up_to_date(project: Project) -> dg.JobDefinition:
-    """The Dagster job for a project."""
+    """Build the Dagster job that discovers new drops and then builds the missing or stale selected assets."""
     names = project.namespace
 
-    # A run holds the pools of all its steps: with one step in each pool, no other heavy run can start.
+    # A run holds the concurrency pools of all its steps. With one step in each pool, no other heavy run can
+    # start.
     @dg.op(
         name=names.name("look"),
         pool=names.pool(GPU),
@@ -76,7 +80,7 @@ def bring_up_to_date(project: Project) -> dg.JobDefinition:
         results = []
         with failing_in_one_line():
             assets = job_assets(project.recipe)
-            select(assets, config.selection, "selection")  # for an error that names this field
+            select(assets, config.selection, "selection")  # Validate here, so that an error names this field.
             again = select(assets, config.rebuild, "rebuild") if config.rebuild else []
             watched = replace(watched, rebuild=frozenset(asset.key for asset in again))
             for result in _build_selection(watched, context, config):
@@ -98,21 +102,22 @@ def bring_up_to_date(project: Project) -> dg.JobDefinition:
         description="Build the selected assets if missing or stale; by default, the packs and their inputs.",
     )
     def job() -> None:
-        # Ops need names of their own in a code location; a run's configuration is the same under any prefix.
+        # Op names must be unique in a code location, so they have the namespace's prefix. The aliases keep
+        # the run configuration the same under any prefix.
         make.alias("make")(look.alias("look")())
 
     return job
 
 
 def run_config(selection: str, *, refresh_selection: bool = False) -> dg.RunConfig:
-    """The run configuration for a selection."""
+    """Build the run configuration that makes the job `bring_up_to_date` build the selected assets."""
     return dg.RunConfig(ops={"make": BringUpToDate(selection=selection, refresh_selection=refresh_selection)})
 
 
 def _build_selection(
     project: Project, context: dg.OpExecutionContext, config: BringUpToDate
 ) -> Iterator[StageResult]:
-    """Build the configured selection, or the backlog of the listings that `look` has just published."""
+    """Build the configured selection or, with `refresh_selection`, the backlog that `look` just found."""
     selection = config.selection
     if config.refresh_selection:
         project = pin_listings(project)

@@ -1,4 +1,4 @@
-"""A recipe's assets, Dagster jobs over them, sensors and schedules."""
+"""Collect a recipe's assets, Dagster jobs, sensors and schedules into one `Definitions` object."""
 
 from __future__ import annotations
 
@@ -12,11 +12,13 @@ from nextscale.pipelines.jobs import asset_jobs
 
 
 def build_definitions(load: Load) -> dg.Definitions:
-    """Dagster's definitions of a project. They set no executor, resource or logger for other jobs.
+    """Build the Dagster definitions of a project: its assets, jobs, sensors and schedule.
+
+    They set no global executor, resource or logger, so they can be merged with other definitions.
 
     Args:
-        load: loads the project: once for the assets and Dagster jobs, and again at each tick of a sensor or
-            schedule.
+        load: a function that loads the project. It is called once for the assets and Dagster jobs, and again
+            at each tick of a sensor or schedule.
     """
     project = load()
     names, update = project.namespace, bring_up_to_date(project)

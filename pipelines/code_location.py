@@ -1,6 +1,7 @@
-"""What a Dagster loads that serves nothing else, such as that of `nextscale up`.
+"""The Dagster code location for a deployment that runs only this project, such as that of `nextscale up`.
 
-Here the runs that *Materialize* starts can have our executor too, so that their steps share one local Ray.
+Unlike `definitions.py`, it sets the default executor. The steps of a run that is started with the
+*Materialize* button then share one local Ray instance too.
 """
 
 from __future__ import annotations

@@ -1,6 +1,9 @@
-"""The Dagster job `compare_packers`: simulate every packer on a stage's token columns. No pack is written.
+"""Define the Dagster job `compare_packers`, which simulates every packing algorithm on a stage's documents.
 
-No postponed annotations here: Dagster reads the types of an op's arguments when the op is defined.
+The simulation reads only the documents' lengths and costs, and writes no packs.
+
+This module must not postpone annotations, because Dagster reads the types of an op's arguments when the op is
+defined.
 """
 
 from collections.abc import Mapping
@@ -29,12 +32,14 @@ COLUMNS = {
     "packs_over_bound": "packs / fewest possible within both limits",
     "family_std": "std of a family's share",
 }
-"""Columns of the table, with their headers."""
+"""The header of each column of the results table, by metric name."""
 
 
 class ComparePackers(dg.Config):
-    """What to simulate. Null fields are taken from the recipe. All packers get the same documents, each once,
-    without those over the compute budget."""
+    """The settings of the packing simulation. Null fields are taken from the recipe.
+
+    All packers get the same documents, each once. Documents over the compute budget are left out.
+    """
 
     stage: str | None = Field(
         default=None, description="The training stage to simulate; null means the last one."
@@ -59,9 +64,9 @@ class ComparePackers(dg.Config):
 
 
 def compare_packers(project: Project) -> dg.JobDefinition:
-    """The Dagster job for a project."""
+    """Build the Dagster job that simulates every packing algorithm on a stage and reports a comparison."""
     names = project.namespace
-    # The schema that Dagster would derive from the class refuses numbers such as `5e-1`.
+    # The schema that Dagster would derive from the class rejects numbers such as `5e-1`.
     fields = {
         key: dg.Field(config_type(field.annotation), default_value=None, description=field.description)
         for key, field in ComparePackers.model_fields.items()
@@ -103,7 +108,7 @@ def compare_packers(project: Project) -> dg.JobDefinition:
 
 
 def _table(packers: Mapping[str, Mapping[str, float]]) -> dg.MarkdownMetadataValue:
-    """One row per packer."""
+    """Format the simulation's metrics as a Markdown table with one row per packer."""
     rows = [["packer", *COLUMNS.values()], ["---"] * (len(COLUMNS) + 1)]
     for name, figures in packers.items():
         rows.append([name.replace("_", " "), *(f"{figures[column]:.4g}" for column in COLUMNS)])

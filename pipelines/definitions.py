@@ -1,6 +1,6 @@
-"""The Dagster definitions of the project in NEXTSCALE_HOME and NEXTSCALE_RECIPE.
+"""Expose `defs`, the Dagster definitions of the project that NEXTSCALE_HOME and NEXTSCALE_RECIPE name.
 
-Importing this loads no torch, ray or cv2.
+Importing this module does not import torch, ray or cv2.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Run our code inside a Dagster op: progress becomes log lines, and user errors become one line."""
+"""Helpers for code that runs inside a Dagster op: log its progress, and report user errors in one line."""
 
 from __future__ import annotations
 
@@ -12,11 +12,11 @@ from nextscale.infra.errors import UserError
 from nextscale.infra.reporter import SilentReporter
 
 SECONDS = 10.0
-"""Interval between two progress lines of one job."""
+"""The minimum time in seconds between two progress lines of one job."""
 
 
 class RunLog(SilentReporter):
-    """Reports a job's progress to the log of a Dagster run; figures and pictures are shown elsewhere."""
+    """A reporter that writes a job's progress to the log of a Dagster run, and ignores metrics and images."""
 
     def __init__(self, log: dg.DagsterLogManager, name: str) -> None:
         self._log = log
@@ -37,7 +37,7 @@ class RunLog(SilentReporter):
 
 @contextmanager
 def failing_in_one_line() -> Iterator[None]:
-    """Fail the run with the message of a `UserError`, without retries.
+    """Convert a `UserError` in the block into a Dagster failure with the same message and no retries.
 
     Raises:
         dg.Failure: in place of the `UserError`.

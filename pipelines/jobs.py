@@ -1,4 +1,4 @@
-"""Dagster jobs over assets, to be started by hand."""
+"""Define the Dagster jobs that materialise groups of assets, for users to start by hand."""
 
 from __future__ import annotations
 
@@ -33,7 +33,10 @@ _STAGE = (
 
 
 def asset_jobs(project: Project) -> list[dg.UnresolvedAssetJobDefinition]:
-    """Dagster jobs for the curation and tokens of one drop, to combine all drops, and for the trainings."""
+    """Build one Dagster job for each group of assets, such as the curation of a drop or a training stage.
+
+    The list also has a job that only packs for each stage, and the deprecated jobs of earlier releases.
+    """
     groups, names = grouped(job_assets(project.recipe)), project.namespace
     jobs = [_job(names, name, assets, _describe(name, assets)) for name, assets in groups.items()]
     for name, assets in groups.items():

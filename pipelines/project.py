@@ -19,10 +19,10 @@ DEMO_RECIPE = str(Path(__file__).parent / "recipes" / "demo.yaml")
 
 
 def load_recipe(path: str | None = None, overrides: list[str] | None = None) -> Recipe:
-    """Load a recipe: the given file, else NEXTSCALE_RECIPE, else the shipped demo.
+    """Load the recipe at `path`, else the one that NEXTSCALE_RECIPE names, else the shipped demo recipe.
 
     Raises:
-        UserError: the file cannot be read or is invalid; the message names the file and line.
+        UserError: the file cannot be read or is invalid. The message names the file and line.
     """
     chosen = path or os.environ.get(RECIPE_VARIABLE) or DEMO_RECIPE
     recipe = load_yaml_model(Recipe, chosen, overrides)
@@ -32,13 +32,13 @@ def load_recipe(path: str | None = None, overrides: list[str] | None = None) -> 
 
 
 def _is_stored(path: str) -> bool:
-    """Whether a file is the home's own recipe or its local copy, which `nextscale up` passes to Dagster."""
+    """Return whether a path is the home's stored recipe, or the local copy that `nextscale up` uses."""
     home = resolve_home()
     return path in (storage.join(home, CURRENT), storage.join(dagster_home(home), "recipe.yaml"))
 
 
 def project_from_environment() -> Project:
-    """Load the project of NEXTSCALE_HOME and NEXTSCALE_RECIPE."""
+    """Load the project whose home and recipe are named by NEXTSCALE_HOME and NEXTSCALE_RECIPE."""
     is_own = _is_stored(os.environ.get(RECIPE_VARIABLE, ""))
     return Project(load_recipe(), resolve_home(), change_stage=_change_stage if is_own else None)
 

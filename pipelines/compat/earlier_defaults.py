@@ -19,7 +19,11 @@ def keep_earlier_defaults(recipe: Recipe, home: str, stored: Workspace | None) -
 
 
 def _keep_text_tokenizer(recipe: Recipe, home: str) -> Recipe:
-    """Until 0.2.0, shipped recipes gave every pretrained model the built-in text tokenizer. Keep a home's."""
+    """Return the recipe with the built-in text tokenizer if the home has trained only with that tokenizer.
+
+    Until 0.2.0, shipped recipes gave every pretrained model the built-in text tokenizer. A recipe that sets
+    `model.text_tokenizer` is returned unchanged.
+    """
     model = recipe.model
     if model.pretrained is None or "text_tokenizer" in model.model_fields_set:
         return recipe
@@ -28,8 +32,10 @@ def _keep_text_tokenizer(recipe: Recipe, home: str) -> Recipe:
 
 
 def _keep_reports_off(recipe: Recipe, stored: Workspace | None) -> Recipe:
-    """A finished home stays finished: if it has run a recipe without metrics or data cards, it gets them
-    only by asking."""
+    """Keep metrics and data cards off if the home ran this recipe without them, unless the recipe sets them.
+
+    Otherwise an upgrade would add missing assets to a finished home.
+    """
     if stored is None or stored.recipe.name != recipe.name:
         return recipe
     before = {key: getattr(stored.recipe, key) for key in {"metrics", "data_cards"} - recipe.model_fields_set}

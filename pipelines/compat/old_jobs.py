@@ -1,4 +1,4 @@
-"""The Dagster job `train_and_evaluate`, which release 0.1.0 had instead of one job for each stage."""
+"""Keep the deprecated Dagster job `train_and_evaluate`, which ran all training stages in release 0.1.0."""
 
 from __future__ import annotations
 
@@ -23,12 +23,12 @@ class DeprecatedJob:
     assets: list[JobAsset]
     description: str
     hook: dg.HookDefinition
-    """Warns after each step, and names the jobs to use instead."""
+    """The Dagster hook that logs a deprecation warning after each step and names the jobs to use instead."""
 
 
 def list_deprecated_jobs(project: Project, groups: Mapping[str, Sequence[JobAsset]]) -> list[DeprecatedJob]:
     """Return the deprecated jobs of a project, given the assets of each of its current jobs by name."""
-    # Release 0.1.0 had no prefixes, so nobody relies on its job under one.
+    # Release 0.1.0 had no key prefixes, so nobody relies on this job in a project that has a prefix.
     if _ALL_STAGES in groups or not project.recipe.stages or project.namespace.prefix:
         return []
     stages = [

@@ -1,11 +1,11 @@
-"""Formatting functions that `pipelines.api.console` has released. Only users' programs call them."""
+"""Progress formatting that earlier releases published in `pipelines.api.console`, kept for users' code."""
 
 from __future__ import annotations
 
 from nextscale.infra.job_progress import format_duration
 
 LONG_SECONDS = 60.0
-"""`format_pace` shows the time left if it is at least this long."""
+"""The minimum remaining time in seconds for which `format_pace` shows an estimate."""
 
 SHOWN_FIGURES = 4
 """The number of metrics that `format_figures` shows."""

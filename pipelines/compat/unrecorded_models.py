@@ -1,4 +1,7 @@
-"""What belongs to a model that was already stale before origins were recorded, judging by its files."""
+"""Infer the recipe and the tokenizer of an old model from the model's files.
+
+This is needed for models that were already stale before nextscale began to record provenance.
+"""
 
 from __future__ import annotations
 
@@ -15,12 +18,16 @@ if TYPE_CHECKING:
 
 
 def likely_recipe(workspace: Workspace, training: Place) -> Recipe:
-    """The home's recipe, named `unknown`, with the stage, level and text tokenizer of a training."""
+    """Reconstruct a plausible recipe for a training whose recipe was never recorded.
+
+    The result is the home's recipe, renamed to `unknown`, with the training's stage, level and text
+    tokenizer.
+    """
     recipe, name = workspace.recipe, training.asset.key.partition("/")[2]
     told = training.manifest.metadata if training.manifest else {}
     model = recipe.model.model_copy(update={key: told[key] for key in ("text_tokenizer",) if key in told})
     recipe = recipe.model_copy(update={"name": "unknown", "model": model})
-    if name in recipe.trainings and name not in recipe.stages:  # reinforcement has no packs
+    if name in recipe.trainings and name not in recipe.stages:  # Reinforcement learning has no packs.
         return recipe
     stage = recipe.stages.get(name) or list(recipe.stages.values())[-1]
     levels = {stage.level: recipe.levels[stage.level]} | recipe.levels
@@ -34,7 +41,10 @@ def likely_recipe(workspace: Workspace, training: Place) -> Recipe:
 
 
 def _packed_level(workspace: Workspace, training: Place) -> FrameLevel | None:
-    """The largest level in a training's packs; None if they are gone or cannot be told from others."""
+    """Infer the largest resolution level in a training's packs.
+
+    Return None if the packs were removed, or if the candidate pack folders disagree.
+    """
     from nextscale.jobs.formats.token_readers import PackReader
 
     key = training.asset.key.replace("training/", "packs/", 1)
@@ -56,7 +66,9 @@ def _packed_level(workspace: Workspace, training: Place) -> FrameLevel | None:
 
 
 def nearest_tokenizer(training: Place, tokenizers: Sequence[str]) -> str:
-    """The tokenizer whose codebook is nearest to the transformer's, which began as a copy of it.
+    """Return the tokenizer folder whose codebook is closest to the trained transformer's codebook.
+
+    The transformer's codebook began as a copy of its tokenizer's, so this identifies that tokenizer.
 
     Raises:
         UserError: the training has not finished, so there is nothing to compare.
@@ -82,7 +94,7 @@ def nearest_tokenizer(training: Place, tokenizers: Sequence[str]) -> str:
 
 
 def have_same_codes(one: str, other: str) -> bool:
-    """Whether two finished tokenizers have the same codebook."""
+    """Return whether the finished tokenizers in two folders have the same codebook."""
     from nextscale.jobs.models.load import load_tokenizer
 
     return load_tokenizer(one).codebook().equal(load_tokenizer(other).codebook())

@@ -29,7 +29,10 @@ _ENTRIES = (IMAGES, DATA, _CARD, METADATA)
 def export(
     workspace: Workspace, unfinished: Path, form: str, warn: Callable[[str], None], report: Reporter
 ) -> Records:
-    """Write a dataset into a folder, and then move it up into that folder's parent.
+    """Export the curated images and a data card into the parent of the staging folder `unfinished`.
+
+    The files are written into the staging folder, and moved up once all are complete. `form` is a key of
+    `WRITERS`. The returned `Records` has the counts of the export.
 
     Raises:
         UserError: curation has not finished, or its output is damaged.
@@ -37,13 +40,14 @@ def export(
     recipe, folders = workspace.project().recipe, _finished(workspace)
     records = Records(recipe, folders[ASSET], _removed_files(workspace, warn), folders["t2i/fetched"], report)
     for left in (folder / name for folder in (unfinished, unfinished.parent) for name in _ENTRIES):
-        shutil.rmtree(left) if left.is_dir() else left.unlink(missing_ok=True)  # by an export that was killed
+        # An export that was killed may have left these files.
+        shutil.rmtree(left) if left.is_dir() else left.unlink(missing_ok=True)
     unfinished.mkdir(parents=True, exist_ok=True)
     try:
         WRITERS[form](unfinished, records)
         (unfinished / _CARD).write_text(_card(records, folders), encoding="utf-8")
     except BaseException:
-        shutil.rmtree(unfinished, ignore_errors=True)  # a full disk must not stay full
+        shutil.rmtree(unfinished, ignore_errors=True)  # Free the space, in case the disk is full.
         raise
     for name in (name for name in _ENTRIES if (unfinished / name).exists()):
         (unfinished / name).replace(unfinished.parent / name)
@@ -52,10 +56,10 @@ def export(
 
 
 def _finished(workspace: Workspace) -> defaultdict[str, list[str]]:
-    """The folders of each asset's partitions.
+    """Return the finished output folders of each asset by key, after checking that curation is complete.
 
     Raises:
-        UserError: a partition of the documents is missing, stale or has failed a check.
+        UserError: a partition of `t2i/captioned` is missing, stale or has failed a check.
     """
     statuses, folders = workspace.statuses(), defaultdict[str, list[str]](list)
     if {one.is_usable for one in statuses if one.asset == ASSET} != {True}:
@@ -69,7 +73,8 @@ def _finished(workspace: Workspace) -> defaultdict[str, list[str]]:
 def _removed_files(workspace: Workspace, warn: Callable[[str], None]) -> Collection[str]:
     try:
         changes = changes_of(workspace.recipe, workspace.home, "t2i")
-    except UserError as error:  # such as a disk that is not mounted, which has deleted nothing
+    # The source may be on an unmounted disk, which does not mean that its files were deleted.
+    except UserError as error:
         warn(f"the source cannot be checked for deleted files: {error.where}: {error.what}")
         return ()
     if changes:

@@ -1,4 +1,4 @@
-"""Curated documents as a pipeline of `webdataset`, from a folder or a bucket."""
+"""Stream curated documents from a folder or a bucket as a `webdataset` pipeline."""
 
 from __future__ import annotations
 
@@ -19,9 +19,13 @@ Sample = dict[str, Any]
 def pipeline_of(
     folders: Sequence[str], forgotten: Collection[str], seed: int | None
 ) -> webdataset.FluidWrapper:
-    """The samples in the tars of finished folders. Each rank and each worker of a loader gets other tars."""
+    """Build a `webdataset` pipeline over the tars in finished output folders, without forgotten samples.
+
+    Each rank and each data loader worker reads different tars. `seed`, if given, shuffles the tars.
+    """
     uris = [storage.join(folder, path) for folder in folders for path in read_manifest(folder).paths(".tar")]
-    if seed is not None:  # not `detshuffle`, whose epoch starts again in each worker of a loader
+    # `detshuffle` is not used, because its epoch counter restarts in each data loader worker.
+    if seed is not None:
         random.Random(seed).shuffle(uris)
     shards = webdataset.FluidWrapper([{"url": uri} for uri in uris])
     read = partial(_samples, frozenset(forgotten))
@@ -30,7 +34,7 @@ def pipeline_of(
 
 def _samples(forgotten: frozenset[str], shards: Iterable[Sample]) -> Iterator[Sample]:
     for shard in shards:
-        # Our own opener has the home's credentials, and never hands a name to a shell.
+        # Unlike webdataset's opener, ours has the home's credentials and never passes a name to a shell.
         with storage.open_input(shard["url"]) as stream:
             for sample in group_by_keys(tar_file_expander([shard | {"stream": stream}])):
                 if sample["__key__"] not in forgotten:

@@ -1,4 +1,4 @@
-"""The records of an export: each curated image with its caption, its licence and its credit."""
+"""Read the records of a dataset export: each curated image with its caption, its licence and its credit."""
 
 from __future__ import annotations
 
@@ -37,12 +37,15 @@ _AUTHOR = (
     "attribution",
 )
 _ORIGIN = ("pageurl", "foreignlandingurl", "urlsource", "sourceurl", "origin", "url", "imageurl")
-"""Keys of metadata, as letters only, best first."""
+"""The metadata keys that may hold an image's source URL, in order of preference and reduced to letters."""
 
 
 @dataclass(frozen=True)
 class Exported:
-    """An image. `key` is its sample id: a source's name may repeat, or point outside the folder."""
+    """One exported image: its encoded bytes, its file extension and its metadata columns.
+
+    `key` is the sample id. The source's file name is not used, as it may repeat or point outside the folder.
+    """
 
     key: str
     suffix: str
@@ -52,12 +55,12 @@ class Exported:
 
 @dataclass
 class Records:
-    """The images of finished folders of `t2i/captioned`, and what became of them as they were read.
+    """A reader of the images in finished `t2i/captioned` folders, which counts what it reads and skips.
 
     Attributes:
-        removed: names of files that the source no longer has.
-        fetched: the folders of `t2i/fetched`, which have the URLs.
-        report: receives the number of images read.
+        removed: the names of files that were deleted from the source. Their images are left out.
+        fetched: the output folders of `t2i/fetched`, which have the images' URLs.
+        report: the reporter that receives the number of images read.
     """
 
     recipe: Recipe
@@ -67,11 +70,13 @@ class Records:
     report: Reporter = field(default_factory=SilentReporter)
     left_out: Counter[str] = field(default_factory=Counter)
     licences: Counter[tuple[str, str]] = field(default_factory=Counter)
-    """By part of a mix, and licence."""
+    """The number of exported images for each pair of source part (empty unless a mix) and licence."""
     converted: int = 0
 
     def read(self, one_format: bool = False) -> Iterator[Exported]:
-        """Each image once; with `one_format`, as PNG if all are, else as JPEG.
+        """Yield each curated image once, skipping forgotten images and images deleted from the source.
+
+        With `one_format`, all images get the same format: PNG if all of them are PNG, else JPEG.
 
         Raises:
             UserError: a tar is damaged.
@@ -88,7 +93,7 @@ class Records:
                     self.left_out["forgotten"] += 1
                 elif source in self.removed or source.partition("#")[0] in self.removed:
                     self.left_out["deleted from the source"] += 1
-                elif document.sample_id in seen:  # in two drops, without `across_drops`
+                elif document.sample_id in seen:  # Without `across_drops`, an image can be in two drops.
                     self.left_out["repeated"] += 1
                 else:
                     seen.add(document.sample_id)
@@ -126,13 +131,19 @@ class Records:
 
 
 def _column(folder: str, name: str) -> dict[str, str | None]:
-    """By source; a catalogue of an early release may lack it."""
+    """Return one column of a folder's catalogue, by source name.
+
+    The values are None if the catalogue comes from an early release that lacks the column.
+    """
     rows = read_table(storage.join(folder, CATALOGUE), ["source", name]).to_pylist()
     return {row["source"]: row.get(name) for row in rows}
 
 
 def _text(metadata: Mapping[str, Any], keys: Sequence[str]) -> str:
-    """Empty and not null, since `datasets` takes the type of a column from its first rows."""
+    """Return the first non-empty metadata value among `keys` as text, or an empty string.
+
+    The result is never None, because `datasets` infers the type of a column from its first rows.
+    """
     return next(filter(None, map(_in_words, values_of(metadata, keys))), "")
 
 
@@ -153,5 +164,5 @@ def _documents(folder: str) -> Iterator[tuple[Document, Media]]:
                 yield pair
     except (tarfile.TarError, ValueError) as error:
         raise UserError(f"{tar} is damaged", folder, fix) from error
-    if found != manifest.counts.kept:  # a tar that is cut between two members reads without an error
+    if found != manifest.counts.kept:  # A tar that is truncated between two members reads without an error.
         raise UserError(f"its tars have {found:,} of {manifest.counts.kept:,} images", folder, fix)

@@ -1,4 +1,7 @@
-"""The formats of an export. Each writes the same records as the same bytes."""
+"""Write a dataset export as an image folder, as WebDataset tars or as Parquet files.
+
+Every writer is deterministic: the same records give the same bytes.
+"""
 
 from __future__ import annotations
 
@@ -23,12 +26,13 @@ _FEATURES = {"image": {"_type": "Image"}} | {
 }
 _SCHEMA = pa.schema(
     [("image", pa.struct([("bytes", pa.binary()), ("path", pa.string())])), *_COLUMNS.items()],
-    {"huggingface": json.dumps({"info": {"features": _FEATURES}})},  # or `datasets` decodes no image
+    # Without this metadata, `datasets` does not decode the images.
+    {"huggingface": json.dumps({"info": {"features": _FEATURES}})},
 )
 
 
 def write_imagefolder(folder: Path, records: Records) -> None:
-    """A file for each image, and a line for it in `metadata.jsonl`."""
+    """Write each image to its own file in `images/`, and its columns to one line of `metadata.jsonl`."""
     (folder / IMAGES).mkdir()
     with (folder / METADATA).open("w", encoding="utf-8") as metadata:
         for one in records.read():
@@ -38,8 +42,11 @@ def write_imagefolder(folder: Path, records: Records) -> None:
 
 
 def write_webdataset(folder: Path, records: Records) -> None:
-    """Tars with an image, a `.txt` and a `.json` for each key. `datasets` needs images of one extension."""
-    import webdataset  # loads torch
+    """Write the records as WebDataset tars, with an image, a `.txt` caption and a `.json` for each key.
+
+    All images get the same format, because `datasets` needs a single file extension.
+    """
+    import webdataset  # This import loads torch.
 
     for path, shard in _shards(folder, "tar", records.read(one_format=True)):
         with path.open("wb") as file, webdataset.TarWriter(file, mtime=0) as tar:
@@ -51,7 +58,7 @@ def write_webdataset(folder: Path, records: Records) -> None:
 
 
 def write_parquet(folder: Path, records: Records) -> None:
-    """Tables with the images in them, as `datasets` saves them."""
+    """Write the records as Parquet files with embedded images, in the layout of Hugging Face `datasets`."""
     for path, shard in _shards(folder, "parquet", records.read()):
         with pq.ParquetWriter(path, _SCHEMA) as writer:
             for group in _parts(shard, _GROUP_BYTES):
@@ -78,7 +85,7 @@ def _shards(
 
 
 def _parts(records: Iterable[Exported], size: int) -> Iterator[Iterator[Exported]]:
-    """Runs of about so many bytes, which are not held in memory."""
+    """Split the records lazily into consecutive groups of about `size` bytes of image data."""
     total = 0
 
     def number(one: Exported) -> int:
