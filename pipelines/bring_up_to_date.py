@@ -46,8 +46,9 @@ class BringUpToDate(dg.Config):
     )
     refresh_selection: bool = Field(
         default=False,
-        description="Replace `selection` with what the packs lack when the run starts, as far as that needs "
-        "no training. The sensor and the schedule set this, because data may arrive after their request.",
+        description="Ignore `selection`, and build the assets that the packs are missing when the run "
+        "starts, except those that need a training. The sensor and the schedule set this, because data may "
+        "arrive after their request.",
     )
 
 

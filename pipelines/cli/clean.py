@@ -19,32 +19,37 @@ if TYPE_CHECKING:
 def clean(
     models: Annotated[
         list[str] | None,
-        typer.Argument(help="Models to remove too, as `nextscale models` names them.", metavar="[MODEL]..."),
+        typer.Argument(help="Models to remove, by their names in `nextscale models`.", metavar="[MODEL]..."),
     ] = None,
-    stale: Annotated[bool, typer.Option("--stale", help="Remove all models of earlier recipes too.")] = False,
+    stale: Annotated[
+        bool, typer.Option("--stale", help="Also remove all models of earlier recipes.")
+    ] = False,
     checkpoints: Annotated[
         bool,
         typer.Option(
             "--checkpoints",
-            help="Remove the checkpoints of finished trainings too. Their final weights stay, but they "
-            "can no longer be continued.",
+            help="Also remove the checkpoints of finished trainings. Their final weights are kept, but "
+            "the trainings can no longer be continued.",
         ),
     ] = False,
     dry_run: Annotated[bool, typer.Option("--dry-run", help="Only list what would be removed.")] = False,
     yes: Annotated[bool, typer.Option("--yes", help="Do not ask for confirmation.")] = False,
     home: HomeOption = None,
 ) -> None:
-    """Show what models and stale outputs take on disk, and remove what nothing needs, after confirmation.
+    """Show a home's disk usage, and delete the outputs that nothing needs, after confirmation.
 
-    Everything stays that the home's recipe uses, and every model that you do not name, with its tokenizer,
-    its evaluations, the models that it started from, and the data that `trace` needs. A removed model no
-    longer appears in any record's lineage, even if you have exported it. If this is killed, run it again.
+    The command keeps every output that the current recipe uses. It also keeps every model that you do not
+    name, with its tokenizer, its evaluations, the models that it started from, and the data that `trace`
+    needs.
+
+    A removed model no longer appears in any record's lineage, even if you have exported it. If the command is
+    interrupted, run it again.
 
     Examples:
 
-    - `nextscale clean`: stale outputs that led to no model
-    - `nextscale clean finetune/4f0c2a19`: also this model, and what only it needs
-    - `nextscale clean --stale --checkpoints`: as much as possible
+    - `nextscale clean`: remove the stale outputs that no model was trained on
+    - `nextscale clean finetune/4f0c2a19`: also remove this model, and the outputs that only it needs
+    - `nextscale clean --stale --checkpoints`: free as much space as possible
     """
     from nextscale.pipelines.workspace import disk_usage
     from nextscale.pipelines.workspace.home import resume

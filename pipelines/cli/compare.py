@@ -19,17 +19,23 @@ def compare(
     as_json: JsonOption = False,
     models: Annotated[
         list[str] | None,
-        typer.Argument(help="As `nextscale models` names them, also with `@STEP`.", metavar="[MODEL]..."),
+        typer.Argument(
+            help="Models to compare, by their names in `nextscale models`. Add `@STEP` for a checkpoint.",
+            metavar="[MODEL]...",
+        ),
     ] = None,
 ) -> None:
-    """Compare models, or the variants (ablations) of a recipe: the settings that differ, losses and scores.
+    """Compare the settings, losses and scores of models, or of a recipe's variants (ablations).
 
-    Without names, it compares the recipe's variants, with means and spreads over the seeds; if there are
-    none, all models of the home. It also works during a run. `nextscale up` adds curves and samples.
+    If you name no models, the command compares the recipe's variants, with means and standard deviations
+    across seeds. If the recipe has no variants or seeds, it compares all models in the home. It also works
+    during a run. To compare curves and samples too, use `nextscale up`.
+
+    Examples:
 
     - `nextscale compare finetune/4f0c2a19 finetune/91e27b3d@best`
     - `nextscale run --set 'variants.noisier={tokens.self_correction.top_k: 16}' --set 'seeds=[0, 1, 2]'`
-    - `nextscale compare --json`: also the value of each seed, and the names of the models
+    - `nextscale compare --json`: also print each seed's value, and the names of the models
     """
     from nextscale.pipelines.api.suggested_commands import command
     from nextscale.pipelines.workspace import comparison

@@ -13,20 +13,23 @@ from nextscale.pipelines.cli.run import run
 
 def continue_training(
     steps: Annotated[
-        int, typer.Option(min=0, max=10**9, help="Steps to add to the training. With 0, it is only finished.")
+        int, typer.Option(min=0, max=10**9, help="Steps to add. With 0, only resume an unfinished training.")
     ] = 0,
     model: Annotated[
         str | None,
-        typer.Option(help="As `nextscale models` names it. Default: the last of the home's recipe."),
+        typer.Option(
+            help="Model to continue, by its name in `nextscale models`. "
+            "Default: the last model of the home's recipe."
+        ),
     ] = None,
     stage: StageOption = None,
     home: HomeOption = None,
 ) -> None:
     """Train a model for more steps, from its last checkpoint and with its optimizer state.
 
-    A learning rate that has decayed warms up and decays again over the added steps. The model's recipe, with
-    the new length, becomes the home's. The shorter model stays. If this is interrupted, continue without
-    `--steps`.
+    If the learning rate has decayed, it warms up and decays again over the added steps. The model's recipe,
+    with the new number of steps, becomes the home's current recipe. The original model is kept. If the
+    command is interrupted, run it again without `--steps`.
 
     Examples:
 

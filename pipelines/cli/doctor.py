@@ -44,7 +44,7 @@ def doctor(
     port: Annotated[int, typer.Option(help="Port that `nextscale up` will use.")] = 3000,
     as_json: JsonOption = False,
 ) -> None:
-    """Check what is installed, what is missing and how to get it.
+    """Check the installation and this machine, and show how to fix what is missing.
 
     The exit code is 0 unless something required is missing.
     """

@@ -15,23 +15,24 @@ def evaluate(
     model: Annotated[
         str | None,
         typer.Option(
-            help="As `nextscale models` names it, also with `@STEP`. Default: the last trained one."
+            help="Model to evaluate, by its name in `nextscale models`. Add `@STEP` for a checkpoint. "
+            "Default: the last trained model."
         ),
     ] = None,
     stage: StageOption = None,
     step: Step = None,
     benchmarks: Annotated[
-        bool, typer.Option("--benchmarks", help="Also run its recipe's benchmarks.")
+        bool, typer.Option("--benchmarks", help="Also run the benchmarks of the model's recipe.")
     ] = False,
     home: HomeOption = None,
 ) -> None:
-    """Evaluate a model or a checkpoint with its own recipe's fixed prompts and metrics.
+    """Evaluate a model or a checkpoint, with the fixed prompts and metrics of its recipe.
 
-    The results are stored: `compare` shows them, and `export` puts them into the model card.
+    The results are stored in the home: `compare` shows them, and `export` puts them into the model card.
 
     Examples:
 
-    - `nextscale evaluate --step best`: the checkpoint with the lowest held-out loss
+    - `nextscale evaluate --step best`: evaluate the checkpoint with the lowest held-out loss
     - `nextscale evaluate --model finetune/4f0c2a19@500 --benchmarks`
     """
     from nextscale.infra.manifest import read_manifest

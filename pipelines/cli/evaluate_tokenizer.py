@@ -34,8 +34,8 @@ def evaluate_tokenizer(
     tokenizer: Annotated[
         Path | None,
         typer.Option(
-            help="Folder with `config.json` and `model.safetensors`: an imported tokenizer, or the `model` "
-            f"folder of one trained here. Default: the home's `{TOKENIZER}`.",
+            help="Tokenizer folder with `config.json` and `model.safetensors`: an imported tokenizer, or "
+            f"the `model` folder of a trained one. Default: the home's `{TOKENIZER}`.",
             metavar="FOLDER",
         ),
     ] = None,
@@ -44,8 +44,9 @@ def evaluate_tokenizer(
         list[int] | None,
         typer.Option(
             min=1,
-            help="Pixels per side of a square image; other shapes get about the same area. Repeatable. "
-            "Default: the sizes that the home's tokenizer was trained on, else 256.",
+            help="Image size to measure at, in pixels per side of a square; other aspect ratios get about "
+            "the same area. Repeatable. Default: the sizes that the home's tokenizer was trained on, "
+            "else 256.",
         ),
     ] = None,
     square: Annotated[bool, typer.Option("--square", help="Crop all images to squares.")] = False,
@@ -75,17 +76,17 @@ def evaluate_tokenizer(
     """Measure how well an image tokenizer reconstructs images.
 
     At each size, every image is scaled and cropped to the tokenizer's nearest aspect ratio, encoded into
-    token indices, decoded again, and compared as 8-bit pixels:
+    token indices, and decoded again. The result is compared with the input as 8-bit pixels:
 
     - PSNR (decibels) and SSIM (at most 1): similarity pixel by pixel; higher is better
     - LPIPS (from 0): perceptual distance; lower is better
-    - rFID (from 0): distance between the two sets of images; lower is better. It needs thousands of
-      images, and only figures for the same number of images are comparable
-    - codebook use: the share of the codes that are used
+    - rFID (from 0): distance between the two sets of images; lower is better. It needs thousands of images,
+      and is comparable only for the same number of images
+    - codebook use: the fraction of the codes that are used
 
     Examples:
 
-    - `nextscale evaluate-tokenizer holiday/`: the tokenizer trained in the current home
+    - `nextscale evaluate-tokenizer holiday/`: measure the tokenizer that was trained in the current home
     - `nextscale evaluate-tokenizer holiday/ --tokenizer tokenflow/ --size 256 -o holiday.png`
     - `nextscale evaluate-tokenizer val/ --size 256 --size 512 --lpips --rfid --json`
     """

@@ -25,34 +25,45 @@ def export(
     out: Annotated[Path, typer.Option("--out", "-o", help="Folder to create.")],
     home: HomeOption = None,
     stage: Annotated[
-        str | None, typer.Option(help="Training stage whose model to export. Default: the last trained one.")
+        str | None,
+        typer.Option(help="Training stage whose model to export. Default: the last trained stage."),
     ] = None,
     model: Annotated[
         str | None,
         typer.Option(
-            help="A model of the home as `nextscale models` names it, also with `@STEP`; or a shipped one."
+            help="Model to export, trained or shipped, by its name in `nextscale models`. "
+            "Add `@STEP` for a checkpoint."
         ),
     ] = None,
     lora: Annotated[
-        bool, typer.Option("--lora", help="Write the LoRA alone, which needs its base. Default: merged.")
+        bool,
+        typer.Option(
+            "--lora",
+            help="Export only the LoRA adapter, which needs its base model to load. "
+            "Default: merge it into the weights.",
+        ),
     ] = False,
     base: Annotated[
         str | None,
-        typer.Option(help="With --lora: that export or language model. Default: what training started from."),
+        typer.Option(
+            help="With --lora: the adapter's base model, which is an export or a language model. "
+            "Default: the model that the training started from."
+        ),
     ] = None,
     step: Step = None,
 ) -> None:
-    """Export a home's trained model as a folder: transformer, image tokenizer, semantic encoder, cards.
+    """Export a trained model as a self-contained folder, with a model card.
 
-    The model card says how well the model scores and what it fails at; each stage's data card has its
-    sources, licences and filters. Generate with the folder, upload it to Hugging Face, or start other
-    trainings from its parts.
+    The folder holds the transformer, the image tokenizer and its semantic encoder. The model card reports the
+    model's scores and what it fails at. A data card for each training stage lists its sources, licences and
+    filters. You can generate with the folder, upload it to Hugging Face, or start other trainings from its
+    parts.
 
     Examples:
 
     - `nextscale export -o my-model`
     - `nextscale export --model pretrain_256/4f0c2a19 -o last-month`
-    - `nextscale export --step best -o my-model`: the checkpoint with the lowest held-out loss
+    - `nextscale export --step best -o my-model`: export the checkpoint with the lowest held-out loss
     - `nextscale export --lora -o my-lora`
     - `nextscale generate "a red circle" --model my-model`
     - `nextscale run --recipe finetune --set model.pretrained=./my-model --set sources.t2i.uri=./mine`

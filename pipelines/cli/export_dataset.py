@@ -17,14 +17,17 @@ def export_dataset(
     home: HomeOption = None,
     form: Annotated[
         Literal["imagefolder", "webdataset", "parquet"],
-        typer.Option("--format", help="A file for each image, or shards of 500 MB."),
+        typer.Option(
+            "--format", help="`imagefolder` writes one file per image; the other formats write 500 MB shards."
+        ),
     ] = "imagefolder",
 ) -> None:
-    """Export a home's curated images with their captions, licences and credits, and a data card.
+    """Export the curated images as a dataset, with captions, licences, credits and a data card.
 
-    The folder gets the images that `t2i/captioned` kept, without those that were forgotten or deleted from
-    the source. Each has the columns `text`, `source`, `topic`, `width`, `height`, `license`, `author` and
-    `origin`. Hugging Face's `datasets` loads every format. With `curation.redact`, images lose their EXIF.
+    The dataset has the images that `t2i/captioned` kept, except those that were forgotten or deleted from the
+    source. Each image has the columns `text`, `source`, `topic`, `width`, `height`, `license`, `author` and
+    `origin`. Hugging Face's `datasets` can load every format. If the recipe sets `curation.redact`, the
+    images' EXIF data is removed.
 
     Examples:
 

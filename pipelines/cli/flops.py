@@ -38,26 +38,29 @@ def flops(
         ),
     ] = "7b",
     level: Annotated[int, typer.Option(help="Resolution of a square image: 256, 512 or 1024.")] = 1024,
-    prefix: Annotated[int, typer.Option(help="Prompt tokens before the image.")] = 100,
+    prefix: Annotated[int, typer.Option(help="Number of prompt tokens before the image.")] = 100,
     hidden: Annotated[
         list[int] | None,
         typer.Option(help="Layer width h for the paper's comparison. Repeatable. Default: 2048 and 4096."),
     ] = None,
-    experts: Annotated[int, typer.Option(help="MoE: experts per feed-forward layer; 0 is dense.")] = 0,
-    active_experts: Annotated[int, typer.Option(help="MoE: experts per token.")] = 0,
+    experts: Annotated[
+        int, typer.Option(help="Mixture of experts: experts per feed-forward layer; 0 means dense.")
+    ] = 0,
+    active_experts: Annotated[int, typer.Option(help="Mixture of experts: active experts per token.")] = 0,
     as_json: JsonOption = False,
 ) -> None:
-    """Count the FLOPs of an image: the paper's analysis (A.2) next to the real architecture.
+    """Count the FLOPs per image, both as in the paper (appendix A.2) and for the real architecture.
 
-    The first table is the paper's. One textbook layer of width h costs 12 h^2 per computed token and 4 h per
-    (query, key) pair (eq. 8). A diffusion transformer computes every token of the image in every step (MMDiT,
-    eq. 9); next-scale prediction computes each token once, with a cache of keys and values (NextFlow,
-    eq. 10). Eq. 11 is the ratio of the two. The paper's text and numbers disagree on what eq. 10 sums over,
-    so each reading has its own row, and rows that match the printed numbers are marked.
+    The first table reproduces the paper's analysis. One textbook layer of width h costs 12 h^2 per computed
+    token and 4 h per (query, key) pair (eq. 8). A diffusion transformer computes every token of the image in
+    every step (MMDiT, eq. 9); next-scale prediction computes each token once, with a KV cache (NextFlow, eq.
+    10). Eq. 11 is the ratio of the two. The paper's text and numbers disagree on what eq. 10 sums over, so
+    each interpretation has its own row, and rows that match the printed numbers are marked.
 
-    The second table counts this model, with grouped-query attention, SwiGLU and the output head, for
-    generating one image and for training on it. Guidance adds a pass without the prompt. One multiply-add is
-    2 FLOPs. Of experts, the active ones count, which together are as wide as the dense layer, and the router.
+    The second table counts the FLOPs of generating one image and of training on it with the real model,
+    including grouped-query attention, SwiGLU and the output head. Guidance adds a pass without the prompt.
+    One multiply-add is 2 FLOPs. In a mixture of experts, the router and the active experts are counted;
+    together, the active experts are as wide as the dense layer.
 
     Examples:
 

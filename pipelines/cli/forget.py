@@ -58,26 +58,28 @@ def forget(
         ),
     ] = False,
 ) -> None:
-    """Remove everything made from the given records from all packs, now and in the future.
+    """Take records down: remove them, and everything made from them, from all current and future packs.
 
-    Each id is followed to its source records, and from there to every document made from them, in stale
-    outputs too: captions, questions, edits, pairs. These are added to the home's list
-    (`<home>/forgotten.json`), current packs are rebuilt without them, and older packs that hold them are
+    Each id is traced to its source records, and from there to every document made from them, such as
+    captions, questions, edits and pairs, including those in stale outputs. These documents are added to
+    `<home>/forgotten.json`. Current packs are rebuilt without them, and older packs that hold them are
     deleted. All other packs stay byte for byte the same.
 
-    An image is forgotten under any name, caption or source, and so are its resized or re-encoded copies,
-    also if they arrive later. Images that are merely similar stay, and are listed.
+    An image is forgotten under any name, caption or source, and so are its resized or re-encoded copies, even
+    if they arrive later. Images that are merely similar are listed, but not removed.
 
-    Nothing is retrained: checkpoints that saw the documents are listed, and so are the outputs of curation
-    and extraction that still contain them. With `--purge`, those lose the images, thumbnails and tokens, and
-    the next `nextscale run` curates without them. If the command is killed, run it again. If a stage cannot
-    be repacked, its old packs are deleted anyway; the command says why and exits with 1.
+    Nothing is retrained. The command lists the checkpoints that saw the documents, and the outputs of
+    curation and extraction that still contain them. With `--purge`, it also deletes the images, thumbnails
+    and tokens from those outputs, and the next `nextscale run` curates without them.
+
+    If the command is interrupted, run it again. If a stage cannot be repacked, its old packs are deleted
+    anyway; the command says why and exits with 1.
 
     Examples:
 
-    - `nextscale forget 4f0c2a --dry-run`: what it would touch
-    - `nextscale forget ./holiday/beach.jpg --yes`: one of your files, without confirmation
-    - `nextscale forget ./holiday/beach.jpg --purge`: and delete it from the home
+    - `nextscale forget 4f0c2a --dry-run`: only list what would be affected
+    - `nextscale forget ./holiday/beach.jpg --yes`: forget one of your files, without confirmation
+    - `nextscale forget ./holiday/beach.jpg --purge`: also delete its data from the home
     - `nextscale forget 4f0c2a19b5d0e7c3 91e2...`: several at once; if one is unknown, none is forgotten
     """
     from nextscale.assets.lineage.forget import find_copies, plan_forgetting, to_forget
@@ -204,7 +206,7 @@ def _say(done: Done, workspace: Workspace, entries: Sequence[Forgotten]) -> None
 
     print(f"added to the list of forgotten documents: {done.new:,} ({workspace.home}/{LIST})")
     if done.purged:
-        again = "`nextscale run` curates without them, and trains again what learnt from the curated images"
+        again = "`nextscale run` curates without them, and retrains the models that saw the curated images"
         print(f"purged from {len(done.purged):,} outputs; {again}. Your source still has its files")
     for folder in done.removed:
         print(f"removed: {folder}")

@@ -77,13 +77,13 @@ def generate(
     dtype: flags.Dtype = None,
     **sampling: Any,
 ) -> None:
-    """Generate images and text with the home's trained model, or else with a shipped one.
+    """Generate images and text with the home's trained model, or with a shipped model if it has none.
 
     Examples:
 
     - `nextscale generate "a red circle" -o circle.png`
     - `nextscale generate "a red circle" "two blue stars" --n 8 --seed 7 --guidance 3 --aspect 16:9`
-    - `nextscale generate --prompts prompts.txt -o samples`: a file for each image; run it again to continue
+    - `nextscale generate --prompts prompts.txt -o samples`: one file per image; rerun it to resume
     - `nextscale generate "a circle" --negative-prompt "a red circle" --guidance 3`
     - `nextscale generate "a red circle" --show-scales`: the image after each scale
     - `nextscale generate "a red circle" --skipped-scales 1`: a faster draft of the same image
@@ -92,8 +92,8 @@ def generate(
     - `nextscale generate "a red circle left of a blue star" --image in.png --mask right.png`: inpainting
     - `nextscale generate "a red circle" --stage pretrain_256 --step 500`: sample a checkpoint
     - `nextscale generate --text --image circle.png`: describe an image
-    - `nextscale generate "<image> is to <image> as <image> is to" -i a.png -i b.png -i c.png`: by example
-    - `nextscale generate --think "draw a shape with three sides in the colour of grass"`: text first
+    - `nextscale generate "<image> is to <image> as <image> is to" -i a.png -i b.png -i c.png`: an analogy
+    - `nextscale generate --think "draw a shape with three sides in the colour of grass"`: reason first
     - `nextscale generate --interleaved "a story about a red circle on a white background" -o story.md`
     - `nextscale generate --interleaved "<image> It rises. <image>" -i 1.png -i 2.png`: what happens next
     """

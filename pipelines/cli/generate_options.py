@@ -17,7 +17,7 @@ RECIPES = "Default: as in the recipe."
 Prompts = Annotated[
     list[str] | None,
     Argument(
-        help="One or more prompts, each in quotes. `<image>` marks the place of an --image.",
+        help="One or more prompts, each in quotes. `<image>` marks where an --image goes.",
         metavar="PROMPT...",
     ),
 ]
@@ -26,8 +26,9 @@ Out = Annotated[
     Option(
         "--out",
         "-o",
-        help="out.png, with a row of images per prompt; out.md for --interleaved; or a folder, which gets a "
-        "file for each image and a metadata.jsonl, and is continued if the command runs again.",
+        help="Output path. A PNG file gets one row of images per prompt. A folder gets one file per image "
+        "and a metadata.jsonl, and is resumed if you run the command again. "
+        "Default: out.png, or out.md with --interleaved.",
     ),
 ]
 PromptFile = Annotated[
@@ -39,13 +40,13 @@ Images = Annotated[
 ]
 Mask = Annotated[
     Path | None,
-    Option(help="Inpaint the last --image: white is regenerated, and all other pixels stay unchanged."),
+    Option(help="Mask for inpainting the last --image: white areas are regenerated, and the rest is kept."),
 ]
 KindOfPrompt = Annotated[
     PromptKind | None,
     Option(
         help="With --mask: whether the prompt is an instruction, describes the whole image, or only the "
-        "masked region. Default: guessed from its words."
+        "masked region. Default: guessed from the prompt."
     ),
 ]
 NegativePrompt = Annotated[
@@ -55,33 +56,40 @@ Text = Annotated[bool, Option("--text", help="Generate text instead of an image.
 Think = Annotated[bool, Option("--think", help="Generate a chain of thought, then the image.")]
 Interleaved = Annotated[bool, Option("--interleaved", help="Generate interleaved text and images.")]
 Samples = Annotated[
-    int, Option("--n", min=1, max=64, help="Samples per prompt. In a single file, several come as a grid.")
+    int, Option("--n", min=1, max=64, help="Samples per prompt. In a PNG file, they form a grid.")
 ]
-Seed = Annotated[int, Option(min=0, help="The same seed gives the same images.")]
+Seed = Annotated[int, Option(min=0, help="Random seed. The same seed gives the same images.")]
 Aspect = Annotated[
     str | None,
     Option(
         metavar="W:H",
-        help="Aspect ratio; the level's nearest is used. Default: that of the last --image, else 1:1.",
+        help="Aspect ratio, rounded to the nearest that the resolution level has. "
+        "Default: the ratio of the last --image, else 1:1.",
     ),
 ]
-Level = Annotated[str | None, Option(help="Resolution level in the recipe. Default: the stage's.")]
+Level = Annotated[
+    str | None, Option(help="Name of a resolution level in the recipe. Default: the training stage's level.")
+]
 Step = Annotated[
     str | None,
     Option(
         metavar="STEP[+STEP...]",
-        help="Use the stage's checkpoint of this step, also while it is still training; "
-        "the average of several, such as 400+500; or `best`, the one with the lowest held-out loss.",
+        help="Checkpoint to use, even while its stage is still training: a step; several steps to "
+        "average, such as 400+500; or `best`, the checkpoint with the lowest held-out loss.",
     ),
 ]
-ShowScales = Annotated[bool, Option("--show-scales", help="Show each image as it was after every scale.")]
+ShowScales = Annotated[
+    bool, Option("--show-scales", help="Also show the intermediate image after each scale.")
+]
 Refine = Annotated[bool, Option("--refine", help="Decode with the diffusion decoder, if the model has one.")]
 MaxText = Annotated[int, Option(min=1, help="Maximum number of text tokens.")]
-MaxImages = Annotated[int, Option(min=1, help="Maximum number of --interleaved images.")]
-Device = Annotated[str | None, Option(help="Such as cpu or cuda:1. Default: a GPU if there is one.")]
+MaxImages = Annotated[int, Option(min=1, help="Maximum number of images with --interleaved.")]
+Device = Annotated[
+    str | None, Option(help="Torch device, such as cpu or cuda:1. Default: a GPU if there is one.")
+]
 Dtype = Annotated[
     str | None,
-    Option(help="bfloat16, float16 or float32. Default: bfloat16 on a GPU that has it, else float32."),
+    Option(help="bfloat16, float16 or float32. Default: bfloat16 on a GPU that supports it, else float32."),
 ]
 
 _Command = TypeVar("_Command", bound=Callable[..., None])

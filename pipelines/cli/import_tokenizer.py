@@ -39,11 +39,13 @@ def import_tokenizer(
         Path | None, typer.Option(help="JSON file to write: how each tensor was used.", metavar="FILE")
     ] = None,
 ) -> None:
-    """Import a tokenizer of TokenFlow, VAR or Switti. It gives the same indices and images as their code.
+    """Convert a pretrained image tokenizer of TokenFlow, VAR or Switti to nextscale's format.
 
-    TokenFlow's CLIP file works at 224 and 256 pixels, its SigLIP file at 384, VAR's at 256, and Switti's at
-    512 and 1024. Every tensor in the file is accounted for; a missing or unknown tensor or a wrong shape is
-    an error. No code from the file is executed. A recipe needs no import: see `tokenizer.pretrained`.
+    The converted tokenizer gives the same indices and images as the original code. TokenFlow's CLIP file
+    works at 224 and 256 pixels, its SigLIP file at 384, VAR's at 256, and Switti's at 512 and 1024. A missing
+    tensor, an unknown tensor or a wrong shape is an error. No code from the file is executed.
+
+    You do not need this command to use such a tokenizer in a recipe: see `tokenizer.pretrained`.
 
     Examples:
 

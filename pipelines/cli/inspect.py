@@ -33,32 +33,37 @@ def inspect(
     ],
     family: Annotated[
         str | None,
-        typer.Option("--family", metavar="FAMILY", help=f"What to look for: {', '.join(SOURCE_SPECS)}."),
+        typer.Option(
+            "--family", metavar="FAMILY", help=f"Type of data to look for: {', '.join(SOURCE_SPECS)}."
+        ),
     ] = None,
     kind: Annotated[
         str | None,
-        typer.Option("--kind", metavar="KIND", help="Read it as this kind of source, such as `parquet`."),
+        typer.Option(
+            "--kind", metavar="KIND", help="Read the data as this kind of source, such as `parquet`."
+        ),
     ] = None,
     settings: Annotated[
         list[str] | None,
         typer.Option(
             "--set",
             metavar="KEY=VALUE",
-            help="A setting of the source, such as a column: `caption_key=title`. Repeatable.",
+            help="Override a setting of the source, such as `caption_key=title`. Repeatable.",
         ),
     ] = None,
     as_json: JsonOption = False,
 ) -> None:
-    """Show what is in a folder: counts, five examples, what is ignored, and the recipe that reads it.
+    """Show what data a folder contains, and the recipe settings that read it.
 
-    Lists the files and reads a few records. It needs no home, writes nothing and fetches no listed URL. If it
-    recognises no data, it says why in one line, and exits with 1.
+    The command lists the files, reads a few records, and prints counts, five examples and the files that
+    would be ignored. It needs no home, writes nothing, and does not download the URLs in a URL list. If it
+    recognises no data, it says why and exits with 1.
 
     Examples:
 
     - `nextscale inspect ./holiday`
     - `nextscale inspect hf://datasets/OWNER/NAME@REVISION --json`
-    - `nextscale inspect ./holiday --family video`: the videos, although there are more images
+    - `nextscale inspect ./holiday --family video`: look at the videos, even if most files are images
     - `nextscale inspect s3://data/tables --kind parquet --set image_column=jpg --set caption_column=alt`
     """
     from nextscale.jobs.sources.survey.preview import preview

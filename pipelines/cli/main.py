@@ -58,27 +58,29 @@ from nextscale.pipelines.cli.output_file import NothingWritten
 INTERRUPTED = 130
 
 HELP = """
-Trains a model that generates images from text, starting from captioned images: curates them, trains an
-image tokenizer, turns the data into packs of tokens, and trains a transformer on these. Every step is a
-Dagster asset with lineage, counts and images. Any command can be killed at any time: run it again to
+Train a text-to-image model on your own captioned images. nextscale curates the images, trains an image
+tokenizer, packs the tokens into training sequences, and trains a transformer on them. Every step is a
+Dagster asset with lineage, counts and previews. You can kill any command at any time: run it again to
 continue, with byte-identical results.
 
 A **recipe** is a YAML file that describes a whole project: where the images come from, the filters, the
-resolution levels, the tokenizer, the model and its training stages. Use a shipped one (`demo`, `folder`),
-edit a copy, or change single settings with `--set`. A **home** is the folder (or `s3://bucket/prefix`) that
-stores everything built from a recipe; nothing is built twice.
+resolution levels, the tokenizer, the model and its training stages. Use a shipped recipe (`demo`, `folder`),
+edit a copy, or change single settings with `--set`.
+
+A **home** is the output folder (or `s3://bucket/prefix`) that stores everything built from a recipe, so that
+nothing is built twice.
 """
 
 _EXAMPLES = """
-Examples; each command's own help has more:
+Examples (each command's `--help` has more):
 
-- `nextscale demo`: the whole pipeline on a laptop, from images to a trained model, without downloads
+- `nextscale demo`: run the whole pipeline on a laptop, from images to a trained model, without downloads
 - `nextscale up`: view the results in a browser
-- `nextscale generate "a red circle" -o circle.png`: images from the trained model
+- `nextscale generate "a red circle" -o circle.png`: generate an image with the trained model
 - `nextscale run --recipe photos --set sources.t2i.uri=./holiday`: train on your own photos
 - `nextscale run --recipe demo --select group:curation_t2i`: stop after curation
 - `nextscale continue --steps 500`: train the last model for 500 more steps
-- `nextscale export --step best -o my-model`: its best checkpoint as a folder to share, with a model card
+- `nextscale export --step best -o my-model`: export the best checkpoint, with a model card
 """
 
 app = typer.Typer(

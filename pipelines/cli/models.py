@@ -14,17 +14,19 @@ if TYPE_CHECKING:
 
 
 def models(home: HomeOption = None, as_json: JsonOption = False) -> None:
-    """List the models in a home with their recipe, step and date, the newest last; and the shipped ones.
+    """List the models that were trained in a home, and the models that come with nextscale.
 
-    `fresh` belongs to the current recipe, and so does `outdated`, which older code trained. `stale` belongs
-    to an earlier recipe or to earlier data. All of them can be used, as here in the demo's home:
+    The table has each model's recipe, state, step and date, with the newest model last. A `fresh` model
+    belongs to the current recipe. So does an `outdated` model, but older code trained it. A `stale` model
+    belongs to an earlier recipe or to earlier data.
 
-    - `nextscale generate "a red circle" --model pretrain_256/4f0c2a19`, and `serve`, `evaluate` and `export`
+    You can use a model in any state by its name. Append `@500` for the checkpoint of that step, or `@best`
+    for the checkpoint with the lowest held-out loss. For example, in the demo's home:
+
+    - `nextscale generate "a red circle" --model pretrain_256/4f0c2a19`; also `serve`, `evaluate`, `export`
     - `nextscale continue --model pretrain_256/4f0c2a19 --steps 500`
     - `nextscale run --set stages.sft.start_from=pretrain_256/4f0c2a19`
-    - `nextscale trace pretrain_256/4f0c2a19`, and `compare` and `clean`
-
-    `@500` after a name means that step's checkpoint, and `@best` the one with the lowest held-out loss.
+    - `nextscale trace pretrain_256/4f0c2a19`; also `compare` and `clean`
     """
     from rich.markup import escape
 

@@ -24,7 +24,8 @@ RecipeOption = Annotated[
     str | None,
     typer.Option(
         "--recipe",
-        help="A YAML file, or the name of a shipped recipe, such as `folder`. Default: the home's own.",
+        help="A YAML file, or the name of a shipped recipe, such as `folder`. "
+        "Default: the recipe that the home ran last.",
         metavar="RECIPE",
     ),
 ]
@@ -43,9 +44,9 @@ FitOption = Annotated[
     str | None,
     typer.Option(
         "--fit",
-        help="For the recipes `folder` and `photos`: train at `32`, `64`, `128` or `256` pixels, choose "
-        "again (`auto`), or run it as it is written (`off`). Default: the home's earlier choice; in a new "
-        "home, `auto`.",
+        help="Image size for the recipes `folder` and `photos`: `32`, `64`, `128` or `256` pixels "
+        "(`photos` needs at least 128). `auto` chooses the size for your images and machine, and `off` runs "
+        "the recipe unchanged. Default: the home's earlier choice, or `auto` in a new home.",
         metavar="SIZE",
     ),
 ]
@@ -57,15 +58,15 @@ ModelOption = Annotated[
     typer.Option(
         "--model",
         metavar="MODEL",
-        help="A model of the home as `nextscale models` names it, also with `@STEP` or `@best`; "
-        "a folder that `nextscale export` wrote; or one that comes with nextscale: "
+        help="Model to use: a name from `nextscale models`, optionally with `@STEP` or `@best`; "
+        "a folder that `nextscale export` wrote; or a model that comes with nextscale: "
         f"{', '.join(f'`{name}`' for name in shipped_models())}.",
     ),
 ]
 
 StageOption = Annotated[
     str | None,
-    typer.Option("--stage", help="Training stage whose model to use. Default: the last trained one."),
+    typer.Option("--stage", help="Training stage whose model to use. Default: the last trained stage."),
 ]
 
 

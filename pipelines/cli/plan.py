@@ -51,22 +51,30 @@ def plan(
     home: HomeOption = None,
     gpus: Annotated[
         int | None,
-        typer.Option(min=0, help="GPUs of the cluster. Default: what the recipe needs, else this machine's."),
+        typer.Option(
+            min=0,
+            help="Number of GPUs to plan for. Default: as many as the recipe needs or this machine has, "
+            "whichever is more.",
+        ),
     ] = None,
     cpus: Annotated[
         int | None,
         typer.Option(
-            min=1, help=f"CPU cores. Default: this machine's; for a cluster, {CORES_PER_GPU} per GPU."
+            min=1,
+            help=f"Number of CPU cores. Default: this machine's, or {CORES_PER_GPU} per GPU for a cluster.",
         ),
     ] = None,
     runs: Annotated[
         int,
         typer.Option(
-            min=1, help="Drops processed at once: 1 in `nextscale run`, the pools' limits in backfills."
+            min=1,
+            help="Number of drops (data partitions) processed at once. This is 1 for `nextscale run`, "
+            "and the limit of the concurrency pools for a Dagster backfill.",
         ),
     ] = 1,
     tflops: Annotated[
-        float | None, typer.Option(min=0.001, help="TFLOP/s that one of your GPUs reached in a training.")
+        float | None,
+        typer.Option(min=0.001, help="Training speed of one of your GPUs, in TFLOP/s, as you measured it."),
     ] = None,
     gpu_price: Annotated[float, typer.Option(min=0, help="Price per GPU-hour.")] = 0,
     cpu_price: Annotated[float, typer.Option(min=0, help="Price per core-hour.")] = 0,
@@ -76,18 +84,20 @@ def plan(
     card: Annotated[
         str | None,
         typer.Option(
-            help="GPU type, such as RTX-4090, L40S or A100-40, or its GiB. Default: this machine's, "
-            "else H100."
+            help="GPU type, such as RTX-4090, L40S or A100-40, or its memory in GiB. "
+            "Default: this machine's GPU, else H100."
         ),
     ] = None,
 ) -> None:
-    """Estimate what a recipe will take: records, tokens, hours, memory, storage, time and money.
+    """Estimate a recipe's records, tokens, compute, memory, storage, time and cost, without running it.
 
-    Checks the models, lists the sources, reads a few records and times the networks on this machine; nothing
-    is built. Actual times from the home are shown beside the estimates. For data you do not have yet, use
-    the recipe's section `expected`; a shipped recipe without its folder assumes 100,000 images.
-    With `variants` or `seeds`, the table is of the first run, and a second one adds what the others do not
-    share with it.
+    The command checks the pretrained models, lists the sources, reads a few records, and times the networks
+    on this machine. For assets that the home has already built, it shows the actual time beside the estimate.
+    To plan for data that you do not have yet, use the recipe's `expected` section. If a shipped recipe is
+    given no image folder, 100,000 images are assumed.
+
+    With `variants` or `seeds`, the first table covers the first run, and a second table shows the extra cost
+    of each further run.
 
     Examples:
 

@@ -48,7 +48,7 @@ _VerboseOption = Annotated[
     typer.Option(
         "--verbose",
         "-v",
-        help="Before the summary, list every output, loss, score and image. Also works after a finished run.",
+        help="List every output, loss, score and image before the summary, even if nothing is rebuilt.",
     ),
 ]
 
@@ -60,8 +60,9 @@ def run(
         str | None,
         typer.Option(
             "--select",
-            help="Build only these assets and what they need: a key (`t2i/captioned`), a pattern (`packs/*`) "
-            "or a group (`group:curation_t2i`), or several with commas. `key+` adds everything downstream.",
+            help="Build only these assets and their inputs: a key (`t2i/captioned`), a pattern (`packs/*`), "
+            "a group (`group:curation_t2i`), or several separated by commas. `key+` adds everything "
+            "downstream.",
             metavar="SELECTION",
         ),
     ] = None,
@@ -71,23 +72,24 @@ def run(
         str | None,
         typer.Option(
             "--rebuild",
-            help="Recompute these assets if older code built them; written like `--select`. The old outputs "
-            "stay in the home.",
+            help="Recompute these assets if older code built them. Same syntax as `--select`. "
+            "The old outputs stay in the home.",
             metavar="SELECTION",
         ),
     ] = None,
     fit: FitOption = None,
     verbose: _VerboseOption = False,
 ) -> None:
-    """Build everything a recipe describes. Existing results are reused, also those of earlier releases.
+    """Run a recipe's pipeline, building only the outputs that are missing or stale.
 
-    The home remembers the recipe: `up`, `status` and `generate` use it from then on. If it has `variants` or
-    `seeds`, all are run and then compared. It ends with a short summary and the next commands.
+    Finished outputs are reused, including those of earlier releases. The home stores the recipe, and `up`,
+    `status` and `generate` use it from then on. If the recipe has `variants` or `seeds`, all of them are run
+    and then compared. The command ends with a short summary and suggests what to run next.
 
     Examples:
 
     - `nextscale run --recipe folder --set sources.t2i.uri=./holiday`
-    - `nextscale run --fit 128`: the same images at 128 pixels, in place of the size that was chosen
+    - `nextscale run --fit 128`: train on the same images at 128 pixels, instead of the automatic size
     - `nextscale run --recipe my.yaml --select group:curation_t2i --home s3://bucket/project`
     - `nextscale run --recipe photos --set sources.t2i.uri=./holiday --set stages.pretrain.steps=500`
     - `nextscale run --rebuild training/sft+`: after an upgrade, train this stage with the corrected code
@@ -100,16 +102,21 @@ def demo(
     settings: SetOption = None,
     from_scratch: Annotated[
         bool,
-        typer.Option("--from-scratch", help="Train from random weights; too briefly to follow prompts well."),
+        typer.Option(
+            "--from-scratch",
+            help="Train from random weights. The training is too short for the model to follow prompts well.",
+        ),
     ] = False,
     verbose: _VerboseOption = False,
 ) -> None:
     """Run the whole pipeline, from captioned images to a trained model, in minutes on two cores.
 
-    Generates 64x64 scenes of coloured shapes with captions, curates them, trains an image tokenizer, extracts
-    and packs tokens, trains a transformer in the paper's stages, generates images for fixed prompts and
-    scores them from their pixels. Every training continues from the model that comes with nextscale. If it is
-    killed, run it again to continue. A second run recomputes nothing and says so.
+    The demo generates captioned 64x64 scenes of coloured shapes and curates them. It trains an image
+    tokenizer, extracts and packs tokens, and trains a transformer in the paper's stages. It then generates
+    images for fixed prompts, and scores them from their pixels.
+
+    Every training starts from the model that comes with nextscale. If the demo is interrupted, run it again
+    to continue. A second run recomputes nothing.
     """
     overrides = [*(FROM_SCRATCH if from_scratch else []), *(settings or [])]
     _run(nextscale.Project("demo", home, overrides), verbose)

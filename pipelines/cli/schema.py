@@ -6,10 +6,10 @@ import json
 
 
 def schema() -> None:
-    """Print the JSON Schema of recipes, with which an editor completes, explains and checks their keys.
+    """Print the JSON Schema of recipes, for completion, help and validation in your editor.
 
-    Save it beside your recipe, and start the recipe with the line
-    `# yaml-language-server: $schema=recipe.schema.json`, as the shipped ones do.
+    Save the schema beside your recipe. Then start the recipe with this line, as the shipped recipes do: `#
+    yaml-language-server: $schema=recipe.schema.json`
 
     Examples:
 

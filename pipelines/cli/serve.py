@@ -27,19 +27,20 @@ def serve(
         int, typer.Option(min=1, help="Maximum batch size of a replica. Lower it to save memory.")
     ] = 16,
     queue: Annotated[
-        int, typer.Option(min=1, help="Requests that may wait; more are refused with 503.")
+        int, typer.Option(min=1, help="Maximum number of waiting requests. Further ones get HTTP 503.")
     ] = 64,
     share: Annotated[
         bool,
         typer.Option(
             "--share",
-            help="Listen beyond localhost, and require an API key: `$NEXTSCALE_TOKEN`, or a new one.",
+            help="Accept requests from other machines, and require an API key. The key is "
+            "`$NEXTSCALE_TOKEN` if that is set, and is generated otherwise.",
         ),
     ] = False,
     dtype: Dtype = None,
     step: Step = None,
 ) -> None:
-    """Serve the model that `generate` would use behind an OpenAI-compatible API: images, edits and chat.
+    """Serve a model through an OpenAI-compatible API, for image generation, editing and chat.
 
     ```python
     client = openai.OpenAI(base_url="http://127.0.0.1:8000/v1", api_key="none")
@@ -47,7 +48,8 @@ def serve(
     client.images.edit(prompt="Change the background to black.", image=open("in.png", "rb"))
     ```
 
-    Runs on Ray Serve: on this machine, or on the cluster at `$RAY_ADDRESS`. Stop it with Ctrl-C.
+    The model is chosen as for `nextscale generate`. The server runs on Ray Serve, on this machine or on the
+    cluster at `$RAY_ADDRESS`. Stop it with Ctrl-C.
     """
     from nextscale.jobs.serve.settings import Serving
     from nextscale.pipelines.workspace.resolve import find_model, other_shipped

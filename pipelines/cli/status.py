@@ -26,15 +26,23 @@ ROOM_FOR_REASONS = 150
 
 
 def status(home: HomeOption = None, as_json: JsonOption = False) -> None:
-    """Show the state and counts of every asset and partition, and where the latest images are.
+    """Show the state and record counts of every asset and partition in a home.
 
-    `fresh` matches the current recipe and inputs. So does `outdated`, but older code built it: it stays in
-    use until `run --rebuild`. `stale` was built from other settings or inputs, which are named, and `missing`
-    was never built. A `running` output is shown with its progress and the time left, and an interrupted
-    training with the step from which it resumes. For each source, it shows how many files the last run read,
-    and why it ignored others. With `variants` or `seeds`, the table is of the first run, and the finished
-    assets of every run are counted. Local sources are checked for added, removed, resized and
-    replaced files. This changes nothing.
+    The states are:
+
+    - `fresh`: matches the current recipe and inputs
+    - `outdated`: also matches them, but older code built it; it stays in use until `run --rebuild`
+    - `stale`: built from other settings or inputs, which the command names
+    - `missing`: never built
+    - `failed`: built, but a check failed
+    - `running`: being built now; shown with its progress and the time left
+
+    The command also shows where the latest images are, and the step from which an interrupted training will
+    resume. For each source, it shows how many files the last run read, and why it ignored others. Local
+    sources are checked for added, removed, resized and replaced files.
+
+    With `variants` or `seeds`, the table covers the first run, followed by the number of finished assets of
+    every run. The command changes nothing.
     """
     from nextscale.assets.home.running_jobs import find_running_jobs
     from nextscale.jobs.sources.discover import inventories

@@ -19,25 +19,26 @@ def trace(
         typer.Argument(
             help="A sample id (16 hex digits, or at least the first 6), a source record (the path or name of "
             "a file, with `#<member>` if it holds several), a pack (`packs/<stage>#<number>`), a "
-            "checkpoint (`training/<stage>`), or a model as `nextscale models` names it.",
+            "checkpoint (`training/<stage>`), or a model's name from `nextscale models`.",
             metavar="ID",
         ),
     ],
     home: HomeOption = None,
     as_json: JsonOption = False,
 ) -> None:
-    """Show the lineage of a record, up to the checkpoints that saw it; or that of a pack or checkpoint.
+    """Show the lineage of a record, a pack or a checkpoint.
 
-    For a sample or a record: what each stage decided about it and why, the documents made from it, their
-    tokens, the packs that hold them, and the checkpoints trained on these packs, directly or through an
-    earlier checkpoint. For a pack: its documents and where they come from. For a checkpoint: the packs it
-    read, and the checkpoints before and after it.
+    - For a sample or a record: what each stage decided and why, the documents made from it, their tokens, the
+      packs that hold them, and the checkpoints that saw these packs, directly or through an earlier
+      checkpoint.
+    - For a pack: its documents and their sources.
+    - For a checkpoint: the packs that it was trained on, and the checkpoints before and after it.
 
     Stale outputs are shown if a stored model was made from them, or if no other output has the record.
 
     Examples:
 
-    - `nextscale trace 4f0c2a`: a sample by the beginning of its id
+    - `nextscale trace 4f0c2a`: a sample, by the first digits of its id
     - `nextscale trace ./holiday/beach.jpg`: one of your files, for example to see why it was rejected
     - `nextscale trace packs/pretrain_256#12`: what a pack holds
     - `nextscale trace training/pretrain_256`: what a checkpoint was trained on

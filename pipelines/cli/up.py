@@ -45,7 +45,8 @@ def up(
         str | None,
         typer.Option(
             "--recipe",
-            help="A YAML file, or the name of a shipped recipe. Default: the home's own, else `demo`.",
+            help="A YAML file, or the name of a shipped recipe. "
+            "Default: the recipe that the home ran last, else `demo`.",
         ),
     ] = None,
     settings: SetOption = None,
@@ -54,15 +55,15 @@ def up(
         bool,
         typer.Option(
             "--share",
-            help="Also serve the pages read-only to other machines, on the next port, to those who have the "
-            "token: `$NEXTSCALE_TOKEN`, or a new one.",
+            help="Also serve a read-only web UI to other machines, on the next port. Visitors need a token, "
+            "which is `$NEXTSCALE_TOKEN` if that is set, and is generated otherwise.",
         ),
     ] = False,
 ) -> None:
-    """Start the web UI: browse data, tune thresholds, follow trainings, generate. Dagster is at /dagster.
+    """Start the web UI, to browse data, tune thresholds, follow trainings and generate images.
 
-    Listens on 127.0.0.1 only, because anyone who can reach it can run code on this machine. Stop it with
-    Ctrl-C.
+    Dagster's UI is at /dagster. The server listens on 127.0.0.1 only, because anyone who can reach it can run
+    code on this machine. Stop it with Ctrl-C.
     """
     from nextscale.infra.settings import prepare_dagster_home, resolve_home
 

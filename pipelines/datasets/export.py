@@ -78,7 +78,7 @@ def _removed_files(workspace: Workspace, warn: Callable[[str], None]) -> Collect
         warn(f"the source cannot be checked for deleted files: {error.where}: {error.what}")
         return ()
     if changes:
-        fix = f"Removed files are left out; for the rest, run: nextscale run --select {ASSET}"
+        fix = f"Removed files are left out; to apply the other changes, run: nextscale run --select {ASSET}"
         warn(printable(f"the source's files changed since they were curated: {changes}. {fix}"))
     return changes.removed
 
