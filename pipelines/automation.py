@@ -47,7 +47,7 @@ STATE_TAG = ".dagster/nextscale_state"  # The Dagster UI hides tags that start w
 WHY_TAG = "nextscale/why"
 """The run tag that says which outputs were missing or stale when a run was requested."""
 
-_NOT_OVER = [
+_UNFINISHED_STATUSES = [
     dg.DagsterRunStatus.NOT_STARTED,
     dg.DagsterRunStatus.QUEUED,
     dg.DagsterRunStatus.STARTING,
@@ -102,9 +102,11 @@ def packing(load: Load, job: dg.JobDefinition, namespace: Namespace = UNPREFIXED
         context.update_cursor(backlog.words)
         asked = dg.RunsFilter(job_name=job.name, tags=ASKED)
         last = next(iter(context.instance.get_runs(asked, limit=1)), None)
-        reason = _why_not(project, backlog, context.instance) or _asked_before(backlog, last)
+        reason = _find_skip_reason(project, backlog, context.instance) or _find_reason_not_to_repeat(
+            backlog, last
+        )
         key = f"{backlog.state} after {last.run_id}" if last else backlog.state
-        return _answer(backlog, reason, run_key=key, tags=ASKED | {STATE_TAG: backlog.state})
+        return _request_or_skip(backlog, reason, run_key=key, tags=ASKED | {STATE_TAG: backlog.state})
 
     return pack_new_drops
 
@@ -131,7 +133,7 @@ def nightly(
             except NoDataYetError as error:
                 return _skip_without_data(error)
             backlog = find_backlog(project, context.instance)
-        return _answer(backlog, _why_not(project, backlog, context.instance))
+        return _request_or_skip(backlog, _find_skip_reason(project, backlog, context.instance))
 
     return bring_up_to_date_nightly
 
@@ -142,7 +144,7 @@ def _skip_without_data(error: NoDataYetError) -> dg.SkipReason:
     )
 
 
-def _answer(
+def _request_or_skip(
     backlog: Backlog, reason: str | None, run_key: str | None = None, tags: Mapping[str, str] | None = None
 ) -> dg.RunRequest | dg.SkipReason:
     """Return a request to build the backlog's ready assets, or skip the tick if a `reason` is given."""
@@ -155,7 +157,7 @@ def _answer(
     )
 
 
-def _why_not(project: Project, backlog: Backlog, instance: dg.DagsterInstance) -> str | None:
+def _find_skip_reason(project: Project, backlog: Backlog, instance: dg.DagsterInstance) -> str | None:
     """Return the reason not to request a run now, or None if a run should be requested."""
     if not backlog.words:
         return "the packs contain every drop"
@@ -167,13 +169,13 @@ def _why_not(project: Project, backlog: Backlog, instance: dg.DagsterInstance) -
         ]
         missing = f"the training of {', '.join(backlog.trainings)}"
         return f"the remaining assets are waiting for {missing}: start {', then '.join(jobs)}"
-    active = dg.RunsFilter(job_name=project.namespace.name(NAME), statuses=_NOT_OVER)
+    active = dg.RunsFilter(job_name=project.namespace.name(NAME), statuses=_UNFINISHED_STATUSES)
     if runs := instance.get_runs(active, limit=1):
         return f"run {runs[0].run_id} is in progress"
     return None
 
 
-def _asked_before(backlog: Backlog, last: dg.DagsterRun | None) -> str | None:
+def _find_reason_not_to_repeat(backlog: Backlog, last: dg.DagsterRun | None) -> str | None:
     """Return the reason why a new run would achieve no more than the last requested run, or None."""
     if last is None or last.tags.get(STATE_TAG) != backlog.state:
         return None

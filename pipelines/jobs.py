@@ -14,7 +14,7 @@ from nextscale.assets.namespace import Namespace
 from nextscale.assets.planner.grouping import grouped, narrowed, stage_of
 from nextscale.pipelines.compat.old_jobs import list_deprecated_jobs
 
-_WORDS = {
+_JOB_DESCRIPTIONS = {
     "read_benchmarks": "Load and validate the benchmark prompts.",
     "mix_curated": "Combine all drops.",
     "find_faces": "Detect faces in the images of one drop.",
@@ -26,7 +26,7 @@ _WORDS = {
     "train_diffusion_decoder": "Train the diffusion decoder, and compare it with the tokenizer's decoder.",
 }
 
-_STAGE = (
+_STAGE_DESCRIPTION = (
     "Pack, train, check and evaluate stage {}. To change its settings, open the launchpad. If you relaunch "
     "a cancelled or killed run, it resumes from its last checkpoint."
 )
@@ -61,14 +61,14 @@ def _job(
 
 
 def _describe(name: str, assets: Sequence[JobAsset]) -> str:
-    if name in _WORDS:
-        return _WORDS[name]
+    if name in _JOB_DESCRIPTIONS:
+        return _JOB_DESCRIPTIONS[name]
     first = assets[0]
     if stage := stage_of(first):
         return (
             f"Evaluate stage {stage} on the benchmarks."
             if first.group == "benchmarks"
-            else _STAGE.format(stage)
+            else _STAGE_DESCRIPTION.format(stage)
         )
     if first.group in ("tokens", "used"):
         return first.description

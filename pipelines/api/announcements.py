@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 _MOST_NAMED = 6
 
 
-def announce(
+def print_reuse_report(
     project: Project, instance: dg.DagsterInstance, keys: Container[str]
 ) -> tuple[int, list[StageStatus]]:
     """Print to stderr which outputs of the assets `keys` a run will reuse, resume and build.
@@ -68,7 +68,7 @@ def announce(
     return len(outputs), left
 
 
-def with_account_of_failure(results: Iterable[StageResult], home: str) -> Iterator[StageResult]:
+def report_kept_outputs_on_failure(results: Iterable[StageResult], home: str) -> Iterator[StageResult]:
     """Yield a run's results. If the run fails, print to stderr how many new outputs it has kept."""
     computed = []
     try:
@@ -83,7 +83,7 @@ def with_account_of_failure(results: Iterable[StageResult], home: str) -> Iterat
         raise
 
 
-def unread_sources(recipe: Recipe) -> Iterator[str]:
+def describe_unused_sources(recipe: Recipe) -> Iterator[str]:
     """Yield a warning, with a suggested fix, for each source that no stage trains on.
 
     The `t2i` source is exempt, because every recipe must have it.
@@ -116,7 +116,7 @@ def _is_finished(project: Project, output: StageStatus) -> bool:
     return manifest is not None and not has_gaps(manifest)
 
 
-def explain(outputs: Sequence[StageStatus]) -> Iterator[str]:
+def explain_stale_outputs(outputs: Sequence[StageStatus]) -> Iterator[str]:
     """Yield one line for each reason why outputs are stale or outdated, naming the affected assets."""
     by_reason = defaultdict(list)
     for one in outputs:

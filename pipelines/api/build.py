@@ -24,10 +24,19 @@ from nextscale.assets.selection import select as selected
 from nextscale.infra.errors import StoppedError, UserError
 from nextscale.jobs.recipe import Recipe
 from nextscale.jobs.recipe.variants_section import BASELINE
-from nextscale.pipelines.api.announcements import announce, unread_sources, with_account_of_failure
+from nextscale.pipelines.api.announcements import (
+    describe_unused_sources,
+    print_reuse_report,
+    report_kept_outputs_on_failure,
+)
 from nextscale.pipelines.api.check_warnings import Warnings
 from nextscale.pipelines.api.conservation import broken_links
-from nextscale.pipelines.api.first_samples import first_samples, in_turn, print_forecast, print_samples
+from nextscale.pipelines.api.first_samples import (
+    first_samples,
+    print_forecast,
+    print_samples,
+    split_samples_first,
+)
 from nextscale.pipelines.api.result_lines import done_line
 from nextscale.pipelines.api.suggested_commands import command
 from nextscale.pipelines.api.views import make_view
@@ -93,7 +102,7 @@ def build(workspace: Workspace, select: str | None = None, rebuild: str | None =
     warnings, broken, failed = list(made.warnings), list(made.broken), []
     for number, run in enumerate(others, 2):
         print(f"run {number} of {len(others) + 1}: {run.title}", file=sys.stderr, flush=True)
-        chosen, again = (_terms_in(run.recipe, one) for one in (select, rebuild))
+        chosen, again = (_keep_matching_terms(run.recipe, one) for one in (select, rebuild))
         if chosen == "":
             continue
         try:
@@ -121,7 +130,7 @@ def build(workspace: Workspace, select: str | None = None, rebuild: str | None =
 def _check_variants(workspace: Workspace, runs: Sequence[Run], select: str | None) -> None:
     """Check the models and GPUs that the variants' unfinished assets need, before the baseline trains."""
     for recipe in {run.variant: run.recipe for run in runs if run.variant != BASELINE}.values():
-        if terms := _terms_in(recipe, select or "*"):
+        if terms := _keep_matching_terms(recipe, select or "*"):
             variant = Workspace(workspace.home, recipe)
             done = {place.asset.key for place in variant.places() if place.manifest}
             chosen = selected(job_assets(recipe), terms, upstream=True)
@@ -142,7 +151,7 @@ def _check_needs(project: Project, assets: Sequence[JobAsset]) -> None:
         print(line, file=sys.stderr, flush=True)
 
 
-def _terms_in(recipe: Recipe, selection: str | None) -> str | None:
+def _keep_matching_terms(recipe: Recipe, selection: str | None) -> str | None:
     """Drop the terms of a selection that match no asset of the recipe: a variant may lack some assets."""
     if selection is None:
         return None
@@ -177,7 +186,7 @@ def _build(
         project = replace(share_listings(project, needed, shared.listings), settled=shared.folders)
         drops = find_drops(project, instance)
         view.show_phase("checking what the run needs")
-        total, pending = announce(project, instance, {asset.key for asset in chosen})
+        total, pending = print_reuse_report(project, instance, {asset.key for asset in chosen})
         view.position.expect(total, ((one.asset, one.partition) for one in pending))
         left = {one.asset for one in pending}
         to_make = [one for one in chosen if one.key in left]
@@ -193,11 +202,11 @@ def _build(
         if first := is_own and first_samples(workspace, chosen, left):
             view.show_phase("estimating the time")
             print_forecast(workspace, chosen, left, first)
-            parts = in_turn(chosen, first)
+            parts = split_samples_first(chosen, first)
         warnings, locator = Warnings(project), Locator(project, drops)
         view.show_phase("preparing the next asset")
         made = (materialize_stale(project, instance, part, drops, wanted=named) for part in parts)
-        for result in with_account_of_failure(chain.from_iterable(made), project.home):
+        for result in report_kept_outputs_on_failure(chain.from_iterable(made), project.home):
             # This also counts outputs that were reused without a Dagster step.
             view.position.finish(result.asset, result.partition)
             results.append(result)
@@ -221,7 +230,7 @@ def _build(
 def _print_notes(workspace: Workspace, trains: bool) -> None:
     if workspace.fit_note:
         print(workspace.fit_note, file=sys.stderr, flush=True)
-    for line in unread_sources(workspace.recipe) if trains else ():
+    for line in describe_unused_sources(workspace.recipe) if trains else ():
         print(f"warning: {line}", file=sys.stderr, flush=True)
 
 

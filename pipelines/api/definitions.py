@@ -13,7 +13,7 @@ from nextscale.assets.execution.pools import CORES, GPU
 from nextscale.assets.home.project import Project
 from nextscale.assets.namespace import Namespace
 from nextscale.infra.errors import UserError
-from nextscale.pipelines.api.host_process import as_guest
+from nextscale.pipelines.api.host_process import protect_host_process
 from nextscale.pipelines.build_definitions import build_definitions
 from nextscale.pipelines.workspace.home import Workspace
 
@@ -47,6 +47,6 @@ def _step(workspace: Workspace) -> Iterator[None]:
 
     `nextscale.load` needs the recipe in the home to find the trained model.
     """
-    with as_guest():
+    with protect_host_process():
         workspace.keep_recipe()
         yield

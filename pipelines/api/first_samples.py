@@ -12,11 +12,11 @@ from nextscale.assets.graph import select
 from nextscale.assets.job_asset import JobAsset
 from nextscale.assets.planner.plan import StageResult
 from nextscale.infra.manifest import Output
-from nextscale.pipelines.api.suggested_commands import command, shortened
+from nextscale.pipelines.api.suggested_commands import command, shorten_path
 from nextscale.pipelines.workspace.fit import FITTED
 from nextscale.pipelines.workspace.fit_photos import PHOTOS, what_it_can_learn
 from nextscale.pipelines.workspace.home import Workspace
-from nextscale.pipelines.workspace.work_estimate import duration, seconds_of
+from nextscale.pipelines.workspace.work_estimate import duration, estimate_seconds
 
 
 def first_samples(workspace: Workspace, chosen: Sequence[JobAsset], left: Collection[str]) -> str | None:
@@ -28,7 +28,7 @@ def first_samples(workspace: Workspace, chosen: Sequence[JobAsset], left: Collec
     return key if workspace.recipe.name in FITTED and key in left else None
 
 
-def in_turn(chosen: list[JobAsset], key: str) -> list[str]:
+def split_samples_first(chosen: list[JobAsset], key: str) -> list[str]:
     """Split the chosen assets into selections to build in order.
 
     First come the samples `key` with their inputs, then the other evaluations with theirs, then the rest.
@@ -47,7 +47,7 @@ def print_forecast(workspace: Workspace, chosen: list[JobAsset], left: Collectio
     """Print to stderr the estimated time until the samples `key` are ready, and until the run ends."""
     if workspace.recipe.name == PHOTOS and (line := what_it_can_learn(workspace.recipe)):
         print(line, file=sys.stderr, flush=True)
-    if (seconds := seconds_of(workspace, left)) is None:
+    if (seconds := estimate_seconds(workspace, left)) is None:
         return
     first = sum(seconds.get(asset.key, 0) for asset in select(chosen, f"+{key}"))
     times = f"first samples in about {duration(first)}, everything in about {duration(sum(seconds.values()))}"
@@ -57,7 +57,7 @@ def print_forecast(workspace: Workspace, chosen: list[JobAsset], left: Collectio
 def print_samples(workspace: Workspace, result: StageResult) -> None:
     """Print to stderr where the finished samples are, and the commands to view them and to train longer."""
     stage, home = result.asset.split("/")[1], workspace.home
-    grid = shortened(sample_grid_of(result.folder) or result.folder)
+    grid = shorten_path(sample_grid_of(result.folder) or result.folder)
     lines = [f"first samples: {grid}", f"web UI: {command(home, 'up')}"]
     if steps := workspace.recipe.training(stage).steps:
         longer = command(home, "continue", "--stage", stage, "--steps", str(3 * steps))

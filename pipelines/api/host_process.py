@@ -16,7 +16,7 @@ from nextscale.infra.local_ray import own_ray
 
 
 @contextmanager
-def as_guest() -> Iterator[None]:
+def protect_host_process() -> Iterator[None]:
     """Set up the user's process for a run as the command line would, and restore it after the block.
 
     This covers signal handlers, environment variables, the asyncio loop, `__main__` and torch's global state.
@@ -25,7 +25,13 @@ def as_guest() -> Iterator[None]:
         KeyboardInterrupt: the run was interrupted. It replaces Dagster's own exception, and is raised once no
             work is left running.
     """
-    with _handlers_kept(), _clean_environment(), _without_event_loop(), _without_script(), _torch_defaults():
+    with (
+        _restore_signal_handlers(),
+        _clean_environment(),
+        _hide_event_loop(),
+        _hide_main_script(),
+        _torch_defaults(),
+    ):
         try:
             yield
         except BaseException as error:
@@ -46,7 +52,7 @@ def _stop_own_ray() -> None:
 
 
 @contextmanager
-def _handlers_kept() -> Iterator[None]:
+def _restore_signal_handlers() -> Iterator[None]:
     """Restore the SIGINT and SIGTERM handlers after the block, since Ray and Dagster leave their own."""
     is_main = threading.current_thread() is threading.main_thread()  # Only the main thread can set handlers.
     before = {number: signal.getsignal(number) for number in (signal.SIGINT, signal.SIGTERM) if is_main}
@@ -78,7 +84,7 @@ def _clean_environment() -> Iterator[None]:
 
 
 @contextmanager
-def _without_event_loop() -> Iterator[None]:
+def _hide_event_loop() -> Iterator[None]:
     """Hide the running asyncio event loop within the block, so that jobs can start their own.
 
     This is safe because a notebook kernel's loop is blocked by this call anyway.
@@ -94,7 +100,7 @@ def _without_event_loop() -> Iterator[None]:
 
 
 @contextmanager
-def _without_script() -> Iterator[None]:
+def _hide_main_script() -> Iterator[None]:
     """Hide the path of the user's main script from `multiprocessing` within the block.
 
     Otherwise each data loader process would run the script again, unless it has a `__main__` guard.

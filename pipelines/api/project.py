@@ -61,8 +61,8 @@ class Project:
         self.home = resolve_home(None if home is None else os.fspath(home))
         """The home (output directory), as an absolute path or a URI."""
         self._named = None if recipe is None else os.fspath(recipe)
-        self._found = self._named and _anchored(self._named)
-        self._overrides = _as_lines(overrides or ())
+        self._found = self._named and _make_absolute(self._named)
+        self._overrides = _format_overrides(overrides or ())
         self._fit = None if fit is None else str(fit)
         # Validate the recipe now, unless it is fitted: its overrides may then depend on a fit, which takes
         # time to choose.
@@ -83,9 +83,9 @@ class Project:
                 adds everything downstream. Default: all assets.
             rebuild: assets to recompute if older code made them.
         """
-        from nextscale.pipelines.api.host_process import as_guest
+        from nextscale.pipelines.api.host_process import protect_host_process
 
-        with as_guest():
+        with protect_host_process():
             result = self.build(select, rebuild=rebuild)
         result.require_whole()
         return result
@@ -103,7 +103,11 @@ class Project:
             from nextscale.pipelines.api.build import build  # Importing Dagster takes seconds.
 
             workspace = fitted(self.home, self._recipe, self._overrides, self._fit, downloads=select is None)
-        return build(_with_selected(workspace, _joined(select)), _joined(select), _joined(rebuild))
+        return build(
+            _keep_semantic_if_selected(workspace, _join_selection(select)),
+            _join_selection(select),
+            _join_selection(rebuild),
+        )
 
     def status(self) -> list[StageStatus]:
         """Return the status of every output of the recipe, upstream first.
@@ -112,9 +116,9 @@ class Project:
         """
         from nextscale.assets.home.running_jobs import find_running_jobs
         from nextscale.pipelines.workspace.running import mark_running
-        from nextscale.pipelines.workspace.source_changes import statuses_now
+        from nextscale.pipelines.workspace.source_changes import read_current_statuses
 
-        return mark_running(statuses_now(self._workspace())[0], find_running_jobs(self.home))
+        return mark_running(read_current_statuses(self._workspace())[0], find_running_jobs(self.home))
 
     def compare(self, *models: str) -> dict[str, Any]:
         """Compare the named models, or else the recipe's variants, as `nextscale compare --json` does."""
@@ -124,7 +128,7 @@ class Project:
 
     def folders(self, key: str) -> list[str]:
         """Return the folder or URI of each partition of a finished asset."""
-        return _finished(self._workspace(), key)
+        return _find_finished_folders(self._workspace(), key)
 
     def catalogue(self, key: str, columns: Sequence[str] | None = None) -> pa.Table:
         """Read an asset's catalogue: a table of each input record's `status`, `reason` and measures."""
@@ -168,9 +172,12 @@ class Project:
         from nextscale.jobs.train.dataset import PackDataset
 
         workspace, name = self._workspace(), stage.removeprefix("packs/")
-        folders, recipe = _finished(workspace, f"packs/{name}"), pinned(self.home, workspace.recipe)
+        folders, recipe = (
+            _find_finished_folders(workspace, f"packs/{name}"),
+            pinned(self.home, workspace.recipe),
+        )
         if config is None:
-            (tokenizer,) = _finished(workspace, "tokenizer/joint")
+            (tokenizer,) = _find_finished_folders(workspace, "tokenizer/joint")
             text = load_text(recipe.model.text_tokenizer)
             config = transformer_config(recipe.model, text, tokenizer_config(tokenizer))
         reweight = recipe.stages[name].scale_reweight
@@ -192,7 +199,7 @@ class Project:
         workspace = self._workspace()
         if key not in (keys := [asset.key for asset in job_assets(workspace.recipe) if asset.tokens]):
             raise UserError("this asset has no documents", key, f"Use one of {', '.join(keys)}")
-        return pipeline_of(_finished(workspace, key), workspace.project().recipe.forgotten, seed)
+        return pipeline_of(_find_finished_folders(workspace, key), workspace.project().recipe.forgotten, seed)
 
     def definitions(
         self, key_prefix: str | Sequence[str] = (), *, pools: Mapping[str, str] | None = None
@@ -219,7 +226,7 @@ class Project:
         If that path means another file since the working directory changed, this is the original absolute
         path.
         """
-        return self._named if self._named and _anchored(self._named) == self._found else self._found
+        return self._named if self._named and _make_absolute(self._named) == self._found else self._found
 
     def _workspace(self) -> Workspace:
         """Read the recipe with the home's stored fit applied. The home must have been run before."""
@@ -228,17 +235,17 @@ class Project:
         return fitted(self.home, self._recipe, self._overrides)
 
 
-def _anchored(recipe: str) -> str:
+def _make_absolute(recipe: str) -> str:
     """Return the absolute path of a recipe file. The name of a shipped recipe is returned unchanged."""
     path = storage.absolute(recipe)
     return path if recipe not in shipped_recipes() and os.path.isfile(path) else recipe
 
 
-def _joined(selection: Selection | None) -> str | None:
+def _join_selection(selection: Selection | None) -> str | None:
     return selection if selection is None or isinstance(selection, str) else ",".join(selection)
 
 
-def _as_lines(overrides: Mapping[str, Any] | Sequence[str]) -> list[str]:
+def _format_overrides(overrides: Mapping[str, Any] | Sequence[str]) -> list[str]:
     """Convert overrides into `key=value` strings, as `--set` accepts them.
 
     Values are written as JSON, which is valid YAML and keeps a string such as `no` or `007` a string.
@@ -246,11 +253,12 @@ def _as_lines(overrides: Mapping[str, Any] | Sequence[str]) -> list[str]:
     if not isinstance(overrides, Mapping):
         return [overrides] if isinstance(overrides, str) else list(overrides)
     return [
-        f"{key}={json.dumps(value, ensure_ascii=False, default=_plain)}" for key, value in overrides.items()
+        f"{key}={json.dumps(value, ensure_ascii=False, default=_to_json_value)}"
+        for key, value in overrides.items()
     ]
 
 
-def _plain(value: Any) -> Any:
+def _to_json_value(value: Any) -> Any:
     """Convert a path, or a numpy or torch value, into a type that `json.dumps` can write."""
     if isinstance(value, os.PathLike):
         return os.fspath(value)
@@ -260,7 +268,7 @@ def _plain(value: Any) -> Any:
     return value.tolist()
 
 
-def _with_selected(workspace: Workspace, select: str | None) -> Workspace:
+def _keep_semantic_if_selected(workspace: Workspace, select: str | None) -> Workspace:
     """Add `tokenizer/semantic` back to a fitted recipe's asset graph if the selection names it.
 
     A fit does not need that asset, so it is otherwise left out of the graph.
@@ -271,7 +279,7 @@ def _with_selected(workspace: Workspace, select: str | None) -> Workspace:
     return replace(workspace, recipe=workspace.recipe.model_copy(update={"tokenizer": tokenizer}))
 
 
-def _finished(workspace: Workspace, key: str) -> list[str]:
+def _find_finished_folders(workspace: Workspace, key: str) -> list[str]:
     """Return the output folders of all partitions of an asset.
 
     Raises:

@@ -16,11 +16,11 @@ _PROGRAM = "nextscale"
 
 def command(home: str, *arguments: str) -> str:
     """Format a `nextscale` command line for a home, omitting `--home` if it is the default `./.nextscale`."""
-    is_default = not os.environ.get(HOME_VARIABLE) and shortened(home) == DEFAULT_HOME
+    is_default = not os.environ.get(HOME_VARIABLE) and shorten_path(home) == DEFAULT_HOME
     return shlex.join([_program(), *arguments, *(() if is_default else ("--home", home))])
 
 
-def shortened(place: str) -> str:
+def shorten_path(place: str) -> str:
     """Return a path relative to the working directory if it lies inside it. Otherwise return it unchanged."""
     # The path is elsewhere, or the working directory was removed.
     with suppress(ValueError, FileNotFoundError):
@@ -40,5 +40,5 @@ def _program() -> str:
     found = None if "UV_RUN_RECURSION_DEPTH" in os.environ else shutil.which(_PROGRAM)
     if found and os.path.samefile(found, started):
         return _PROGRAM
-    path = shortened(started)
+    path = shorten_path(started)
     return path if os.sep in path else os.path.join(os.curdir, path)

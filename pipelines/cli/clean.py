@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from nextscale.infra.errors import UserError
-from nextscale.pipelines.cli.options import HomeOption, confirmed
+from nextscale.pipelines.cli.options import HomeOption, ask_confirmation
 
 if TYPE_CHECKING:
     from nextscale.pipelines.workspace.disk_usage import Usage
@@ -68,7 +68,7 @@ def clean(
         now = resume(home)
         found, usage = stored_models(now), disk_usage.usage_of(now.home)
         unwanted = {one.place.folder for one in (found if stale else named)}
-        return found, usage, disk_usage.removable(now, usage, found, unwanted, checkpoints)
+        return found, usage, disk_usage.find_removable(now, usage, found, unwanted, checkpoints)
 
     found, usage, folders = survey()
     if needed := next((one for one in named if one.place.folder not in folders), None):
@@ -77,7 +77,7 @@ def clean(
         )
         raise UserError(what, needed.name, "Leave it out; `nextscale trace` shows what starts from it")
     _show(workspace.home, found, usage, folders)
-    if not folders or dry_run or not (yes or confirmed("Remove them?", "clean")):
+    if not folders or dry_run or not (yes or ask_confirmation("Remove them?", "clean")):
         return
     if not yes and survey()[2] != folders:
         raise UserError(

@@ -37,12 +37,12 @@ def continue_training(
     - `nextscale continue --model finetune/4f0c2a19`: resume a stopped training of an earlier recipe
     """
     from nextscale.pipelines.workspace.resolve import find_stored
-    from nextscale.pipelines.workspace.retrain import continuing, selection_of
+    from nextscale.pipelines.workspace.retrain import prepare_continuation, selection_of
 
     stored = find_stored(model, home, stage, finished=False)
     if stored.step:
         fix = f"To go on from this checkpoint: nextscale run --set stages.{stored.stage}.start_from={model}"
         raise UserError("only the end of a training can be continued", "--model", fix)
-    workspace = continuing(stored, steps)
+    workspace = prepare_continuation(stored, steps)
     workspace.return_to_recipe()
     run(select=selection_of(workspace.recipe, stored.stage), home=workspace.home)

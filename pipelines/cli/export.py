@@ -75,7 +75,7 @@ def export(
         if stage or lora or step:
             option = "--stage" if stage else "--lora" if lora else "--step"
             raise UserError("applies only to a home, not to a shipped model", option, "Leave it out")
-        with _filling(out) as unfinished:
+        with _open_staging_folder(out) as unfinished:
             shutil.copytree(shipped_models()[model], unfinished, copy_function=shutil.copyfile)
         print(out)
         return
@@ -93,11 +93,11 @@ def _write(out: Path, stored: StoredModel, lora: bool, base: str | None) -> None
 
     # This import loads torch, which takes seconds.
     from nextscale.jobs.models.lora_export import reduce_to_lora
-    from nextscale.pipelines.cli.export_contents import base_of, described_recipe, factors_of
+    from nextscale.pipelines.cli.export_contents import base_of, build_card_recipe, factors_of
     from nextscale.pipelines.workspace.data_cards import cards_of
 
     factors, base = (factors_of(stored), base_of(stored, base)) if lora else ([], None)
-    parts, settings, recipe = stored.parts, stored.settings, described_recipe(stored)
+    parts, settings, recipe = stored.parts, stored.settings, build_card_recipe(stored)
     data = {f"data_cards/{n}-{one.recipe.stage}.md": one for n, one in enumerate(cards_of(stored), 1)}
     card = model_card(
         out.absolute().name,
@@ -109,7 +109,7 @@ def _write(out: Path, stored: StoredModel, lora: bool, base: str | None) -> None
         {path: one.recipe.stage for path, one in data.items()},
         tokenizer_config(stored.joint).autoencoder_weights,
     )
-    with _filling(out) as unfinished:
+    with _open_staging_folder(out) as unfinished:
         write_exported(unfinished, settings, card, parts)
         for name, one in data.items():
             path = unfinished / name
@@ -121,7 +121,7 @@ def _write(out: Path, stored: StoredModel, lora: bool, base: str | None) -> None
 
 
 @contextmanager
-def _filling(out: Path) -> Iterator[Path]:
+def _open_staging_folder(out: Path) -> Iterator[Path]:
     """Yield a staging folder for an export, and move its files into `out` if the block succeeds."""
     was_shipped = is_shipped_model(out.name)
     # An existing empty folder may be a link, a mount point or the working directory, so it is filled instead

@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from torch import Tensor
 
 
-def described_recipe(stored: StoredModel) -> Recipe:
+def build_card_recipe(stored: StoredModel) -> Recipe:
     """Return a stored model's recipe, adjusted so that the model card describes the model correctly.
 
     Hub models get their pinned commits, and the base model is named as the starting point. `input_features`

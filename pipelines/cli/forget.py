@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from nextscale.infra.errors import UserError
-from nextscale.pipelines.cli.options import HomeOption, JsonOption, confirmed
+from nextscale.pipelines.cli.options import HomeOption, JsonOption, ask_confirmation
 
 if TYPE_CHECKING:
     from contextlib import AbstractContextManager
@@ -101,13 +101,13 @@ def forget(
         forgotten = {*project.recipe.forgotten, *(entry.sample_id for entry in entries)}
         copies = find_copies(published, plan, forgotten)
         if not as_json:
-            _show(plan, entries, copies, purge)
-        if not dry_run and (yes or confirmed("Forget them and rebuild the packs?", "forget", as_json)):
+            _print_plan(plan, entries, copies, purge)
+        if not dry_run and (yes or ask_confirmation("Forget them and rebuild the packs?", "forget", as_json)):
             done = _forget(workspace, instance, entries, purge)
     if as_json:
         print(json.dumps(_to_json(workspace, plan, entries, copies, done)))
     elif done:
-        _say(done, workspace, entries)
+        _print_outcome(done, workspace, entries)
     if done:
         _require_packed(done)
 
@@ -168,7 +168,7 @@ def _require_packed(done: Done) -> None:
         raise UserError("could not be repacked", ", ".join(done.failed), fix)
 
 
-def _show(plan: RecordTrace, entries: Sequence[Forgotten], copies: Sequence[Copy], purge: bool) -> None:
+def _print_plan(plan: RecordTrace, entries: Sequence[Forgotten], copies: Sequence[Copy], purge: bool) -> None:
     """Print the documents to forget, their packs, the checkpoints that saw them, and the copies that stay."""
     from nextscale.assets.lineage.forget import kept_in
 
@@ -200,7 +200,7 @@ def _show(plan: RecordTrace, entries: Sequence[Forgotten], copies: Sequence[Copy
         print(f"to forget {'them' if len(copies) > 1 else 'it'} too: nextscale forget {ids}")
 
 
-def _say(done: Done, workspace: Workspace, entries: Sequence[Forgotten]) -> None:
+def _print_outcome(done: Done, workspace: Workspace, entries: Sequence[Forgotten]) -> None:
     """Print the outcome of forgetting: the documents listed, packs removed and stages not repacked."""
     from nextscale.assets.home.forgotten import LIST
 

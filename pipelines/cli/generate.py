@@ -108,7 +108,7 @@ def generate(
     texts, out = read_prompts(prompts or [], prompt_file, needed=not images), _output(out, mode)
     is_folder = mode in _ONE_IMAGE and _is_folder(out)
     try:
-        with _options_as_flags(), _showing_garbled_images(None if mode is Mode.text else out):
+        with _options_as_flags(), _save_warning_images(None if mode is Mode.text else out):
             # Validate the inputs before the model, which may take minutes to load.
             call = _Call(texts, read_images(images or []), mask, mode, checked(options, mode is Mode.text))
             loaded = nextscale.load(model, home=home, stage=stage, step=step, device=device, dtype=dtype)
@@ -185,7 +185,7 @@ def _is_folder(out: Path) -> bool:
 
 
 @contextmanager
-def _showing_garbled_images(out: Path | None) -> Iterator[None]:
+def _save_warning_images(out: Path | None) -> Iterator[None]:
     """Within the block, save the image that is attached to a warning, and add its path to the message.
 
     The image shows an input next to the tokenizer's poor reconstruction of it. It is saved beside `out`, or

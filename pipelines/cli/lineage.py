@@ -153,7 +153,9 @@ def _add_packed(branch: Tree, packed: Packed, checkpoints: Iterable[Checkpoint])
 
 
 def _add_checkpoint(branch: Tree, checkpoint: Checkpoint) -> None:
-    how = f"starts from {checkpoint.before[0]}" if checkpoint.link == "start" else _reach(checkpoint)
+    how = (
+        f"starts from {checkpoint.before[0]}" if checkpoint.link == "start" else _describe_epochs(checkpoint)
+    )
     node = branch.add(
         f"[bold]{checkpoint.asset}[/]{_stale(checkpoint)}  {how}  [dim]{escape(checkpoint.folder)}[/]"
     )
@@ -165,7 +167,7 @@ def _stale(checkpoint: Checkpoint) -> str:
     return " [yellow]stale[/]" * checkpoint.stale + " [yellow]unfinished[/]" * (not checkpoint.finished)
 
 
-def _reach(checkpoint: Checkpoint) -> str:
+def _describe_epochs(checkpoint: Checkpoint) -> str:
     """Describe how much of its packs a training read: a percentage, or a number of epochs."""
     if checkpoint.epochs < 1:
         return f"read {checkpoint.epochs:.0%} of these packs"
@@ -189,7 +191,7 @@ def _pack_tree(trace: PackTrace) -> Tree:
 def _checkpoint_tree(trace: CheckpointTrace) -> Tree:
     own = trace.checkpoint
     tree = Tree(f"[bold]{own.asset}[/]{_stale(own)}  [dim]{escape(own.folder)}[/]")
-    packs = tree.add(f"{_reach(own)}  [dim]{escape(own.packs)}[/]")
+    packs = tree.add(f"{_describe_epochs(own)}  [dim]{escape(own.packs)}[/]")
     for family, share in trace.families.items():
         packs.add(f"{family}  {share:.1%} of the tokens")
     for name in own.before:

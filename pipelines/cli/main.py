@@ -129,8 +129,8 @@ def _options(
 
 def main() -> int:
     """Run the command that `sys.argv` names, and return its exit code."""
-    _speak_every_language()
-    _collect_rarely()
+    _force_utf8()
+    _reduce_garbage_collection()
     _end_on_signals()
     _show_discovery()
     arguments, debug = _take_debug(sys.argv[1:] or ["--help"])
@@ -144,19 +144,19 @@ def main() -> int:
     try:
         code = int(app(args=arguments, standalone_mode=False) or 0)
     except NothingWritten as advice:
-        _end_at_once(f"interrupted: nothing was written{advice}")
+        _exit_immediately(f"interrupted: nothing was written{advice}")
     except StoppedError as stop:
-        _end_at_once(printable(f"{stop.where} {stop.what}; run the same command again to continue"))
+        _exit_immediately(printable(f"{stop.where} {stop.what}; run the same command again to continue"))
     except BaseException as error:
         if debug:
             raise
         code = _report(error)
     if code == INTERRUPTED:
-        _end_at_once("interrupted: run the same command again to continue")
+        _exit_immediately("interrupted: run the same command again to continue")
     return code
 
 
-def _speak_every_language() -> None:
+def _force_utf8() -> None:
     """Restart Python in UTF-8 mode if the locale has another encoding, and escape unprintable output.
 
     File names and captions need UTF-8, whatever the locale.
@@ -169,7 +169,7 @@ def _speak_every_language() -> None:
 
 
 @cache
-def _collect_rarely() -> None:
+def _reduce_garbage_collection() -> None:
     """Make garbage collection rare: importing torch or Dagster creates many live objects to scan."""
     gc.set_threshold(50_000)
     atexit.register(gc.freeze)  # Otherwise Python would scan them all again at exit, several times.
@@ -228,9 +228,9 @@ def _report(error: BaseException) -> int:
     if isinstance(error, TyperException):
         context = getattr(error, "ctx", None)
         command = context.command_path if context else "nextscale"
-        _say(f"{error.format_message().rstrip('.')}. Try '{command} --help'")
+        _print_error(f"{error.format_message().rstrip('.')}. Try '{command} --help'")
         return error.exit_code
-    _say(_describe(error))
+    _print_error(_describe(error))
     return 1
 
 
@@ -265,7 +265,7 @@ def _full_disk(error: BaseException | None) -> str | None:
     return None
 
 
-def _say(line: str) -> None:
+def _print_error(line: str) -> None:
     print(f"error: {printable(line)}", file=sys.stderr)
 
 
@@ -274,7 +274,7 @@ def _warn_once(line: str) -> None:
     print(f"warning: {line}", file=sys.stderr)
 
 
-def _end_at_once(line: str) -> NoReturn:
+def _exit_immediately(line: str) -> NoReturn:
     """Print one line, kill all child processes and exit immediately with the code for an interrupt.
 
     Ray's own shutdown is slow and leaves processes behind.

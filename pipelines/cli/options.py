@@ -70,7 +70,7 @@ StageOption = Annotated[
 ]
 
 
-def confirmed(question: str, command: str, as_json: bool = False) -> bool:
+def ask_confirmation(question: str, command: str, as_json: bool = False) -> bool:
     """Ask the user a yes/no question on the terminal, and return the answer.
 
     Raises:

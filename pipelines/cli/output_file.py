@@ -30,7 +30,7 @@ def require_writable(out: Path, suffix: str | None = None, option: str = "--out"
         raise UserError("is a folder", str(out), "Use the name of a file")
     if not out.absolute().parent.is_dir():
         raise UserError("no such folder", str(out.absolute().parent), f"Create it or choose another {option}")
-    _try(out, option)
+    _probe_write_access(out, option)
 
 
 def require_new_folder(out: Path) -> None:
@@ -45,10 +45,10 @@ def require_new_folder(out: Path) -> None:
     if out.is_file() or (out.is_dir() and any(out.iterdir()) and not (out / UNFINISHED).is_dir()):
         raise UserError("already exists", str(out), "Choose another --out")
     beginning = next(path for path in out.absolute().parents if path.exists())
-    _try(beginning / out.name, "--out")
+    _probe_write_access(beginning / out.name, "--out")
 
 
-def _try(out: Path, option: str) -> None:
+def _probe_write_access(out: Path, option: str) -> None:
     """Test write access by creating a temporary file next to `out`, with a name at least as long."""
     try:
         with tempfile.NamedTemporaryFile(dir=out.absolute().parent, prefix=f".{out.name}."):

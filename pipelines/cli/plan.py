@@ -111,7 +111,7 @@ def plan(
     from nextscale.jobs.estimate.gpu_cards import card_named
 
     named = None if card is None else card_named(card, "--card")
-    workspace, guesses = _with_images(home, recipe, settings or [], fit)
+    workspace, guesses = _draft_workspace(home, recipe, settings or [], fit)
     with Console(stderr=True).status("listing the sources and timing the networks"):
         from nextscale.jobs.estimate.hours import Cluster, estimate
         from nextscale.jobs.estimate.rates import RATES, Rates
@@ -121,11 +121,11 @@ def plan(
         rates = Rates.model_validate_json(RATES.read_text())
         planned = pinned(workspace.home, workspace.recipe)
         works, memory = recipe_work(planned, rates), None
-        cpus, gpus = _size(works, cpus, gpus, least_gpus=int(named is not None))
+        cpus, gpus = _resolve_cluster_size(works, cpus, gpus, least_gpus=int(named is not None))
         if gpus and any(work.step.gpus != 0 for work in works):
             memory, works = plan_memory(planned, works, hardware_for(planned, named, gpus))
         cluster = Cluster(cpus, gpus, tflops or _assumed_tflops(memory), cpu_price, gpu_price, runs)
-        rows, took = [estimate(work, cluster, rates) for work in works], _took(workspace)
+        rows, took = [estimate(work, cluster, rates) for work in works], _read_actual_seconds(workspace)
         by_run = _estimate_runs(workspace, rows, cluster, rates, memory.hardware if memory else None)
         warnings = [*unchecked, *_warnings(workspace), *(memory.warnings if memory else ()), *guesses]
     if as_json:
@@ -153,7 +153,7 @@ def plan(
         print(f"warning: {line}")
 
 
-def _with_images(
+def _draft_workspace(
     home: str | None, recipe: str | None, settings: list[str], fit: str | None
 ) -> tuple[Workspace, list[str]]:
     """Return the workspace to plan, and a list of warnings.
@@ -241,7 +241,9 @@ def _check_models(workspace: Workspace) -> list[str]:
     return check_models_of(workspace.project(), left, runs=False)
 
 
-def _size(works: Sequence[Work], cpus: int | None, gpus: int | None, least_gpus: int) -> tuple[int, int]:
+def _resolve_cluster_size(
+    works: Sequence[Work], cpus: int | None, gpus: int | None, least_gpus: int
+) -> tuple[int, int]:
     """Return the numbers of CPU cores and GPUs to plan for, with the defaults of `--cpus` and `--gpus`."""
     import torch
 
@@ -252,7 +254,7 @@ def _size(works: Sequence[Work], cpus: int | None, gpus: int | None, least_gpus:
     return cpus or (CORES_PER_GPU * gpus if gpus > here else os.cpu_count() or 1), gpus
 
 
-def _took(workspace: Workspace) -> dict[str, float]:
+def _read_actual_seconds(workspace: Workspace) -> dict[str, float]:
     """Return the actual seconds that each finished asset took to build, summed over its partitions."""
     from nextscale.assets.execution.build import SECONDS, asset_key
     from nextscale.assets.home.locate import latest, latest_by_partition

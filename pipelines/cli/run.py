@@ -155,13 +155,13 @@ def _print_everything(made: RunResult) -> None:
     print_metrics(read_metrics(made.recipe, results))
     _print_benchmarks(made.recipe, results)
     if made.recipe.has_several_runs:
-        _print_comparison(_compared(made))
+        _print_comparison(_build_comparison(made))
     for uris in _pictures(_evaluations(results)).values():
         print(*(f"image: {uri}" for uri in uris), sep="\n")
     print()
 
 
-def _compared(made: RunResult) -> Comparison:
+def _build_comparison(made: RunResult) -> Comparison:
     from nextscale.pipelines.workspace.comparison import compare
     from nextscale.pipelines.workspace.home import Workspace
 
@@ -240,7 +240,7 @@ def _to_json(made: RunResult) -> dict[str, Any]:
         "losses": _losses(results),
         "pictures": _pictures(results),
         "warnings": made.warnings,
-    } | ({"comparison": _compared(made).as_json()} if made.recipe.has_several_runs else {})
+    } | ({"comparison": _build_comparison(made).as_json()} if made.recipe.has_several_runs else {})
 
 
 def with_upstream(selection: str, assets: Sequence[JobAsset]) -> str:

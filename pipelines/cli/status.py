@@ -46,18 +46,18 @@ def status(home: HomeOption = None, as_json: JsonOption = False) -> None:
     """
     from nextscale.assets.home.running_jobs import find_running_jobs
     from nextscale.jobs.sources.discover import inventories
-    from nextscale.pipelines.api.announcements import cautions, explain
+    from nextscale.pipelines.api.announcements import cautions, explain_stale_outputs
     from nextscale.pipelines.cli.metrics_table import print_metrics, read_metrics
     from nextscale.pipelines.workspace.home import resume
     from nextscale.pipelines.workspace.running import mark_running
-    from nextscale.pipelines.workspace.source_changes import statuses_now
+    from nextscale.pipelines.workspace.source_changes import read_current_statuses
 
     workspace = resume(home)
     project = workspace.project()
-    outputs, changes = statuses_now(workspace)
+    outputs, changes = read_current_statuses(workspace)
     jobs = find_running_jobs(workspace.home)
     outputs = mark_running(outputs, jobs)
-    rows = [(output, _published(project, output)) for output in outputs]
+    rows = [(output, _read_output_details(project, output)) for output in outputs]
     sources = [
         (family, uri, summary)
         for family, (uri, summaries) in inventories(workspace.recipe, workspace.home).items()
@@ -77,7 +77,7 @@ def status(home: HomeOption = None, as_json: JsonOption = False) -> None:
     _print_table(rows)
     for family, _, summary in sources:
         print(*summary.lines(f"raw/{family} {summary.part}".strip()), sep="\n")
-    for line in (*changes, *explain(outputs), *cautions(project, outputs)):
+    for line in (*changes, *explain_stale_outputs(outputs), *cautions(project, outputs)):
         print(line)
     print_metrics(metrics)
     _print_runs(runs, workspace.home)
@@ -163,7 +163,7 @@ def _title(run: dict[str, Any]) -> str:
     return f"{run['variant']}, seed {run['seed']}"
 
 
-def _published(project: Project, output: StageStatus) -> dict[str, Any]:
+def _read_output_details(project: Project, output: StageStatus) -> dict[str, Any]:
     """Return an output's file count, size in bytes, preview images and, if unfinished, training progress."""
     from nextscale.infra.manifest import Output
     from nextscale.pipelines.workspace.running import find_standing

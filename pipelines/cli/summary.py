@@ -19,8 +19,8 @@ from nextscale.pipelines.api.console import (
     start_table,
     title,
 )
-from nextscale.pipelines.api.suggested_commands import command, shortened
-from nextscale.pipelines.cli.summary_model import Trained, last_trained, tokenizer_lines
+from nextscale.pipelines.api.suggested_commands import command, shorten_path
+from nextscale.pipelines.cli.summary_model import TrainingSummary, last_trained, tokenizer_lines
 
 if TYPE_CHECKING:
     from nextscale.assets.job_asset import JobAsset
@@ -117,18 +117,18 @@ def _family(key: str) -> str:
     return key.partition("/")[0]
 
 
-def _results(made: RunResult, trained: Trained | None, with_figures: bool) -> Iterator[str]:
+def _results(made: RunResult, trained: TrainingSummary | None, with_figures: bool) -> Iterator[str]:
     """Yield the summary's lines on the trained model and its samples, or else on the run's last output."""
     if trained:
         first = " (baseline, first seed)" if made.recipe.has_several_runs else ""
         yield f"model: {trained.name}{first}"
         yield from (f"  {line}" for line in (trained.figures() if with_figures else ()))
         if samples := trained.samples():
-            yield f"samples: {shortened(samples)}"
+            yield f"samples: {shorten_path(samples)}"
     elif made.outputs:
         yield from tokenizer_lines(made.outputs) if with_figures else ()
         last = made.outputs[-1]
-        yield f"output of {title(last.asset, last.partition)}: {shortened(last.folder)}"
+        yield f"output of {title(last.asset, last.partition)}: {shorten_path(last.folder)}"
 
 
 def _print_variants(made: RunResult, stage: str) -> None:
@@ -151,7 +151,7 @@ def _print_variants(made: RunResult, stage: str) -> None:
 
 
 def _next_steps(
-    made: RunResult, assets: Mapping[str, JobAsset], trained: Trained | None
+    made: RunResult, assets: Mapping[str, JobAsset], trained: TrainingSummary | None
 ) -> Iterator[tuple[str, list[str]]]:
     """Yield the commands to suggest after a run, each as a label and a list of arguments.
 

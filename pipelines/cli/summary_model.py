@@ -11,7 +11,7 @@ from nextscale.infra.manifest import Output, read_manifest, read_table
 from nextscale.jobs.train.so_far import name_of
 from nextscale.pipelines.api.first_samples import sample_grid_of
 from nextscale.pipelines.api.result_lines import describe_training, format_count
-from nextscale.pipelines.api.suggested_commands import shortened
+from nextscale.pipelines.api.suggested_commands import shorten_path
 
 if TYPE_CHECKING:
     from nextscale.assets.planner.plan import StageResult
@@ -34,7 +34,7 @@ _ANY_PROMPT = "describe an image here"
 
 
 @dataclass(frozen=True)
-class Trained:
+class TrainingSummary:
     """A finished transformer training, with the latest evaluations of its stage or of earlier stages."""
 
     recipe: Recipe
@@ -82,7 +82,7 @@ class Trained:
         return next((one for one in usable if len(one) <= _LONGEST_PROMPT), _ANY_PROMPT)
 
 
-def last_trained(made: RunResult) -> Trained | None:
+def last_trained(made: RunResult) -> TrainingSummary | None:
     """Return the last trained stage among a run's outputs with its evaluations, or None if there is none."""
     folders = {one.asset: one.folder for one in made.outputs}
     stages = [stage for stage in made.recipe.trainings if f"training/{stage}" in folders]
@@ -95,7 +95,7 @@ def last_trained(made: RunResult) -> Trained | None:
         if one.asset.startswith(f"evaluation/{stage}/")
     }
     packs = next((one for one in made.outputs if one.asset == f"packs/{stages[-1]}"), None)
-    return Trained(made.recipe, stages[-1], folders[f"training/{stages[-1]}"], evaluations, packs)
+    return TrainingSummary(made.recipe, stages[-1], folders[f"training/{stages[-1]}"], evaluations, packs)
 
 
 def tokenizer_lines(outputs: Sequence[StageResult]) -> Iterator[str]:
@@ -110,7 +110,7 @@ def tokenizer_lines(outputs: Sequence[StageResult]) -> Iterator[str]:
         if scores:
             yield f"tokenizer: PSNR {', '.join(scores)} ({_describe_sample(result.counts.kept, 'image')})"
         if grids := [uri for name, uri in Output(folder).pictures().items() if name.startswith("recon")]:
-            yield f"reconstructions: {shortened(grids[0])}"
+            yield f"reconstructions: {shorten_path(grids[0])}"
 
 
 def _describe_held_out(packs: StageResult | None) -> str:

@@ -48,11 +48,11 @@ def trace(
     from nextscale.pipelines.api.console import make_console
     from nextscale.pipelines.cli.lineage import to_json, to_trees
     from nextscale.pipelines.workspace.home import resume
-    from nextscale.pipelines.workspace.lineage import follow
+    from nextscale.pipelines.workspace.lineage import trace_lineage
 
     workspace = resume(home)
     project = workspace.project()
-    found = follow(workspace, what)
+    found = trace_lineage(workspace, what)
     forgotten = checkpoints_before(project)
     if as_json:
         print(json.dumps({"home": project.home} | to_json(found, forgotten)))

@@ -67,18 +67,18 @@ def up(
     """
     from nextscale.infra.settings import prepare_dagster_home, resolve_home
 
-    end = _End()
+    end = _ShutdownFlag()
     place = resolve_home(home)
     folder = Path(prepare_dagster_home(place))
     address = f"http://{LOOPBACK}:{port}"
-    with _only_one(place, folder, address) as lock:
+    with _lock_home(place, folder, address) as lock:
         require_free(port, 1 + share)
         token = share_token() if share else ""
         environment = _environment(place, folder, recipe, settings) | {TOKEN_VARIABLE: token}
         log = folder / "up.log"
         print(f"starting (log: {log})", flush=True)
         with _server(environment, folder, log, port, end, lock) as server:
-            if _answers(server, port, log, end):
+            if _wait_until_listening(server, port, log, end):
                 if token:
                     print(f"to share, read-only: http://{socket.gethostname()}:{port + 1}/?token={token}")
                 print(f"nextscale is at {address} (Ctrl-C to stop)", flush=True)
@@ -134,7 +134,7 @@ def share_token() -> str:
     return token
 
 
-class _End:
+class _ShutdownFlag:
     """A flag that says whether `up` should shut down. Ctrl-C sets it.
 
     The flag is a pipe, because a `KeyboardInterrupt` can get lost, for example during an import.
@@ -158,7 +158,7 @@ class _End:
 
 
 @contextmanager
-def _only_one(home: str, folder: Path, address: str) -> Iterator[int]:
+def _lock_home(home: str, folder: Path, address: str) -> Iterator[int]:
     """Hold the lock that allows only one `nextscale up` per home, and yield its file descriptor.
 
     Raises:
@@ -193,7 +193,7 @@ def _environment(home: str, folder: Path, recipe: str | None, settings: list[str
 
 @contextmanager
 def _server(
-    environment: dict[str, str], folder: Path, log: Path, port: int, end: _End, lock: int
+    environment: dict[str, str], folder: Path, log: Path, port: int, end: _ShutdownFlag, lock: int
 ) -> Iterator[subprocess.Popen[bytes]]:
     """Run the web server under a supervisor that ends it after the block, or when this process dies."""
     from nextscale.infra.processes import adopt_orphans, end_descendants
@@ -224,7 +224,7 @@ def _server(
         end_descendants()  # There are none, unless the supervisor was killed.
 
 
-def _answers(server: subprocess.Popen[bytes], port: int, log: Path, end: _End) -> bool:
+def _wait_until_listening(server: subprocess.Popen[bytes], port: int, log: Path, end: _ShutdownFlag) -> bool:
     """Wait until the server accepts connections. Return False if a shutdown is requested before that."""
     deadline = time.monotonic() + START_SECONDS
     while time.monotonic() < deadline:

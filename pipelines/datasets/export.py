@@ -37,7 +37,7 @@ def export(
     Raises:
         UserError: curation has not finished, or its output is damaged.
     """
-    recipe, folders = workspace.project().recipe, _finished(workspace)
+    recipe, folders = workspace.project().recipe, _find_finished_folders(workspace)
     records = Records(recipe, folders[ASSET], _removed_files(workspace, warn), folders["t2i/fetched"], report)
     for left in (folder / name for folder in (unfinished, unfinished.parent) for name in _ENTRIES):
         # An export that was killed may have left these files.
@@ -55,7 +55,7 @@ def export(
     return records
 
 
-def _finished(workspace: Workspace) -> defaultdict[str, list[str]]:
+def _find_finished_folders(workspace: Workspace) -> defaultdict[str, list[str]]:
     """Return the finished output folders of each asset by key, after checking that curation is complete.
 
     Raises:

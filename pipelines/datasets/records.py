@@ -41,7 +41,7 @@ _ORIGIN = ("pageurl", "foreignlandingurl", "urlsource", "sourceurl", "origin", "
 
 
 @dataclass(frozen=True)
-class Exported:
+class ExportedImage:
     """One exported image: its encoded bytes, its file extension and its metadata columns.
 
     `key` is the sample id. The source's file name is not used, as it may repeat or point outside the folder.
@@ -73,7 +73,7 @@ class Records:
     """The number of exported images for each pair of source part (empty unless a mix) and licence."""
     converted: int = 0
 
-    def read(self, one_format: bool = False) -> Iterator[Exported]:
+    def read(self, one_format: bool = False) -> Iterator[ExportedImage]:
         """Yield each curated image once, skipping forgotten images and images deleted from the source.
 
         With `one_format`, all images get the same format: PNG if all of them are PNG, else JPEG.
@@ -110,7 +110,7 @@ class Records:
 
     def _exported(
         self, document: Document, media: Media, said: Mapping[str, Any], wanted: str | None
-    ) -> Exported:
+    ) -> ExportedImage:
         (caption,) = (one for one in document.segments if isinstance(one, TextSegment))
         (image,) = (one for one in document.segments if isinstance(one, ImageSegment))
         redaction, source = self.recipe.curation.redact, document.metadata.get("source", "")
@@ -121,7 +121,7 @@ class Records:
         columns = {"text": caption.text, "source": source, "topic": document.metadata.get("topic")}
         columns |= {"width": image.width, "height": image.height, "license": licence}
         credit = {"author": redact(_text(said, _AUTHOR), redaction), "origin": _text(said, _ORIGIN)}
-        return Exported(format_id(document.sample_id), suffix, data, columns | credit)
+        return ExportedImage(format_id(document.sample_id), suffix, data, columns | credit)
 
     @cached_property
     def _licensor(self) -> Unlicensed:

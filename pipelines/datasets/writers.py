@@ -13,7 +13,7 @@ from pathlib import Path
 import pyarrow as pa
 import pyarrow.parquet as pq
 
-from nextscale.pipelines.datasets.records import Exported, Records
+from nextscale.pipelines.datasets.records import ExportedImage, Records
 
 IMAGES, METADATA, DATA = "images", "metadata.jsonl", "data"
 
@@ -77,18 +77,18 @@ WRITERS: dict[str, Callable[[Path, Records], None]] = {
 
 
 def _shards(
-    folder: Path, suffix: str, records: Iterable[Exported]
-) -> Iterator[tuple[Path, Iterator[Exported]]]:
+    folder: Path, suffix: str, records: Iterable[ExportedImage]
+) -> Iterator[tuple[Path, Iterator[ExportedImage]]]:
     (folder / DATA).mkdir()
     paths = (folder / DATA / f"train-{number:05d}.{suffix}" for number in count())
     return zip(paths, _parts(records, _SHARD_BYTES), strict=False)
 
 
-def _parts(records: Iterable[Exported], size: int) -> Iterator[Iterator[Exported]]:
+def _parts(records: Iterable[ExportedImage], size: int) -> Iterator[Iterator[ExportedImage]]:
     """Split the records lazily into consecutive groups of about `size` bytes of image data."""
     total = 0
 
-    def number(one: Exported) -> int:
+    def number(one: ExportedImage) -> int:
         nonlocal total
         total += len(one.data)
         return total // size

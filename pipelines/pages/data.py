@@ -26,7 +26,7 @@ from nextscale.pipelines.pages.pictures import address, cards, segments
 from nextscale.pipelines.pages.site import Here, Site, link
 from nextscale.pipelines.pages.thresholds import limits_of
 from nextscale.pipelines.workspace.home import Workspace
-from nextscale.pipelines.workspace.lineage import follow
+from nextscale.pipelines.workspace.lineage import trace_lineage
 
 PAGE = 60
 """The number of records on one page of the gallery. A search for similar images returns two pages."""
@@ -73,7 +73,7 @@ def wall(
         return site.page("empty", title="Data", missing=f"{key} has no records to show yet.", select=key)
     outputs = stage.chosen(drop)
     facets = {name: value for name in FACETS if (value := request.query_params.get(name))}
-    search = Search(words, source, _alike(site, home, stage, outputs, like) if like else None)
+    search = Search(words, source, _find_similar(site, home, stage, outputs, like) if like else None)
     found = site.catalogues.search(outputs, search, facets, (page - 1) * PAGE, PAGE)
     return site.page(
         "data",
@@ -126,7 +126,7 @@ def record(site: Here, key: str, source: str, drop: str = "") -> Response:
 def way(site: Here, sample: Annotated[str, Path(pattern=_ID)]) -> Response:
     """Render a sample's lineage through the stages, like `nextscale trace`. This reads every catalogue."""
     home = site.home.look()
-    found = follow(Workspace(site.home.uri, home.project.recipe), sample)
+    found = trace_lineage(Workspace(site.home.uri, home.project.recipe), sample)
     current = {place.folder for place in home.places}
     return site.page("way", trace=found, current=current, name_of=name_of)
 
@@ -149,7 +149,7 @@ def _rejected_by(home: Snapshot, stage: Stage, record: Record) -> Stage | None:
     return decided if limits and record.row["reason"] in {rule.reason for rule in limits.rules} else None
 
 
-def _alike(
+def _find_similar(
     site: Site, home: Snapshot, stage: Stage, outputs: tuple[Made, ...], source: str
 ) -> tuple[str, ...]:
     """Return the names of the images most similar to `source`, by embedding if available, else by colour."""

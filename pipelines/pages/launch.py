@@ -27,11 +27,11 @@ from nextscale.pipelines.pages.thresholds import _form
 from nextscale.pipelines.workspace.comparison import Variant
 from nextscale.pipelines.workspace.fit import fitted
 from nextscale.pipelines.workspace.home import Workspace, resume
-from nextscale.pipelines.workspace.resolve import choose_model, is_stored_model, without_step
-from nextscale.pipelines.workspace.retrain import continuing, overrides_of, selection_of
+from nextscale.pipelines.workspace.resolve import choose_model, is_stored_model, split_step
+from nextscale.pipelines.workspace.retrain import overrides_of, prepare_continuation, selection_of
 from nextscale.pipelines.workspace.stored_model import StoredModel
 from nextscale.pipelines.workspace.variants import differences
-from nextscale.pipelines.workspace.work_estimate import duration, seconds_of
+from nextscale.pipelines.workspace.work_estimate import duration, estimate_seconds
 
 _SHARE = "mixture."
 
@@ -73,7 +73,7 @@ class _Launch:
             given = {name: value for name, value in given.items() if name not in shares}
             given["mixture"] = {name.removeprefix(_SHARE): share for name, share in shares.items()}
         if "start_from" in changed:
-            given["start_from"] = typed["start_from"] and find_model(workspace, typed["start_from"]).name
+            given["start_from"] = typed["start_from"] and find_home_model(workspace, typed["start_from"]).name
         return cls(workspace, stage, given)
 
     def after(self) -> Workspace:
@@ -96,12 +96,12 @@ def _number(name: str, text: str) -> float:
     return int(number) if is_whole else number
 
 
-def find_model(workspace: Workspace, name: str, finished: bool = True) -> StoredModel:
+def find_home_model(workspace: Workspace, name: str, finished: bool = True) -> StoredModel:
     """Find a stored model of this home by its name, and raise a `UserError` if there is none.
 
     Paths are rejected, because the web UI must not read any path that the recipe does not name.
     """
-    if name.count("/") != 1 or not is_stored_model(workspace.home, without_step(name)[0]):
+    if name.count("/") != 1 or not is_stored_model(workspace.home, split_step(name)[0]):
         raise UserError("the home has no such model", name[:80], "Choose one from the table of trainings")
     return choose_model(workspace, name, None, finished)
 
@@ -124,7 +124,7 @@ def plan(request: Request, site: Here) -> Response:
             start,
         )
     to_build = [one.key for one in needed if one.key in left]
-    seconds = seconds_of(workspace, to_build) if to_build else None
+    seconds = estimate_seconds(workspace, to_build) if to_build else None
     return site.page(
         "plan",
         changes=Variant(changes, [], {}).described,
@@ -148,12 +148,12 @@ def launch(site: Here, form: Annotated[dict[str, str], Depends(_form)]) -> Respo
 
 
 @routes.post("/continue")
-def go_on(
+def start_continuation(
     site: Here, model: Annotated[str, Form()], steps: Annotated[int, Form(ge=0, le=10**9)] = 0
 ) -> Response:
     """Start `nextscale continue`, to resume a stopped training or add steps to a finished one."""
-    found = find_model(resume(site.home.uri), model, finished=False)
-    continuing(found, steps)  # Validate the request now, so that the page shows any error.
+    found = find_home_model(resume(site.home.uri), model, finished=False)
+    prepare_continuation(found, steps)  # Validate the request now, so that the page shows any error.
     return _start(site, "continue", f"--model={found.name}", *[f"--steps={steps}"] * bool(steps))
 
 
@@ -177,7 +177,7 @@ def stop(site: Here, run: Annotated[str, Form()]) -> Response:
 def export(site: Here, model: Annotated[str, Form()]) -> Response:
     """Start exporting a model or checkpoint to the home's `exports/`, or locally if the home is remote."""
     home = site.home.uri
-    name = find_model(resume(home), model).name
+    name = find_home_model(resume(home), model).name
     out = storage.join(
         dagster_home(home) if storage.is_remote(home) else home,
         "exports",

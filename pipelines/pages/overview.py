@@ -17,7 +17,7 @@ from nextscale.jobs.train.progress import read_standing
 from nextscale.pipelines.pages.home import Snapshot, Stage
 from nextscale.pipelines.pages.site import Here, Site, link
 from nextscale.pipelines.pages.thresholds import limits_of
-from nextscale.pipelines.pages.watching import Watched
+from nextscale.pipelines.pages.watching import TrainingSnapshot
 
 PARTS = ("Curation", "Tokens", "Training", "Benchmarks")
 
@@ -100,7 +100,7 @@ def asset(site: Here, key: str, drop: str = "") -> Response:
     stage = site.home.look().stage(key)
     made = stage.chosen(drop)[0] if stage.outputs else None
     pictures = list(_pictures(made.folder)) if made else []
-    begun = (Watched(one.folder) for one in stage.statuses if one.folder and stage.asset.is_training)
+    begun = (TrainingSnapshot(one.folder) for one in stage.statuses if one.folder and stage.asset.is_training)
     watched = next((one for one in begun if one.standing), None)
     return site.page(
         "asset", stage=stage, made=made, pictures=pictures, has_limits=bool(limits_of(stage)), watched=watched

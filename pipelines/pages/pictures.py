@@ -144,7 +144,7 @@ def member(site: Here, key: str, path: str, name: str, drop: str = "", side: int
     made = home.stage(key).output(drop)
     known = path in made.manifest.paths(".tar") and name.partition(".")[0] not in home.forgotten
     data = _member(made, path, name) if known else b""
-    return _for_browsers(data, SMALL if side == SMALL else LARGE)
+    return _respond_with_jpeg(data, SMALL if side == SMALL else LARGE)
 
 
 @routes.get("/file/{key:path}")
@@ -170,12 +170,14 @@ def original(site: Here, key: str, name: str, drop: str = "") -> Response:
     settings: Any = made.asset.settings(home.project.recipe, made.partition)
     shard = next(shard for shard in read_shards(made.folder) if shard.name == record.row["shard"])
     try:
-        return _for_browsers(next(read_originals(ShardRows(shard, (record.row,)), settings.source))[1], LARGE)
+        return _respond_with_jpeg(
+            next(read_originals(ShardRows(shard, (record.row,)), settings.source))[1], LARGE
+        )
     except UserError:
         return thumbnail(site, key, name, drop)
 
 
-def _for_browsers(data: bytes, side: int) -> Response:
+def _respond_with_jpeg(data: bytes, side: int) -> Response:
     """Decode an image as training does, shrink it to at most `side` pixels, and return it as a JPEG.
 
     Re-encoding ensures that the untrusted original bytes never reach a browser.

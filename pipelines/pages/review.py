@@ -15,7 +15,7 @@ from nextscale.infra import storage
 from nextscale.jobs.benchmarks.editcanvas.samples import Sample, read_samples
 from nextscale.jobs.benchmarks.editcanvas.tasks import CATEGORIES
 from nextscale.pipelines.pages.home import Made, Snapshot
-from nextscale.pipelines.pages.pictures import LARGE, _for_browsers, address
+from nextscale.pipelines.pages.pictures import LARGE, _respond_with_jpeg, address
 from nextscale.pipelines.pages.site import Here, link
 
 State = Literal["undecided", "accepted", "rejected"]
@@ -75,7 +75,7 @@ def store(
     page: int = 1,
 ) -> Response:
     """Store a review decision for the given samples, and redirect to the same page."""
-    known = _samples(_made(site.home.last_look(), f"samples/{name}"))
+    known = _samples(_find_samples_output(site.home.last_look(), f"samples/{name}"))
     if not known.keys() >= set(sample):
         raise HTTPException(404, f"{name} has no such sample. Reload the page: it may have been rebuilt.")
     decide(site.home.uri, sample, None if decision == "undecided" else decision)
@@ -85,14 +85,14 @@ def store(
 @routes.get("/sample/{key:path}")
 def image(site: Here, key: str, id_: Annotated[str, Query(alias="id")], large: bool = False) -> Response:
     """Return a benchmark sample's image as a JPEG, at gallery size or, with `large`, at full-page size."""
-    made = _made(site.home.last_look(), key)
+    made = _find_samples_output(site.home.last_look(), key)
     if (sample := _samples(made).get(id_)) is None:
         raise HTTPException(404, "There is no such sample.")
     data = storage.read_bytes(storage.join(made.folder, "data", sample.image))
-    return _for_browsers(data, LARGE if large else _ON_A_CARD)
+    return _respond_with_jpeg(data, LARGE if large else _ON_A_CARD)
 
 
-def _made(home: Snapshot, key: str) -> Made:
+def _find_samples_output(home: Snapshot, key: str) -> Made:
     if not key.startswith("samples/"):
         raise HTTPException(404, f"{key} has no samples.")
     return home.stage(key).output(None)

@@ -205,7 +205,7 @@ def first_stage(site: Here) -> Response:
 def page(site: Here, family: str, name: str, drop: str = "", saved: bool = False) -> Response:
     """Render the Thresholds page of a stage, with a slider for each limit."""
     home, stage, limits = _find(site, family, name)
-    measured, section = _measured(site, stage.chosen(drop), limits), limits.of(home.project.recipe)
+    measured, section = _load_measures(site, stage.chosen(drop), limits), limits.of(home.project.recipe)
     rules = {rule.setting: rule for rule in limits.rules}
     return site.page(
         "thresholds",
@@ -229,7 +229,7 @@ def outcome(request: Request, site: Here, family: str, name: str, drop: str = ""
     home, stage, limits = _find(site, family, name)
     before = limits.of(home.project.recipe)
     after = limits.of(limits.change(home.project.recipe, request.query_params))
-    measured = _measured(site, stage.chosen(drop), limits)
+    measured = _load_measures(site, stage.chosen(drop), limits)
     reasons, rejected_N = measured.judge(after)
     moved = {"dropped": rejected_N & ~measured.rejected_N, "back": ~rejected_N & measured.rejected_N}
     piece = limits.piece(before, after)
@@ -298,7 +298,7 @@ def _find(site: Site, family: str, name: str) -> tuple[Snapshot, Stage, Limits]:
     return home, stage, limits
 
 
-def _measured(site: Site, outputs: tuple[Made, ...], limits: Limits) -> Measured:
+def _load_measures(site: Site, outputs: tuple[Made, ...], limits: Limits) -> Measured:
     home, family = site.home.last_look(), limits.path[1]
     with _measuring:  # Without the lock, concurrent requests would each read the same catalogues.
         try:

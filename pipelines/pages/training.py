@@ -18,14 +18,14 @@ from nextscale.infra.manifest import Output, digest, read_table
 from nextscale.jobs.evaluate.metrics_table import tabulate
 from nextscale.jobs.train.progress import CURVES, running_trainings
 from nextscale.pipelines.pages.home import Snapshot
-from nextscale.pipelines.pages.launch import fields_of, find_model
+from nextscale.pipelines.pages.launch import fields_of, find_home_model
 from nextscale.pipelines.pages.pictures import address
 from nextscale.pipelines.pages.site import Here, Site
-from nextscale.pipelines.pages.watching import Watched
-from nextscale.pipelines.workspace.comparison import as_written
+from nextscale.pipelines.pages.watching import TrainingSnapshot
+from nextscale.pipelines.workspace.comparison import format_yaml
 from nextscale.pipelines.workspace.home import Workspace
 from nextscale.pipelines.workspace.resolve import stored_models
-from nextscale.pipelines.workspace.run_metrics import ends_of
+from nextscale.pipelines.workspace.run_metrics import compute_final_values
 from nextscale.pipelines.workspace.stored_model import StoredModel
 from nextscale.pipelines.workspace.variants import differences
 
@@ -100,10 +100,10 @@ def _trainings(site: Site, home: Snapshot) -> dict[str, Any]:
     )
     rows = [
         _row(model)
-        | {"settings": {key: as_written(found[key][1] if key in found else first[key]) for key in columns}}
+        | {"settings": {key: format_yaml(found[key][1] if key in found else first[key]) for key in columns}}
         for model, found in zip(models, changes, strict=True)
     ]
-    running = [Watched(folder) for folder in running_trainings(site.home.uri)]
+    running = [TrainingSnapshot(folder) for folder in running_trainings(site.home.uri)]
     told = None if site.read_only else site.commands.told()
     version = digest(repr([rows, told, [(one.standing, one.samples) for one in running]]))[:16]
     shown = {
@@ -115,7 +115,7 @@ def _trainings(site: Site, home: Snapshot) -> dict[str, Any]:
 
 
 def _row(model: StoredModel) -> dict[str, Any]:
-    watched, manifest = Watched(model.place.folder), model.place.manifest
+    watched, manifest = TrainingSnapshot(model.place.folder), model.place.manifest
     losses = _final_losses(model.place.folder, manifest.hash) if manifest else [*map(watched.latest, CURVES)]
     return {
         "name": model.name,
@@ -131,14 +131,14 @@ def _row(model: StoredModel) -> dict[str, Any]:
 @lru_cache(1024)
 def _final_losses(folder: str, _content: str) -> list[float | None]:
     """Return a finished training's final loss and held-out loss, computed as in a comparison."""
-    curves = Watched(folder).curves
-    ends = ends_of(
+    curves = TrainingSnapshot(folder).curves
+    ends = compute_final_values(
         {title: curves[name] for name, title in zip(CURVES, _TITLES, strict=True) if name in curves}
     )
     return [*map(ends.get, _TITLES)]
 
 
-def _state(model: StoredModel, watched: Watched) -> str:
+def _state(model: StoredModel, watched: TrainingSnapshot) -> str:
     if watched.standing:
         return "running" if watched.standing.running else "stopped"
     return "current" if model.stored.is_current else "earlier"
@@ -147,10 +147,10 @@ def _state(model: StoredModel, watched: Watched) -> str:
 @routes.get("/training/model")
 def model(site: Here, name: str) -> Response:
     """Render the detail page of a training, with its loss curves, samples and checkpoints."""
-    found = find_model(
+    found = find_home_model(
         Workspace(site.home.uri, site.home.look().project.recipe), name.partition("@")[0], False
     )
-    watched = Watched(found.place.folder)
+    watched = TrainingSnapshot(found.place.folder)
     held_out = watched.curves.get("loss/held_out", {})
     best = min(held_out.keys() & found.steps, key=held_out.__getitem__, default=None)
     checkpoints = [(f"{found.name}@{step}", held_out.get(step), step == best) for step in found.steps]

@@ -8,7 +8,7 @@ from fastapi import APIRouter, HTTPException, Query, Response
 
 from nextscale.infra import storage
 from nextscale.pipelines.pages.chart_lock import CHART_LOCK
-from nextscale.pipelines.pages.launch import find_model
+from nextscale.pipelines.pages.launch import find_home_model
 from nextscale.pipelines.pages.site import Here, Site
 from nextscale.pipelines.workspace.comparison import Comparison, compare
 from nextscale.pipelines.workspace.home import Workspace
@@ -71,6 +71,6 @@ def _comparison(site: Site, models: tuple[str, ...]) -> Comparison | None:
         workspace = Workspace(home.project.home, home.project.recipe)
         if not (models or stored_models(workspace, home.places)[1:]):
             return None
-        names = [find_model(workspace, name, finished=False).name for name in models]
+        names = [find_home_model(workspace, name, finished=False).name for name in models]
         home.comparisons[models] = compare(workspace, names)
     return home.comparisons[models]

@@ -23,7 +23,7 @@ routes = APIRouter(prefix="/training")
 
 
 @dataclass(frozen=True)
-class Watched:
+class TrainingSnapshot:
     """A snapshot of the training in an output folder: its progress, loss curves and latest samples."""
 
     folder: str
@@ -96,7 +96,7 @@ def curve(site: Here, run: Run) -> Response:
     # This import loads matplotlib, which would slow down the server's start.
     from nextscale.jobs.charts.bands import band_chart
 
-    watched = Watched(folder_of(site, run))
+    watched = TrainingSnapshot(folder_of(site, run))
     if not watched.curves:
         raise HTTPException(404, "This training has no losses yet.")
     titles = dict(zip(CURVES, ("training", "held out"), strict=True))

@@ -21,7 +21,7 @@ from nextscale.jobs.recipe.variants_section import BASELINE
 from nextscale.jobs.train.so_far import name_of, weights_name
 from nextscale.pipelines.workspace.home import Workspace
 from nextscale.pipelines.workspace.resolve import choose_model, stored_models
-from nextscale.pipelines.workspace.run_metrics import Curve, curves_of, ends_of, scores_of
+from nextscale.pipelines.workspace.run_metrics import Curve, compute_final_values, curves_of, scores_of
 from nextscale.pipelines.workspace.variants import differences, runs_of
 
 HOW_TO_READ = (
@@ -31,7 +31,7 @@ HOW_TO_READ = (
 
 
 @dataclass(frozen=True)
-class Sample:
+class SeedValues:
     """The values of one metric for one variant, across seeds."""
 
     values: dict[int, float]
@@ -50,10 +50,10 @@ class Sample:
         """The sample standard deviation across seeds, or None without two independent measurements."""
         return None if self.is_shared else stdev(self.values.values())
 
-    def minus(self, other: Sample) -> Sample | None:
+    def minus(self, other: SeedValues) -> SeedValues | None:
         """Subtract another sample's values seed by seed. Return None if the two have no seed in common."""
         found = {seed: one - other.values[seed] for seed, one in self.values.items() if seed in other.values}
-        return Sample(found, len(found) < 2 or (self.is_shared and other.is_shared)) if found else None
+        return SeedValues(found, len(found) < 2 or (self.is_shared and other.is_shared)) if found else None
 
     @property
     def interval(self) -> tuple[float, float] | None:
@@ -73,11 +73,11 @@ class Metric:
 
     asset: str
     name: str
-    samples: dict[str, Sample]
+    samples: dict[str, SeedValues]
     """The metric's values by variant name. Variants that lack the metric are left out."""
     baseline: str = BASELINE
 
-    def difference(self, variant: str) -> Sample | None:
+    def difference(self, variant: str) -> SeedValues | None:
         """Return a variant's per-seed differences from the baseline.
 
         The result is None for the baseline itself, and if either of the two lacks the metric.
@@ -133,7 +133,7 @@ class Variant:
     def described(self) -> list[str]:
         """One line of text for each changed setting, with its new value and the baseline's value."""
         return [
-            f"{key}: {as_written(new)}, instead of {as_written(old)}"
+            f"{key}: {format_yaml(new)}, instead of {format_yaml(old)}"
             for key, (old, new) in self.changes.items()
         ]
 
@@ -172,7 +172,7 @@ class Comparison:
     def as_json(self) -> dict[str, Any]:
         """Return the seeds, variants and metrics as a JSON-serialisable dict, without curves and samples."""
 
-        def described(sample: Sample | None) -> dict[str, Any] | None:
+        def described(sample: SeedValues | None) -> dict[str, Any] | None:
             names = ("values", "mean", "deviation", "interval")
             return {name: getattr(sample, name) for name in names} if sample else None
 
@@ -254,7 +254,7 @@ class _Results:
         curves = curves_of(place, step) if place.asset.group == "training" else {}
         for name, curve in curves.items():
             self.curves[key][name][variant][seed] = curve
-        for name, value in (ends_of(curves) | scores_of(place, recipe.benchmarks)).items():
+        for name, value in (compute_final_values(curves) | scores_of(place, recipe.benchmarks)).items():
             self._measured[key][name][variant][seed] = place, value
 
     def metrics(self) -> list[Metric]:
@@ -265,21 +265,21 @@ class _Results:
         ]
 
 
-def _sample(by_seed: dict[int, tuple[Place, float]]) -> Sample:
+def _sample(by_seed: dict[int, tuple[Place, float]]) -> SeedValues:
     folders = {place.folder for place, _ in by_seed.values()}
-    return Sample({seed: value for seed, (_, value) in by_seed.items()}, len(folders) == 1)
+    return SeedValues({seed: value for seed, (_, value) in by_seed.items()}, len(folders) == 1)
 
 
 def _nested(depth: int) -> Any:
     return defaultdict(lambda: _nested(depth - 1)) if depth else {}
 
 
-def as_written(value: Any) -> str:
+def format_yaml(value: Any) -> str:
     """Format a setting's value as inline YAML, as a recipe would have it. Keys set to null are omitted."""
     if isinstance(value, dict):
         return (
-            f"{{{', '.join(f'{key}: {as_written(one)}' for key, one in value.items() if one is not None)}}}"
+            f"{{{', '.join(f'{key}: {format_yaml(one)}' for key, one in value.items() if one is not None)}}}"
         )
     if isinstance(value, list):
-        return f"[{', '.join(map(as_written, value))}]"
+        return f"[{', '.join(map(format_yaml, value))}]"
     return weights_name(value) if isinstance(value, str) else json.dumps(value)

@@ -77,12 +77,12 @@ def _inputs(
         seen.add(folder)
         if manifest := project.find_manifest(folder):
             found[manifest.asset].append(folder)
-        upstream = current[folder].upstream if folder in current else _recorded(project, folder)
+        upstream = current[folder].upstream if folder in current else _read_recorded_inputs(project, folder)
         waiting += [one for key, folders in upstream.items() if key in keys for one in folders]
     return {key: sorted(folders) for key, folders in found.items()}
 
 
-def _recorded(project: Project, folder: str) -> dict[str, list[str]]:
+def _read_recorded_inputs(project: Project, folder: str) -> dict[str, list[str]]:
     origin = find_origin(project, folder)
     inputs = origin.inputs if origin else {}
     return {key: [storage.join(project.home, one) for one in some] for key, some in inputs.items()}

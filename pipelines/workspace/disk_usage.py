@@ -58,7 +58,7 @@ def usage_of(home: str) -> Usage:
     return usage
 
 
-def removable(
+def find_removable(
     workspace: Workspace,
     usage: Usage,
     models: Sequence[StoredModel],
@@ -78,7 +78,7 @@ def removable(
     kept = [model for model in models if model.place.folder not in unwanted]
     current = [place for recipe in recipes for place in Workspace(home, recipe).places()]
     needed = {place.folder for place in current} | {one for model in kept for one in model.needs()}
-    starts = _starts([*recipes, *(model.recipe for model in kept)])
+    starts = _collect_named_paths([*recipes, *(model.recipe for model in kept)])
     needed |= {one for one in usage.outputs for start in starts if f"{start}/".startswith(f"{one}/")}
     for one in reversed(stored):
         inputs = [_output_of(folder) for folders in one.place.inputs.values() for folder in folders]
@@ -103,7 +103,7 @@ def removable(
     if not checkpoints:
         return found
     staying = [one for one in stored if one.place.folder in needed]
-    starts |= _starts(one.recipe for one in staying if one.recipe)
+    starts |= _collect_named_paths(one.recipe for one in staying if one.recipe)
     # An unfinished training may resume from the checkpoints in any sibling folder, and a later stage may
     # start from a checkpoint.
     busy = {
@@ -120,7 +120,7 @@ def removable(
     return found + sorted(one for one in usage.checkpoints if _output_of(one) in done and one not in starts)
 
 
-def _starts(recipes: Iterable[Recipe]) -> set[str]:
+def _collect_named_paths(recipes: Iterable[Recipe]) -> set[str]:
     """Return every name of weights and every source path in the recipes, such as a stage's `start_from`."""
     found: set[str] = set()
 

@@ -52,15 +52,15 @@ whole section.
 
 SIZES = (32, 64, 128, 256)
 """The image sizes that a fit can choose, in pixels per side."""
-_ON_A_CPU = 64
-_MOST_TOO_SMALL = 0.2
+_MAX_CPU_PIXELS = 64
+_MAX_TOO_SMALL_FRACTION = 0.2
 """The largest fraction of the images that may be too small for the chosen size."""
 _IMAGES_FOR_ASPECT_RATIOS = 10_000
 """The minimum number of images for training with several aspect ratios.
 
 With fewer images, a model learns each caption only at its own image's aspect ratio, so all are made square.
 """
-_MOST_THREADS = 4
+_MAX_THREADS = 4
 """The maximum number of threads per training. Networks of this size gain little from more."""
 _ENCODER = "facebook/dinov2-small"
 
@@ -92,12 +92,14 @@ def choose(recipe: Recipe, asked: str, downloads: bool) -> Fit:
         asked: the value of `--fit`: `auto`, or a size in pixels.
         downloads: whether the pretrained image encoder may be downloaded to check that it is available.
     """
-    pixels, reason = _size(recipe, SIZES, _ON_A_CPU) if asked == "auto" else (int(asked), "you asked for it")
+    pixels, reason = (
+        _size(recipe, SIZES, _MAX_CPU_PIXELS) if asked == "auto" else (int(asked), "you asked for it")
+    )
     parts = {
         LEVEL: _level(pixels, pixels == SIZES[-1] and _count(recipe) >= _IMAGES_FOR_ASPECT_RATIOS),
         "decoder": {"tokenizer.decoder": None},
         "transformer": _transformer(pixels),
-        "workers": _one_worker("pretrain_256") if pixels <= _ON_A_CPU else {},
+        "workers": _one_worker("pretrain_256") if pixels <= _MAX_CPU_PIXELS else {},
         "held_out": dict(FITTED_HELD_OUT),
     }
     if _is_available(_ENCODER, downloads):
@@ -116,7 +118,7 @@ def _size(recipe: Recipe, known: Sequence[int], on_a_cpu: int) -> tuple[int, str
     if not (sides := _sides(recipe)):
         return sizes[-1], f"{machine}, and the sizes of the images are not known yet"
     lost = {size: sum(side < _least_side(size) for side in sides) for size in sizes}
-    size = max((one for one in sizes if lost[one] <= _MOST_TOO_SMALL * len(sides)), default=sizes[0])
+    size = max((one for one in sizes if lost[one] <= _MAX_TOO_SMALL_FRACTION * len(sides)), default=sizes[0])
     images = f"{lost[size]} of {len(sides)} sampled images are too small for this size"
     larger = f" ({lost[2 * size]} for {2 * size})" if 2 * size in lost else ""
     return size, f"{machine}, and {images}{larger}"
@@ -176,7 +178,7 @@ def _level(pixels: int, has_aspect_ratios: bool) -> dict[str, Any]:
 
     An image has 130 tokens up to 64 pixels, and 530 tokens above that.
     """
-    is_small = pixels <= _ON_A_CPU
+    is_small = pixels <= _MAX_CPU_PIXELS
     sides = [1, 2, 3, 4, 6, 8] if is_small else [1, 2, 3, 4, 6, 8, 12, 16]
     cell = pixels // sides[-1]
     square = {"levels.256.schedule": sides, "levels.256.scales": None, "levels.256.pad": True}
@@ -203,7 +205,7 @@ def _level(pixels: int, has_aspect_ratios: bool) -> dict[str, Any]:
 
 def _transformer(pixels: int) -> dict[str, Any]:
     """Return the overrides to train a transformer from scratch until it memorises a few hundred images."""
-    is_small = pixels <= _ON_A_CPU
+    is_small = pixels <= _MAX_CPU_PIXELS
     return {
         "model.input_features": "accumulated",
         "model.extra_inputs": ["position", "neighbours"],
@@ -238,7 +240,7 @@ def _one_worker(stage: str) -> dict[str, Any]:
 
 
 def _threads() -> int:
-    return min(cores(), _MOST_THREADS)
+    return min(cores(), _MAX_THREADS)
 
 
 def cores() -> int:

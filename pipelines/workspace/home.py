@@ -290,7 +290,7 @@ def resume(home: str | None) -> Workspace:
     if not was_begun(home):
         fix = f"Run: nextscale demo --home {shlex.quote(place)}"
         raise UserError("nothing has been run in this home yet", place, fix)
-    workspace = _stored(place)
+    workspace = _open_stored(place)
     if storage.find_bytes(storage.join(place, LAY)) not in (None, place.encode()):
         with suppress(UserError):  # The home may be read-only.
             # Store the updated paths now: the home may move again, this time without the files next to it.
@@ -298,7 +298,7 @@ def resume(home: str | None) -> Workspace:
     return workspace
 
 
-def _stored(home: str) -> Workspace:
+def _open_stored(home: str) -> Workspace:
     try:
         recipe = read_recipe(_local_recipe(home))
     except UserError:
@@ -325,7 +325,7 @@ def _find_stored(home: str) -> Workspace | None:
     if not was_begun(home):
         return None
     try:
-        return _stored(home)
+        return _open_stored(home)
     except NewerFormatError:
         raise
     except UserError:

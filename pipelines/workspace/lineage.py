@@ -11,7 +11,7 @@ from nextscale.pipelines.workspace.home import Workspace
 from nextscale.pipelines.workspace.resolve import choose_model, is_stored_model
 
 
-def follow(workspace: Workspace, what: str) -> lineage.Trace:
+def trace_lineage(workspace: Workspace, what: str) -> lineage.Trace:
     """Trace the record, pack or model that `what` names through the outputs of all recipes in the home.
 
     A stale output is included if a model was trained on it, or if no other output contains the record.

@@ -117,11 +117,11 @@ def is_stored_model(home: str, text: str) -> bool:
 
 def _home_of(text: str) -> str | None:
     """Extract the home from the path of a stored model. Return None if the text is not such a path."""
-    found = _ID.fullmatch(without_step(text)[0])
+    found = _ID.fullmatch(split_step(text)[0])
     return found["home"] if found else None
 
 
-def without_step(text: str) -> tuple[str, str | None]:
+def split_step(text: str) -> tuple[str, str | None]:
     """Split `name@step` into the name and the step. The step is None if the text has no such suffix."""
     found = re.fullmatch(r"(.+)@(best|[0-9]+(?:\+[0-9]+)*)", text)
     return (found[1], found[2]) if found else (text, None)
@@ -129,7 +129,7 @@ def without_step(text: str) -> tuple[str, str | None]:
 
 def _is_in_home(home: str, text: str) -> bool:
     """Return whether a name refers to a model or a checkpoint in this home, as opposed to an export."""
-    name, step = without_step(text)
+    name, step = split_step(text)
     return is_stored_model(home, name) or (step is not None and is_stored_model(home, f"{name}/000000"))
 
 
@@ -165,7 +165,7 @@ def choose_model(
     Raises:
         UserError: there is no such model.
     """
-    if name is not None and (own := without_step(name))[1] is not None:
+    if name is not None and (own := split_step(name))[1] is not None:
         if step is not None:
             raise UserError(f"{name} names a step already", "--step", "Leave it out")
         name, step = own
@@ -179,7 +179,7 @@ def choose_model(
         raise UserError(f"no stage {stage!r}", "--stage", f"Stages: {', '.join(stages)}")
     models = [one for one in models if stage in (None, one.stage)]
     if name is not None:
-        return _named(models, name, workspace.home, finished)
+        return _find_by_name(models, name, workspace.home, finished)
     models = [one for one in models if one.place.manifest or not finished]
     if current := [one for one in models if one.stored.is_current]:
         return max(current, key=lambda one: recipe.trainings.index(one.stage))
@@ -194,7 +194,7 @@ def choose_model(
     raise UserError("there is no trained model for its recipe", workspace.home, fix)
 
 
-def _named(models: Sequence[StoredModel], name: str, home: str, finished: bool) -> StoredModel:
+def _find_by_name(models: Sequence[StoredModel], name: str, home: str, finished: bool) -> StoredModel:
     stage, digits = _model_id(name) or ("", "")
     found = [one for one in models if one.stage == stage and one.place.fingerprint.startswith(digits)]
     if len(found) != 1:

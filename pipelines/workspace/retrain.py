@@ -35,7 +35,7 @@ def selection_of(recipe: Recipe, stage: str) -> str:
     return ",".join(one.key for one in own)
 
 
-def continuing(model: StoredModel, more: int) -> Workspace:
+def prepare_continuation(model: StoredModel, more: int) -> Workspace:
     """Return a workspace whose recipe finishes a model's training and extends it by `more` steps.
 
     Raises:

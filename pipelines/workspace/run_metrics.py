@@ -55,7 +55,7 @@ def curves_of(place: Place, step: int | None = None) -> dict[str, Curve]:
     return {title: found[name] for name, title in titles.items() if name in found}
 
 
-def ends_of(curves: Mapping[str, Curve]) -> dict[str, float]:
+def compute_final_values(curves: Mapping[str, Curve]) -> dict[str, float]:
     """Reduce each training curve to a final value.
 
     A held-out loss gives its last value. Any other curve gives its mean over the last tenth of its steps.

@@ -14,7 +14,7 @@ from nextscale.jobs.sources.places import roots
 from nextscale.pipelines.workspace.home import Workspace
 
 
-def statuses_now(workspace: Workspace) -> tuple[list[StageStatus], list[str]]:
+def read_current_statuses(workspace: Workspace) -> tuple[list[StageStatus], list[str]]:
     """Return the status of every output, and one message for each source whose files have changed.
 
     Outputs that depend on changed files are marked stale. Only local sources are listed again, because

@@ -67,14 +67,16 @@ def with_checked_variants(
     Raises:
         UserError: a variant is not valid, or has the same outputs as the baseline or another variant.
     """
-    seen, variants = {"the baseline": _outputs(recipe)}, deepcopy(recipe.variants)
+    seen, variants = {"the baseline": _collect_fingerprint_inputs(recipe)}, deepcopy(recipe.variants)
     for name, changes in variants.items():
         written = _variant(recipe, name, path, home)
         variant = anchored(written)
-        outputs = _outputs(variant)
+        outputs = _collect_fingerprint_inputs(variant)
         if same := next((other for other, theirs in seen.items() if theirs == outputs), None):
             fix = "Remove it, or change a setting that affects a result"
-            raise UserError(f"variants.{name}: has the same outputs as {same}", _place(path, name), fix)
+            raise UserError(
+                f"variants.{name}: has the same outputs as {same}", _locate_variant(path, name), fix
+            )
         seen[name] = outputs
         for key in changes:
             value = _at(variant, key)
@@ -91,7 +93,11 @@ def own_assets(runs: Sequence[Run]) -> list[set[str]]:
     seen: list[object] = []
     own = []
     for run in runs:
-        (sources, assets), numbers, before = _outputs(run.recipe), dict[str, int](), len(seen)
+        (sources, assets), numbers, before = (
+            _collect_fingerprint_inputs(run.recipe),
+            dict[str, int](),
+            len(seen),
+        )
         for key, (inputs, *settings) in assets.items():
             # An input that is not an asset of the recipe is raw data, such as `raw/t2i`.
             made_from = [numbers.get(one, sources.get(one.removeprefix("raw/"))) for one in inputs]
@@ -136,11 +142,11 @@ def _variant(recipe: Recipe, name: str, path: str, home: str) -> Recipe:
         variant = yaml_model._validated(Recipe, path, None, values, typed, context)
         job_assets(variant)
     except UserError as error:
-        raise UserError(f"variants.{name}: {error.what}", _place(path, name), error.fix) from error
+        raise UserError(f"variants.{name}: {error.what}", _locate_variant(path, name), error.fix) from error
     return variant
 
 
-def _place(path: str, name: str) -> str:
+def _locate_variant(path: str, name: str) -> str:
     """Return a variant's `file:line` for error messages, or `--set` if the file does not define it."""
     if storage.is_remote(path) or not storage.exists(path):
         return path
@@ -149,7 +155,7 @@ def _place(path: str, name: str) -> str:
     return f"{path}:{yaml_model._line(node, ['variants', name])}" if is_written else "--set"
 
 
-def _outputs(recipe: Recipe) -> tuple[dict[str, Any], dict[str, tuple[Any, ...]]]:
+def _collect_fingerprint_inputs(recipe: Recipe) -> tuple[dict[str, Any], dict[str, tuple[Any, ...]]]:
     """Return everything that determines a recipe's fingerprints: sources, and assets' inputs and settings."""
     model = recipe.model
     if model.preset and not any(stage.start_from for stage in recipe.stages.values()):

@@ -44,7 +44,7 @@ def recipe_work(recipe: Recipe, rates: Rates) -> list[Work]:
     )
 
 
-def seconds_of(workspace: Workspace, keys: Collection[str]) -> dict[str, float] | None:
+def estimate_seconds(workspace: Workspace, keys: Collection[str]) -> dict[str, float] | None:
     """Estimate the seconds that each of the given assets takes on this machine, as `nextscale plan` does.
 
     Return None if the recipe runs on a cluster, or if no estimate is possible.

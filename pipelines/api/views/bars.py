@@ -22,7 +22,7 @@ from nextscale.infra.reporter import Reporter
 from nextscale.infra.terminal_text import printable
 from nextscale.pipelines.api.console import title
 from nextscale.pipelines.api.result_lines import done_line
-from nextscale.pipelines.api.views.downloads import showing_downloads
+from nextscale.pipelines.api.views.downloads import show_downloads
 from nextscale.pipelines.api.views.position import RunPosition
 
 if TYPE_CHECKING:
@@ -48,7 +48,7 @@ class BarView:
         self._contexts = ExitStack()
 
     def __enter__(self) -> Self:
-        self._contexts.enter_context(showing_downloads(self.watch, self.unwatch))
+        self._contexts.enter_context(show_downloads(self.watch, self.unwatch))
         self._contexts.enter_context(self.bars)
         return self
 

@@ -10,7 +10,7 @@ from nextscale.infra.reporter import Reporter
 _MEGABYTE = 1_000_000
 
 
-def showing_downloads(
+def show_downloads(
     watch: Callable[[str, None], Reporter], unwatch: Callable[[str, None], None]
 ) -> AbstractContextManager[None]:
     """Return a context manager in which each model download is displayed as a job.

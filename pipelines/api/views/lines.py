@@ -12,7 +12,7 @@ from nextscale.infra.job_progress import JobProgress, format_duration
 from nextscale.infra.reporter import Reporter
 from nextscale.pipelines.api.console import title
 from nextscale.pipelines.api.result_lines import done_line
-from nextscale.pipelines.api.views.downloads import showing_downloads
+from nextscale.pipelines.api.views.downloads import show_downloads
 from nextscale.pipelines.api.views.position import RunPosition
 
 if TYPE_CHECKING:
@@ -42,7 +42,7 @@ class LineView:
         heartbeat.start()
         self._contexts.callback(heartbeat.join)
         self._contexts.callback(closed.set)
-        self._contexts.enter_context(showing_downloads(self.watch, self.unwatch))
+        self._contexts.enter_context(show_downloads(self.watch, self.unwatch))
         return self
 
     def __exit__(self, *_: object) -> None:

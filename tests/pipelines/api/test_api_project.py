@@ -19,7 +19,7 @@ from nextscale import UserError
 from nextscale.infra.manifest import read_manifest
 from nextscale.jobs.models.load import load_transformer
 from nextscale.pipelines.api import host_process
-from nextscale.pipelines.api.host_process import as_guest
+from nextscale.pipelines.api.host_process import protect_host_process
 
 
 @pytest.fixture(scope="module")
@@ -83,7 +83,7 @@ def test_a_run_neither_minds_nor_changes_the_state_of_its_process(monkeypatch):
 
     async def cell():
         before, loop = state(), asyncio.get_running_loop()
-        with torch.no_grad(), as_guest():
+        with torch.no_grad(), protect_host_process():
             assert asyncio.run(asyncio.sleep(0, "ran")) == "ran"
             assert torch.randn(1, requires_grad=True).sum().requires_grad
             assert "PYTHONWARNINGS" not in os.environ
@@ -98,5 +98,5 @@ def test_a_run_neither_minds_nor_changes_the_state_of_its_process(monkeypatch):
 
 def test_an_interrupt_is_python_s_own(monkeypatch):
     monkeypatch.setattr(host_process, "own_ray", lambda: None)  # other tests share this process's Ray
-    with pytest.raises(KeyboardInterrupt), as_guest():
+    with pytest.raises(KeyboardInterrupt), protect_host_process():
         raise DagsterExecutionInterruptedError

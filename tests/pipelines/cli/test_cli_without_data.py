@@ -24,7 +24,7 @@ def command(*arguments):
 
 
 def test_assumed_images_reach_the_estimate():
-    workspace, [warning] = planning._with_images("home", "one-gpu", [], None)
+    workspace, [warning] = planning._draft_workspace("home", "one-gpu", [], None)
     assert f"{survey(workspace.recipe, 't2i').count:,.0f} images" in warning
 
 

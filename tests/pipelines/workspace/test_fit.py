@@ -9,8 +9,8 @@ from nextscale.infra.errors import UserError
 from nextscale.jobs.recipe import read_recipe
 from nextscale.jobs.tokenizer.check import check_tokenizer
 from nextscale.model import hub
-from nextscale.pipelines.api.first_samples import in_turn
-from nextscale.pipelines.api.project import _with_selected
+from nextscale.pipelines.api.first_samples import split_samples_first
+from nextscale.pipelines.api.project import _keep_semantic_if_selected
 from nextscale.pipelines.workspace import home as workspace_module
 from nextscale.pipelines.workspace.drafting import SHIPPED, begin, draft
 from nextscale.pipelines.workspace.fit import fitted
@@ -186,7 +186,7 @@ def test_every_asset_of_the_written_recipe_can_be_selected(home, images):
     source = images((400, 300))
     workspace, written = fitted(home, "folder", [source]), keys(draft(home, "folder", [source]))
     assert written - keys(workspace) == {"tokenizer/semantic"}
-    assert keys(_with_selected(workspace, "tokenizer/semantic")) == written
+    assert keys(_keep_semantic_if_selected(workspace, "tokenizer/semantic")) == written
 
 
 @pytest.mark.parametrize("is_offline", [False, True])
@@ -198,7 +198,7 @@ def test_samples_come_before_all_that_they_do_not_need(home, images, monkeypatch
         monkeypatch.setattr(hub, "local_folder", unreachable)
     workspace = fitted(home, "folder", [images((400, 300))])
     assert (workspace.recipe.curation.subject.encoder is None) == is_offline
-    parts = [part.split(",") for part in in_turn(job_assets(workspace.recipe), SAMPLES)]
+    parts = [part.split(",") for part in split_samples_first(job_assets(workspace.recipe), SAMPLES)]
     assert sorted(key for part in parts for key in part) == sorted(keys(workspace))
     assert parts[0][-1] == SAMPLES
     assert {key.partition("/")[0] for key in parts[-1]} - {"tokenizer"} == {

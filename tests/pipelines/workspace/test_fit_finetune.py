@@ -5,7 +5,7 @@ import shlex
 import pytest
 
 from nextscale.assets.graph import job_assets
-from nextscale.pipelines.api.announcements import unread_sources
+from nextscale.pipelines.api.announcements import describe_unused_sources
 from nextscale.pipelines.workspace.drafting import begin
 from nextscale.pipelines.workspace.fit import fitted
 from nextscale.pipelines.workspace.variants import differences
@@ -59,7 +59,7 @@ def test_the_last_length_that_is_set_counts(tmp_path):
 
 def test_a_source_that_no_stage_reads_is_named_with_settings_that_work(tmp_path):
     edits = "sources.edit={kind: scene_edits, count: 4}"
-    (line,) = unread_sources(begin(str(tmp_path), "finetune", [edits]).recipe)
+    (line,) = describe_unused_sources(begin(str(tmp_path), "finetune", [edits]).recipe)
     recipe = fitted(str(tmp_path), None, shlex.split(line.partition("add: ")[2])[1::2]).recipe
-    assert not list(unread_sources(recipe))
+    assert not list(describe_unused_sources(recipe))
     assert "tokens/edit" in {one.key for one in job_assets(recipe)}

@@ -15,7 +15,7 @@ from nextscale.infra.plugins.trust import is_trusted
 from nextscale.pipelines.cli.plan import plan
 from nextscale.pipelines.cli.run import run as run_command
 from nextscale.pipelines.cli.status import status
-from nextscale.pipelines.workspace.comparison import Metric, Sample
+from nextscale.pipelines.workspace.comparison import Metric, SeedValues
 from nextscale.pipelines.workspace.drafting import begin, draft
 from nextscale.pipelines.workspace.home import resume
 from nextscale.pipelines.workspace.variants import differences, own_assets, runs_of
@@ -127,7 +127,7 @@ def test_paths_and_plugins_of_a_variant_are_found_from_anywhere_and_after_a_move
 def test_differences_are_those_of_a_paired_t_test():
     baseline, near, far = [1.0, 2.0, 4.0], [1.5, 1.9, 4.6], [1.5, 2.55, 4.45]
     values = {"baseline": baseline, "near": near, "far": far, "begun": far[:1]}
-    samples = {name: Sample(dict(enumerate(one)), len(one) == 1) for name, one in values.items()}
+    samples = {name: SeedValues(dict(enumerate(one)), len(one) == 1) for name, one in values.items()}
     metric = Metric("training/a", "loss", samples)
     for name in ("near", "far"):
         expected = ttest_rel(values[name], baseline)
