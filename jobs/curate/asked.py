@@ -1,6 +1,6 @@
-"""Documents made from curated pictures by asking a model about them, tar by tar.
+"""Build documents by asking a vision-language model (VLM) about curated images, one tar at a time.
 
-What families have in common: each subclasses `Asker`, and its job calls `ask_about_pictures`.
+A family that makes its documents this way subclasses `Asker`, and its job calls `ask_about_pictures`.
 """
 
 from __future__ import annotations
@@ -34,20 +34,23 @@ Row = dict[str, Any]
 
 @dataclass(frozen=True)
 class Plan:
-    """What to make of a picture."""
+    """The plan for turning one curated image into a document: the question to ask, and the known columns."""
 
     question: Question[Any] | None
-    """None if the document needs no answer."""
+    """The question for the VLM, or None if the document can be built without an answer."""
     row: Row = field(default_factory=dict)
-    """Columns of the picture's row that are known before the answer."""
+    """The columns of the image's catalogue row that are known before the VLM answers."""
 
 
 class Asker(ABC):
-    """A worker that keeps its connection to the model between tars."""
+    """The base class of workers that query a VLM about each image of a tar and write the resulting documents.
+
+    A worker keeps its connection to the model from one tar to the next.
+    """
 
     family: ClassVar[Family]
     schema: ClassVar[pa.Schema]
-    """Columns of a row: those of every catalogue, `unit`, `parent` (a curated picture), and the family's."""
+    """The catalogue's schema: the base columns, `unit`, `parent` (the image's id) and the family's own."""
     _redact: Redaction | None = None
 
     def __init__(self, output: Output, captioned: str, vlm: VlmSettings, cache: str | None) -> None:
@@ -56,18 +59,21 @@ class Asker(ABC):
 
     @abstractmethod
     def plan(self, parent: Document, image: bytes) -> Plan | None:
-        """What to make of a picture; None if it is not chosen."""
+        """Return the plan for making a document from a curated image, or None to skip the image."""
 
     @abstractmethod
     def texts(self, parent: Document, answer: Any, /) -> Row:
-        """The columns with the document's texts, and status, reason and detail if these are rejected."""
+        """Convert the VLM's answer to the catalogue columns that hold the document's texts.
+
+        If the texts are unusable, the result also sets `status`, `reason` and `detail`.
+        """
 
     @abstractmethod
     def document(self, parent: Document, media: Media, row: Row) -> tuple[Document, Media]:
-        """The document of a kept row."""
+        """Build the document and its image files from a kept catalogue row and the curated image."""
 
     def __call__(self, unit: Unit[str]) -> Receipt:
-        """Publish the documents and the rows of one tar."""
+        """Query the VLM about the images of one tar, and publish the documents and their catalogue rows."""
         pictures = []
         for parent, media in iter_unit(self._captioned, unit.payload):
             plan = self.plan(parent, next(iter(media.values())))
@@ -108,16 +114,17 @@ class Asker(ABC):
 def ask_about_pictures(
     spec: JobSpec[Any], report: Reporter, asker: type[Asker], *arguments: Any
 ) -> tuple[pa.Table, list[FileEntry], dict[str, Any]]:
-    """Ask about the curated pictures of the drop and publish the documents.
+    """Query a VLM about the drop's curated images, and publish the resulting documents and catalogue.
 
     Args:
-        spec: of a job with the input `t2i/captioned`, whose settings have `vlm`.
-        report: receives the progress.
-        asker: the family's worker.
-        arguments: for its constructor, after those of `Asker`.
+        spec: the job's specification. The job must have the input `t2i/captioned` and the setting `vlm`.
+        report: the receiver of progress updates.
+        asker: the family's worker class.
+        arguments: further arguments for the worker's constructor, after the arguments of `Asker`.
 
     Returns:
-        The catalogue with a row per picture; its file, and those of every tar; and the usage of the model.
+        The catalogue, which has one row per image; the entries of all published files, starting with the
+        catalogue's; and the VLM's usage statistics.
     """
     output, captioned = Output(spec.output), only_input(spec, "t2i/captioned")
     receipts = run_units(

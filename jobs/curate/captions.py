@@ -1,4 +1,4 @@
-"""Normalise captions, or say why one cannot be used."""
+"""Normalise captions, and give a rejection reason for captions that are missing, too short or too long."""
 
 from __future__ import annotations
 
@@ -9,16 +9,18 @@ from nextscale.jobs.curate.pictures.settings import Captions
 from nextscale.jobs.media.words import letters
 
 Verdict = tuple[str | None, str | None, str | None]
-"""(text, reason, detail): either a text, or a reason with its detail."""
+"""The result of validating a caption: (text, None, None) if it is usable, else (None, reason, detail)."""
 
 
 def judge_caption(caption: str | None, problem: str | None, settings: Captions) -> Verdict:
-    """Return the normalised caption, or the reason for its rejection: `caption_*` or `no_caption`.
+    """Normalise a caption and check its length. Return the text, or the reason to reject the caption.
+
+    The rejection reasons are `caption_*` and `no_caption`.
 
     Args:
-        caption: the source's caption.
-        problem: why the source could not deliver an existing caption, or None.
-        settings: length limits, in characters after normalising.
+        caption: the caption from the source.
+        problem: the reason why the source could not read an existing caption, or None.
+        settings: the length limits, which apply after normalising.
     """
     if problem:
         return None, problem, None
@@ -33,13 +35,19 @@ def judge_caption(caption: str | None, problem: str | None, settings: Captions) 
 
 
 def fallback_caption(source: str, settings: Captions) -> Verdict:
-    """`judge_caption` of what a record with this name gets if it has no caption."""
+    """Build and validate the caption for a record that has none, from the setting `captions.fallback`.
+
+    `{folder}` is replaced by the name of the folder that contains the file `source`.
+    """
     folder = PurePosixPath(source.partition("#")[0]).parent.name.replace("_", " ")
     return judge_caption((settings.fallback or "").replace("{folder}", folder), None, settings)
 
 
 def templated(verdict: Verdict, settings: Captions) -> Verdict:
-    """A verdict after `captions.template`. One without `{caption}` also replaces those that failed."""
+    """Apply `captions.template` to a validated caption, and validate the result.
+
+    A template without `{caption}` is a fixed text, so it also replaces captions that were rejected.
+    """
     template = settings.template
     if template is None or (verdict[0] is None and "{caption}" in template):
         return verdict

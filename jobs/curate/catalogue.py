@@ -1,8 +1,8 @@
-"""What every curation stage reads and publishes: its catalogue, and the rows rejected before it.
+"""Read, update and publish catalogues: the tables in which curation stages record each record's outcome.
 
-`data/catalogue.parquet` has one row per input record of the stage, sorted by source.
-`data/earlier.parquet` carries forward the rows that earlier stages rejected, with a column `stage`, so that
-the last stage can account for every record of the drop from its own inputs.
+`data/catalogue.parquet` has one row per input record of the stage, sorted by source. `data/earlier.parquet`
+carries forward the rows that earlier stages rejected, with a column `stage`, so that the last stage can
+account for every record of the drop from its own inputs.
 """
 
 from __future__ import annotations
@@ -30,24 +30,24 @@ EARLIER = "data/earlier.parquet"
 ERRORED = frozenset(
     {"vlm_unreachable", "not_fetched", WORKER_DIED, UNEXPECTED, PLUGIN_FAILED, SOURCE_CHANGED}
 )
-"""Reasons that say nothing about the record itself: a retry may succeed."""
+"""The reasons that give a record the status `errored`. The record is not at fault, so a retry may succeed."""
 
 CHANGED_OUTCOME = {"status": "errored", "reason": SOURCE_CHANGED, "detail": CHANGED_DETAIL}
-"""The columns of a record that the source no longer has as it was measured."""
+"""The status, reason and detail of a record whose file changed or vanished after it was measured."""
 
 
 def read_catalogue(folder: str) -> pa.Table:
-    """The catalogue of a finished curation stage."""
+    """Read the catalogue from the output folder of a finished curation stage."""
     return read_table(storage.join(folder, CATALOGUE))
 
 
 def kept_rows(catalogue: pa.Table) -> pa.Table:
-    """The rows that a stage passes on."""
+    """Return the rows of a catalogue whose status is `kept`."""
     return catalogue.filter(pc.equal(catalogue["status"], "kept"))
 
 
 def rejected_before(folder: str) -> pa.Table:
-    """The rows rejected by a finished stage or any stage before it, each with its `stage`."""
+    """Read the rows that a finished stage or any earlier stage did not keep, with a column `stage`."""
     manifest = read_manifest(folder)
     catalogue = read_catalogue(folder)
     own = with_stage(catalogue.filter(pc.not_equal(catalogue["status"], "kept")), manifest.asset)
@@ -58,18 +58,18 @@ def rejected_before(folder: str) -> pa.Table:
 
 
 def with_stage(table: pa.Table, asset: str) -> pa.Table:
-    """Add the column `stage`: the last part of the asset's name."""
+    """Append the column `stage`, filled with the last part of the asset's name, such as `filtered`."""
     name = asset.rsplit("/", 1)[-1]
     return table.append_column("stage", pa.array([name] * len(table), pa.string()))
 
 
 def merge(tables: list[pa.Table]) -> pa.Table:
-    """Concatenate tables, sorted by source; columns that a table lacks are null."""
+    """Concatenate tables and sort the rows by source. Columns that a table lacks are filled with nulls."""
     return pa.concat_tables(tables, promote_options="default").sort_by("source")
 
 
 def set_column(table: pa.Table, name: str, values: list[Any], type_: pa.DataType) -> pa.Table:
-    """Replace or append a column."""
+    """Return the table with the named column replaced, or appended if the table has no such column."""
     column = pa.array(values, type_)
     index = table.schema.get_field_index(name)
     if index < 0:
@@ -78,7 +78,10 @@ def set_column(table: pa.Table, name: str, values: list[Any], type_: pa.DataType
 
 
 def reject(table: pa.Table, reasons: list[str | None], details: list[str | None]) -> pa.Table:
-    """Set status, reason and detail of every row: kept without a reason, errored if it is in ERRORED."""
+    """Set the columns `status`, `reason` and `detail` of every row from the given reasons and details.
+
+    A row is `kept` if its reason is None, `errored` if its reason is in `ERRORED`, and `rejected` otherwise.
+    """
     status = ["errored" if r in ERRORED else "rejected" if r else "kept" for r in reasons]
     table = set_column(table, "status", status, pa.string())
     table = set_column(table, "reason", list(reasons), pa.string())
@@ -86,7 +89,7 @@ def reject(table: pa.Table, reasons: list[str | None], details: list[str | None]
 
 
 def mark_changed(table: pa.Table, sources: Container[str]) -> pa.Table:
-    """Set the rows of the given records to `CHANGED_OUTCOME`, and leave the other rows as they are."""
+    """Mark the named records as errored with the reason `source_changed`, and leave other rows unchanged."""
     is_changed = [source in sources for source in table["source"].to_pylist()]
     for name, value in CHANGED_OUTCOME.items() if any(is_changed) else ():
         pairs = zip(table[name].to_pylist(), is_changed, strict=True)
@@ -95,12 +98,15 @@ def mark_changed(table: pa.Table, sources: Container[str]) -> pa.Table:
 
 
 def list_changed(table: pa.Table) -> set[str]:
-    """Return the records of a catalogue whose files changed during the run."""
+    """Return the names of the catalogue's records whose files changed during the run."""
     return set(table.filter(pc.equal(table["reason"], SOURCE_CHANGED))["source"].to_pylist())
 
 
 def reject_with_copies(table: pa.Table, reasons: list[str | None], details: list[str | None]) -> pa.Table:
-    """Like `reject`; of the remaining rows, those with the sample id of an earlier one are rejected, too."""
+    """Apply the rejection reasons as `reject` does, and also reject exact duplicates among the other rows.
+
+    A row is an exact duplicate if an earlier kept row has the same sample id.
+    """
     ids, sources = table["sample_id"].to_pylist(), table["source"].to_pylist()
     left = [row for row, reason in enumerate(reasons) if reason is None]
     for row, first in zip(left, exact_duplicates([ids[row] for row in left]), strict=True):
@@ -110,9 +116,9 @@ def reject_with_copies(table: pa.Table, reasons: list[str | None], details: list
 
 
 def read_parts(folder: str, files: Iterable[FileEntry], schema: pa.Schema) -> pa.Table:
-    """The tables among some files of a folder, as one table with the schema's columns, sorted by source.
+    """Read the Parquet files among `files` into one table with the schema's columns, sorted by source.
 
-    A model's replies are not among them.
+    Files that store a VLM's replies are skipped.
     """
     paths = [one.path for one in files if one.path.endswith(".parquet") and not one.path.startswith(REPLIES)]
     tables = [read_table(storage.join(folder, path), schema.names) for path in paths]
@@ -120,7 +126,7 @@ def read_parts(folder: str, files: Iterable[FileEntry], schema: pa.Schema) -> pa
 
 
 def unanswered(reply: Reply[Any]) -> dict[str, str]:
-    """The status, reason and detail of a record about which a model was asked in vain."""
+    """Return the status, reason and detail for a record about which the VLM gave no usable answer."""
     if reply.problem == "unreachable":
         return {"status": "errored", "reason": "vlm_unreachable", "detail": f"{reply.attempts} attempts"}
     said = excerpt(reply.raw[-1]) if reply.raw and reply.raw[-1] else ""
@@ -129,13 +135,13 @@ def unanswered(reply: Reply[Any]) -> dict[str, str]:
 
 
 def in_order(table: pa.Table, without: Sequence[str] = ()) -> pa.Table:
-    """Put the columns that every catalogue begins with first, and leave out those in `without`."""
+    """Move the base columns of a catalogue to the front, and remove the columns named in `without`."""
     base = [field.name for field in BASE_FIELDS]
     return table.select([*base, *(name for name in table.column_names if name not in (*base, *without))])
 
 
 def publish_stage(output: Output, catalogue: pa.Table, folder: str) -> list[FileEntry]:
-    """Publish a stage's catalogue, and carry forward what later stages need from its input `folder`."""
+    """Publish a stage's catalogue, with the earlier rejections and the shard list from its input `folder`."""
     return [
         output.publish_table(CATALOGUE, catalogue),
         output.publish_table(EARLIER, rejected_before(folder)),
@@ -144,14 +150,14 @@ def publish_stage(output: Output, catalogue: pa.Table, folder: str) -> list[File
 
 
 def exact_duplicates(keys: Sequence[Hashable]) -> list[int | None]:
-    """For each record, the position of the first with the same checksum or id; None for the first itself."""
+    """Return, for each key, the index of its first occurrence, or None if this is the first occurrence."""
     first: dict[Hashable, int] = {}
     found = [first.setdefault(key, number) for number, key in enumerate(keys)]
     return [None if position == number else position for number, position in enumerate(found)]
 
 
 def quantiles(column: Any) -> dict[str, float]:
-    """Minimum, 10th percentile, median, 90th percentile and maximum of a column; nothing if it is empty."""
+    """Return a column's minimum, 10th percentile, median, 90th percentile and maximum, or {} if empty."""
     if not len(column):
         return {}
     values = np.asarray(column.to_numpy(), np.float64)

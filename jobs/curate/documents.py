@@ -1,4 +1,4 @@
-"""Parts of documents that several families have in common."""
+"""Helpers that several families use to build documents and to read their captions."""
 
 from __future__ import annotations
 
@@ -10,12 +10,12 @@ from nextscale.jobs.formats.curated_tars import Media
 
 
 def caption_of(document: Document) -> str:
-    """The caption of a text-to-image document."""
+    """Return the caption of a text-to-image document, which is its first text segment."""
     return next(part.text for part in document.segments if isinstance(part, TextSegment))
 
 
 def picture_segment(sample_id: int, number: int, picture: Mapping[str, Any], loss: bool) -> ImageSegment:
-    """Picture `number` of a document, from its `format`, `width`, `height` and `sha256`."""
+    """Build a document's image segment number `number` from its `format`, `width`, `height`, `sha256`."""
     return ImageSegment(
         member=f"{format_id(sample_id)}.{number}.{picture['format']}",
         width=picture["width"],
@@ -34,16 +34,21 @@ def drawing_document(
     metadata: dict[str, Any],
     reasoning: str = "",
 ) -> tuple[Document, Media]:
-    """A document that asks for a picture: the others and the instruction, then the picture to learn.
+    """Build a document of input images, an instruction, optional reasoning and a target image to generate.
+
+    The loss applies only to the reasoning and the target image.
 
     Args:
-        sample_id: of the document.
-        family: of the document.
-        pictures: see `picture_segment`; the last one is learnt.
-        images: their original bytes.
-        instruction: what to do with the other pictures.
-        metadata: of the document.
-        reasoning: from the instruction to the picture, learnt before it.
+        sample_id: the document's id.
+        family: the document's family.
+        pictures: the `format`, `width`, `height` and `sha256` of each image. The last image is the target.
+        images: the original bytes of each image.
+        instruction: the text that says what to do with the input images.
+        metadata: the document's metadata.
+        reasoning: the chain of thought between the instruction and the target image, if any.
+
+    Returns:
+        The document, and the bytes of its images by tar member name.
     """
     last = len(pictures) - 1
     shown = [picture_segment(sample_id, n, picture, loss=n == last) for n, picture in enumerate(pictures)]

@@ -1,7 +1,7 @@
-"""Recognise forgotten images under any name, caption or source, and their re-encoded copies.
+"""Recognise images that were taken down ("forgotten"), even if renamed, recaptioned or re-encoded.
 
-A home keeps a table with a row for each forgotten id. For an image, the row has its checksum, and the
-signature that deduplication compares (see `pictures.looks`).
+A home keeps a table with a row for each forgotten sample id. For an image, the row also has the file's
+checksum and the visual signature that deduplication compares (see `pictures.looks`).
 
 Shapes: N forgotten images.
 """
@@ -36,14 +36,17 @@ SCHEMA = pa.schema(
 )
 
 _MAX_DISTANCE, _MAX_COLOUR_DIFFERENCE = 12, 12.0
-"""Scaling and compression change many bits of a drawing's hash, but hardly any colour."""
+"""The largest Hamming distance of hashes, and the largest colour difference, at which an image is a copy.
+
+Scaling and compression change many bits of a drawing's hash, but hardly change its colours.
+"""
 
 
 def read_signatures(uri: str) -> pa.Table:
-    """The table; an empty one if there is none.
+    """Read the table of forgotten ids and image signatures. Return an empty table if the file is missing.
 
     Raises:
-        UserError: a newer release wrote it.
+        UserError: a newer release wrote the table.
     """
     table = read_table(uri) if storage.exists(uri) else SCHEMA.empty_table()
     require_format(int(table.schema.metadata[_FORMAT_KEY]), _FORMAT, "the list of forgotten images", uri)
@@ -51,7 +54,7 @@ def read_signatures(uri: str) -> pa.Table:
 
 
 class ForgottenImages:
-    """Compares records with the rows of such a table."""
+    """A matcher that recognises forgotten records by sample id, file checksum or visual similarity."""
 
     def __init__(self, signatures: pa.Table) -> None:
         self._ids = set(signatures["sample_id"].to_pylist())
@@ -59,7 +62,10 @@ class ForgottenImages:
         self._looks = Looks.of(signatures.filter(signatures["luminance"].is_valid()))
 
     def has(self, row: Mapping[str, Any], record: AnyRecord | None = None) -> bool:
-        """Whether a row of measures is forgotten, or the `record` of an edit or dialogue has such a file."""
+        """Return whether a measured record matches a forgotten id, checksum or image signature.
+
+        If `record` is an edit or a dialogue, the checksums of all its image files are compared too.
+        """
         checksums = [hashlib.sha256(one).hexdigest() for one in _images_of(record)]
         if isinstance(checksum := row.get("sha256"), str):  # The row of an edit has a list here.
             checksums.append(checksum)

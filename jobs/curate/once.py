@@ -1,8 +1,8 @@
-"""Reuse the results of shards whose content was processed before.
+"""Cache the results of shards by content, so that an unchanged shard is not processed twice.
 
-A listing identifies files by size and time, since it cannot read them all. So a source that was copied with
-new times is listed as changed, and so is a whole drop in which one file changed. Here, where a shard is about
-to be read anyway, its content decides.
+The listing of a source identifies files by size and modification time, since it cannot read them all. A
+source that was copied with new times is therefore listed as changed, and so is a whole drop in which one file
+changed. A stage is about to read the shard anyway, so this cache can use checksums of the content instead.
 """
 
 from __future__ import annotations
@@ -25,7 +25,11 @@ Work = Callable[[Unit[Shard]], Receipt]
 
 
 def once(spec: JobSpec[Any], work: Work) -> Work:
-    """Wrap work on shards of the settings' source to run once per content, name and settings."""
+    """Wrap a function that processes a shard, so that it reuses cached results for unchanged shards.
+
+    The cache key covers the shard's name and content, and the job's version, seed and settings. If the job
+    has no cache folder, `work` is returned unchanged.
+    """
     if spec.cache is None:
         return work
     forgotten = [storage.sha256(spec.forgotten)] if spec.forgotten else []
@@ -35,7 +39,7 @@ def once(spec: JobSpec[Any], work: Work) -> Work:
 
 
 def _once(unit: Unit[Shard], work: Work, output: Output, source: Source, folder: str) -> Receipt:
-    """Reuse the result that a pointer in the folder leads to, or do the work and leave a pointer."""
+    """Reuse the shard's result if `folder` has a pointer to it. Otherwise do the work and store a pointer."""
     shard = unit.payload
     files = contents(source, shard)
     if files is None:
@@ -48,14 +52,17 @@ def _once(unit: Unit[Shard], work: Work, output: Output, source: Source, folder:
 def _once_at(
     place: str, output: Output, work: Callable[[], Receipt], is_reusable: Callable[[], bool] = lambda: True
 ) -> Receipt:
-    """The same for any work, given the place of its pointer. `is_reusable` is called after the work."""
+    """Copy the result that the pointer file at `place` refers to, or run `work` and write that pointer.
+
+    No pointer is written if a record errored, or if `is_reusable`, which is called after the work, is false.
+    """
     if (made := read_pointer(place)) is not None:
         found = [(file, storage.join(made.output, file.path)) for file in made.receipt.files]
-        # Copied to this output, the files must be as the receipt says.
+        # Reuse the result only if the copied files still match their entries in the receipt.
         if all(output.publish(file.path, storage.read_bytes(uri), file.rows) == file for file, uri in found):
             return made.receipt
     receipt = work()
-    if receipt.counts.errored or not is_reusable():  # a retry may succeed
+    if receipt.counts.errored or not is_reusable():  # A retry may succeed, so do not cache this result.
         return receipt
     pointer = Pointer(output=storage.way(place, output.uri), receipt=receipt)
     storage.publish_bytes(place, pointer.model_dump_json().encode())

@@ -1,6 +1,7 @@
-"""What curation may ask about records whose source knows their `truth`, in place of asking a model.
+"""The interface through which curation gets exact answers about synthetic records, without asking a VLM.
 
-Curation knows only this interface. It finds what implements it by a target, and imports nothing of that.
+A synthetic source stores the ground truth of each record in the column `truth`. Curation depends only on the
+protocol `Oracle`. The implementation is in a higher layer, so it is loaded by its import path at run time.
 """
 
 from __future__ import annotations
@@ -18,41 +19,48 @@ from nextscale.jobs.sources.settings import EditTask
 _TARGET = "nextscale.jobs.scenes.oracle:SceneOracle"
 
 Truth = Mapping[str, Any]
-"""A record's truth, as JSON values."""
+"""The ground truth of a synthetic record, as JSON values."""
 
 
 class Oracle(Protocol):
-    """Answers from the truth. Subjects and scenes are its own objects, which curation only hands back."""
+    """A replacement for a VLM that answers from the ground truth of synthetic records.
+
+    Subjects and scenes are opaque objects, which curation only passes back to the oracle.
+    """
 
     def claims(self, image: Image.Image, truth: Truth) -> list[tuple[str, bool]]:
-        """Each claim of a truth in words, and whether the pixels bear it out."""
+        """Return each statement of the ground truth as text, paired with whether the image confirms it."""
 
     def subject(self, reference: str, target: str) -> tuple[Any, str, bool] | None:
-        """From two truths as JSON: the second's subject, its name, and whether both should show it."""
+        """Return the target image's subject, the subject's name, and whether both images should show it.
+
+        The arguments are the ground truths of the two images, as JSON. The result is None if they define no
+        subject.
+        """
 
     def sees(self, image: Image.Image, subject: Any) -> bool:
-        """Whether the pixels show a subject."""
+        """Return whether the image shows the given subject, judged from its pixels."""
 
     def question(self, truth: Truth) -> tuple[str, str]:
-        """A question about an image, and its answer."""
+        """Build a question about an image, and the correct answer, from the image's ground truth."""
 
     def riddle(self, truth: Truth, seed: int, sample_id: int) -> tuple[str, str]:
-        """An indirect instruction for an image, and the reasoning that leads to it."""
+        """Build an indirect instruction that describes an image, and the reasoning that resolves it."""
 
     def story(self, truth: Truth, times: Sequence[float]) -> list[str]:
-        """What a video shows at the first time, in seconds, and how it changes until each of the others."""
+        """Describe a video's state at the first of `times`, in seconds, and its change by each later time."""
 
     def scene(self, source: str, side: int, image: bytes) -> Any | None:
-        """What the record of this name shows, if these are its very bytes."""
+        """Return the scene of the record named `source`, or None if `image` is not its exact bytes."""
 
     def can_edit(self, scene: Any, task: EditTask, rng: random.Random) -> bool:
-        """Whether a scene allows an edit of a task."""
+        """Return whether an edit of the given task can be applied to the scene."""
 
     def edit(self, scene: Any, task: EditTask, rng: random.Random, side: int) -> tuple[bytes, str, str]:
-        """The edited image, the instruction and the truth as JSON, where `can_edit` has agreed."""
+        """Edit a scene that `can_edit` accepted. Return the image, the instruction and the JSON truth."""
 
 
 @cache
 def oracle() -> Oracle:
-    """That of the generated scenes, the only source with a truth."""
+    """Load the oracle of the synthetic shapes dataset, which is the only source with a ground truth."""
     return cast(Oracle, pkgutil.resolve_name(_TARGET)())

@@ -1,4 +1,4 @@
-"""Split catalogue rows into units of work, and match them with their records, re-read from the source."""
+"""Split catalogue rows into work units, and re-read the rows' original records from the source."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from nextscale.jobs.sources.settings import Source
 from nextscale.jobs.sources.shards import Shard
 
 UNIT_BYTES = 256 << 20
-"""Limit on the content of a unit of work; a worker that writes a tar holds it in memory."""
+"""The maximum total size of a work unit's records. A worker that writes a tar holds them all in memory."""
 
 Row = dict[str, Any]
 R = TypeVar("R", bound=AnyRecord)
@@ -28,26 +28,26 @@ T = TypeVar("T")
 
 @dataclass(frozen=True)
 class ShardRows:
-    """The rows of one unit, and the shard with their records."""
+    """The catalogue rows of one work unit, together with the shard that contains their records."""
 
     shard: Shard
     rows: tuple[Row, ...]
 
     @property
     def sources(self) -> frozenset[str]:
-        """`Record.source` of the records."""
+        """The names (`Record.source`) of the unit's records."""
         return frozenset(row["source"] for row in self.rows)
 
 
 def plan_units(
     rows: list[Row], shards: list[Shard], unit_bytes: int | None = UNIT_BYTES
 ) -> list[Unit[ShardRows]]:
-    """Split rows into units: one per shard, or more if their content exceeds `unit_bytes`.
+    """Split catalogue rows into work units: one per shard, or several if the shard exceeds `unit_bytes`.
 
     Args:
-        rows: with `shard`, `source` and `bytes`.
+        rows: catalogue rows with the columns `shard`, `source` and `bytes`.
         shards: the drop's shards.
-        unit_bytes: limit for a unit, exceeded only by a single larger record; None for no limit.
+        unit_bytes: the size limit of a unit, or None for no limit. A larger record gets a unit of its own.
     """
     by_name = {shard.name: shard for shard in shards}
     ordered = sorted(rows, key=lambda row: (row["shard"], row["source"]))
@@ -60,13 +60,16 @@ def plan_units(
 
 
 def tar_units(folder: str) -> list[Unit[str]]:
-    """One unit for each tar of a finished folder of documents: its path in the folder."""
+    """Create one work unit for each tar in a finished output folder, with the tar's path as payload."""
     tars = [file for file in read_manifest(folder).files if file.path.endswith(".tar")]
     return [Unit(PurePosixPath(file.path).stem, file.path, max(1, file.rows)) for file in tars]
 
 
 def cut(items: Iterable[T], size_of: Callable[[T], int], limit: int | None) -> Iterator[list[T]]:
-    """Split items into parts, in order. Only a single larger item exceeds the limit for a part."""
+    """Split items into consecutive groups whose total size is at most `limit`.
+
+    An item that exceeds the limit gets a group of its own.
+    """
     part: list[T] = []
     size = 0
     for item in items:
@@ -82,10 +85,11 @@ def cut(items: Iterable[T], size_of: Callable[[T], int], limit: int | None) -> I
 def read_originals(
     part: ShardRows, source: Source, *, skip_changed: bool = False
 ) -> Iterator[tuple[Row, bytes]]:
-    """Yield each row of a part with the bytes of its picture, one at a time, in the order of the shard.
+    """Re-read a unit's images from the source, and yield each row with its image's bytes, in shard order.
 
     Raises:
-        UserError: the source no longer matches the catalogue, unless `skip_changed` is set; see `match`.
+        UserError: an image changed or vanished after it was measured. With `skip_changed`, its row is skipped
+            instead; see `match`.
     """
 
     def same(row: Row, record: Record) -> bool:
@@ -106,15 +110,17 @@ def match(
     *,
     skip_changed: bool = False,
 ) -> Iterator[tuple[Row, R]]:
-    """Yield each row of a part with its record, one at a time, in the order of the records.
+    """Pair each catalogue row of a unit with its re-read record, and verify that the record is unchanged.
+
+    The pairs are yielded one at a time, in the order of the records.
 
     Args:
-        part: the rows.
-        records: the part's records as the source has them now, and any reports of damaged files.
-        same: whether a record is still the one that its row describes.
-        noun: what errors call a record.
-        skip_changed: leave out the rows whose record has changed or vanished, instead of raising. The caller
-            must account for them with the reason `source_changed`.
+        part: the unit's rows.
+        records: the unit's records as they are in the source now, and any reports of damaged files.
+        same: a function that returns whether a record still matches its row.
+        noun: the word for a record in error messages, such as "image".
+        skip_changed: whether to skip the rows whose record has changed or vanished, instead of raising. The
+            caller must account for these rows with the reason `source_changed`.
 
     Raises:
         UserError: the source no longer matches the catalogue.
@@ -122,7 +128,7 @@ def match(
     rows = {row["source"]: row for row in part.rows}
     for record in records:
         row = rows.pop(record.source, None)
-        if row is None:  # a reader reports a damaged file whichever records were requested
+        if row is None:  # Readers report damaged files even if their records were not requested.
             continue
         if record.reason != SOURCE_CHANGED and same(row, record):
             yield row, record
@@ -133,7 +139,7 @@ def match(
 
 
 def list_unread(part: ShardRows, read: Iterable[str]) -> list[str]:
-    """Return the names of the part's records that are not in `read`, because `match` skipped them."""
+    """Return the names of a unit's records that are not in `read`, because `match` skipped them."""
     return sorted(part.sources.difference(read))
 
 

@@ -1,6 +1,7 @@
-"""Quotas: choose which records to keep if there are more than wanted.
+"""Choose which records to keep when a group has more records than its quota.
 
-A hash of sample id and seed decides, so neither the order nor the number of workers matters.
+Records are ranked by their *lot*, a hash of the seed and the sample id. The choice therefore depends neither
+on the order of the records nor on the number of workers.
 """
 
 from __future__ import annotations
@@ -12,18 +13,20 @@ from collections.abc import Mapping, Sequence
 
 
 def lot(*name: object) -> bytes:
-    """Eight pseudo-random bytes that depend only on a name, such as a seed and a sample id."""
+    """Hash the arguments, such as a seed and a sample id, to eight reproducible pseudo-random bytes."""
     return hashlib.blake2b("/".join(map(str, name)).encode(), digest_size=8).digest()
 
 
 def fraction(*name: object) -> float:
-    """A pseudo-random number in [0, 1) that depends only on a name."""
+    """Hash the arguments to a reproducible pseudo-random number in [0, 1)."""
     return int.from_bytes(lot(*name), "little") / 2**64
 
 
 def by_lot(ids: Sequence[int], *draw: object) -> list[int]:
-    """Positions of the samples in the order of their lots; `draw` is the seed and anything that identifies
-    the draw."""
+    """Return the indices of the samples in a reproducible random order, by sorting hashes of their ids.
+
+    `draw` is the seed, followed by any values that distinguish this shuffle from other shuffles.
+    """
     return sorted(range(len(ids)), key=lambda row: (lot(*draw, ids[row]), ids[row]))
 
 
@@ -34,17 +37,20 @@ def choose(
     *draw: object,
     sizes: Sequence[int] | None = None,
 ) -> list[bool]:
-    """Choose samples in the order of their lots until their group's quota is used up.
+    """Select samples in a reproducible random order until each group's quota is used up.
 
-    The first sample that would exceed a quota is rejected, and so is the rest of its group: small samples
-    have no better chance than large ones.
+    The first sample that would exceed a quota is rejected, and so is the rest of its group. Small samples
+    therefore have no better chance than large samples.
 
     Args:
         ids: the sample ids.
-        groups: the group of each sample; a group without a quota keeps nothing.
-        quotas: by group, in samples or in the unit of `sizes`.
-        draw: see `by_lot`.
-        sizes: how much of the quota each sample uses; by default 1.
+        groups: the group of each sample. A group without a quota keeps nothing.
+        quotas: the quota of each group, in samples or in the unit of `sizes`.
+        draw: the seed and other values that determine the order; see `by_lot`.
+        sizes: the amount of quota that each sample uses. The default is 1.
+
+    Returns:
+        Whether each sample was selected.
     """
     taken: Counter[str] = Counter()
     full: set[str] = set()
@@ -60,7 +66,7 @@ def choose(
 
 
 def share_out(total: int, weights: Mapping[str, float]) -> dict[str, int]:
-    """Split `total` into whole quotas by weight, with the largest remainder method."""
+    """Split `total` into integer quotas in proportion to the weights, with the largest remainder method."""
     whole = sum(weights.values())
     ideal = {group: total * weight / whole for group, weight in weights.items()}
     quotas = {group: math.floor(share) for group, share in ideal.items()}

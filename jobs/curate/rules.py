@@ -1,7 +1,8 @@
-"""Rules: the limits that a record must meet to be kept. Each is defined once, in the folder of its family.
+"""Filter rules: the thresholds that a record must meet to be kept.
 
-A family's list of rules determines its decisions, the order of reasons, the detail that people read, the
-funnel, the check of the kept records, and the table in docs/curation.md.
+Each rule is defined once, in the folder of its family. A family's list of rules determines its decisions, the
+order of rejection reasons, the detail texts, the funnel chart, the data quality check of the kept records,
+and the table in docs/curation.md.
 """
 
 from __future__ import annotations
@@ -23,37 +24,39 @@ from nextscale.jobs.curate.scores.builtin_settings import BUILTINS
 from nextscale.jobs.curate.scores.settings import Bounds
 
 Verdicts = tuple[list[str | None], list[str | None]]
-"""The reason for rejecting each record, and its detail; both None for kept records."""
+"""The rejection reason of each record and the detail of each record. Both are None for a kept record."""
 
 
 @dataclass(frozen=True)
 class Rule:
-    """One reason to reject a record."""
+    """A filter that rejects a record if one of its measures is beyond a threshold from the recipe."""
 
     reason: str
     setting: str
-    """The field of the thresholds that has the limit: values below `min_...` or above `max_...` are rejected.
-    Null means no limit."""
+    """The name of the setting that holds the threshold. A null threshold disables the rule.
+
+    Values below a `min_...` setting or above a `max_...` setting are rejected.
+    """
     measure: str | Callable[[pa.Table], Any]
-    """A column of the catalogue, or a function of several."""
+    """The value to test: the name of a catalogue column, or a function that computes it from the table."""
     about: str
-    """What is measured, in a few words: `pixels of the shorter side`."""
+    """A short description of the measure for the documentation, such as `pixels of the shorter side`."""
 
     may_be_missing: ClassVar[bool] = False
-    """Whether a record without a value, which is NaN, passes."""
+    """Whether a record passes the rule when its value is missing (NaN)."""
 
     def values(self, records: pa.Table) -> npt.NDArray[np.float64]:
-        """What is measured, for each record."""
+        """Return the value of the rule's measure for each record."""
         found = records[self.measure] if isinstance(self.measure, str) else self.measure(records)
         return np.asarray(found, np.float64)
 
     def beyond(self, values: npt.NDArray[np.float64], limit: float) -> npt.NDArray[np.bool_]:
-        """Which values are rejected. NaN is within no limit, unless the value may be missing."""
+        """Return a mask of the values that violate the limit, as NaN does unless `may_be_missing`."""
         within = values >= limit if self.setting.startswith("min_") else values <= limit
         return ~within & ~(np.isnan(values) & self.may_be_missing)
 
     def broken_by(self, records: pa.Table, limits: Section) -> dict[int, str]:
-        """The positions of the records to reject, each with its detail: `3.1, the limit is 5`."""
+        """Map the index of each record that breaks the rule to a detail such as `3.1, the limit is 5`."""
         limit = getattr(limits, self.setting)
         if limit is None:
             return {}
@@ -64,19 +67,22 @@ class Rule:
         }
 
     def describe(self, defaults: Section) -> str:
-        """A row of the table in docs/curation.md: reason, what is measured, setting with its default."""
+        """Format the rule as a table row for docs/curation.md: its reason, measure, setting and default."""
         default = _number(getattr(defaults, self.setting))
         return f"| `{self.reason}` | {self.about} | `{self.setting}: {default}` |"
 
 
 @dataclass(frozen=True)
 class _ScoreRule(Rule):
-    """A limit of a plug-in's score, whose name is the reason and the column."""
+    """A threshold on a plug-in's score. The score's name is both the column and the rejection reason."""
 
-    may_be_missing = True  # the record errored, or has nothing to score
+    may_be_missing = True  # The value is missing if the record errored or has nothing to score.
 
     def broken_by(self, records: pa.Table, limits: Section) -> dict[int, str]:
-        """With the text that a built-in score has in the next column, such as the language."""
+        """Find the records beyond the limit, and add a built-in score's label to each detail.
+
+        The label, such as the detected language, is in the column after the score.
+        """
         found, names = super().broken_by(records, limits), records.column_names
         label = found and dict(pairwise(names)).get(self.reason)
         if not label or all(label != one.label for one in BUILTINS.values()):
@@ -86,7 +92,10 @@ class _ScoreRule(Rule):
 
 
 def _score_rules(scores: Mapping[str, Bounds]) -> tuple[Rule, ...]:
-    """Two rules for each score, in the order of their names: fingerprints ignore that of the recipe."""
+    """Build a minimum rule and a maximum rule for each plug-in score.
+
+    The rules are sorted by name, because fingerprints ignore the order of the scores in the recipe.
+    """
     return tuple(
         _ScoreRule(name, f"{end}_score_{name}", name, f"the {word} score that is kept")
         for name in sorted(scores)
@@ -95,13 +104,14 @@ def _score_rules(scores: Mapping[str, Bounds]) -> tuple[Rule, ...]:
 
 
 def _with_bounds(limits: Section, scores: Mapping[str, Bounds]) -> Section:
-    """A section that also has the settings of the scores' rules."""
+    """Return a copy of `limits` with an extra field for the minimum and the maximum of each plug-in score."""
     more = {rule.setting: getattr(scores[rule.reason], rule.setting[:3]) for rule in _score_rules(scores)}
     return _extended(type(limits), tuple(more)).model_construct(**dict(limits), **more) if more else limits
 
 
 @cache
 def _extended(section: type[Section], settings: tuple[str, ...]) -> type[Section]:
+    """Create a subclass of a settings section with an optional float field for each given name."""
     fields: dict[str, Any] = dict.fromkeys(settings, (float | None, None))
     return create_model(section.__name__, __base__=section, **fields)
 
@@ -109,9 +119,10 @@ def _extended(section: type[Section], settings: tuple[str, ...]) -> type[Section
 def judge(
     records: pa.Table, rules: Sequence[Rule], limits: Section, scores: Mapping[str, Bounds] = {}
 ) -> Verdicts:
-    """Find the first rule that each record breaks; the limits of plug-ins' `scores` come last.
+    """Return each record's rejection reason and detail, taken from the first rule that the record breaks.
 
-    A record that breaks none, but for which a score failed, keeps that reason.
+    The limits of plug-in `scores` are tested last. If a record breaks no rule but one of its scores failed,
+    the record gets the reason of that failure.
     """
     rules, limits = (*rules, *_score_rules(scores)), _with_bounds(limits, scores)
     reasons: list[str | None] = [None] * len(records)
@@ -127,7 +138,7 @@ def judge(
 
 
 def _number(value: float | None, digits: int = 6) -> str:
-    """Format whole numbers in full, others with some significant digits."""
+    """Format an integer in full, any other number with `digits` significant digits, and None as `null`."""
     if value is None:
         return "null"
     return f"{value:.0f}" if float(value).is_integer() else f"{value:.{digits}g}"

@@ -1,6 +1,6 @@
-"""Charts that all families share: funnels, and representative samples of kept and rejected records.
+"""Draw the charts that all families share: funnels, and contact sheets of kept and rejected records.
 
-Records are chosen by a hash of their source, so a sheet is representative and always the same.
+Records are sampled by a hash of their source, so a contact sheet is representative and reproducible.
 """
 
 from __future__ import annotations
@@ -28,16 +28,17 @@ SHEET_DOCUMENTS = 12
 
 
 def show(output: Output, report: Reporter, name: str, picture: bytes) -> None:
-    """Publish a picture and report where it is."""
+    """Store a preview image in the output folder, and report its location so that the UI can display it."""
     report.picture(name, output.picture(name, picture))
 
 
 def show_stages(
     output: Output, report: Reporter, catalogue: pa.Table, stages: Sequence[str], title: str
 ) -> None:
-    """Show the funnel over the stages of a drop, from a catalogue with one row per record and its `stage`.
+    """Publish a funnel chart of the number of records that each curation stage rejected, by reason.
 
-    Stages that rejected nothing are left out, except the last.
+    The catalogue must have one row per record and the column `stage`. Stages that rejected nothing are left
+    out, except for the last stage.
     """
     left, found = len(catalogue), []
     for stage in stages:
@@ -59,17 +60,19 @@ def show_documents(
     cell: int = 128,
     label_lines: int = 3,
 ) -> None:
-    """Show published documents with pictures, each with its texts; few are in memory at once.
+    """Publish a contact sheet of sample documents, showing each one's first image labelled with its texts.
+
+    Only a few documents are in memory at a time.
 
     Args:
         output: the folder with the tars.
-        report: receives the sheet.
-        name: of the sheet.
-        tars: paths in the folder.
-        task: only documents with this `task` are shown.
-        columns: this and the rest as in `contact_sheet`.
-        cell: pixels per side of a picture.
-        label_lines: for the texts.
+        report: the receiver of the sheet.
+        name: the name of the sheet.
+        tars: the paths of the tars within the folder.
+        task: if given, only documents with this `task` in their metadata are shown.
+        columns: the number of images per row.
+        cell: the side length of each image, in pixels.
+        label_lines: the number of text lines under each image.
     """
 
     def by_lot(pair: tuple[Document, Media]) -> tuple[bytes, int]:
@@ -88,13 +91,16 @@ def show_documents(
 
 
 def reasons_of(catalogue: pa.Table) -> Counter[str]:
-    """The number of records that were not kept, by reason."""
+    """Count the records that were not kept, by reason."""
     gone = catalogue.filter(pc.not_equal(catalogue["status"], "kept"))
     return Counter(gone["reason"].to_pylist())
 
 
 def by_reason(catalogue: pa.Table, most: int) -> dict[str, list[Row]]:
-    """Non-empty samples of the kept rows, `kept`, and of the others by reason, such as `rejected-small`."""
+    """Sample up to `most` rows for each outcome, under keys such as `kept` and `rejected-small`.
+
+    Outcomes without rows are left out.
+    """
     found = {"kept": sample(kept_rows(catalogue), most)}
     others = catalogue.filter(pc.not_equal(catalogue["status"], "kept"))
     outcomes = zip(others["status"].to_pylist(), others["reason"].to_pylist(), strict=True)
@@ -104,17 +110,17 @@ def by_reason(catalogue: pa.Table, most: int) -> dict[str, list[Row]]:
 
 
 def sample(rows: pa.Table, most: int) -> list[Row]:
-    """At most `most` rows, in their original order."""
+    """Return a reproducible random sample of at most `most` rows, in their original order."""
     sources = rows["source"].to_pylist()
     lots = sorted(range(len(sources)), key=lambda n: hashlib.sha256(sources[n].encode()).digest())
     return list(rows.take(pa.array(sorted(lots[:most]), pa.int64())).to_pylist())
 
 
 def title_of(name: str) -> str:
-    """The title for a sheet of `by_reason`: `Rejected: near duplicate`."""
+    """Convert a key of `by_reason` to the title of a contact sheet, such as `Rejected: near duplicate`."""
     return name.replace("-", ": ").replace("_", " ").capitalize()
 
 
 def ranked(counts: Mapping[str, int]) -> dict[str, float]:
-    """Sort counts for a bar chart, largest first."""
+    """Sort counts in descending order for a bar chart, and convert them to floats."""
     return {name: float(counts[name]) for name in sorted(counts, key=lambda name: (-counts[name], name))}

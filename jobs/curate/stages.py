@@ -1,12 +1,12 @@
-"""The kinds of stage that every family has: measure records, decide which to keep, and write them.
+"""The three kinds of stage that every family has: measure records, decide which to keep, and write them.
 
-`measure` reads the records of a drop and stores their measures. It applies no threshold, so changing one
-decodes nothing again. `publish_decided` publishes decisions made from stored measures alone. `write` re-reads
-the kept records and publishes them as documents.
+`measure` reads the records of a drop and stores their measures. It applies no threshold, so changing a
+threshold does not decode anything again. `publish_decided` publishes decisions made from stored measures
+alone. `write` re-reads the kept records and publishes them as documents.
 
-A record that kills its worker, or on which the code fails, is `errored`; it does not affect the others.
-If this happens to most records, they are not to blame, and the run ends. A record whose file changes
-during the run is also `errored`, with the reason `source_changed`, but never ends the run.
+A record that crashes its worker or raises an exception is marked `errored`, and does not affect the other
+records. If most records error, the cause is probably not in the data, so the run fails. A record whose file
+changes during the run is also `errored`, with the reason `source_changed`, but never fails the run.
 """
 
 from __future__ import annotations
@@ -76,32 +76,41 @@ R = TypeVar("R", bound=AnyRecord)
 
 @dataclass(frozen=True)
 class Measures(Generic[R]):
-    """How a family measures its records."""
+    """The functions and the schema that define how one family's records are read and measured."""
 
     record: type[R]
     read: Callable[[Shard], Iterator[R]]
-    """The records of a shard in a fixed order, one at a time. Decodes nothing: if it kills workers, the whole
-    shard is given up."""
+    """A function that yields a shard's records one at a time, in a fixed order.
+
+    It must not decode anything, because the whole shard is given up if reading crashes the workers.
+    """
     row: Callable[[R, Shard], Row]
-    """The row of a record; if it cannot be used, with the `reason` from its source or from decoding."""
+    """A function that measures a record and returns its catalogue row.
+
+    The row of an unusable record has a `reason`, which comes from the source or from decoding.
+    """
     schema: pa.Schema
-    """Columns of a row: `sample_id`, `source`, `reason`, `detail`, and the measures; for `write` also
-    `shard` and `bytes`."""
+    """The columns of a row: `sample_id`, `source`, `reason`, `detail` and the measures.
+
+    `write` also needs the columns `shard` and `bytes`.
+    """
     hidden: tuple[str, ...] = ()
-    """Columns too large for the catalogue of a drop; only the tables of the shards have them."""
+    """The columns that are stored only in the per-shard tables, because they are too large for the catalogue.
+    """
     split: Callable[[R], Iterable[R]] = lambda record: (record,)
-    """The parts of a record that are records of their own, such as the clips of a video."""
+    """A function that splits a record into records that are measured separately, such as a video's clips."""
 
 
 def measure(
     spec: JobSpec[Any], report: Reporter, measures: Measures[Any], noun: str
 ) -> tuple[pa.Table, list[FileEntry]]:
-    """Measure every record of the drop, shard by shard; reject only what cannot be read.
+    """Measure every record of the drop, shard by shard, and reject only the records that cannot be read.
 
-    The only input is the listing of the records. Publishes `data/<shard>.scores.parquet` and the catalogue.
+    The job's only input is the listing of the records. This function publishes `data/<shard>.scores.parquet`
+    and the catalogue.
 
     Returns:
-        The catalogue, and all files, for `commit`.
+        The catalogue, and the entries of all published files, to pass to `commit`.
 
     Raises:
         UserError: most records errored.
@@ -125,13 +134,14 @@ def measure(
         output.publish_table(CATALOGUE, catalogue),
         publish_shards(output, without_versions(shards)),
     ]
-    if storage.exists(storage.join(folder, CATALOGUE)):  # a listing rejects nothing, fetching does
+    # A plain listing has no catalogue, but a download stage has one with the records that it rejected.
+    if storage.exists(storage.join(folder, CATALOGUE)):
         published.append(output.publish_table(EARLIER, rejected_before(folder)))
     return catalogue, [*published, *files]
 
 
 def read_scores(folder: str, schema: pa.Schema, without: tuple[str, ...] = ()) -> pa.Table:
-    """The stored measures of a drop's usable records, sorted by source; their reasons are null."""
+    """Read the stored measures of a drop's usable records (the rows without a reason), sorted by source."""
     files = [file for file in read_manifest(folder).files if file.path.endswith(SUFFIX)]
     scores = read_parts(folder, files, _without(schema, without))
     return scores.filter(scores["reason"].is_null())
@@ -146,7 +156,11 @@ def publish_decided(
     noun: str,
     more: tuple[FileEntry, ...] = (),
 ) -> Manifest:
-    """Publish decisions about the records of a finished stage, `folder`, made from stored measures."""
+    """Publish the catalogue and the manifest of a stage that keeps or rejects records by stored measures.
+
+    `folder` is the finished input stage. `figures` becomes the manifest's metadata, and `more` lists any
+    other files that the stage has published.
+    """
     report.progress(len(catalogue), len(catalogue), noun)
     files = [*publish_stage(Output(spec.output), catalogue, folder), *more]
     return commit(spec, files, count_rows(catalogue), figures)
@@ -167,16 +181,17 @@ def write(
     If the settings blur faces, the rows still describe the originals, and get the column `blurred_faces`.
 
     Args:
-        own: the rows of this stage.
-        folder: the finished stage that they come from.
-        documents: builds the documents of some rows from their re-read originals.
-        complete: adds columns to the rows once they have their `unit`.
-        redact: applied to the documents, not to the rows.
+        own: this stage's catalogue rows.
+        folder: the finished input stage that the rows come from.
+        documents: a function that re-reads a unit's original records and builds their documents.
+        complete: a function that adds columns to the rows once they have the column `unit`.
+        redact: the redaction to apply to the documents. The rows are not redacted.
 
     Returns:
-        The catalogue: these rows, with the `unit` whose tar has the document, and those that earlier stages
-        rejected, each with its `stage`. Then its file, and the tars. A row that `documents` has left out
-        is errored as `source_changed` in the catalogue, so the caller must apply `mark_changed` to its own.
+        The catalogue, its file entry, and the entries of the tars. The catalogue has this stage's rows, with
+        the `unit` whose tar contains the document, and the rows that earlier stages rejected. Every row has a
+        `stage`. A row that `documents` skipped is errored as `source_changed` in the catalogue, so the caller
+        must apply `mark_changed` to its own table.
     """
     output = Output(spec.output)
     units = plan_units(kept_rows(own).to_pylist(), read_shards(folder))
@@ -202,7 +217,9 @@ def write(
 def _check_errors(
     output: Output, receipts: list[Receipt], catalogue: pa.Table, noun: str, report: Reporter
 ) -> None:
-    """Log how many records errored. If it is most of them, end the run; the next one measures them again.
+    """Log the number of errored records, or fail the run if most records errored.
+
+    Before failing, the receipts of the affected units are removed, so that the next run measures them again.
 
     Raises:
         UserError: most records errored.
@@ -239,10 +256,11 @@ def measure_shard(unit: Unit[Shard], output: Output, measures: Measures[Any], se
 def _with_care(
     unit: Unit[Shard], output: Output, measures: Measures[Any], attempts: Attempts
 ) -> list[pa.Table]:
-    """Measure a shard on which a worker died, isolating the records that kill workers."""
+    """Measure a shard on which a worker crashed earlier, isolating the records that cause crashes."""
     shard = unit.payload
     if attempts.deaths_in_a_row("read") >= DEATHS_OF_ONE:
-        place = f"{shard.files[0].uri}#{shard.name}-unread"  # a file can have several unreadable shards
+        # The name includes the shard, because one file can have several unreadable shards.
+        place = f"{shard.files[0].uri}#{shard.name}-unread"
         lost = (f"{place}-{number:09d}" for number in range(max(1, shard.records)))
         return [_lost(measures, shard, lost, "reading the shard")]
     attempts.begin("read")
@@ -256,14 +274,14 @@ def _with_care(
 
 
 def _table(measures: Measures[Any], shard: Shard, start: int = 0, end: int | None = None) -> pa.Table:
-    """Measure a shard's records, or a span of them, holding one record in memory at a time."""
+    """Measure a shard's records from index `start` to `end`, holding one record in memory at a time."""
     records = islice(measures.read(shard), start, end)
     rows = [row for record in track(records) for row in _rows(measures, record, shard)]
     return pa.Table.from_pylist(rows, schema=measures.schema)
 
 
 def _rows(measures: Measures[Any], record: AnyRecord, shard: Shard) -> Iterator[Row]:
-    """The rows of a record's parts. An error in one of them does not affect the others."""
+    """Split a record into its parts, and yield each part's row. An error in one part spares the others."""
     parts = iter(measures.split(record))
     while True:
         part = record
@@ -280,10 +298,10 @@ def _rows(measures: Measures[Any], record: AnyRecord, shard: Shard) -> Iterator[
 
 
 def _explain_failure(kind: type[R], record: AnyRecord, error: Exception) -> R:
-    """Return the errored record that stands for one that could not be measured.
+    """Build the errored record that replaces a record whose measurement raised an exception.
 
     Raises:
-        Exception: the error itself, if it says nothing about the record, as when the disk has failed.
+        Exception: `error` itself, if the record is not its cause, as when the disk has failed.
     """
     # Readers do not open videos, so a video that has vanished is noticed only here.
     if isinstance(record, VideoRecord) and is_missing_file(error):
@@ -298,7 +316,7 @@ def _explain_failure(kind: type[R], record: AnyRecord, error: Exception) -> R:
 def _unless_forgotten(
     measures: Measures[Any], images: ForgottenImages, record: AnyRecord, shard: Shard
 ) -> Row:
-    """The row of a record. Of a forgotten one, nothing is stored but its name and id."""
+    """Measure a record, but return only its name, id and the reason `forgotten` if it was taken down."""
     row = measures.row(record, shard)
     if not images.has(row, record):
         return row
@@ -308,7 +326,7 @@ def _unless_forgotten(
 
 
 def _lost(measures: Measures[Any], shard: Shard, sources: Iterator[str], doing: str) -> pa.Table:
-    """Rows for records that could not be measured."""
+    """Build errored rows with the reason `worker_died` for records that repeatedly crashed workers."""
     detail = f"{DEATHS_OF_ONE} workers died while {doing}; a worker with more memory may succeed"
     lost = (measures.record(source, reason=WORKER_DIED, detail=detail) for source in sources)
     return pa.Table.from_pylist([measures.row(record, shard) for record in lost], schema=measures.schema)
@@ -319,7 +337,7 @@ def _as_it_is(table: pa.Table) -> pa.Table:
 
 
 def _decide(scores: pa.Table) -> pa.Table:
-    """Keep the rows without a reason."""
+    """Set each row's status from its reason, so that only rows without a reason are kept."""
     return reject(scores, scores["reason"].to_pylist(), scores["detail"].to_pylist())
 
 
@@ -335,6 +353,7 @@ def _write_unit(
     blur: FaceBlur | None,
     earlier: Earlier[tuple[Document, Media]] | None,
 ) -> Receipt:
+    """Build, redact and blur the documents of one unit, and publish them as a tar."""
     reading = documents(unit.payload)
     originals = list(reading if blur else track(reading))  # The progress follows the slower of the two loops.
     written = list(track(blurred(redacted(originals, redact), blur, earlier)))
